@@ -63,9 +63,19 @@ mod tests {
 
     #[test]
     fn only_full_run_writes_to_manual() {
-        let full = BenchOptions { quick: false, only: Vec::new(), rest: Vec::new() };
-        let quick = BenchOptions { quick: true, ..full.clone() };
-        let partial = BenchOptions { only: vec!["latency".into()], ..full.clone() };
+        let full = BenchOptions {
+            quick: false,
+            only: Vec::new(),
+            rest: Vec::new(),
+        };
+        let quick = BenchOptions {
+            quick: true,
+            ..full.clone()
+        };
+        let partial = BenchOptions {
+            only: vec!["latency".into()],
+            ..full.clone()
+        };
 
         assert_eq!(bench_args(&full), ["--write", "docs/reference"]);
         assert_eq!(bench_args(&quick), ["--quick"]);

@@ -25,10 +25,15 @@ pub fn run(root: &Path, options: &ChaosOptions) -> io::Result<bool> {
     let mut test = Command::new("python3");
     // Without root, the test only prints why it is skipped.
     if rustix::process::geteuid().is_root() && std::env::var_os("LEASEHOLD_PROGRAM").is_none() {
-        let wanted = DEBIAN_STORES.into_iter().chain([Tool::NetworkTools, Tool::Python]);
+        let wanted = DEBIAN_STORES
+            .into_iter()
+            .chain([Tool::NetworkTools, Tool::Python]);
         let remedy = Toolbox::provide(root, &wanted.collect()).remedy("cargo xtask chaos");
         if !remedy.is_empty() {
-            return Err(io::Error::other(format!("tools are missing. {}", remedy.join(" "))));
+            return Err(io::Error::other(format!(
+                "tools are missing. {}",
+                remedy.join(" ")
+            )));
         }
 
         let mut build = Command::new(cargo());
@@ -36,5 +41,10 @@ pub fn run(root: &Path, options: &ChaosOptions) -> io::Result<bool> {
         must_run(build.current_dir(root))?;
         test.env("LEASEHOLD_PROGRAM", tree::debug_cli(root));
     }
-    Ok(test.args(["-m", "chaos"]).args(&options.arguments).current_dir(root).status()?.success())
+    Ok(test
+        .args(["-m", "chaos"])
+        .args(&options.arguments)
+        .current_dir(root)
+        .status()?
+        .success())
 }

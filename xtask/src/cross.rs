@@ -13,8 +13,12 @@ pub const WINDOWS_TARGET: &str = "x86_64-pc-windows-gnu";
 pub const CLI_ARGS: [&str; 3] = ["--package", "leasehold-cli", "--all-features"];
 
 /// Cargo arguments for the crates whose tests compile for Windows. The others need Unix servers.
-pub const TEST_CRATES: [&str; 4] =
-    ["-pleasehold-core", "-pleasehold", "-pleasehold-cli", "--all-features"];
+pub const TEST_CRATES: [&str; 4] = [
+    "-pleasehold-core",
+    "-pleasehold",
+    "-pleasehold-cli",
+    "--all-features",
+];
 
 const ZIG_PACKAGES: &str = include_str!("../requirements.txt");
 
@@ -26,7 +30,11 @@ const STD_SRC: &str = "lib/rustlib/src/rust/library";
 /// Fails if the tools cannot be installed or started.
 pub fn check_for_macos(root: &Path) -> io::Result<bool> {
     let mut check = cargo(root, "check", "aarch64-apple-darwin")?;
-    Ok(check.args(TEST_CRATES).args(["-pxtask", "--all-targets"]).status()?.success())
+    Ok(check
+        .args(TEST_CRATES)
+        .args(["-pxtask", "--all-targets"])
+        .status()?
+        .success())
 }
 
 /// Runs Clippy for Windows on the library, the CLI and their tests.
@@ -35,7 +43,11 @@ pub fn check_for_macos(root: &Path) -> io::Result<bool> {
 /// Fails if the tools cannot be installed or started.
 pub fn lint_for_windows(root: &Path) -> io::Result<bool> {
     let mut clippy = cargo(root, "clippy", WINDOWS_TARGET)?;
-    Ok(clippy.args(TEST_CRATES).args(["--all-targets", "--", "-D", "warnings"]).status()?.success())
+    Ok(clippy
+        .args(TEST_CRATES)
+        .args(["--all-targets", "--", "-D", "warnings"])
+        .status()?
+        .success())
 }
 
 /// Returns a Cargo command for `target`, which may have a glibc version as a suffix.
@@ -45,7 +57,9 @@ pub fn lint_for_windows(root: &Path) -> io::Result<bool> {
 pub fn cargo(root: &Path, subcommand: &str, target: &str) -> io::Result<Command> {
     let tools = python::install(root, "zig", ZIG_PACKAGES)?;
     let mut command = Command::new(tools.join("cargo-zigbuild"));
-    command.args([subcommand, "--locked", "--target", target]).current_dir(root);
+    command
+        .args([subcommand, "--locked", "--target", target])
+        .current_dir(root);
     let inherited = env::var_os("PATH").unwrap_or_default();
     let path = std::iter::once(tools).chain(env::split_paths(&inherited));
     command.env("PATH", env::join_paths(path).map_err(io::Error::other)?);
@@ -53,12 +67,17 @@ pub fn cargo(root: &Path, subcommand: &str, target: &str) -> io::Result<Command>
     let target = target.split('.').next().unwrap_or(target);
     if let Some(source) = std_source(root, target)? {
         // Both the option and the variable are unstable Cargo features.
-        command.args(["-Z", "build-std=std,panic_unwind"]).env("RUSTC_BOOTSTRAP", "1");
+        command
+            .args(["-Z", "build-std=std,panic_unwind"])
+            .env("RUSTC_BOOTSTRAP", "1");
         command.env("__CARGO_TESTS_ONLY_SRC_ROOT", source);
         if target.ends_with("musl") {
             // Zig also provides the C startup files, which the toolchain lacks.
             let name = target.replace('-', "_").to_uppercase();
-            command.env(format!("CARGO_TARGET_{name}_RUSTFLAGS"), "-C link-self-contained=no");
+            command.env(
+                format!("CARGO_TARGET_{name}_RUSTFLAGS"),
+                "-C link-self-contained=no",
+            );
         }
     }
     Ok(command)
@@ -67,19 +86,26 @@ pub fn cargo(root: &Path, subcommand: &str, target: &str) -> io::Result<Command>
 /// Returns the source from which Cargo must build the standard library for `target`, or `None` if
 /// the toolchain has a prebuilt one, possibly after `rustup target add`.
 fn std_source(root: &Path, target: &str) -> io::Result<Option<PathBuf>> {
-    let sysroot = PathBuf::from(stdout_of(Command::new("rustc").args(["--print", "sysroot"]))?);
+    let sysroot = PathBuf::from(stdout_of(
+        Command::new("rustc").args(["--print", "sysroot"]),
+    )?);
     if sysroot.join("lib/rustlib").join(target).is_dir() {
         return Ok(None);
     }
     let version = stdout_of(Command::new("rustc").arg("--version"))?;
     let version = version.split(' ').nth(1).unwrap_or_default();
     let downloaded = tree::target(root).join(format!("rust-src-{version}"));
-    if let Some(dir) = [&sysroot, &downloaded].into_iter().find(|it| it.join(STD_SRC).is_dir()) {
+    if let Some(dir) = [&sysroot, &downloaded]
+        .into_iter()
+        .find(|it| it.join(STD_SRC).is_dir())
+    {
         return Ok(Some(dir.join(STD_SRC)));
     }
     // The other tools also come from conda-forge, so no additional registry is needed.
     let mut create = Command::new("micromamba");
-    create.args(["create", "--yes", "--quiet", "--no-deps", "--prefix"]).arg(&downloaded);
+    create
+        .args(["create", "--yes", "--quiet", "--no-deps", "--prefix"])
+        .arg(&downloaded);
     if must_run(create.args(["--channel", "conda-forge", &format!("rust-src={version}")])).is_ok() {
         return Ok(Some(downloaded.join(STD_SRC)));
     }
@@ -100,5 +126,7 @@ pub fn zig_dir(root: &Path) -> io::Result<PathBuf> {
 }
 
 fn stdout_of(command: &mut Command) -> io::Result<String> {
-    Ok(String::from_utf8_lossy(&command.output()?.stdout).trim().to_owned())
+    Ok(String::from_utf8_lossy(&command.output()?.stdout)
+        .trim()
+        .to_owned())
 }

@@ -20,10 +20,16 @@ pub fn check_types(root: &Path) -> io::Result<bool> {
     if !fs::read_to_string(&stamp).is_ok_and(|text| text == TSC_PACKAGE) {
         fs::create_dir_all(&folder)?;
         let mut install = Command::new("npm");
-        install.args(["install", "--silent", "--no-audit", "--no-fund", "--prefix"]).arg(&folder);
+        install
+            .args(["install", "--silent", "--no-audit", "--no-fund", "--prefix"])
+            .arg(&folder);
         must_run(install.arg(TSC_PACKAGE))?;
         fs::write(&stamp, TSC_PACKAGE)?;
     }
     let mut compiler = Command::new(folder.join("node_modules/.bin/tsc"));
-    Ok(compiler.arg("--project").arg(root.join(DASHBOARD_DIR)).status()?.success())
+    Ok(compiler
+        .arg("--project")
+        .arg(root.join(DASHBOARD_DIR))
+        .status()?
+        .success())
 }

@@ -36,15 +36,28 @@ pub struct Check {
 /// # Errors
 /// Fails on an I/O error, or if the CLI does not build.
 pub fn run(root: &Path) -> io::Result<bool> {
-    let tmp_dir = tempfile::Builder::new().prefix("leasehold-docs-").tempdir()?;
-    processes::must_run(Command::new(processes::cargo()).arg("build").current_dir(root))?;
+    let tmp_dir = tempfile::Builder::new()
+        .prefix("leasehold-docs-")
+        .tempdir()?;
+    processes::must_run(
+        Command::new(processes::cargo())
+            .arg("build")
+            .current_dir(root),
+    )?;
     let mut checks = Vec::new();
     for blocks in [Blocks::WithoutCargo, Blocks::WithCargo] {
         checks.extend(check(root, tmp_dir.path(), blocks, true)?.checks);
     }
-    let failed: Vec<&Check> = checks.iter().filter(|check| check.failure.is_some()).collect();
+    let failed: Vec<&Check> = checks
+        .iter()
+        .filter(|check| check.failure.is_some())
+        .collect();
     for check in &failed {
-        println!("{}: {}", check.name, check.failure.as_deref().unwrap_or_default());
+        println!(
+            "{}: {}",
+            check.name,
+            check.failure.as_deref().unwrap_or_default()
+        );
     }
     println!("docs: {} checks, {} failed", checks.len(), failed.len());
     Ok(failed.is_empty())
@@ -84,12 +97,17 @@ pub fn check(
     }
 
     for file in files.iter().filter(|file| file.ends_with(".md")) {
-        for block in blocks(&file.text).iter().filter(|block| block.uses_cargo() == with_cargo) {
+        for block in blocks(&file.text)
+            .iter()
+            .filter(|block| block.uses_cargo() == with_cargo)
+        {
             if block.redis_count > 0 && !has_redis {
                 results.skipped += block.commands.len() as u64;
                 continue;
             }
-            results.checks.extend(run_block(root, tmp_dir, &file.path, block)?);
+            results
+                .checks
+                .extend(run_block(root, tmp_dir, &file.path, block)?);
         }
     }
     Ok(results)
@@ -100,7 +118,10 @@ fn check_references(root: &Path, files: &[TextFile]) -> Vec<Check> {
     for file in files.iter().filter(|file| file.ends_with(".md")) {
         let broken = broken_links(root, file);
         let failure = (!broken.is_empty()).then(|| format!("not found: {}", broken.join(", ")));
-        checks.push(Check { name: format!("links of {}", file.path), failure });
+        checks.push(Check {
+            name: format!("links of {}", file.path),
+            failure,
+        });
         let named = named_tests(&file.text);
         if !named.is_empty() {
             let missing: Vec<String> = named
@@ -110,7 +131,10 @@ fn check_references(root: &Path, files: &[TextFile]) -> Vec<Check> {
                 .collect();
             let failure =
                 (!missing.is_empty()).then(|| format!("no such test: {}", missing.join(", ")));
-            checks.push(Check { name: format!("tests named in {}", file.path), failure });
+            checks.push(Check {
+                name: format!("tests named in {}", file.path),
+                failure,
+            });
         }
     }
     checks
@@ -118,24 +142,40 @@ fn check_references(root: &Path, files: &[TextFile]) -> Vec<Check> {
 
 /// Checks that `DESIGN.md` mentions every external dependency of the workspace.
 fn check_dependencies(files: &[TextFile]) -> Option<Check> {
-    let text =
-        |path: &str| files.iter().find(|file| file.path == path).map(|file| file.text.as_str());
+    let text = |path: &str| {
+        files
+            .iter()
+            .find(|file| file.path == path)
+            .map(|file| file.text.as_str())
+    };
     let manifest = text("Cargo.toml")?;
     let design = text("DESIGN.md")?;
-    let lines = manifest.lines().skip_while(|line| *line != "[workspace.dependencies]").skip(1);
-    let lines = lines.take_while(|line| !line.starts_with('[')).filter(|line| line.contains(" = "));
+    let lines = manifest
+        .lines()
+        .skip_while(|line| *line != "[workspace.dependencies]")
+        .skip(1);
+    let lines = lines
+        .take_while(|line| !line.starts_with('['))
+        .filter(|line| line.contains(" = "));
     let names = lines
         .filter_map(|line| line.split(['.', ' ']).next())
         .filter(|name| !name.starts_with(['#', '"']));
     let is_ours = |name: &&str| name.starts_with("leasehold");
-    let missing: Vec<&str> =
-        names.filter(|name| !is_ours(name) && !design.contains(&format!("`{name}`"))).collect();
+    let missing: Vec<&str> = names
+        .filter(|name| !is_ours(name) && !design.contains(&format!("`{name}`")))
+        .collect();
     let failure = (!missing.is_empty()).then(|| format!("not explained: {}", missing.join(", ")));
-    Some(Check { name: "dependencies in DESIGN.md".into(), failure })
+    Some(Check {
+        name: "dependencies in DESIGN.md".into(),
+        failure,
+    })
 }
 
 fn broken_links(root: &Path, file: &TextFile) -> Vec<String> {
-    let folder = Path::new(&file.path).parent().unwrap_or(Path::new("")).to_path_buf();
+    let folder = Path::new(&file.path)
+        .parent()
+        .unwrap_or(Path::new(""))
+        .to_path_buf();
     let is_relative = |target: &String| {
         !target.contains("://") && !target.starts_with('#') && !target.starts_with("mailto:")
     };
@@ -143,7 +183,11 @@ fn broken_links(root: &Path, file: &TextFile) -> Vec<String> {
         let path = target.split('#').next().unwrap_or_default();
         !normalize(&root.join(&folder).join(path)).exists()
     };
-    link_targets(&file.text).into_iter().filter(is_relative).filter(is_broken).collect()
+    link_targets(&file.text)
+        .into_iter()
+        .filter(is_relative)
+        .filter(is_broken)
+        .collect()
 }
 
 /// Returns the target of each Markdown link outside of code.
@@ -183,7 +227,9 @@ fn normalize(path: &Path) -> PathBuf {
 fn named_tests(text: &str) -> BTreeSet<(String, String)> {
     let is_name = |name: &str| {
         !name.is_empty()
-            && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
+            && name
+                .chars()
+                .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
     };
     let spans = text
         .lines()
@@ -193,7 +239,9 @@ fn named_tests(text: &str) -> BTreeSet<(String, String)> {
     // A test name has at least three words, unlike a path such as `std::time`.
     let named = pairs
         .filter(|(stem, test)| is_name(stem) && is_name(test) && test.matches('_').count() >= 2);
-    named.map(|(stem, test)| (stem.to_string(), test.to_string())).collect()
+    named
+        .map(|(stem, test)| (stem.to_string(), test.to_string()))
+        .collect()
 }
 
 /// Returns true if the module `stem` contains the word `test`, since a macro may define the test.
@@ -201,9 +249,12 @@ fn has_test(files: &[TextFile], stem: &str, test: &str) -> bool {
     let in_module =
         |path: &str| path.ends_with(&format!("/{stem}.rs")) || path.contains(&format!("/{stem}/"));
     let mentions = |text: &str| {
-        text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word == test)
+        text.split(|c: char| !c.is_alphanumeric() && c != '_')
+            .any(|word| word == test)
     };
-    files.iter().any(|file| file.ends_with(".rs") && in_module(&file.path) && mentions(&file.text))
+    files
+        .iter()
+        .any(|file| file.ends_with(".rs") && in_module(&file.path) && mentions(&file.text))
 }
 
 /// A Markdown code block whose commands start with `$ `.
@@ -218,7 +269,9 @@ struct Block {
 
 impl Block {
     fn uses_cargo(&self) -> bool {
-        self.commands.iter().any(|(command, _)| command.starts_with("cargo "))
+        self.commands
+            .iter()
+            .any(|(command, _)| command.starts_with("cargo "))
     }
 }
 
@@ -235,7 +288,11 @@ fn blocks(text: &str) -> Vec<Block> {
                     WITH_REDLOCK => 3,
                     _ => 0,
                 };
-                current = Some(Block { line: i + 2, redis_count, commands: Vec::new() });
+                current = Some(Block {
+                    line: i + 2,
+                    redis_count,
+                    commands: Vec::new(),
+                });
             }
             None => {}
             Some(_) if line.trim() == "```" => found.extend(current.take()),
@@ -261,11 +318,15 @@ fn blocks(text: &str) -> Vec<Block> {
 fn run_block(root: &Path, tmp_dir: &Path, document: &str, block: &Block) -> io::Result<Vec<Check>> {
     let home = tmp_dir.join("home");
     std::fs::create_dir_all(&home)?;
-    let servers = (0..block.redis_count).map(|_| RedisServer::start()).collect::<Vec<_>>();
+    let servers = (0..block.redis_count)
+        .map(|_| RedisServer::start())
+        .collect::<Vec<_>>();
     let mut checks = Vec::new();
     for (i, (line, output)) in block.commands.iter().enumerate() {
         let mut command = Command::new("bash");
-        command.args(["-c", &format!("{{ {line}\n}} 2>&1")]).current_dir(root);
+        command
+            .args(["-c", &format!("{{ {line}\n}} 2>&1")])
+            .current_dir(root);
         for (name, value) in toolchain_homes() {
             command.env(name, value);
         }
@@ -278,45 +339,68 @@ fn run_block(root: &Path, tmp_dir: &Path, document: &str, block: &Block) -> io::
         ] {
             command.env_remove(name);
         }
-        command.env("HOME", &home).env("TMPDIR", tmp_dir).env("PATH", path_with_cli(root)?);
+        command
+            .env("HOME", &home)
+            .env("TMPDIR", tmp_dir)
+            .env("PATH", path_with_cli(root)?);
         processes::isolate_build_output(&mut command, &tree::target(root));
         match &servers[..] {
             [] => {}
             [server] => drop(command.env("LEASEHOLD_URL", server.url())),
             servers => {
-                let hosts: Vec<String> =
-                    servers.iter().map(|server| format!("127.0.0.1:{}", server.port())).collect();
+                let hosts: Vec<String> = servers
+                    .iter()
+                    .map(|server| format!("127.0.0.1:{}", server.port()))
+                    .collect();
                 command.env("LEASEHOLD_URL", format!("redlock://{}", hosts.join(",")));
                 for (server, number) in servers.iter().zip(1..) {
                     command.env(format!("SERVER_{number}"), server.url());
                 }
             }
         }
-        let timeout = if block.uses_cargo() { BUILD_TIMEOUT } else { COMMAND_TIMEOUT };
+        let timeout = if block.uses_cargo() {
+            BUILD_TIMEOUT
+        } else {
+            COMMAND_TIMEOUT
+        };
         let (outcome, leaked) = processes::run(&mut command, timeout, tmp_dir)?;
-        let missing_line = output
-            .iter()
-            .find(|expected| !outcome.stdout.iter().any(|line| line_matches(line, expected)));
+        let missing_line = output.iter().find(|expected| {
+            !outcome
+                .stdout
+                .iter()
+                .any(|line| line_matches(line, expected))
+        });
         let failure = if !outcome.success() {
             Some(format!(
                 "failed with {}",
-                outcome.status.map_or("a timeout".into(), |status| status.to_string())
+                outcome
+                    .status
+                    .map_or("a timeout".into(), |status| status.to_string())
             ))
         } else if let Some(process) = leaked.first() {
-            Some(format!("left process {} running: {}", process.pid, process.command))
+            Some(format!(
+                "left process {} running: {}",
+                process.pid, process.command
+            ))
         } else {
             missing_line.map(|line| format!("did not print {line:?}"))
         };
         let failure = failure.map(|failure| failure + &outcome.tail());
-        checks.push(Check { name: format!("{document}:{}: `{line}`", block.line + i), failure });
+        checks.push(Check {
+            name: format!("{document}:{}: `{line}`", block.line + i),
+            failure,
+        });
     }
     Ok(checks)
 }
 
 /// Returns true if `line` matches `expected`, in which `…` is a wildcard.
 fn line_matches(line: &str, expected: &str) -> bool {
-    let Some((start, end)) = expected.split_once('…') else { return line == expected };
-    line.strip_prefix(start).is_some_and(|rest| rest.ends_with(end))
+    let Some((start, end)) = expected.split_once('…') else {
+        return line == expected;
+    };
+    line.strip_prefix(start)
+        .is_some_and(|rest| rest.ends_with(end))
 }
 
 fn path_with_cli(root: &Path) -> io::Result<OsString> {
@@ -328,11 +412,19 @@ fn path_with_cli(root: &Path) -> io::Result<OsString> {
 
 /// Returns Cargo's and rustup's directories, which must not follow the commands' different `HOME`.
 pub fn toolchain_homes() -> Vec<(&'static str, PathBuf)> {
-    let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
+    let home = std::env::var_os("HOME")
+        .map(PathBuf::from)
+        .unwrap_or_default();
     let resolve = |name, folder| {
-        (name, std::env::var_os(name).map_or_else(|| home.join(folder), PathBuf::from))
+        (
+            name,
+            std::env::var_os(name).map_or_else(|| home.join(folder), PathBuf::from),
+        )
     };
-    vec![resolve("CARGO_HOME", ".cargo"), resolve("RUSTUP_HOME", ".rustup")]
+    vec![
+        resolve("CARGO_HOME", ".cargo"),
+        resolve("RUSTUP_HOME", ".rustup"),
+    ]
 }
 
 #[cfg(test)]
@@ -356,7 +448,10 @@ mod tests {
         std::fs::write(dir.path().join("a.md"), "").unwrap();
         let text = "[a](../a.md#x) [web](https://e.org/x) [b](b.md) [c](#here) `[d](d.md)`\n```\n[e](e.md)\n```\n";
 
-        assert_eq!(broken_links(dir.path(), &TextFile::new("docs/x.md", text)), ["b.md"]);
+        assert_eq!(
+            broken_links(dir.path(), &TextFile::new("docs/x.md", text)),
+            ["b.md"]
+        );
     }
 
     #[test]
@@ -368,7 +463,10 @@ mod tests {
         );
 
         let checks = check_references(Path::new("/"), &[tests, page]);
-        assert_eq!(checks[1].failure.as_deref(), Some("no such test: faults::a_crash_frees_it"));
+        assert_eq!(
+            checks[1].failure.as_deref(),
+            Some("no such test: faults::a_crash_frees_it")
+        );
     }
 
     #[test]
@@ -382,7 +480,10 @@ mod tests {
             .unwrap()
         };
 
-        assert_eq!(check("| `serde` | for |\n").failure.as_deref(), Some("not explained: clap"));
+        assert_eq!(
+            check("| `serde` | for |\n").failure.as_deref(),
+            Some("not explained: clap")
+        );
         assert_eq!(check("`serde`, `clap`").failure, None);
     }
 
@@ -390,9 +491,18 @@ mod tests {
     fn blocks_are_parsed_and_no_run_blocks_are_skipped() {
         let text = "```console\n$ echo a\na\n$ true\n```\n<!-- no-run -->\n\n```sh\n$ false\n```\n```rust\n$ x\n```\n";
 
-        let expected =
-            vec![("echo a".to_string(), vec!["a".to_string()]), ("true".to_string(), Vec::new())];
-        assert_eq!(blocks(text), [Block { line: 2, redis_count: 0, commands: expected }]);
+        let expected = vec![
+            ("echo a".to_string(), vec!["a".to_string()]),
+            ("true".to_string(), Vec::new()),
+        ];
+        assert_eq!(
+            blocks(text),
+            [Block {
+                line: 2,
+                redis_count: 0,
+                commands: expected
+            }]
+        );
     }
 
     #[test]
@@ -403,7 +513,10 @@ mod tests {
 
         for block in blocks(text) {
             assert_eq!(
-                run_block(dir.path(), dir.path(), "x.md", &block).unwrap().remove(0).failure,
+                run_block(dir.path(), dir.path(), "x.md", &block)
+                    .unwrap()
+                    .remove(0)
+                    .failure,
                 None
             );
         }
@@ -413,7 +526,10 @@ mod tests {
     fn failed_command_or_wrong_output_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let run = |text: &str| {
-            run_block(dir.path(), dir.path(), "x.md", &blocks(text)[0]).unwrap().remove(0).failure
+            run_block(dir.path(), dir.path(), "x.md", &blocks(text)[0])
+                .unwrap()
+                .remove(0)
+                .failure
         };
 
         assert_eq!(run("```sh\n$ echo a; echo b >&2\na\nb\n…\n```\n"), None);
@@ -422,8 +538,17 @@ mod tests {
             run("```sh\n$ echo one two three\none … four\n```\n").as_deref(),
             Some("did not print \"one … four\"\n    one two three")
         );
-        assert_eq!(run("```sh\n$ echo a\nb\n```\n").as_deref(), Some("did not print \"b\"\n    a"));
-        assert_eq!(run("```sh\n$ exit 3\n```\n").as_deref(), Some("failed with exit status: 3"));
-        assert_eq!(run("```sh\n$ test \"$HOME\" = \"$TMPDIR/home\"\n```\n"), None);
+        assert_eq!(
+            run("```sh\n$ echo a\nb\n```\n").as_deref(),
+            Some("did not print \"b\"\n    a")
+        );
+        assert_eq!(
+            run("```sh\n$ exit 3\n```\n").as_deref(),
+            Some("failed with exit status: 3")
+        );
+        assert_eq!(
+            run("```sh\n$ test \"$HOME\" = \"$TMPDIR/home\"\n```\n"),
+            None
+        );
     }
 }

@@ -43,7 +43,10 @@ impl Outcome {
     pub fn tail(&self) -> String {
         let last =
             [&self.stdout, &self.stderr].map(|lines| &lines[lines.len().saturating_sub(20)..]);
-        last.concat().iter().map(|line| format!("\n    {line}")).collect()
+        last.concat()
+            .iter()
+            .map(|line| format!("\n    {line}"))
+            .collect()
     }
 }
 
@@ -92,17 +95,27 @@ pub fn run_watched(
     let out = NamedTempFile::new()?;
     let err = NamedTempFile::new()?;
     let append = |file: &NamedTempFile| fs::File::options().append(true).open(file);
-    let mut child =
-        command.stdin(Stdio::null()).stdout(append(&out)?).stderr(append(&err)?).spawn()?;
+    let mut child = command
+        .stdin(Stdio::null())
+        .stdout(append(&out)?)
+        .stderr(append(&err)?)
+        .spawn()?;
 
     let started = Instant::now();
-    let mut follower = LineFollower { reader: BufReader::new(out.reopen()?), line: Vec::new() };
+    let mut follower = LineFollower {
+        reader: BufReader::new(out.reopen()?),
+        line: Vec::new(),
+    };
     let must_stop = || watch(&follower.new_lines()).is_break() || started.elapsed() > timeout;
     let status = wait(&mut child, must_stop)?;
 
     let leaked = kill_leaked(temp_dir);
     Ok((
-        Outcome { status, stdout: read_lines(out.path())?, stderr: read_lines(err.path())? },
+        Outcome {
+            status,
+            stdout: read_lines(out.path())?,
+            stderr: read_lines(err.path())?,
+        },
         leaked,
     ))
 }
@@ -114,13 +127,19 @@ pub fn clear_package_env(command: &mut Command) {
         let name = name.to_string_lossy();
         name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")
     };
-    for name in std::env::vars_os().map(|(name, _)| name).filter(is_package_var) {
+    for name in std::env::vars_os()
+        .map(|(name, _)| name)
+        .filter(is_package_var)
+    {
         command.env_remove(name);
     }
 }
 
 fn read_lines(file: &Path) -> io::Result<Vec<String>> {
-    Ok(String::from_utf8_lossy(&fs::read(file)?).split_terminator('\n').map(String::from).collect())
+    Ok(String::from_utf8_lossy(&fs::read(file)?)
+        .split_terminator('\n')
+        .map(String::from)
+        .collect())
 }
 
 /// Reads a file that is still being written.
@@ -169,7 +188,10 @@ pub fn cpu_time() -> Duration {
 fn parse_cpu_time(stat: &str) -> Duration {
     let after_name = stat.rsplit(')').next().unwrap_or_default();
     let ticks = after_name.split_whitespace().skip(11).take(4);
-    CLOCK_TICK_INTERVAL * ticks.filter_map(|field| field.parse::<u32>().ok()).sum::<u32>()
+    CLOCK_TICK_INTERVAL
+        * ticks
+            .filter_map(|field| field.parse::<u32>().ok())
+            .sum::<u32>()
 }
 
 /// Runs a command that must succeed.
@@ -229,10 +251,14 @@ fn kill(pid: i32) {
 ///
 /// A server may rewrite its command line, so checking only one of the three is not enough.
 fn find_by_dir(dir: &Path) -> Vec<LeakedProcess> {
-    let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
+    let Ok(entries) = fs::read_dir("/proc") else {
+        return Vec::new();
+    };
     let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<i32>().ok());
     let own_pid = i32::try_from(std::process::id()).unwrap_or(0);
-    pids.filter(|pid| *pid != own_pid).filter_map(|pid| match_process(pid, dir)).collect()
+    pids.filter(|pid| *pid != own_pid)
+        .filter_map(|pid| match_process(pid, dir))
+        .collect()
 }
 
 fn match_process(pid: i32, dir: &Path) -> Option<LeakedProcess> {
@@ -245,14 +271,19 @@ fn match_process(pid: i32, dir: &Path) -> Option<LeakedProcess> {
     let is_match = mentions(&cmdline)
         || mentions(&read("environ"))
         || mentions(cwd.as_os_str().as_encoded_bytes());
-    let command = String::from_utf8_lossy(&cmdline).replace('\0', " ").trim_end().to_string();
+    let command = String::from_utf8_lossy(&cmdline)
+        .replace('\0', " ")
+        .trim_end()
+        .to_string();
     is_match.then_some(LeakedProcess { pid, command })
 }
 
 /// Lets Cargo in `command` reuse the tests' build cache, but write its binaries elsewhere. They
 /// have different features, and would replace the binaries that tests are running.
 pub fn isolate_build_output(command: &mut Command, target: &Path) {
-    command.env("CARGO_BUILD_BUILD_DIR", target).env("CARGO_TARGET_DIR", target.join("aside"));
+    command
+        .env("CARGO_BUILD_BUILD_DIR", target)
+        .env("CARGO_TARGET_DIR", target.join("aside"));
 }
 
 /// Returns the path of the Cargo that runs xtask.
@@ -273,14 +304,20 @@ mod tests {
         run(&mut command, Duration::from_secs(300), dir.path()).unwrap();
 
         // The CPU limit counts timer ticks, so on a busy machine it stops the loop early.
-        assert!((0.3..1.7).contains(&cpu_time().as_secs_f64()), "{:?}", cpu_time());
+        assert!(
+            (0.3..1.7).contains(&cpu_time().as_secs_f64()),
+            "{:?}",
+            cpu_time()
+        );
     }
 
     #[test]
     fn leaked_process_is_reported_and_killed() {
         let dir = tempfile::tempdir().unwrap();
         let mut command = Command::new("sh");
-        command.args(["-c", "sleep 600 & echo started"]).env("TMPDIR", dir.path());
+        command
+            .args(["-c", "sleep 600 & echo started"])
+            .env("TMPDIR", dir.path());
 
         let (outcome, leaked) = run(&mut command, Duration::from_secs(60), dir.path()).unwrap();
         assert!(outcome.success());
@@ -300,7 +337,11 @@ mod tests {
     #[test]
     fn leaked_process_is_found_by_working_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let mut child = Command::new("sleep").arg("600").current_dir(dir.path()).spawn().unwrap();
+        let mut child = Command::new("sleep")
+            .arg("600")
+            .current_dir(dir.path())
+            .spawn()
+            .unwrap();
 
         let leaked = kill_leaked(dir.path());
         assert_eq!(leaked.len(), 1);
@@ -330,8 +371,12 @@ mod tests {
     fn clean_run_leaks_nothing() {
         let dir = tempfile::tempdir().unwrap();
 
-        let (outcome, leaked) =
-            run(&mut Command::new("true"), Duration::from_secs(60), dir.path()).unwrap();
+        let (outcome, leaked) = run(
+            &mut Command::new("true"),
+            Duration::from_secs(60),
+            dir.path(),
+        )
+        .unwrap();
         assert!(outcome.success());
         assert_eq!(leaked, Vec::new());
     }
@@ -344,7 +389,11 @@ mod tests {
         let mut seen = Vec::new();
         let watch = |lines: &[String]| {
             seen.extend_from_slice(lines);
-            if seen.len() < 2 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            if seen.len() < 2 {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
         };
 
         let (outcome, _) = run_watched(&mut command, Duration::MAX, dir.path(), watch).unwrap();

@@ -48,11 +48,20 @@ pub fn install(root: &Path, name: &str, packages: &str) -> io::Result<PathBuf> {
         return Ok(bin_dir);
     }
     println!("installing the packages of {}", folder.display());
-    must_run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&folder))?;
+    must_run(
+        Command::new("python3")
+            .args(["-m", "venv", "--clear"])
+            .arg(&folder),
+    )?;
     let pending = folder.join("wanted.txt");
     fs::write(&pending, packages)?;
     let mut pip = Command::new(bin_dir.join("pip"));
-    pip.args(["install", "--quiet", "--disable-pip-version-check", "--require-hashes"]);
+    pip.args([
+        "install",
+        "--quiet",
+        "--disable-pip-version-check",
+        "--require-hashes",
+    ]);
     must_run(pip.arg("--requirement").arg(&pending))?;
     fs::rename(pending, folder.join(STAMP_FILE))?;
     Ok(bin_dir)
@@ -68,17 +77,26 @@ fn is_installed(folder: &Path, packages: &str) -> bool {
 /// Fails if the tools cannot be installed or started.
 pub fn lint(root: &Path) -> io::Result<bool> {
     let bin_dir = dev_tools(root)?;
-    let folders = [".", "../crates/leasehold-bench/rivals", "../chaos", "../docs/build.py"];
+    let folders = [
+        ".",
+        "../crates/leasehold-bench/rivals",
+        "../chaos",
+        "../docs/build.py",
+    ];
     let options = ["--no-cache", "--config", "python/pyproject.toml"];
     let mut passed = true;
     for subcommand in [&["format", "--check"][..], &["check"]] {
         let mut ruff = Command::new(bin_dir.join("ruff"));
-        ruff.args(subcommand).args(options).args(folders).current_dir(root.join("clients"));
+        ruff.args(subcommand)
+            .args(options)
+            .args(folders)
+            .current_dir(root.join("clients"));
         passed &= ruff.status()?.success();
     }
     for folder in [PACKAGE_DIR, "clients/windows"] {
         let mut mypy = Command::new(bin_dir.join("mypy"));
-        mypy.arg("--cache-dir").arg(tree::target(root).join("mypy").join(folder));
+        mypy.arg("--cache-dir")
+            .arg(tree::target(root).join("mypy").join(folder));
         passed &= mypy.current_dir(root.join(folder)).status()?.success();
     }
     Ok(passed)
@@ -98,7 +116,9 @@ pub fn build_wheel(root: &Path) -> io::Result<bool> {
     let binary = target.join(&triple).join("dist/leasehold");
     let glibc = newest_glibc(&fs::read(&binary)?);
     if glibc > MIN_GLIBC_MINOR {
-        return Err(io::Error::other(format!("the binary requires glibc 2.{glibc}")));
+        return Err(io::Error::other(format!(
+            "the binary requires glibc 2.{glibc}"
+        )));
     }
     let platform = format!("manylinux_2_{MIN_GLIBC_MINOR}_{arch}.manylinux2014_{arch}");
     pack(root, &binary, &platform, &target.join("wheel"))?;
@@ -111,17 +131,30 @@ pub fn build_wheel(root: &Path) -> io::Result<bool> {
 /// Fails if the tools cannot be installed, or Hatchling fails.
 pub fn pack(root: &Path, binary: &Path, platform: &str, folder: &Path) -> io::Result<()> {
     let mut pack = Command::new(dev_tools(root)?.join("python"));
-    pack.args(["-m", "hatchling", "build", "--target", "wheel", "--directory"]).arg(folder);
-    pack.env("LEASEHOLD_WHEEL_PROGRAM", binary).env("LEASEHOLD_WHEEL_PLATFORM", platform);
+    pack.args([
+        "-m",
+        "hatchling",
+        "build",
+        "--target",
+        "wheel",
+        "--directory",
+    ])
+    .arg(folder);
+    pack.env("LEASEHOLD_WHEEL_PROGRAM", binary)
+        .env("LEASEHOLD_WHEEL_PLATFORM", platform);
     must_run(pack.current_dir(root.join(PACKAGE_DIR)))
 }
 
 /// Returns the highest minor version among the binary's symbol versions, such as `GLIBC_2.17`.
 fn newest_glibc(binary: &[u8]) -> u32 {
     let prefix = b"GLIBC_2.";
-    let versions = binary.windows(prefix.len() + 2).filter(|text| text.starts_with(prefix));
+    let versions = binary
+        .windows(prefix.len() + 2)
+        .filter(|text| text.starts_with(prefix));
     let minor = |text: &[u8]| {
-        let digits = text[prefix.len()..].iter().take_while(|byte| byte.is_ascii_digit());
+        let digits = text[prefix.len()..]
+            .iter()
+            .take_while(|byte| byte.is_ascii_digit());
         digits.fold(0, |number, digit| number * 10 + u32::from(digit - b'0'))
     };
     versions.map(minor).max().unwrap_or(0)
@@ -133,7 +166,10 @@ mod tests {
 
     #[test]
     fn newest_glibc_version_is_found() {
-        assert_eq!(newest_glibc(b"\0GLIBC_2.2.5\0GLIBC_2.17\0GLIBC_2.9\0GLIBC_PRIVATE\0"), 17);
+        assert_eq!(
+            newest_glibc(b"\0GLIBC_2.2.5\0GLIBC_2.17\0GLIBC_2.9\0GLIBC_PRIVATE\0"),
+            17
+        );
         assert_eq!(newest_glibc(b"static"), 0);
     }
 }

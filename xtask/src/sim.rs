@@ -20,6 +20,17 @@ pub struct SimOptions {
 /// Fails if Cargo cannot be started.
 pub fn run(root: &Path, options: &SimOptions) -> io::Result<bool> {
     let mut command = Command::new(cargo());
-    command.args(["run", "--profile", "sim", "--package", "leasehold-sim", "--"]);
-    Ok(command.args(&options.arguments).current_dir(root).status()?.success())
+    command.args([
+        "run",
+        "--profile",
+        "sim",
+        "--package",
+        "leasehold-sim",
+        "--",
+    ]);
+    Ok(command
+        .args(&options.arguments)
+        .current_dir(root)
+        .status()?
+        .success())
 }

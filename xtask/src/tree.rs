@@ -22,7 +22,10 @@ pub struct TextFile {
 
 impl TextFile {
     pub fn new(path: impl Into<String>, text: impl Into<String>) -> TextFile {
-        TextFile { path: path.into(), text: text.into() }
+        TextFile {
+            path: path.into(),
+            text: text.into(),
+        }
     }
 
     pub fn ends_with(&self, suffix: &str) -> bool {
@@ -35,7 +38,10 @@ pub fn root() -> PathBuf {
     // Cargo sets this when it runs a binary or a test. The compile-time path is only a fallback.
     let manifest = std::env::var_os("CARGO_MANIFEST_DIR")
         .map_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")), PathBuf::from);
-    manifest.parent().expect("xtask is inside the workspace").to_path_buf()
+    manifest
+        .parent()
+        .expect("xtask is inside the workspace")
+        .to_path_buf()
 }
 
 /// Returns Cargo's target directory.
@@ -63,7 +69,11 @@ pub fn text_files(root: &Path) -> std::io::Result<Vec<TextFile>> {
         };
         for entry in entries {
             let path = entry?.path();
-            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            let name = path
+                .file_name()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .into_owned();
             // Skip symlinks to directories, whose files are found at their real location.
             if IGNORED_DIRS.contains(&name.as_str()) || (path.is_symlink() && path.is_dir()) {
                 continue;
@@ -81,7 +91,10 @@ pub fn text_files(root: &Path) -> std::io::Result<Vec<TextFile>> {
 
 fn relative_path(root: &Path, path: &Path) -> String {
     let path = path.strip_prefix(root).unwrap_or(path);
-    path.components().map(|part| part.as_os_str().to_string_lossy()).collect::<Vec<_>>().join("/")
+    path.components()
+        .map(|part| part.as_os_str().to_string_lossy())
+        .collect::<Vec<_>>()
+        .join("/")
 }
 
 #[cfg(test)]

@@ -7,8 +7,11 @@ use std::time::{Duration, Instant};
 
 #[tokio::main]
 async fn main() {
-    let [url, kind, seconds]: [String; 3] =
-        std::env::args().skip(1).collect::<Vec<_>>().try_into().expect("URL KIND SECONDS");
+    let [url, kind, seconds]: [String; 3] = std::env::args()
+        .skip(1)
+        .collect::<Vec<_>>()
+        .try_into()
+        .expect("URL KIND SECONDS");
     let client = Client::connect(&url).await.expect("failed to connect");
     let rw_lock = client.rw_lock("read-write").expect("the name is valid");
     let locks = match &*kind {
@@ -17,7 +20,11 @@ async fn main() {
         _ => [vec![rw_lock.write()], vec![rw_lock.read(); 9]].concat(),
     };
     run(&locks, Duration::from_secs(2)).await;
-    run(&locks, Duration::from_secs_f64(seconds.parse().expect("seconds"))).await;
+    run(
+        &locks,
+        Duration::from_secs_f64(seconds.parse().expect("seconds")),
+    )
+    .await;
 }
 
 /// Each task cycles through `locks`.
@@ -47,5 +54,8 @@ async fn run(locks: &[Mutex], duration: Duration) {
     }
     waits.sort();
     let p99 = waits[waits.len() * 99 / 100].as_secs_f64() * 1e3;
-    println!("{:.0} {p99:.1}", waits.len() as f64 / duration.as_secs_f64());
+    println!(
+        "{:.0} {p99:.1}",
+        waits.len() as f64 / duration.as_secs_f64()
+    );
 }

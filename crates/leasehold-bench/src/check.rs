@@ -31,7 +31,13 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     fn hold(start: u64, end: u64, token: u64) -> Record {
-        Record { task: 0, queued: 0, start, end, token }
+        Record {
+            task: 0,
+            queued: 0,
+            start,
+            end,
+            token,
+        }
     }
 
     #[test]
@@ -43,7 +49,10 @@ mod tests {
     #[test]
     fn overlap_with_any_earlier_hold_is_detected() {
         assert_eq!(find_violations(&[hold(1, 3, 1), hold(2, 4, 2)]).len(), 1);
-        assert_eq!(find_violations(&[hold(1, 9, 1), hold(2, 3, 2), hold(8, 9, 3)]).len(), 2);
+        assert_eq!(
+            find_violations(&[hold(1, 9, 1), hold(2, 3, 2), hold(8, 9, 3)]).len(),
+            2
+        );
     }
 
     #[test]
@@ -71,8 +80,10 @@ mod tests {
                 holds
             };
             let threads: Vec<_> = (0..3).map(|_| std::thread::spawn(work.clone())).collect();
-            let mut holds: Vec<Record> =
-                threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect();
+            let mut holds: Vec<Record> = threads
+                .into_iter()
+                .flat_map(|thread| thread.join().unwrap())
+                .collect();
             holds.sort_by_key(|hold| hold.start);
             find_violations(&holds)
         };

@@ -103,7 +103,10 @@ fn uncontended(placement: Placement, tasks: usize, quick: bool) -> Group {
     Group {
         name: format!("uncontended/{placement}/{tasks}-tasks"),
         metric: Metric::Cycles,
-        workload: Workload { one_key: false, ..workload(placement, tasks, duration) },
+        workload: Workload {
+            one_key: false,
+            ..workload(placement, tasks, duration)
+        },
         contenders: vec![Kind::Bare, Kind::Ours, Kind::Rslock, Kind::Raw],
         rounds,
     }
@@ -114,7 +117,10 @@ fn with_metrics(tasks: usize, quick: bool) -> Group {
     Group {
         name: format!("observed/cross/{tasks}-tasks"),
         metric: Metric::Cycles,
-        workload: Workload { one_key: false, ..workload(Cross, tasks, duration) },
+        workload: Workload {
+            one_key: false,
+            ..workload(Cross, tasks, duration)
+        },
         contenders: vec![Kind::Ours, Kind::OursWithMetrics],
         rounds,
     }
@@ -131,7 +137,13 @@ fn one_key(tasks: usize, quick: bool) -> Group {
     }
     let name = format!("one-key/cross/{tasks}-tasks");
     let workload = workload(Cross, tasks, duration);
-    Group { name, metric: Metric::HandOffs, workload, contenders, rounds: 1 }
+    Group {
+        name,
+        metric: Metric::HandOffs,
+        workload,
+        contenders,
+        rounds: 1,
+    }
 }
 
 fn multi_process(quick: bool) -> Group {
@@ -143,7 +155,10 @@ fn multi_process(quick: bool) -> Group {
     Group {
         name: "one-key/cross/4x16-tasks".into(),
         metric: Metric::HandOffs,
-        workload: Workload { processes: 4, ..workload(Cross, 16, duration) },
+        workload: Workload {
+            processes: 4,
+            ..workload(Cross, 16, duration)
+        },
         contenders,
         rounds: 1,
     }
@@ -159,7 +174,11 @@ fn latency(placement: Placement, quick: bool) -> Group {
     Group {
         name: format!("latency/{placement}/2x1-tasks"),
         metric: Metric::Latency,
-        workload: Workload { processes: 2, hold, ..workload(placement, 1, duration) },
+        workload: Workload {
+            processes: 2,
+            hold,
+            ..workload(placement, 1, duration)
+        },
         contenders,
         rounds: 1,
     }
@@ -175,8 +194,18 @@ pub struct GroupRuns {
 impl GroupRuns {
     /// Returns the metric of each repetition of `kind`.
     pub fn values(&self, kind: Kind, metric: impl Fn(&Outcome) -> f64) -> Vec<f64> {
-        let repeats = if kind == self.group.baseline() { self.repeats() } else { usize::MAX };
-        self.outcomes.get(&kind).into_iter().flatten().take(repeats).map(metric).collect()
+        let repeats = if kind == self.group.baseline() {
+            self.repeats()
+        } else {
+            usize::MAX
+        };
+        self.outcomes
+            .get(&kind)
+            .into_iter()
+            .flatten()
+            .take(repeats)
+            .map(metric)
+            .collect()
     }
 
     /// Returns the ratio of each repetition of `kind` to the adjacent runs of `base`.
@@ -186,7 +215,13 @@ impl GroupRuns {
         base: Kind,
         metric: impl Fn(&Outcome) -> f64 + Copy,
     ) -> Vec<f64> {
-        let base: Vec<f64> = self.outcomes.get(&base).into_iter().flatten().map(metric).collect();
+        let base: Vec<f64> = self
+            .outcomes
+            .get(&base)
+            .into_iter()
+            .flatten()
+            .map(metric)
+            .collect();
         crate::stats::ratios(&self.values(kind, metric), &base)
     }
 
@@ -205,8 +240,14 @@ impl GroupRuns {
 
     /// Returns how often each contender ran, not counting the baseline's final run.
     pub fn repeats(&self) -> usize {
-        let others = self.outcomes.iter().filter(|(kind, _)| **kind != self.group.baseline());
-        others.map(|(_, outcomes)| outcomes.len()).max().unwrap_or(usize::MAX)
+        let others = self
+            .outcomes
+            .iter()
+            .filter(|(kind, _)| **kind != self.group.baseline());
+        others
+            .map(|(_, outcomes)| outcomes.len())
+            .max()
+            .unwrap_or(usize::MAX)
     }
 }
 
@@ -231,7 +272,10 @@ mod tests {
     #[test]
     fn single_task_groups_run_more_rounds() {
         let rounds = |name: &str| {
-            all(false).iter().find(|group| group.name == name).map(|group| group.rounds)
+            all(false)
+                .iter()
+                .find(|group| group.name == name)
+                .map(|group| group.rounds)
         };
         assert!(rounds("uncontended/same/1-tasks") > rounds("uncontended/same/64-tasks"));
         assert!(rounds("uncontended/cross/1-tasks") > rounds("uncontended/cross/64-tasks"));

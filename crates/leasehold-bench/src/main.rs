@@ -27,8 +27,12 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     let role = std::env::args().nth(1).unwrap_or_default();
     let result = match role.as_str() {
-        "worker" => read_spec().and_then(|spec| worker::run(&spec)).map(|()| true),
-        "step-worker" => read_spec().and_then(|spec| step_worker::run(&spec)).map(|()| true),
+        "worker" => read_spec()
+            .and_then(|spec| worker::run(&spec))
+            .map(|()| true),
+        "step-worker" => read_spec()
+            .and_then(|spec| step_worker::run(&spec))
+            .map(|()| true),
         _ => suite::run(&Options::parse()),
     };
     match result {

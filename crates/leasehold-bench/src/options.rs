@@ -38,6 +38,10 @@ impl Options {
 
     /// Returns true if `--only` selects the benchmark `name`.
     pub fn is_selected(&self, name: &str) -> bool {
-        self.only.is_empty() || self.only.iter().any(|pattern| name.contains(pattern.as_str()))
+        self.only.is_empty()
+            || self
+                .only
+                .iter()
+                .any(|pattern| name.contains(pattern.as_str()))
     }
 }

@@ -49,7 +49,10 @@ pub fn cpu_time(pid: u32) -> io::Result<u64> {
     let mut total = 0;
     for thread in thread_ids(pid)? {
         let schedstat = fs::read_to_string(format!("/proc/{pid}/task/{thread}/schedstat"))?;
-        let nanos = schedstat.split_whitespace().next().and_then(|text| text.parse::<u64>().ok());
+        let nanos = schedstat
+            .split_whitespace()
+            .next()
+            .and_then(|text| text.parse::<u64>().ok());
         total += nanos.ok_or_else(|| io::Error::other("unexpected format of schedstat"))?;
     }
     Ok(total)
@@ -57,5 +60,7 @@ pub fn cpu_time(pid: u32) -> io::Result<u64> {
 
 fn thread_ids(pid: u32) -> io::Result<Vec<i32>> {
     let entries = fs::read_dir(format!("/proc/{pid}/task"))?;
-    Ok(entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).collect())
+    Ok(entries
+        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+        .collect())
 }

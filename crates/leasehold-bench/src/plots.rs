@@ -32,12 +32,24 @@ fn colour(kind: Kind) -> RGBColor {
 pub fn draw(results: &Results, folder: &Path) -> Result<Vec<(String, String)>, Error> {
     std::fs::create_dir_all(folder)?;
     let groups_of = |metric: Metric| {
-        results.groups.iter().filter(move |runs| runs.group.metric == metric).collect::<Vec<_>>()
+        results
+            .groups
+            .iter()
+            .filter(move |runs| runs.group.metric == metric)
+            .collect::<Vec<_>>()
     };
     let mut plots = Vec::new();
     for (file, metric, title) in [
-        ("uncontended.svg", Metric::Cycles, "Uncontended cycles per second, × bare"),
-        ("hand-offs.svg", Metric::HandOffs, "Hand-offs per second of one lock, × the BLPOP floor"),
+        (
+            "uncontended.svg",
+            Metric::Cycles,
+            "Uncontended cycles per second, × bare",
+        ),
+        (
+            "hand-offs.svg",
+            Metric::HandOffs,
+            "Hand-offs per second of one lock, × the BLPOP floor",
+        ),
     ] {
         // The cost of metrics is only shown as a table: a few percent would be invisible in a plot.
         let groups: Vec<_> = groups_of(metric)
@@ -61,12 +73,16 @@ pub fn draw(results: &Results, folder: &Path) -> Result<Vec<(String, String)>, E
         draw_tails(
             &folder.join(&file),
             &title,
-            &contenders(&[runs]).into_iter().map(to_series).collect::<Vec<_>>(),
+            &contenders(&[runs])
+                .into_iter()
+                .map(to_series)
+                .collect::<Vec<_>>(),
         )?;
         plots.push((file, title));
     }
-    if let Some(runs) =
-        groups_of(Metric::HandOffs).into_iter().find(|runs| runs.group.workload.processes > 1)
+    if let Some(runs) = groups_of(Metric::HandOffs)
+        .into_iter()
+        .find(|runs| runs.group.workload.processes > 1)
     {
         let file = "waits.svg";
         let title = "How long 64 tasks in 4 processes wait for one busy lock";
@@ -75,8 +91,14 @@ pub fn draw(results: &Results, folder: &Path) -> Result<Vec<(String, String)>, E
             kind,
             values: runs.samples(kind, |outcome| &outcome.waits),
         };
-        let shown = README_LABELS.into_iter().filter(|(kind, _)| runs.outcomes.contains_key(kind));
-        draw_tails(&folder.join(file), title, &shown.map(to_series).collect::<Vec<_>>())?;
+        let shown = README_LABELS
+            .into_iter()
+            .filter(|(kind, _)| runs.outcomes.contains_key(kind));
+        draw_tails(
+            &folder.join(file),
+            title,
+            &shown.map(to_series).collect::<Vec<_>>(),
+        )?;
         plots.push((file.to_owned(), title.to_owned()));
     }
     Ok(plots)
@@ -108,7 +130,10 @@ fn new_plot<'a>(path: &'a Path, title: &str) -> Result<Area<'a>, Error> {
 fn legend(area: &Area<'_>, names: impl Iterator<Item = (Kind, &'static str)>) -> Result<(), Error> {
     for (index, (kind, name)) in names.enumerate() {
         let y = 20 + 24 * index as i32;
-        area.draw(&Rectangle::new([(10, y), (24, y + 14)], colour(kind).filled()))?;
+        area.draw(&Rectangle::new(
+            [(10, y), (24, y + 14)],
+            colour(kind).filled(),
+        ))?;
         area.draw(&Text::new(name, (32, y), ("sans-serif", 15)))?;
     }
     Ok(())
@@ -129,21 +154,31 @@ fn draw_bars(path: &Path, title: &str, groups: &[&GroupRuns]) -> Result<(), Erro
     legend(&legend_area, kinds.iter().map(|kind| (*kind, kind.name())))?;
     let metric = groups[0].group.metric;
     // Hand-off rates differ by a factor of up to 1000.
-    let (min, max) = if metric == Metric::Cycles { (0.1, 5.0) } else { (0.001, 100.0) };
+    let (min, max) = if metric == Metric::Cycles {
+        (0.1, 5.0)
+    } else {
+        (0.001, 100.0)
+    };
     let mut chart = ChartBuilder::on(&plot_area)
         .margin(10)
         .x_label_area_size(34)
         .y_label_area_size(64)
         .build_cartesian_2d(0.0..groups.len() as f64, (min..max).log_scale())?;
     let label = |x: &f64| {
-        groups.get(x.floor() as usize).map_or(String::new(), |runs| short_name(&runs.group.name))
+        groups
+            .get(x.floor() as usize)
+            .map_or(String::new(), |runs| short_name(&runs.group.name))
     };
     chart
         .configure_mesh()
         .disable_x_mesh()
         .x_labels(groups.len() * 2 + 1)
         .x_label_formatter(&|x| {
-            if (x.fract() - 0.5).abs() < 0.01 { label(x) } else { String::new() }
+            if (x.fract() - 0.5).abs() < 0.01 {
+                label(x)
+            } else {
+                String::new()
+            }
         })
         .y_label_formatter(&|ratio| format!("{ratio} ×"))
         .label_style(("sans-serif", 14))
@@ -157,9 +192,13 @@ fn draw_bars(path: &Path, title: &str, groups: &[&GroupRuns]) -> Result<(), Erro
         for (slot, kind) in kinds.iter().enumerate() {
             let ratios = match *kind == runs.group.baseline() {
                 true => vec![1.0],
-                false => runs.ratios(*kind, runs.group.baseline(), |outcome| metric.value(outcome)),
+                false => runs.ratios(*kind, runs.group.baseline(), |outcome| {
+                    metric.value(outcome)
+                }),
             };
-            let Some(stats) = spread(&ratios) else { continue };
+            let Some(stats) = spread(&ratios) else {
+                continue;
+            };
             let x = index as f64 + 0.07 + slot as f64 * width;
             let clip = |ratio: f64| ratio.clamp(min, max);
             let bar = [(x, min), (x + width * 0.9, clip(stats.median))];
@@ -176,7 +215,11 @@ fn draw_bars(path: &Path, title: &str, groups: &[&GroupRuns]) -> Result<(), Erro
 }
 
 fn short_name(name: &str) -> String {
-    name.split('/').skip(1).collect::<Vec<_>>().join(", ").replace('-', " ")
+    name.split('/')
+        .skip(1)
+        .collect::<Vec<_>>()
+        .join(", ")
+        .replace('-', " ")
 }
 
 /// The highest plotted percentile, as a number of nines: 99.99 %.
@@ -186,11 +229,17 @@ const MAX_NINES: f64 = 4.0;
 fn draw_tails(path: &Path, title: &str, series: &[Series]) -> Result<(), Error> {
     let area = new_plot(path, title)?;
     let (plot_area, legend_area) = area.split_horizontally(PLOT_SIZE.0 - 170);
-    legend(&legend_area, series.iter().map(|line| (line.kind, line.name)))?;
-    let max_us =
-        series.iter().filter_map(|line| line.values.last()).max().copied().unwrap_or(1_000_000)
-            as f64
-            / 1e3;
+    legend(
+        &legend_area,
+        series.iter().map(|line| (line.kind, line.name)),
+    )?;
+    let max_us = series
+        .iter()
+        .filter_map(|line| line.values.last())
+        .max()
+        .copied()
+        .unwrap_or(1_000_000) as f64
+        / 1e3;
     let mut chart = ChartBuilder::on(&plot_area)
         .margin(10)
         .x_label_area_size(34)
@@ -200,7 +249,11 @@ fn draw_tails(path: &Path, title: &str, series: &[Series]) -> Result<(), Error> 
         .configure_mesh()
         .x_labels(5)
         .x_label_formatter(&|nines| {
-            if nines.fract() < 0.01 { format_nines(*nines) } else { String::new() }
+            if nines.fract() < 0.01 {
+                format_nines(*nines)
+            } else {
+                String::new()
+            }
         })
         .y_label_formatter(&|us| crate::table::time(us * 1e3))
         .x_desc("share of all measurements")
@@ -210,9 +263,16 @@ fn draw_tails(path: &Path, title: &str, series: &[Series]) -> Result<(), Error> 
     for Series { kind, values, .. } in series {
         // A curve ends at the highest percentile that its number of samples supports.
         let last = (values.len() as f64).log10().min(MAX_NINES);
-        let point = |nines: f64| (nines, percentile(values, 1.0 - 10f64.powf(-nines)) as f64 / 1e3);
-        let points: Vec<(f64, f64)> =
-            (0..=200).map(|step| 0.3 + (last - 0.3) * f64::from(step) / 200.0).map(point).collect();
+        let point = |nines: f64| {
+            (
+                nines,
+                percentile(values, 1.0 - 10f64.powf(-nines)) as f64 / 1e3,
+            )
+        };
+        let points: Vec<(f64, f64)> = (0..=200)
+            .map(|step| 0.3 + (last - 0.3) * f64::from(step) / 200.0)
+            .map(point)
+            .collect();
         if values.len() > 2 {
             chart.draw_series([PathElement::new(points, colour(*kind).stroke_width(2))])?;
         }
@@ -232,7 +292,10 @@ mod tests {
 
     #[test]
     fn axis_labels_are_formatted() {
-        assert_eq!([1.0, 2.0, 3.0, 4.0].map(format_nines), ["90 %", "99 %", "99.9 %", "99.99 %"]);
+        assert_eq!(
+            [1.0, 2.0, 3.0, 4.0].map(format_nines),
+            ["90 %", "99 %", "99.9 %", "99.99 %"]
+        );
         assert_eq!(short_name("one-key/cross/4x16-tasks"), "cross, 4x16 tasks");
     }
 }

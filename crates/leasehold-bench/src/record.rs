@@ -33,17 +33,28 @@ impl Record {
     fn from_bytes(bytes: &[u8]) -> Record {
         let field = |index: usize| {
             u64::from_le_bytes(
-                bytes[index * 8..index * 8 + 8].try_into().expect("a field has eight bytes"),
+                bytes[index * 8..index * 8 + 8]
+                    .try_into()
+                    .expect("a field has eight bytes"),
             )
         };
-        Record { task: field(0), queued: field(1), start: field(2), end: field(3), token: field(4) }
+        Record {
+            task: field(0),
+            queued: field(1),
+            start: field(2),
+            end: field(3),
+            token: field(4),
+        }
     }
 }
 
 /// Writes `records` in the binary format that [`read`] expects.
 pub fn write(records: &[Record], writer: &mut impl Write) -> io::Result<()> {
-    let bytes: Vec<u8> =
-        records.iter().flat_map(Record::fields).flat_map(u64::to_le_bytes).collect();
+    let bytes: Vec<u8> = records
+        .iter()
+        .flat_map(Record::fields)
+        .flat_map(u64::to_le_bytes)
+        .collect();
     writer.write_all(&bytes)
 }
 
@@ -62,10 +73,16 @@ pub struct HoldTime {
 }
 
 impl HoldTime {
-    pub const NONE: HoldTime = HoldTime { min_us: 0, max_us: 0 };
+    pub const NONE: HoldTime = HoldTime {
+        min_us: 0,
+        max_us: 0,
+    };
 
     pub const fn ms(min: u64, max: u64) -> HoldTime {
-        HoldTime { min_us: min * 1_000, max_us: max * 1_000 }
+        HoldTime {
+            min_us: min * 1_000,
+            max_us: max * 1_000,
+        }
     }
 
     fn sample(self, rng: &mut u64) -> Duration {
@@ -100,7 +117,11 @@ pub async fn run_task<S: Locker>(
     log: RecordLog,
 ) -> Result<(), Error> {
     let mut rng = 0x9e37_79b9_7f4a_7c15 ^ (task + 1) << 20 ^ u64::from(std::process::id());
-    sleep(S::IS_BLOCKING, Duration::from_nanos(plan.start.saturating_sub(clock::now()))).await;
+    sleep(
+        S::IS_BLOCKING,
+        Duration::from_nanos(plan.start.saturating_sub(clock::now())),
+    )
+    .await;
     loop {
         let queued = clock::now();
         if queued >= plan.end {
@@ -111,13 +132,15 @@ pub async fn run_task<S: Locker>(
         sleep(S::IS_BLOCKING, plan.hold.sample(&mut rng)).await;
         let end = clock::now();
         // Record before the release, so that a hold counts even if its release never completes.
-        log.lock().unwrap_or_else(PoisonError::into_inner).push(Record {
-            task,
-            queued,
-            start,
-            end,
-            token,
-        });
+        log.lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(Record {
+                task,
+                queued,
+                start,
+                end,
+                token,
+            });
         lock.release().await?;
     }
 }
@@ -137,7 +160,13 @@ mod tests {
     #[test]
     fn records_round_trip() {
         let records: Vec<Record> = (0..5)
-            .map(|n| Record { task: n, queued: 1, start: 2, end: u64::MAX, token: n << 50 })
+            .map(|n| Record {
+                task: n,
+                queued: 1,
+                start: 2,
+                end: u64::MAX,
+                token: n << 50,
+            })
             .collect();
         let mut bytes = Vec::new();
         write(&records, &mut bytes).unwrap();
@@ -149,10 +178,15 @@ mod tests {
     #[test]
     fn hold_times_are_sampled_within_bounds() {
         let mut rng = 1;
-        let samples: Vec<Duration> =
-            (0..1_000).map(|_| HoldTime::ms(1, 20).sample(&mut rng)).collect();
+        let samples: Vec<Duration> = (0..1_000)
+            .map(|_| HoldTime::ms(1, 20).sample(&mut rng))
+            .collect();
 
-        assert!(samples.iter().all(|time| (1..=20).contains(&time.as_millis())));
+        assert!(
+            samples
+                .iter()
+                .all(|time| (1..=20).contains(&time.as_millis()))
+        );
         assert!(
             samples.iter().max().unwrap().as_millis() > 15
                 && samples.iter().min().unwrap().as_millis() < 5

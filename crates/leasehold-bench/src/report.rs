@@ -24,8 +24,11 @@ pub fn write(
     text += &render_contenders();
     text += &render_client_cost(results);
     for (heading, metric) in METRICS {
-        let groups: Vec<&GroupRuns> =
-            results.groups.iter().filter(|runs| runs.group.metric == metric).collect();
+        let groups: Vec<&GroupRuns> = results
+            .groups
+            .iter()
+            .filter(|runs| runs.group.metric == metric)
+            .collect();
         if !groups.is_empty() {
             text += &format!("\n## {heading}\n");
             groups.iter().for_each(|runs| text += &render_group(runs));
@@ -100,12 +103,21 @@ fn render_environment(server: &mut Server, options: &Options) -> Result<String, 
         .find_map(|line| line.strip_prefix("model name"))
         .unwrap_or("unknown")
         .trim_start_matches(['\t', ' ', ':']);
-    let count = cpus.lines().filter(|line| line.starts_with("processor")).count();
+    let count = cpus
+        .lines()
+        .filter(|line| line.starts_with("processor"))
+        .count();
     let versions = ["redis", "rslock", "tokio"].map(|name| format!("`{name}` {}", version(name)));
     let rows = [
         ["date", &stdout_of("date", &["-u", "+%F"])?],
-        ["machine", &format!("{count} × {model}, Linux {}", stdout_of("uname", &["-r"])?)],
-        ["server", &format!("redis-server {}", server.info("server", "redis_version")?)],
+        [
+            "machine",
+            &format!("{count} × {model}, Linux {}", stdout_of("uname", &["-r"])?),
+        ],
+        [
+            "server",
+            &format!("redis-server {}", server.info("server", "redis_version")?),
+        ],
         [
             "library",
             &format!(
@@ -115,10 +127,16 @@ fn render_environment(server: &mut Server, options: &Options) -> Result<String, 
             ),
         ],
         ["crates", &versions.join(", ")],
-        ["build", &format!("profile `{}`, for all contenders alike", build_profile()?)],
+        [
+            "build",
+            &format!("profile `{}`, for all contenders alike", build_profile()?),
+        ],
         [
             "repetitions",
-            &format!("{} of each contender, unless stated otherwise", options.repeats()),
+            &format!(
+                "{} of each contender, unless stated otherwise",
+                options.repeats()
+            ),
         ],
         [
             "clients",
@@ -130,13 +148,18 @@ fn render_environment(server: &mut Server, options: &Options) -> Result<String, 
     ];
     Ok(rows
         .iter()
-        .fold(String::from("\n"), |text, [label, value]| text + &format!("- {label}: {value}\n")))
+        .fold(String::from("\n"), |text, [label, value]| {
+            text + &format!("- {label}: {value}\n")
+        }))
 }
 
 /// Cargo names the directory of the binary after the build profile.
 fn build_profile() -> Result<String, Error> {
     let program = std::env::current_exe()?;
-    let folder = program.parent().and_then(Path::file_name).ok_or("the binary has no directory")?;
+    let folder = program
+        .parent()
+        .and_then(Path::file_name)
+        .ok_or("the binary has no directory")?;
     Ok(folder.to_string_lossy().into_owned())
 }
 
@@ -156,13 +179,20 @@ fn version(name: &str) -> String {
 }
 
 fn render_contenders() -> String {
-    Kind::ALL.iter().map(|kind| format!("- **{kind}**: {}.\n", kind.description())).collect()
+    Kind::ALL
+        .iter()
+        .map(|kind| format!("- **{kind}**: {}.\n", kind.description()))
+        .collect()
 }
 
 /// Shows the overhead of the `redis` crate: `bare` and `raw` send the same commands.
 fn render_client_cost(results: &Results) -> String {
     let mut body = Vec::new();
-    for runs in results.groups.iter().filter(|runs| runs.group.metric == Metric::Cycles) {
+    for runs in results
+        .groups
+        .iter()
+        .filter(|runs| runs.group.metric == Metric::Cycles)
+    {
         let median = |kind: Kind, metric: fn(&crate::run::Outcome) -> f64| {
             spread(&runs.values(kind, metric)).map(|stats| stats.median)
         };
@@ -179,10 +209,14 @@ fn render_client_cost(results: &Results) -> String {
     if body.is_empty() {
         return String::new();
     }
-    let header =
-        ["client CPU per cycle, µs", "raw cycle", "bare: with the crate and tokio", "ours"]
-            .map(str::to_owned)
-            .to_vec();
+    let header = [
+        "client CPU per cycle, µs",
+        "raw cycle",
+        "bare: with the crate and tokio",
+        "ours",
+    ]
+    .map(str::to_owned)
+    .to_vec();
     let rows = [vec![header], body].concat();
     format!(
         "\nThe CPU cost of the client library, compared with hand-written commands:\n\n{}",

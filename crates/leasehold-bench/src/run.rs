@@ -77,7 +77,10 @@ impl Process {
     /// Starts this binary again in `role`, and sends it `spec`.
     pub fn start(role: &str, spec: &Spec) -> Result<Process, Error> {
         let mut command = Command::new(std::env::current_exe()?);
-        command.arg(role).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command
+            .arg(role)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         let mut child = command.spawn()?;
         let stdout = BufReader::new(child.stdout.take().ok_or("stdout is piped")?);
         let mut process = Process { child, stdout };
@@ -172,9 +175,17 @@ fn start_workers(
 ) -> Result<Vec<Process>, Error> {
     let mut processes = Vec::new();
     for index in 0..workload.processes {
-        let tasks = workload.rival_tasks.filter(|_| index > 0).unwrap_or(workload.tasks);
+        let tasks = workload
+            .rival_tasks
+            .filter(|_| index > 0)
+            .unwrap_or(workload.tasks);
         let keys = (0..tasks).map(|task| key(workload, index, task)).collect();
-        let spec = Spec { kind, url: server.url(), keys, workers: options.workers };
+        let spec = Spec {
+            kind,
+            url: server.url(),
+            keys,
+            workers: options.workers,
+        };
         processes.push(Process::start("worker", &spec)?);
     }
     for process in &mut processes {
@@ -199,7 +210,12 @@ fn new_plan(workload: &Workload) -> Plan {
     let start = clock::now() + 20_000_000;
     let warmup_end = start + workload.warmup.as_nanos() as u64;
     let end = warmup_end + workload.duration.as_nanos() as u64;
-    Plan { start, warmup_end, end, hold: workload.hold }
+    Plan {
+        start,
+        warmup_end,
+        end,
+        hold: workload.hold,
+    }
 }
 
 /// The index of a process, and one of its records.
@@ -211,7 +227,10 @@ fn evaluate(records: &[Vec<Record>], plan: &Plan, workload: &Workload) -> Outcom
         holds.extend(records.iter().map(|record| (process, *record)));
     }
     holds.sort_by_key(|(_, record)| record.start);
-    let mut outcome = Outcome { violations: check_locks(&holds, workload), ..Outcome::default() };
+    let mut outcome = Outcome {
+        violations: check_locks(&holds, workload),
+        ..Outcome::default()
+    };
     let measured: Vec<ProcessRecord> = holds
         .into_iter()
         .filter(|(_, record)| (plan.warmup_end..plan.end).contains(&record.start))
@@ -228,7 +247,11 @@ fn evaluate(records: &[Vec<Record>], plan: &Plan, workload: &Workload) -> Outcom
             .filter(|pair| pair[0].0 != pair[1].0)
             .map(|pair| pair[1].1.start.saturating_sub(pair[0].1.end)),
     );
-    outcome.waits = sorted(measured.iter().map(|(_, record)| record.start - record.queued));
+    outcome.waits = sorted(
+        measured
+            .iter()
+            .map(|(_, record)| record.start - record.queued),
+    );
     outcome.rival_waits = rival_waits(&measured, plan, workload);
     (outcome.jain, outcome.max_starvation) = fairness(&measured, plan, workload);
     outcome
@@ -237,12 +260,19 @@ fn evaluate(records: &[Vec<Record>], plan: &Plan, workload: &Workload) -> Outcom
 /// Returns the waits of every process but the first. An unfinished wait counts until the run's end.
 fn rival_waits(measured: &[ProcessRecord], plan: &Plan, workload: &Workload) -> Vec<u64> {
     let rivals = measured.iter().filter(|(process, _)| *process > 0);
-    let mut waits: Vec<u64> =
-        rivals.clone().map(|(_, record)| record.start - record.queued).collect();
+    let mut waits: Vec<u64> = rivals
+        .clone()
+        .map(|(_, record)| record.start - record.queued)
+        .collect();
     for process in 1..workload.processes {
         for task in 0..workload.rival_tasks.unwrap_or(workload.tasks) as u64 {
-            let holds = rivals.clone().filter(|(p, record)| (*p, record.task) == (process, task));
-            let last = holds.map(|(_, record)| record.end).max().unwrap_or(plan.warmup_end);
+            let holds = rivals
+                .clone()
+                .filter(|(p, record)| (*p, record.task) == (process, task));
+            let last = holds
+                .map(|(_, record)| record.end)
+                .max()
+                .unwrap_or(plan.warmup_end);
             waits.push(plan.end.saturating_sub(last));
         }
     }
@@ -259,10 +289,17 @@ fn sorted(values: impl Iterator<Item = u64>) -> Vec<u64> {
 fn check_locks(holds: &[ProcessRecord], workload: &Workload) -> Vec<String> {
     let mut locks: HashMap<(usize, u64), Vec<Record>> = HashMap::new();
     for (process, record) in holds {
-        let lock = if workload.one_key { (0, 0) } else { (*process, record.task) };
+        let lock = if workload.one_key {
+            (0, 0)
+        } else {
+            (*process, record.task)
+        };
         locks.entry(lock).or_default().push(*record);
     }
-    locks.values().flat_map(|holds| check::find_violations(holds)).collect()
+    locks
+        .values()
+        .flat_map(|holds| check::find_violations(holds))
+        .collect()
 }
 
 /// Returns Jain's index over all tasks, and the longest time that any task went without the lock.
@@ -270,7 +307,10 @@ fn fairness(measured: &[ProcessRecord], plan: &Plan, workload: &Workload) -> (f6
     // Tasks that never got the lock count, too.
     let mut per_task: BTreeMap<(usize, u64), (u64, u64, u64)> = BTreeMap::new();
     for process in 0..workload.processes {
-        let tasks = workload.rival_tasks.filter(|_| process > 0).unwrap_or(workload.tasks);
+        let tasks = workload
+            .rival_tasks
+            .filter(|_| process > 0)
+            .unwrap_or(workload.tasks);
         per_task.extend((0..tasks).map(|task| ((process, task as u64), (0, plan.warmup_end, 0))));
     }
     for (process, record) in measured {
@@ -282,8 +322,9 @@ fn fairness(measured: &[ProcessRecord], plan: &Plan, workload: &Workload) -> (f6
         *last = record.end;
     }
     let counts: Vec<u64> = per_task.values().map(|(count, ..)| *count).collect();
-    let starved =
-        per_task.values().map(|(_, last, longest)| (*longest).max(plan.end.saturating_sub(*last)));
+    let starved = per_task
+        .values()
+        .map(|(_, last, longest)| (*longest).max(plan.end.saturating_sub(*last)));
     (jain_index(&counts), starved.max().unwrap_or(0))
 }
 
@@ -305,11 +346,22 @@ mod tests {
     }
 
     fn plan() -> Plan {
-        Plan { start: 0, warmup_end: 0, end: 1_000_000_000, hold: HoldTime::NONE }
+        Plan {
+            start: 0,
+            warmup_end: 0,
+            end: 1_000_000_000,
+            hold: HoldTime::NONE,
+        }
     }
 
     fn record(task: u64, start: u64, token: u64) -> Record {
-        Record { task, queued: start.saturating_sub(100), start, end: start + 10, token }
+        Record {
+            task,
+            queued: start.saturating_sub(100),
+            start,
+            end: start + 10,
+            token,
+        }
     }
 
     #[test]
@@ -317,15 +369,30 @@ mod tests {
         let a = vec![record(0, 100, 1), record(1, 200, 3)];
         let b = vec![record(0, 150, 2), record(1, 205, 4)];
 
-        assert_eq!(evaluate(&[a.clone(), b.clone()], &plan(), &workload(2)).violations.len(), 1);
-        let separate_keys = Workload { one_key: false, ..workload(2) };
-        assert!(evaluate(&[a, b], &plan(), &separate_keys).violations.is_empty());
+        assert_eq!(
+            evaluate(&[a.clone(), b.clone()], &plan(), &workload(2))
+                .violations
+                .len(),
+            1
+        );
+        let separate_keys = Workload {
+            one_key: false,
+            ..workload(2)
+        };
+        assert!(
+            evaluate(&[a, b], &plan(), &separate_keys)
+                .violations
+                .is_empty()
+        );
     }
 
     #[test]
     fn non_increasing_token_across_processes_is_detected() {
-        let outcome =
-            evaluate(&[vec![record(0, 100, 2)], vec![record(0, 200, 1)]], &plan(), &workload(2));
+        let outcome = evaluate(
+            &[vec![record(0, 100, 2)], vec![record(0, 200, 1)]],
+            &plan(),
+            &workload(2),
+        );
 
         assert_eq!(outcome.violations, ["token 1 was granted after 2"]);
     }

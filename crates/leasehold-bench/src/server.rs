@@ -66,7 +66,10 @@ impl Server {
     pub fn command_counts(&mut self) -> Result<HashMap<String, u64>, Error> {
         let stats: String = self.query(&["INFO", "commandstats"])?;
         let line = |line: &str| {
-            let (name, rest) = line.trim().strip_prefix("cmdstat_")?.split_once(":calls=")?;
+            let (name, rest) = line
+                .trim()
+                .strip_prefix("cmdstat_")?
+                .split_once(":calls=")?;
             Some((name.to_owned(), rest.split(',').next()?.parse().ok()?))
         };
         Ok(stats.lines().filter_map(line).collect())
@@ -76,7 +79,9 @@ impl Server {
     pub fn info(&mut self, section: &str, field: &str) -> Result<String, Error> {
         let text: String = self.query(&["INFO", section])?;
         let mut lines = text.lines().filter_map(|line| line.trim().split_once(':'));
-        let found = lines.find(|(name, _)| *name == field).map(|(_, value)| value.to_owned());
+        let found = lines
+            .find(|(name, _)| *name == field)
+            .map(|(_, value)| value.to_owned());
         found.ok_or_else(|| format!("INFO {section} has no field {field}").into())
     }
 }

@@ -10,27 +10,41 @@ pub struct Spread {
 
 /// Returns `None` if no value is finite.
 pub fn spread(values: &[f64]) -> Option<Spread> {
-    let mut sorted: Vec<f64> = values.iter().copied().filter(|value| value.is_finite()).collect();
+    let mut sorted: Vec<f64> = values
+        .iter()
+        .copied()
+        .filter(|value| value.is_finite())
+        .collect();
     sorted.sort_by(f64::total_cmp);
     let min = *sorted.first()?;
     let max = *sorted.last()?;
     let mid = sorted.len() / 2;
-    let median =
-        if sorted.len() % 2 == 1 { sorted[mid] } else { (sorted[mid - 1] + sorted[mid]) / 2.0 };
+    let median = if sorted.len() % 2 == 1 {
+        sorted[mid]
+    } else {
+        (sorted[mid - 1] + sorted[mid]) / 2.0
+    };
     Some(Spread { median, min, max })
 }
 
 /// Returns the `quantile` (0 to 1) of `sorted`, or 0 if it is empty.
 pub fn percentile(sorted: &[u64], quantile: f64) -> u64 {
     let rank = (quantile * sorted.len() as f64).ceil() as usize;
-    sorted.get(rank.clamp(1, sorted.len().max(1)) - 1).copied().unwrap_or(0)
+    sorted
+        .get(rank.clamp(1, sorted.len().max(1)) - 1)
+        .copied()
+        .unwrap_or(0)
 }
 
 /// Returns Jain's fairness index: 1 if all shares are equal, 1/n if one has everything.
 pub fn jain_index(shares: &[u64]) -> f64 {
     let sum: f64 = shares.iter().map(|share| *share as f64).sum();
     let squares: f64 = shares.iter().map(|share| (*share as f64).powi(2)).sum();
-    if squares == 0.0 { 0.0 } else { sum * sum / (shares.len() as f64 * squares) }
+    if squares == 0.0 {
+        0.0
+    } else {
+        sum * sum / (shares.len() as f64 * squares)
+    }
 }
 
 /// Returns the ratio of each value to the mean of the baseline's runs just before and after it. The
@@ -55,7 +69,14 @@ mod tests {
 
     #[test]
     fn spread_has_median_min_and_max() {
-        assert_eq!(spread(&[3.0, 1.0, 2.0]), Some(Spread { median: 2.0, min: 1.0, max: 3.0 }));
+        assert_eq!(
+            spread(&[3.0, 1.0, 2.0]),
+            Some(Spread {
+                median: 2.0,
+                min: 1.0,
+                max: 3.0
+            })
+        );
         assert_eq!(spread(&[4.0, 1.0]).unwrap().median, 2.5);
         assert_eq!(spread(&[f64::NAN]), None);
     }
@@ -64,7 +85,11 @@ mod tests {
     fn percentile_is_one_of_the_samples() {
         let sorted: Vec<u64> = (1..=100).collect();
         assert_eq!(
-            (percentile(&sorted, 0.5), percentile(&sorted, 0.99), percentile(&sorted, 1.0)),
+            (
+                percentile(&sorted, 0.5),
+                percentile(&sorted, 0.99),
+                percentile(&sorted, 1.0)
+            ),
             (50, 99, 100)
         );
         assert_eq!((percentile(&[7], 0.01), percentile(&[], 0.5)), (7, 0));
@@ -89,6 +114,10 @@ mod tests {
     fn linear_drift_cancels_out() {
         let baseline = [100.0, 80.0, 60.0, 40.0];
         let values: Vec<f64> = [90.0, 70.0, 50.0].iter().map(|value| value * 0.9).collect();
-        assert!(ratios(&values, &baseline).iter().all(|ratio| (ratio - 0.9).abs() < 1e-12));
+        assert!(
+            ratios(&values, &baseline)
+                .iter()
+                .all(|ratio| (ratio - 0.9).abs() < 1e-12)
+        );
     }
 }

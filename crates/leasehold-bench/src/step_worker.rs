@@ -40,12 +40,20 @@ pub fn run(spec: &Spec) -> Result<(), Error> {
         Kind::Ours | Kind::OursViaRedis => run_leasehold(spec, &runtime),
         Kind::Poll1 => run_waiters(
             &runtime,
-            poll::connect(url, keys, Duration::from_millis(1), &Arc::new(AtomicBool::new(false)))?,
+            poll::connect(
+                url,
+                keys,
+                Duration::from_millis(1),
+                &Arc::new(AtomicBool::new(false)),
+            )?,
         ),
         Kind::Blpop => run_waiters(&runtime, runtime.block_on(blpop::connect(url, keys))?),
         Kind::Fifo => run_waiters(&runtime, runtime.block_on(fifo::connect(url, keys))?),
         #[cfg(feature = "rivals")]
-        Kind::Rslock => run_waiters(&runtime, crate::contenders::rslock::connect(url, keys, None)),
+        Kind::Rslock => run_waiters(
+            &runtime,
+            crate::contenders::rslock::connect(url, keys, None),
+        ),
         other => Err(format!("{other} does not support steps").into()),
     }
 }
@@ -60,7 +68,10 @@ fn read_step() -> Result<Option<String>, Error> {
 fn send_status(status: Status) -> Result<(), Error> {
     println!(
         "{}",
-        serde_json::to_string(&Status { cpu: clock::cpu_time() - status.cpu, ..status })?
+        serde_json::to_string(&Status {
+            cpu: clock::cpu_time() - status.cpu,
+            ..status
+        })?
     );
     Ok(())
 }
@@ -71,7 +82,11 @@ fn run_waiters<S: Locker>(runtime: &Runtime, locks: Vec<S>) -> Result<(), Error>
     send_status(Status::default())?;
     while let Some(step) = read_step()? {
         if step == "wait" {
-            locks.take().into_iter().flatten().for_each(|lock| drop(start_waiting(runtime, lock)));
+            locks
+                .take()
+                .into_iter()
+                .flatten()
+                .for_each(|lock| drop(start_waiting(runtime, lock)));
         }
         send_status(Status::default())?;
     }
@@ -128,8 +143,10 @@ fn run_leasehold(spec: &Spec, runtime: &Runtime) -> Result<(), Error> {
 async fn acquire(client: &Client, keys: &[String], local_queue: bool) -> Result<Vec<Guard>, Error> {
     let chunk_size = keys.len().div_ceil(CONCURRENCY).max(1);
     let acquire_chunk = |keys: &[String]| {
-        let locks: Result<Vec<_>, Error> =
-            keys.iter().map(|key| ours::mutex(client, key, local_queue)).collect();
+        let locks: Result<Vec<_>, Error> = keys
+            .iter()
+            .map(|key| ours::mutex(client, key, local_queue))
+            .collect();
         tokio::spawn(async move {
             let mut guards = Vec::new();
             for lock in locks? {
@@ -139,7 +156,11 @@ async fn acquire(client: &Client, keys: &[String], local_queue: bool) -> Result<
         })
     };
     let mut guards = Vec::new();
-    for task in keys.chunks(chunk_size).map(acquire_chunk).collect::<Vec<_>>() {
+    for task in keys
+        .chunks(chunk_size)
+        .map(acquire_chunk)
+        .collect::<Vec<_>>()
+    {
         guards.extend(task.await??);
     }
     Ok(guards)
@@ -198,9 +219,12 @@ impl GuardMonitor {
         }
         self.in_doubt.fetch_add(in_doubt, Ordering::Relaxed);
         self.lost.store(lost, Ordering::Relaxed);
-        self.min_remaining_ms
-            .fetch_min(u64::try_from(shortest.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
-        self.cpu.fetch_add(clock::thread_cpu_time() - before, Ordering::Relaxed);
+        self.min_remaining_ms.fetch_min(
+            u64::try_from(shortest.as_millis()).unwrap_or(u64::MAX),
+            Ordering::Relaxed,
+        );
+        self.cpu
+            .fetch_add(clock::thread_cpu_time() - before, Ordering::Relaxed);
     }
 
     fn check_periodically(&self) {
@@ -214,7 +238,11 @@ impl GuardMonitor {
     }
 
     fn status(&self) -> Status {
-        let held = self.guards.lock().unwrap_or_else(PoisonError::into_inner).len();
+        let held = self
+            .guards
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .len();
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let min_ms = load(&self.min_remaining_ms);
         Status {

@@ -21,13 +21,27 @@ pub struct Results {
 
 impl Results {
     pub fn checks(&self) -> Vec<Check> {
-        let sections = self.sections.iter().flat_map(|section| section.checks.clone());
-        self.groups.iter().flat_map(thresholds::check_group).chain(sections).collect()
+        let sections = self
+            .sections
+            .iter()
+            .flat_map(|section| section.checks.clone());
+        self.groups
+            .iter()
+            .flat_map(thresholds::check_group)
+            .chain(sections)
+            .collect()
     }
 
     fn violations(&self) -> Vec<String> {
-        let sections = self.sections.iter().flat_map(|section| section.violations.clone());
-        self.groups.iter().flat_map(summarize_violations).chain(sections).collect()
+        let sections = self
+            .sections
+            .iter()
+            .flat_map(|section| section.violations.clone());
+        self.groups
+            .iter()
+            .flat_map(summarize_violations)
+            .chain(sections)
+            .collect()
     }
 }
 
@@ -49,10 +63,15 @@ impl fmt::Display for Stopwatch {
 /// Runs the benchmarks that `options` select. Returns true if no run had a safety violation.
 pub fn run(options: &Options) -> Result<bool, Error> {
     let groups = selected_groups(options);
-    let sections = sections::ALL.iter().filter(|(name, _)| options.is_selected(name));
+    let sections = sections::ALL
+        .iter()
+        .filter(|(name, _)| options.is_selected(name));
     if options.list {
         for group in &groups {
-            group.contenders.iter().for_each(|kind| println!("{}", group.full_name(*kind)));
+            group
+                .contenders
+                .iter()
+                .for_each(|kind| println!("{}", group.full_name(*kind)));
         }
         sections.for_each(|(name, _)| println!("{name}"));
         return Ok(true);
@@ -80,7 +99,9 @@ pub fn run(options: &Options) -> Result<bool, Error> {
     if let Some(folder) = options.write.as_ref().filter(|_| violations.is_empty()) {
         crate::report::write(&results, &mut server, options, folder)?;
     }
-    violations.iter().for_each(|violation| println!("VIOLATION {violation}"));
+    violations
+        .iter()
+        .for_each(|violation| println!("VIOLATION {violation}"));
     Ok(violations.is_empty())
 }
 
@@ -92,12 +113,16 @@ fn selected_groups(options: &Options) -> Vec<Group> {
         let selected = |kind: Kind| options.is_selected(&format!("{name}/{}", kind.name()));
         let baseline = group.baseline();
         if group.contenders.iter().any(|kind| selected(*kind)) {
-            group.contenders.retain(|kind| *kind == baseline || selected(*kind));
+            group
+                .contenders
+                .retain(|kind| *kind == baseline || selected(*kind));
         } else {
             group.contenders.clear();
         }
         if !cfg!(feature = "rivals") {
-            group.contenders.retain(|kind| !matches!(kind, Kind::Rslock | Kind::Rslock1));
+            group
+                .contenders
+                .retain(|kind| !matches!(kind, Kind::Rslock | Kind::Rslock1));
         }
     }
     groups.retain(|group| !group.contenders.is_empty());
@@ -107,7 +132,9 @@ fn selected_groups(options: &Options) -> Vec<Group> {
 fn measure_group(server: &mut Server, group: Group, options: &Options) -> Result<GroupRuns, Error> {
     let repeats = options.repeats() * group.rounds;
     let mut outcomes: BTreeMap<Kind, Vec<Outcome>> = BTreeMap::new();
-    let schedule = (0..repeats).flat_map(|_| group.contenders.clone()).chain([group.baseline()]);
+    let schedule = (0..repeats)
+        .flat_map(|_| group.contenders.clone())
+        .chain([group.baseline()]);
     for kind in schedule {
         let outcome = run_once(server, kind, &group.workload, options);
         let outcome = outcome.map_err(|error| format!("{}: {error}", group.full_name(kind)))?;
@@ -120,9 +147,16 @@ fn measure_group(server: &mut Server, group: Group, options: &Options) -> Result
 fn summarize_violations(runs: &GroupRuns) -> Vec<String> {
     let mut lines = Vec::new();
     for (kind, outcomes) in &runs.outcomes {
-        let all: Vec<&String> = outcomes.iter().flat_map(|outcome| &outcome.violations).collect();
+        let all: Vec<&String> = outcomes
+            .iter()
+            .flat_map(|outcome| &outcome.violations)
+            .collect();
         if let Some(first) = all.first() {
-            lines.push(format!("{}: {first} ({} in all)", runs.group.full_name(*kind), all.len()));
+            lines.push(format!(
+                "{}: {first} ({} in all)",
+                runs.group.full_name(*kind),
+                all.len()
+            ));
         }
     }
     lines

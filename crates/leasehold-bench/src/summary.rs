@@ -12,15 +12,51 @@ The [client benchmarks](../internals/client-benchmarks.md) compare Java with Red
 
 /// The workloads on one Redis server: the group, its description, and the peer.
 const REDIS_WORKLOADS: [(&str, &str, Kind); 9] = [
-    ("uncontended/cross/1-tasks", "1 task, no contention", Kind::Bare),
-    ("uncontended/cross/16-tasks", "16 tasks, each with its own lock", Kind::Bare),
-    ("uncontended/cross/64-tasks", "64 tasks, each with its own lock", Kind::Bare),
-    ("uncontended/cross/1-tasks", "1 task, no contention", Kind::Rslock),
-    ("uncontended/cross/16-tasks", "16 tasks, each with its own lock", Kind::Rslock),
-    ("uncontended/cross/64-tasks", "64 tasks, each with its own lock", Kind::Rslock),
-    ("one-key/cross/16-tasks", "16 tasks of one process, one lock", Kind::Rslock1),
-    ("one-key/cross/4x16-tasks", "4 processes of 16 tasks, one lock", Kind::Rslock1),
-    ("one-key/cross/4x16-tasks", "4 processes of 16 tasks, one lock", Kind::Bare),
+    (
+        "uncontended/cross/1-tasks",
+        "1 task, no contention",
+        Kind::Bare,
+    ),
+    (
+        "uncontended/cross/16-tasks",
+        "16 tasks, each with its own lock",
+        Kind::Bare,
+    ),
+    (
+        "uncontended/cross/64-tasks",
+        "64 tasks, each with its own lock",
+        Kind::Bare,
+    ),
+    (
+        "uncontended/cross/1-tasks",
+        "1 task, no contention",
+        Kind::Rslock,
+    ),
+    (
+        "uncontended/cross/16-tasks",
+        "16 tasks, each with its own lock",
+        Kind::Rslock,
+    ),
+    (
+        "uncontended/cross/64-tasks",
+        "64 tasks, each with its own lock",
+        Kind::Rslock,
+    ),
+    (
+        "one-key/cross/16-tasks",
+        "16 tasks of one process, one lock",
+        Kind::Rslock1,
+    ),
+    (
+        "one-key/cross/4x16-tasks",
+        "4 processes of 16 tasks, one lock",
+        Kind::Rslock1,
+    ),
+    (
+        "one-key/cross/4x16-tasks",
+        "4 processes of 16 tasks, one lock",
+        Kind::Bare,
+    ),
 ];
 
 struct Comparison {
@@ -37,21 +73,27 @@ pub fn render(results: &Results) -> String {
 }
 
 fn compare_on_redis(results: &Results) -> impl Iterator<Item = Comparison> {
-    REDIS_WORKLOADS.into_iter().filter_map(|(name, workload, peer)| {
-        let runs = results.groups.iter().find(|runs| runs.group.name == name)?;
-        let median = |kind| {
-            let values = runs.values(kind, |outcome| runs.group.metric.value(outcome));
-            spread(&values).map(|stats| stats.median)
-        };
-        let ratio = median(Kind::Ours)? / median(peer)?;
-        let peer = match peer {
-            Kind::Rslock => "rslock",
-            Kind::Rslock1 => "rslock, retrying every 1 ms",
-            _ if name.starts_with("uncontended") => "`SET NX`",
-            _ => "`SET NX`, retrying every 1 ms",
-        };
-        Some(Comparison { workload: format!("Redis: {workload}"), peer: peer.into(), ratio })
-    })
+    REDIS_WORKLOADS
+        .into_iter()
+        .filter_map(|(name, workload, peer)| {
+            let runs = results.groups.iter().find(|runs| runs.group.name == name)?;
+            let median = |kind| {
+                let values = runs.values(kind, |outcome| runs.group.metric.value(outcome));
+                spread(&values).map(|stats| stats.median)
+            };
+            let ratio = median(Kind::Ours)? / median(peer)?;
+            let peer = match peer {
+                Kind::Rslock => "rslock",
+                Kind::Rslock1 => "rslock, retrying every 1 ms",
+                _ if name.starts_with("uncontended") => "`SET NX`",
+                _ => "`SET NX`, retrying every 1 ms",
+            };
+            Some(Comparison {
+                workload: format!("Redis: {workload}"),
+                peer: peer.into(),
+                ratio,
+            })
+        })
 }
 
 /// An SQL database has two rows, since the flush of each commit is most of its cost.
@@ -59,11 +101,17 @@ fn compare_on_other_stores(results: &Results) -> Vec<Comparison> {
     let mut comparisons = Vec::new();
 
     for row in rows_of(results, "stores/cross") {
-        let [store, native, _, ratio, ..] = row else { continue };
+        let [store, native, _, ratio, ..] = row else {
+            continue;
+        };
         let compare = |setting: &str, ratio: &str| {
             let workload = format!("{store}{setting}: 1 task, no contention");
             let ratio = ratio.split(' ').next()?.parse().ok()?;
-            Some(Comparison { workload, peer: native.clone(), ratio })
+            Some(Comparison {
+                workload,
+                peer: native.clone(),
+                ratio,
+            })
         };
 
         let is_sql = matches!(store.as_str(), "PostgreSQL" | "MariaDB");
@@ -78,7 +126,10 @@ fn compare_on_other_stores(results: &Results) -> Vec<Comparison> {
 
 /// Returns the rows of a section, without its header.
 fn rows_of<'a>(results: &'a Results, name: &'a str) -> impl Iterator<Item = &'a [String]> {
-    let sections = results.sections.iter().filter(move |section| section.name == name);
+    let sections = results
+        .sections
+        .iter()
+        .filter(move |section| section.name == name);
     sections.flat_map(|section| section.rows.iter().skip(1).map(Vec::as_slice))
 }
 
@@ -89,7 +140,10 @@ fn render_table(verdict: &str, comparisons: Vec<Comparison>) -> String {
     let mut rows = vec![["workload", "peer", "ratio"].map(str::to_owned).to_vec()];
     let row = |c: Comparison| vec![c.workload, c.peer, format!("{} ×", table::number(c.ratio))];
     rows.extend(comparisons.into_iter().map(row));
-    format!("\n## Where Leasehold is {verdict}\n\n{}", table::render(&rows))
+    format!(
+        "\n## Where Leasehold is {verdict}\n\n{}",
+        table::render(&rows)
+    )
 }
 
 #[cfg(test)]
@@ -109,10 +163,17 @@ mod tests {
             section("databases/cross", ["MariaDB", "1 task", "3", "0.09"]),
         ];
 
-        let text = render(&Results { groups: Vec::new(), sections });
+        let text = render(&Results {
+            groups: Vec::new(),
+            sections,
+        });
 
         for (setting, ratio) in [("without fsync", "0.31"), ("durable commits", "0.09")] {
-            assert!(text.lines().any(|it| it.contains(setting) && it.contains(ratio)), "{text}");
+            assert!(
+                text.lines()
+                    .any(|it| it.contains(setting) && it.contains(ratio)),
+                "{text}"
+            );
         }
     }
 
@@ -124,12 +185,22 @@ mod tests {
             ["ZooKeeper", "numbered nodes", "2 558", "1.26 (0.98–1.31)"],
         ];
         let rows = rows.map(|row| row.map(str::to_owned).to_vec()).to_vec();
-        let stores = Section { name: "stores/cross".into(), rows, ..Section::default() };
+        let stores = Section {
+            name: "stores/cross".into(),
+            rows,
+            ..Section::default()
+        };
 
-        let text = render(&Results { groups: Vec::new(), sections: vec![stores] });
+        let text = render(&Results {
+            groups: Vec::new(),
+            sections: vec![stores],
+        });
 
         let (faster, slower) = text.split_once("is slower").unwrap();
-        assert!(faster.contains("numbered nodes | 1.26 ×") && !faster.contains("etcd"), "{text}");
+        assert!(
+            faster.contains("numbered nodes | 1.26 ×") && !faster.contains("etcd"),
+            "{text}"
+        );
         assert!(slower.contains("lock service | 0.89 ×"), "{text}");
     }
 }

@@ -21,14 +21,21 @@ pub fn render(rows: &[Vec<String>]) -> String {
         let cells = widths.iter().enumerate().map(|(column, width)| {
             let cell = row.get(column).map_or("", String::as_str);
             let pad = " ".repeat(width - cell.chars().count());
-            if column == 0 { format!("{cell}{pad}") } else { format!("{pad}{cell}") }
+            if column == 0 {
+                format!("{cell}{pad}")
+            } else {
+                format!("{pad}{cell}")
+            }
         });
         text += &format!("| {} |\n", cells.collect::<Vec<_>>().join(" | "));
         if index == 0 {
-            let rules = widths.iter().enumerate().map(|(column, width)| match column {
-                0 => "-".repeat(*width),
-                _ => format!("{}:", "-".repeat(width - 1)),
-            });
+            let rules = widths
+                .iter()
+                .enumerate()
+                .map(|(column, width)| match column {
+                    0 => "-".repeat(*width),
+                    _ => format!("{}:", "-".repeat(width - 1)),
+                });
             text += &format!("| {} |\n", rules.collect::<Vec<_>>().join(" | "));
         }
     }
@@ -80,8 +87,11 @@ pub fn time(nanoseconds: f64) -> String {
 /// Renders a group: its name and its table.
 pub fn group(runs: &GroupRuns) -> String {
     let group = &runs.group;
-    let mut header =
-        vec!["contender".to_owned(), group.metric.name().into(), format!("× {}", group.baseline())];
+    let mut header = vec![
+        "contender".to_owned(),
+        group.metric.name().into(),
+        format!("× {}", group.baseline()),
+    ];
     let mut columns = vec![
         "wait p50",
         "p99",
@@ -105,7 +115,12 @@ pub fn group(runs: &GroupRuns) -> String {
 
 /// Formats a section: its name, its description and its table.
 pub fn section(section: &Section) -> String {
-    format!("\n{}: {}\n{}", section.name, section.intro, render(&section.rows))
+    format!(
+        "\n{}: {}\n{}",
+        section.name,
+        section.intro,
+        render(&section.rows)
+    )
 }
 
 fn row(runs: &GroupRuns, kind: Kind) -> Vec<String> {
@@ -126,7 +141,9 @@ fn row(runs: &GroupRuns, kind: Kind) -> Vec<String> {
         false => ratio(&runs.ratios(kind, group.baseline(), |outcome| metric.value(outcome))),
     });
     if metric == Metric::Latency {
-        row.push(time(percentile(&runs.samples(kind, |outcome| &outcome.latencies), 0.99) as f64));
+        row.push(time(
+            percentile(&runs.samples(kind, |outcome| &outcome.latencies), 0.99) as f64,
+        ));
     }
     row.extend([wait(0.5), wait(0.99), wait(1.0)]);
     row.push(median(&runs.values(kind, |outcome| outcome.client_cpu)));
@@ -165,12 +182,18 @@ mod tests {
             ["12 345", "123", "12.3", "1.23", "0.012", "0.00"]
         );
         assert_eq!(number(123_456.0), "123 456");
-        assert_eq!([500.0, 1.5e6, 2e9].map(time), ["0.50 µs", "1.50 ms", "2.00 s"]);
+        assert_eq!(
+            [500.0, 1.5e6, 2e9].map(time),
+            ["0.50 µs", "1.50 ms", "2.00 s"]
+        );
     }
 
     #[test]
     fn columns_are_aligned() {
-        let rows = [vec!["a".to_owned(), "b".into()], vec!["long name".into(), "1".into()]];
+        let rows = [
+            vec!["a".to_owned(), "b".into()],
+            vec!["long name".into(), "1".into()],
+        ];
         assert_eq!(
             render(&rows),
             "| a         |   b |\n| --------- | --: |\n| long name |   1 |\n"

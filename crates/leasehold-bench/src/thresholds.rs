@@ -17,13 +17,22 @@ pub struct Check {
 
 impl Check {
     pub fn new(name: String, target: String, actual: String, passed: bool) -> Check {
-        Check { name, target, actual, passed }
+        Check {
+            name,
+            target,
+            actual,
+            passed,
+        }
     }
 }
 
 /// Renders the table of all checks.
 pub fn render(checks: &[Check]) -> String {
-    let mut rows = vec![["check", "target", "measured", "result"].map(str::to_owned).to_vec()];
+    let mut rows = vec![
+        ["check", "target", "measured", "result"]
+            .map(str::to_owned)
+            .to_vec(),
+    ];
     let verdict = |check: &Check| if check.passed { "PASS" } else { "MISS" };
     rows.extend(checks.iter().map(|check| {
         vec![
@@ -46,7 +55,9 @@ pub fn check_group(runs: &GroupRuns) -> Vec<Check> {
         // With many tasks the CPU is saturated, so the 0.75 µs are a larger share of each cycle.
         "observed" => {
             let min = if tasks == "1" { 0.97 } else { 0.9 };
-            min_ratio(runs, [Kind::OursWithMetrics, Kind::Ours], min).into_iter().collect()
+            min_ratio(runs, [Kind::OursWithMetrics, Kind::Ours], min)
+                .into_iter()
+                .collect()
         }
         "one-key" => check_one_key(runs, tasks),
         "latency" => check_latency(runs, parts[1]),
@@ -59,8 +70,17 @@ fn min_ratio(runs: &GroupRuns, kinds: [Kind; 2], min: f64) -> Option<Check> {
     let metric = runs.group.metric;
     let ratios = runs.ratios(kind, baseline, |outcome| metric.value(outcome));
     let median = spread(&ratios)?.median;
-    let name = format!("{}: {kind} against {baseline}, {}", runs.group.name, metric.name());
-    Some(Check::new(name, format!("≥ {min} ×"), table::ratio(&ratios), median >= min))
+    let name = format!(
+        "{}: {kind} against {baseline}, {}",
+        runs.group.name,
+        metric.name()
+    );
+    Some(Check::new(
+        name,
+        format!("≥ {min} ×"),
+        table::ratio(&ratios),
+        median >= min,
+    ))
 }
 
 fn check_uncontended(runs: &GroupRuns, tasks: &str) -> Vec<Check> {
@@ -83,7 +103,12 @@ fn check_server_cpu(runs: &GroupRuns, max: f64) -> Option<Check> {
     let ratios = runs.ratios(Kind::Ours, Kind::Bare, |outcome| outcome.server_cpu);
     let passed = spread(&ratios)?.median <= max;
     let name = format!("{}: ours against bare, server CPU", runs.group.name);
-    Some(Check::new(name, format!("≤ {max} ×"), table::ratio(&ratios), passed))
+    Some(Check::new(
+        name,
+        format!("≤ {max} ×"),
+        table::ratio(&ratios),
+        passed,
+    ))
 }
 
 fn check_lead_over_rslock(runs: &GroupRuns) -> Option<Check> {
@@ -91,7 +116,12 @@ fn check_lead_over_rslock(runs: &GroupRuns) -> Option<Check> {
     let ratio = rate(Kind::Ours)?.median / rate(Kind::Rslock)?.median;
 
     let name = format!("{}: ours against rslock, cycles/s", runs.group.name);
-    Some(Check::new(name, "> 1 ×".into(), table::number(ratio), ratio > 1.0))
+    Some(Check::new(
+        name,
+        "> 1 ×".into(),
+        table::number(ratio),
+        ratio > 1.0,
+    ))
 }
 
 fn check_one_key(runs: &GroupRuns, tasks: &str) -> Vec<Check> {
@@ -101,8 +131,9 @@ fn check_one_key(runs: &GroupRuns, tasks: &str) -> Vec<Check> {
         "4x16" => 2.0,
         _ => 10.0,
     };
-    let mut checks: Vec<Check> =
-        min_ratio(runs, [Kind::Ours, Kind::Blpop], min).into_iter().collect();
+    let mut checks: Vec<Check> = min_ratio(runs, [Kind::Ours, Kind::Blpop], min)
+        .into_iter()
+        .collect();
     checks.extend(
         median_of(runs, Kind::Ours, "Jain", |outcome| outcome.jain).map(|check| check(is_fair)),
     );
@@ -113,11 +144,19 @@ fn check_one_key(runs: &GroupRuns, tasks: &str) -> Vec<Check> {
                 .map(|check| check(is_fair)),
         );
         let longest = |outcome: &Outcome| outcome.wait_percentile(1.0) / outcome.mean_wait();
-        let longest = median_of(runs, Kind::OursViaRedis, "longest wait against the mean", longest);
+        let longest = median_of(
+            runs,
+            Kind::OursViaRedis,
+            "longest wait against the mean",
+            longest,
+        );
         checks.extend(longest.map(|check| check(|value| ("≤ 3 ×", value <= 3.0))));
-        let requests = median_of(runs, Kind::OursViaRedis, "requests per hand-off", |outcome| {
-            outcome.requests
-        });
+        let requests = median_of(
+            runs,
+            Kind::OursViaRedis,
+            "requests per hand-off",
+            |outcome| outcome.requests,
+        );
         // A claim, the renewal of its grant, and a release.
         checks.extend(requests.map(|check| check(|value| ("≤ 3.2", value <= 3.2))));
     }
@@ -145,15 +184,29 @@ fn median_of<J: FnOnce(f64) -> (&'static str, bool)>(
 
 fn check_latency(runs: &GroupRuns, placement: &str) -> Vec<Check> {
     let metric = Metric::Latency;
-    let ratios = runs.ratios(Kind::OursViaRedis, Kind::Blpop, |outcome| metric.value(outcome));
-    let Some(p50) = spread(&ratios) else { return Vec::new() };
+    let ratios = runs.ratios(Kind::OursViaRedis, Kind::Blpop, |outcome| {
+        metric.value(outcome)
+    });
+    let Some(p50) = spread(&ratios) else {
+        return Vec::new();
+    };
     let name = |label: &str| format!("latency/{placement}: release to grant {label} against BLPOP");
     let max = if placement == "same" { 4.0 } else { 3.5 };
     let p99 =
         |kind: Kind| percentile(&runs.samples(kind, |outcome| &outcome.latencies), 0.99) as f64;
     let p99_ratio = p99(Kind::OursViaRedis) / p99(Kind::Blpop);
     vec![
-        Check::new(name("p50"), format!("≤ {max} ×"), table::ratio(&ratios), p50.median <= max),
-        Check::new(name("p99"), "≤ 4 ×".into(), table::number(p99_ratio), p99_ratio <= 4.0),
+        Check::new(
+            name("p50"),
+            format!("≤ {max} ×"),
+            table::ratio(&ratios),
+            p50.median <= max,
+        ),
+        Check::new(
+            name("p99"),
+            "≤ 4 ×".into(),
+            table::number(p99_ratio),
+            p99_ratio <= 4.0,
+        ),
     ]
 }

@@ -37,7 +37,10 @@ pub struct Report {
 
 /// Builds the runtime of a client process.
 pub fn new_runtime(workers: usize) -> io::Result<Runtime> {
-    Builder::new_multi_thread().worker_threads(workers).enable_all().build()
+    Builder::new_multi_thread()
+        .worker_threads(workers)
+        .enable_all()
+        .build()
 }
 
 /// Runs a client process.
@@ -49,7 +52,10 @@ pub fn run(spec: &Spec) -> Result<(), Error> {
     let stop = Arc::new(AtomicBool::new(false));
     let poll = |delay_ms: u64| poll::connect(url, keys, Duration::from_millis(delay_ms), &stop);
     let clone_handle = |handle: &Handle| handle.clone();
-    let runner = Runner { handle: clone_handle(runtime.handle()), stop: Arc::clone(&stop) };
+    let runner = Runner {
+        handle: clone_handle(runtime.handle()),
+        stop: Arc::clone(&stop),
+    };
     match spec.kind {
         Kind::Ours | Kind::OursViaRedis | Kind::OursWithMetrics => {
             let builder = Client::builder();
@@ -60,7 +66,11 @@ pub fn run(spec: &Spec) -> Result<(), Error> {
             };
             let client = runtime.block_on(builder.connect(url))?;
             let lock = |key: &String| {
-                Ok(ours::Ours::new(ours::mutex(&client, key, spec.kind != Kind::OursViaRedis)?))
+                Ok(ours::Ours::new(ours::mutex(
+                    &client,
+                    key,
+                    spec.kind != Kind::OursViaRedis,
+                )?))
             };
             runner.run(keys.iter().map(lock).collect::<Result<_, Error>>()?)?;
             runtime.block_on(client.shutdown());
@@ -81,7 +91,9 @@ pub fn run(spec: &Spec) -> Result<(), Error> {
 #[cfg(feature = "rivals")]
 fn run_rslock(spec: &Spec, runner: &Runner) -> Result<(), Error> {
     let retry = (spec.kind == Kind::Rslock1).then_some(Duration::from_millis(2));
-    runner.run(crate::contenders::rslock::connect(&spec.url, &spec.keys, retry))
+    runner.run(crate::contenders::rslock::connect(
+        &spec.url, &spec.keys, retry,
+    ))
 }
 
 #[cfg(not(feature = "rivals"))]
@@ -123,7 +135,14 @@ fn run_raw(url: &str, keys: &[String]) -> Result<(), Error> {
     let thread = std::thread::spawn(move || raw::run(&url, &keys, &plan));
     let cpu = measure_cpu(&plan);
     let records = thread.join().map_err(|_| "the raw client panicked")??;
-    report(&Report { cpu, records: records.len(), faults: Vec::new() }, &records)
+    report(
+        &Report {
+            cpu,
+            records: records.len(),
+            faults: Vec::new(),
+        },
+        &records,
+    )
 }
 
 struct Runner {
@@ -164,9 +183,19 @@ impl Runner {
                 Err(_) => break,
             }
         }
-        let snapshot =
-            |log: &RecordLog| log.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+        let snapshot = |log: &RecordLog| {
+            log.lock()
+                .unwrap_or_else(std::sync::PoisonError::into_inner)
+                .clone()
+        };
         let records: Vec<Record> = logs.iter().flat_map(snapshot).collect();
-        report(&Report { cpu, records: records.len(), faults: errors }, &records)
+        report(
+            &Report {
+                cpu,
+                records: records.len(),
+                faults: errors,
+            },
+            &records,
+        )
     }
 }

@@ -1,7 +1,11 @@
 //! The `leasehold` CLI, which puts any command under a distributed lock.
 #![cfg_attr(
     windows,
-    allow(dead_code, unused_imports, reason = "`bench` and job control are left out")
+    allow(
+        dead_code,
+        unused_imports,
+        reason = "`bench` and job control are left out"
+    )
 )]
 
 mod args;
@@ -25,7 +29,10 @@ fn main() -> ExitCode {
     if argv.get(1).is_some_and(|arg| arg == keeper::SUBCOMMAND) {
         return keeper::main(&argv[2..]);
     }
-    if argv.get(1).is_some_and(|arg| arg == keeper::standby::SUBCOMMAND) {
+    if argv
+        .get(1)
+        .is_some_and(|arg| arg == keeper::standby::SUBCOMMAND)
+    {
         return keeper::standby::main(&argv[2..]);
     }
     if let Some(code) = commands::bench::run_hidden(&argv) {

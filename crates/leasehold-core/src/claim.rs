@@ -75,7 +75,10 @@ impl FromStr for ClaimId {
             return Err(invalid());
         }
         let parse_half = |digits| u64::from_str_radix(digits, 16).map_err(|_| invalid());
-        Ok(ClaimId::new(parse_half(&text[..16])?, parse_half(&text[16..])?))
+        Ok(ClaimId::new(
+            parse_half(&text[..16])?,
+            parse_half(&text[16..])?,
+        ))
     }
 }
 
@@ -85,7 +88,11 @@ pub struct ParseClaimIdError(String);
 
 impl fmt::Display for ParseClaimIdError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a claim id must be 32 lower-case hexadecimal digits, got {:?}", self.0)
+        write!(
+            f,
+            "a claim id must be 32 lower-case hexadecimal digits, got {:?}",
+            self.0
+        )
     }
 }
 
@@ -104,13 +111,19 @@ pub struct PermitRequest {
 
 impl PermitRequest {
     /// One permit out of one: a mutex.
-    pub const MUTEX: PermitRequest = PermitRequest { permits: 1, capacity: 1 };
+    pub const MUTEX: PermitRequest = PermitRequest {
+        permits: 1,
+        capacity: 1,
+    };
 
     /// The capacity of every read-write lock, in all versions: the maximum number of readers.
     pub const READERS: u32 = 1 << 16;
 
     /// In a renewal, keeps all permits that the claim holds.
-    pub const AS_HELD: PermitRequest = PermitRequest { permits: u32::MAX, capacity: u32::MAX };
+    pub const AS_HELD: PermitRequest = PermitRequest {
+        permits: u32::MAX,
+        capacity: u32::MAX,
+    };
 
     /// `permits` of `capacity`; `None` unless 1 ≤ permits ≤ capacity.
     pub const fn new(permits: u32, capacity: u32) -> Option<PermitRequest> {
@@ -187,10 +200,17 @@ mod tests {
     #[test]
     fn permits_adapt_to_capacity_in_use() {
         let permits_of = |permits, capacity, in_use| {
-            PermitRequest::new(permits, capacity).unwrap().permits_of(in_use)
+            PermitRequest::new(permits, capacity)
+                .unwrap()
+                .permits_of(in_use)
         };
         assert_eq!(
-            [permits_of(1, 5, 10), permits_of(3, 5, 2), permits_of(5, 5, 10), permits_of(5, 5, 2)],
+            [
+                permits_of(1, 5, 10),
+                permits_of(3, 5, 2),
+                permits_of(5, 5, 10),
+                permits_of(5, 5, 2)
+            ],
             [1, 2, 10, 2]
         );
         assert_eq!(PermitRequest::MUTEX.permits_of(1 << 16), 1 << 16);
@@ -199,6 +219,9 @@ mod tests {
             [1 << 16, 1],
             "a semaphore keeps its limit"
         );
-        assert!(PermitRequest::AS_HELD.is_exclusive(), "engines use this to recognise a mutex");
+        assert!(
+            PermitRequest::AS_HELD.is_exclusive(),
+            "engines use this to recognise a mutex"
+        );
     }
 }

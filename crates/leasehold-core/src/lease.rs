@@ -14,7 +14,10 @@ pub struct Timing {
 
 impl Default for Timing {
     fn default() -> Timing {
-        Timing { drift_ppm: 10_000, margin: Duration::from_millis(2) }
+        Timing {
+            drift_ppm: 10_000,
+            margin: Duration::from_millis(2),
+        }
     }
 }
 
@@ -23,9 +26,10 @@ impl Timing {
     // Safe: the store started to count `ttl` after `sent_at`, and its clock is at most `drift_ppm`
     // faster than the local one.
     pub fn deadline(self, sent_at: Instant, ttl: Duration) -> Instant {
-        let nanos =
-            ttl.as_nanos().saturating_mul(u128::from(1_000_000u32.saturating_sub(self.drift_ppm)))
-                / 1_000_000;
+        let nanos = ttl
+            .as_nanos()
+            .saturating_mul(u128::from(1_000_000u32.saturating_sub(self.drift_ppm)))
+            / 1_000_000;
         let usable = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
         sent_at + usable.saturating_sub(self.margin)
     }
@@ -45,6 +49,9 @@ mod tests {
     #[test]
     fn lease_shorter_than_margin_expires_at_once() {
         let sent_at = Instant::from_nanos(7);
-        assert_eq!(Timing::default().deadline(sent_at, Duration::from_millis(1)), sent_at);
+        assert_eq!(
+            Timing::default().deadline(sent_at, Duration::from_millis(1)),
+            sent_at
+        );
     }
 }

@@ -64,7 +64,9 @@ impl ResourceName {
     pub fn of(business: &str, resource: &str, action: &str) -> Result<ResourceName, NameError> {
         for part in [business, resource, action] {
             if part.is_empty() || part.contains(':') {
-                return Err(NameError::Part { part: String::from(part) });
+                return Err(NameError::Part {
+                    part: String::from(part),
+                });
             }
         }
         ResourceName::new(&format!("{business}:{resource}:{action}"))
@@ -169,7 +171,10 @@ impl fmt::Display for NameError {
             }
             NameError::TooLong { bytes } => {
                 let max = ResourceName::MAX_BYTES;
-                write!(f, "a resource name must be at most {max} bytes long, got {bytes}")
+                write!(
+                    f,
+                    "a resource name must be at most {max} bytes long, got {bytes}"
+                )
             }
         }
     }
@@ -184,7 +189,14 @@ mod tests {
 
     #[test]
     fn any_utf8_up_to_512_bytes_is_valid() {
-        for name in ["a", "order:123:pay", "ключ ☃", "{a}b}{", " ", &"x".repeat(512)] {
+        for name in [
+            "a",
+            "order:123:pay",
+            "ключ ☃",
+            "{a}b}{",
+            " ",
+            &"x".repeat(512),
+        ] {
             assert_eq!(ResourceName::new(name).unwrap().as_str(), name);
         }
     }
@@ -192,7 +204,10 @@ mod tests {
     #[test]
     fn invalid_names_are_rejected_with_reason() {
         assert_eq!(ResourceName::new(""), Err(NameError::Empty));
-        assert_eq!(ResourceName::new(&"é".repeat(257)), Err(NameError::TooLong { bytes: 514 }));
+        assert_eq!(
+            ResourceName::new(&"é".repeat(257)),
+            Err(NameError::TooLong { bytes: 514 })
+        );
         let error = ResourceName::new("a\nb").unwrap_err();
         assert_eq!(
             error.to_string(),
@@ -203,7 +218,10 @@ mod tests {
 
     #[test]
     fn recommended_form_is_built_from_three_parts() {
-        assert_eq!(ResourceName::of("order", "123", "pay").unwrap().as_str(), "order:123:pay");
+        assert_eq!(
+            ResourceName::of("order", "123", "pay").unwrap().as_str(),
+            "order:123:pay"
+        );
         assert!(ResourceName::of("order", "1:2", "pay").is_err());
         assert!(ResourceName::of("", "1", "pay").is_err());
     }
@@ -212,14 +230,21 @@ mod tests {
     fn key_always_maps_to_same_stripe() {
         let stock = ResourceName::new("stock:7").unwrap();
         // The hash's published test values, modulo 16 and 1000.
-        for (key, stripe) in
-            [("", "stock:7#5/16"), ("a", "stock:7#12/16"), ("foobar", "stock:7#8/16")]
-        {
+        for (key, stripe) in [
+            ("", "stock:7#5/16"),
+            ("a", "stock:7#12/16"),
+            ("foobar", "stock:7#8/16"),
+        ] {
             assert_eq!(stock.stripe(key, 16).unwrap().as_str(), stripe);
         }
         assert_eq!(stock.stripe("a", 1).unwrap().as_str(), "stock:7#0/1");
         assert_eq!(stock.stripe("a", 0), Err(NameError::NoStripes));
-        assert!(ResourceName::new(&"x".repeat(509)).unwrap().stripe("a", 16).is_err());
+        assert!(
+            ResourceName::new(&"x".repeat(509))
+                .unwrap()
+                .stripe("a", 16)
+                .is_err()
+        );
     }
 
     #[test]
@@ -227,9 +252,14 @@ mod tests {
         let stock = ResourceName::new("stock:7").unwrap();
         let mut counts = std::collections::BTreeMap::<ResourceName, u32>::new();
         for key in 0..1600 {
-            *counts.entry(stock.stripe(std::format!("buyer {key}"), 16).unwrap()).or_default() += 1;
+            *counts
+                .entry(stock.stripe(std::format!("buyer {key}"), 16).unwrap())
+                .or_default() += 1;
         }
         assert_eq!(counts.len(), 16);
-        assert!(counts.values().all(|count| (60..=140).contains(count)), "{counts:?}");
+        assert!(
+            counts.values().all(|count| (60..=140).contains(count)),
+            "{counts:?}"
+        );
     }
 }

@@ -77,7 +77,10 @@ impl HoldPolicy {
 
     /// The default policy with this TTL.
     pub fn with_ttl(ttl: Duration) -> HoldPolicy {
-        HoldPolicy { ttl, ..HoldPolicy::default() }
+        HoldPolicy {
+            ttl,
+            ..HoldPolicy::default()
+        }
     }
 
     /// Checks every duration against its limits.
@@ -85,19 +88,35 @@ impl HoldPolicy {
     /// # Errors
     /// A [`PolicyError`] that names the first duration that is out of range.
     pub fn check(&self) -> Result<(), PolicyError> {
-        let invalid =
-            |what, got, at_least, at_most| Err(PolicyError { what, got, at_least, at_most });
+        let invalid = |what, got, at_least, at_most| {
+            Err(PolicyError {
+                what,
+                got,
+                at_least,
+                at_most,
+            })
+        };
         if self.ttl < Self::MIN_TTL || self.ttl > Self::MAX_TTL {
             return invalid("ttl", self.ttl, Self::MIN_TTL, Self::MAX_TTL);
         }
         let min_interval = Self::MIN_TTL / 4;
         if self.longest_beat < min_interval {
-            return invalid("longest_beat", self.longest_beat, min_interval, Duration::MAX);
+            return invalid(
+                "longest_beat",
+                self.longest_beat,
+                min_interval,
+                Duration::MAX,
+            );
         }
         if let Some(max_hold) = self.max_hold
             && max_hold.is_zero()
         {
-            return invalid("max_hold", max_hold, Duration::from_millis(1), Duration::MAX);
+            return invalid(
+                "max_hold",
+                max_hold,
+                Duration::from_millis(1),
+                Duration::MAX,
+            );
         }
         if self.min_hold > Self::MAX_TTL {
             return invalid("min_hold", self.min_hold, Duration::ZERO, Self::MAX_TTL);
@@ -163,26 +182,45 @@ mod tests {
 
     #[test]
     fn out_of_range_durations_are_rejected_by_name() {
-        let with = |ttl| HoldPolicy { ttl, ..HoldPolicy::default() };
-        for ttl in [Duration::ZERO, Duration::from_millis(399), Duration::from_secs(86_401)] {
+        let with = |ttl| HoldPolicy {
+            ttl,
+            ..HoldPolicy::default()
+        };
+        for ttl in [
+            Duration::ZERO,
+            Duration::from_millis(399),
+            Duration::from_secs(86_401),
+        ] {
             assert_eq!(with(ttl).check().unwrap_err().what, "ttl");
         }
         assert_eq!(
             with(Duration::ZERO).check().unwrap_err().to_string(),
             "ttl must be at least 400ms and at most 86400s, got 0ns"
         );
-        let zero_hold = HoldPolicy { max_hold: Some(Duration::ZERO), ..HoldPolicy::default() };
+        let zero_hold = HoldPolicy {
+            max_hold: Some(Duration::ZERO),
+            ..HoldPolicy::default()
+        };
         assert_eq!(zero_hold.check().unwrap_err().what, "max_hold");
-        let delay = HoldPolicy { lock_delay: Duration::MAX, ..HoldPolicy::default() };
+        let delay = HoldPolicy {
+            lock_delay: Duration::MAX,
+            ..HoldPolicy::default()
+        };
         assert_eq!(delay.check().unwrap_err().what, "lock_delay");
-        let zero_interval = HoldPolicy { longest_beat: Duration::ZERO, ..HoldPolicy::default() };
+        let zero_interval = HoldPolicy {
+            longest_beat: Duration::ZERO,
+            ..HoldPolicy::default()
+        };
         assert_eq!(zero_interval.check().unwrap_err().what, "longest_beat");
     }
 
     #[test]
     fn queue_entry_expires_sooner_than_ttl() {
         for ms in [400, 1000, 8000, 86_400_000] {
-            let policy = HoldPolicy { ttl: Duration::from_millis(ms), ..HoldPolicy::default() };
+            let policy = HoldPolicy {
+                ttl: Duration::from_millis(ms),
+                ..HoldPolicy::default()
+            };
             policy.check().unwrap();
             assert!(policy.place_life() < policy.ttl);
         }

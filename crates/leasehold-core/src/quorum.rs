@@ -89,7 +89,11 @@ pub struct Round {
 impl Round {
     /// Starts a round for `claim` on `nodes` nodes.
     pub fn new(claim: ClaimId, nodes: usize) -> Round {
-        Round { claim, nodes, votes: Vec::with_capacity(nodes) }
+        Round {
+            claim,
+            nodes,
+            votes: Vec::with_capacity(nodes),
+        }
     }
 
     /// Counts one more vote.
@@ -132,11 +136,17 @@ impl Round {
     /// until enough nodes are free for a majority.
     fn top_contender(&self) -> (Blocker, usize) {
         let holders = self.votes.iter().filter_map(|vote| {
-            if let Vote::Held(blocker) = vote { Some(blocker.by) } else { None }
+            if let Vote::Held(blocker) = vote {
+                Some(blocker.by)
+            } else {
+                None
+            }
         });
         let count = |wanted| holders.clone().filter(|holder| *holder == wanted).count();
         let strongest = holders.clone().map(|holder| (count(holder), holder)).max();
-        let Some((nodes, by)) = strongest else { return (Blocker::default(), 0) };
+        let Some((nodes, by)) = strongest else {
+            return (Blocker::default(), 0);
+        };
         let mut delays: Vec<Option<Duration>> = self.votes.iter().map(time_until_free).collect();
         // A node that has not answered yet may be free.
         delays.resize(self.nodes, Some(Duration::ZERO));
@@ -177,9 +187,21 @@ mod tests {
 
     #[test]
     fn majority_grants_but_half_does_not() {
-        assert_eq!(outcome(3, &[Vote::Yes, Vote::Yes]), Some(RoundOutcome::Granted));
         assert_eq!(
-            outcome(5, &[Vote::Yes, Vote::Missing, Vote::Yes, Vote::Missing, Vote::Yes]),
+            outcome(3, &[Vote::Yes, Vote::Yes]),
+            Some(RoundOutcome::Granted)
+        );
+        assert_eq!(
+            outcome(
+                5,
+                &[
+                    Vote::Yes,
+                    Vote::Missing,
+                    Vote::Yes,
+                    Vote::Missing,
+                    Vote::Yes
+                ]
+            ),
             Some(RoundOutcome::Granted)
         );
         assert_eq!(outcome(4, &[Vote::Yes, Vote::Yes]), None);
@@ -203,7 +225,11 @@ mod tests {
         else {
             panic!()
         };
-        assert_eq!(blocker.lease_left, Some(Duration::from_millis(50)), "one more node suffices");
+        assert_eq!(
+            blocker.lease_left,
+            Some(Duration::from_millis(50)),
+            "one more node suffices"
+        );
     }
 
     #[test]
@@ -211,10 +237,19 @@ mod tests {
         let insists = |claim: u64, votes: &[Vote]| {
             let mut round = Round::new(ClaimId::new(claim, claim), 3);
             votes.iter().for_each(|vote| round.add(*vote));
-            matches!(round.outcome(), Some(RoundOutcome::Split { insists: true, .. }))
+            matches!(
+                round.outcome(),
+                Some(RoundOutcome::Split { insists: true, .. })
+            )
         };
         let three = [1, 2, 3].map(|claim| {
-            let votes = [1, 2, 3].map(|node| if node == claim { Vote::Yes } else { held(node, 9) });
+            let votes = [1, 2, 3].map(|node| {
+                if node == claim {
+                    Vote::Yes
+                } else {
+                    held(node, 9)
+                }
+            });
             insists(claim, &votes)
         });
         assert_eq!(three, [false, false, true]);
@@ -236,7 +271,11 @@ mod tests {
             outcome(3, &[Vote::Yes, Vote::Missing, Vote::Missing]),
             Some(RoundOutcome::Missing)
         );
-        assert_eq!(outcome(3, &[Vote::Yes, Vote::Missing]), None, "the third node may vote yes");
+        assert_eq!(
+            outcome(3, &[Vote::Yes, Vote::Missing]),
+            None,
+            "the third node may vote yes"
+        );
     }
 
     #[test]
@@ -247,7 +286,11 @@ mod tests {
         let first = ballots.draw(second, 1);
         assert!(first > 50_000_000);
         assert_eq!(ballots.draw(second, 16), first + 1);
-        assert_eq!(ballots.draw(second, 1), first + 17, "a ballot reserves all its tokens");
+        assert_eq!(
+            ballots.draw(second, 1),
+            first + 17,
+            "a ballot reserves all its tokens"
+        );
         assert_eq!(ballots.draw(second + Duration::from_secs(2), 1), 52_000_000);
         ballots.observe(second, 7);
         assert!(ballots.draw(second, 1) > 52_000_000);

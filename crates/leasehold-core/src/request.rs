@@ -115,7 +115,11 @@ pub struct Renewed {
 impl Renewed {
     /// A renewal that only extends the lease.
     pub const fn plain(bound: LeaseSpan) -> Renewed {
-        Renewed { bound, block: None, others_wait: true }
+        Renewed {
+            bound,
+            block: None,
+            others_wait: true,
+        }
     }
 }
 

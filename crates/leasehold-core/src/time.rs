@@ -46,7 +46,12 @@ impl Add<Duration> for Instant {
 
 impl fmt::Debug for Instant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{:09}s", self.0 / 1_000_000_000, self.0 % 1_000_000_000)
+        write!(
+            f,
+            "{}.{:09}s",
+            self.0 / 1_000_000_000,
+            self.0 % 1_000_000_000
+        )
     }
 }
 
@@ -63,6 +68,9 @@ mod tests {
         let near_end = Instant::from_nanos(u64::MAX - 1);
         assert_eq!(near_end + Duration::from_secs(1), Instant::FAR);
         assert_eq!(Instant::from_nanos(1).since(near_end), Duration::ZERO);
-        assert_eq!(Instant::from_nanos(1).before(Duration::from_secs(1)), Instant::from_nanos(0));
+        assert_eq!(
+            Instant::from_nanos(1).before(Duration::from_secs(1)),
+            Instant::from_nanos(0)
+        );
     }
 }

@@ -49,15 +49,21 @@ pub(crate) fn disarm_all() {
 /// Adds the faults at once, so that they apply to this very request.
 pub(crate) fn on_request(host: usize, name: &str, claim: ClaimId, verb: Verb) {
     TRIGGERS.with_borrow_mut(|triggers| {
-        let Some(store) = triggers.store.filter(|_| !triggers.armed.is_empty()) else { return };
-        let sender = Victim { host, lock: lock_index(name) };
+        let Some(store) = triggers.store.filter(|_| !triggers.armed.is_empty()) else {
+            return;
+        };
+        let sender = Victim {
+            host,
+            lock: lock_index(name),
+        };
 
         for (kind, victim) in history::with(|history| classify(history, sender, claim, verb)) {
             let count = triggers.counts.entry(kind).or_default();
             *count += 1;
 
-            let due =
-                triggers.armed.extract_if(.., |(it, _)| (it.target, it.nth) == (kind, *count));
+            let due = triggers
+                .armed
+                .extract_if(.., |(it, _)| (it.target, it.nth) == (kind, *count));
             for (aimed, trigger) in due {
                 let faults = faults_of(aimed, victim, store);
                 history::with(|history| history.faults.extend(&faults));
@@ -91,10 +97,20 @@ fn classify(
         Verb::Release { .. } => RequestKind::Withdrawal,
     };
 
-    let first_waiter = running.filter(|it| it.outcome.is_none()).min_by_key(|it| it.started);
+    let first_waiter = running
+        .filter(|it| it.outcome.is_none())
+        .min_by_key(|it| it.started);
     let grant = first_waiter
         .filter(|_| kind == RequestKind::Release)
-        .map(|waiter| (RequestKind::Grant, Victim { host: waiter.job.host, ..sender }));
+        .map(|waiter| {
+            (
+                RequestKind::Grant,
+                Victim {
+                    host: waiter.job.host,
+                    ..sender
+                },
+            )
+        });
     [(kind, sender)].into_iter().chain(grant).collect()
 }
 
@@ -115,22 +131,38 @@ fn faults_of(aimed: AimedFault, victim: Victim, store: StoreKind) -> Vec<Fault> 
         Effect::Fault(kind, length) => vec![new_fault(kind, length)],
         Effect::CutOffFromMajority(length) => (0..servers)
             .filter(|other| *other != server)
-            .map(|server| Fault { server, ..new_fault(FaultKind::Unreachable, length) })
+            .map(|server| Fault {
+                server,
+                ..new_fault(FaultKind::Unreachable, length)
+            })
             .collect(),
         Effect::RollingPartition(length) => {
             let first = new_fault(FaultKind::Unreachable, length);
             let next = |last: &Fault| {
                 let server = (last.server + 1) % servers;
-                Some(Fault { server, from: last.until, until: last.until + length, ..first })
+                Some(Fault {
+                    server,
+                    from: last.until,
+                    until: last.until + length,
+                    ..first
+                })
             };
-            std::iter::successors(Some(first), next).take(servers).collect()
+            std::iter::successors(Some(first), next)
+                .take(servers)
+                .collect()
         }
         Effect::CutOffFromDatabase(length) => {
-            vec![Fault { server: 1, ..new_fault(FaultKind::Unreachable, length) }]
+            vec![Fault {
+                server: 1,
+                ..new_fault(FaultKind::Unreachable, length)
+            }]
         }
-        Effect::OnAllShards(kind, length) => {
-            (0..servers).map(|server| Fault { server, ..new_fault(kind, length) }).collect()
-        }
+        Effect::OnAllShards(kind, length) => (0..servers)
+            .map(|server| Fault {
+                server,
+                ..new_fault(kind, length)
+            })
+            .collect(),
         Effect::Revoke(_) => Vec::new(),
     }
 }

@@ -17,27 +17,47 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) fn add_jobs(mut scene: Scene) -> Scene {
     let random = &mut Random(scene.seed.rotate_left(16) ^ 0xca1);
     let first = scene.jobs[0];
-    let LockOptions { ttl, is_durable, .. } = first.options;
+    let LockOptions {
+        ttl, is_durable, ..
+    } = first.options;
     let heartbeat = scene.store.heartbeat(ttl);
     let plain = Job {
         phase: Phase::Calm,
         lock: first.lock,
-        options: LockOptions { ttl, is_durable, ..LockOptions::default() },
+        options: LockOptions {
+            ttl,
+            is_durable,
+            ..LockOptions::default()
+        },
         ..Job::new(LockKind::Mutex, Duration::ZERO, Duration::from_millis(10))
     };
 
     // A new client takes the lock without waiting, and the old ones queue behind it.
     let work = random.pick(&[heartbeat * 2, ttl / 2, ttl * 11 / 10]);
-    let holder = Job { timeout: Some(Duration::ZERO), work, ..plain };
+    let holder = Job {
+        timeout: Some(Duration::ZERO),
+        work,
+        ..plain
+    };
     let waiters: Vec<Job> = (0..MAX_CLIENTS)
         .filter_map(|host| scene.jobs.iter().find(|job| job.host == host))
-        .map(|old| Job { host: old.host, kind: old.kind, start: random.up_to(work), ..plain })
+        .map(|old| Job {
+            host: old.host,
+            kind: old.kind,
+            start: random.up_to(work),
+            ..plain
+        })
         .collect();
 
     let used_locks =
         (0..LOCK_NAMES.len()).filter(|lock| scene.jobs.iter().any(|it| it.uses(*lock)));
-    let recovery: Vec<Job> =
-        used_locks.map(|lock| Job { phase: Phase::Recovery, lock, ..plain }).collect();
+    let recovery: Vec<Job> = used_locks
+        .map(|lock| Job {
+            phase: Phase::Recovery,
+            lock,
+            ..plain
+        })
+        .collect();
 
     scene.add_host(Host::default(), recovery.into_iter().chain([holder]));
     scene.jobs.extend(waiters);
@@ -59,18 +79,26 @@ pub(crate) async fn run_phases(scene: &Scene, start: impl Fn(Phase)) {
 
     aim::disarm_all();
     redis::disarm();
-    sleep_until(history::with(|history| check::end_of_faults(scene, history))).await;
+    sleep_until(history::with(|history| {
+        check::end_of_faults(scene, history)
+    }))
+    .await;
     start(Phase::Recovery);
     wait_for_jobs(Phase::Recovery, Duration::MAX).await;
 
-    sleep(history::with(|history| check::settling_time(scene, history))).await;
+    sleep(history::with(|history| {
+        check::settling_time(scene, history)
+    }))
+    .await;
     start(Phase::Calm);
 }
 
 /// On a network that is too slow, the jobs may never finish.
 pub(crate) fn end_of_slow_network(scene: &Scene) -> Duration {
     let jobs = scene.jobs.iter().filter(|job| job.phase == Phase::Faults);
-    jobs.map(|job| job.start + job.options.ttl * 4).max().unwrap_or_default()
+    jobs.map(|job| job.start + job.options.ttl * 4)
+        .max()
+        .unwrap_or_default()
 }
 
 /// Also waits for the operators.

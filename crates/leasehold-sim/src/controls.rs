@@ -131,7 +131,9 @@ fn lock(state: &Mutex<BugState>) -> MutexGuard<'_, BugState> {
 
 /// Applies the bug to a reply. Returns an extra event to send after it.
 fn corrupt_reply(bug: Control, state: &mut BugState, event: &mut Event) -> Option<Event> {
-    let Event::Reply { claim, reply, .. } = event else { return None };
+    let Event::Reply { claim, reply, .. } = event else {
+        return None;
+    };
     match (bug, &mut *reply) {
         (Control::HiddenWaiters, Reply::Renew(Ok(RenewReply::Renewed(renewed)))) => {
             renewed.others_wait = false;
@@ -172,7 +174,9 @@ impl Engine for BuggyEngine {
 
     fn send(&self, mut request: Request) -> Option<Reply> {
         let ttl = request.terms.ttl;
-        lock(&self.state).last_requests.insert(request.claim, (now(), ttl));
+        lock(&self.state)
+            .last_requests
+            .insert(request.claim, (now(), ttl));
         match (self.bug, request.operation) {
             (Control::ForgottenRenewal, Operation::Renew { .. }) => return None,
             (Control::FakedRenewal, Operation::Renew { .. }) => {
@@ -184,10 +188,15 @@ impl Engine for BuggyEngine {
             (Control::IgnoredLockDelay, _) => request.terms.lock_delay = Duration::ZERO,
             (Control::IgnoredDurability, _) => request.durability = Durability::Server,
             (Control::NoQueue, Operation::Claim(options)) => {
-                request.operation = Operation::Claim(ClaimOptions { wait: false, ..options });
+                request.operation = Operation::Claim(ClaimOptions {
+                    wait: false,
+                    ..options
+                });
             }
             (Control::IgnoredMinHold, Operation::Release(ReleaseMode::Own { .. })) => {
-                request.operation = Operation::Release(ReleaseMode::Own { keep: Duration::ZERO });
+                request.operation = Operation::Release(ReleaseMode::Own {
+                    keep: Duration::ZERO,
+                });
             }
             (Control::IgnoredRevocation, Operation::Release(ReleaseMode::Revoke))
             | (Control::FakedRelease, Operation::Release(_)) => {
@@ -196,8 +205,14 @@ impl Engine for BuggyEngine {
             (Control::ReleaseWithoutOwnerCheck, Operation::Release(_)) => {
                 let last_blocker = lock(&self.state).last_blocker;
                 if let Some(claim) = last_blocker {
-                    let operation = Operation::Release(ReleaseMode::Own { keep: Duration::ZERO });
-                    self.engine.send(Request { claim, operation, ..request.clone() });
+                    let operation = Operation::Release(ReleaseMode::Own {
+                        keep: Duration::ZERO,
+                    });
+                    self.engine.send(Request {
+                        claim,
+                        operation,
+                        ..request.clone()
+                    });
                 }
             }
             _ => {}

@@ -25,8 +25,13 @@ impl CrowdFigures {
         let hold_times = |it: &crate::Attempt| Some((it.started?, it.granted()?, it.released?));
         let mut holds: Vec<_> = attempts.clone().filter_map(hold_times).collect();
         holds.sort_by_key(|(_, granted, _)| *granted);
-        let hand_offs = holds.windows(2).map(|pair| pair[1].1.saturating_sub(pair[0].2));
-        let total_wait: Duration = holds.iter().map(|(start, granted, _)| *granted - *start).sum();
+        let hand_offs = holds
+            .windows(2)
+            .map(|pair| pair[1].1.saturating_sub(pair[0].2));
+        let total_wait: Duration = holds
+            .iter()
+            .map(|(start, granted, _)| *granted - *start)
+            .sum();
         let requests: u64 = history.requests.iter().sum();
         CrowdFigures {
             granted: holds.len(),

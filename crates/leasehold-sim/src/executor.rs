@@ -86,13 +86,17 @@ impl Executor {
     }
 
     fn clock(&self) -> HostClock {
-        self.running_process.map(|process| self.processes[process].clock).unwrap_or_default()
+        self.running_process
+            .map(|process| self.processes[process].clock)
+            .unwrap_or_default()
     }
 
     /// Returns `None` if the task's process is paused or has crashed.
     fn take_task(&mut self, id: u64) -> Option<(LocalFuture, Waker)> {
         let task = self.tasks.get_mut(&id)?;
-        let resumes_at = task.process.map_or(Duration::ZERO, |it| self.processes[it].resumes_at);
+        let resumes_at = task
+            .process
+            .map_or(Duration::ZERO, |it| self.processes[it].resumes_at);
         if self.now < resumes_at {
             self.timers.insert((resumes_at, id), task.waker.clone());
             return None;
@@ -115,10 +119,20 @@ pub(crate) struct Transport {
 
 /// Starts a run with one process for each clock.
 pub(crate) fn start(seed: u64, clocks: impl Iterator<Item = HostClock>, network: Transport) {
-    let processes = clocks.map(|clock| Process { clock, resumes_at: Duration::ZERO }).collect();
+    let processes = clocks
+        .map(|clock| Process {
+            clock,
+            resumes_at: Duration::ZERO,
+        })
+        .collect();
     let random = Random(seed);
     let network = Some(network);
-    EXECUTOR.set(Executor { random, processes, network, ..Executor::default() });
+    EXECUTOR.set(Executor {
+        random,
+        processes,
+        network,
+        ..Executor::default()
+    });
     READY.take();
     leasehold::simulation::install(Some(&VirtualRuntime));
 }
@@ -133,7 +147,9 @@ pub(crate) fn run(limit: Duration, mut is_done: impl FnMut() -> bool) {
         let mut ready = READY.take();
         if ready.is_empty() {
             let timer = EXECUTOR.with_borrow_mut(|executor| executor.timers.pop_first());
-            let Some(((at, _), waker)) = timer.filter(|((at, _), _)| *at <= limit) else { return };
+            let Some(((at, _), waker)) = timer.filter(|((at, _), _)| *at <= limit) else {
+                return;
+            };
             polls = if at > now() { 0 } else { polls };
             EXECUTOR.with_borrow_mut(|executor| executor.now = at.max(executor.now));
             waker.wake();
@@ -151,8 +167,13 @@ pub(crate) fn run(limit: Duration, mut is_done: impl FnMut() -> bool) {
 }
 
 fn poll(id: u64) {
-    let Some((mut future, waker)) = EXECUTOR.with_borrow_mut(|it| it.take_task(id)) else { return };
-    let is_done = future.as_mut().poll(&mut Context::from_waker(&waker)).is_ready();
+    let Some((mut future, waker)) = EXECUTOR.with_borrow_mut(|it| it.take_task(id)) else {
+        return;
+    };
+    let is_done = future
+        .as_mut()
+        .poll(&mut Context::from_waker(&waker))
+        .is_ready();
     // Dropped outside of the borrow: a destructor may spawn tasks or cancel timers.
     let _finished = EXECUTOR.with_borrow_mut(|executor| {
         match executor.tasks.get_mut(&id).filter(|_| !is_done) {
@@ -217,7 +238,15 @@ fn spawn_on(process: Option<usize>, thread: u64, future: LocalFuture) {
         let id = executor.new_id();
         let waker = Waker::from(Arc::new(TaskWaker(id)));
         waker.wake_by_ref();
-        executor.tasks.insert(id, Task { process, thread, future: Some(future), waker });
+        executor.tasks.insert(
+            id,
+            Task {
+                process,
+                thread,
+                future: Some(future),
+                waker,
+            },
+        );
     });
 }
 
@@ -277,7 +306,11 @@ impl Simulator for VirtualRuntime {
     }
 
     fn sleep(&self, duration: Duration) -> Boxed<()> {
-        Box::pin(sleep(EXECUTOR.with_borrow(Executor::clock).true_duration(duration)))
+        Box::pin(sleep(
+            EXECUTOR
+                .with_borrow(Executor::clock)
+                .true_duration(duration),
+        ))
     }
 
     fn new_id(&self) -> u64 {
@@ -289,12 +322,19 @@ impl Simulator for VirtualRuntime {
     }
 
     fn spawn(&self, thread: u64, task: Boxed<()>) {
-        spawn_on(EXECUTOR.with_borrow(|executor| executor.running_process), thread, task);
+        spawn_on(
+            EXECUTOR.with_borrow(|executor| executor.running_process),
+            thread,
+            task,
+        );
     }
 
     fn stop(&self, thread: u64) {
         let _stopped: Vec<_> = EXECUTOR.with_borrow_mut(|executor| {
-            let on_thread = executor.tasks.iter().filter(|(_, task)| task.thread == thread);
+            let on_thread = executor
+                .tasks
+                .iter()
+                .filter(|(_, task)| task.thread == thread);
             let ids: Vec<u64> = on_thread.map(|(id, _)| *id).collect();
             ids.iter().map(|id| executor.tasks.remove(id)).collect()
         });

@@ -147,7 +147,14 @@ impl FaultKind {
 impl Fault {
     /// Creates a fault that affects all hosts, or the first server.
     pub fn new(kind: FaultKind, from: Duration, length: Duration) -> Fault {
-        Fault { kind, host: None, server: 0, from, until: from + length, is_certain: false }
+        Fault {
+            kind,
+            host: None,
+            server: 0,
+            from,
+            until: from + length,
+            is_certain: false,
+        }
     }
 
     pub(crate) fn affects(&self, host: usize) -> bool {

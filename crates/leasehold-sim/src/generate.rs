@@ -33,18 +33,26 @@ pub fn generate(seed: u64, size: Size) -> Scene {
     scene.commit_latency = scene.round_trip / 10 * (seed % 3) as u32;
     scene.permits = random.between(2, 4) as u32;
     let workload = Workload::new(random, &scene);
-    let max_clients = if size == Size::Small { 6 } else { random.pick(&[20, 50, 200]) };
+    let max_clients = if size == Size::Small {
+        6
+    } else {
+        random.pick(&[20, 50, 200])
+    };
     for _ in 0..random.between(if size == Size::Small { 2 } else { 10 }, max_clients) {
         let host = workload.random_host(random);
         let jobs = match size {
             Size::Small if random.percent(25) => workload.periodic_jobs(random),
-            Size::Small => (0..random.between(1, 3)).map(|_| workload.random_job(random)).collect(),
+            Size::Small => (0..random.between(1, 3))
+                .map(|_| workload.random_job(random))
+                .collect(),
             Size::Crowd => vec![workload.crowd_job(random)],
         };
         scene.add_host(host, jobs);
     }
     for _ in 0..random.pick(&[0, 0, 0, 1, 2, 4]) {
-        scene.faults.push(random_fault(random, &scene, workload.options.ttl));
+        scene
+            .faults
+            .push(random_fault(random, &scene, workload.options.ttl));
     }
     scene
 }
@@ -68,7 +76,16 @@ impl Workload {
             &[Read, Read, Write, Downgrade, Mutex],
             &[Permits(1), Permits(1), Permits(2)],
             &[Permits(1), Permits(1), Permits(1), Read, Write],
-            &[Mutex, Set, Leader, Permits(1), Permits(2), Read, Write, Downgrade],
+            &[
+                Mutex,
+                Set,
+                Leader,
+                Permits(1),
+                Permits(2),
+                Read,
+                Write,
+                Downgrade,
+            ],
         ]);
         let has_gateway = scene.store.is_http() && random.percent(25);
         Workload {
@@ -76,7 +93,11 @@ impl Workload {
             lock_count: random.pick(&[1, 1, 1, 2]),
             options: random_options(random),
             one_shot_percent: random.pick(&[0, 50, 100]),
-            gateway_offset_s: if has_gateway { random.pick(&[-45, 5, 45, 600]) } else { 0 },
+            gateway_offset_s: if has_gateway {
+                random.pick(&[-45, 5, 45, 600])
+            } else {
+                0
+            },
         }
     }
 
@@ -87,12 +108,24 @@ impl Workload {
             drift_ppm: random.pick(&[-4_900, -50, 0, 50, 4_900]),
             wall_offset_s: random.pick(&[0, 0, 0, -300, 2, 300]),
         };
-        let gateway_offset_s = if random.percent(70) { self.gateway_offset_s } else { 0 };
-        Host { clock, is_one_shot: random.percent(self.one_shot_percent), gateway_offset_s }
+        let gateway_offset_s = if random.percent(70) {
+            self.gateway_offset_s
+        } else {
+            0
+        };
+        Host {
+            clock,
+            is_one_shot: random.percent(self.one_shot_percent),
+            gateway_offset_s,
+        }
     }
 
     fn random_job(&self, random: &mut Random) -> Job {
-        let options = if random.percent(10) { random_options(random) } else { self.options };
+        let options = if random.percent(10) {
+            random_options(random)
+        } else {
+            self.options
+        };
         let ttl = self.options.ttl;
         let kind = random.pick(&self.kinds);
         let max_work = random.pick(&[SECOND / 100, ttl / 10, ttl / 2, ttl * 3 / 2]);
@@ -133,8 +166,16 @@ impl Workload {
         if random.percent(5) {
             return job;
         }
-        let options = LockOptions { min_hold: Duration::ZERO, ..self.options };
-        Job { work: random.up_to(SECOND), end: JobEnd::Release, options, ..job }
+        let options = LockOptions {
+            min_hold: Duration::ZERO,
+            ..self.options
+        };
+        Job {
+            work: random.up_to(SECOND),
+            end: JobEnd::Release,
+            options,
+            ..job
+        }
     }
 }
 
@@ -143,10 +184,22 @@ fn random_options(random: &mut Random) -> LockOptions {
         return LockOptions::default();
     }
     let ttl = SECOND * random.pick(&[1, 4, 10, 30, 60]);
-    let mut maybe = |duration| if random.percent(25) { duration } else { Duration::ZERO };
+    let mut maybe = |duration| {
+        if random.percent(25) {
+            duration
+        } else {
+            Duration::ZERO
+        }
+    };
     let min_hold = maybe(ttl / 2);
     let lock_delay = maybe(ttl / 3);
-    LockOptions { ttl, min_hold, lock_delay, renews: random.percent(85), ..LockOptions::default() }
+    LockOptions {
+        ttl,
+        min_hold,
+        lock_delay,
+        renews: random.percent(85),
+        ..LockOptions::default()
+    }
 }
 
 fn random_fault(random: &mut Random, scene: &Scene, ttl: Duration) -> Fault {
@@ -170,6 +223,13 @@ fn random_fault(random: &mut Random, scene: &Scene, ttl: Duration) -> Fault {
     let host = random.between(1, scene.hosts.len() as u64) as usize - 1;
     let host = (matches!(kind, Crash | Pause) || random.percent(50)).then_some(host);
     let from = random.up_to(ttl * 2);
-    let until = if kind == Crash { from } else { from + random.up_to(max_length) };
-    Fault { host, ..Fault::new(kind, from, until - from) }
+    let until = if kind == Crash {
+        from
+    } else {
+        from + random.up_to(max_length)
+    };
+    Fault {
+        host,
+        ..Fault::new(kind, from, until - from)
+    }
 }

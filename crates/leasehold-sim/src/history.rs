@@ -154,23 +154,32 @@ impl History {
         let earlier_start = |since: &Duration| {
             let tasks = self.attempts.iter().filter(|it| is_sharer(it));
             let active = tasks.filter(|it| it.finished.is_none_or(|at| *since <= at));
-            active.filter_map(|it| it.started).filter(|start| start < since).min()
+            active
+                .filter_map(|it| it.started)
+                .filter(|start| start < since)
+                .min()
         };
-        let start =
-            std::iter::successors(current.started, earlier_start).last().unwrap_or_default();
+        let start = std::iter::successors(current.started, earlier_start)
+            .last()
+            .unwrap_or_default();
         // A local queue has one claim at a time.
         let is_previous = |hold: &&HoldRecord| {
             hold.lock == lock && hold.claim != claim && is_sharer(&self.attempts[hold.job])
         };
-        self.holds.iter().rfind(is_previous).map_or(start, |it| it.granted.max(start))
+        self.holds
+            .iter()
+            .rfind(is_previous)
+            .map_or(start, |it| it.granted.max(start))
     }
 
     /// The highest limit that a semaphore may have had up to `at`.
     pub(crate) fn max_permits(&self, scene: &Scene, at: Duration) -> u32 {
         let records = self.interventions.iter().filter(|it| it.period.start <= at);
-        records.fold(scene.permits, |max, record| match record.intervention.action {
-            OperatorAction::Resize(permits) => max.max(permits),
-            OperatorAction::Revoke => max,
+        records.fold(scene.permits, |max, record| {
+            match record.intervention.action {
+                OperatorAction::Resize(permits) => max.max(permits),
+                OperatorAction::Revoke => max,
+            }
         })
     }
 }
@@ -178,7 +187,10 @@ impl History {
 impl Attempt {
     /// When the job acquired the lock.
     pub fn granted(&self) -> Option<Duration> {
-        self.outcome.as_ref().filter(|(_, it)| *it == AcquireOutcome::Granted).map(|(at, _)| *at)
+        self.outcome
+            .as_ref()
+            .filter(|(_, it)| *it == AcquireOutcome::Granted)
+            .map(|(at, _)| *at)
     }
 }
 
@@ -207,7 +219,10 @@ pub(crate) fn start(scene: &Scene, is_traced: bool) {
 }
 
 pub(crate) fn finish() -> History {
-    History { end: now(), ..HISTORY.take() }
+    History {
+        end: now(),
+        ..HISTORY.take()
+    }
 }
 
 pub(crate) fn with<T>(f: impl FnOnce(&mut History) -> T) -> T {
@@ -215,7 +230,11 @@ pub(crate) fn with<T>(f: impl FnOnce(&mut History) -> T) -> T {
 }
 
 pub(crate) fn log(host: usize, text: impl Into<String>) {
-    let event = HostEvent { at: now(), host, text: text.into() };
+    let event = HostEvent {
+        at: now(),
+        host,
+        text: text.into(),
+    };
     with(|history| {
         (event.at, host, &event.text).hash(&mut history.hasher);
         history.events.push(event);
@@ -243,7 +262,11 @@ pub(crate) fn record_data_loss(cause: Fault, period: Range<Duration>) {
 pub(crate) fn report(guarantee: Guarantee, details: String) {
     with(|history| {
         if history.violations.iter().all(|it| it.details != details) {
-            history.violations.push(Violation { guarantee, at: now(), details });
+            history.violations.push(Violation {
+                guarantee,
+                at: now(),
+                details,
+            });
         }
     });
 }

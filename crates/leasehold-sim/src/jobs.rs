@@ -37,7 +37,10 @@ pub(crate) fn start(scene: &Rc<Scene>) {
         executor::spawn(None, inject(*fault));
     }
     for intervention in &scene.interventions {
-        executor::spawn(Some(intervention.host), intervene(Rc::clone(scene), *intervention));
+        executor::spawn(
+            Some(intervention.host),
+            intervene(Rc::clone(scene), *intervention),
+        );
     }
     for fault in &scene.aimed_faults {
         start_aimed(Rc::clone(scene), *fault);
@@ -45,11 +48,23 @@ pub(crate) fn start(scene: &Rc<Scene>) {
 }
 
 fn start_jobs(scene: &Rc<Scene>, phase: Phase, clients: &Rc<[OnceCell<Client>]>) {
-    for (index, job) in scene.jobs.iter().enumerate().filter(|(_, job)| job.phase == phase) {
-        let job = Job { start: now() + job.start, ..*job };
+    for (index, job) in scene
+        .jobs
+        .iter()
+        .enumerate()
+        .filter(|(_, job)| job.phase == phase)
+    {
+        let job = Job {
+            start: now() + job.start,
+            ..*job
+        };
         history::with(|history| history.attempts[index].job = job);
 
-        let task = JobTask { scene: Rc::clone(scene), index, job };
+        let task = JobTask {
+            scene: Rc::clone(scene),
+            index,
+            job,
+        };
         executor::spawn(Some(job.host), task.run(Rc::clone(clients)));
     }
 }
@@ -73,7 +88,16 @@ fn start_aimed(scene: Rc<Scene>, aimed: AimedFault) {
             history::with(|history| history.busy_operators += 1);
             sleep(aimed.delay).await;
             let action = OperatorAction::Revoke;
-            send_intervention(&client, Intervention { host, at: now(), lock, action }).await;
+            send_intervention(
+                &client,
+                Intervention {
+                    host,
+                    at: now(),
+                    lock,
+                    action,
+                },
+            )
+            .await;
         }
         client.shutdown().await;
     });
@@ -111,9 +135,14 @@ async fn intervene(scene: Rc<Scene>, intervention: Intervention) {
 }
 
 async fn send_intervention(client: &Client, intervention: Intervention) {
-    let Intervention { host, lock, action, .. } = intervention;
-    let record =
-        InterventionRecord { intervention, period: now()..Duration::MAX, has_succeeded: false };
+    let Intervention {
+        host, lock, action, ..
+    } = intervention;
+    let record = InterventionRecord {
+        intervention,
+        period: now()..Duration::MAX,
+        has_succeeded: false,
+    };
     let index = history::with(|history| {
         history.interventions.push(record);
         history.interventions.len() - 1
@@ -123,7 +152,13 @@ async fn send_intervention(client: &Client, intervention: Intervention) {
         OperatorAction::Revoke => client.revoke(name, false).await.map(|_| true),
         OperatorAction::Resize(limit) => client.resize(name, limit).await.map(|it| it.is_some()),
     };
-    log(host, format!("{action:?} {name}: {:?}", result.as_ref().map_err(Error::kind)));
+    log(
+        host,
+        format!(
+            "{action:?} {name}: {:?}",
+            result.as_ref().map_err(Error::kind)
+        ),
+    );
     history::with(|history| {
         let record = &mut history.interventions[index];
         record.period.end = now();
@@ -141,7 +176,11 @@ async fn connect(scene: &Scene, host: usize) -> Client {
             _ if scene.store.has_fallback() => {
                 builder.fallback(stores::DATABASE_URL).connect(url).await
             }
-            Some(bug) => builder.connect_with(|it| controls::open(bug, url, it)).await,
+            Some(bug) => {
+                builder
+                    .connect_with(|it| controls::open(bug, url, it))
+                    .await
+            }
             None => builder.connect(url).await,
         };
         match connected {
@@ -202,7 +241,10 @@ impl JobTask {
         if self.job.kind == LockKind::Downgrade {
             safety::on_downgrade(self.index);
             let result = first.downgrade().await;
-            self.log(format_args!("downgrades: {}", if result.is_ok() { "ok" } else { "failed" }));
+            self.log(format_args!(
+                "downgrades: {}",
+                if result.is_ok() { "ok" } else { "failed" }
+            ));
         }
         self.do_half_of_work(&guards).await;
         if self.job.end == JobEnd::Crash {
@@ -279,13 +321,28 @@ impl JobTask {
 
     /// Returns no guards if the lock was not granted.
     async fn acquire_and_record(&self, client: &Client) -> Vec<Guard> {
-        let Job { host, kind, lock, timeout, .. } = self.job;
+        let Job {
+            host,
+            kind,
+            lock,
+            timeout,
+            ..
+        } = self.job;
         let requests = || history::with(|history| history.requests[host]);
         let before = requests();
         self.record(|attempt| attempt.started = Some(now()));
-        let limit = timeout.map(|it| format!(" within {it:.1?}")).unwrap_or_default();
-        let phase = if self.job.phase == Phase::Calm { " (calm)" } else { "" };
-        self.log(format_args!("wants {kind:?} {}{limit}{phase}", lock_name(lock)));
+        let limit = timeout
+            .map(|it| format!(" within {it:.1?}"))
+            .unwrap_or_default();
+        let phase = if self.job.phase == Phase::Calm {
+            " (calm)"
+        } else {
+            ""
+        };
+        self.log(format_args!(
+            "wants {kind:?} {}{limit}{phase}",
+            lock_name(lock)
+        ));
         let (guards, outcome) = match self.acquire_or_cancel(client).await {
             Some(Ok(guards)) if guards.is_empty() => (guards, AcquireOutcome::Busy),
             Some(Ok(guards)) => (guards, AcquireOutcome::Granted),
@@ -293,9 +350,10 @@ impl JobTask {
             None => (Vec::new(), AcquireOutcome::Cancelled),
         };
         match guards.first() {
-            Some(guard) => {
-                self.log(format_args!("HOLDS, token …{}", guard.token().as_i64() % 1_000_000))
-            }
+            Some(guard) => self.log(format_args!(
+                "HOLDS, token …{}",
+                guard.token().as_i64() % 1_000_000
+            )),
             None => self.log(format_args!("{outcome:?}")),
         }
         let sent = requests() - before;
@@ -350,7 +408,9 @@ impl JobTask {
                 return Ok(vec![election.campaign().await?]);
             }
             LockKind::Set => {
-                let set = client.lock_all(LOCK_NAMES)?.with(|lock| self.configure(lock));
+                let set = client
+                    .lock_all(LOCK_NAMES)?
+                    .with(|lock| self.configure(lock));
                 let held = match timeout {
                     None => Some(set.acquire().await?),
                     Some(Duration::ZERO) => set.try_acquire().await?,
@@ -385,12 +445,25 @@ impl JobTask {
 
     fn configure(&self, lock: Lock) -> Lock {
         let options = self.job.options;
-        let lock = lock.ttl(options.ttl).min_hold(options.min_hold).lock_delay(options.lock_delay);
-        let lock = lock.renew(if options.renews { Renewal::Auto } else { Renewal::Off });
-        let durability =
-            if options.is_durable { Durability::Replicas(1) } else { Durability::Server };
+        let lock = lock
+            .ttl(options.ttl)
+            .min_hold(options.min_hold)
+            .lock_delay(options.lock_delay);
+        let lock = lock.renew(if options.renews {
+            Renewal::Auto
+        } else {
+            Renewal::Off
+        });
+        let durability = if options.is_durable {
+            Durability::Replicas(1)
+        } else {
+            Durability::Server
+        };
         let lock = lock.durable(durability);
-        match options.max_hold.filter(|_| self.scene.control != Some(Control::IgnoredMaxHold)) {
+        match options
+            .max_hold
+            .filter(|_| self.scene.control != Some(Control::IgnoredMaxHold))
+        {
             Some(max_hold) => lock.max_hold(max_hold),
             None => lock,
         }

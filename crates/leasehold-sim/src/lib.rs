@@ -64,9 +64,16 @@ pub fn run_traced(scene: &Scene) -> History {
 }
 
 fn simulate(scene: &Scene, is_traced: bool) -> History {
-    let transport =
-        executor::Transport { send: network::send, connect: redis::connect, on_request };
-    executor::start(scene.seed, scene.hosts.iter().map(|host| host.clock), transport);
+    let transport = executor::Transport {
+        send: network::send,
+        connect: redis::connect,
+        on_request,
+    };
+    executor::start(
+        scene.seed,
+        scene.hosts.iter().map(|host| host.clock),
+        transport,
+    );
     history::start(scene, is_traced);
     let result = catch_unwind(|| {
         let scene = Rc::new(scene.clone());
@@ -87,7 +94,11 @@ fn simulate(scene: &Scene, is_traced: bool) -> History {
         Err(_) => {
             let at = history.end;
             let details = "see the panic message".to_owned();
-            history.violations.push(Violation { guarantee: Guarantee::NoPanic, at, details });
+            history.violations.push(Violation {
+                guarantee: Guarantee::NoPanic,
+                at,
+                details,
+            });
         }
     }
     history.violations.sort_by_key(|violation| violation.at);
@@ -121,7 +132,10 @@ fn time_limit(scene: &Scene) -> Duration {
         return calm::end_of_slow_network(scene);
     }
 
-    let jobs = scene.jobs.iter().map(|job| job.work + job.options.min_hold + job.options.ttl * 4);
+    let jobs = scene
+        .jobs
+        .iter()
+        .map(|job| job.work + job.options.min_hold + job.options.ttl * 4);
     Duration::from_secs(600) + jobs.sum::<Duration>()
 }
 
@@ -160,7 +174,10 @@ impl Campaign {
     /// Generates the scene of a seed.
     pub fn scene(self, seed: u64) -> Scene {
         let scene = swarm::specialize(vary(generate(seed, self.size)));
-        Scene { control: self.control, ..calm::add_jobs(scene) }
+        Scene {
+            control: self.control,
+            ..calm::add_jobs(scene)
+        }
     }
 
     /// Runs the seeds in parallel.
@@ -188,7 +205,9 @@ impl Campaign {
                 let mut result = result.lock().unwrap_or_else(PoisonError::into_inner);
                 result.scenes += 1;
                 result.waiting += history.waiting;
-                result.failures.extend(history.violations.into_iter().next().map(|it| (seed, it)));
+                result
+                    .failures
+                    .extend(history.violations.into_iter().next().map(|it| (seed, it)));
             }
         };
 
@@ -203,9 +222,15 @@ impl Campaign {
     /// Describes a failure: its seed, the command that replays it, and the shrunk scene's timeline.
     pub fn report(self, seed: u64, violation: &Violation) -> String {
         let scene = shrink(self.scene(seed), violation.guarantee);
-        let crowds = if self.size == Size::Crowd { " --crowds" } else { "" };
+        let crowds = if self.size == Size::Crowd {
+            " --crowds"
+        } else {
+            ""
+        };
         let control = self.control.and_then(|control| control.to_possible_value());
-        let control = control.map(|it| format!(" --control {}", it.get_name())).unwrap_or_default();
+        let control = control
+            .map(|it| format!(" --control {}", it.get_name()))
+            .unwrap_or_default();
         format!(
             "seed {seed} breaks {:?}: {}\nreplay: cargo xtask sim --seed {seed}{crowds}{control}\n\n{}",
             violation.guarantee,

@@ -57,26 +57,57 @@ enum FixedScene {
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    let size = if args.crowds { Size::Crowd } else { Size::Small };
-    let campaign = Campaign { size, control: args.control };
+    let size = if args.crowds {
+        Size::Crowd
+    } else {
+        Size::Small
+    };
+    let campaign = Campaign {
+        size,
+        control: args.control,
+    };
     let passed = match (&args.scene, args.seed) {
         (Some(scene), seed) => run_crowd(scene, seed.unwrap_or(0), args.trace),
         (None, Some(seed)) => replay(campaign, seed, &args),
         (None, None) => search(campaign, &args),
     };
-    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if passed {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 fn run_crowd(scene: &FixedScene, seed: u64, is_traced: bool) -> bool {
-    let FixedScene::Crowd { store, round_trip_ms, waiters, work_ms } = *scene;
+    let FixedScene::Crowd {
+        store,
+        round_trip_ms,
+        waiters,
+        work_ms,
+    } = *scene;
     let [round_trip, work] = [round_trip_ms, work_ms].map(Duration::from_millis);
-    let scene = Scene { seed, ..Scene::crowd(store, round_trip, waiters, work) };
-    let history = if is_traced { run_traced(&scene) } else { run(&scene) };
+    let scene = Scene {
+        seed,
+        ..Scene::crowd(store, round_trip, waiters, work)
+    };
+    let history = if is_traced {
+        run_traced(&scene)
+    } else {
+        run(&scene)
+    };
     if is_traced {
         println!("{}", Timeline(&scene, &history));
     }
-    history.violations.iter().take(5).for_each(|violation| println!("{violation:?}"));
-    println!("{:.3?} in {:.0?}", CrowdFigures::from_history(&history), history.end);
+    history
+        .violations
+        .iter()
+        .take(5)
+        .for_each(|violation| println!("{violation:?}"));
+    println!(
+        "{:.3?} in {:.0?}",
+        CrowdFigures::from_history(&history),
+        history.end
+    );
     history.violations.is_empty()
 }
 
@@ -86,18 +117,28 @@ fn replay(campaign: Campaign, seed: u64, args: &Args) -> bool {
     if let Some(violation) = violation.as_ref().filter(|_| !args.no_shrink) {
         scene = shrink(scene, violation.guarantee);
     }
-    let history = if args.trace { run_traced(&scene) } else { run(&scene) };
+    let history = if args.trace {
+        run_traced(&scene)
+    } else {
+        run(&scene)
+    };
     let requests: u64 = history.requests.iter().sum();
     let writes = history.writes;
     let digest = history.digest();
-    println!("{}{requests} requests, {writes:?}, digest {digest:016x}", Timeline(&scene, &history));
+    println!(
+        "{}{requests} requests, {writes:?}, digest {digest:016x}",
+        Timeline(&scene, &history)
+    );
     violation.is_none()
 }
 
 fn search(campaign: Campaign, args: &Args) -> bool {
     let started = Instant::now();
-    let SearchResult { scenes, failures, waiting } =
-        campaign.search_with(args.from..args.from.saturating_add(args.seeds), args.search);
+    let SearchResult {
+        scenes,
+        failures,
+        waiting,
+    } = campaign.search_with(args.from..args.from.saturating_add(args.seeds), args.search);
     let elapsed = started.elapsed();
     for (seed, violation) in &failures {
         let scene = campaign.scene(*seed);
@@ -108,7 +149,10 @@ fn search(campaign: Campaign, args: &Args) -> bool {
             violation.guarantee, violation.details
         );
     }
-    println!("{scenes} scenes in {elapsed:.1?}, {} failed; {waiting}", failures.len());
+    println!(
+        "{scenes} scenes in {elapsed:.1?}, {} failed; {waiting}",
+        failures.len()
+    );
     if let Some((seed, violation)) = failures.first().filter(|_| !args.search.fail_fast) {
         println!("\n{}", campaign.report(*seed, violation));
     }

@@ -60,7 +60,10 @@ pub(crate) fn start(scene: Rc<Scene>) {
 
 /// Shuts the store down, and returns its write counters.
 pub(crate) fn finish() -> Writes {
-    NETWORK.take().map(|network| network.store.writes()).unwrap_or_default()
+    NETWORK
+        .take()
+        .map(|network| network.store.writes())
+        .unwrap_or_default()
 }
 
 fn with<T>(f: impl FnOnce(&mut Network) -> T) -> T {
@@ -103,19 +106,33 @@ fn end_of_partition(route: Route) -> Option<Duration> {
         FaultKind::Unreachable => route.server == Some(fault.server),
         _ => false,
     });
-    partitions.iter().filter(|fault| fault.affects(route.host)).map(|fault| fault.until).max()
+    partitions
+        .iter()
+        .filter(|fault| fault.affects(route.host))
+        .map(|fault| fault.until)
+        .max()
 }
 
 /// Makes the open connections of the affected hosts drop everything.
 pub(crate) fn kill_connections(fault: Fault) {
     with(|network| {
-        let affected = network.pool_hosts.iter().filter(|(_, host)| fault.affects(**host));
-        network.dead_pools.extend(affected.map(|(pool, _)| (*pool, now() + KEEPALIVE_TIMEOUT)));
+        let affected = network
+            .pool_hosts
+            .iter()
+            .filter(|(_, host)| fault.affects(**host));
+        network
+            .dead_pools
+            .extend(affected.map(|(pool, _)| (*pool, now() + KEEPALIVE_TIMEOUT)));
     });
 }
 
 fn is_dead(pool: u64) -> bool {
-    with(|network| network.dead_pools.get(&pool).is_some_and(|end| now() < *end))
+    with(|network| {
+        network
+            .dead_pools
+            .get(&pool)
+            .is_some_and(|end| now() < *end)
+    })
 }
 
 async fn hang_if_dead(host: usize, pool: u64) {
@@ -126,7 +143,12 @@ async fn hang_if_dead(host: usize, pool: u64) {
     // A client cannot know of a dead connection before it uses it, so its recovery counts from then.
     if with(|network| network.noticed_pools.insert(pool)) {
         let fault = Fault::new(FaultKind::DeadConnections, now(), Duration::ZERO);
-        history::with(|history| history.faults.push(Fault { host: Some(host), ..fault }));
+        history::with(|history| {
+            history.faults.push(Fault {
+                host: Some(host),
+                ..fault
+            })
+        });
     }
     pending().await
 }
@@ -176,7 +198,10 @@ pub(crate) fn send(
     request: NetworkRequest,
 ) -> Boxed<io::Result<NetworkResponse>> {
     let databases = [stores::FIRST_DATABASE_URL, stores::DATABASE_URL];
-    let route = Route { host, server: databases.iter().position(|url| *url == request.target) };
+    let route = Route {
+        host,
+        server: databases.iter().position(|url| *url == request.target),
+    };
     Box::pin(async move {
         sleep(with(|network| network.handshake_time(pool))).await;
         history::count_request(host, &request.method);
@@ -198,7 +223,9 @@ pub(crate) fn send(
             };
             let committed = now() + with(|network| network.commit_time());
             let arrival = committed + latency(route, FaultKind::DelayReplies);
-            response.stream = response.stream.map(|stream| forward(route, pool, stream, arrival));
+            response.stream = response
+                .stream
+                .map(|stream| forward(route, pool, stream, arrival));
             sleep_until(arrival).await;
             hang_if_dead(host, pool).await;
             let _ = sender.send(Ok(response));
@@ -276,7 +303,11 @@ fn notification_copies(route: Route) -> usize {
 impl Network {
     fn round_trip(&self) -> Duration {
         let is_fast = history::with(|history| history.fast_since.is_some());
-        if is_fast { self.scene.fast_round_trip() } else { self.scene.round_trip }
+        if is_fast {
+            self.scene.fast_round_trip()
+        } else {
+            self.scene.round_trip
+        }
     }
 
     /// A store that was too slow also commits quickly once its network is fast.
@@ -296,7 +327,11 @@ impl Network {
     /// 40 to 60 % of the round trip, or longer if the fault hits the message.
     fn latency(&self, route: Route, delay_fault: FaultKind) -> Duration {
         let round_trip = self.round_trip();
-        let extra = if is_hit_by(route, delay_fault) { MAX_DELAY } else { round_trip / 5 };
+        let extra = if is_hit_by(route, delay_fault) {
+            MAX_DELAY
+        } else {
+            round_trip / 5
+        };
         round_trip * 2 / 5 + with_random(|random| random.up_to(extra))
     }
 
@@ -317,7 +352,10 @@ impl Network {
             return None;
         }
         let mut response = if is_hit_by(route, FaultKind::Throttle) {
-            NetworkResponse { headers: vec![("retry-after", "1".into())], ..stores::status(429) }
+            NetworkResponse {
+                headers: vec![("retry-after", "1".into())],
+                ..stores::status(429)
+            }
         } else if is_hit_by(route, FaultKind::Unavailable) {
             if with_random(|random| random.percent(50)) {
                 self.store.execute(request);

@@ -194,11 +194,17 @@ pub enum OperatorAction {
 pub(crate) const LOCK_NAMES: [&str; 2] = ["a", "b"];
 
 pub(crate) fn lock_name(index: usize) -> String {
-    LOCK_NAMES.get(index).map_or_else(|| index.to_string(), |name| (*name).to_owned())
+    LOCK_NAMES
+        .get(index)
+        .map_or_else(|| index.to_string(), |name| (*name).to_owned())
 }
 
 pub(crate) fn lock_index(name: &str) -> usize {
-    LOCK_NAMES.iter().position(|known| *known == name).or(name.parse().ok()).expect("a job's lock")
+    LOCK_NAMES
+        .iter()
+        .position(|known| *known == name)
+        .or(name.parse().ok())
+        .expect("a job's lock")
 }
 
 impl Scene {
@@ -233,19 +239,33 @@ impl Scene {
 
     /// Adds an operator, who acts on the first lock.
     pub fn add_operator(&mut self, at: Duration, action: OperatorAction) {
-        self.interventions.push(Intervention { host: self.hosts.len(), at, lock: 0, action });
-        self.add_host(Host { is_one_shot: true, ..Host::default() }, []);
+        self.interventions.push(Intervention {
+            host: self.hosts.len(),
+            at,
+            lock: 0,
+            action,
+        });
+        self.add_host(
+            Host {
+                is_one_shot: true,
+                ..Host::default()
+            },
+            [],
+        );
     }
 
     /// Adds a host with these jobs.
     pub fn add_host(&mut self, host: Host, jobs: impl IntoIterator<Item = Job>) {
         let index = self.hosts.len();
         self.hosts.push(host);
-        self.jobs.extend(jobs.into_iter().map(|job| Job { host: index, ..job }));
+        self.jobs
+            .extend(jobs.into_iter().map(|job| Job { host: index, ..job }));
     }
 
     pub(crate) fn has_calm_phase(&self) -> bool {
-        self.jobs.last().is_some_and(|job| job.phase != Phase::Faults)
+        self.jobs
+            .last()
+            .is_some_and(|job| job.phase != Phase::Faults)
     }
 
     /// The round trip after a network that was too slow has become fast.
@@ -267,11 +287,21 @@ impl Scene {
     pub fn crowd(store: StoreKind, round_trip: Duration, waiters: u32, work: Duration) -> Scene {
         let mut scene = Scene::new(store, round_trip);
         for number in 0..=waiters {
-            let work = if number == 0 { Duration::from_secs(100) } else { work };
+            let work = if number == 0 {
+                Duration::from_secs(100)
+            } else {
+                work
+            };
             let start = Duration::from_secs(10 * u64::from(number > 0))
                 + Duration::from_millis(200) * number;
             let job = Job::new(LockKind::Mutex, start, work);
-            scene.add_host(Host { is_one_shot: true, ..Host::default() }, [job]);
+            scene.add_host(
+                Host {
+                    is_one_shot: true,
+                    ..Host::default()
+                },
+                [job],
+            );
         }
         scene
     }
@@ -279,12 +309,29 @@ impl Scene {
     /// Creates a scene in which one database client holds `locks` mutexes for 100 s. Meanwhile, it
     /// competes with one-shot clients for the first lock.
     pub fn many_locks(locks: usize, round_trip: Duration, commit_latency: Duration) -> Scene {
-        let mut scene = Scene { commit_latency, ..Scene::new(StoreKind::Database, round_trip) };
+        let mut scene = Scene {
+            commit_latency,
+            ..Scene::new(StoreKind::Database, round_trip)
+        };
         let hold = Job::new(LockKind::Mutex, Duration::ZERO, Duration::from_secs(100));
-        let holds = (LOCK_NAMES.len()..).take(locks).map(|lock| Job { lock, ..hold });
-        let job = |at| Job::new(LockKind::Mutex, Duration::from_secs(at), Duration::from_secs(1));
+        let holds = (LOCK_NAMES.len()..)
+            .take(locks)
+            .map(|lock| Job { lock, ..hold });
+        let job = |at| {
+            Job::new(
+                LockKind::Mutex,
+                Duration::from_secs(at),
+                Duration::from_secs(1),
+            )
+        };
         scene.add_host(Host::default(), holds.chain((5..90).step_by(3).map(job)));
-        scene.add_host(Host { is_one_shot: true, ..Host::default() }, (5..90).step_by(3).map(job));
+        scene.add_host(
+            Host {
+                is_one_shot: true,
+                ..Host::default()
+            },
+            (5..90).step_by(3).map(job),
+        );
         scene
     }
 }
@@ -363,7 +410,14 @@ impl Default for LockOptions {
         let min_hold = Duration::ZERO;
         let lock_delay = Duration::ZERO;
         let ttl = Duration::from_secs(30);
-        LockOptions { ttl, min_hold, lock_delay, renews: true, max_hold: None, is_durable: false }
+        LockOptions {
+            ttl,
+            min_hold,
+            lock_delay,
+            renews: true,
+            max_hold: None,
+            is_durable: false,
+        }
     }
 }
 
@@ -377,7 +431,13 @@ impl LockKind {
     }
 
     pub(crate) fn can_coexist(kinds: impl Iterator<Item = LockKind> + Clone, limit: u32) -> bool {
-        let permits = |kind| if let LockKind::Permits(permits) = kind { permits } else { 0 };
+        let permits = |kind| {
+            if let LockKind::Permits(permits) = kind {
+                permits
+            } else {
+                0
+            }
+        };
         let is_shared = !kinds.clone().any(LockKind::is_exclusive);
         kinds.clone().count() == 1 || is_shared && kinds.map(permits).sum::<u32>() <= limit
     }

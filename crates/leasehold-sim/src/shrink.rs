@@ -10,7 +10,11 @@ const MAX_REQUESTS: u64 = 200_000;
 
 /// Removes jobs and faults, and resets options and clocks, while the scene still fails.
 pub fn shrink(scene: Scene, guarantee: Guarantee) -> Scene {
-    let mut shrinker = Shrinker { scene, guarantee, requests: 0 };
+    let mut shrinker = Shrinker {
+        scene,
+        guarantee,
+        requests: 0,
+    };
     loop {
         let before = shrinker.scene.clone();
         shrinker.remove_chunks(|scene| &mut scene.faults);
@@ -25,8 +29,10 @@ pub fn shrink(scene: Scene, guarantee: Guarantee) -> Scene {
         });
         shrinker.try_change(|scene| {
             scene.jobs.iter_mut().for_each(|job| {
-                job.options =
-                    LockOptions { is_durable: job.options.is_durable, ..LockOptions::default() }
+                job.options = LockOptions {
+                    is_durable: job.options.is_durable,
+                    ..LockOptions::default()
+                }
             })
         });
         shrinker.reset_hosts(|host| host.clock = HostClock::default());
@@ -60,8 +66,10 @@ impl Shrinker {
         }
         let history = crate::run(&smaller);
         self.requests += history.requests.iter().sum::<u64>();
-        let fails =
-            history.violations.iter().any(|violation| violation.guarantee == self.guarantee);
+        let fails = history
+            .violations
+            .iter()
+            .any(|violation| violation.guarantee == self.guarantee);
         if fails {
             self.scene = smaller;
         }

@@ -18,10 +18,18 @@ impl fmt::Display for Timeline<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Timeline(scene, history) = self;
         let operators = history.interventions.iter().map(|it| it.intervention.host);
-        let hosts: BTreeSet<_> = scene.jobs.iter().map(|job| job.host).chain(operators).collect();
+        let hosts: BTreeSet<_> = scene
+            .jobs
+            .iter()
+            .map(|job| job.host)
+            .chain(operators)
+            .collect();
         let hosts = Vec::from_iter(hosts);
         write_header(f, scene, &hosts)?;
-        history.faults.iter().try_for_each(|fault| writeln!(f, "{fault:?}"))?;
+        history
+            .faults
+            .iter()
+            .try_for_each(|fault| writeln!(f, "{fault:?}"))?;
         history
             .fast_since
             .iter()
@@ -36,7 +44,9 @@ impl fmt::Display for Timeline<'_> {
             writeln!(f, "\n{:>9} {}", "seconds", header.trim_end())?;
         }
         for event in &history.events {
-            let Ok(lane) = hosts.binary_search(&event.host) else { continue };
+            let Ok(lane) = hosts.binary_search(&event.host) else {
+                continue;
+            };
             let indent = match has_lanes {
                 true => format!("{:LANE_WIDTH$}", "|").repeat(lane),
                 false => format!("client {:<4}", event.host),
@@ -45,16 +55,29 @@ impl fmt::Display for Timeline<'_> {
         }
         for violation in &history.violations {
             let at = violation.at.as_secs_f64();
-            writeln!(f, "{at:9.3} VIOLATION {:?}: {}", violation.guarantee, violation.details)?;
+            writeln!(
+                f,
+                "{at:9.3} VIOLATION {:?}: {}",
+                violation.guarantee, violation.details
+            )?;
         }
         Ok(())
     }
 }
 
 fn write_header(f: &mut fmt::Formatter<'_>, scene: &Scene, hosts: &[usize]) -> fmt::Result {
-    let Scene { store, round_trip, handshake_rtts, permits, .. } = scene;
+    let Scene {
+        store,
+        round_trip,
+        handshake_rtts,
+        permits,
+        ..
+    } = scene;
     write!(f, "{store:?}, round trip {round_trip:?}, ")?;
-    writeln!(f, "{handshake_rtts} more to connect, semaphores of {permits}")?;
+    writeln!(
+        f,
+        "{handshake_rtts} more to connect, semaphores of {permits}"
+    )?;
     for index in hosts.iter().take(MAX_LANES) {
         writeln!(f, "client {index}: {:?}", scene.hosts[*index])?;
     }
@@ -62,5 +85,8 @@ fn write_header(f: &mut fmt::Formatter<'_>, scene: &Scene, hosts: &[usize]) -> f
     for (index, job) in jobs.filter(|(_, job)| job.options != LockOptions::default()) {
         writeln!(f, "#{index}: {:?}", job.options)?;
     }
-    scene.aimed_faults.iter().try_for_each(|fault| writeln!(f, "{fault:?}"))
+    scene
+        .aimed_faults
+        .iter()
+        .try_for_each(|fault| writeln!(f, "{fault:?}"))
 }

@@ -36,7 +36,10 @@ pub fn vary(mut scene: Scene) -> Scene {
     if random.percent(20) {
         let job = random.pick(&scene.jobs);
         let host = random.percent(50).then_some(job.host);
-        scene.faults.push(Fault { host, ..fault_during_job(random, &scene, FaultKind::Partition) });
+        scene.faults.push(Fault {
+            host,
+            ..fault_during_job(random, &scene, FaultKind::Partition)
+        });
     }
     for _ in 0..random.pick(&[0, 0, 0, 0, 1, 1, 2]) {
         add_intervention(random, &mut scene);
@@ -51,8 +54,13 @@ pub fn vary(mut scene: Scene) -> Scene {
 fn move_to_redis(random: &mut Random, scene: &mut Scene, store: StoreKind) {
     use FaultKind::{Duplicate, Throttle, Unavailable};
     scene.store = store;
-    scene.hosts.iter_mut().for_each(|host| host.gateway_offset_s = 0);
-    scene.faults.retain(|fault| !matches!(fault.kind, Duplicate | Throttle | Unavailable));
+    scene
+        .hosts
+        .iter_mut()
+        .for_each(|host| host.gateway_offset_s = 0);
+    scene
+        .faults
+        .retain(|fault| !matches!(fault.kind, Duplicate | Throttle | Unavailable));
     let is_durable = store.has_replicas() && random.percent(40);
     for job in &mut scene.jobs {
         job.options.is_durable = is_durable;
@@ -66,8 +74,15 @@ fn move_to_redis(random: &mut Random, scene: &mut Scene, store: StoreKind) {
         let fault = fault_during_job(random, scene, kind);
         let is_failover = matches!(kind, FaultKind::PrimaryKilled | FaultKind::PrimaryVanishes);
         if is_failover && random.percent(50) {
-            let from = fault.from.saturating_sub(random.up_to(Duration::from_secs(3)));
-            let lag = Fault { kind: FaultKind::ReplicationLag, from, until: fault.from, ..fault };
+            let from = fault
+                .from
+                .saturating_sub(random.up_to(Duration::from_secs(3)));
+            let lag = Fault {
+                kind: FaultKind::ReplicationLag,
+                from,
+                until: fault.from,
+                ..fault
+            };
             scene.faults.push(lag);
         }
         let host = (kind == FaultKind::Unreachable && random.percent(50))
@@ -81,9 +96,13 @@ fn server_faults(random: &mut Random, store: StoreKind) -> &'static [FaultKind] 
     use FaultKind::{ReplicationLag, Restart, RestartEmpty, SplitBrain, Unreachable};
     match store {
         // A failover during a migration can lose keys that replicas have confirmed.
-        StoreKind::Cluster if random.percent(35) => {
-            &[MigrateSlot, MigrateSlot, MigrateSlot, ForgetScripts, Restart]
-        }
+        StoreKind::Cluster if random.percent(35) => &[
+            MigrateSlot,
+            MigrateSlot,
+            MigrateSlot,
+            ForgetScripts,
+            Restart,
+        ],
         StoreKind::Sentinel | StoreKind::Cluster => &[
             PrimaryKilled,
             PrimaryVanishes,
@@ -94,7 +113,14 @@ fn server_faults(random: &mut Random, store: StoreKind) -> &'static [FaultKind] 
             Restart,
             Unreachable,
         ],
-        _ => &[Flush, Flush, ForgetScripts, Restart, RestartEmpty, Unreachable],
+        _ => &[
+            Flush,
+            Flush,
+            ForgetScripts,
+            Restart,
+            RestartEmpty,
+            Unreachable,
+        ],
     }
 }
 
@@ -103,7 +129,9 @@ fn server_faults(random: &mut Random, store: StoreKind) -> &'static [FaultKind] 
 fn fault_during_job(random: &mut Random, scene: &Scene, kind: FaultKind) -> Fault {
     // The first job does not wait, so the time of its hand-off is known.
     let first = scene.jobs.iter().min_by_key(|job| job.start).copied();
-    let job = first.filter(|_| random.percent(50)).unwrap_or_else(|| random.pick(&scene.jobs));
+    let job = first
+        .filter(|_| random.percent(50))
+        .unwrap_or_else(|| random.pick(&scene.jobs));
     let ttl = job.options.ttl;
     let request_time = scene.round_trip * 30;
     let offsets = [
@@ -112,7 +140,11 @@ fn fault_during_job(random: &mut Random, scene: &Scene, kind: FaultKind) -> Faul
         job.work + request_time + random.up_to(ttl / 20),
         random.up_to(ttl * 2),
     ];
-    let lengths = [random.up_to(ttl / 10), ttl / 2 + random.up_to(ttl / 10), random.up_to(ttl * 2)];
+    let lengths = [
+        random.up_to(ttl / 10),
+        ttl / 2 + random.up_to(ttl / 10),
+        random.up_to(ttl * 2),
+    ];
     let length = match kind {
         FaultKind::Flush | FaultKind::ForgetScripts => Duration::ZERO,
         _ => random.pick(&lengths),
@@ -123,28 +155,46 @@ fn fault_during_job(random: &mut Random, scene: &Scene, kind: FaultKind) -> Faul
         }
         store => random.between(1, redis::shard_count(store) as u64) as usize - 1,
     };
-    Fault { server, ..Fault::new(kind, job.start + random.pick(&offsets), length) }
+    Fault {
+        server,
+        ..Fault::new(kind, job.start + random.pick(&offsets), length)
+    }
 }
 
 /// Adds a client that waits behind the first job, and must survive an outage soon after its grant.
 fn add_outage_after_hand_off(random: &mut Random, scene: &mut Scene) {
-    let Some(first) = scene.jobs.iter().min_by_key(|job| job.start).copied() else { return };
+    let Some(first) = scene.jobs.iter().min_by_key(|job| job.start).copied() else {
+        return;
+    };
     let ttl = Duration::from_secs(random.pick(&[10, 30]));
     let request_time = scene.round_trip * 30;
-    let options =
-        LockOptions { ttl, is_durable: first.options.is_durable, ..LockOptions::default() };
+    let options = LockOptions {
+        ttl,
+        is_durable: first.options.is_durable,
+        ..LockOptions::default()
+    };
     let job = Job::new(LockKind::Mutex, first.start + request_time, ttl * 2);
-    let job = Job { lock: first.lock, options, ..job };
+    let job = Job {
+        lock: first.lock,
+        options,
+        ..job
+    };
     scene.add_host(Host::default(), [job]);
-    let kind =
-        if scene.store.has_replicas() { FaultKind::PrimaryKilled } else { FaultKind::Partition };
+    let kind = if scene.store.has_replicas() {
+        FaultKind::PrimaryKilled
+    } else {
+        FaultKind::Partition
+    };
     let server = if scene.store == StoreKind::Cluster {
         redis::initial_shard(LOCK_NAMES[first.lock])
     } else {
         0
     };
     let from = job.start + first.work + random.up_to(ttl / 10);
-    scene.faults.push(Fault { server, ..Fault::new(kind, from, ttl / 4 + random.up_to(ttl / 4)) });
+    scene.faults.push(Fault {
+        server,
+        ..Fault::new(kind, from, ttl / 4 + random.up_to(ttl / 4))
+    });
 }
 
 /// Adds many tasks of one client that request a mutex at about the same time.
@@ -152,10 +202,22 @@ fn add_burst(random: &mut Random, scene: &mut Scene) {
     let first = random.pick(&scene.jobs);
     let work = random.pick(&[Duration::from_millis(20), first.options.ttl / 20]);
     let job = Job::new(LockKind::Mutex, first.start, work);
-    let job = Job { host: first.host, lock: first.lock, options: first.options, ..job };
+    let job = Job {
+        host: first.host,
+        lock: first.lock,
+        options: first.options,
+        ..job
+    };
     scene.hosts[job.host].is_one_shot = false;
-    let tasks = if job.options.min_hold.is_zero() { random.between(3, 20) as u32 } else { 2 };
-    scene.jobs.extend((0..tasks).map(|number| Job { start: job.start + work / 8 * number, ..job }));
+    let tasks = if job.options.min_hold.is_zero() {
+        random.between(3, 20) as u32
+    } else {
+        2
+    };
+    scene.jobs.extend((0..tasks).map(|number| Job {
+        start: job.start + work / 8 * number,
+        ..job
+    }));
 }
 
 fn vary_jobs(random: &mut Random, scene: &mut Scene) {

@@ -21,7 +21,11 @@ impl WaitingTime {
     }
 
     fn percent(&self, part: Duration) -> f64 {
-        if self.total.is_zero() { 0.0 } else { part.div_duration_f64(self.total) * 100.0 }
+        if self.total.is_zero() {
+            0.0
+        } else {
+            part.div_duration_f64(self.total) * 100.0
+        }
     }
 }
 

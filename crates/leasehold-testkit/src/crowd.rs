@@ -39,14 +39,21 @@ pub fn contend(
             })
         };
         let clients: Vec<_> = (0..count).map(spawn_client).collect();
-        clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
+        clients
+            .into_iter()
+            .flat_map(|client| client.join().unwrap())
+            .collect()
     });
     let p99_index = waits.len() * 99 / 100;
     let (mut times, mut overtaken): (Vec<Duration>, Vec<u64>) = waits.into_iter().unzip();
     times.sort_unstable();
     overtaken.sort_unstable();
     let grants_per_s = times.len() as f64 / duration.as_secs_f64();
-    ContentionStats { grants_per_s, p99: times[p99_index], p99_overtaken: overtaken[p99_index] }
+    ContentionStats {
+        grants_per_s,
+        p99: times[p99_index],
+        p99_overtaken: overtaken[p99_index],
+    }
 }
 
 /// Returns a cycle that holds any kind of lock for 10 ms.
@@ -64,18 +71,33 @@ pub fn client<G>(acquire: impl Fn() -> G + 'static, release: impl Fn(G) + 'stati
 /// Returns a 10 ms cycle of the published algorithm, with the usual backoff of 50 to 250 ms.
 pub fn textbook_redlock(ports: &[u16], number: usize) -> Cycle {
     let connect = |port: &u16| {
-        redis::Client::open(format!("redis://127.0.0.1:{port}")).unwrap().get_connection().unwrap()
+        redis::Client::open(format!("redis://127.0.0.1:{port}"))
+            .unwrap()
+            .get_connection()
+            .unwrap()
     };
     let mut servers: Vec<redis::Connection> = ports.iter().map(connect).collect();
     let mut broadcast = move |command: &redis::Cmd| {
         let packed = command.get_packed_command();
-        servers.iter_mut().for_each(|server| server.send_packed_command(&packed).unwrap());
-        let replies = servers.iter_mut().map(|server| server.recv_response().unwrap());
-        replies.collect::<Vec<_>>().iter().filter(|reply| **reply == redis::Value::Okay).count()
+        servers
+            .iter_mut()
+            .for_each(|server| server.send_packed_command(&packed).unwrap());
+        let replies = servers
+            .iter_mut()
+            .map(|server| server.recv_response().unwrap());
+        replies
+            .collect::<Vec<_>>()
+            .iter()
+            .filter(|reply| **reply == redis::Value::Okay)
+            .count()
     };
     let mut set = redis::cmd("SET");
     let mut release = redis::cmd("EVAL");
-    set.arg("textbook").arg(number).arg("NX").arg("PX").arg(30_000);
+    set.arg("textbook")
+        .arg(number)
+        .arg("NX")
+        .arg("PX")
+        .arg(30_000);
     let delete_own =
         "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end";
     release.arg(delete_own).arg(1).arg("textbook").arg(number);
@@ -85,7 +107,9 @@ pub fn textbook_redlock(ports: &[u16], number: usize) -> Cycle {
         let started = Instant::now();
         while broadcast(&set) < majority {
             broadcast(&release);
-            rng_state = rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            rng_state = rng_state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
             std::thread::sleep(Duration::from_millis(50 + (rng_state >> 33) % 200));
         }
         let waited = started.elapsed();

@@ -29,8 +29,9 @@ impl EtcdServer {
         Tool::Etcd.require();
         let ports: Vec<u16> = (0..members * 2).map(|_| free_port()).collect();
         let url = |port: u16| format!("http://127.0.0.1:{port}");
-        let initial_cluster: Vec<String> =
-            (0..members).map(|n| format!("n{n}={}", url(ports[2 * n + 1]))).collect();
+        let initial_cluster: Vec<String> = (0..members)
+            .map(|n| format!("n{n}={}", url(ports[2 * n + 1])))
+            .collect();
         let new_member = |n: usize| {
             let client = url(ports[2 * n]);
             let peer = url(ports[2 * n + 1]);
@@ -38,13 +39,35 @@ impl EtcdServer {
             let name = format!("n{n}");
             let data = folder.join("data").display().to_string();
             let initial_cluster = initial_cluster.join(",");
-            let base = ["etcd", "--unsafe-no-fsync", "--name", &name, "--data-dir", &data];
+            let base = [
+                "etcd",
+                "--unsafe-no-fsync",
+                "--name",
+                &name,
+                "--data-dir",
+                &data,
+            ];
             let cluster = ["--initial-cluster", &initial_cluster];
-            let clients = ["--listen-client-urls", &client, "--advertise-client-urls", &client];
-            let peers = ["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer];
+            let clients = [
+                "--listen-client-urls",
+                &client,
+                "--advertise-client-urls",
+                &client,
+            ];
+            let peers = [
+                "--listen-peer-urls",
+                &peer,
+                "--initial-advertise-peer-urls",
+                &peer,
+            ];
             let args = [&base[..], &cluster, &clients, &peers, options].concat();
             let command = args.into_iter().map(str::to_owned).collect();
-            EtcdServer { process: None, port: ports[2 * n], command, folder }
+            EtcdServer {
+                process: None,
+                port: ports[2 * n],
+                command,
+                folder,
+            }
         };
         let mut servers: Vec<EtcdServer> = (0..members).map(new_member).collect();
         servers.iter_mut().for_each(EtcdServer::spawn);
@@ -61,9 +84,14 @@ impl EtcdServer {
     /// Restarts the server with an additional TLS listener, and returns its port.
     pub fn serve_tls(&mut self, key: &str, certificate: &str) -> u16 {
         let port = free_port();
-        let index = self.command.iter().position(|arg| arg == "--listen-client-urls").unwrap();
+        let index = self
+            .command
+            .iter()
+            .position(|arg| arg == "--listen-client-urls")
+            .unwrap();
         self.command[index + 1] += &format!(",https://127.0.0.1:{port}");
-        self.command.extend(["--key-file", key, "--cert-file", certificate].map(str::to_owned));
+        self.command
+            .extend(["--key-file", key, "--cert-file", certificate].map(str::to_owned));
         self.restart();
         port
     }
@@ -77,7 +105,11 @@ impl EtcdServer {
     fn wait_until_ready(&self) {
         wait_until("server did not start: etcd", || {
             let process = self.process.as_ref().unwrap();
-            assert!(process.is_running(), "etcd exited: {}", read_text(&self.folder.join("log")));
+            assert!(
+                process.is_running(),
+                "etcd exited: {}",
+                read_text(&self.folder.join("log"))
+            );
             self.is_healthy()
         });
     }
@@ -101,7 +133,14 @@ impl EtcdServer {
         for args in [&setup[..], &["user grant-role app locks"]].concat() {
             self.ctl(&args.split(' ').collect::<Vec<_>>());
         }
-        self.ctl(&["role", "grant-permission", "--prefix", "locks", "readwrite", prefix]);
+        self.ctl(&[
+            "role",
+            "grant-permission",
+            "--prefix",
+            "locks",
+            "readwrite",
+            prefix,
+        ]);
         self.ctl(&["auth", "enable"]);
     }
 
@@ -113,12 +152,18 @@ impl EtcdServer {
     /// How many gRPC requests the server has received.
     pub fn request_count(&self) -> u64 {
         let url = format!("http://127.0.0.1:{}/metrics", self.port());
-        let output = Command::new("curl").args(["-sf", "--noproxy", "*", &url]).output().unwrap();
+        let output = Command::new("curl")
+            .args(["-sf", "--noproxy", "*", &url])
+            .output()
+            .unwrap();
         assert!(output.status.success(), "{output:?}");
         let metrics = String::from_utf8(output.stdout).unwrap();
-        let counters =
-            metrics.lines().filter(|line| line.starts_with("grpc_server_started_total{"));
-        counters.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+        let counters = metrics
+            .lines()
+            .filter(|line| line.starts_with("grpc_server_started_total{"));
+        counters
+            .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
+            .sum()
     }
 
     /// The port for clients.
@@ -159,6 +204,7 @@ impl EtcdServer {
 
     /// Runs `etcdctl`, and returns the lines of its output.
     pub fn ctl(&self, args: &[&str]) -> Vec<String> {
-        self.try_ctl(args).unwrap_or_else(|error| panic!("{args:?}: {error}"))
+        self.try_ctl(args)
+            .unwrap_or_else(|error| panic!("{args:?}: {error}"))
     }
 }

@@ -47,7 +47,11 @@ impl FakeBucket {
         let folder = TempFolder::new();
         let credentials = "[default]\naws_access_key_id = k\naws_secret_access_key = s\n";
         std::fs::write(folder.join("credentials"), credentials).unwrap();
-        FakeBucket { state, port, folder }
+        FakeBucket {
+            state,
+            port,
+            folder,
+        }
     }
 
     /// Replaces the request handler.
@@ -61,7 +65,11 @@ impl FakeBucket {
     /// Writes the marker object that the probe of release `bebb3f0` leaves behind.
     pub fn put_old_marker(&self) {
         let note = "This store replaces an object only if no other client has changed it.\n";
-        self.state.lock().unwrap().0.put("/locks/leasehold/.checked", note);
+        self.state
+            .lock()
+            .unwrap()
+            .0
+            .put("/locks/leasehold/.checked", note);
     }
 
     /// The URL for Leasehold.
@@ -98,20 +106,35 @@ impl BucketState {
         self.writes += 1;
         let body = body.to_owned();
         let etag = format!("e{}", self.writes);
-        self.objects.insert(path.to_owned(), FakeObject { body, etag, written: Instant::now() });
+        self.objects.insert(
+            path.to_owned(),
+            FakeObject {
+                body,
+                etag,
+                written: Instant::now(),
+            },
+        );
     }
 
     fn list(&self, query: &str) -> WebResponse {
-        let cursor = query.split(['?', '&']).find_map(|part| part.strip_prefix("start-after="));
+        let cursor = query
+            .split(['?', '&'])
+            .find_map(|part| part.strip_prefix("start-after="));
         let cursor = cursor.unwrap_or_default().replace("%2F", "/");
-        let keys = self.objects.iter().map(|(path, object)| (&path["/locks/".len()..], object));
+        let keys = self
+            .objects
+            .iter()
+            .map(|(path, object)| (&path["/locks/".len()..], object));
         let rows = keys.filter(|(key, _)| *key > cursor.as_str()).map(|(key, object)| {
             let size = object.body.len();
             let time = "2026-01-01T00:00:00Z";
             format!("<Contents><Key>{key}</Key><Size>{size}</Size><LastModified>{time}</LastModified></Contents>")
         });
         let rows: String = rows.collect();
-        ("200 OK".to_owned(), format!("<ListBucketResult>{rows}</ListBucketResult>"))
+        (
+            "200 OK".to_owned(),
+            format!("<ListBucketResult>{rows}</ListBucketResult>"),
+        )
     }
 }
 
@@ -119,7 +142,10 @@ impl FakeObject {
     /// This store's clock stands still, so clients must time every lease themselves.
     fn response_head(&self) -> String {
         let time = "Thu, 01 Jan 2026 00:00:00 GMT";
-        format!("200 OK\r\nETag: \"{}\"\r\nDate: {time}\r\nLast-Modified: {time}", self.etag)
+        format!(
+            "200 OK\r\nETag: \"{}\"\r\nDate: {time}\r\nLast-Modified: {time}",
+            self.etag
+        )
     }
 }
 

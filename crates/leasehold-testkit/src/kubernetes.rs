@@ -24,7 +24,9 @@ impl Namespace {
         let server = SERVER.get_or_init(KubeServer::start);
         let name = format!("n{}", NEXT_NAMESPACE_ID.fetch_add(1, Ordering::Relaxed));
         let body = format!(r#"{{"metadata":{{"name":"{name}"}}}}"#);
-        server.call("admin", "POST", "/api/v1/namespaces", &body).unwrap();
+        server
+            .call("admin", "POST", "/api/v1/namespaces", &body)
+            .unwrap();
         Namespace { server, name }
     }
 
@@ -72,10 +74,18 @@ impl KubeServer {
         let folder = TempFolder::new();
         std::fs::write(folder.join("tokens"), USERS).unwrap();
         let key = folder.join("key").display().to_string();
-        let output =
-            Command::new("openssl").args(["genrsa", "-out", &key, "2048"]).output().unwrap();
+        let output = Command::new("openssl")
+            .args(["genrsa", "-out", &key, "2048"])
+            .output()
+            .unwrap();
         assert!(output.status.success(), "{output:?}");
-        let mut server = KubeServer { process: None, etcd, port, folder, extra_options };
+        let mut server = KubeServer {
+            process: None,
+            etcd,
+            port,
+            folder,
+            extra_options,
+        };
         server.restart();
         server
     }
@@ -85,7 +95,10 @@ impl KubeServer {
         self.process = None;
         let file = |name: &str| self.folder.join(name).display().to_string();
         let options = [
-            ("etcd-servers", self.etcd.url().replace("etcd://", "http://")),
+            (
+                "etcd-servers",
+                self.etcd.url().replace("etcd://", "http://"),
+            ),
             ("bind-address", "127.0.0.1".to_owned()),
             ("advertise-address", "127.0.0.1".to_owned()),
             ("secure-port", self.port.to_string()),
@@ -98,17 +111,28 @@ impl KubeServer {
             ("service-cluster-ip-range", "10.0.0.0/24".to_owned()),
             ("disable-admission-plugins", "ServiceAccount".to_owned()),
         ];
-        let options: Vec<String> =
-            options.iter().map(|(name, value)| format!("--{name}={value}")).collect();
+        let options: Vec<String> = options
+            .iter()
+            .map(|(name, value)| format!("--{name}={value}"))
+            .collect();
         let command: Vec<&str> = ["kube-apiserver"]
             .into_iter()
-            .chain(options.iter().chain(&self.extra_options).map(String::as_str))
+            .chain(
+                options
+                    .iter()
+                    .chain(&self.extra_options)
+                    .map(String::as_str),
+            )
             .collect();
         let log = self.folder.join("log");
         self.process = Some(Process::start(&log, &command));
         wait_until("server did not start: kube-apiserver", || {
             let process = self.process.as_ref().unwrap();
-            assert!(process.is_running(), "the API server exited: {}", read_text(&log));
+            assert!(
+                process.is_running(),
+                "the API server exited: {}",
+                read_text(&log)
+            );
             self.call("admin", "GET", "/readyz", "").is_ok()
         });
     }
@@ -118,7 +142,11 @@ impl KubeServer {
     /// # Errors
     /// Returns the response body if the request fails.
     pub fn call(&self, user: &str, method: &str, path: &str, body: &str) -> Result<String, String> {
-        let kind = if method == "PATCH" { "merge-patch+json" } else { "json" };
+        let kind = if method == "PATCH" {
+            "merge-patch+json"
+        } else {
+            "json"
+        };
         self.send(user, method, kind, path, body)
     }
 
@@ -131,13 +159,28 @@ impl KubeServer {
         body: &str,
     ) -> Result<String, String> {
         let mut curl = Command::new("curl");
-        curl.args(["--silent", "--fail-with-body", "--insecure", "--request", method])
-            .args(["--header", &format!("Authorization: Bearer {user}")])
-            .args(["--header", &format!("Content-Type: application/{kind}"), "--data-binary", body])
-            .arg(format!("https://127.0.0.1:{}{path}", self.port));
+        curl.args([
+            "--silent",
+            "--fail-with-body",
+            "--insecure",
+            "--request",
+            method,
+        ])
+        .args(["--header", &format!("Authorization: Bearer {user}")])
+        .args([
+            "--header",
+            &format!("Content-Type: application/{kind}"),
+            "--data-binary",
+            body,
+        ])
+        .arg(format!("https://127.0.0.1:{}{path}", self.port));
         let output = curl.output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        if output.status.success() { Ok(text) } else { Err(text) }
+        if output.status.success() {
+            Ok(text)
+        } else {
+            Err(text)
+        }
     }
 
     /// Creates the objects of a manifest in a namespace.
@@ -146,7 +189,8 @@ impl KubeServer {
             let value = |name: &str| {
                 let mut lines = object.lines();
                 let line = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
-                line.unwrap_or_else(|| panic!("no {name} in {object}")).to_owned()
+                line.unwrap_or_else(|| panic!("no {name} in {object}"))
+                    .to_owned()
             };
             let version = value("apiVersion");
             let kind = value("kind").to_lowercase();
@@ -168,7 +212,8 @@ impl KubeServer {
     /// Sends a request for the Leases of a namespace as an administrator, and returns the response.
     pub fn leases(&self, namespace: &str, method: &str, suffix: &str, body: &str) -> String {
         let path = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases{suffix}");
-        self.call("admin", method, &path, body).unwrap_or_else(|error| panic!("{path}: {error}"))
+        self.call("admin", method, &path, body)
+            .unwrap_or_else(|error| panic!("{path}: {error}"))
     }
 
     /// Writes a kubeconfig for this user and a server at `port`. Returns the URL for Leasehold.
@@ -207,7 +252,10 @@ impl Drop for KubeServer {
         if std::thread::panicking() {
             let log = read_text(&self.folder.join("log"));
             let last_lines: Vec<&str> = log.lines().rev().take(20).collect();
-            println!("the last lines of the API server, in reverse:\n{}", last_lines.join("\n"));
+            println!(
+                "the last lines of the API server, in reverse:\n{}",
+                last_lines.join("\n")
+            );
         }
     }
 }

@@ -20,7 +20,11 @@ impl MinioServer {
         let folder = TempFolder::new();
         // Each directory is a bucket.
         std::fs::create_dir_all(folder.join("data/locks")).unwrap();
-        let mut server = MinioServer { process: None, port, folder };
+        let mut server = MinioServer {
+            process: None,
+            port,
+            folder,
+        };
         server.write_credentials("right");
         server.restart();
         server
@@ -44,7 +48,11 @@ impl MinioServer {
         let data = self.folder.join("data");
         let address = format!("127.0.0.1:{}", self.port);
         let data = data.to_str().unwrap();
-        let login = ["env", "MINIO_ROOT_USER=leasehold", "MINIO_ROOT_PASSWORD=right-secret"];
+        let login = [
+            "env",
+            "MINIO_ROOT_USER=leasehold",
+            "MINIO_ROOT_PASSWORD=right-secret",
+        ];
         let settings = ["MINIO_BROWSER=off", "MINIO_UPDATE=off"];
         let server = ["minio", "server", "--quiet", "--address", &address, data];
         let command = [&login[..], &settings, &server].concat();
@@ -72,8 +80,18 @@ impl MinioServer {
     fn request(&self, object: &str, options: &[&str]) -> Output {
         let url = format!("http://127.0.0.1:{}/locks/{object}", self.port);
         Command::new("curl")
-            .args(["--silent", "--fail-with-body", "--aws-sigv4", "aws:amz:us-east-1:s3"])
-            .args(["--user", "leasehold:right-secret", "--header", "Content-Type: text/plain"])
+            .args([
+                "--silent",
+                "--fail-with-body",
+                "--aws-sigv4",
+                "aws:amz:us-east-1:s3",
+            ])
+            .args([
+                "--user",
+                "leasehold:right-secret",
+                "--header",
+                "Content-Type: text/plain",
+            ])
             .args(["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"])
             .args(options)
             .arg(url)

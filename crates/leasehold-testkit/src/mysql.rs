@@ -17,13 +17,19 @@ static EMPTY_DATABASE: LazyLock<TempFolder> = LazyLock::new(|| {
     let mut install = Command::new(MYSQLD.as_deref().unwrap_or("mariadb-install-db"));
     // Concurrent installs would remove each other's temporary tables.
     install.env("TMPDIR", &*folder);
-    install.args(["--no-defaults", user_option(), &data]).args(size_options());
+    install
+        .args(["--no-defaults", user_option(), &data])
+        .args(size_options());
     match *MYSQLD {
         Some(_) => install.arg("--initialize-insecure"),
         None => install.args(["--auth-root-authentication-method=normal", "--skip-test-db"]),
     };
     let output = install.output().unwrap();
-    assert!(output.status.success(), "{install:?}: {}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{install:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     folder
 });
 
@@ -31,7 +37,11 @@ static EMPTY_DATABASE: LazyLock<TempFolder> = LazyLock::new(|| {
 /// defaults: no binary log, and no second port.
 fn size_options() -> &'static [&'static str] {
     match *MYSQLD {
-        Some(_) => &["--innodb-redo-log-capacity=16M", "--skip-log-bin", "--mysqlx=OFF"],
+        Some(_) => &[
+            "--innodb-redo-log-capacity=16M",
+            "--skip-log-bin",
+            "--mysqlx=OFF",
+        ],
         None => &["--innodb-log-file-size=16M"],
     }
 }
@@ -68,14 +78,27 @@ impl MysqlServer {
         ];
         let program = MYSQLD.as_deref().unwrap_or("mariadbd");
         let command = [
-            &[program, "--no-defaults", user, &data, &socket, &pid, &port_option][..],
+            &[
+                program,
+                "--no-defaults",
+                user,
+                &data,
+                &socket,
+                &pid,
+                &port_option,
+            ][..],
             &speed_options,
             size_options(),
             options,
         ]
         .concat();
         let command = command.into_iter().map(str::to_owned).collect();
-        let mut server = MysqlServer { process: None, port, command, folder };
+        let mut server = MysqlServer {
+            process: None,
+            port,
+            command,
+            folder,
+        };
         server.restart();
         server
     }
@@ -91,7 +114,11 @@ impl MysqlServer {
         let process = self.process.insert(Process::start(&log, &command));
         wait_until("server did not start: mysqld", || {
             assert!(process.is_running(), "mysqld exited: {}", read_text(&log));
-            client_command(self.port, "SELECT 1").output().unwrap().status.success()
+            client_command(self.port, "SELECT 1")
+                .output()
+                .unwrap()
+                .status
+                .success()
         });
     }
 
@@ -117,7 +144,8 @@ impl MysqlServer {
 
     /// Executes a statement, and returns its rows as text.
     pub fn query(&self, sql: &str) -> Vec<String> {
-        self.try_query(sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
+        self.try_query(sql)
+            .unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
     /// Executes a statement, and returns its rows as text.
@@ -138,7 +166,11 @@ impl MysqlServer {
 
 /// The server runs as root only with `--user=root`.
 fn user_option() -> &'static str {
-    if rustix::process::geteuid().is_root() { "--user=root" } else { "--skip-external-locking" }
+    if rustix::process::geteuid().is_root() {
+        "--user=root"
+    } else {
+        "--skip-external-locking"
+    }
 }
 
 fn client_command(port: u16, sql: &str) -> Command {

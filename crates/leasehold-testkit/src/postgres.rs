@@ -14,11 +14,25 @@ fn create_cluster(encoding: &str) -> TempFolder {
     let folder = TempFolder::new();
     let data = folder.join("data");
     let output = as_postgres(&find_program("initdb"))
-        .args(["-A", "trust", "-N", "--no-locale", "-E", encoding, "-U", "postgres", "-D"])
+        .args([
+            "-A",
+            "trust",
+            "-N",
+            "--no-locale",
+            "-E",
+            encoding,
+            "-U",
+            "postgres",
+            "-D",
+        ])
         .arg(&data)
         .output()
         .unwrap();
-    assert!(output.status.success(), "initdb: {}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "initdb: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     folder
 }
 
@@ -50,8 +64,16 @@ impl PostgresServer {
 
     fn start_in(folder: TempFolder, settings: &[&str]) -> PostgresServer {
         let port = free_port();
-        let settings = settings.iter().map(|setting| (*setting).to_owned()).collect();
-        let mut server = PostgresServer { process: None, port, folder, settings };
+        let settings = settings
+            .iter()
+            .map(|setting| (*setting).to_owned())
+            .collect();
+        let mut server = PostgresServer {
+            process: None,
+            port,
+            folder,
+            settings,
+        };
         server.spawn();
         server
     }
@@ -61,7 +83,10 @@ impl PostgresServer {
         let data = self.folder.join("data");
         let sockets = self.folder.display().to_string();
         let mut command = as_postgres(&find_program("postgres"));
-        command.arg("-D").arg(data).args(["-p", &self.port.to_string(), "-k", &sockets]);
+        command
+            .arg("-D")
+            .arg(data)
+            .args(["-p", &self.port.to_string(), "-k", &sockets]);
         for setting in [
             "listen_addresses=127.0.0.1",
             "fsync=off",
@@ -77,8 +102,10 @@ impl PostgresServer {
             .map(|arg| arg.to_str().unwrap().to_owned())
             .collect();
         let log = self.folder.join("log");
-        self.process =
-            Some(Process::start(&log, &args.iter().map(String::as_str).collect::<Vec<_>>()));
+        self.process = Some(Process::start(
+            &log,
+            &args.iter().map(String::as_str).collect::<Vec<_>>(),
+        ));
         wait_until("server did not start: postgres", || {
             let ready = Command::new(find_program("pg_isready"))
                 .args(["-q", "-h", "127.0.0.1", "-p", &self.port.to_string()])
@@ -101,16 +128,32 @@ impl PostgresServer {
 
     /// Executes a statement, and returns its rows as text.
     pub fn query(&self, sql: &str) -> Vec<String> {
-        let address =
-            ["-h", "127.0.0.1", "-p", &self.port.to_string(), "-U", "postgres", "-d", "postgres"]
-                .map(str::to_owned);
+        let address = [
+            "-h",
+            "127.0.0.1",
+            "-p",
+            &self.port.to_string(),
+            "-U",
+            "postgres",
+            "-d",
+            "postgres",
+        ]
+        .map(str::to_owned);
         let output = Command::new(find_program("psql"))
             .args(address)
             .args(["-XAtq", "-v", "ON_ERROR_STOP=1", "-c", sql])
             .output()
             .unwrap();
-        assert!(output.status.success(), "{sql}: {}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect()
+        assert!(
+            output.status.success(),
+            "{sql}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        String::from_utf8(output.stdout)
+            .unwrap()
+            .lines()
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Stops the server and all its connections immediately, as a crash would.
@@ -186,7 +229,11 @@ impl Pooler {
         wait_until("server did not start: pgbouncer", || {
             std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()
         });
-        Pooler { _process: process, port, _folder: folder }
+        Pooler {
+            _process: process,
+            port,
+            _folder: folder,
+        }
     }
 
     /// The URL for Leasehold.
@@ -197,7 +244,10 @@ impl Pooler {
 
 /// Debian keeps the server's programs out of `PATH`.
 pub fn find_program(name: &str) -> PathBuf {
-    let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let versions = std::fs::read_dir("/usr/lib/postgresql")
+        .into_iter()
+        .flatten()
+        .flatten();
     let mut found: Vec<PathBuf> = versions
         .map(|version| version.path().join("bin").join(name))
         .filter(|file| file.is_file())

@@ -37,7 +37,9 @@ impl ShellGuard {
             .stderr(Stdio::null());
         let mut shell = shell.spawn().unwrap();
         let mut line = String::new();
-        BufReader::new(shell.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        BufReader::new(shell.stdout.take().unwrap())
+            .read_line(&mut line)
+            .unwrap();
         (ShellGuard(shell), line)
     }
 }
@@ -60,7 +62,10 @@ impl Process {
     pub fn start(log: &Path, command: &[&str]) -> Process {
         let (shell, pid) =
             ShellGuard::run(RUN_SCRIPT, &[&[log.to_str().unwrap()], command].concat());
-        Process { _shell: shell, pid: Pid::from_raw(pid.trim().parse().unwrap()).unwrap() }
+        Process {
+            _shell: shell,
+            pid: Pid::from_raw(pid.trim().parse().unwrap()).unwrap(),
+        }
     }
 
     /// Sends a signal to the server.
@@ -82,8 +87,12 @@ impl Process {
     /// True until the server has exited.
     pub fn is_running(&self) -> bool {
         // An exited process stays a zombie until the shell reaps it.
-        let stat = read_text(Path::new(&format!("/proc/{}/stat", self.pid.as_raw_nonzero())));
-        stat.rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with('Z'))
+        let stat = read_text(Path::new(&format!(
+            "/proc/{}/stat",
+            self.pid.as_raw_nonzero()
+        )));
+        stat.rsplit_once(") ")
+            .is_some_and(|(_, state)| !state.starts_with('Z'))
     }
 }
 
@@ -99,13 +108,20 @@ impl TempFolder {
         let path = tempfile::tempdir().unwrap().keep();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o777)).unwrap();
         let (cleaner, _) = ShellGuard::run(CLEANUP_SCRIPT, &[path.to_str().unwrap()]);
-        TempFolder { path, _cleaner: cleaner }
+        TempFolder {
+            path,
+            _cleaner: cleaner,
+        }
     }
 
     /// Creates a folder with the same content, owners and permissions.
     pub fn copy(&self) -> TempFolder {
         let copy = TempFolder::new();
-        let copied = Command::new("cp").arg("-pR").arg(self.join(".")).arg(&*copy).status();
+        let copied = Command::new("cp")
+            .arg("-pR")
+            .arg(self.join("."))
+            .arg(&*copy)
+            .status();
         assert!(copied.unwrap().success(), "cannot copy {}", self.display());
         copy
     }
@@ -136,7 +152,9 @@ pub fn free_port() -> u16 {
     loop {
         let random = RandomState::new().hash_one(0);
         let port = u16::try_from(PORTS.start + random % (PORTS.end - PORTS.start)).unwrap();
-        let Ok(reservation) = UdpSocket::bind(("127.0.0.1", port)) else { continue };
+        let Ok(reservation) = UdpSocket::bind(("127.0.0.1", port)) else {
+            continue;
+        };
         if TcpListener::bind(("127.0.0.1", port)).is_ok() {
             let mut reserved = RESERVED.lock().unwrap();
             reserved.push_front(reservation);

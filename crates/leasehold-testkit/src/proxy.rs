@@ -118,7 +118,9 @@ impl Proxy {
     /// The number of connections that are open.
     pub fn open_connections(&self) -> usize {
         let all = self.shared.connections.lock().unwrap();
-        all.iter().filter(|(.., state)| !state.closed.load(Ordering::SeqCst)).count()
+        all.iter()
+            .filter(|(.., state)| !state.closed.load(Ordering::SeqCst))
+            .count()
     }
 
     /// The number of round trips so far.
@@ -128,7 +130,9 @@ impl Proxy {
 
     /// Adds latency in each direction.
     pub fn set_delay(&self, delay: Duration) {
-        self.shared.delay_ms.store(delay.as_millis().try_into().unwrap(), Ordering::SeqCst);
+        self.shared
+            .delay_ms
+            .store(delay.as_millis().try_into().unwrap(), Ordering::SeqCst);
     }
 
     /// Closes new connections immediately while enabled.
@@ -194,14 +198,19 @@ impl Shared {
     }
 
     fn relay(self: &Arc<Shared>, client: TcpStream) {
-        let Ok(server) = TcpStream::connect(*self.server.lock().unwrap()) else { return };
+        let Ok(server) = TcpStream::connect(*self.server.lock().unwrap()) else {
+            return;
+        };
         for socket in [&client, &server] {
             socket.set_nonblocking(false).unwrap();
             socket.set_nodelay(true).unwrap();
         }
         let state = Arc::new(ConnState::default());
         let sockets = || (client.try_clone().unwrap(), server.try_clone().unwrap());
-        self.connections.lock().unwrap().push((sockets().0, sockets().1, state.clone()));
+        self.connections
+            .lock()
+            .unwrap()
+            .push((sockets().0, sockets().1, state.clone()));
         if self.stopped.load(Ordering::SeqCst) {
             return self.reset_connections();
         }
@@ -277,9 +286,13 @@ impl Shared {
         let is_match = |(bytes, _): &mut (Vec<u8>, String)| {
             request.windows(bytes.len()).any(|window| window == bytes)
         };
-        let Some((_, reply)) = fake_reply.take_if(is_match) else { return false };
+        let Some((_, reply)) = fake_reply.take_if(is_match) else {
+            return false;
+        };
         // Each command is a RESP array, and none of our arguments starts like one.
-        let commands = request.split(|byte| *byte == b'\n').filter(|line| line.starts_with(b"*"));
+        let commands = request
+            .split(|byte| *byte == b'\n')
+            .filter(|line| line.starts_with(b"*"));
         let replies = format!("{reply}\r\n").repeat(commands.count());
         let _ = client.write_all(replies.as_bytes());
         true
@@ -296,9 +309,11 @@ impl Shared {
 /// Returns the offset of the pattern in `request`, and clears the pattern if it is found.
 fn take_match(pattern: &Mutex<Option<Vec<u8>>>, request: &[u8]) -> Option<usize> {
     let mut pattern = pattern.lock().unwrap();
-    let offset = pattern
-        .as_ref()
-        .and_then(|bytes| request.windows(bytes.len()).position(|window| window == bytes))?;
+    let offset = pattern.as_ref().and_then(|bytes| {
+        request
+            .windows(bytes.len())
+            .position(|window| window == bytes)
+    })?;
     *pattern = None;
     Some(offset)
 }

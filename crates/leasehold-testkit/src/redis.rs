@@ -47,13 +47,21 @@ impl RedisServer {
             let port = free_port();
             let options: Vec<String> = options.iter().map(|option| (*option).to_owned()).collect();
             let process = spawn(port, dir, &options);
-            let mut server =
-                RedisServer { process, port, dir: dir.to_owned(), options, temp_dir: None };
+            let mut server = RedisServer {
+                process,
+                port,
+                dir: dir.to_owned(),
+                options,
+                temp_dir: None,
+            };
             if server.wait_until_up() {
                 return server;
             }
         }
-        panic!("server did not start: Redis with {options:?}: {}", read_text(&dir.join(LOG_FILE)));
+        panic!(
+            "server did not start: Redis with {options:?}: {}",
+            read_text(&dir.join(LOG_FILE))
+        );
     }
 
     /// Kills the server, as a crash would.
@@ -66,7 +74,11 @@ impl RedisServer {
     pub fn restart(&mut self) {
         self.process = spawn(self.port, &self.dir, &self.options);
         let log = self.dir.join(LOG_FILE);
-        assert!(self.wait_until_up(), "server did not start: Redis restart: {}", read_text(&log));
+        assert!(
+            self.wait_until_up(),
+            "server did not start: Redis restart: {}",
+            read_text(&log)
+        );
     }
 
     /// The server's port.
@@ -93,7 +105,10 @@ impl RedisServer {
         socket.write_all(format!("{commands}\r\nQUIT\r\n").as_bytes())?;
         let mut replies = String::new();
         socket.read_to_string(&mut replies)?;
-        Ok(replies.strip_suffix("+OK\r\n").unwrap_or(&replies).to_owned())
+        Ok(replies
+            .strip_suffix("+OK\r\n")
+            .unwrap_or(&replies)
+            .to_owned())
     }
 
     /// Pauses the server without closing its connections.
@@ -133,7 +148,9 @@ impl RedisServer {
     fn responds(&self) -> bool {
         self.send_inline("INFO server").is_ok_and(|reply| {
             // A server that requires a password or still loads its data is up as well.
-            let is_rejected = ["-NOAUTH", "-LOADING"].iter().any(|code| reply.starts_with(code));
+            let is_rejected = ["-NOAUTH", "-LOADING"]
+                .iter()
+                .any(|code| reply.starts_with(code));
             is_rejected || reply.contains(&format!("process_id:{}\r\n", self.pid()))
         })
     }
@@ -143,12 +160,16 @@ impl RedisServer {
 impl RedisServer {
     /// Opens a connection.
     pub fn connection(&self) -> Connection {
-        redis::Client::open(self.url()).unwrap().get_connection().unwrap()
+        redis::Client::open(self.url())
+            .unwrap()
+            .get_connection()
+            .unwrap()
     }
 
     /// Sends one command on a new connection.
     pub fn query<T: FromRedisValue>(&self, args: &[&str]) -> T {
-        self.try_query(args).unwrap_or_else(|error| panic!("{args:?}: {error}"))
+        self.try_query(args)
+            .unwrap_or_else(|error| panic!("{args:?}: {error}"))
     }
 
     /// Sends one command on a new connection.
@@ -169,7 +190,10 @@ impl RedisServer {
 
     /// Waits until a restarted server has loaded its data.
     pub fn wait_until_loaded(&self) {
-        while !self.query::<String>(&["INFO", "persistence"]).contains("\nloading:0\r\n") {
+        while !self
+            .query::<String>(&["INFO", "persistence"])
+            .contains("\nloading:0\r\n")
+        {
             sleep(Duration::from_millis(5));
         }
     }
@@ -185,9 +209,21 @@ impl Drop for RedisServer {
 
 fn spawn(port: u16, dir: &Path, options: &[String]) -> Child {
     let program = std::env::var("LEASEHOLD_REDIS_SERVER").unwrap_or_else(|_| "redis-server".into());
-    let log = File::options().create(true).append(true).open(dir.join(LOG_FILE)).unwrap();
+    let log = File::options()
+        .create(true)
+        .append(true)
+        .open(dir.join(LOG_FILE))
+        .unwrap();
     Command::new(&program)
-        .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--dir"])
+        .args([
+            "--port",
+            &port.to_string(),
+            "--bind",
+            "127.0.0.1",
+            "--save",
+            "",
+            "--dir",
+        ])
         .arg(dir)
         .args(options)
         .stdin(Stdio::null())

@@ -8,7 +8,10 @@ const MAX_CONCURRENT_RUNS: usize = 40;
 
 /// How often each fault is tested. The default covers each of the seven moments of a lease once.
 pub fn run_count() -> u64 {
-    std::env::var("LEASEHOLD_FAULT_RUNS").ok().and_then(|text| text.parse().ok()).unwrap_or(7)
+    std::env::var("LEASEHOLD_FAULT_RUNS")
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(7)
 }
 
 /// Returns a TTL between two and three seconds, depending on the run number.
@@ -22,7 +25,11 @@ pub fn run_concurrently(fault: impl Fn(u64) + Copy + Send + 'static) {
     for first in (0..run_count()).step_by(MAX_CONCURRENT_RUNS) {
         let batch = first..run_count().min(first + MAX_CONCURRENT_RUNS as u64);
         let running: Vec<_> = batch.map(|run| thread::spawn(move || fault(run))).collect();
-        failed += running.into_iter().map(thread::JoinHandle::join).filter(Result::is_err).count();
+        failed += running
+            .into_iter()
+            .map(thread::JoinHandle::join)
+            .filter(Result::is_err)
+            .count();
     }
     assert_eq!(failed, 0, "{failed} of {} runs failed", run_count());
 }

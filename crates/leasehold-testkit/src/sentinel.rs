@@ -31,7 +31,9 @@ impl Deployment {
             servers.push(RedisServer::start_with(&options));
         }
         servers[1..].iter().for_each(wait_until_linked);
-        let sentinels = (0..3).map(|_| Sentinel::start(servers[0].port())).collect::<Vec<_>>();
+        let sentinels = (0..3)
+            .map(|_| Sentinel::start(servers[0].port()))
+            .collect::<Vec<_>>();
         let deployment = Deployment { servers, sentinels };
         deployment.wait_until_ready();
         deployment
@@ -39,8 +41,11 @@ impl Deployment {
 
     /// The URL for Leasehold.
     pub fn url(&self) -> String {
-        let hosts: Vec<String> =
-            self.sentinels.iter().map(|sentinel| format!("127.0.0.1:{}", sentinel.port)).collect();
+        let hosts: Vec<String> = self
+            .sentinels
+            .iter()
+            .map(|sentinel| format!("127.0.0.1:{}", sentinel.port))
+            .collect();
         format!("redis+sentinel://{}/{PRIMARY_NAME}", hosts.join(","))
     }
 
@@ -49,8 +54,9 @@ impl Deployment {
         let deadline = Instant::now() + Duration::from_secs(60);
         for sentinel in &self.sentinels {
             let is_ready = || {
-                let state: Vec<String> =
-                    sentinel.query(&["SENTINEL", "MASTER", PRIMARY_NAME]).unwrap_or_default();
+                let state: Vec<String> = sentinel
+                    .query(&["SENTINEL", "MASTER", PRIMARY_NAME])
+                    .unwrap_or_default();
                 let field = |name: &str| {
                     state
                         .chunks(2)
@@ -61,7 +67,10 @@ impl Deployment {
                     && field("num-slaves") == Some(self.servers.len() - 1)
             };
             while !is_ready() {
-                assert!(Instant::now() < deadline, "the sentinels did not find each other");
+                assert!(
+                    Instant::now() < deadline,
+                    "the sentinels did not find each other"
+                );
                 sleep(Duration::from_millis(20));
             }
         }
@@ -73,8 +82,9 @@ impl Deployment {
             .sentinels
             .iter()
             .filter_map(|sentinel| {
-                let address: Vec<String> =
-                    sentinel.query(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", PRIMARY_NAME]).ok()?;
+                let address: Vec<String> = sentinel
+                    .query(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", PRIMARY_NAME])
+                    .ok()?;
                 address.get(1)?.parse().ok()
             })
             .collect();
@@ -95,13 +105,19 @@ impl Deployment {
 
     /// The server on this port.
     pub fn server(&mut self, port: u16) -> &mut RedisServer {
-        self.servers.iter_mut().find(|server| server.port() == port).unwrap()
+        self.servers
+            .iter_mut()
+            .find(|server| server.port() == port)
+            .unwrap()
     }
 }
 
 /// Waits until a replica has the data of its primary.
 pub fn wait_until_linked(replica: &RedisServer) {
-    while !replica.query::<String>(&["INFO", "replication"]).contains("master_link_status:up") {
+    while !replica
+        .query::<String>(&["INFO", "replication"])
+        .contains("master_link_status:up")
+    {
         sleep(Duration::from_millis(10));
     }
 }
@@ -139,10 +155,17 @@ impl Sentinel {
                 .stderr(Stdio::null())
                 .spawn()
                 .expect("redis-server is installed");
-            let mut sentinel = Sentinel { process, port, _directory: directory };
+            let mut sentinel = Sentinel {
+                process,
+                port,
+                _directory: directory,
+            };
             let deadline = Instant::now() + Duration::from_secs(20);
             while sentinel.process.try_wait().unwrap().is_none() && Instant::now() < deadline {
-                if sentinel.query::<Vec<String>>(&["SENTINEL", "MASTER", PRIMARY_NAME]).is_ok() {
+                if sentinel
+                    .query::<Vec<String>>(&["SENTINEL", "MASTER", PRIMARY_NAME])
+                    .is_ok()
+                {
                     return sentinel;
                 }
                 sleep(Duration::from_millis(5));

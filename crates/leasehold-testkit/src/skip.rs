@@ -10,7 +10,10 @@ pub const LINE_PREFIX: &str = "test skipped: ";
 /// The harness counts it as passed. `cargo xtask test` counts it as skipped, and in CI as failed.
 pub fn because(reason: &str) {
     let thread = std::thread::current();
-    let line = format!("{LINE_PREFIX}{}: {reason}\n", thread.name().unwrap_or("a test"));
+    let line = format!(
+        "{LINE_PREFIX}{}: {reason}\n",
+        thread.name().unwrap_or("a test")
+    );
     // The harness would capture `println!`.
     std::io::stdout().write_all(line.as_bytes()).unwrap();
 }

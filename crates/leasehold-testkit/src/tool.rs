@@ -53,7 +53,9 @@ impl Tool {
     /// The runner reports the test as skipped if the machine lacks the tool, and as failed if the
     /// group has not declared it. Without the runner, this does nothing.
     pub fn require(self) {
-        let Ok(available) = env::var(AVAILABLE_ENV) else { return };
+        let Ok(available) = env::var(AVAILABLE_ENV) else {
+            return;
+        };
         if available.split(',').any(|id| id == self.id()) {
             return;
         }

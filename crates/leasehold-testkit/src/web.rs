@@ -24,7 +24,11 @@ pub type WebResponse = (String, String);
 /// Starts a server with one fixed response head for `GET` and one for the rest. Returns its port.
 pub fn serve_fixed_responses(get_head: &'static str, other_head: &'static str) -> u16 {
     serve_with(move |request| {
-        let head = if request.method == "GET" { get_head } else { other_head };
+        let head = if request.method == "GET" {
+            get_head
+        } else {
+            other_head
+        };
         (head.to_owned(), String::new())
     })
 }
@@ -48,21 +52,35 @@ fn serve(mut client: &TcpStream, handler: &impl Fn(&WebRequest) -> WebResponse) 
     let mut requests = BufReader::new(client);
     loop {
         let (head, body) = handler(&read_request(&mut requests)?);
-        let response = format!("HTTP/1.1 {head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let response = format!(
+            "HTTP/1.1 {head}\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
         client.write_all(response.as_bytes()).ok()?;
     }
 }
 
 fn read_request(requests: &mut BufReader<&TcpStream>) -> Option<WebRequest> {
-    let mut lines = requests.lines().map_while(Result::ok).take_while(|line| !line.is_empty());
+    let mut lines = requests
+        .lines()
+        .map_while(Result::ok)
+        .take_while(|line| !line.is_empty());
     let request_line = lines.next()?;
     let parse_header = |line: String| {
-        line.split_once(':').map(|(name, value)| (name.to_lowercase(), value.trim().to_owned()))
+        line.split_once(':')
+            .map(|(name, value)| (name.to_lowercase(), value.trim().to_owned()))
     };
     let headers: HashMap<String, String> = lines.filter_map(parse_header).collect();
-    let length = headers.get("content-length").map_or(Some(0), |length| length.parse().ok())?;
+    let length = headers
+        .get("content-length")
+        .map_or(Some(0), |length| length.parse().ok())?;
     let mut body = String::new();
     requests.take(length).read_to_string(&mut body).ok()?;
     let mut parts = request_line.split(' ').map(str::to_owned);
-    Some(WebRequest { method: parts.next()?, path: parts.next()?, headers, body })
+    Some(WebRequest {
+        method: parts.next()?,
+        path: parts.next()?,
+        headers,
+        body,
+    })
 }

@@ -9,8 +9,12 @@ use std::time::Duration;
 
 /// The server's jar, and those that TLS needs beyond its manifest. Searching all installed jars
 /// would slow down each start.
-const JARS: [&str; 4] =
-    ["zookeeper", "netty-codec", "netty-resolver", "netty-transport-native-unix-common"];
+const JARS: [&str; 4] = [
+    "zookeeper",
+    "netty-codec",
+    "netty-resolver",
+    "netty-transport-native-unix-common",
+];
 
 /// A ZooKeeper server that is killed on drop.
 pub struct ZookeeperServer {
@@ -34,10 +38,18 @@ impl ZookeeperServer {
     pub fn ensemble(members: usize, settings: &str) -> Vec<ZookeeperServer> {
         Tool::Zookeeper.require();
         let ports: Vec<u16> = (0..members * 3).map(|_| free_port()).collect();
-        let member_line =
-            |n: usize| format!("server.{n}=127.0.0.1:{}:{}\n", ports[3 * n + 1], ports[3 * n + 2]);
-        let quorum: String =
-            if members == 1 { String::new() } else { (0..members).map(member_line).collect() };
+        let member_line = |n: usize| {
+            format!(
+                "server.{n}=127.0.0.1:{}:{}\n",
+                ports[3 * n + 1],
+                ports[3 * n + 2]
+            )
+        };
+        let quorum: String = if members == 1 {
+            String::new()
+        } else {
+            (0..members).map(member_line).collect()
+        };
         let new_member = |n: usize| {
             let folder = TempFolder::new();
             let port = ports[3 * n];
@@ -51,7 +63,11 @@ impl ZookeeperServer {
             );
             let text = format!("{base}4lw.commands.whitelist=*\n{local}{quorum}{settings}\n");
             std::fs::write(folder.join("settings"), text).unwrap();
-            ZookeeperServer { process: None, port, folder }
+            ZookeeperServer {
+                process: None,
+                port,
+                folder,
+            }
         };
         let mut servers: Vec<ZookeeperServer> = (0..members).map(new_member).collect();
         servers.iter_mut().for_each(ZookeeperServer::spawn);
@@ -68,9 +84,21 @@ impl ZookeeperServer {
     fn spawn(&mut self) {
         self.process = None;
         let settings = self.folder.join("settings").display().to_string();
-        let jars = JARS.map(|jar| format!("/usr/share/java/{jar}.jar")).join(":");
-        let class = ["-cp", &jars, "org.apache.zookeeper.server.quorum.QuorumPeerMain", &settings];
-        let java = ["java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"];
+        let jars = JARS
+            .map(|jar| format!("/usr/share/java/{jar}.jar"))
+            .join(":");
+        let class = [
+            "-cp",
+            &jars,
+            "org.apache.zookeeper.server.quorum.QuorumPeerMain",
+            &settings,
+        ];
+        let java = [
+            "java",
+            "-Xmx256m",
+            "-XX:TieredStopAtLevel=1",
+            "-XX:+UseSerialGC",
+        ];
         let command = [java, class].concat();
         self.process = Some(Process::start(&self.folder.join("log"), &command));
     }
@@ -91,8 +119,12 @@ impl ZookeeperServer {
     pub fn status(&self) -> String {
         let mut text = String::new();
         if let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.port)) {
-            stream.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
-            let _ = stream.write_all(b"srvr").and_then(|()| stream.read_to_string(&mut text));
+            stream
+                .set_read_timeout(Some(Duration::from_secs(1)))
+                .unwrap();
+            let _ = stream
+                .write_all(b"srvr")
+                .and_then(|()| stream.read_to_string(&mut text));
         }
         text
     }
@@ -115,7 +147,9 @@ impl ZookeeperServer {
     /// Returns the data of a node, or an empty string if there is none.
     pub fn data(&self, path: &str) -> String {
         let reply = self.request(4, path, &[0]);
-        let Some(length) = reply.get(..4) else { return String::new() };
+        let Some(length) = reply.get(..4) else {
+            return String::new();
+        };
         let length = i32::from_be_bytes(length.try_into().unwrap()) as usize;
         String::from_utf8_lossy(&reply[4..4 + length]).into_owned()
     }
@@ -127,8 +161,12 @@ impl ZookeeperServer {
 
     /// Writes a node.
     pub fn write(&self, path: &str, data: &str) {
-        let data =
-            [&(data.len() as i32).to_be_bytes(), data.as_bytes(), &(-1_i32).to_be_bytes()].concat();
+        let data = [
+            &(data.len() as i32).to_be_bytes(),
+            data.as_bytes(),
+            &(-1_i32).to_be_bytes(),
+        ]
+        .concat();
         self.request(5, path, &data);
     }
 
@@ -141,7 +179,9 @@ impl ZookeeperServer {
     fn request(&self, opcode: i32, path: &str, payload: &[u8]) -> Vec<u8> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
         let mut rpc = |message: &[u8]| {
-            stream.write_all(&[&(message.len() as i32).to_be_bytes(), message].concat()).unwrap();
+            stream
+                .write_all(&[&(message.len() as i32).to_be_bytes(), message].concat())
+                .unwrap();
             let mut length = [0; 4];
             stream.read_exact(&mut length).unwrap();
             let mut reply = vec![0; i32::from_be_bytes(length) as usize];
@@ -149,8 +189,14 @@ impl ZookeeperServer {
             reply
         };
         // Open a session with a timeout of 10 s.
-        rpc(&[&[0; 12][..], &10_000_i32.to_be_bytes(), &[0; 8], &16_i32.to_be_bytes(), &[0; 17]]
-            .concat());
+        rpc(&[
+            &[0; 12][..],
+            &10_000_i32.to_be_bytes(),
+            &[0; 8],
+            &16_i32.to_be_bytes(),
+            &[0; 17],
+        ]
+        .concat());
         // Authenticate as the only user that the tests have.
         let encode = |text: &str| [&(text.len() as i32).to_be_bytes(), text.as_bytes()].concat();
         rpc(&[
@@ -162,9 +208,14 @@ impl ZookeeperServer {
         ]
         .concat());
         let length = (path.len() as i32).to_be_bytes();
-        let reply =
-            rpc(&[&1_i32.to_be_bytes(), &opcode.to_be_bytes(), &length, path.as_bytes(), payload]
-                .concat());
+        let reply = rpc(&[
+            &1_i32.to_be_bytes(),
+            &opcode.to_be_bytes(),
+            &length,
+            path.as_bytes(),
+            payload,
+        ]
+        .concat());
         reply[16..].to_vec()
     }
 }

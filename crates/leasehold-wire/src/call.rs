@@ -118,7 +118,11 @@ pub fn claim(keys: Keys, claim: ClaimId, terms: LeaseTerms, options: ClaimOption
         ceil_micros(terms.place_life).to_string(),
         ceil_micros(terms.place_margin).to_string(),
     ];
-    Call { script: &CLAIM, keys: vec![keys.lock, keys.queue, keys.places, keys.counter], args }
+    Call {
+        script: &CLAIM,
+        keys: vec![keys.lock, keys.queue, keys.places, keys.counter],
+        args,
+    }
 }
 
 /// Releases a hold or a queue entry.
@@ -132,7 +136,11 @@ pub fn release(keys: Keys, claim: ClaimId, mode: ReleaseMode) -> Call {
         ReleaseMode::Revoke => args.push("revoke".to_owned()),
         ReleaseMode::RevokeNow => args.push("now".to_owned()),
     }
-    Call { script: &RELEASE, keys: vec![keys.lock, keys.queue, keys.places, keys.counter], args }
+    Call {
+        script: &RELEASE,
+        keys: vec![keys.lock, keys.queue, keys.places, keys.counter],
+        args,
+    }
 }
 
 /// Releases holds that have no waiter, lock delay or cooldown. Each is a lock's key and its claim.
@@ -141,7 +149,11 @@ pub fn release_batch(holds: impl IntoIterator<Item = (String, ClaimId)>) -> Call
     let with_value = |(lock, claim)| (lock, lock_value(claim, Duration::ZERO));
     let (keys, args) = holds.into_iter().map(with_value).unzip();
 
-    Call { script: &RELEASE_BATCH, keys, args }
+    Call {
+        script: &RELEASE_BATCH,
+        keys,
+        args,
+    }
 }
 
 /// Renews a lease, and reserves up to `tokens` spare tokens.
@@ -154,12 +166,20 @@ pub fn renew(keys: Keys, claim: ClaimId, terms: LeaseTerms, tokens: u32) -> Call
         keys.counter,
         tokens.to_string(),
     ];
-    Call { script: &RENEW, keys: vec![keys.lock], args }
+    Call {
+        script: &RENEW,
+        keys: vec![keys.lock],
+        args,
+    }
 }
 
 /// Raises a token counter to the server's clock.
 pub fn raise(counter: &str) -> Call {
-    Call { script: &RAISE, keys: vec![counter.to_owned()], args: Vec::new() }
+    Call {
+        script: &RAISE,
+        keys: vec![counter.to_owned()],
+        args: Vec::new(),
+    }
 }
 
 /// Reads a lock's holder and at most `max_waiters` waiters.
@@ -221,7 +241,11 @@ pub struct ClientRegistry<'a> {
 /// Removes and updates entries in a client's registry.
 pub fn registry(
     space: &Space,
-    ClientRegistry { client, life, about }: ClientRegistry<'_>,
+    ClientRegistry {
+        client,
+        life,
+        about,
+    }: ClientRegistry<'_>,
     removed: &[ClaimId],
     changes: &[Change],
 ) -> Call {
@@ -239,7 +263,11 @@ pub fn registry(
         args.push(encode_token(change.token));
         args.push(change.resource.to_string());
     }
-    Call { script: &REGISTRY, keys: vec![space.clients(), space.client(client)], args }
+    Call {
+        script: &REGISTRY,
+        keys: vec![space.clients(), space.client(client)],
+        args,
+    }
 }
 
 /// A hold that will outlive its client.
@@ -265,14 +293,22 @@ pub fn detach(space: &Space, hold: &Detach) -> Call {
         encode_token(hold.token),
         hold.resource.to_string(),
     ];
-    Call { script: &DETACH, keys: vec![space.clients(), space.client(client)], args }
+    Call {
+        script: &DETACH,
+        keys: vec![space.clients(), space.client(client)],
+        args,
+    }
 }
 
 /// Removes one claim from the registry of `client`, or with `None` all but the detached holds.
 pub fn forget(space: &Space, client: u64, claim: Option<ClaimId>) -> Call {
     let mut args = vec![format!("{client:016x}")];
     args.extend(claim.map(registry_field));
-    Call { script: &FORGET, keys: vec![space.clients(), space.client(client)], args }
+    Call {
+        script: &FORGET,
+        keys: vec![space.clients(), space.client(client)],
+        args,
+    }
 }
 
 /// Returns a claim's registry field: its 16-digit serial. The client id is in the key name.
@@ -282,8 +318,12 @@ pub fn registry_field(claim: ClaimId) -> String {
 
 /// Parses a field in the registry of `client`. Returns `None` if it does not name a claim.
 pub fn registry_claim(client: u64, field: &[u8]) -> Option<ClaimId> {
-    let is_hex = field.iter().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
-    let text = std::str::from_utf8(field).ok().filter(|text| text.len() == 16 && is_hex)?;
+    let is_hex = field
+        .iter()
+        .all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
+    let text = std::str::from_utf8(field)
+        .ok()
+        .filter(|text| text.len() == 16 && is_hex)?;
     Some(ClaimId::new(client, u64::from_str_radix(text, 16).ok()?))
 }
 
@@ -326,10 +366,22 @@ mod tests {
 
     #[test]
     fn plain_release_has_no_mode_argument() {
-        let keys = Space::new("p:").unwrap().keys(&ResourceName::new("a").unwrap());
+        let keys = Space::new("p:")
+            .unwrap()
+            .keys(&ResourceName::new("a").unwrap());
         let args = |mode| release(keys.clone(), ClaimId::new(1, 2), mode).args()[2..].to_vec();
-        assert_eq!(args(ReleaseMode::Own { keep: Duration::ZERO }), Vec::<String>::new());
-        assert_eq!(args(ReleaseMode::Own { keep: Duration::from_micros(1) }), ["keep", "1"]);
+        assert_eq!(
+            args(ReleaseMode::Own {
+                keep: Duration::ZERO
+            }),
+            Vec::<String>::new()
+        );
+        assert_eq!(
+            args(ReleaseMode::Own {
+                keep: Duration::from_micros(1)
+            }),
+            ["keep", "1"]
+        );
         assert_eq!(
             [args(ReleaseMode::Revoke), args(ReleaseMode::RevokeNow)],
             [["revoke"], ["now"]]
@@ -380,8 +432,16 @@ mod tests {
             renew(keys.clone(), ClaimId::new(1, 2), terms(), 0).args()[1..3],
             ["10000", "5"]
         );
-        let options = ClaimOptions { no: ReqNo(7), first: false, wait: true, spare: 16 };
+        let options = ClaimOptions {
+            no: ReqNo(7),
+            first: false,
+            wait: true,
+            spare: 16,
+        };
         let claim = claim(keys, ClaimId::new(1, 2), terms(), options);
-        assert_eq!(claim.args()[2..], ["7", "1", "10000", "5", "16", "6000000", "2000000"]);
+        assert_eq!(
+            claim.args()[2..],
+            ["7", "1", "10000", "5", "16", "6000000", "2000000"]
+        );
     }
 }

@@ -17,11 +17,21 @@ impl SlotRange {
     /// Parses an entry of the reply to `CLUSTER SLOTS`: first and last slot, the primary, and its
     /// replicas. Returns `None` if the entry is malformed.
     pub fn read(entry: &Reply) -> Option<SlotRange> {
-        let Reply::List(fields) = entry else { return None };
-        let [Reply::Int(first), Reply::Int(last), Reply::List(primary), ..] = &fields[..] else {
+        let Reply::List(fields) = entry else {
             return None;
         };
-        let [host, Reply::Int(port), extra @ ..] = &primary[..] else { return None };
+        let [
+            Reply::Int(first),
+            Reply::Int(last),
+            Reply::List(primary),
+            ..,
+        ] = &fields[..]
+        else {
+            return None;
+        };
+        let [host, Reply::Int(port), extra @ ..] = &primary[..] else {
+            return None;
+        };
         let slots = (u16::try_from(*first).ok()?, u16::try_from(*last).ok()?);
         if slots.0 > slots.1 || usize::from(slots.1) >= SLOTS {
             return None;
@@ -32,20 +42,30 @@ impl SlotRange {
             host => host,
         };
         let host = host.filter(|host| !host.is_empty());
-        Some(SlotRange { slots, host: host.map(str::to_owned), port: u16::try_from(*port).ok()? })
+        Some(SlotRange {
+            slots,
+            host: host.map(str::to_owned),
+            port: u16::try_from(*port).ok()?,
+        })
     }
 }
 
 /// Finds the IP address in the fields after the port: the node's id, then name-value pairs. The
 /// address is empty if the node does not know it.
 fn ip_address(extra: &[Reply]) -> Option<&str> {
-    let Some(Reply::List(pairs)) = extra.get(1) else { return None };
-    let ip = pairs.chunks_exact(2).find(|pair| as_str(&pair[0]) == Some("ip"))?;
+    let Some(Reply::List(pairs)) = extra.get(1) else {
+        return None;
+    };
+    let ip = pairs
+        .chunks_exact(2)
+        .find(|pair| as_str(&pair[0]) == Some("ip"))?;
     as_str(&ip[1])
 }
 
 fn as_str(reply: &Reply) -> Option<&str> {
-    let Reply::Bytes(bytes) = reply else { return None };
+    let Reply::Bytes(bytes) = reply else {
+        return None;
+    };
     std::str::from_utf8(bytes).ok()
 }
 
@@ -59,7 +79,11 @@ mod tests {
 
     fn entry((first, last): (i64, i64), host: Reply, extra: Vec<Reply>) -> Reply {
         let primary = [vec![host, Reply::Int(7000), bytes("id")], extra].concat();
-        Reply::List(vec![Reply::Int(first), Reply::Int(last), Reply::List(primary)])
+        Reply::List(vec![
+            Reply::Int(first),
+            Reply::Int(last),
+            Reply::List(primary),
+        ])
     }
 
     #[test]
@@ -67,7 +91,10 @@ mod tests {
         let host = |host: Reply, extra| SlotRange::read(&entry((0, 9), host, extra)).unwrap().host;
         let ip = |ip| vec![Reply::List(vec![bytes("ip"), bytes(ip)])];
         assert_eq!(host(bytes("a"), ip("10.0.0.1")).as_deref(), Some("a"));
-        assert_eq!(host(bytes("?"), ip("10.0.0.1")).as_deref(), Some("10.0.0.1"));
+        assert_eq!(
+            host(bytes("?"), ip("10.0.0.1")).as_deref(),
+            Some("10.0.0.1")
+        );
         for (name, extra) in [("", vec![]), ("?", ip(""))] {
             assert_eq!(host(bytes(name), extra), None);
         }
@@ -77,7 +104,11 @@ mod tests {
     #[test]
     fn malformed_entry_is_skipped() {
         for slots in [(9, 3), (-1, 3), (0, SLOTS as i64), (0, i64::MAX)] {
-            assert_eq!(SlotRange::read(&entry(slots, bytes("a"), vec![])), None, "{slots:?}");
+            assert_eq!(
+                SlotRange::read(&entry(slots, bytes("a"), vec![])),
+                None,
+                "{slots:?}"
+            );
         }
         assert_eq!(SlotRange::read(&entry((0, 9), bytes("?"), vec![])), None);
         assert_eq!(SlotRange::read(&Reply::List(vec![Reply::Int(0)])), None);

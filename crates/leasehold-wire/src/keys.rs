@@ -52,12 +52,19 @@ impl Space {
             return Err(PrefixError::Brace);
         }
         let counter = [prefix, "\u{1}token"].concat();
-        Ok(Space { prefix: prefix.to_owned(), counter, is_sharded: false })
+        Ok(Space {
+            prefix: prefix.to_owned(),
+            counter,
+            is_sharded: false,
+        })
     }
 
     /// Spreads the keys over the slots of a Cluster. A prefix with a hash tag keeps them in one.
     pub fn on_cluster(self) -> Space {
-        Space { is_sharded: hash_tag(&self.prefix).is_none(), ..self }
+        Space {
+            is_sharded: hash_tag(&self.prefix).is_none(),
+            ..self
+        }
     }
 
     /// The slot of a resource's keys; `None` if all resources share their counter.
@@ -99,7 +106,11 @@ impl Space {
 
     /// The token counter of a resource.
     pub fn counter_of(&self, name: &ResourceName) -> Cow<'_, str> {
-        if self.is_sharded { self.keys(name).counter.into() } else { self.counter().into() }
+        if self.is_sharded {
+            self.keys(name).counter.into()
+        } else {
+            self.counter().into()
+        }
     }
 
     /// The sorted set of clients.
@@ -109,7 +120,11 @@ impl Space {
 
     /// Returns the key of the hash with one client's holds and waiting claims.
     pub fn client(&self, client: u64) -> String {
-        format!("{}\u{1}client{}:{client:016x}", self.prefix, self.registry_tag())
+        format!(
+            "{}\u{1}client{}:{client:016x}",
+            self.prefix,
+            self.registry_tag()
+        )
     }
 
     /// Puts the registries of all clients into one slot.
@@ -178,11 +193,18 @@ pub const SLOTS: usize = 16_384;
 
 /// The slot of a key in a Cluster: CRC-16/XMODEM of its tag, or of the whole key, modulo 16,384.
 pub fn slot(key: &str) -> u16 {
-    let crc = hash_tag(key).unwrap_or(key).bytes().fold(0u16, |crc, byte| {
-        (0..8).fold(crc ^ (u16::from(byte) << 8), |crc, _| {
-            if crc & 0x8000 == 0 { crc << 1 } else { (crc << 1) ^ 0x1021 }
-        })
-    });
+    let crc = hash_tag(key)
+        .unwrap_or(key)
+        .bytes()
+        .fold(0u16, |crc, byte| {
+            (0..8).fold(crc ^ (u16::from(byte) << 8), |crc, _| {
+                if crc & 0x8000 == 0 {
+                    crc << 1
+                } else {
+                    (crc << 1) ^ 0x1021
+                }
+            })
+        });
     crc % SLOTS as u16
 }
 
@@ -227,7 +249,13 @@ mod tests {
             let space = Space::new(prefix).unwrap().on_cluster();
             assert_eq!(slot(&space.clients()), slot(&space.client(7)));
             for text in UNUSUAL_NAMES {
-                let Keys { lock, queue, places, counter, .. } = space.keys(&name(text));
+                let Keys {
+                    lock,
+                    queue,
+                    places,
+                    counter,
+                    ..
+                } = space.keys(&name(text));
                 for key in [queue, places, counter] {
                     assert_eq!(slot(&key), slot(&lock), "{key:?} of {prefix}{text}");
                 }
@@ -239,7 +267,9 @@ mod tests {
     fn locks_on_single_server_share_one_counter() {
         let space = Space::new("leasehold:").unwrap();
         assert!(
-            UNUSUAL_NAMES.iter().all(|text| space.keys(&name(text)).counter == space.counter())
+            UNUSUAL_NAMES
+                .iter()
+                .all(|text| space.keys(&name(text)).counter == space.counter())
         );
     }
 

@@ -13,13 +13,25 @@ const SHARD_PROBES: u32 = 16;
 pub fn shards(space: &Space) -> impl Iterator<Item = Call> {
     (1..=SHARD_PROBES).map(|number| {
         // Weak hash functions keep keys together if they differ only in their last character.
-        let key = format!("{}\u{1}probe:{:08x}", space.prefix(), number.wrapping_mul(0x9e37_79b9));
-        Call { script: &PROBE_SHARD, keys: vec![key, space.counter().to_owned()], args: Vec::new() }
+        let key = format!(
+            "{}\u{1}probe:{:08x}",
+            space.prefix(),
+            number.wrapping_mul(0x9e37_79b9)
+        );
+        Call {
+            script: &PROBE_SHARD,
+            keys: vec![key, space.counter().to_owned()],
+            args: Vec::new(),
+        }
     })
 }
 
 /// Returns a call that publishes as the scripts of a lock do. Its reply is 1, or the server's error
 /// as a string.
 pub fn publish(keys: Keys) -> Call {
-    Call { script: &PROBE_PUBLISH, keys: vec![keys.lock], args: vec![keys.channels + "probe"] }
+    Call {
+        script: &PROBE_PUBLISH,
+        keys: vec![keys.lock],
+        args: vec![keys.channels + "probe"],
+    }
 }

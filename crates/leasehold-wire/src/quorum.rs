@@ -34,7 +34,12 @@ impl QuorumKeys {
         };
         let lock = [prefix, name].concat();
         let ballots = ballots_key(space);
-        QuorumKeys { lock, ballots, membership: membership_key(space), gate }
+        QuorumKeys {
+            lock,
+            ballots,
+            membership: membership_key(space),
+            gate,
+        }
     }
 
     fn slot(&self) -> String {
@@ -73,7 +78,12 @@ pub struct VoteRequest {
 
 /// A request for a node's vote. `membership` is the record as the client read it.
 pub fn vote(keys: &QuorumKeys, request: VoteRequest, membership: &Membership) -> Call {
-    let VoteRequest { claim, terms, ballot, spare } = request;
+    let VoteRequest {
+        claim,
+        terms,
+        ballot,
+        spare,
+    } = request;
     let args = vec![
         claim.to_string(),
         ballot.to_string(),
@@ -85,7 +95,11 @@ pub fn vote(keys: &QuorumKeys, request: VoteRequest, membership: &Membership) ->
     ];
     Call {
         script: &QUORUM_VOTE,
-        keys: vec![keys.lock.clone(), keys.ballots.clone(), keys.membership.clone()],
+        keys: vec![
+            keys.lock.clone(),
+            keys.ballots.clone(),
+            keys.membership.clone(),
+        ],
         args,
     }
 }
@@ -98,7 +112,12 @@ pub fn quorum_release(
     mode: ReleaseMode,
 ) -> Call {
     let ballot = ballot.map(|ballot| ballot.to_string()).unwrap_or_default();
-    let mut args = vec![claim.to_string(), ballot, keys.slot(), keys.gate.channels.clone()];
+    let mut args = vec![
+        claim.to_string(),
+        ballot,
+        keys.slot(),
+        keys.gate.channels.clone(),
+    ];
     match mode {
         ReleaseMode::Own { keep } if keep.is_zero() => {}
         ReleaseMode::Own { keep } => {
@@ -109,7 +128,11 @@ pub fn quorum_release(
     }
     Call {
         script: &QUORUM_RELEASE,
-        keys: vec![keys.lock.clone(), keys.ballots.clone(), keys.gate.lock.clone()],
+        keys: vec![
+            keys.lock.clone(),
+            keys.ballots.clone(),
+            keys.gate.lock.clone(),
+        ],
         args,
     }
 }
@@ -126,7 +149,11 @@ pub fn quorum_renew(
         ceil_millis(terms.ttl).to_string(),
         ballot.unwrap_or(0).to_string(),
     ];
-    Call { script: &QUORUM_RENEW, keys: vec![keys.lock.clone(), keys.gate.lock.clone()], args }
+    Call {
+        script: &QUORUM_RENEW,
+        keys: vec![keys.lock.clone(), keys.gate.lock.clone()],
+        args,
+    }
 }
 
 /// Requests the gate, with the lifetime of a queue entry as its TTL.
@@ -136,14 +163,33 @@ pub fn gate_claim(
     terms: LeaseTerms,
     options: ClaimOptions,
 ) -> Call {
-    let terms = LeaseTerms { ttl: terms.place_life, lock_delay: Duration::ZERO, ..terms };
-    crate::call::claim(keys.gate.clone(), claim, terms, ClaimOptions { spare: 0, ..options })
+    let terms = LeaseTerms {
+        ttl: terms.place_life,
+        lock_delay: Duration::ZERO,
+        ..terms
+    };
+    crate::call::claim(
+        keys.gate.clone(),
+        claim,
+        terms,
+        ClaimOptions {
+            spare: 0,
+            ..options
+        },
+    )
 }
 
 /// Replaces a node's membership by compare-and-swap.
 pub fn join(space: &Space, expected: Option<&Membership>, new: &Membership) -> Call {
-    let args = vec![expected.map(Membership::to_string).unwrap_or_default(), new.to_string()];
-    Call { script: &QUORUM_JOIN, keys: vec![membership_key(space)], args }
+    let args = vec![
+        expected.map(Membership::to_string).unwrap_or_default(),
+        new.to_string(),
+    ];
+    Call {
+        script: &QUORUM_JOIN,
+        keys: vec![membership_key(space)],
+        args,
+    }
 }
 
 /// The reply of a node to a vote request.
@@ -173,9 +219,12 @@ impl VoteReply {
             Reply::Int(6) => return Ok(VoteReply::NoMember),
             Reply::List(items) => match items.as_slice() {
                 [Reply::Int(2), Reply::Bytes(largest)] => {
-                    let largest =
-                        std::str::from_utf8(largest).ok().and_then(|largest| largest.parse().ok());
-                    return largest.map(VoteReply::TooLow).ok_or_else(|| malformed(reply));
+                    let largest = std::str::from_utf8(largest)
+                        .ok()
+                        .and_then(|largest| largest.parse().ok());
+                    return largest
+                        .map(VoteReply::TooLow)
+                        .ok_or_else(|| malformed(reply));
                 }
                 [Reply::Int(3), Reply::Int(left_ms), Reply::Bytes(value)] => {
                     let by = VotedFor::read(value).map(|vote| vote.claim);
@@ -183,7 +232,11 @@ impl VoteReply {
                     let is_single_server =
                         by.is_none() && crate::Record::read(value).claim().is_some();
                     let vote = VoteReply::Vote(Vote::Held(Blocker { by, lease_left }));
-                    return Ok(if is_single_server { VoteReply::SingleServer } else { vote });
+                    return Ok(if is_single_server {
+                        VoteReply::SingleServer
+                    } else {
+                        vote
+                    });
                 }
                 _ => {}
             },
@@ -299,7 +352,13 @@ impl Membership {
             "votes" => MemberState::Votes(time_us),
             _ => return None,
         };
-        Some(Membership { quorum, nodes, max_ttl: Duration::from_millis(max_ttl_ms), run, state })
+        Some(Membership {
+            quorum,
+            nodes,
+            max_ttl: Duration::from_millis(max_ttl_ms),
+            run,
+            state,
+        })
     }
 }
 
@@ -321,23 +380,40 @@ mod tests {
     #[test]
     fn rejection_names_blocking_claim() {
         let held = |by| {
-            VoteReply::Vote(Vote::Held(Blocker { by, lease_left: Some(Duration::from_millis(17)) }))
+            VoteReply::Vote(Vote::Held(Blocker {
+                by,
+                lease_left: Some(Duration::from_millis(17)),
+            }))
         };
-        assert_eq!(blocked_by(&format!("{CLAIM}+0@7")), held(CLAIM.parse().ok()));
-        assert_eq!(blocked_by(&format!("~{CLAIM}+50@7")), held(CLAIM.parse().ok()));
+        assert_eq!(
+            blocked_by(&format!("{CLAIM}+0@7")),
+            held(CLAIM.parse().ok())
+        );
+        assert_eq!(
+            blocked_by(&format!("~{CLAIM}+50@7")),
+            held(CLAIM.parse().ok())
+        );
         assert_eq!(blocked_by("a foreign value"), held(None));
     }
 
     #[test]
     fn single_server_lock_is_not_foreign_value() {
-        for value in [format!("{CLAIM}+"), format!("{CLAIM}+0"), format!("~{CLAIM}")] {
+        for value in [
+            format!("{CLAIM}+"),
+            format!("{CLAIM}+0"),
+            format!("~{CLAIM}"),
+        ] {
             assert_eq!(blocked_by(&value), VoteReply::SingleServer, "{value}");
         }
     }
 
     #[test]
     fn membership_round_trips() {
-        for state in [MemberState::New, MemberState::Quarantined(7), MemberState::Votes(8)] {
+        for state in [
+            MemberState::New,
+            MemberState::Quarantined(7),
+            MemberState::Votes(8),
+        ] {
             let max_ttl = Duration::from_secs(300);
             let membership = Membership {
                 quorum: "q".to_owned(),
@@ -346,7 +422,10 @@ mod tests {
                 run: "r".to_owned(),
                 state,
             };
-            assert_eq!(Membership::read(membership.to_string().as_bytes()), Some(membership));
+            assert_eq!(
+                Membership::read(membership.to_string().as_bytes()),
+                Some(membership)
+            );
         }
         assert_eq!(Membership::read(b"something else"), None);
     }
@@ -357,7 +436,10 @@ mod tests {
         let name = ResourceName::new("a").unwrap();
         let single = space.keys(&name);
         let quorum = QuorumKeys::new(&space, &name);
-        assert_eq!(single.lock, quorum.lock, "textbook clients and ours exclude each other");
+        assert_eq!(
+            single.lock, quorum.lock,
+            "textbook clients and ours exclude each other"
+        );
         let all = [
             &single.queue,
             &single.places,
@@ -366,8 +448,10 @@ mod tests {
             &quorum.gate.lock,
             &quorum.gate.queue,
         ];
-        let distinct: std::collections::HashSet<_> =
-            all.into_iter().chain([&quorum.gate.places, &single.lock]).collect();
+        let distinct: std::collections::HashSet<_> = all
+            .into_iter()
+            .chain([&quorum.gate.places, &single.lock])
+            .collect();
         assert_eq!(distinct.len(), 8);
     }
 }

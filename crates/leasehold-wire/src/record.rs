@@ -30,7 +30,11 @@ pub fn create(keys: Keys, new: NewRecord<'_>) -> Call {
         keys.queue,
         keys.channels,
     ];
-    Call { script: &RECORD_CREATE, keys: vec![keys.lock, keys.counter], args }
+    Call {
+        script: &RECORD_CREATE,
+        keys: vec![keys.lock, keys.counter],
+        args,
+    }
 }
 
 /// A compare-and-swap of a record.
@@ -67,16 +71,28 @@ pub fn swap<'a>(
 ) -> Call {
     let mut args = vec![
         change.write.to_string(),
-        change.base_us.map(|base| base.to_string()).unwrap_or_default(),
+        change
+            .base_us
+            .map(|base| base.to_string())
+            .unwrap_or_default(),
         ceil_micros(change.valid_for).to_string(),
         change.text.to_owned(),
         ceil_micros(change.life).to_string(),
         keys.channels,
     ];
-    for RecordMessage { client, text, token } in messages {
+    for RecordMessage {
+        client,
+        text,
+        token,
+    } in messages
+    {
         args.extend([format!("{client:016x}"), text.to_owned(), token.to_string()]);
     }
-    Call { script: &RECORD_SWAP, keys: vec![keys.lock, keys.counter], args }
+    Call {
+        script: &RECORD_SWAP,
+        keys: vec![keys.lock, keys.counter],
+        args,
+    }
 }
 
 /// The outcome of a write.
@@ -107,14 +123,25 @@ impl RecordOutcome {
     /// # Errors
     /// [`Malformed`].
     pub fn read(reply: &Reply) -> Result<RecordOutcome, Malformed> {
-        let Reply::List(items) = reply else { return Err(malformed(reply)) };
+        let Reply::List(items) = reply else {
+            return Err(malformed(reply));
+        };
         match items.as_slice() {
             [Reply::Int(1), Reply::Int(write)] => Ok(RecordOutcome::Done(write.unsigned_abs())),
-            [Reply::Int(kind), Reply::Int(left_ms), Reply::Bytes(value), Reply::Int(now_us)] => {
+            [
+                Reply::Int(kind),
+                Reply::Int(left_ms),
+                Reply::Bytes(value),
+                Reply::Int(now_us),
+            ] => {
                 let left = parse_pttl(*left_ms);
                 let value = value.clone();
                 let now_us = now_us.unsigned_abs();
-                let found = FoundRecord { left, value, now_us };
+                let found = FoundRecord {
+                    left,
+                    value,
+                    now_us,
+                };
                 Ok(if *kind == 2 {
                     RecordOutcome::Appended(found)
                 } else {
@@ -142,10 +169,18 @@ pub struct RecordValue<'a> {
 impl RecordValue<'_> {
     /// Reads the value of a lock's key. `None` if it is a mutex's, or a foreign client's.
     pub fn read(value: &[u8]) -> Option<RecordValue<'_>> {
-        let (head, text) = std::str::from_utf8(value).ok()?.strip_prefix('=')?.split_once('\n')?;
+        let (head, text) = std::str::from_utf8(value)
+            .ok()?
+            .strip_prefix('=')?
+            .split_once('\n')?;
         let mut numbers = head.split(' ').map(|number| number.parse::<u64>().ok());
         let mut next = || numbers.next().flatten();
-        Some(RecordValue { write: next()?, token_base: next()?, base_us: next()?, text })
+        Some(RecordValue {
+            write: next()?,
+            token_base: next()?,
+            base_us: next()?,
+            text,
+        })
     }
 }
 
@@ -158,7 +193,13 @@ mod tests {
         let value = RecordValue::read(b"=48 32 7\n1 4\nh x\n").unwrap();
         assert_eq!((value.write, value.token_base, value.base_us), (48, 32, 7));
         assert_eq!(value.text, "1 4\nh x\n");
-        for other in ["", "=", "=1 2\n", "00000000000000010000000000000002+", "mine"] {
+        for other in [
+            "",
+            "=",
+            "=1 2\n",
+            "00000000000000010000000000000002+",
+            "mine",
+        ] {
             assert_eq!(RecordValue::read(other.as_bytes()), None, "{other}");
         }
     }

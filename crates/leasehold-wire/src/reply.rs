@@ -260,10 +260,15 @@ impl RenewOutcome {
     /// # Errors
     /// [`Malformed`].
     pub fn read(reply: &Reply) -> Result<RenewOutcome, Malformed> {
-        let Reply::List(items) = reply else { return Err(malformed(reply)) };
+        let Reply::List(items) = reply else {
+            return Err(malformed(reply));
+        };
         let renewed = |others_wait, last: i64, count: i64| {
             let tokens = (u64::try_from(last).ok()?, u32::try_from(count).ok()?);
-            Some(RenewOutcome::Renewed { others_wait, tokens })
+            Some(RenewOutcome::Renewed {
+                others_wait,
+                tokens,
+            })
         };
         let outcome = match items.as_slice() {
             [Reply::Int(0)] => Some(RenewOutcome::Lost),
@@ -288,7 +293,9 @@ pub fn counter(reply: Reply) -> Result<u64, Malformed> {
 }
 
 fn parse_lock_state(items: &[Reply]) -> Option<LockState> {
-    let [Reply::Int(left_ms), Reply::Bytes(value)] = items else { return None };
+    let [Reply::Int(left_ms), Reply::Bytes(value)] = items else {
+        return None;
+    };
     Some(to_lock_state(value, *left_ms))
 }
 
@@ -299,7 +306,10 @@ fn to_lock_state(value: &[u8], left_ms: i64) -> LockState {
     } else {
         Record::read(value)
     };
-    LockState { record, left: parse_pttl(left_ms) }
+    LockState {
+        record,
+        left: parse_pttl(left_ms),
+    }
 }
 
 pub(crate) fn parse_pttl(ms: i64) -> Option<Duration> {
@@ -345,20 +355,33 @@ impl LockView {
             else {
                 return None;
             };
-            let waiters =
-                waiters.chunks(2).map(parse_waiter).collect::<Option<Vec<WaiterView>>>()?;
+            let waiters = waiters
+                .chunks(2)
+                .map(parse_waiter)
+                .collect::<Option<Vec<WaiterView>>>()?;
             let holder = to_lock_state(value, *left_ms);
-            Some(LockView { holder, now_us: u64::try_from(*now_us).ok()?, waiters })
+            Some(LockView {
+                holder,
+                now_us: u64::try_from(*now_us).ok()?,
+                waiters,
+            })
         };
-        let Reply::List(items) = reply else { return Err(malformed(reply)) };
+        let Reply::List(items) = reply else {
+            return Err(malformed(reply));
+        };
         parse(items).ok_or_else(|| malformed(reply))
     }
 }
 
 fn parse_waiter(pair: &[Reply]) -> Option<WaiterView> {
-    let [Reply::Bytes(claim), Reply::Int(left_us)] = pair else { return None };
+    let [Reply::Bytes(claim), Reply::Int(left_us)] = pair else {
+        return None;
+    };
     let claim = std::str::from_utf8(claim).ok()?.parse().ok()?;
-    Some(WaiterView { claim, left: Duration::from_micros(u64::try_from(*left_us).unwrap_or(0)) })
+    Some(WaiterView {
+        claim,
+        left: Duration::from_micros(u64::try_from(*left_us).unwrap_or(0)),
+    })
 }
 
 /// A message on a client's channel.
@@ -426,7 +449,12 @@ impl RegistryEntry {
         };
         let token = Token::new(0, u64::from_str_radix(fields.next()?, 36).ok()?);
         let resource = ResourceName::stored(fields.next()?).ok()?;
-        Some(RegistryEntry { since_ms, state, token, resource })
+        Some(RegistryEntry {
+            since_ms,
+            state,
+            token,
+            resource,
+        })
     }
 }
 
@@ -455,10 +483,27 @@ mod tests {
             Record::read(format!("{CLAIM}+50").as_bytes()),
             Record::Held(claim, Duration::from_millis(50))
         );
-        assert_eq!(Record::read(format!("!{CLAIM}+50").as_bytes()), Record::Revoked(claim));
-        assert_eq!(Record::read(format!("~{CLAIM}").as_bytes()), Record::Cooldown(claim));
-        assert_eq!(Record::read(format!("!{CLAIM}").as_bytes()), Record::Revoked(claim));
-        for foreign in [CLAIM, "x", "+", "~", "~~", "00000000DEADBEEF0000000000000007", "\u{7f}"] {
+        assert_eq!(
+            Record::read(format!("!{CLAIM}+50").as_bytes()),
+            Record::Revoked(claim)
+        );
+        assert_eq!(
+            Record::read(format!("~{CLAIM}").as_bytes()),
+            Record::Cooldown(claim)
+        );
+        assert_eq!(
+            Record::read(format!("!{CLAIM}").as_bytes()),
+            Record::Revoked(claim)
+        );
+        for foreign in [
+            CLAIM,
+            "x",
+            "+",
+            "~",
+            "~~",
+            "00000000DEADBEEF0000000000000007",
+            "\u{7f}",
+        ] {
             assert_eq!(
                 Record::read(foreign.as_bytes()),
                 Record::Foreign(foreign.as_bytes().to_vec())
@@ -483,9 +528,15 @@ mod tests {
             on_6_2("@user_script: 1: -OOM command not allowed"),
             error("OOM", "command not allowed")
         );
-        assert_eq!(on_6_2("ERR value is not an integer"), error("ERR", "value is not an integer"));
+        assert_eq!(
+            on_6_2("ERR value is not an integer"),
+            error("ERR", "value is not an integer")
+        );
         let forbidden = "The user executing the script can't run this command or subcommand";
-        assert_eq!(on_6_2(&format!("@user_script: 1: {forbidden}")), error("ERR", forbidden));
+        assert_eq!(
+            on_6_2(&format!("@user_script: 1: {forbidden}")),
+            error("ERR", forbidden)
+        );
         assert_eq!(
             Reply::error("NOSCRIPT", "No matching script."),
             error("NOSCRIPT", "No matching script.")
@@ -507,7 +558,10 @@ mod tests {
             NativeOutcome::read(&[error.clone(), Reply::Int(7)], "x"),
             Ok(NativeOutcome::Refused(error.clone()))
         );
-        assert_eq!(NativeOutcome::read(&[Reply::Nil, Reply::Int(7)], "x"), Ok(NativeOutcome::Held));
+        assert_eq!(
+            NativeOutcome::read(&[Reply::Nil, Reply::Int(7)], "x"),
+            Ok(NativeOutcome::Held)
+        );
         assert!(NativeOutcome::read(&[], "x").is_err());
         assert!(NativeOutcome::read(&[Reply::Int(1), Reply::Int(7)], "x").is_err());
         assert_eq!(
@@ -529,7 +583,11 @@ mod tests {
     #[test]
     fn queued_reply_carries_any_lock_value() {
         let queued = |ms, value: &str| {
-            ClaimOutcome::read(&Reply::List(vec![Reply::Int(2), Reply::Int(ms), bytes(value)]))
+            ClaimOutcome::read(&Reply::List(vec![
+                Reply::Int(2),
+                Reply::Int(ms),
+                bytes(value),
+            ]))
         };
         let expected = |record, left| Ok(ClaimOutcome::Queued(LockState { record, left }));
         let holder = Record::Held(CLAIM.parse().unwrap(), Duration::ZERO);
@@ -537,7 +595,10 @@ mod tests {
             queued(17, &format!("{CLAIM}+0")),
             expected(holder, Some(Duration::from_millis(17)))
         );
-        assert_eq!(queued(-1, "a b "), expected(Record::Foreign(b"a b ".to_vec()), None));
+        assert_eq!(
+            queued(-1, "a b "),
+            expected(Record::Foreign(b"a b ".to_vec()), None)
+        );
         assert_eq!(queued(-2, ""), expected(Record::Free, Some(Duration::ZERO)));
     }
 
@@ -564,41 +625,67 @@ mod tests {
     #[test]
     fn renewal_reports_waiters_and_reserved_tokens() {
         let renewed = |numbers: &[i64]| {
-            RenewOutcome::read(&Reply::List(numbers.iter().copied().map(Reply::Int).collect()))
+            RenewOutcome::read(&Reply::List(
+                numbers.iter().copied().map(Reply::Int).collect(),
+            ))
         };
         assert_eq!(renewed(&[0]), Ok(RenewOutcome::Lost));
         assert_eq!(renewed(&[1]), Ok(RenewOutcome::Free));
         assert_eq!(
             renewed(&[2, 0, 0]),
-            Ok(RenewOutcome::Renewed { others_wait: false, tokens: (0, 0) })
+            Ok(RenewOutcome::Renewed {
+                others_wait: false,
+                tokens: (0, 0)
+            })
         );
         assert_eq!(
             renewed(&[3, 42, 16]),
-            Ok(RenewOutcome::Renewed { others_wait: true, tokens: (42, 16) })
+            Ok(RenewOutcome::Renewed {
+                others_wait: true,
+                tokens: (42, 16)
+            })
         );
     }
 
     #[test]
     fn lease_without_expiry_differs_from_expired_lease() {
         let busy = |ms| {
-            ClaimOutcome::read(&Reply::List(vec![Reply::Int(3), Reply::Int(ms), bytes("foreign")]))
-                .unwrap()
+            ClaimOutcome::read(&Reply::List(vec![
+                Reply::Int(3),
+                Reply::Int(ms),
+                bytes("foreign"),
+            ]))
+            .unwrap()
         };
-        let ClaimOutcome::Busy(persistent) = busy(-1) else { panic!() };
-        let ClaimOutcome::Busy(expired) = busy(-2) else { panic!() };
-        assert_eq!((persistent.left, expired.left), (None, Some(Duration::ZERO)));
+        let ClaimOutcome::Busy(persistent) = busy(-1) else {
+            panic!()
+        };
+        let ClaimOutcome::Busy(expired) = busy(-2) else {
+            panic!()
+        };
+        assert_eq!(
+            (persistent.left, expired.left),
+            (None, Some(Duration::ZERO))
+        );
     }
 
     #[test]
     fn only_well_formed_messages_parse_as_pushes() {
         let claim = CLAIM.parse().unwrap();
-        let granted =
-            Push::Granted { claim, ask: ReqNo(3), counter: 1_700_000_000_000_000, spare: 16 };
+        let granted = Push::Granted {
+            claim,
+            ask: ReqNo(3),
+            counter: 1_700_000_000_000_000,
+            spare: 16,
+        };
         assert_eq!(
             Push::read(format!("granted {CLAIM} 3 1700000000000000 16").as_bytes()),
             Some(granted)
         );
-        assert_eq!(Push::read(format!("revoked {CLAIM}").as_bytes()), Some(Push::Revoked(claim)));
+        assert_eq!(
+            Push::read(format!("revoked {CLAIM}").as_bytes()),
+            Some(Push::Revoked(claim))
+        );
         for other in [
             "",
             "granted",

@@ -78,8 +78,17 @@ mod tests {
     #[test]
     fn script_headers_have_all_sections() {
         for script in scripts() {
-            for part in ["\n-- KEYS    1 ", "\n-- ARGV    ", "\n-- returns ", "\n-- O("] {
-                assert!(header(script).contains(part), "{} lacks {part:?}", script.name);
+            for part in [
+                "\n-- KEYS    1 ",
+                "\n-- ARGV    ",
+                "\n-- returns ",
+                "\n-- O(",
+            ] {
+                assert!(
+                    header(script).contains(part),
+                    "{} lacks {part:?}",
+                    script.name
+                );
             }
         }
     }
@@ -87,7 +96,9 @@ mod tests {
     #[test]
     fn script_headers_list_every_key_and_argument() {
         for script in scripts() {
-            let (keys, args) = header(script).split_once("-- ARGV").expect("a list of arguments");
+            let (keys, args) = header(script)
+                .split_once("-- ARGV")
+                .expect("a list of arguments");
             for n in 1..20 {
                 for (table, list) in [("KEYS", keys), ("ARGV", args)] {
                     let used = script.source.contains(&format!("{table}[{n}]"));
@@ -104,8 +115,11 @@ mod tests {
     #[test]
     fn scripts_do_not_build_key_names() {
         for script in scripts() {
-            let code: Vec<&str> =
-                script.source.lines().filter(|line| !line.trim_start().starts_with("--")).collect();
+            let code: Vec<&str> = script
+                .source
+                .lines()
+                .filter(|line| !line.trim_start().starts_with("--"))
+                .collect();
             assert!(!code.concat().contains("\\1"), "{}", script.name);
         }
     }

@@ -24,7 +24,16 @@ pub(crate) fn increment(url: &str, file: &Path, time: Duration) -> Result<u32, B
 
 fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = env::args().skip(1).collect();
-    let [url, file, seconds] = &args[..] else { return Err("usage: URL FILE SECONDS".into()) };
-    println!("{}", increment(url, Path::new(file), Duration::from_secs_f64(seconds.parse()?))?);
+    let [url, file, seconds] = &args[..] else {
+        return Err("usage: URL FILE SECONDS".into());
+    };
+    println!(
+        "{}",
+        increment(
+            url,
+            Path::new(file),
+            Duration::from_secs_f64(seconds.parse()?)
+        )?
+    );
     Ok(())
 }

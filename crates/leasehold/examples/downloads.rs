@@ -19,7 +19,8 @@ struct Server {
 
 impl Server {
     async fn send_file(&self) {
-        self.peak.fetch_max(self.active.fetch_add(1, SeqCst) + 1, SeqCst);
+        self.peak
+            .fetch_max(self.active.fetch_add(1, SeqCst) + 1, SeqCst);
         sleep(Duration::from_millis(20)).await;
         self.active.fetch_sub(1, SeqCst);
     }
@@ -33,18 +34,27 @@ pub(crate) async fn run(url: &str) -> Result<(usize, u32), Error> {
         let client = Client::connect(url).await?;
         let server = Arc::clone(&server);
         files.spawn(async move {
-            let permit = client.semaphore("downloads", MAX_CONCURRENT)?.acquire().await?;
+            let permit = client
+                .semaphore("downloads", MAX_CONCURRENT)?
+                .acquire()
+                .await?;
             permit.run(server.send_file()).await?; // cancelled if the permit is lost
             permit.release().await
         });
     }
-    let sent = files.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let sent = files
+        .join_all()
+        .await
+        .into_iter()
+        .collect::<Result<Vec<_>, _>>()?;
     Ok((sent.len(), server.peak.load(SeqCst)))
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    let url = std::env::args().nth(1).unwrap_or_else(|| "memory:downloads".into());
+    let url = std::env::args()
+        .nth(1)
+        .unwrap_or_else(|| "memory:downloads".into());
     let (sent, peak) = run(&url).await?;
     println!("{sent} files were sent, at most {peak} at a time");
     Ok(())

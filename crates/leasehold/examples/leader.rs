@@ -25,7 +25,10 @@ pub(crate) async fn run(url: &str) -> Result<Vec<String>, Error> {
     let mut servers = HashMap::new();
     for number in 1..=3 {
         let address = format!("http://10.0.0.{number}");
-        servers.insert(address.clone(), tokio::spawn(serve(url.to_owned(), address)));
+        servers.insert(
+            address.clone(),
+            tokio::spawn(serve(url.to_owned(), address)),
+        );
     }
     let mut leaders = Client::connect(url).await?.election("scheduler")?.changes();
     let mut found = Vec::new();
@@ -44,7 +47,9 @@ pub(crate) async fn run(url: &str) -> Result<Vec<String>, Error> {
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    let url = std::env::args().nth(1).unwrap_or_else(|| "memory:leader".into());
+    let url = std::env::args()
+        .nth(1)
+        .unwrap_or_else(|| "memory:leader".into());
     println!("the leaders were {:?}", run(&url).await?);
     Ok(())
 }

@@ -46,13 +46,21 @@ pub(crate) async fn run(url: &str) -> Result<usize, Error> {
             Ok::<_, Error>(prices.are_consistent().await)
         });
     }
-    let results = tasks.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let results = tasks
+        .join_all()
+        .await
+        .into_iter()
+        .collect::<Result<Vec<_>, _>>()?;
     Ok(results.into_iter().filter(|consistent| !consistent).count())
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let url = std::env::args().nth(1).unwrap_or_else(|| "memory:".into());
-    println!("{} of {} reads were inconsistent", run(&url).await?, READERS + 3);
+    println!(
+        "{} of {} reads were inconsistent",
+        run(&url).await?,
+        READERS + 3
+    );
     Ok(())
 }

@@ -40,13 +40,20 @@ pub(crate) async fn run(url: &str) -> Result<Vec<i64>, Error> {
         let to = (from + 1 + number / ACCOUNTS % (ACCOUNTS - 1)) % ACCOUNTS;
         transfers.spawn(async move { transfer(&client, &bank, from, to).await });
     }
-    transfers.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    transfers
+        .join_all()
+        .await
+        .into_iter()
+        .collect::<Result<Vec<_>, _>>()?;
     Ok(bank.iter().map(|balance| balance.load(Relaxed)).collect())
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let url = std::env::args().nth(1).unwrap_or_else(|| "memory:".into());
-    println!("balances after equal transfers in and out: {:?}", run(&url).await?);
+    println!(
+        "balances after equal transfers in and out: {:?}",
+        run(&url).await?
+    );
     Ok(())
 }

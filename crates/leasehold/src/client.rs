@@ -135,8 +135,10 @@ impl Client {
         &self,
         names: impl IntoIterator<Item = N>,
     ) -> Result<LockSet, Error> {
-        let locks =
-            names.into_iter().map(|name| self.mutex(name)).collect::<Result<Vec<_>, _>>()?;
+        let locks = names
+            .into_iter()
+            .map(|name| self.mutex(name))
+            .collect::<Result<Vec<_>, _>>()?;
         LockSet::new(locks)
     }
 
@@ -157,7 +159,11 @@ impl Client {
         name: impl AsRef<str>,
         claim: ClaimId,
     ) -> Result<DetachedHold, Error> {
-        Ok(DetachedHold::new(Arc::clone(&self.session), ResourceName::new(name.as_ref())?, claim))
+        Ok(DetachedHold::new(
+            Arc::clone(&self.session),
+            ResourceName::new(name.as_ref())?,
+            claim,
+        ))
     }
 
     /// Returns the holders and waiters of `name`.
@@ -169,7 +175,10 @@ impl Client {
     /// # Cancel safety
     /// This method is cancel safe: it only reads.
     pub async fn inspect(&self, name: impl AsRef<str>) -> Result<Inspection, Error> {
-        self.session.driver().inspect(&ResourceName::new(name.as_ref())?).await
+        self.session
+            .driver()
+            .inspect(&ResourceName::new(name.as_ref())?)
+            .await
     }
 
     /// Like [`Client::inspect`], but first waits until the holders differ from those in `previous`.
@@ -197,7 +206,10 @@ impl Client {
         name: impl AsRef<str>,
         previous: &Inspection,
     ) -> Result<Inspection, Error> {
-        self.session.driver().watch(&ResourceName::new(name.as_ref())?, Some(previous)).await
+        self.session
+            .driver()
+            .watch(&ResourceName::new(name.as_ref())?, Some(previous))
+            .await
     }
 
     /// Returns every lock that a Leasehold client holds or waits for in this store, sorted by name.
@@ -231,7 +243,10 @@ impl Client {
             // The locks may be those of the earlier generation.
             snapshot = self.read_all().await?;
         }
-        Ok(StoreSnapshot { generation, ..snapshot })
+        Ok(StoreSnapshot {
+            generation,
+            ..snapshot
+        })
     }
 
     /// Returns how many locks the latest list or snapshot has read so far, and the total. Both are
@@ -252,16 +267,22 @@ impl Client {
         let resource = ResourceName::new(name)?;
         let driver = self.session.driver();
         let engine = Arc::clone(driver.engine());
-        driver.call(CALL_TIMEOUT, |deadline| engine.discard(resource, deadline)).await
+        driver
+            .call(CALL_TIMEOUT, |deadline| engine.discard(resource, deadline))
+            .await
     }
 
     async fn read_all(&self) -> Result<StoreSnapshot, Error> {
         let driver = self.session.driver();
         let engine = Arc::clone(driver.engine());
         let io_deadline = driver.runtime().now() + CALL_TIMEOUT;
-        let (locks, usage) =
-            driver.call(LIST_TIMEOUT, |_| engine.list_with_usage(io_deadline)).await?;
-        Ok(StoreSnapshot { usage, ..StoreSnapshot::from_locks(locks) })
+        let (locks, usage) = driver
+            .call(LIST_TIMEOUT, |_| engine.list_with_usage(io_deadline))
+            .await?;
+        Ok(StoreSnapshot {
+            usage,
+            ..StoreSnapshot::from_locks(locks)
+        })
     }
 
     /// Publishes a notice, which each [`Client::snapshot`] includes until the guard is released, and
@@ -306,13 +327,20 @@ impl Client {
     /// setting, several sets of locks, or an unverified certificate. Includes those of a fallback
     /// database. `leasehold doctor` runs more checks.
     pub fn warnings(&self) -> Vec<String> {
-        self.url_warnings.iter().cloned().chain(self.session.driver().engine().warnings()).collect()
+        self.url_warnings
+            .iter()
+            .cloned()
+            .chain(self.session.driver().engine().warnings())
+            .collect()
     }
 
     /// Returns a warning if `name` has a surprising effect in this store: in Kubernetes, if the
     /// lock does not use the Lease of that name. Sends no request.
     pub fn lock_warning(&self, name: impl AsRef<str>) -> Option<String> {
-        self.session.driver().engine().lock_warning(&ResourceName::new(name.as_ref()).ok()?)
+        self.session
+            .driver()
+            .engine()
+            .lock_warning(&ResourceName::new(name.as_ref()).ok()?)
     }
 
     /// Returns a warning if this client may lose a `min_hold` or `lock_delay` of this length.
@@ -333,11 +361,18 @@ impl Client {
     /// The holds that were revoked so far stay revoked.
     pub async fn revoke(&self, name: impl AsRef<str>, now: bool) -> Result<usize, Error> {
         let inspection = self.inspect(name).await?;
-        let mode = if now { ReleaseMode::RevokeNow } else { ReleaseMode::Revoke };
+        let mode = if now {
+            ReleaseMode::RevokeNow
+        } else {
+            ReleaseMode::Revoke
+        };
         let mut revoked = 0;
         for claim in inspection.holders.iter().filter_map(|holder| holder.claim) {
-            let hold =
-                DetachedHold::new(Arc::clone(&self.session), inspection.resource.clone(), claim);
+            let hold = DetachedHold::new(
+                Arc::clone(&self.session),
+                inspection.resource.clone(),
+                claim,
+            );
             revoked += usize::from(hold.send_release(mode).await? == Released::Released);
         }
         Ok(revoked)
@@ -406,7 +441,11 @@ impl Client {
         }
         let driver = self.session.driver();
         let engine = Arc::clone(driver.engine());
-        driver.call(CALL_TIMEOUT, |deadline| engine.resize(resource, permits, deadline)).await
+        driver
+            .call(CALL_TIMEOUT, |deadline| {
+                engine.resize(resource, permits, deadline)
+            })
+            .await
     }
 
     /// Releases all holds of this client, cancels its waits, waits up to 2 s for the store's
@@ -576,7 +615,11 @@ impl ClientBuilder {
             let credentials = source.clone();
             let engine = match fallback {
                 Some(fallback) => {
-                    let options = FallbackOptions { fallback, timing, credentials };
+                    let options = FallbackOptions {
+                        fallback,
+                        timing,
+                        credentials,
+                    };
                     engines::open_both(url, options, context).await
                 }
                 None => engines::open_with_credentials(url, credentials, context).await,
@@ -584,7 +627,10 @@ impl ClientBuilder {
             source.mark_connected();
             engine
         };
-        Ok(Client { url_warnings: url_warnings.into(), ..self.connect_with(open).await? })
+        Ok(Client {
+            url_warnings: url_warnings.into(),
+            ..self.connect_with(open).await?
+        })
     }
 
     /// Connects with a custom engine, or a built-in one with options that a URL cannot express.
@@ -610,7 +656,10 @@ impl ClientBuilder {
             return Err(Error::config(message));
         }
         for (option, text) in [("label", &self.label), ("program name", &self.program)] {
-            if let Some(length) = text.as_ref().map(String::len).filter(|it| *it > MAX_LABEL_BYTES)
+            if let Some(length) = text
+                .as_ref()
+                .map(String::len)
+                .filter(|it| *it > MAX_LABEL_BYTES)
             {
                 let message =
                     format!("the {option} must be at most {MAX_LABEL_BYTES} bytes, got {length}");
@@ -639,7 +688,13 @@ impl ClientBuilder {
         let timing = self.timing;
         let observers = Observers::new(self.observers);
         let driver = Driver::start(
-            DriverParts { engine, runtime, client_id: client, timing, observers },
+            DriverParts {
+                engine,
+                runtime,
+                client_id: client,
+                timing,
+                observers,
+            },
             &inbox,
         );
         Ok(Client {
@@ -681,7 +736,11 @@ mod tests {
     #[test]
     fn portable_alarm_reports_loss_while_driver_is_blocked() {
         let client = block_on(Client::connect("memory:")).unwrap();
-        let lock = client.mutex("a").unwrap().ttl(Duration::from_millis(600)).renew(Renewal::Off);
+        let lock = client
+            .mutex("a")
+            .unwrap()
+            .ttl(Duration::from_millis(600))
+            .renew(Renewal::Off);
         let guard = block_on(lock.acquire()).unwrap();
         let (sender, receiver) = channel();
         guard.on_lost(move |_| sender.send(Instant::now()).unwrap());
@@ -689,10 +748,19 @@ mod tests {
         let remaining = guard.remaining();
 
         let (_unblock, blocked) = channel::<()>();
-        client.session.driver().runtime().spawn(async move { blocked.recv().unwrap_or_default() });
+        client
+            .session
+            .driver()
+            .runtime()
+            .spawn(async move { blocked.recv().unwrap_or_default() });
 
-        let lost_at = receiver.recv_timeout(Duration::from_secs(30)).expect("the loss is reported");
+        let lost_at = receiver
+            .recv_timeout(Duration::from_secs(30))
+            .expect("the loss is reported");
         let elapsed = lost_at.saturating_duration_since(started);
-        assert!(elapsed >= remaining, "notified after {elapsed:?}, expected {remaining:?}");
+        assert!(
+            elapsed >= remaining,
+            "notified after {elapsed:?}, expected {remaining:?}"
+        );
     }
 }

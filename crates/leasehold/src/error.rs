@@ -47,7 +47,12 @@ impl PartialEq for Error {
         let comparison_key = |error: &Error| {
             let inner = &error.inner;
             let context = (inner.engine, inner.resource.clone());
-            (inner.kind, inner.message.clone(), context, inner.fix_sql.clone())
+            (
+                inner.kind,
+                inner.message.clone(),
+                context,
+                inner.fix_sql.clone(),
+            )
         };
         comparison_key(self) == comparison_key(other)
             && self.outcome_unknown() == other.outcome_unknown()
@@ -279,9 +284,13 @@ mod tests {
     #[test]
     fn debug_is_one_sentence_with_cause() {
         let cause = std::io::Error::other("the disk is on fire");
-        let error =
-            Error::unavailable("locks.db cannot be used").with_engine("sqlite").caused_by(cause);
-        assert_eq!(format!("{error:?}"), "sqlite: locks.db cannot be used: the disk is on fire");
+        let error = Error::unavailable("locks.db cannot be used")
+            .with_engine("sqlite")
+            .caused_by(cause);
+        assert_eq!(
+            format!("{error:?}"),
+            "sqlite: locks.db cannot be used: the disk is on fire"
+        );
     }
 
     #[test]
@@ -294,7 +303,10 @@ mod tests {
         let summary = "the user lacks a privilege (resource \"a\")";
         let suffix = "; an administrator of the database runs:\nGRANT x TO y;";
         assert_eq!(error.to_string(), format!("{summary}{suffix}"));
-        assert_eq!(format!("{error:?}"), format!("{summary}: ERROR: permission denied{suffix}"));
+        assert_eq!(
+            format!("{error:?}"),
+            format!("{summary}: ERROR: permission denied{suffix}")
+        );
         let outer = Error::unavailable("no store serves").caused_by(error);
         assert_eq!(
             format!("{outer:?}"),

@@ -65,7 +65,10 @@
 )]
 #![cfg_attr(
     windows,
-    allow(clippy::missing_const_for_thread_local, reason = "it misses `const` on this target")
+    allow(
+        clippy::missing_const_for_thread_local,
+        reason = "it misses `const` on this target"
+    )
 )]
 
 pub mod blocking;

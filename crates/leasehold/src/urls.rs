@@ -79,31 +79,70 @@ mod tests {
             "postgresql://app:pw@a,b:5433/app?target_session_attrs=read-write",
             Ok("a:5432/app, b:5433/app"),
         ),
-        ("postgres:///app?host=a,b&port=5432,5433&user=app", Ok("a:5432/app, b:5433/app")),
-        ("postgres://app:pw@h/app?port=6432&connect_timeout=5", Ok("h:6432/app")),
+        (
+            "postgres:///app?host=a,b&port=5432,5433&user=app",
+            Ok("a:5432/app, b:5433/app"),
+        ),
+        (
+            "postgres://app:pw@h/app?port=6432&connect_timeout=5",
+            Ok("h:6432/app"),
+        ),
         ("postgres://app:p@ss@h/app", Ok("h:5432/app")),
-        ("postgresql://app:pw@h/app?schema=public&pool_timeout=2", Ok("h:5432/app")),
+        (
+            "postgresql://app:pw@h/app?schema=public&pool_timeout=2",
+            Ok("h:5432/app"),
+        ),
         ("postgresql+asyncpg://app:pw@h/app", Ok("h:5432/app")),
-        ("postgresql://h/app?encoding=unicode&pool=5&prepared_statements=false", Ok("h:5432/app")),
-        ("postgres://app:pw@h/app?pool_max_conns=10", Ok("h:5432/app")),
+        (
+            "postgresql://h/app?encoding=unicode&pool=5&prepared_statements=false",
+            Ok("h:5432/app"),
+        ),
+        (
+            "postgres://app:pw@h/app?pool_max_conns=10",
+            Ok("h:5432/app"),
+        ),
         ("postgres://app:pw@h/app?ssl=true", Ok("h:5432/app")),
-        ("postgres://app:pw@h/app?ssl=prefer", Err("expected on or off")),
+        (
+            "postgres://app:pw@h/app?ssl=prefer",
+            Err("expected on or off"),
+        ),
         ("postgres://app:pw@h/app?SSLMode=Require", Ok("h:5432/app")),
         ("postgres://app:p@s/s@h/app", Ok("h:5432/app")),
-        ("postgresql+psycopg://u:p@/app?host=a:1&host=b:2", Ok("a:1/app, b:2/app")),
+        (
+            "postgresql+psycopg://u:p@/app?host=a:1&host=b:2",
+            Ok("a:1/app, b:2/app"),
+        ),
         ("postgis://app:pw@h/app", Ok("h:5432/app")),
         (
             "postgresql://h/app?user=app&ApplicationName=x&prepareThreshold=0&tcpKeepAlive=true",
             Ok("h:5432/app"),
         ),
-        ("postgres://app:pw@h/app?currentSchema=x", Err("the option \"currentSchema\"")),
+        (
+            "postgres://app:pw@h/app?currentSchema=x",
+            Err("the option \"currentSchema\""),
+        ),
         ("postgres://app:pw@h/app?sslmode=prefer", Ok("h:5432/app")),
         ("postgres://app:pw@h/app?port=abc", Err("invalid port")),
-        ("postgres://app:pw@h/app?hostaddr=abc", Err("invalid hostaddr")),
-        ("postgres://app:pw@h/app?connect_timeout=5s", Err("invalid connect_timeout")),
-        ("jdbc:postgresql://h/app?user=app&password=pw&currentSchema=x", Ok("h:5432/app")),
-        ("jdbc:mysql://h/app?user=app&password=pw&useSSL=false", Ok("h:3306/app")),
-        ("jdbc:sqlserver://h;password=pw", Err("this JDBC URL is not supported")),
+        (
+            "postgres://app:pw@h/app?hostaddr=abc",
+            Err("invalid hostaddr"),
+        ),
+        (
+            "postgres://app:pw@h/app?connect_timeout=5s",
+            Err("invalid connect_timeout"),
+        ),
+        (
+            "jdbc:postgresql://h/app?user=app&password=pw&currentSchema=x",
+            Ok("h:5432/app"),
+        ),
+        (
+            "jdbc:mysql://h/app?user=app&password=pw&useSSL=false",
+            Ok("h:3306/app"),
+        ),
+        (
+            "jdbc:sqlserver://h;password=pw",
+            Err("this JDBC URL is not supported"),
+        ),
         // Aiven, PlanetScale, TiDB and ClearDB.
         (
             "mysql://avnadmin:pw@mysql-1.aivencloud.com:12691/defaultdb?ssl-mode=REQUIRED",
@@ -113,8 +152,14 @@ mod tests {
             "mysql://u:pw@aws.connect.psdb.cloud/app?sslaccept=strict",
             Ok("aws.connect.psdb.cloud:3306/app"),
         ),
-        ("mysql://u:pw@h/app?ssl={\"rejectUnauthorized\":true}", Ok("h:3306/app")),
-        ("mysql://u:pw@h/app?ssl={\"rejectUnauthorized\":false}", Ok("h:3306/app")),
+        (
+            "mysql://u:pw@h/app?ssl={\"rejectUnauthorized\":true}",
+            Ok("h:3306/app"),
+        ),
+        (
+            "mysql://u:pw@h/app?ssl={\"rejectUnauthorized\":false}",
+            Ok("h:3306/app"),
+        ),
         (
             "mysql://x.root:pw@gateway01.tidbcloud.com:4000/test",
             Ok("gateway01.tidbcloud.com:4000/test"),
@@ -124,31 +169,64 @@ mod tests {
             Ok("eu-cdbr-west-01.cleardb.com:3306/heroku_1"),
         ),
         // Rails, SQLAlchemy, Go and MySQL's shell.
-        ("mysql2://u:pw@h/app?pool=5&encoding=utf8mb4", Ok("h:3306/app")),
-        ("mysql+pymysql://u:p/w@h/app?charset=utf8mb4", Ok("h:3306/app")),
-        ("mysql+pymysql://u:p@/app?unix_socket=/cloudsql/a:b:c", Ok("/cloudsql/a:b:c/app")),
-        ("mysql+pymysql://u:p@h/app?ssl_ca=/no/ca.pem", Err("the option ssl-ca needs TLS")),
-        ("mysql://u:pw@h/app?tls=true&parseTime=true&loc=Local", Ok("h:3306/app")),
+        (
+            "mysql2://u:pw@h/app?pool=5&encoding=utf8mb4",
+            Ok("h:3306/app"),
+        ),
+        (
+            "mysql+pymysql://u:p/w@h/app?charset=utf8mb4",
+            Ok("h:3306/app"),
+        ),
+        (
+            "mysql+pymysql://u:p@/app?unix_socket=/cloudsql/a:b:c",
+            Ok("/cloudsql/a:b:c/app"),
+        ),
+        (
+            "mysql+pymysql://u:p@h/app?ssl_ca=/no/ca.pem",
+            Err("the option ssl-ca needs TLS"),
+        ),
+        (
+            "mysql://u:pw@h/app?tls=true&parseTime=true&loc=Local",
+            Ok("h:3306/app"),
+        ),
         ("mysql://u:pw@h/app?tls=skip-verify", Ok("h:3306/app")),
         ("u:pw@tcp(h:3306)/app?parseTime=true", Ok("h:3306/app")),
-        ("mysql://u:pw@h/app?useUnicode=true&serverTimezone=UTC", Ok("h:3306/app")),
+        (
+            "mysql://u:pw@h/app?useUnicode=true&serverTimezone=UTC",
+            Ok("h:3306/app"),
+        ),
         ("mysql://u:pw@h/app?ssl-mode=PREFERRED", Ok("h:3306/app")),
         ("u:pw@tcp(h)/app?compress=true", Ok("h:3306/app")),
-        ("jdbc:postgresql://h/app?password=pw&readOnly=false", Ok("h:5432/app")),
-        ("jdbc:postgresql://h/app?password=pw&readOnly=true", Err("the option \"readOnly\"")),
-        ("mysql://u:pw@writer,reader/app", Err("name only the primary")),
+        (
+            "jdbc:postgresql://h/app?password=pw&readOnly=false",
+            Ok("h:5432/app"),
+        ),
+        (
+            "jdbc:postgresql://h/app?password=pw&readOnly=true",
+            Err("the option \"readOnly\""),
+        ),
+        (
+            "mysql://u:pw@writer,reader/app",
+            Err("name only the primary"),
+        ),
         ("mysql://u:pw@h", Err("the URL names no database")),
         #[cfg(windows)]
         ("sqlite:///C:/app/locks.db", Ok(r"C:\app\locks.db")),
         #[cfg(unix)]
-        ("sqlite:///var/lib/app/locks.db", Ok("/var/lib/app/locks.db")),
+        (
+            "sqlite:///var/lib/app/locks.db",
+            Ok("/var/lib/app/locks.db"),
+        ),
         ("sqlite://locks.db", Err("sqlite:PATH")),
         ("sqlite::memory:", Err("memory:")),
     ];
 
     const OTHER_URLS: &[UrlCase] = &[
         // Upstash, ElastiCache, Azure, Heroku and Railway.
-        ("rediss://default:pw@eu1-x.upstash.io:6379", Ok("eu1-x.upstash.io:6379 (tls)/0")),
+        (
+            "rediss://default:pw@eu1-x.upstash.io:6379",
+            Ok("eu1-x.upstash.io:6379 (tls)/0"),
+        ),
         (
             "rediss+cluster://clustercfg.x.cache.amazonaws.com:6379",
             Ok("clustercfg.x.cache.amazonaws.com:6379 (tls)/0"),
@@ -161,12 +239,18 @@ mod tests {
             "rediss://:pw@ec2-1.compute-1.amazonaws.com:7709?ssl_cert_reqs=none",
             Ok("ec2-1.compute-1.amazonaws.com:7709 (tls)/0"),
         ),
-        ("redis://default:pw@redis.railway.internal", Ok("redis.railway.internal:6379/0")),
+        (
+            "redis://default:pw@redis.railway.internal",
+            Ok("redis.railway.internal:6379/0"),
+        ),
         // Valkey, redis-py, ioredis, go-redis, Celery and Lettuce.
         ("redis://h/1?password=pw", Ok("h:6379/1")),
         ("rediss+cluster://a#insecure", Ok("a:6379 (tls)/0")),
         ("valkey://h/1", Ok("h:6379/1")),
-        ("redis://h?db=2&protocol=3&decode_responses=True", Ok("h:6379/2")),
+        (
+            "redis://h?db=2&protocol=3&decode_responses=True",
+            Ok("h:6379/2"),
+        ),
         ("redis://h:7000/4?family=6", Ok("h:7000/4")),
         ("redis://:ab/c+d=@h:7000/4", Ok("h:7000/4")),
         ("redis://h?ssl=true", Err("write rediss://")),
@@ -175,49 +259,118 @@ mod tests {
         ("redis:", Ok("localhost:6379/0")),
         ("redis:?db=2", Ok("localhost:6379/2")),
         ("redis://:se@a?cret@h/0", Err("an invalid option name")),
-        ("redis+socket:///run/redis.sock?virtual_host=1", Err("the option \"virtual_host\"")),
+        (
+            "redis+socket:///run/redis.sock?virtual_host=1",
+            Err("the option \"virtual_host\""),
+        ),
         ("redis://h/1?dial_timeout=3&max_retries=2", Ok("h:6379/1")),
         ("unix:///run/redis.sock?db=0", Err("redis+unix:///PATH")),
         ("tls://h:6379", Err("for Redis write redis://HOST:PORT")),
-        ("https://eu1-x.upstash.io", Err("for Upstash its URL with rediss://")),
-        ("sqlite3:db/locks.sqlite3", Err("for a lock file write sqlite:PATH")),
-        ("sentinel://a:26379;sentinel://b:26379", Err("redis+sentinel://HOST,HOST/NAME")),
-        ("redis-sentinel://a:26379/0#mymaster", Err("redis+sentinel://")),
-        ("redis+sentinel://a,b,c/mymaster/2", Ok("the primary \"mymaster\"/2")),
+        (
+            "https://eu1-x.upstash.io",
+            Err("for Upstash its URL with rediss://"),
+        ),
+        (
+            "sqlite3:db/locks.sqlite3",
+            Err("for a lock file write sqlite:PATH"),
+        ),
+        (
+            "sentinel://a:26379;sentinel://b:26379",
+            Err("redis+sentinel://HOST,HOST/NAME"),
+        ),
+        (
+            "redis-sentinel://a:26379/0#mymaster",
+            Err("redis+sentinel://"),
+        ),
+        (
+            "redis+sentinel://a,b,c/mymaster/2",
+            Ok("the primary \"mymaster\"/2"),
+        ),
         ("redis://a:7000,b:7000", Err("redis+cluster://")),
         ("redis://secret@h", Err("redis://:PASSWORD@HOST")),
-        ("redis://:pw@h?ca=/etc/ca.pem", Err("the option ca needs TLS")),
-        ("rediss://h?cert=/etc/client.pem", Err("both options, cert and key")),
+        (
+            "redis://:pw@h?ca=/etc/ca.pem",
+            Err("the option ca needs TLS"),
+        ),
+        (
+            "rediss://h?cert=/etc/client.pem",
+            Err("both options, cert and key"),
+        ),
         ("redlock://a,b,c", Ok("a:6379/0, b:6379/0, c:6379/0")),
         // etcdctl, and the connection strings of Kafka and Mesos.
         ("http://10.0.0.1:2379", Err("etcd://HOST:2379")),
         ("https://10.0.0.1:2379", Err("etcd+tls://HOST:2379")),
-        ("etcd://10.0.0.1:2379,10.0.0.2:2379", Ok("10.0.0.1:2379, 10.0.0.2:2379 leasehold/")),
+        (
+            "etcd://10.0.0.1:2379,10.0.0.2:2379",
+            Ok("10.0.0.1:2379, 10.0.0.2:2379 leasehold/"),
+        ),
         ("etcd://root:p/w@h", Ok("h:2379 leasehold/")),
-        ("etcd+tls://h?cacert=/etc/ca.pem", Err("the option \"cacert\"")),
-        ("zookeeper://a:2181,b:2181/kafka", Ok("a:2181, b:2181 /kafka/leasehold")),
+        (
+            "etcd+tls://h?cacert=/etc/ca.pem",
+            Err("the option \"cacert\""),
+        ),
+        (
+            "zookeeper://a:2181,b:2181/kafka",
+            Ok("a:2181, b:2181 /kafka/leasehold"),
+        ),
         ("zk://a,b/mesos", Ok("a:2181, b:2181 /mesos/leasehold")),
-        ("zk://a?sessionTimeout=9", Err("the option \"sessionTimeout\"")),
+        (
+            "zk://a?sessionTimeout=9",
+            Err("the option \"sessionTimeout\""),
+        ),
         ("zookeeper://a/apps//web", Err("without //")),
         // What consoles show beside the URL.
         ("psql 'postgresql://app:pw@h/app'", Err("is a command")),
-        ("DATABASE_URL=postgres://app:pw@h/app", Err("the name of a variable")),
+        (
+            "DATABASE_URL=postgres://app:pw@h/app",
+            Err("the name of a variable"),
+        ),
         ("Server=h;Database=app;Uid=app;Pwd=pw;", Err("mysql://")),
-        ("redis-cli --tls -u redis://default:pw@h:6379", Err("is a command")),
-        ("rediss://h:1?verifyPeer=FULL&rejectUnauthorized=true", Ok("h:1 (tls)/0")),
-        ("rediss://h:1?ssl_cert_reqs=none&ssl_cert_reqs=required", Ok("h:1 (tls)/0")),
-        ("redis://h:1?verifyPeer=FULL", Err("the option \"verifyPeer\"")),
-        ("postgres+tls://h/app?ssl_cert_reqs=required&ssl_check_hostname=false", Ok("h:5432/app")),
-        ("host=h port=5432 dbname=app user=app password=pw", Ok("h:5432/app")),
-        ("Host=h;Database=app;Username=app", Err("postgres://USER:PASSWORD@HOST")),
-        ("x.redis.cache.windows.net:6380,password=pw=,ssl=True", Err("rediss://:PASSWORD@HOST")),
+        (
+            "redis-cli --tls -u redis://default:pw@h:6379",
+            Err("is a command"),
+        ),
+        (
+            "rediss://h:1?verifyPeer=FULL&rejectUnauthorized=true",
+            Ok("h:1 (tls)/0"),
+        ),
+        (
+            "rediss://h:1?ssl_cert_reqs=none&ssl_cert_reqs=required",
+            Ok("h:1 (tls)/0"),
+        ),
+        (
+            "redis://h:1?verifyPeer=FULL",
+            Err("the option \"verifyPeer\""),
+        ),
+        (
+            "postgres+tls://h/app?ssl_cert_reqs=required&ssl_check_hostname=false",
+            Ok("h:5432/app"),
+        ),
+        (
+            "host=h port=5432 dbname=app user=app password=pw",
+            Ok("h:5432/app"),
+        ),
+        (
+            "Host=h;Database=app;Username=app",
+            Err("postgres://USER:PASSWORD@HOST"),
+        ),
+        (
+            "x.redis.cache.windows.net:6380,password=pw=,ssl=True",
+            Err("rediss://:PASSWORD@HOST"),
+        ),
         // Cloud CLIs, Terraform, Hadoop, fsspec and MinIO.
         ("s3://my-bucket/locks/", Ok("my-bucket/locks/leasehold")),
         ("s3a://my-bucket", Ok("my-bucket/leasehold")),
-        ("s3://b?endpoint=localhost:9000", Ok("b/leasehold at https://localhost:9000")),
+        (
+            "s3://b?endpoint=localhost:9000",
+            Ok("b/leasehold at https://localhost:9000"),
+        ),
         ("s3://b?use_ssl=false", Err("the option \"use_ssl\"")),
         ("s3://KEY:SECRET@b", Err("no user and no password")),
-        ("https://b.s3.eu-west-1.amazonaws.com/locks", Err("s3://BUCKET")),
+        (
+            "https://b.s3.eu-west-1.amazonaws.com/locks",
+            Err("s3://BUCKET"),
+        ),
         ("gcs://b/x", Ok("b/x/leasehold")),
         ("azure://container?account=x", Ok("container/leasehold")),
         ("k8s://default", Ok("default")),
@@ -228,7 +381,12 @@ mod tests {
         let runtime = Runtime::with_thread("urls").unwrap();
         let client_info = ClientInfo::this_process(None);
         let events = EventSender::new(|_| {});
-        let context = Context { world: runtime, client: 1, about: client_info, events };
+        let context = Context {
+            world: runtime,
+            client: 1,
+            about: client_info,
+            events,
+        };
         destination(url, &context).map_err(|error| error.to_string())
     }
 
@@ -237,26 +395,50 @@ mod tests {
         let long = format!("sqlite:/a?fs={}", "é".repeat(41));
         let truncated = format!(r#"fs "{}…": expected any"#, "é".repeat(40));
         for (url, expected) in [
-            ("mysql://u:QQ@h/d?sslaccept=foo", r#"sslaccept "foo": expected strict"#),
-            ("postgres://h/d?sslmode=Foo", r#"sslmode "Foo": expected disable, prefer"#),
+            (
+                "mysql://u:QQ@h/d?sslaccept=foo",
+                r#"sslaccept "foo": expected strict"#,
+            ),
+            (
+                "postgres://h/d?sslmode=Foo",
+                r#"sslmode "Foo": expected disable, prefer"#,
+            ),
             ("redis://:QQ@h?db=x", r#"database "x": expected a number"#),
-            ("redlock://a,b,c?max_ttl=5", r#"max_ttl "5": expected 400ms to 24h"#),
-            ("etcd://h?tls=%1B%0A", r#"tls "\u{1b}\n": expected on or off"#),
+            (
+                "redlock://a,b,c?max_ttl=5",
+                r#"max_ttl "5": expected 400ms to 24h"#,
+            ),
+            (
+                "etcd://h?tls=%1B%0A",
+                r#"tls "\u{1b}\n": expected on or off"#,
+            ),
             ("zookeeper://h?tls=%FF", r#"tls "%FF": expected UTF-8"#),
-            ("s3://b?endpoint=ftp://h", r#"endpoint "ftp://h": expected https://"#),
+            (
+                "s3://b?endpoint=ftp://h",
+                r#"endpoint "ftp://h": expected https://"#,
+            ),
             (
                 "rediss://h?rejectUnauthorized=x",
                 r#"rejectUnauthorized "x": expected true or false"#,
             ),
-            ("k8s://n?lease_names=x", r#"lease_names "x": expected literal or hashed"#),
+            (
+                "k8s://n?lease_names=x",
+                r#"lease_names "x": expected literal or hashed"#,
+            ),
             (&*long, &*truncated),
             ("s3://b?endpoint=ftp://key:QQ@h", r#"endpoint "…""#),
             ("postgres://u:a@b?port=QQ&dbname=QQ@h/d", r#"port "…""#),
-            ("postgres://h/d?sslmode=require?password=QQ", r#"sslmode "…""#),
+            (
+                "postgres://h/d?sslmode=require?password=QQ",
+                r#"sslmode "…""#,
+            ),
             ("redis://u:a@b?db=QQ@h", r#"database "…""#),
         ] {
             let message = resolve(url).unwrap_err();
-            assert!(message.contains(&format!("invalid {expected}")), "{url}: {message}");
+            assert!(
+                message.contains(&format!("invalid {expected}")),
+                "{url}: {message}"
+            );
             assert!(!message.contains("QQ"), "{url}: {message}");
         }
     }

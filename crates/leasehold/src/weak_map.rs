@@ -15,7 +15,10 @@ const MIN_PRUNE_SIZE: usize = 64;
 
 impl<K, V> Default for WeakMap<K, V> {
     fn default() -> WeakMap<K, V> {
-        WeakMap { entries: FxHashMap::default(), prune_at: MIN_PRUNE_SIZE }
+        WeakMap {
+            entries: FxHashMap::default(),
+            prune_at: MIN_PRUNE_SIZE,
+        }
     }
 }
 

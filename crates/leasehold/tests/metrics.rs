@@ -41,13 +41,21 @@ impl Stats {
     /// Sums all series that have this name and these labels.
     fn sum(&self, name: &str, labels: &[(&str, &str)]) -> f64 {
         let has = |sample: &&prometheus_parse::Sample| {
-            labels.iter().all(|(key, value)| sample.labels.get(key) == Some(*value))
+            labels
+                .iter()
+                .all(|(key, value)| sample.labels.get(key) == Some(*value))
         };
         let value = |sample: &prometheus_parse::Sample| match sample.value {
             Value::Counter(value) | Value::Gauge(value) | Value::Untyped(value) => value,
             ref other => panic!("{name} is {other:?}"),
         };
-        self.0.samples.iter().filter(|sample| sample.metric == name).filter(has).map(value).sum()
+        self.0
+            .samples
+            .iter()
+            .filter(|sample| sample.metric == name)
+            .filter(has)
+            .map(value)
+            .sum()
     }
 
     fn count(&self, name: &str, labels: &[(&str, &str)]) -> usize {
@@ -87,8 +95,10 @@ impl Stats {
 }
 
 fn prometheus_metrics() -> (Arc<Metrics>, PrometheusHandle) {
-    let recorder =
-        PrometheusBuilder::new().set_buckets(&Metrics::BUCKETS).unwrap().build_recorder();
+    let recorder = PrometheusBuilder::new()
+        .set_buckets(&Metrics::BUCKETS)
+        .unwrap()
+        .build_recorder();
     let handle = recorder.handle();
     (Arc::new(Metrics::on(Arc::new(recorder))), handle)
 }
@@ -103,7 +113,11 @@ async fn poll(handle: &PrometheusHandle, condition: impl Fn(&Stats) -> bool) -> 
             // meanwhile.
             return Stats::parse(&handle.render());
         }
-        assert!(start.elapsed() < TIMEOUT, "timed out with these metrics:\n{}", handle.render());
+        assert!(
+            start.elapsed() < TIMEOUT,
+            "timed out with these metrics:\n{}",
+            handle.render()
+        );
         sleep(Duration::from_millis(5)).await;
     }
 }
@@ -120,7 +134,10 @@ fn counts_of_three_processes_are_exact_on_redis() {
 #[test]
 fn counts_of_three_processes_are_exact_on_sqlite() {
     let directory = tempfile::tempdir().unwrap();
-    run_three_workers(&format!("sqlite:{}", directory.path().join("locks.db").display()));
+    run_three_workers(&format!(
+        "sqlite:{}",
+        directory.path().join("locks.db").display()
+    ));
 }
 
 fn run_three_workers(url: &str) {
@@ -136,13 +153,23 @@ fn run_three_workers(url: &str) {
     let mut text = String::new();
     for (number, worker) in workers.into_iter().enumerate() {
         let output = worker.wait_with_output().unwrap();
-        assert!(output.status.success(), "worker {number}: {}", output.status);
+        assert!(
+            output.status.success(),
+            "worker {number}: {}",
+            output.status
+        );
         // The output of the test harness comes before and after the metrics.
         let stdout = String::from_utf8(output.stdout).unwrap();
-        let metrics = stdout.split("-----").nth(1).expect("a worker prints its metrics");
+        let metrics = stdout
+            .split("-----")
+            .nth(1)
+            .expect("a worker prints its metrics");
         let stats = Stats::parse(metrics);
         stats.assert_consistent();
-        assert_eq!(stats.sum("leasehold_success_ratio", &[]), stats.success_ratio());
+        assert_eq!(
+            stats.sum("leasehold_success_ratio", &[]),
+            stats.success_ratio()
+        );
         text.push_str(metrics);
     }
     assert_totals(&Stats::parse(&text));
@@ -156,12 +183,36 @@ fn assert_totals(stats: &Stats) {
         assert_eq!(stats.count(name, labels), expected, "{name} {labels:?}")
     };
     check("leasehold_attempts_total", &[], 1000);
-    check("leasehold_grants_total", &[], releases + losses + 3 * DETACHED);
-    check("leasehold_failures_total", &[], 3 * (REJECTED + TIMED_OUT + CANCELLED));
-    check("leasehold_failures_total", &[("cause", "held")], 3 * REJECTED);
-    check("leasehold_failures_total", &[("cause", "timeout")], 3 * TIMED_OUT);
-    check("leasehold_failures_total", &[("cause", "cancelled")], 3 * CANCELLED);
-    check("leasehold_releases_total", &[("answer", "released")], releases);
+    check(
+        "leasehold_grants_total",
+        &[],
+        releases + losses + 3 * DETACHED,
+    );
+    check(
+        "leasehold_failures_total",
+        &[],
+        3 * (REJECTED + TIMED_OUT + CANCELLED),
+    );
+    check(
+        "leasehold_failures_total",
+        &[("cause", "held")],
+        3 * REJECTED,
+    );
+    check(
+        "leasehold_failures_total",
+        &[("cause", "timeout")],
+        3 * TIMED_OUT,
+    );
+    check(
+        "leasehold_failures_total",
+        &[("cause", "cancelled")],
+        3 * CANCELLED,
+    );
+    check(
+        "leasehold_releases_total",
+        &[("answer", "released")],
+        releases,
+    );
     check("leasehold_releases_total", &[], releases);
     check("leasehold_losses_total", &[("cause", "ended")], 3 * EXPIRED);
     check("leasehold_losses_total", &[], losses);
@@ -169,12 +220,31 @@ fn assert_totals(stats: &Stats) {
     check("leasehold_near_max_hold_total", &[], 3 * NEAR_MAX_HOLD);
     check("leasehold_waiting", &[], 0);
     check("leasehold_held", &[], 0);
-    check("leasehold_acquire_seconds_count", &[("outcome", "held")], 3 * REJECTED);
-    check("leasehold_acquire_seconds_count", &[("outcome", "timeout")], 3 * TIMED_OUT);
-    check("leasehold_acquire_seconds_count", &[("outcome", "cancelled")], 3 * CANCELLED);
+    check(
+        "leasehold_acquire_seconds_count",
+        &[("outcome", "held")],
+        3 * REJECTED,
+    );
+    check(
+        "leasehold_acquire_seconds_count",
+        &[("outcome", "timeout")],
+        3 * TIMED_OUT,
+    );
+    check(
+        "leasehold_acquire_seconds_count",
+        &[("outcome", "cancelled")],
+        3 * CANCELLED,
+    );
     check("leasehold_acquire_seconds_count", &[], 1000);
-    check("leasehold_hold_seconds_count", &[], releases + losses + 3 * DETACHED);
-    assert!(stats.count("leasehold_hand_offs_total", &[]) > 0, "no local hand-off was counted");
+    check(
+        "leasehold_hold_seconds_count",
+        &[],
+        releases + losses + 3 * DETACHED,
+    );
+    assert!(
+        stats.count("leasehold_hand_offs_total", &[]) > 0,
+        "no local hand-off was counted"
+    );
     // Each timed-out wait and each fixed lease must have added a measurable duration.
     assert!(
         stats.sum("leasehold_acquire_seconds_sum", &[("outcome", "timeout")])
@@ -186,22 +256,37 @@ fn assert_totals(stats: &Stats) {
 #[test]
 #[ignore = "the entry point of a child process"]
 fn worker_process() {
-    let Ok(args) = env::var(WORKER_ENV) else { return };
+    let Ok(args) = env::var(WORKER_ENV) else {
+        return;
+    };
     let (number, url) = args.split_once(' ').unwrap();
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap();
     let text = runtime.block_on(run_workload(number.parse().unwrap(), url));
     println!("-----\n{text}\n-----");
 }
 
 async fn run_workload(number: usize, url: &str) -> String {
     let (metrics, handle) = prometheus_metrics();
-    let client = Client::builder().observer(metrics).connect(url).await.unwrap();
+    let client = Client::builder()
+        .observer(metrics)
+        .connect(url)
+        .await
+        .unwrap();
     let other = Client::connect(url).await.unwrap();
     let lock = |client: &Client, name: &str| client.mutex(format!("{name}:{number}")).unwrap();
     let blocker = lock(&other, "held").acquire().await.unwrap();
     for _ in 0..UNCONTENDED[number] {
-        lock(&client, "plain").acquire().await.unwrap().release().await.unwrap();
+        lock(&client, "plain")
+            .acquire()
+            .await
+            .unwrap()
+            .release()
+            .await
+            .unwrap();
     }
     for _ in 0..REJECTED {
         assert!(lock(&client, "held").try_acquire().await.unwrap().is_none());
@@ -210,7 +295,12 @@ async fn run_workload(number: usize, url: &str) -> String {
         // Half of the waits are in the local queue, half are not.
         let held = lock(&client, "held").local_queue(i % 2 == 0);
         // A wait that ends before the store's first reply would count as an outage.
-        assert!(held.acquire_timeout(Duration::from_secs(3)).await.unwrap().is_none());
+        assert!(
+            held.acquire_timeout(Duration::from_secs(3))
+                .await
+                .unwrap()
+                .is_none()
+        );
     });
     futures_util::future::join_all(timeouts).await;
     for i in 0..CANCELLED {
@@ -229,22 +319,42 @@ async fn run_workload(number: usize, url: &str) -> String {
         assert_eq!(guard.lost().await, LossReason::Ended);
     }
     for i in 0..REVOKED {
-        let guard = lock(&client, &format!("revoked:{i}")).acquire().await.unwrap();
-        assert_eq!(other.revoke(guard.resource().as_str(), true).await.unwrap(), 1);
+        let guard = lock(&client, &format!("revoked:{i}"))
+            .acquire()
+            .await
+            .unwrap();
+        assert_eq!(
+            other.revoke(guard.resource().as_str(), true).await.unwrap(),
+            1
+        );
         timeout(TIMEOUT, guard.lost()).await.unwrap();
     }
     for i in 0..DETACHED {
-        let guard = lock(&client, &format!("detached:{i}")).acquire().await.unwrap();
+        let guard = lock(&client, &format!("detached:{i}"))
+            .acquire()
+            .await
+            .unwrap();
         guard.detach().await.unwrap();
     }
     for i in 0..NEAR_MAX_HOLD {
         let limited = lock(&client, &format!("limited:{i}")).max_hold(Duration::from_millis(300));
         let guard = limited.acquire().await.unwrap();
-        poll(&handle, |stats| stats.count("leasehold_near_max_hold_total", &[]) == i + 1).await;
+        poll(&handle, |stats| {
+            stats.count("leasehold_near_max_hold_total", &[]) == i + 1
+        })
+        .await;
         guard.release().await.unwrap();
     }
     for _ in 0..SHARED {
-        client.mutex("shared").unwrap().acquire().await.unwrap().release().await.unwrap();
+        client
+            .mutex("shared")
+            .unwrap()
+            .acquire()
+            .await
+            .unwrap()
+            .release()
+            .await
+            .unwrap();
     }
     contend_locally(&lock(&client, "line")).await;
     blocker.release().await.unwrap();
@@ -276,7 +386,9 @@ async fn new_client(store: &MemoryStore, observers: &[Arc<dyn Observer>]) -> Cli
         |context: Context| async move { Ok::<Arc<dyn Engine>, Error>(engine.engine(context)) };
     let builder = observers
         .iter()
-        .fold(Client::builder(), |builder, observer| builder.observer(Arc::clone(observer)));
+        .fold(Client::builder(), |builder, observer| {
+            builder.observer(Arc::clone(observer))
+        });
     builder.connect_with(connect).await.unwrap()
 }
 
@@ -297,20 +409,34 @@ fn renewals_and_failures_are_counted_by_cause() {
         let client = new_client(&store, &[metrics]).await;
         let short_lock = |name: &str| client.mutex(name).unwrap().ttl(Duration::from_secs(6));
         let guard = short_lock("a").acquire().await.unwrap();
-        poll(&handle, |stats| stats.count("leasehold_renewals_total", &[]) >= 2).await;
+        poll(&handle, |stats| {
+            stats.count("leasehold_renewals_total", &[]) >= 2
+        })
+        .await;
         store.fail(Some(Error::unavailable("the store is loading")));
         assert!(short_lock("b").try_acquire().await.is_err());
-        assert_eq!(timeout(TIMEOUT, guard.lost()).await.unwrap(), LossReason::Expired);
+        assert_eq!(
+            timeout(TIMEOUT, guard.lost()).await.unwrap(),
+            LossReason::Expired
+        );
         store.fail(None);
         drop(guard);
         let stats = poll(&handle, |stats| {
             stats.count("leasehold_losses_total", &[("cause", "expired")]) == 1
         })
         .await;
-        assert!(stats.count("leasehold_renewal_failures_total", &[("cause", "unavailable")]) > 0);
+        assert!(
+            stats.count(
+                "leasehold_renewal_failures_total",
+                &[("cause", "unavailable")]
+            ) > 0
+        );
         assert_eq!(stats.count("leasehold_in_doubt_total", &[]), 1);
         assert_eq!(stats.count("leasehold_recovered_total", &[]), 0);
-        assert_eq!(stats.count("leasehold_failures_total", &[("cause", "unavailable")]), 1);
+        assert_eq!(
+            stats.count("leasehold_failures_total", &[("cause", "unavailable")]),
+            1
+        );
         assert_eq!(
             stats.count("leasehold_releases_total", &[]),
             0,
@@ -342,11 +468,17 @@ fn gauges_track_holders_and_waiters() {
         }
         let stats = poll(&handle, |stats| stats.count("leasehold_held", &[]) == 0).await;
         assert_eq!(
-            (stats.count("leasehold_waiting", &[]), stats.count("leasehold_releases_total", &[])),
+            (
+                stats.count("leasehold_waiting", &[]),
+                stats.count("leasehold_releases_total", &[])
+            ),
             (0, 8)
         );
         let mean = stats.sum("leasehold_hold_seconds_sum", &[]) / 8.0;
-        assert!((stats.sum("leasehold_mean_hold_seconds", &[]) - mean).abs() < 1e-9, "{mean}");
+        assert!(
+            (stats.sum("leasehold_mean_hold_seconds", &[]) - mean).abs() < 1e-9,
+            "{mean}"
+        );
         stats.assert_consistent();
     });
 }
@@ -357,15 +489,34 @@ fn resources_are_counted_by_group_not_by_name() {
         let recorder = PrometheusBuilder::new().build_recorder();
         let handle = recorder.handle();
         let kind = |name: &ResourceName| name.as_str().split(':').next().unwrap().to_owned();
-        let client =
-            new_client(&MemoryStore::new(), &[Arc::new(Metrics::on(Arc::new(recorder)).by(kind))])
-                .await;
+        let client = new_client(
+            &MemoryStore::new(),
+            &[Arc::new(Metrics::on(Arc::new(recorder)).by(kind))],
+        )
+        .await;
         for name in ["order:1:pay", "order:2:pay", "user:7:mail"] {
-            client.mutex(name).unwrap().acquire().await.unwrap().release().await.unwrap();
+            client
+                .mutex(name)
+                .unwrap()
+                .acquire()
+                .await
+                .unwrap()
+                .release()
+                .await
+                .unwrap();
         }
-        let stats = poll(&handle, |stats| stats.count("leasehold_releases_total", &[]) == 3).await;
-        assert_eq!(stats.count("leasehold_grants_total", &[("group", "order")]), 2);
-        assert_eq!(stats.count("leasehold_grants_total", &[("group", "user")]), 1);
+        let stats = poll(&handle, |stats| {
+            stats.count("leasehold_releases_total", &[]) == 3
+        })
+        .await;
+        assert_eq!(
+            stats.count("leasehold_grants_total", &[("group", "order")]),
+            2
+        );
+        assert_eq!(
+            stats.count("leasehold_grants_total", &[("group", "user")]),
+            1
+        );
         assert!(!handle.render().contains("pay"), "{}", handle.render());
         for i in 0..1000 {
             client
@@ -378,8 +529,10 @@ fn resources_are_counted_by_group_not_by_name() {
                 .await
                 .unwrap();
         }
-        let stats =
-            poll(&handle, |stats| stats.count("leasehold_releases_total", &[]) == 1003).await;
+        let stats = poll(&handle, |stats| {
+            stats.count("leasehold_releases_total", &[]) == 1003
+        })
+        .await;
         let groups = stats
             .0
             .samples
@@ -387,7 +540,10 @@ fn resources_are_counted_by_group_not_by_name() {
             .filter(|sample| sample.metric == "leasehold_grants_total")
             .count();
         assert_eq!(groups, 200);
-        assert_eq!(stats.count("leasehold_grants_total", &[("group", "(rest)")]), 1003 - 3 - 197);
+        assert_eq!(
+            stats.count("leasehold_grants_total", &[("group", "(rest)")]),
+            1003 - 3 - 197
+        );
     });
 }
 
@@ -396,9 +552,10 @@ async fn random_attempt(client: &Client, mut random: impl FnMut(u64) -> u64) {
     let lock = client.mutex("a").unwrap().local_queue(random(3) > 0);
     let lock = match random(4) {
         0 => lock.ttl(Duration::from_millis(400)).renew(Renewal::Off),
-        1 => {
-            lock.ttl(Duration::from_millis(500)).full_ttl(true).max_hold(Duration::from_millis(50))
-        }
+        1 => lock
+            .ttl(Duration::from_millis(500))
+            .full_ttl(true)
+            .max_hold(Duration::from_millis(50)),
         _ => lock.ttl(Duration::from_millis(600)),
     };
     let guard = match random(5) {
@@ -406,7 +563,11 @@ async fn random_attempt(client: &Client, mut random: impl FnMut(u64) -> u64) {
             .await
             .ok()
             .map(|result| result.unwrap()),
-        1 => lock.acquire_timeout(Duration::from_micros(random(60_000))).await.ok().flatten(),
+        1 => lock
+            .acquire_timeout(Duration::from_micros(random(60_000)))
+            .await
+            .ok()
+            .flatten(),
         2 => lock.try_acquire().await.ok().flatten(),
         _ => timeout(Duration::from_millis(random(2_000)), lock.acquire())
             .await
@@ -414,7 +575,12 @@ async fn random_attempt(client: &Client, mut random: impl FnMut(u64) -> u64) {
             .map(|result| result.unwrap()),
     };
     let Some(guard) = guard else { return };
-    sleep(Duration::from_millis(if random(20) == 0 { random(600) } else { random(3) })).await;
+    sleep(Duration::from_millis(if random(20) == 0 {
+        random(600)
+    } else {
+        random(3)
+    }))
+    .await;
     match random(30) {
         0 => drop(guard.detach().await),
         1..10 => drop(guard),
@@ -428,7 +594,10 @@ fn totals_agree_under_faults() {
         let (metrics, handle) = prometheus_metrics();
         let store = MemoryStore::new();
         let metrics: [Arc<dyn Observer>; 1] = [metrics];
-        let clients = [new_client(&store, &metrics).await, new_client(&store, &metrics).await];
+        let clients = [
+            new_client(&store, &metrics).await,
+            new_client(&store, &metrics).await,
+        ];
         let stop = Arc::new(AtomicUsize::new(0));
         let task = |number: u64| {
             let client = clients[number as usize % 2].clone();
@@ -464,16 +633,30 @@ fn totals_agree_under_faults() {
             timeout(TIMEOUT, task).await.unwrap().unwrap();
         }
         // Make sure that there is at least one loss and one detached hold.
-        let last =
-            clients[0].mutex("b").unwrap().ttl(Duration::from_millis(400)).renew(Renewal::Off);
+        let last = clients[0]
+            .mutex("b")
+            .unwrap()
+            .ttl(Duration::from_millis(400))
+            .renew(Renewal::Off);
         last.acquire().await.unwrap().lost().await;
-        clients[0].mutex("c").unwrap().acquire().await.unwrap().detach().await.unwrap();
+        clients[0]
+            .mutex("c")
+            .unwrap()
+            .acquire()
+            .await
+            .unwrap()
+            .detach()
+            .await
+            .unwrap();
         let is_idle = |stats: &Stats| {
             stats.sum("leasehold_held", &[]) == 0.0 && stats.sum("leasehold_waiting", &[]) == 0.0
         };
         let stats = poll(&handle, is_idle).await;
         stats.assert_consistent();
-        assert_eq!(stats.sum("leasehold_success_ratio", &[]), stats.success_ratio());
+        assert_eq!(
+            stats.sum("leasehold_success_ratio", &[]),
+            stats.success_ratio()
+        );
         let minimums = [
             ("attempts", 100),
             ("grants", 20),
@@ -483,7 +666,10 @@ fn totals_agree_under_faults() {
             ("detached", 1),
         ];
         for (name, min) in minimums {
-            assert!(stats.count(&format!("leasehold_{name}_total"), &[]) >= min, "{name}");
+            assert!(
+                stats.count(&format!("leasehold_{name}_total"), &[]) >= min,
+                "{name}"
+            );
         }
     });
 }
@@ -511,13 +697,30 @@ fn panicking_observer_affects_no_lock_or_observer() {
         let observers: [Arc<dyn Observer>; 3] = [inline.clone(), queued.clone(), metrics];
         let client = new_client(&MemoryStore::new(), &observers).await;
         for _ in 0..3 {
-            client.mutex("a").unwrap().acquire().await.unwrap().release().await.unwrap();
+            client
+                .mutex("a")
+                .unwrap()
+                .acquire()
+                .await
+                .unwrap()
+                .release()
+                .await
+                .unwrap();
         }
-        let stats = poll(&handle, |stats| stats.count("leasehold_releases_total", &[]) == 3).await;
+        let stats = poll(&handle, |stats| {
+            stats.count("leasehold_releases_total", &[]) == 3
+        })
+        .await;
         stats.assert_consistent();
         // Panics are slow, so a lease may have been renewed too.
         let events = inline.0.load(Ordering::SeqCst);
-        assert!(events >= 9, "an inline observer must have seen every event, got {events}");
-        poll(&handle, |_| queued.0.load(Ordering::SeqCst) == inline.0.load(Ordering::SeqCst)).await;
+        assert!(
+            events >= 9,
+            "an inline observer must have seen every event, got {events}"
+        );
+        poll(&handle, |_| {
+            queued.0.load(Ordering::SeqCst) == inline.0.load(Ordering::SeqCst)
+        })
+        .await;
     });
 }

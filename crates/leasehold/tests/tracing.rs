@@ -1,7 +1,10 @@
 //! The events of the tracing adapter, with their levels and fields.
 #![cfg_attr(
     windows,
-    allow(clippy::missing_const_for_thread_local, reason = "it misses `const` on this target")
+    allow(
+        clippy::missing_const_for_thread_local,
+        reason = "it misses `const` on this target"
+    )
 )]
 
 use leasehold::engine::{Context, Engine};
@@ -30,7 +33,9 @@ thread_local! {
 
 fn current_span_name() -> String {
     let index = ENTERED.with_borrow(|entered| entered.last().copied());
-    index.map_or(String::new(), |index| SPANS.lock().unwrap()[index].0.clone())
+    index.map_or(String::new(), |index| {
+        SPANS.lock().unwrap()[index].0.clone()
+    })
 }
 
 /// An event's message or a span's name, and its formatted fields.
@@ -52,7 +57,10 @@ impl Subscriber for Recorder {
     }
 
     fn new_span(&self, span: &Attributes<'_>) -> Id {
-        let mut line = Line(span.metadata().name().into(), format!(" in {}", current_span_name()));
+        let mut line = Line(
+            span.metadata().name().into(),
+            format!(" in {}", current_span_name()),
+        );
         span.record(&mut line);
         let mut spans = SPANS.lock().unwrap();
         spans.push(line);
@@ -68,7 +76,10 @@ impl Subscriber for Recorder {
     fn event(&self, event: &Event<'_>) {
         let mut line = Line(String::new(), String::new());
         event.record(&mut line);
-        EVENTS.lock().unwrap().push(format!("{} {}{}", event.metadata().level(), line.0, line.1));
+        EVENTS
+            .lock()
+            .unwrap()
+            .push(format!("{} {}{}", event.metadata().level(), line.0, line.1));
     }
 
     fn enter(&self, id: &Id) {
@@ -85,12 +96,20 @@ async fn wait_for_events(resource: &str, last: &str) -> Vec<String> {
     let start = Instant::now();
     loop {
         let field = format!("resource=\"{resource}\"");
-        let lines: Vec<String> =
-            EVENTS.lock().unwrap().iter().filter(|line| line.contains(&field)).cloned().collect();
+        let lines: Vec<String> = EVENTS
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|line| line.contains(&field))
+            .cloned()
+            .collect();
         if lines.last().is_some_and(|line| line.contains(last)) {
             return lines;
         }
-        assert!(start.elapsed() < Duration::from_secs(60), "timed out before {last}: {lines:#?}");
+        assert!(
+            start.elapsed() < Duration::from_secs(60),
+            "timed out before {last}: {lines:#?}"
+        );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -101,11 +120,18 @@ async fn new_client(store: &MemoryStore) -> Client {
     let engine = store.clone();
     let connect =
         |context: Context| async move { Ok::<Arc<dyn Engine>, Error>(engine.engine(context)) };
-    Client::builder().observer(Arc::new(Tracing)).connect_with(connect).await.unwrap()
+    Client::builder()
+        .observer(Arc::new(Tracing))
+        .connect_with(connect)
+        .await
+        .unwrap()
 }
 
 fn messages(lines: &[String]) -> Vec<&str> {
-    lines.iter().map(|line| line.split(" resource=").next().unwrap()).collect()
+    lines
+        .iter()
+        .map(|line| line.split(" resource=").next().unwrap())
+        .collect()
 }
 
 #[tokio::test]
@@ -116,14 +142,20 @@ async fn hold_is_logged_at_debug_with_claim_and_token() {
     let token = guard.token();
     guard.release().await.unwrap();
     let lines = wait_for_events("ordinary", "released").await;
-    assert_eq!(messages(&lines), ["DEBUG requested", "DEBUG granted", "DEBUG released"]);
+    assert_eq!(
+        messages(&lines),
+        ["DEBUG requested", "DEBUG granted", "DEBUG released"]
+    );
     assert!(
         lines
             .iter()
             .all(|line| line.contains(&format!("claim={claim}")) && line.contains("after_ms=")),
         "{lines:#?}"
     );
-    assert!(lines[1].contains(&format!("token={}", token.as_u64())), "{lines:#?}");
+    assert!(
+        lines[1].contains(&format!("token={}", token.as_u64())),
+        "{lines:#?}"
+    );
     assert!(lines[2].contains("took_ms="), "{lines:#?}");
 }
 
@@ -131,18 +163,32 @@ async fn hold_is_logged_at_debug_with_claim_and_token() {
 async fn failed_renewal_is_a_warning_and_loss_is_an_error() {
     let store = MemoryStore::new();
     let client = new_client(&store).await;
-    let guard =
-        client.mutex("troubled").unwrap().ttl(Duration::from_secs(6)).acquire().await.unwrap();
+    let guard = client
+        .mutex("troubled")
+        .unwrap()
+        .ttl(Duration::from_secs(6))
+        .acquire()
+        .await
+        .unwrap();
     store.fail(Some(Error::unavailable("the store is loading")));
     assert_eq!(guard.lost().await, LossReason::Expired);
     let lines = wait_for_events("troubled", "ERROR lost").await;
-    assert!(lines.iter().any(|line| line.starts_with("WARN in doubt")), "{lines:#?}");
-    let failed = lines.iter().find(|line| line.starts_with("WARN not renewed")).unwrap();
+    assert!(
+        lines.iter().any(|line| line.starts_with("WARN in doubt")),
+        "{lines:#?}"
+    );
+    let failed = lines
+        .iter()
+        .find(|line| line.starts_with("WARN not renewed"))
+        .unwrap();
     assert!(
         failed.contains("cause=\"unavailable\"") && failed.contains("the store is loading"),
         "{failed}"
     );
-    assert!(lines.last().unwrap().contains("cause=\"expired\""), "{lines:#?}");
+    assert!(
+        lines.last().unwrap().contains("cause=\"expired\""),
+        "{lines:#?}"
+    );
 }
 
 #[tokio::test]
@@ -151,18 +197,30 @@ async fn grant_timeout_and_loss_are_child_spans_of_caller() {
     let lock = client.rw_lock("spans").unwrap().write();
     let caller = async {
         let guard = lock.acquire().await.unwrap();
-        assert_eq!(guard.run(async { current_span_name() }).await.unwrap(), "leasehold.hold");
-        assert!(lock.acquire_timeout(Duration::from_millis(50)).await.unwrap().is_none());
+        assert_eq!(
+            guard.run(async { current_span_name() }).await.unwrap(),
+            "leasehold.hold"
+        );
+        assert!(
+            lock.acquire_timeout(Duration::from_millis(50))
+                .await
+                .unwrap()
+                .is_none()
+        );
         client.revoke("spans", false).await.unwrap();
         guard.lost().await;
         guard.token().as_u64()
     };
 
-    let token = caller.instrument(tracing::info_span!(target: "leasehold", "caller")).await;
+    let token = caller
+        .instrument(tracing::info_span!(target: "leasehold", "caller"))
+        .await;
 
     let head = r#" in caller leasehold.lock.name="spans" leasehold.lock.kind="write" "#;
     let spans = SPANS.lock().unwrap();
-    let ours = spans.iter().filter_map(|it| Some(format!("{} {}", it.0, it.1.strip_prefix(head)?)));
+    let ours = spans
+        .iter()
+        .filter_map(|it| Some(format!("{} {}", it.0, it.1.strip_prefix(head)?)));
     let token = format!(r#"leasehold.token="{token}""#);
     let loss = r#"leasehold.loss.reason="revoked" otel.status_code="ERROR" error.type="revoked""#;
     let expected = [
@@ -198,7 +256,12 @@ async fn waiting_for_own_lock_warns_after_one_heartbeat() {
     };
     assert_eq!(warnings(), Vec::<String>::new());
 
-    assert!(lock.acquire_timeout(Duration::from_secs(3)).await.unwrap().is_none());
+    assert!(
+        lock.acquire_timeout(Duration::from_secs(3))
+            .await
+            .unwrap()
+            .is_none()
+    );
 
     assert_eq!(warnings(), [SELF_DEADLOCK_WARNING]);
     drop(guard);
@@ -207,8 +270,17 @@ async fn waiting_for_own_lock_warns_after_one_heartbeat() {
 #[tokio::test]
 async fn rejection_and_nearing_max_hold_are_logged() {
     let client = new_client(&MemoryStore::new()).await;
-    let limited = client.mutex("limited").unwrap().ttl(Duration::from_secs(3)).renew(Renewal::Off);
-    let guard = limited.clone().max_hold(Duration::from_millis(100)).acquire().await.unwrap();
+    let limited = client
+        .mutex("limited")
+        .unwrap()
+        .ttl(Duration::from_secs(3))
+        .renew(Renewal::Off);
+    let guard = limited
+        .clone()
+        .max_hold(Duration::from_millis(100))
+        .acquire()
+        .await
+        .unwrap();
     assert!(limited.try_acquire().await.unwrap().is_none());
     guard.lost().await;
     let lines = wait_for_events("limited", "ERROR lost").await;
@@ -219,7 +291,9 @@ async fn rejection_and_nearing_max_hold_are_logged() {
         "{lines:#?}"
     );
     assert!(
-        lines.iter().any(|line| line.starts_with("WARN four fifths of max_hold")),
+        lines
+            .iter()
+            .any(|line| line.starts_with("WARN four fifths of max_hold")),
         "{lines:#?}"
     );
 }
@@ -227,23 +301,49 @@ async fn rejection_and_nearing_max_hold_are_logged() {
 #[tokio::test]
 async fn capacity_mismatch_is_a_warning_with_both_numbers() {
     let client = new_client(&MemoryStore::new()).await;
-    let _older = client.semaphore("permits", 2).unwrap().acquire().await.unwrap();
-    let newer = client.semaphore("permits", 5).unwrap().acquire().await.unwrap();
+    let _older = client
+        .semaphore("permits", 2)
+        .unwrap()
+        .acquire()
+        .await
+        .unwrap();
+    let newer = client
+        .semaphore("permits", 5)
+        .unwrap()
+        .acquire()
+        .await
+        .unwrap();
     newer.release().await.unwrap();
     let lines = wait_for_events("permits", "DEBUG released").await;
-    let warning = lines.iter().find(|line| line.starts_with("WARN clients disagree")).unwrap();
+    let warning = lines
+        .iter()
+        .find(|line| line.starts_with("WARN clients disagree"))
+        .unwrap();
     assert!(warning.contains("in_use=2 wanted=5"), "{warning}");
 }
 
 #[tokio::test]
 async fn fence_warns_only_if_the_lock_is_shared() {
     let client = new_client(&MemoryStore::new()).await;
-    let guard = client.rw_lock("fenced").unwrap().write().acquire().await.unwrap();
+    let guard = client
+        .rw_lock("fenced")
+        .unwrap()
+        .write()
+        .acquire()
+        .await
+        .unwrap();
 
     let as_writer = guard.fence();
     guard.downgrade().await.unwrap();
     assert_eq!(guard.fence(), as_writer);
 
     let lines = wait_for_events("fenced", "WARN").await;
-    assert_eq!(lines.iter().filter(|line| line.contains("cannot fence")).count(), 1, "{lines:#?}");
+    assert_eq!(
+        lines
+            .iter()
+            .filter(|line| line.contains("cannot fence"))
+            .count(),
+        1,
+        "{lines:#?}"
+    );
 }

@@ -68,7 +68,9 @@ mod redis_store {
         fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
             let options = RedisOptions::new().prefix(&self.prefix);
             Box::pin(async move {
-                RedisEngine::connect(&self.url, options, context).await.unwrap() as Arc<dyn Engine>
+                RedisEngine::connect(&self.url, options, context)
+                    .await
+                    .unwrap() as Arc<dyn Engine>
             })
         }
     }
@@ -84,18 +86,27 @@ async fn all_forms_of_unicode_path_share_one_lock() {
     let _guard = holder.mutex("a").unwrap().acquire().await.unwrap();
 
     let with_slashes = path.replace('\\', "/");
-    for form in [format!("///{with_slashes}"), with_slashes.replace(' ', "%20")] {
+    for form in [
+        format!("///{with_slashes}"),
+        with_slashes.replace(' ', "%20"),
+    ] {
         let url = format!("sqlite:{form}");
         let other = Client::connect(&url).await.unwrap().mutex("a").unwrap();
         assert!(other.try_acquire().await.unwrap().is_none(), "{url}");
-        let reader = Client::builder().read_only(true).connect(&url).await.unwrap();
+        let reader = Client::builder()
+            .read_only(true)
+            .connect(&url)
+            .await
+            .unwrap();
         assert_eq!(reader.list().await.unwrap().len(), 1, "{url}");
     }
 }
 
 #[tokio::test]
 async fn lock_file_on_network_share_is_rejected() {
-    let error = Client::connect(r"sqlite:\\localhost\no-such-share\locks.db").await.unwrap_err();
+    let error = Client::connect(r"sqlite:\\localhost\no-such-share\locks.db")
+        .await
+        .unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::Config);
     assert!(error.to_string().contains("network share"), "{error}");

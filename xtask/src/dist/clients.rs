@@ -14,7 +14,10 @@ pub fn pack(
     folder: &Path,
 ) -> io::Result<()> {
     let [maven, npm, go] = ["maven", "npm", "go"].map(|name| folder.join(name));
-    for stale in [&maven, &npm, &go].into_iter().filter(|folder| folder.exists()) {
+    for stale in [&maven, &npm, &go]
+        .into_iter()
+        .filter(|folder| folder.exists())
+    {
         fs::remove_dir_all(stale)?;
     }
     let staging = tempfile::tempdir()?;
@@ -24,7 +27,9 @@ pub fn pack(
     let mut tarballs = Command::new("npm");
     tarballs.args(["run", "dist", "--"]).arg(npm);
     let mut modules = Command::new("go");
-    modules.args(["run", "./pack", "-version", env!("CARGO_PKG_VERSION")]).arg(go);
+    modules
+        .args(["run", "./pack", "-version", env!("CARGO_PKG_VERSION")])
+        .arg(go);
     for (platform, binary) in binaries {
         let folder = staging.path().join(platform);
         fs::create_dir(&folder)?;
@@ -35,12 +40,21 @@ pub fn pack(
     must_run(modules.current_dir(root.join("clients/go/dev")))?;
 
     let mut jars = Command::new("mvn");
-    jars.args(["--batch-mode", "--no-transfer-progress", "deploy", "-Dquick"]);
+    jars.args([
+        "--batch-mode",
+        "--no-transfer-progress",
+        "deploy",
+        "-Dquick",
+    ]);
     jars.arg(format!("-Ddist={}", maven.display()));
     jars.arg(format!("-Dleasehold.binaries={}", staging.path().display()));
     must_run(jars.current_dir(root.join("clients/java")))?;
 
     let node = root.join("clients/node");
-    must_run(Command::new("npm").args(["ci", "--no-audit", "--no-fund"]).current_dir(&node))?;
+    must_run(
+        Command::new("npm")
+            .args(["ci", "--no-audit", "--no-fund"])
+            .current_dir(&node),
+    )?;
     must_run(tarballs.current_dir(node))
 }

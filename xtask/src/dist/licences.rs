@@ -7,7 +7,14 @@ use std::process::Command;
 use std::{fs, io};
 
 /// The name prefixes of licence files.
-const PREFIXES: [&str; 6] = ["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE", "UNLICENSE"];
+const PREFIXES: [&str; 6] = [
+    "LICENSE",
+    "LICENCE",
+    "COPYING",
+    "COPYRIGHT",
+    "NOTICE",
+    "UNLICENSE",
+];
 
 /// Returns each distinct licence text, headed by the crates that use it.
 ///
@@ -34,7 +41,11 @@ pub fn collect(root: &Path) -> io::Result<String> {
     let manifests = metadata.split("\"manifest_path\":\"").skip(1);
     let mut crates_by_text: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for folder in manifests.filter_map(|rest| Path::new(rest.split('"').next()?).parent()) {
-        let name = folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let name = folder
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
         if used.contains(&name) {
             for text in read_licences(folder)? {
                 crates_by_text.entry(text).or_default().insert(name.clone());
@@ -42,7 +53,10 @@ pub fn collect(root: &Path) -> io::Result<String> {
         }
     }
     let entry = |(text, crates): (String, BTreeSet<String>)| {
-        format_section(&crates.into_iter().collect::<Vec<String>>().join(", "), &text)
+        format_section(
+            &crates.into_iter().collect::<Vec<String>>().join(", "),
+            &text,
+        )
     };
     Ok(crates_by_text.into_iter().map(entry).collect())
 }
@@ -57,7 +71,12 @@ pub fn collect_system(zig_dir: &Path) -> io::Result<String> {
         ("mingw-w64", "lib/libc/mingw/COPYING"),
         ("libunwind", "lib/libunwind/LICENSE.TXT"),
     ];
-    let read = |(name, file)| Ok(format_section(name, &fs::read_to_string(zig_dir.join(file))?));
+    let read = |(name, file)| {
+        Ok(format_section(
+            name,
+            &fs::read_to_string(zig_dir.join(file))?,
+        ))
+    };
     files.into_iter().map(read).collect()
 }
 
@@ -66,9 +85,15 @@ fn format_section(libraries: &str, text: &str) -> String {
 }
 
 fn cargo_stdout(root: &Path, args: &[&str]) -> io::Result<String> {
-    let output = Command::new(cargo()).args(args).arg("--locked").current_dir(root).output()?;
+    let output = Command::new(cargo())
+        .args(args)
+        .arg("--locked")
+        .current_dir(root)
+        .output()?;
     if !output.status.success() {
-        return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned()));
+        return Err(io::Error::other(
+            String::from_utf8_lossy(&output.stderr).into_owned(),
+        ));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
@@ -85,7 +110,11 @@ fn read_licences(folder: &Path) -> io::Result<Vec<String>> {
     let mut texts = Vec::new();
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy().to_uppercase();
+        let name = path
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .to_uppercase();
         if path.is_file() && PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
             texts.push(String::from_utf8_lossy(&fs::read(path)?).into_owned());
         }
@@ -106,6 +135,9 @@ mod tests {
             assert!(text.lines().any(|line| line.contains(library)), "{library}");
             assert!(text.contains(licence), "{licence}");
         }
-        assert!(!text.contains("proptest-"), "test dependencies must not be listed");
+        assert!(
+            !text.contains("proptest-"),
+            "test dependencies must not be listed"
+        );
     }
 }

@@ -37,9 +37,16 @@ pub fn run(root: &Path) -> io::Result<bool> {
     let image = folder.join("image");
     for (arch, image_arch) in ARCHES {
         let binary = binary_path(root, arch);
-        let out_dir = if binary == host_binary { folder.clone() } else { other_dir(&folder) };
+        let out_dir = if binary == host_binary {
+            folder.clone()
+        } else {
+            other_dir(&folder)
+        };
         archive(&binary, docs_dir.path(), &out_dir.join(archive_name(arch)))?;
-        fs::copy(docs_dir.path().join(LICENCE_FILE), binary.with_file_name(LICENCE_FILE))?;
+        fs::copy(
+            docs_dir.path().join(LICENCE_FILE),
+            binary.with_file_name(LICENCE_FILE),
+        )?;
         python::pack(root, &binary, &wheel_tags(arch), &out_dir)?;
         write_checksums(&out_dir)?;
         fs::create_dir_all(image.join(image_arch))?;
@@ -48,7 +55,10 @@ pub fn run(root: &Path) -> io::Result<bool> {
     }
     let linux = |(arch, _)| (format!("linux-{arch}"), binary_path(root, arch));
     let mut binaries = Vec::from(ARCHES.map(linux));
-    binaries.push(("windows-x86_64".into(), pack_windows(root, &other_dir(&folder))?));
+    binaries.push((
+        "windows-x86_64".into(),
+        pack_windows(root, &other_dir(&folder))?,
+    ));
     clients::pack(root, &binaries, docs_dir.path(), &folder)?;
     write_licences(root, &image)?;
     fs::write(image.join("Containerfile"), CONTAINERFILE)?;
@@ -68,7 +78,10 @@ fn remove_old_artifacts(folder: &Path) -> io::Result<()> {
         for entry in fs::read_dir(folder)? {
             let path = entry?.path();
             let extension = path.extension().unwrap_or_default();
-            if ["gz", "zip", "whl", "sha256"].iter().any(|known| extension == *known) {
+            if ["gz", "zip", "whl", "sha256"]
+                .iter()
+                .any(|known| extension == *known)
+            {
                 fs::remove_file(path)?;
             }
         }
@@ -81,7 +94,9 @@ fn musl_target(arch: &str) -> String {
 }
 
 fn binary_path(root: &Path, arch: &str) -> PathBuf {
-    tree::target(root).join(musl_target(arch)).join("dist/leasehold")
+    tree::target(root)
+        .join(musl_target(arch))
+        .join("dist/leasehold")
 }
 
 /// Builds the static Linux binary for an architecture, and returns its path.
@@ -100,14 +115,18 @@ fn compile(root: &Path, target: &str, binary: PathBuf) -> io::Result<PathBuf> {
     println!("{target}: {:.1} MB", size as f64 / 1e6);
     if size > MAX_BINARY_BYTES {
         let max_mb = MAX_BINARY_BYTES / 1_000_000;
-        return Err(io::Error::other(format!("the binary is larger than {max_mb} MB")));
+        return Err(io::Error::other(format!(
+            "the binary is larger than {max_mb} MB"
+        )));
     }
     Ok(binary)
 }
 
 /// Builds the Windows binary, writes its zip and wheel to `folder`, and returns the binary's path.
 fn pack_windows(root: &Path, folder: &Path) -> io::Result<PathBuf> {
-    let binary = tree::target(root).join(cross::WINDOWS_TARGET).join("dist/leasehold.exe");
+    let binary = tree::target(root)
+        .join(cross::WINDOWS_TARGET)
+        .join("dist/leasehold.exe");
     let binary = compile(root, cross::WINDOWS_TARGET, binary)?;
     let name = format!("leasehold-{}-x86_64-windows", env!("CARGO_PKG_VERSION"));
     let temp_dir = tempfile::tempdir()?;
@@ -116,10 +135,14 @@ fn pack_windows(root: &Path, folder: &Path) -> io::Result<PathBuf> {
     write_licences(root, &content)?;
     fs::copy(&binary, content.join("leasehold.exe"))?;
     let mut zip = Command::new("python3");
-    zip.args(["-m", "zipfile", "--create"]).arg(folder.join(format!("{name}.zip")));
+    zip.args(["-m", "zipfile", "--create"])
+        .arg(folder.join(format!("{name}.zip")));
     must_run(zip.arg(&content))?;
 
-    fs::copy(content.join(LICENCE_FILE), binary.with_file_name(LICENCE_FILE))?;
+    fs::copy(
+        content.join(LICENCE_FILE),
+        binary.with_file_name(LICENCE_FILE),
+    )?;
     python::pack(root, &binary, "win_amd64", folder)?;
     write_checksums(folder)?;
     Ok(binary)
@@ -133,19 +156,30 @@ fn run_in_chroot(binary: &Path) -> io::Result<()> {
     fs::copy(binary, temp_dir.path().join("leasehold"))?;
     let mut run = Command::new("unshare");
     run.args(["--map-root-user", "--pid", "--fork"]);
-    run.arg(format!("--mount-proc={}", proc_folder.display())).arg("chroot").arg(temp_dir.path());
+    run.arg(format!("--mount-proc={}", proc_folder.display()))
+        .arg("chroot")
+        .arg(temp_dir.path());
     run.args(["/leasehold", "run", "x", "--", "/leasehold", "--version"]);
-    must_run(run.env_clear().env("HOME", "/").env("PATH", env::var_os("PATH").unwrap_or_default()))
+    must_run(
+        run.env_clear()
+            .env("HOME", "/")
+            .env("PATH", env::var_os("PATH").unwrap_or_default()),
+    )
 }
 
 /// Writes the shell completions, man pages and licences to `folder`.
 fn write_docs(root: &Path, binary: &Path, folder: &Path) -> io::Result<()> {
     let completions = folder.join("completions");
     fs::create_dir(&completions)?;
-    for (shell, file) in
-        [("bash", "leasehold.bash"), ("fish", "leasehold.fish"), ("zsh", "_leasehold")]
-    {
-        let script = Command::new(binary).args(["completions", shell]).output()?.stdout;
+    for (shell, file) in [
+        ("bash", "leasehold.bash"),
+        ("fish", "leasehold.fish"),
+        ("zsh", "_leasehold"),
+    ] {
+        let script = Command::new(binary)
+            .args(["completions", shell])
+            .output()?
+            .stdout;
         fs::write(completions.join(file), script)?;
     }
     let manual = folder.join("man");
@@ -163,7 +197,10 @@ fn write_licences(root: &Path, folder: &Path) -> io::Result<()> {
 }
 
 fn archive_name(arch: &str) -> String {
-    format!("leasehold-{}-{arch}-linux.tar.gz", env!("CARGO_PKG_VERSION"))
+    format!(
+        "leasehold-{}-{arch}-linux.tar.gz",
+        env!("CARGO_PKG_VERSION")
+    )
 }
 
 /// Packs the binary and `docs_dir` under a top-level directory that is named after the archive.
@@ -172,8 +209,21 @@ fn archive(binary: &Path, docs_dir: &Path, archive: &Path) -> io::Result<()> {
     let name = archive.file_name().unwrap_or_default().to_string_lossy();
     let transform = format!("--transform=s,^\\.,{},", name.trim_end_matches(".tar.gz"));
     let mut pack = Command::new("tar");
-    pack.args(["--create", "--gzip", "--owner=0", "--group=0", "--mode=u=rwX,go=rX", &transform]);
-    must_run(pack.arg("--file").arg(archive).arg("--directory").arg(docs_dir).arg("."))
+    pack.args([
+        "--create",
+        "--gzip",
+        "--owner=0",
+        "--group=0",
+        "--mode=u=rwX,go=rX",
+        &transform,
+    ]);
+    must_run(
+        pack.arg("--file")
+            .arg(archive)
+            .arg("--directory")
+            .arg(docs_dir)
+            .arg("."),
+    )
 }
 
 /// Returns the platform tags for a static binary, which runs on any Linux of this architecture.
@@ -185,7 +235,10 @@ fn wheel_tags(arch: &str) -> String {
 fn write_checksums(folder: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        if [".tar.gz", ".zip", ".whl"].iter().any(|suffix| name.ends_with(suffix)) {
+        if [".tar.gz", ".zip", ".whl"]
+            .iter()
+            .any(|suffix| name.ends_with(suffix))
+        {
             write_checksum(folder, &name)?;
         }
     }
@@ -195,7 +248,12 @@ fn write_checksums(folder: &Path) -> io::Result<()> {
 /// Writes a file's SHA-256 next to it, for `sha256sum --check`.
 fn write_checksum(folder: &Path, name: &str) -> io::Result<()> {
     let sum = fs::File::create(folder.join(format!("{name}.sha256")))?;
-    must_run(Command::new("sha256sum").arg(name).current_dir(folder).stdout(sum))
+    must_run(
+        Command::new("sha256sum")
+            .arg(name)
+            .current_dir(folder)
+            .stdout(sum),
+    )
 }
 
 #[cfg(test)]
@@ -213,11 +271,21 @@ mod tests {
 
         archive(&binary, &docs_dir, &packed).unwrap();
 
-        let listed = Command::new("tar").arg("-tf").arg(&packed).output().unwrap().stdout;
-        let mut entries: Vec<String> =
-            String::from_utf8_lossy(&listed).lines().map(str::to_owned).collect();
+        let listed = Command::new("tar")
+            .arg("-tf")
+            .arg(&packed)
+            .output()
+            .unwrap()
+            .stdout;
+        let mut entries: Vec<String> = String::from_utf8_lossy(&listed)
+            .lines()
+            .map(str::to_owned)
+            .collect();
         entries.sort();
-        assert_eq!(entries, ["leasehold-1/", "leasehold-1/leasehold", "leasehold-1/man/"]);
+        assert_eq!(
+            entries,
+            ["leasehold-1/", "leasehold-1/leasehold", "leasehold-1/man/"]
+        );
     }
 
     #[test]
@@ -228,20 +296,31 @@ mod tests {
         write_checksums(dir.path()).unwrap();
 
         let sum = fs::read_to_string(dir.path().join("a.whl.sha256")).unwrap();
-        assert!(sum.starts_with("e3b0c442") && sum.ends_with("  a.whl\n"), "{sum}");
+        assert!(
+            sum.starts_with("e3b0c442") && sum.ends_with("  a.whl\n"),
+            "{sum}"
+        );
         assert!(write_checksum(dir.path(), "missing").is_err());
     }
 
     #[test]
     fn old_artifacts_are_removed_but_cargo_output_stays() {
         let dir = tempfile::tempdir().unwrap();
-        for file in ["old.whl", "old.whl.sha256", "old.tar.gz", "leasehold", "leasehold.d"] {
+        for file in [
+            "old.whl",
+            "old.whl.sha256",
+            "old.tar.gz",
+            "leasehold",
+            "leasehold.d",
+        ] {
             fs::write(dir.path().join(file), "").unwrap();
         }
 
         remove_old_artifacts(dir.path()).unwrap();
 
-        let kept = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name());
+        let kept = fs::read_dir(dir.path())
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name());
         let mut kept: Vec<_> = kept.collect();
         kept.sort();
         assert_eq!(kept, ["leasehold", "leasehold.d", "other"]);

@@ -34,7 +34,10 @@ type Edit = (Range<usize>, String);
 
 pub fn mutants(source: &str) -> Vec<Mutant> {
     let lines: Vec<&str> = source.lines().collect();
-    let code = lines.iter().enumerate().filter(|(_, line)| !line.trim_start().starts_with("--"));
+    let code = lines
+        .iter()
+        .enumerate()
+        .filter(|(_, line)| !line.trim_start().starts_with("--"));
     let mut mutants = Vec::new();
 
     for (index, line) in code {
@@ -42,7 +45,9 @@ pub fn mutants(source: &str) -> Vec<Mutant> {
             let mut changed = (*line).to_owned();
             changed.replace_range(range, &text);
 
-            let body = [&lines[..index], &[&changed], &lines[index + 1..]].concat().join("\n");
+            let body = [&lines[..index], &[&changed], &lines[index + 1..]]
+                .concat()
+                .join("\n");
             mutants.push(Mutant {
                 line_number: index + 1,
                 line: changed.trim().to_owned(),
@@ -59,12 +64,17 @@ fn negations(line: &str) -> Vec<Edit> {
         .into_iter()
         .find_map(|(before, after)| Some(line.find(before)? + before.len()..line.find(after)?));
     let is_compound = |text: &str| text.contains(" and ") || text.contains(" or ");
-    let simple = condition.clone().filter(|it| !is_compound(&line[it.clone()])).unwrap_or_default();
+    let simple = condition
+        .clone()
+        .filter(|it| !is_compound(&line[it.clone()]))
+        .unwrap_or_default();
 
     let mut edits =
         Vec::from_iter(condition.map(|it| (it.clone(), format!("not ({})", &line[it]))));
     for (operator, opposite) in OPPOSITES {
-        let places = line.match_indices(operator).filter(|(at, _)| !simple.contains(at));
+        let places = line
+            .match_indices(operator)
+            .filter(|(at, _)| !simple.contains(at));
         edits.extend(places.map(|(at, _)| (at..at + operator.len(), opposite.to_owned())));
     }
     edits
@@ -73,7 +83,10 @@ fn negations(line: &str) -> Vec<Edit> {
 fn dropped_writes(line: &str) -> Vec<Edit> {
     let calls = line.match_indices("call('").filter_map(|(at, opening)| {
         let (command, _) = line[at + opening.len()..].split_once('\'')?;
-        let start = line[..at].trim_end_matches('p').trim_end_matches("redis.").len();
+        let start = line[..at]
+            .trim_end_matches('p')
+            .trim_end_matches("redis.")
+            .len();
 
         (!READ_COMMANDS.contains(&command)).then(|| (start..at + "call".len(), "dropped".into()))
     });
@@ -85,17 +98,26 @@ mod tests {
     use super::*;
 
     fn lines(source: &str) -> Vec<String> {
-        mutants(source).into_iter().map(|mutant| mutant.line).collect()
+        mutants(source)
+            .into_iter()
+            .map(|mutant| mutant.line)
+            .collect()
     }
 
     #[test]
     fn conditions_and_their_comparisons_are_negated_once() {
-        assert_eq!(lines("-- if a then\n  while a <= 0 do"), ["while not (a <= 0) do"]);
+        assert_eq!(
+            lines("-- if a then\n  while a <= 0 do"),
+            ["while not (a <= 0) do"]
+        );
         assert_eq!(
             lines("if a and b == 1 then"),
             ["if not (a and b == 1) then", "if a and b ~= 1 then"]
         );
-        assert_eq!(lines("return a < b and 1 or 2"), ["return a >= b and 1 or 2"]);
+        assert_eq!(
+            lines("return a < b and 1 or 2"),
+            ["return a >= b and 1 or 2"]
+        );
     }
 
     #[test]

@@ -49,8 +49,15 @@ pub fn run(root: &Path, options: &MutantOptions) -> io::Result<bool> {
         let original = fs::read_to_string(file.path())?;
 
         // The control: replacing a script must not by itself fail a test.
-        if judge(&detectors[..1], &original, &format!("{}{original}", lua::PRELUDE))? != SURVIVED {
-            return Err(io::Error::other(format!("tests fail although {name} is unchanged")));
+        if judge(
+            &detectors[..1],
+            &original,
+            &format!("{}{original}", lua::PRELUDE),
+        )? != SURVIVED
+        {
+            return Err(io::Error::other(format!(
+                "tests fail although {name} is unchanged"
+            )));
         }
 
         for mutant in lua::mutants(&original) {
@@ -67,13 +74,22 @@ pub fn run(root: &Path, options: &MutantOptions) -> io::Result<bool> {
         }
     }
 
-    println!("\n{} mutants in {:.0?}", counts.values().sum::<usize>(), started.elapsed());
-    counts.iter().for_each(|(verdict, count)| println!("{count:5} {verdict}"));
+    println!(
+        "\n{} mutants in {:.0?}",
+        counts.values().sum::<usize>(),
+        started.elapsed()
+    );
+    counts
+        .iter()
+        .for_each(|(verdict, count)| println!("{count:5} {verdict}"));
     Ok(!counts.is_empty() && !counts.contains_key(SURVIVED))
 }
 
 fn judge(detectors: &[Detector], original: &str, mutant: &str) -> io::Result<&'static str> {
-    let variables = [("LEASEHOLD_LUA_ORIGINAL", original), ("LEASEHOLD_LUA_MUTANT", mutant)];
+    let variables = [
+        ("LEASEHOLD_LUA_ORIGINAL", original),
+        ("LEASEHOLD_LUA_MUTANT", mutant),
+    ];
 
     for detector in detectors {
         match detector.run(&variables)?.status {
@@ -87,7 +103,10 @@ fn judge(detectors: &[Detector], original: &str, mutant: &str) -> io::Result<&'s
 
 /// The quickest comes first.
 fn prepare_detectors(root: &Path) -> io::Result<[Detector; 3]> {
-    let tests = build(root, "build --package leasehold-wire --all-features --test integration")?;
+    let tests = build(
+        root,
+        "build --package leasehold-wire --all-features --test integration",
+    )?;
     let timeout = Duration::from_secs(600);
     let mut detectors = [
         Detector {
@@ -127,20 +146,30 @@ fn prepare_detectors(root: &Path) -> io::Result<[Detector; 3]> {
 /// Runs Cargo, and returns the path of the binary that it has built.
 fn build(root: &Path, arguments: &str) -> io::Result<OsString> {
     let mut command = Command::new(cargo());
-    command.args(arguments.split(' ')).args(["--message-format", "json-render-diagnostics"]);
+    command
+        .args(arguments.split(' '))
+        .args(["--message-format", "json-render-diagnostics"]);
     processes::clear_package_env(&mut command);
-    let output = command.current_dir(root).stderr(Stdio::inherit()).output()?;
+    let output = command
+        .current_dir(root)
+        .stderr(Stdio::inherit())
+        .output()?;
 
     let messages = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
     let binaries = messages.filter_map(|it| Some(it.ok()?["executable"].as_str()?.into()));
-    binaries.last().ok_or_else(|| io::Error::other(format!("`cargo {arguments}` has failed")))
+    binaries
+        .last()
+        .ok_or_else(|| io::Error::other(format!("`cargo {arguments}` has failed")))
 }
 
 impl Detector {
     fn run(&self, variables: &[(&str, &str)]) -> io::Result<processes::Outcome> {
         let dir = tempfile::tempdir()?;
         let mut command = Command::new(&self.program);
-        command.args(self.arguments).envs(variables.iter().copied()).env("TMPDIR", dir.path());
+        command
+            .args(self.arguments)
+            .envs(variables.iter().copied())
+            .env("TMPDIR", dir.path());
 
         // With a fixed seed, the script tests give each mutant the same requests.
         command.env("LEASEHOLD_SEED", "1");

@@ -29,7 +29,10 @@ pub fn build(root: &Path) -> io::Result<Option<Vec<TestBinary>>> {
     command.args(["test", "--workspace", "--all-features", "--no-run"]);
     command.args(["--message-format", "json-render-diagnostics"]);
     processes::clear_package_env(&mut command);
-    let output = command.current_dir(root).stderr(Stdio::inherit()).output()?;
+    let output = command
+        .current_dir(root)
+        .stderr(Stdio::inherit())
+        .output()?;
     if !output.status.success() {
         return Ok(None);
     }
@@ -45,11 +48,18 @@ pub fn build(root: &Path) -> io::Result<Option<Vec<TestBinary>>> {
 fn parse_cargo_message(line: &str) -> Option<TestBinary> {
     let message: Value = serde_json::from_str(line).ok()?;
     let target = &message["target"];
-    message["profile"]["test"].as_bool().filter(|is_test| *is_test)?;
+    message["profile"]["test"]
+        .as_bool()
+        .filter(|is_test| *is_test)?;
     Some(TestBinary {
         path: message["executable"].as_str()?.into(),
-        package_dir: Path::new(message["manifest_path"].as_str()?).parent()?.into(),
-        target: target["name"].as_str().filter(|_| target["kind"][0] == "test").map(String::from),
+        package_dir: Path::new(message["manifest_path"].as_str()?)
+            .parent()?
+            .into(),
+        target: target["name"]
+            .as_str()
+            .filter(|_| target["kind"][0] == "test")
+            .map(String::from),
         tests: Vec::new(),
     })
 }
@@ -57,8 +67,15 @@ fn parse_cargo_message(line: &str) -> Option<TestBinary> {
 fn list_tests(binary: &Path) -> io::Result<Vec<String>> {
     let output = Command::new(binary).arg("--list").output()?;
     if !output.status.success() {
-        return Err(io::Error::other(format!("{} cannot list its tests", binary.display())));
+        return Err(io::Error::other(format!(
+            "{} cannot list its tests",
+            binary.display()
+        )));
     }
     let text = String::from_utf8_lossy(&output.stdout);
-    Ok(text.lines().filter_map(|line| line.strip_suffix(": test")).map(String::from).collect())
+    Ok(text
+        .lines()
+        .filter_map(|line| line.strip_suffix(": test"))
+        .map(String::from)
+        .collect())
 }

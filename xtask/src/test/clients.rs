@@ -62,7 +62,9 @@ impl Client {
         // The conformance suite is written in Python.
         let mut needs = Needs::for_all_tests(&[self.toolchain, Tool::Python, Tool::Redis]);
         if self.toolchain == Tool::Maven {
-            needs.all_tests.extend([Tool::Openssl, Tool::Postgres, Tool::Mariadb]);
+            needs
+                .all_tests
+                .extend([Tool::Openssl, Tool::Postgres, Tool::Mariadb]);
             needs.some_tests = vec![Tool::Jdk21, Tool::UserNamespaces];
             needs.some_tests.extend(long.then_some(Tool::Gradle));
         }
@@ -77,19 +79,40 @@ impl GroupRun<'_> {
     pub(super) fn run_client(&mut self, client: &Client) -> io::Result<()> {
         let root = self.setup.root;
         let long = self.setup.long;
-        for step in client.steps.iter().chain(client.long_steps.iter().filter(|_| long)) {
+        for step in client
+            .steps
+            .iter()
+            .chain(client.long_steps.iter().filter(|_| long))
+        {
             let mut command = processes::with_default_signals("sh".as_ref());
-            command.args(["-c", step]).current_dir(root.join("clients").join(client.name));
+            command
+                .args(["-c", step])
+                .current_dir(root.join("clients").join(client.name));
             command.envs(test_env(root));
             if long && client.toolchain == Tool::Go {
-                command.env("LEASEHOLD_SHIPPED_PROGRAM", dist::build(root, env::consts::ARCH)?);
+                command.env(
+                    "LEASEHOLD_SHIPPED_PROGRAM",
+                    dist::build(root, env::consts::ARCH)?,
+                );
             }
-            command.env("MAVEN_OPTS", env::var("MAVEN_OPTS").unwrap_or(MAVEN_OPTIONS.into()));
+            command.env(
+                "MAVEN_OPTS",
+                env::var("MAVEN_OPTS").unwrap_or(MAVEN_OPTIONS.into()),
+            );
             let outcome = self.execute(&mut command)?;
             let tally = Counts::from_client(&outcome.stdout);
-            self.record(&outcome, Counts { skipped: 0, ..tally });
+            self.record(
+                &outcome,
+                Counts {
+                    skipped: 0,
+                    ..tally
+                },
+            );
             if tally.skipped > 0 {
-                self.skip(&format!("a part of `{step}`"), "see its output for the reason");
+                self.skip(
+                    &format!("a part of `{step}`"),
+                    "see its output for the reason",
+                );
             }
             if !outcome.success() {
                 self.note(&format!("`{step}` failed"));
@@ -103,7 +126,10 @@ impl GroupRun<'_> {
         let mut command = self.pytest_command(python::PACKAGE_DIR)?;
         if self.setup.long {
             command.args(["-m", "long or not long"]);
-            command.env("LEASEHOLD_SHIPPED_PROGRAM", dist::build(root, env::consts::ARCH)?);
+            command.env(
+                "LEASEHOLD_SHIPPED_PROGRAM",
+                dist::build(root, env::consts::ARCH)?,
+            );
         }
         self.run_pytest(command.arg(file))
     }

@@ -20,23 +20,37 @@ pub struct Group {
 
 impl Job for Group {
     fn is_cpu_bound(&self) -> bool {
-        CPU_BOUND.iter().chain(&EXCLUSIVE).any(|name| *name == self.name)
+        CPU_BOUND
+            .iter()
+            .chain(&EXCLUSIVE)
+            .any(|name| *name == self.name)
     }
 }
 
 impl Group {
     pub fn new(name: &str, kind: Kind, needs: Needs) -> Group {
-        Group { name: name.into(), kind, needs }
+        Group {
+            name: name.into(),
+            kind,
+            needs,
+        }
     }
 
     /// Returns the group of the integration tests in the module `name`.
     fn for_module(name: &str) -> Group {
-        Group::new(name, Kind::Rust(Selection::new(&[name])), needs::of_rust_group(name))
+        Group::new(
+            name,
+            Kind::Rust(Selection::new(&[name])),
+            needs::of_rust_group(name),
+        )
     }
 
     /// Returns the group of all tests in the binaries of `target`.
     fn for_binary(name: &str, target: Option<&'static str>) -> Group {
-        let selection = Selection { target, ..Selection::default() };
+        let selection = Selection {
+            target,
+            ..Selection::default()
+        };
         Group::new(name, Kind::Rust(selection), needs::of_rust_group(name))
     }
 
@@ -62,7 +76,10 @@ impl Group {
 
     /// The slowest groups start first, so that none of them is left running alone at the end.
     pub fn start_order(&self) -> usize {
-        SLOWEST.iter().position(|name| *name == self.name).unwrap_or(SLOWEST.len())
+        SLOWEST
+            .iter()
+            .position(|name| *name == self.name)
+            .unwrap_or(SLOWEST.len())
     }
 }
 
@@ -156,7 +173,11 @@ pub struct Selection {
 impl Selection {
     fn new(modules: &[&str]) -> Selection {
         let modules = modules.iter().map(|module| module.to_string()).collect();
-        Selection { target: Some(INTEGRATION), modules, ..Selection::default() }
+        Selection {
+            target: Some(INTEGRATION),
+            modules,
+            ..Selection::default()
+        }
     }
 
     /// Returns true if the test with this full name is selected and matches none of `skips`. The
@@ -165,7 +186,10 @@ impl Selection {
         let is_in_module = |(module, name): (&str, &str)| {
             self.modules.iter().any(|selected| selected == module)
                 && (self.only.is_empty() || self.only.iter().any(|part| name.contains(part)))
-                && !skips.iter().chain(&self.skip).any(|skip| name.contains(skip))
+                && !skips
+                    .iter()
+                    .chain(&self.skip)
+                    .any(|skip| name.contains(skip))
         };
         target == self.target
             && (self.modules.is_empty() || test.split_once("::").is_some_and(is_in_module))
@@ -186,8 +210,11 @@ const CROWDS: &str = "crowds";
 const LONG_ONLY: [&str; 4] = [CROWDS, MIXED_FLEET, "many_locks", "migrations"];
 
 /// The oldest supported Redis, and the newest Redis and Valkey, with the names of their groups.
-const REDIS_VERSIONS: [(&str, Tool); 3] =
-    [("redis-6.0", Tool::Redis6), ("redis-8", Tool::Redis8), ("valkey-9", Tool::Valkey9)];
+const REDIS_VERSIONS: [(&str, Tool); 3] = [
+    ("redis-6.0", Tool::Redis6),
+    ("redis-8", Tool::Redis8),
+    ("valkey-9", Tool::Valkey9),
+];
 
 /// Substrings of the names of tests whose subject differs between Redis versions: native releases,
 /// ACLs, out-of-memory errors, replica roles and `WAITAOF`. Only `--long` runs the other tests on
@@ -210,25 +237,43 @@ const VERSION_SPECIFIC: [&str; 8] = [
 pub fn all(root: &Path, long: bool, builds: bool) -> io::Result<Vec<Group>> {
     let mut groups = vec![Group::for_binary("units", None)];
     let modules = integration_modules(root)?;
-    let short_modules = modules.iter().filter(|name| !LONG_ONLY.contains(&name.as_str()));
+    let short_modules = modules
+        .iter()
+        .filter(|name| !LONG_ONLY.contains(&name.as_str()));
     groups.extend(short_modules.map(|name| Group::for_module(name)));
     groups.extend(SEPARATE_BINARIES.map(|name| Group::for_binary(name, Some(name))));
     for (name, server) in REDIS_VERSIONS {
         groups.extend(redis_version_groups(name, server, long));
     }
     groups.push(Group::new("doc-tests", Kind::DocTests, Needs::default()));
-    groups.push(Group::new("completions", Kind::Completions, Needs::default()));
+    groups.push(Group::new(
+        "completions",
+        Kind::Completions,
+        Needs::default(),
+    ));
 
     groups.extend(python_groups(root, long)?);
     for client in &CLIENTS {
-        groups.push(Group::new(client.name, Kind::Client(client), client.needs(long)));
+        groups.push(Group::new(
+            client.name,
+            Kind::Client(client),
+            client.needs(long),
+        ));
     }
 
     let python = Needs::for_all_tests(&[Tool::PythonPackages]);
-    groups.push(Group::new("docs", Kind::Docs, Needs::for_some_tests(&[Tool::Redis])));
+    groups.push(Group::new(
+        "docs",
+        Kind::Docs,
+        Needs::for_some_tests(&[Tool::Redis]),
+    ));
     groups.push(Group::new("install", Kind::Install, python));
     if builds || long {
-        groups.push(Group::new("builds", Kind::Builds, Needs::for_some_tests(&[Tool::Redis])));
+        groups.push(Group::new(
+            "builds",
+            Kind::Builds,
+            Needs::for_some_tests(&[Tool::Redis]),
+        ));
     }
     if long {
         groups.extend(long_groups());
@@ -254,7 +299,10 @@ fn redis_version_groups(name: &str, server: Tool, long: bool) -> [Group; 2] {
         skip: (server == Tool::Redis6).then_some("cluster"),
         ..Selection::new(&modules)
     };
-    let suites = Selection { only: &["redis::"], ..Selection::new(&["conformance"]) };
+    let suites = Selection {
+        only: &["redis::"],
+        ..Selection::new(&["conformance"])
+    };
 
     let needs = Needs::for_all_tests(&[server]);
     [
@@ -264,8 +312,17 @@ fn redis_version_groups(name: &str, server: Tool, long: bool) -> [Group; 2] {
 }
 
 fn long_groups() -> Vec<Group> {
-    let wine = [Tool::PythonPackages, Tool::Redis, Tool::Wine, Tool::Micromamba];
-    let network = [&DEBIAN_STORES[..], &[Tool::PythonPackages, Tool::NetworkTools]].concat();
+    let wine = [
+        Tool::PythonPackages,
+        Tool::Redis,
+        Tool::Wine,
+        Tool::Micromamba,
+    ];
+    let network = [
+        &DEBIAN_STORES[..],
+        &[Tool::PythonPackages, Tool::NetworkTools],
+    ]
+    .concat();
     let mut groups = vec![
         Group::new("macos", Kind::Macos, Needs::for_all_tests(&[Tool::Python])),
         Group::new("windows", Kind::Windows, Needs::for_all_tests(&wine)),
@@ -285,7 +342,10 @@ fn long_groups() -> Vec<Group> {
         "records",
         "transactions",
     ];
-    let suites = Selection { only: &["mysql"], ..Selection::new(&modules) };
+    let suites = Selection {
+        only: &["mysql"],
+        ..Selection::new(&modules)
+    };
     groups.push(Group::new(
         "mysql-9/faults",
         Kind::Rust(Selection::new(&["mysql"])),
@@ -298,14 +358,23 @@ fn long_groups() -> Vec<Group> {
 /// Returns one group per Python test file, since pytest runs one test at a time.
 fn python_groups(root: &Path, long: bool) -> io::Result<Vec<Group>> {
     let mut groups = Vec::new();
-    for entry in fs::read_dir(root.join(python::PACKAGE_DIR).join("tests")).into_iter().flatten() {
+    for entry in fs::read_dir(root.join(python::PACKAGE_DIR).join("tests"))
+        .into_iter()
+        .flatten()
+    {
         let path = entry?.path();
         let file = path.file_name().unwrap_or_default().to_string_lossy();
-        if let Some(name) = file.strip_prefix("test_").and_then(|rest| rest.strip_suffix(".py"))
+        if let Some(name) = file
+            .strip_prefix("test_")
+            .and_then(|rest| rest.strip_suffix(".py"))
             && (long || !fs::read_to_string(&path)?.contains("pytestmark = pytest.mark.long"))
         {
             let kind = Kind::Python(format!("tests/{file}"));
-            groups.push(Group::new(&format!("python/{name}"), kind, needs::of_python_file(name)));
+            groups.push(Group::new(
+                &format!("python/{name}"),
+                kind,
+                needs::of_python_file(name),
+            ));
         }
     }
     groups.sort_by(|a, b| a.name.cmp(&b.name));
@@ -317,7 +386,12 @@ fn integration_modules(root: &Path) -> io::Result<BTreeSet<String>> {
     for entry in fs::read_dir(root.join("crates"))? {
         let folder = entry?.path().join("tests").join(INTEGRATION);
         for module in fs::read_dir(folder).into_iter().flatten() {
-            names.extend(module?.path().file_stem().map(|name| name.to_string_lossy().into()));
+            names.extend(
+                module?
+                    .path()
+                    .file_stem()
+                    .map(|name| name.to_string_lossy().into()),
+            );
         }
     }
     names.retain(|name: &String| name != "main" && name != "support");
@@ -334,12 +408,22 @@ mod tests {
         let tests = dir.path().join("crates/a/tests/integration");
         fs::create_dir_all(tests.join("support")).unwrap();
         fs::create_dir_all(tests.join("big")).unwrap();
-        for file in ["faults.rs", "mixed_fleet.rs", "support/mod.rs", "big/mod.rs", "main.rs"] {
+        for file in [
+            "faults.rs",
+            "mixed_fleet.rs",
+            "support/mod.rs",
+            "big/mod.rs",
+            "main.rs",
+        ] {
             fs::write(tests.join(file), "").unwrap();
         }
 
         let names = |long| -> Vec<String> {
-            all(dir.path(), long, false).unwrap().into_iter().map(|group| group.name).collect()
+            all(dir.path(), long, false)
+                .unwrap()
+                .into_iter()
+                .map(|group| group.name)
+                .collect()
         };
         let short = names(false);
         assert_eq!(short[..3], ["units", "big", "faults"]);
@@ -350,7 +434,12 @@ mod tests {
         let mysql = ["mysql-9/faults", "mysql-9/suites"];
         assert_eq!(
             added,
-            [&["builds", "macos", "windows", "chaos"][..], &LONG_ONLY, &mysql].concat()
+            [
+                &["builds", "macos", "windows", "chaos"][..],
+                &LONG_ONLY,
+                &mysql
+            ]
+            .concat()
         );
     }
 
@@ -375,12 +464,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("crates")).unwrap();
         let runs = |long, test| {
-            all(dir.path(), long, false).unwrap().iter().any(|group| match &group.kind {
-                Kind::Rust(it) => {
-                    group.name.starts_with("redis-8") && it.selects(Some(INTEGRATION), test, &[])
-                }
-                _ => false,
-            })
+            all(dir.path(), long, false)
+                .unwrap()
+                .iter()
+                .any(|group| match &group.kind {
+                    Kind::Rust(it) => {
+                        group.name.starts_with("redis-8")
+                            && it.selects(Some(INTEGRATION), test, &[])
+                    }
+                    _ => false,
+                })
         };
 
         assert!(runs(false, "durable::fsync_lock") && runs(false, "conformance::redis::a"));
@@ -389,12 +482,23 @@ mod tests {
 
     #[test]
     fn selection_distinguishes_similar_module_names() {
-        let redis = Selection { skip: Some("cluster"), ..Selection::new(&["redis"]) };
+        let redis = Selection {
+            skip: Some("cluster"),
+            ..Selection::new(&["redis"])
+        };
 
         assert!(redis.selects(Some(INTEGRATION), "redis::a_lock_is_free", &["redis"]));
         assert!(!redis.selects(None, "redis::a_unit_test", &[]));
-        for other in ["conformance::redis::a", "redis_list::a", "redis::a_cluster", "redis::slow"] {
-            assert!(!redis.selects(Some(INTEGRATION), other, &["slow"]), "{other}");
+        for other in [
+            "conformance::redis::a",
+            "redis_list::a",
+            "redis::a_cluster",
+            "redis::slow",
+        ] {
+            assert!(
+                !redis.selects(Some(INTEGRATION), other, &["slow"]),
+                "{other}"
+            );
         }
     }
 }

@@ -10,8 +10,16 @@ use std::{fs, io};
 const RELEASES: [(&str, &str, &[&str]); 4] = [
     ("LEASEHOLD_RELEASE_F572E2C", "f572e2c", &[]),
     ("LEASEHOLD_RELEASE_BEBB3F0", "bebb3f0", &["--all-features"]),
-    ("LEASEHOLD_RELEASE_B25A8772", "b25a8772", &["--all-features"]),
-    ("LEASEHOLD_RELEASE_3C8D29FF", "3c8d29ff", &["--all-features"]),
+    (
+        "LEASEHOLD_RELEASE_B25A8772",
+        "b25a8772",
+        &["--all-features"],
+    ),
+    (
+        "LEASEHOLD_RELEASE_3C8D29FF",
+        "3c8d29ff",
+        &["--all-features"],
+    ),
 ];
 
 /// Returns the variable and path of each release's binary, which is built once and then cached.
@@ -34,10 +42,32 @@ fn build_release(root: &Path, commit: &str, options: &[&str]) -> io::Result<Path
     let archive = folder.join("source.tar");
     fs::create_dir_all(&source)?;
     let mut pack = Command::new("git");
-    must_run(pack.args(["archive", "--output"]).arg(&archive).arg(commit).current_dir(root))?;
-    must_run(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&source))?;
+    must_run(
+        pack.args(["archive", "--output"])
+            .arg(&archive)
+            .arg(commit)
+            .current_dir(root),
+    )?;
+    must_run(
+        Command::new("tar")
+            .arg("-xf")
+            .arg(&archive)
+            .arg("-C")
+            .arg(&source),
+    )?;
     let mut build = Command::new(cargo());
-    build.args(["build", "--locked", "--package", "leasehold-cli", "--target-dir"]);
-    must_run(build.arg(folder.join("built")).args(options).current_dir(&source))?;
+    build.args([
+        "build",
+        "--locked",
+        "--package",
+        "leasehold-cli",
+        "--target-dir",
+    ]);
+    must_run(
+        build
+            .arg(folder.join("built"))
+            .args(options)
+            .current_dir(&source),
+    )?;
     Ok(binary)
 }

@@ -10,19 +10,28 @@ const STARTUP_FAILURE: &str = "server did not start: ";
 /// Returns the names of the failed tests.
 pub fn failures(lines: &[String]) -> Vec<&str> {
     let results = lines.iter().filter_map(|line| result_of(line));
-    results.filter(|(_, result)| *result == "FAILED").map(|(test, _)| test).collect()
+    results
+        .filter(|(_, result)| *result == "FAILED")
+        .map(|(test, _)| test)
+        .collect()
 }
 
 /// Returns the names of the ignored tests whose reason mentions `--long`.
 pub fn long_only_tests(lines: &[String]) -> Vec<&str> {
     let is_long = |result: &str| result.starts_with("ignored, ") && result.contains("--long");
     let results = lines.iter().filter_map(|line| result_of(line));
-    results.filter(|(_, result)| is_long(result)).map(|(test, _)| test).collect()
+    results
+        .filter(|(_, result)| is_long(result))
+        .map(|(test, _)| test)
+        .collect()
 }
 
 /// Returns the name and the reason of each test that called [`skip::because`].
 pub fn skips(lines: &[String]) -> Vec<(&str, &str)> {
-    lines.iter().filter_map(|line| line.split_once(skip::LINE_PREFIX)?.1.split_once(": ")).collect()
+    lines
+        .iter()
+        .filter_map(|line| line.split_once(skip::LINE_PREFIX)?.1.split_once(": "))
+        .collect()
 }
 
 /// Returns true if `test` failed only because a fixture's server did not start. No other failure
@@ -31,14 +40,19 @@ pub fn is_startup_failure(lines: &[String], test: &str) -> bool {
     let is_startup_panic = |pair: &[String]| {
         pair[0].contains("leasehold-testkit/") && pair[1].starts_with(STARTUP_FAILURE)
     };
-    let mut panics = output_of(lines, test).windows(2).filter(|pair| is_panic(&pair[0])).peekable();
+    let mut panics = output_of(lines, test)
+        .windows(2)
+        .filter(|pair| is_panic(&pair[0]))
+        .peekable();
 
     panics.peek().is_some() && panics.all(is_startup_panic)
 }
 
 /// Returns the ID of the tool that `test` asked for in vain, unless it had failed before.
 pub fn missing_tool<'a>(lines: &'a [String], test: &str) -> Option<&'a str> {
-    let mut before_panic = output_of(lines, test).iter().take_while(|line| !is_panic(line));
+    let mut before_panic = output_of(lines, test)
+        .iter()
+        .take_while(|line| !is_panic(line));
     before_panic.find_map(|line| line.strip_prefix(tool::MISSING_PREFIX))
 }
 
@@ -55,7 +69,10 @@ pub fn show_as_skipped(lines: &[String], skipped: &[&str]) -> Vec<String> {
             _ => line.clone(),
         });
     }
-    for test in failures(lines).into_iter().filter(|test| !skipped.contains(test)) {
+    for test in failures(lines)
+        .into_iter()
+        .filter(|test| !skipped.contains(test))
+    {
         shown.push(heading(test));
         shown.extend_from_slice(output_of(lines, test));
     }
@@ -104,10 +121,14 @@ fn result_of(line: &str) -> Option<(&str, &str)> {
 /// Returns what a failed test has printed.
 fn output_of<'a>(lines: &'a [String], test: &str) -> &'a [String] {
     let heading = heading(test);
-    let Some(start) = lines.iter().position(|line| *line == heading) else { return &[] };
+    let Some(start) = lines.iter().position(|line| *line == heading) else {
+        return &[];
+    };
 
     let rest = &lines[start + 1..];
-    let end = rest.iter().position(|line| line.starts_with("---- ") || line == "failures:");
+    let end = rest
+        .iter()
+        .position(|line| line.starts_with("---- ") || line == "failures:");
     &rest[..end.unwrap_or(rest.len())]
 }
 
@@ -166,7 +187,10 @@ mod tests {
         let shown = show_as_skipped(&failed_run("missing tool: Redis"), &["a"]);
 
         let results = "test a ... skipped\ntest b ... FAILED\ntest c ... ok";
-        assert_eq!(shown, lines(&format!("{results}\n---- b stdout ----\n{ASSERTION}")));
+        assert_eq!(
+            shown,
+            lines(&format!("{results}\n---- b stdout ----\n{ASSERTION}"))
+        );
     }
 
     #[test]

@@ -70,7 +70,10 @@ impl TestOptions {
 /// # Errors
 /// Fails if the tests cannot be run at all.
 pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
-    let groups = select(groups::all(root, options.long, options.builds)?, &options.only)?;
+    let groups = select(
+        groups::all(root, options.long, options.builds)?,
+        &options.only,
+    )?;
     if options.list {
         groups.iter().for_each(|group| println!("{}", group.name));
         return Ok(true);
@@ -81,7 +84,10 @@ pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
         ));
     }
 
-    let wanted = groups.iter().flat_map(|group| group.needs.tools()).collect();
+    let wanted = groups
+        .iter()
+        .flat_map(|group| group.needs.tools())
+        .collect();
     let toolbox = Toolbox::provide(root, &wanted);
 
     let started = Instant::now();
@@ -96,10 +102,23 @@ pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
 
     let started = Instant::now();
     let remedy = toolbox.remedy(&options.command_line());
-    let setup = Setup { root, long: options.long, toolbox, binaries };
-    let rows = run_groups(&setup, groups, options.jobs.unwrap_or_else(core_count).max(1));
+    let setup = Setup {
+        root,
+        long: options.long,
+        toolbox,
+        binaries,
+    };
+    let rows = run_groups(
+        &setup,
+        groups,
+        options.jobs.unwrap_or_else(core_count).max(1),
+    );
 
-    let report = Report { rows, time: started.elapsed(), remedy };
+    let report = Report {
+        rows,
+        time: started.elapsed(),
+        remedy,
+    };
     println!("\n{report}");
     Ok(report.total().failed == 0)
 }
@@ -112,7 +131,11 @@ fn core_count() -> usize {
 fn run_groups(setup: &Setup<'_>, mut groups: Vec<Group>, jobs: usize) -> Vec<Row> {
     groups.sort_by_key(Group::start_order);
     let run = |lane, jobs| {
-        let own: Vec<_> = groups.iter().filter(|it| it.lane(setup.long) == lane).cloned().collect();
+        let own: Vec<_> = groups
+            .iter()
+            .filter(|it| it.lane(setup.long) == lane)
+            .cloned()
+            .collect();
         run_lane(setup, &own, jobs)
     };
     let mut rows = thread::scope(|scope| {
@@ -122,7 +145,13 @@ fn run_groups(setup: &Setup<'_>, mut groups: Vec<Group>, jobs: usize) -> Vec<Row
             run(Lane::Background, 1)
         });
         let shared = run(Lane::Shared, jobs);
-        [shared, background.join().unwrap_or_else(|panic| panic::resume_unwind(panic))].concat()
+        [
+            shared,
+            background
+                .join()
+                .unwrap_or_else(|panic| panic::resume_unwind(panic)),
+        ]
+        .concat()
     });
     rows.extend(run(Lane::Exclusive, 1));
     rows.sort_by(|a, b| a.group.cmp(&b.group));
@@ -136,14 +165,22 @@ fn run_lane(setup: &Setup<'_>, groups: &[Group], jobs: usize) -> Vec<Row> {
         let result = result.unwrap_or_else(|_| Err(io::Error::other("xtask panicked")));
         let row = result.unwrap_or_else(|error| Row::failed(&group.name, &error));
         // Keep running the tests even if stdout has been closed.
-        let _ = writeln!(io::stdout(), "\n=== {} ===\n{}", group.name, row.output.join("\n"));
+        let _ = writeln!(
+            io::stdout(),
+            "\n=== {} ===\n{}",
+            group.name,
+            row.output.join("\n")
+        );
         rows.push(row);
     });
     rows
 }
 
 fn select(all: Vec<Group>, only: &[String]) -> io::Result<Vec<Group>> {
-    if let Some(unknown) = only.iter().find(|name| !all.iter().any(|group| group.is_in(name))) {
+    if let Some(unknown) = only
+        .iter()
+        .find(|name| !all.iter().any(|group| group.is_in(name)))
+    {
         let names: Vec<&str> = all.iter().map(|group| group.name.as_str()).collect();
         return Err(io::Error::other(format!(
             "unknown group {unknown:?}: expected one of {}",
@@ -166,7 +203,10 @@ mod tests {
     fn unknown_group_error_lists_valid_groups() {
         let error = select(vec![group("units"), group("docs")], &["unit".into()]).unwrap_err();
 
-        assert_eq!(error.to_string(), "unknown group \"unit\": expected one of units docs");
+        assert_eq!(
+            error.to_string(),
+            "unknown group \"unit\": expected one of units docs"
+        );
     }
 
     #[test]
@@ -174,12 +214,20 @@ mod tests {
         let all = ["python/a", "python/b", "python-3"].map(group).to_vec();
 
         assert_eq!(select(all.clone(), &["python".into()]).unwrap(), all[..2]);
-        assert_eq!(select(all.clone(), &["python/b".into()]).unwrap(), all[1..2]);
+        assert_eq!(
+            select(all.clone(), &["python/b".into()]).unwrap(),
+            all[1..2]
+        );
     }
 
     #[test]
     fn all_groups_run_without_filter() {
-        assert_eq!(select(vec![group("units"), group("docs")], &[]).unwrap().len(), 2);
+        assert_eq!(
+            select(vec![group("units"), group("docs")], &[])
+                .unwrap()
+                .len(),
+            2
+        );
         assert_eq!(
             select(vec![group("units"), group("docs")], &["docs".into()]).unwrap(),
             [group("docs")]

@@ -15,11 +15,17 @@ pub struct Needs {
 
 impl Needs {
     pub fn for_all_tests(tools: &[Tool]) -> Needs {
-        Needs { all_tests: tools.to_vec(), some_tests: Vec::new() }
+        Needs {
+            all_tests: tools.to_vec(),
+            some_tests: Vec::new(),
+        }
     }
 
     pub fn for_some_tests(tools: &[Tool]) -> Needs {
-        Needs { all_tests: Vec::new(), some_tests: tools.to_vec() }
+        Needs {
+            all_tests: Vec::new(),
+            some_tests: tools.to_vec(),
+        }
     }
 
     pub fn tools(&self) -> Vec<Tool> {

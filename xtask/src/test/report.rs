@@ -38,17 +38,28 @@ impl Counts {
         for line in lines {
             let value = |label| {
                 let rest = line.split_once(label).map_or("", |(_, rest)| rest);
-                rest.split([',', ' ']).next().and_then(|digits| digits.parse().ok()).unwrap_or(0)
+                rest.split([',', ' '])
+                    .next()
+                    .and_then(|digits| digits.parse().ok())
+                    .unwrap_or(0)
             };
             // Surefire's per-class lines have a time, and must not be counted twice.
             if line.contains("] Tests run: ") && !line.contains("Time elapsed") {
                 let failed = value("Failures: ") + value("Errors: ");
                 let skipped = value("Skipped: ");
                 let passed = u64::saturating_sub(value("Tests run: "), failed + skipped);
-                sum.add(Counts { passed, failed, skipped });
+                sum.add(Counts {
+                    passed,
+                    failed,
+                    skipped,
+                });
             } else if line.starts_with("# ") {
                 let failed = value("# fail ") + value("# cancelled ");
-                sum.add(Counts { passed: value("# pass "), failed, skipped: value("# skipped ") });
+                sum.add(Counts {
+                    passed: value("# pass "),
+                    failed,
+                    skipped: value("# skipped "),
+                });
             } else if line.starts_with("--- ") {
                 let count_if = |verdict| u64::from(line.starts_with(verdict));
                 sum.add(Counts {
@@ -60,7 +71,11 @@ impl Counts {
                 // The conformance suite only skips features that a language lacks, such as `fork`.
                 let passed = count_before(line, " passed");
                 let failed = count_before(line, " failed");
-                sum.add(Counts { passed, failed, skipped: 0 });
+                sum.add(Counts {
+                    passed,
+                    failed,
+                    skipped: 0,
+                });
             }
         }
         sum
@@ -69,16 +84,23 @@ impl Counts {
     /// Parses the summary line of pytest.
     pub fn from_pytest(lines: &[String]) -> Counts {
         let is_summary = |line: &&String| line.starts_with('=') && line.contains(" in ");
-        lines.iter().rev().find(is_summary).map_or(Counts::default(), |line| Counts {
-            passed: count_before(line, " passed"),
-            failed: count_before(line, " failed") + count_before(line, " error"),
-            skipped: 0,
-        })
+        lines
+            .iter()
+            .rev()
+            .find(is_summary)
+            .map_or(Counts::default(), |line| Counts {
+                passed: count_before(line, " passed"),
+                failed: count_before(line, " failed") + count_before(line, " error"),
+                skipped: 0,
+            })
     }
 }
 
 fn count_before(line: &str, label: &str) -> u64 {
-    let count = line.split(label).next().and_then(|text| text.rsplit(' ').next());
+    let count = line
+        .split(label)
+        .next()
+        .and_then(|text| text.rsplit(' ').next());
     count.and_then(|digits| digits.parse().ok()).unwrap_or(0)
 }
 
@@ -103,9 +125,17 @@ pub struct Row {
 impl Row {
     /// Returns the result of a group that could not run.
     pub fn failed(group: &str, reason: &dyn fmt::Display) -> Row {
-        let counts = Counts { failed: 1, ..Counts::default() };
+        let counts = Counts {
+            failed: 1,
+            ..Counts::default()
+        };
         let notes = vec![format!("{group}: {reason}")];
-        Row { group: group.into(), counts, notes, ..Row::default() }
+        Row {
+            group: group.into(),
+            counts,
+            notes,
+            ..Row::default()
+        }
     }
 }
 
@@ -129,8 +159,15 @@ impl Report {
     fn write_skipped_groups(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut by_tools: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for row in self.rows.iter().filter(|row| !row.missing_tools.is_empty()) {
-            let part = if row.counts.passed > 0 { " (in part)" } else { "" };
-            by_tools.entry(&row.missing_tools).or_default().push(format!("{}{part}", row.group));
+            let part = if row.counts.passed > 0 {
+                " (in part)"
+            } else {
+                ""
+            };
+            by_tools
+                .entry(&row.missing_tools)
+                .or_default()
+                .push(format!("{}{part}", row.group));
         }
         if by_tools.is_empty() {
             return Ok(());
@@ -150,15 +187,31 @@ impl Report {
 /// Writes the table, the notes, the skipped groups, and a last line that scripts can parse.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let width =
-            self.rows.iter().map(|row| row.group.len()).max().unwrap_or(0).max("group".len());
+        let width = self
+            .rows
+            .iter()
+            .map(|row| row.group.len())
+            .max()
+            .unwrap_or(0)
+            .max("group".len());
         writeln!(
             f,
             "{:width$}  {:>7}  {:>7}  {:>7}  {:>8}  {:>11}",
             "group", "passed", "failed", "skipped", "seconds", "CPU seconds"
         )?;
-        for Row { group, counts, time, cpu, .. } in &self.rows {
-            let Counts { passed, failed, skipped } = counts;
+        for Row {
+            group,
+            counts,
+            time,
+            cpu,
+            ..
+        } in &self.rows
+        {
+            let Counts {
+                passed,
+                failed,
+                skipped,
+            } = counts;
             writeln!(
                 f,
                 "{group:width$}  {passed:>7}  {failed:>7}  {skipped:>7}  {:>8.1}  {:>11.1}",
@@ -180,7 +233,11 @@ impl fmt::Display for Report {
             self.time.as_secs_f64(),
             cpu.as_secs_f64()
         )?;
-        write!(f, "{} passed, {} failed, {} skipped, ", sum.passed, sum.failed, sum.skipped)?;
+        write!(
+            f,
+            "{} passed, {} failed, {} skipped, ",
+            sum.passed, sum.failed, sum.skipped
+        )?;
         write!(f, "{retries} retried because a server did not start")
     }
 }
@@ -200,7 +257,14 @@ mod tests {
 
         let lines = lines.map(String::from);
         let counts = Counts::from_cargo(&lines);
-        assert_eq!(counts, Counts { passed: 15, failed: 2, skipped: 0 });
+        assert_eq!(
+            counts,
+            Counts {
+                passed: 15,
+                failed: 2,
+                skipped: 0
+            }
+        );
     }
 
     #[test]
@@ -208,8 +272,21 @@ mod tests {
         let counts = |line: &str| Counts::from_pytest(&["== FAILURES ==".into(), line.into()]);
 
         let mixed = "==== 2 failed, 12 passed, 3 skipped, 9 deselected, 1 error in 7.02s ====";
-        assert_eq!(counts(mixed), Counts { passed: 12, failed: 3, skipped: 0 });
-        assert_eq!(counts("== 1 passed in 0.01s =="), Counts { passed: 1, ..Counts::default() });
+        assert_eq!(
+            counts(mixed),
+            Counts {
+                passed: 12,
+                failed: 3,
+                skipped: 0
+            }
+        );
+        assert_eq!(
+            counts("== 1 passed in 0.01s =="),
+            Counts {
+                passed: 1,
+                ..Counts::default()
+            }
+        );
         assert_eq!(counts("Killed"), Counts::default());
     }
 
@@ -223,8 +300,14 @@ mod tests {
         let class = "[INFO] Tests run: 2, Failures: 0, Errors: 0, Skipped: 0, Time elapsed: 1 s";
         let module = "[ERROR] Tests run: 10, Failures: 1, Errors: 2, Skipped: 3";
         assert_eq!(counts(&format!("{class}\n{module}")), [4, 3, 3]);
-        assert_eq!(counts("# Subtest: a\n# tests 9\n# pass 6\n# fail 1\n# skipped 2"), [6, 1, 2]);
-        assert_eq!(counts("--- PASS: TestA\n    --- PASS: TestA/b\n--- FAIL: TestB"), [1, 1, 0]);
+        assert_eq!(
+            counts("# Subtest: a\n# tests 9\n# pass 6\n# fail 1\n# skipped 2"),
+            [6, 1, 2]
+        );
+        assert_eq!(
+            counts("--- PASS: TestA\n    --- PASS: TestA/b\n--- FAIL: TestB"),
+            [1, 1, 0]
+        );
         assert_eq!(counts("102 passed, 1 failed, 6 skipped"), [102, 1, 0]);
     }
 
@@ -236,10 +319,15 @@ mod tests {
             ..Row::default()
         };
 
-        let text = Report { rows: vec![row("a", 2), row("b", 5)], ..Report::default() }.to_string();
+        let text = Report {
+            rows: vec![row("a", 2), row("b", 5)],
+            ..Report::default()
+        }
+        .to_string();
 
         assert!(
-            text.lines().any(|line| line.starts_with("b ") && line.ends_with(" 5.0")),
+            text.lines()
+                .any(|line| line.starts_with("b ") && line.ends_with(" 5.0")),
             "{text}"
         );
         assert!(text.contains(", 7 s of CPU time"), "{text}");
@@ -249,14 +337,21 @@ mod tests {
     fn skipped_groups_are_listed_before_their_remedy() {
         let row = |group: &str, passed, tools: &str| Row {
             group: group.into(),
-            counts: Counts { passed, ..Counts::default() },
+            counts: Counts {
+                passed,
+                ..Counts::default()
+            },
             missing_tools: tools.into(),
             ..Row::default()
         };
         let rows = vec![row("a", 0, "Redis"), row("b", 3, "Redis"), row("c", 1, "")];
 
-        let text =
-            Report { rows, remedy: vec!["Run this.".into()], ..Report::default() }.to_string();
+        let text = Report {
+            rows,
+            remedy: vec!["Run this.".into()],
+            ..Report::default()
+        }
+        .to_string();
 
         assert!(
             text.contains("Skipped groups:\n  without Redis: a, b (in part)\nRun this.\n"),
@@ -266,10 +361,21 @@ mod tests {
 
     #[test]
     fn last_line_counts_results_and_retries() {
-        let counts = Counts { passed: 4, failed: 0, skipped: 3 };
-        let units = Row { group: "units".into(), counts, retries: 2, ..Row::default() };
-        let report =
-            Report { rows: vec![units, Row::failed("faults", &"left 7")], ..Report::default() };
+        let counts = Counts {
+            passed: 4,
+            failed: 0,
+            skipped: 3,
+        };
+        let units = Row {
+            group: "units".into(),
+            counts,
+            retries: 2,
+            ..Row::default()
+        };
+        let report = Report {
+            rows: vec![units, Row::failed("faults", &"left 7")],
+            ..Report::default()
+        };
 
         let text = report.to_string();
         assert_eq!(

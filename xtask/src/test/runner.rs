@@ -43,23 +43,45 @@ pub struct GroupRun<'a> {
 /// # Errors
 /// Fails if the temporary directory cannot be created.
 pub fn run(setup: &Setup<'_>, group: &Group) -> io::Result<Row> {
-    let temp_dir = tempfile::Builder::new().prefix("leasehold-test-").tempdir()?;
+    let temp_dir = tempfile::Builder::new()
+        .prefix("leasehold-test-")
+        .tempdir()?;
     let started = Instant::now();
     let cpu_before = processes::cpu_time();
     let missing_tools = tools::names(&setup.toolbox.missing_of(&group.needs.tools()));
-    let result = Row { group: group.name.clone(), missing_tools, ..Row::default() };
-    let mut run = GroupRun { setup, group, temp_dir: temp_dir.path(), result };
+    let result = Row {
+        group: group.name.clone(),
+        missing_tools,
+        ..Row::default()
+    };
+    let mut run = GroupRun {
+        setup,
+        group,
+        temp_dir: temp_dir.path(),
+        result,
+    };
     if let Err(error) = run.dispatch() {
         run.fail(&error.to_string());
     }
     run.report_leaks(processes::kill_leaked(temp_dir.path()));
-    Ok(Row { time: started.elapsed(), cpu: processes::cpu_time() - cpu_before, ..run.result })
+    Ok(Row {
+        time: started.elapsed(),
+        cpu: processes::cpu_time() - cpu_before,
+        ..run.result
+    })
 }
 
 impl GroupRun<'_> {
     fn dispatch(&mut self) -> io::Result<()> {
-        if !self.setup.toolbox.missing_of(&self.group.needs.all_tests).is_empty() {
-            self.result.output.push(format!("skipped without {}", self.result.missing_tools));
+        if !self
+            .setup
+            .toolbox
+            .missing_of(&self.group.needs.all_tests)
+            .is_empty()
+        {
+            self.result
+                .output
+                .push(format!("skipped without {}", self.result.missing_tools));
             self.skip_for_missing_tools(1);
             return Ok(());
         }
@@ -79,11 +101,18 @@ impl GroupRun<'_> {
             Kind::Install => install::check(root, temp_dir, &[install::WHEEL])?,
             Kind::Builds => {
                 let docs_checks = self.check_documents(docs::Blocks::WithCargo)?;
-                [docs_checks, install::check(root, temp_dir, &install::FROM_GIT)?].concat()
+                [
+                    docs_checks,
+                    install::check(root, temp_dir, &install::FROM_GIT)?,
+                ]
+                .concat()
             }
             Kind::Macos => {
                 let failure = (!cross::check_for_macos(root)?).then(|| "see above".to_owned());
-                vec![Check { name: "type-check for macOS".into(), failure }]
+                vec![Check {
+                    name: "type-check for macOS".into(),
+                    failure,
+                }]
             }
         };
         for Check { name, failure } in checks {
@@ -107,18 +136,28 @@ impl GroupRun<'_> {
     /// Runs one of the group's commands, and records its output.
     pub(super) fn execute(&mut self, command: &mut Command) -> io::Result<Outcome> {
         let outcome = self.execute_silently(command)?;
-        self.result.output.extend(outcome.stderr.iter().chain(&outcome.stdout).cloned());
+        self.result
+            .output
+            .extend(outcome.stderr.iter().chain(&outcome.stdout).cloned());
         Ok(outcome)
     }
 
     /// Runs one of the group's commands, and leaves its output to the caller.
     pub(super) fn execute_silently(&mut self, command: &mut Command) -> io::Result<Outcome> {
-        self.setup.toolbox.configure(command, &self.group.needs.tools())?;
-        command.env("TMPDIR", self.temp_dir).env_remove("LEASEHOLD_URL");
+        self.setup
+            .toolbox
+            .configure(command, &self.group.needs.tools())?;
+        command
+            .env("TMPDIR", self.temp_dir)
+            .env_remove("LEASEHOLD_URL");
 
         // Such a test may take very long without hanging, so it is named but not stopped.
         let may_be_slow = self.setup.long || self.group.lane(false) == Lane::Background;
-        let timeout = if may_be_slow { SLOW_COMMAND_TIMEOUT } else { COMMAND_TIMEOUT };
+        let timeout = if may_be_slow {
+            SLOW_COMMAND_TIMEOUT
+        } else {
+            COMMAND_TIMEOUT
+        };
         let mut watchdog = Watchdog::default();
         let mut hung = Vec::new();
         let watch = |lines: &[String]| {
@@ -127,7 +166,11 @@ impl GroupRun<'_> {
                 println!("{}: {message}", self.group.name);
                 hung.extend(Some(message).filter(|_| !may_be_slow));
             }
-            if hung.is_empty() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            if hung.is_empty() {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
         };
         let (outcome, leaked) = processes::run_watched(command, timeout, self.temp_dir, watch)?;
 
@@ -162,13 +205,17 @@ impl GroupRun<'_> {
         if count > 0 && is_ci() {
             self.result.counts.failed += count;
             let tools = self.result.missing_tools.clone();
-            return self.note(&format!("tests were skipped without {tools}, which fails in CI"));
+            return self.note(&format!(
+                "tests were skipped without {tools}, which fails in CI"
+            ));
         }
         self.result.counts.skipped += count;
     }
 
     pub(super) fn note(&mut self, text: &str) {
-        self.result.notes.push(format!("{}: {text}", self.group.name));
+        self.result
+            .notes
+            .push(format!("{}: {text}", self.group.name));
     }
 
     fn fail(&mut self, reason: &str) {
@@ -178,7 +225,9 @@ impl GroupRun<'_> {
 
     fn report_leaks(&mut self, leaked: Vec<LeakedProcess>) {
         for LeakedProcess { pid, command } in leaked {
-            self.fail(&format!("process {pid} was left running and had to be killed: {command}"));
+            self.fail(&format!(
+                "process {pid} was left running and had to be killed: {command}"
+            ));
         }
     }
 
@@ -186,7 +235,10 @@ impl GroupRun<'_> {
     /// parse its completion script.
     fn check_completions(&self) -> io::Result<Vec<Check>> {
         let scripts = [
-            ("completions bash", "bash -n <<<\"$text\" && grep -q 'complete ' <<<\"$text\""),
+            (
+                "completions bash",
+                "bash -n <<<\"$text\" && grep -q 'complete ' <<<\"$text\"",
+            ),
             ("completions fish", "grep -q 'complete ' <<<\"$text\""),
             ("completions zsh", "grep -q '#compdef' <<<\"$text\""),
             ("man", "grep -q '.TH leasehold' <<<\"$text\""),
@@ -196,7 +248,10 @@ impl GroupRun<'_> {
             bash.args(["-c", &format!("text=$(\"$0\" {args}) && {test}")]);
             let status = bash.arg(tree::debug_cli(self.setup.root)).status()?;
             let failure = (!status.success()).then(|| "printed nothing usable".to_owned());
-            Ok(Check { name: format!("leasehold {args}"), failure })
+            Ok(Check {
+                name: format!("leasehold {args}"),
+                failure,
+            })
         };
         scripts.into_iter().map(check).collect()
     }

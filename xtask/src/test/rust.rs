@@ -31,13 +31,21 @@ impl GroupRun<'_> {
     /// Runs the selected tests of every binary.
     pub(super) fn run_selection(&mut self, selection: &Selection) -> io::Result<()> {
         let setup = self.setup;
-        let slow = SLOW_SUITES.iter().filter(|_| !setup.long).copied().collect::<Vec<_>>();
+        let slow = SLOW_SUITES
+            .iter()
+            .filter(|_| !setup.long)
+            .copied()
+            .collect::<Vec<_>>();
         let mut is_empty = true;
         for binary in &setup.binaries {
             let is_selected =
                 |test: &&str| selection.selects(binary.target.as_deref(), test, &slow);
-            let tests: Vec<&str> =
-                binary.tests.iter().map(String::as_str).filter(is_selected).collect();
+            let tests: Vec<&str> = binary
+                .tests
+                .iter()
+                .map(String::as_str)
+                .filter(is_selected)
+                .collect();
             is_empty &= tests.is_empty();
 
             let lines = self.run_tests(binary, &tests, None)?;
@@ -54,10 +62,18 @@ impl GroupRun<'_> {
     /// Runs the examples in the API documentation.
     pub(super) fn run_doc_tests(&mut self) -> io::Result<()> {
         let mut command = processes::with_default_signals(&cargo());
-        command.args(["test", "--workspace", "--all-features", "--no-fail-fast", "--doc"]);
+        command.args([
+            "test",
+            "--workspace",
+            "--all-features",
+            "--no-fail-fast",
+            "--doc",
+        ]);
         command.env("RUST_TEST_THREADS", self.test_threads().to_string());
         let outcome = self.execute(command.current_dir(self.setup.root))?;
-        libtest::failures(&outcome.stdout).into_iter().for_each(|test| self.note(test));
+        libtest::failures(&outcome.stdout)
+            .into_iter()
+            .for_each(|test| self.note(test));
         self.record(&outcome, Counts::from_cargo(&outcome.stdout));
         Ok(())
     }
@@ -76,10 +92,13 @@ impl GroupRun<'_> {
         let outcome = self.execute_silently(self.command(binary)?.args(flag).args(tests))?;
         let lines = &outcome.stdout;
 
-        let (lacked_tool, failed): (Vec<&str>, Vec<&str>) =
-            libtest::failures(lines).into_iter().partition(|test| self.lacked_tool(lines, test));
+        let (lacked_tool, failed): (Vec<&str>, Vec<&str>) = libtest::failures(lines)
+            .into_iter()
+            .partition(|test| self.lacked_tool(lines, test));
         self.result.output.extend_from_slice(&outcome.stderr);
-        self.result.output.extend(libtest::show_as_skipped(lines, &lacked_tool));
+        self.result
+            .output
+            .extend(libtest::show_as_skipped(lines, &lacked_tool));
 
         // The harness cannot skip a test at run time. It has counted one that lacked a tool as
         // failed, and one that skipped itself as passed.
@@ -95,7 +114,9 @@ impl GroupRun<'_> {
 
         for test in failed {
             if let Some(tool) = libtest::missing_tool(lines, test) {
-                self.note(&format!("{test} uses {tool}: add it to xtask/src/test/needs.rs"));
+                self.note(&format!(
+                    "{test} uses {tool}: add it to xtask/src/test/needs.rs"
+                ));
             } else if libtest::is_startup_failure(lines, test) {
                 self.retry(binary, test, flag)?;
             } else {
@@ -124,7 +145,9 @@ impl GroupRun<'_> {
             self.result.counts.failed = self.result.counts.failed.saturating_sub(1);
         }
         let verdict = if passed { "passed" } else { "failed" };
-        self.note(&format!("{test} {verdict} on a retry, after its server did not start"));
+        self.note(&format!(
+            "{test} {verdict} on a retry, after its server did not start"
+        ));
         Ok(())
     }
 
@@ -146,13 +169,18 @@ impl GroupRun<'_> {
             command.envs(last_release::binaries(root)?);
         }
         if self.setup.long && self.group.name == "page" {
-            command.env("LEASEHOLD_SHIPPED_PROGRAM", crate::dist::build(root, env::consts::ARCH)?);
+            command.env(
+                "LEASEHOLD_SHIPPED_PROGRAM",
+                crate::dist::build(root, env::consts::ARCH)?,
+            );
         }
         if self.setup.long {
             command.env("LEASEHOLD_FAULT_RUNS", LONG_FAULT_RUNS);
             command.env("LEASEHOLD_CONTENTION_SECONDS", LONG_CONTENTION_SECONDS);
         } else {
-            let unset = SEED_VARIABLES.iter().filter(|seed| env::var_os(seed).is_none());
+            let unset = SEED_VARIABLES
+                .iter()
+                .filter(|seed| env::var_os(seed).is_none());
             command.envs(unset.map(|seed| (seed, "1")));
         }
         Ok(command)

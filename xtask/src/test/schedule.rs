@@ -25,7 +25,9 @@ pub fn run<J: Job, R: Send>(
 
     thread::scope(|scope| {
         loop {
-            let next = waiting.iter().position(|job| !(has_cpu_bound && job.is_cpu_bound()));
+            let next = waiting
+                .iter()
+                .position(|job| !(has_cpu_bound && job.is_cpu_bound()));
             if let Some(index) = next.filter(|_| running < limit) {
                 let job = waiting.remove(index);
                 running += 1;
@@ -90,10 +92,15 @@ mod tests {
         };
         let mut results = Vec::new();
 
-        run(&[1, 2, 3, 4, 5, 6], 2, work, |_, result| results.push(result.unwrap()));
+        run(&[1, 2, 3, 4, 5, 6], 2, work, |_, result| {
+            results.push(result.unwrap())
+        });
 
         results.sort_unstable();
-        assert_eq!((results, peak.into_inner()), (vec![10, 20, 30, 40, 50, 60], 2));
+        assert_eq!(
+            (results, peak.into_inner()),
+            (vec![10, 20, 30, 40, 50, 60], 2)
+        );
     }
 
     #[test]

@@ -19,32 +19,57 @@ impl GroupRun<'_> {
         // With a test among the targets, the dependencies get the same features as in the test
         // build.
         let mut build = cross::cargo(root, "zigbuild", cross::WINDOWS_TARGET)?;
-        must_run(build.args(cross::TEST_CRATES).args(["--bins", "--test", "windows"]))?;
+        must_run(
+            build
+                .args(cross::TEST_CRATES)
+                .args(["--bins", "--test", "windows"]),
+        )?;
         let out_dir = tree::target(root).join(cross::WINDOWS_TARGET).join("debug");
         build_shim(root, &out_dir)?;
         self.run_rust_under_wine(&out_dir)?;
 
         let mut pytest = self.pytest_command("clients/windows")?;
         pytest.env("LEASEHOLD_WINDOWS_PROGRAM", out_dir.join("leasehold.exe"));
-        self.run_pytest(pytest.env("LEASEHOLD_WINDOWS_CACHE", tree::target(root).join("windows")))
+        self.run_pytest(pytest.env(
+            "LEASEHOLD_WINDOWS_CACHE",
+            tree::target(root).join("windows"),
+        ))
     }
 
     fn run_rust_under_wine(&mut self, shim: &Path) -> io::Result<()> {
         let root = self.setup.root;
         let redis = RedisServer::start();
-        let wine = [("WINEPREFIX", self.temp_dir.join("wine")), ("WINEPATH", shim.to_path_buf())];
+        let wine = [
+            ("WINEPREFIX", self.temp_dir.join("wine")),
+            ("WINEPATH", shim.to_path_buf()),
+        ];
         let mut cargo = cross::cargo(root, "test", cross::WINDOWS_TARGET)?;
-        cargo.args(cross::TEST_CRATES).args(CARGO_TEST_ARGS.split(' '));
+        cargo
+            .args(cross::TEST_CRATES)
+            .args(CARGO_TEST_ARGS.split(' '));
         cargo.envs(wine).env("WINEDEBUG", "-all");
         cargo.env("CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER", "wine");
         cargo.env("LEASEHOLD_TEST_REDIS_URL", redis.url());
         // Wine's server outlives its last program by several seconds, so wait for it.
         let mut command = Command::new("sh");
-        command.args(["-c", r#""$@"; code=$?; wineserver --wait; exit $code"#, "sh"]);
-        command.arg(cargo.get_program()).args(cargo.get_args()).current_dir(root);
-        command.envs(cargo.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        command.args([
+            "-c",
+            r#""$@"; code=$?; wineserver --wait; exit $code"#,
+            "sh",
+        ]);
+        command
+            .arg(cargo.get_program())
+            .args(cargo.get_args())
+            .current_dir(root);
+        command.envs(
+            cargo
+                .get_envs()
+                .filter_map(|(name, value)| Some((name, value?))),
+        );
         let outcome = self.execute(&mut command)?;
-        libtest::failures(&outcome.stdout).into_iter().for_each(|test| self.note(test));
+        libtest::failures(&outcome.stdout)
+            .into_iter()
+            .for_each(|test| self.note(test));
         self.record(&outcome, Counts::from_cargo(&outcome.stdout));
         Ok(())
     }
@@ -55,5 +80,8 @@ fn build_shim(root: &Path, folder: &Path) -> io::Result<()> {
     let mut zig = Command::new(cross::zig_dir(root)?.join("zig"));
     zig.args(["cc", "-target", "x86_64-windows-gnu", "-shared", "-o"]);
     zig.arg(folder.join("bcryptprimitives.dll"));
-    must_run(zig.arg(root.join("xtask/src/test/bcryptprimitives.c")).arg("-ladvapi32"))
+    must_run(
+        zig.arg(root.join("xtask/src/test/bcryptprimitives.c"))
+            .arg("-ladvapi32"),
+    )
 }

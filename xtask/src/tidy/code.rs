@@ -18,8 +18,14 @@ const IMPURE_PATHS: &str = "std::net std::fs std::env std::process std::thread s
     std::time::Instant std::time::SystemTime";
 
 /// A statement with these keywords belongs in its own file if it has parameters or a condition.
-const SQL: [&str; 6] =
-    ["SELECT ", "INSERT INTO ", "INSERT OR ", "UPDATE OR ", "DELETE FROM ", "CREATE TABLE "];
+const SQL: [&str; 6] = [
+    "SELECT ",
+    "INSERT INTO ",
+    "INSERT OR ",
+    "UPDATE OR ",
+    "DELETE FROM ",
+    "CREATE TABLE ",
+];
 
 pub fn check(source: &Source) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -38,9 +44,16 @@ pub fn check(source: &Source) -> Vec<Violation> {
         );
     }
     for line in &source.tuple_lets {
-        report(*line, "a `let` with several values", "write one `let` for each");
+        report(
+            *line,
+            "a `let` with several values",
+            "write one `let` for each",
+        );
     }
-    for (line, name) in source.calls.iter().filter(|it| ["unwrap", "unwrap_err"].contains(&&*it.1))
+    for (line, name) in source
+        .calls
+        .iter()
+        .filter(|it| ["unwrap", "unwrap_err"].contains(&&*it.1))
     {
         report(
             *line,
@@ -51,14 +64,26 @@ pub fn check(source: &Source) -> Vec<Violation> {
     for (line, text) in source.strings.iter().filter(|_| is_in("")) {
         let has_input = text.contains('?') || text.contains(" WHERE ");
         if text.contains("redis.call(") || (has_input && SQL.iter().any(|it| text.contains(it))) {
-            report(*line, "SQL or Lua inside Rust", "move it to a file, and use `include_str!`");
+            report(
+                *line,
+                "SQL or Lua inside Rust",
+                "move it to a file, and use `include_str!`",
+            );
         }
         if (is_library || is_pure) && text.starts_with("../") {
-            report(*line, "a file outside this crate", "a package contains only its own files");
+            report(
+                *line,
+                "a file outside this crate",
+                "a package contains only its own files",
+            );
         }
     }
     for (line, name) in source.undocumented_futures.iter().filter(|_| is_library) {
-        report(*line, &format!("`{name}` lacks `# Cancel safety`"), "say what dropping it does");
+        report(
+            *line,
+            &format!("`{name}` lacks `# Cancel safety`"),
+            "say what dropping it does",
+        );
     }
     for (line, path) in &source.paths {
         if is_library && !is_in("leasehold/src/runtime/") && is_under(path, RUNTIME_ONLY_PATHS) {
@@ -69,7 +94,11 @@ pub fn check(source: &Source) -> Vec<Violation> {
             );
         }
         if is_pure && is_under(path, if is_core { "std" } else { IMPURE_PATHS }) {
-            report(*line, &format!("`{path}` in a pure crate"), "take the value as an argument");
+            report(
+                *line,
+                &format!("`{path}` in a pure crate"),
+                "take the value as an argument",
+            );
         }
     }
     for line in source.async_lines.iter().filter(|_| is_pure) {
@@ -86,7 +115,9 @@ pub fn soft_limit_note(Source { path, lines, .. }: &Source) -> Option<String> {
 }
 
 fn is_under(path: &str, prefixes: &str) -> bool {
-    let mut suffixes = prefixes.split(' ').filter_map(|prefix| path.strip_prefix(prefix));
+    let mut suffixes = prefixes
+        .split(' ')
+        .filter_map(|prefix| path.strip_prefix(prefix));
     suffixes.any(|rest| rest.is_empty() || rest.starts_with("::"))
 }
 
@@ -104,9 +135,15 @@ mod tests {
         for (name, text) in [
             ("leasehold", "fn a() { b().unwrap(); }"),
             ("leasehold", "fn a() { format!(\"{}\", b().unwrap()); }"),
-            ("leasehold", "const A: &str = \"SELECT 1 FROM a WHERE b = ?1\";"),
+            (
+                "leasehold",
+                "const A: &str = \"SELECT 1 FROM a WHERE b = ?1\";",
+            ),
             ("leasehold", "const A: &str = \"return redis.call('GET')\";"),
-            ("leasehold", "const A: &str = include_str!(\"../../../README.md\");"),
+            (
+                "leasehold",
+                "const A: &str = include_str!(\"../../../README.md\");",
+            ),
             ("leasehold", "impl A { pub async fn a() {} }"),
             ("leasehold", "use std::time::{Duration, Instant};"),
             ("leasehold", "fn a() { tokio::spawn(b); }"),
@@ -144,6 +181,9 @@ mod tests {
         ] {
             assert_eq!(count("leasehold/src/a.rs", text), 0, "{text}");
         }
-        assert_eq!(count("leasehold/src/runtime/a.rs", "use std::time::Instant;"), 0);
+        assert_eq!(
+            count("leasehold/src/runtime/a.rs", "use std::time::Instant;"),
+            0
+        );
     }
 }

@@ -30,17 +30,26 @@ type Module<'a> = (&'a str, Vec<&'a str>);
 type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, usize>>;
 
 pub fn check(sources: &[Source]) -> Vec<Violation> {
-    let modules: BTreeMap<Module, &Source> =
-        sources.iter().filter_map(|source| Some((module_of(&source.path)?, source))).collect();
+    let modules: BTreeMap<Module, &Source> = sources
+        .iter()
+        .filter_map(|source| Some((module_of(&source.path)?, source)))
+        .collect();
     let mut graph = Graph::new();
     for (current, source) in &modules {
         for (line, path) in &source.paths {
             if let Some(used) = resolve(&modules, current.clone(), path.split("::").collect(), 8) {
-                graph.entry(&source.path).or_default().entry(&used.path).or_insert(*line);
+                graph
+                    .entry(&source.path)
+                    .or_default()
+                    .entry(&used.path)
+                    .or_insert(*line);
             }
         }
     }
-    let reach: BTreeMap<_, _> = graph.keys().map(|&from| (from, reachable(&graph, from))).collect();
+    let reach: BTreeMap<_, _> = graph
+        .keys()
+        .map(|&from| (from, reachable(&graph, from)))
+        .collect();
     let mut violations = Vec::new();
     for (&from, used) in &graph {
         for (&to, &line) in used {
@@ -57,9 +66,16 @@ pub fn check(sources: &[Source]) -> Vec<Violation> {
 
 /// Returns the module of a file under `src/`: `engines/redis/mod.rs` is `engines::redis`.
 fn module_of(file: &str) -> Option<Module<'_>> {
-    let (root, path) = file.strip_suffix(".rs")?.split_at(file.find("/src/")? + "/src/".len());
+    let (root, path) = file
+        .strip_suffix(".rs")?
+        .split_at(file.find("/src/")? + "/src/".len());
     let is_root = matches!(path, "lib" | "main");
-    Some((root, path.split('/').filter(|name| !is_root && *name != "mod").collect()))
+    Some((
+        root,
+        path.split('/')
+            .filter(|name| !is_root && *name != "mod")
+            .collect(),
+    ))
 }
 
 fn dir_of(file: &str) -> &str {
@@ -89,7 +105,10 @@ fn resolve<'a>(
                 let Some((_, import)) = source.imports.iter().find(|it| it.0 == name) else {
                     return Some(source).filter(|_| index > 0);
                 };
-                let path = import.split("::").chain(path[index + 1..].iter().copied()).collect();
+                let path = import
+                    .split("::")
+                    .chain(path[index + 1..].iter().copied())
+                    .collect();
                 return resolve(modules, module, path, max_hops.checked_sub(1)?);
             }
         }
@@ -125,7 +144,9 @@ fn violated_rule(from: &str, to: &str) -> Option<&'static str> {
             Some("use the contract in `engine`, and let `client` choose the engine")
         }
         ([top, from, ..], [to_top, to, ..]) if top == to_top && from != to => {
-            let isolated = SIBLINGS.iter().any(|(folder, shared)| folder == top && shared != to);
+            let isolated = SIBLINGS
+                .iter()
+                .any(|(folder, shared)| folder == top && shared != to);
             isolated.then_some("siblings must not use each other: move the shared part below both")
         }
         _ => None,
@@ -140,12 +161,23 @@ mod tests {
     fn violating_files(name: &str, files: &[(&str, &str)]) -> Vec<String> {
         let root = format!("crates/{name}/src/");
         let file = |(path, text): &(&str, &str)| TextFile::new(format!("{root}{path}"), *text);
-        let sources: Vec<_> = files.iter().map(|it| Source::parse(&file(it)).unwrap()).collect();
-        check(&sources).iter().map(|it| it.path.replace(&root, "")).collect()
+        let sources: Vec<_> = files
+            .iter()
+            .map(|it| Source::parse(&file(it)).unwrap())
+            .collect();
+        check(&sources)
+            .iter()
+            .map(|it| it.path.replace(&root, ""))
+            .collect()
     }
 
     fn is_allowed(path: &str, text: &str) -> bool {
-        let others = ["client.rs", "engine.rs", "engines/mod.rs", "engines/record.rs"];
+        let others = [
+            "client.rs",
+            "engine.rs",
+            "engines/mod.rs",
+            "engines/record.rs",
+        ];
         let mut files = others.map(|path| (path, "")).to_vec();
         files.extend([
             ("lib.rs", "pub use client::Client;"),
@@ -158,7 +190,10 @@ mod tests {
     #[test]
     fn module_may_use_only_lower_layers() {
         assert!(is_allowed("driver.rs", "use crate::engine::Engine;"));
-        assert!(is_allowed("driver.rs", "#[cfg(test)] mod tests { use crate::Client; }"));
+        assert!(is_allowed(
+            "driver.rs",
+            "#[cfg(test)] mod tests { use crate::Client; }"
+        ));
         for text in [
             "use crate::{client::Client, engine::Engine};",
             "fn a(client: crate::Client) {}",
@@ -172,7 +207,10 @@ mod tests {
 
     #[test]
     fn engine_may_use_no_engine_but_record() {
-        assert!(is_allowed("engines/mysql.rs", "use super::record::RecordEngine;"));
+        assert!(is_allowed(
+            "engines/mysql.rs",
+            "use super::record::RecordEngine;"
+        ));
         assert!(!is_allowed("engines/mysql.rs", "use super::etcd::Session;"));
     }
 
@@ -180,7 +218,11 @@ mod tests {
     fn cycle_across_directories_is_reported() {
         let cycle = |file: &str, import: &str| {
             let root = format!("pub use {}::C;", file.replace('/', "::").replace(".rs", ""));
-            let files = [("a/mod.rs", "use b::B;"), ("a/b.rs", "use crate::C;"), (file, import)];
+            let files = [
+                ("a/mod.rs", "use b::B;"),
+                ("a/b.rs", "use crate::C;"),
+                (file, import),
+            ];
             violating_files("other", &[&files[..], &[("lib.rs", &root)]].concat())
         };
 

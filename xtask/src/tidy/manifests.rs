@@ -7,13 +7,27 @@ use crate::tree::TextFile;
 const RULES: [(&str, &[&str]); 7] = [
     ("crates/leasehold-core", &[]),
     ("crates/leasehold-wire", &["leasehold-core"]),
-    ("crates/leasehold", &["leasehold-core", "leasehold-wire", "*"]),
+    (
+        "crates/leasehold",
+        &["leasehold-core", "leasehold-wire", "*"],
+    ),
     ("crates/leasehold-cli", &["leasehold", "*"]),
     ("crates/leasehold-bench", &BENCH_DEPENDENCIES),
-    ("crates/leasehold-sim", &["leasehold", "leasehold-core", "leasehold-wire", "*"]),
+    (
+        "crates/leasehold-sim",
+        &["leasehold", "leasehold-core", "leasehold-wire", "*"],
+    ),
     (
         "xtask",
-        &["leasehold-testkit", "clap", "proc-macro2", "rustix", "serde_json", "syn", "tempfile"],
+        &[
+            "leasehold-testkit",
+            "clap",
+            "proc-macro2",
+            "rustix",
+            "serde_json",
+            "syn",
+            "tempfile",
+        ],
     ),
 ];
 
@@ -62,7 +76,9 @@ fn dependencies(manifest: &str) -> Vec<(usize, &str)> {
     for (number, line) in (1..).zip(manifest.lines().map(str::trim)) {
         if let Some(header) = line.strip_prefix('[') {
             section = header.trim_end_matches(']');
-            let own_section = section.rsplit_once('.').filter(|(kind, _)| is_shipped(kind));
+            let own_section = section
+                .rsplit_once('.')
+                .filter(|(kind, _)| is_shipped(kind));
             found.extend(own_section.map(|(_, name)| (number, name)));
         } else if is_shipped(section) && !line.starts_with('#') && line.contains('=') {
             let mut words = line.split(|c: char| !c.is_alphanumeric() && !matches!(c, '-' | '_'));
@@ -128,8 +144,11 @@ mod tests {
     #[test]
     fn table_and_platform_dependencies_are_checked() {
         assert_eq!(
-            lint("crates/leasehold-wire/Cargo.toml", "[dependencies.redis]\nversion = \"1\"\n")
-                .len(),
+            lint(
+                "crates/leasehold-wire/Cargo.toml",
+                "[dependencies.redis]\nversion = \"1\"\n"
+            )
+            .len(),
             1
         );
         assert_eq!(

@@ -24,13 +24,22 @@ pub struct Violation {
 
 impl Violation {
     fn new(path: &str, line: usize, text: impl Into<String>, fix: impl Into<String>) -> Violation {
-        Violation { path: path.into(), line, message: text.into(), fix: fix.into() }
+        Violation {
+            path: path.into(),
+            line,
+            message: text.into(),
+            fix: fix.into(),
+        }
     }
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}: {}; {}", self.path, self.line, self.message, self.fix)
+        write!(
+            f,
+            "{}:{}: {}; {}",
+            self.path, self.line, self.message, self.fix
+        )
     }
 }
 
@@ -73,7 +82,10 @@ fn check_files(files: &[TextFile]) -> Findings {
     violations.extend(names::check(&sources));
     violations.sort();
     violations.dedup();
-    Findings { violations, notes: sources.iter().filter_map(code::soft_limit_note).collect() }
+    Findings {
+        violations,
+        notes: sources.iter().filter_map(code::soft_limit_note).collect(),
+    }
 }
 
 /// Prints the findings. Returns true if there are no violations.
@@ -88,7 +100,11 @@ pub fn run(root: &Path) -> std::io::Result<bool> {
     for violation in &findings.violations {
         println!("{violation}");
     }
-    println!("tidy: {} violations, {} notes", findings.violations.len(), findings.notes.len());
+    println!(
+        "tidy: {} violations, {} notes",
+        findings.violations.len(),
+        findings.notes.len()
+    );
     Ok(findings.violations.is_empty())
 }
 
@@ -100,14 +116,20 @@ mod tests {
     fn repository_has_no_violations() {
         let findings = check(&tree::root()).unwrap();
 
-        let list: Vec<String> = findings.violations.iter().map(Violation::to_string).collect();
+        let list: Vec<String> = findings
+            .violations
+            .iter()
+            .map(Violation::to_string)
+            .collect();
         assert!(list.is_empty(), "\n{}", list.join("\n"));
     }
 
     #[test]
     fn violation_names_its_line_and_fix() {
-        let file =
-            TextFile::new("crates/leasehold/src/x.rs", "//! A module.\nfn a() { b().unwrap(); }\n");
+        let file = TextFile::new(
+            "crates/leasehold/src/x.rs",
+            "//! A module.\nfn a() { b().unwrap(); }\n",
+        );
 
         let findings = check_files(&[file]);
         let text = findings.violations[0].to_string();

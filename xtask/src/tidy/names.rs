@@ -25,7 +25,9 @@ pub fn check(sources: &[Source]) -> Vec<Violation> {
     let types: Vec<TypeDecl> = sources.iter().flat_map(top_level_types).collect();
     let mut violations = Vec::new();
     for (index, later) in types.iter().enumerate() {
-        let earlier = types[..index].iter().find(|earlier| is_clash(earlier, later));
+        let earlier = types[..index]
+            .iter()
+            .find(|earlier| is_clash(earlier, later));
         violations.extend(earlier.map(|earlier| {
             let message = format!("`{}` is also a type of {}", later.name, earlier.path);
             Violation::new(later.path, later.line, message, "rename one")
@@ -35,14 +37,20 @@ pub fn check(sources: &[Source]) -> Vec<Violation> {
 }
 
 fn top_level_types(source: &Source) -> impl Iterator<Item = TypeDecl<'_>> {
-    source.types.iter().map(|(line, name)| TypeDecl { name, path: &source.path, line: *line })
+    source.types.iter().map(|(line, name)| TypeDecl {
+        name,
+        path: &source.path,
+        line: *line,
+    })
 }
 
 /// Returns true if a reader could confuse the two types. Two types with one name in one file are
 /// `cfg` alternatives, or they would not compile.
 fn is_clash(one: &TypeDecl, other: &TypeDecl) -> bool {
     let exempt = one.path == other.path
-        || [one, other].iter().any(|it| it.path.starts_with(BLOCKING_DIR))
+        || [one, other]
+            .iter()
+            .any(|it| it.path.starts_with(BLOCKING_DIR))
         || PLATFORM_DIRS
             .iter()
             .any(|folder| [one, other].iter().all(|it| it.path.starts_with(folder)));
@@ -62,9 +70,14 @@ fn scope_of(path: &str) -> &str {
         let end = path.strip_prefix(folder)?.find('/')?;
         Some(&path[..=folder.len() + end])
     };
-    let engine_file = path.strip_prefix(ENGINES_DIR).filter(|file| *file != "mod.rs").map(|_| path);
+    let engine_file = path
+        .strip_prefix(ENGINES_DIR)
+        .filter(|file| *file != "mod.rs")
+        .map(|_| path);
     let crate_dir = || path.split_inclusive("src/").next().unwrap_or(path);
-    subdir_of(ENGINES_DIR).or(engine_file).unwrap_or_else(crate_dir)
+    subdir_of(ENGINES_DIR)
+        .or(engine_file)
+        .unwrap_or_else(crate_dir)
 }
 
 #[cfg(test)]
@@ -80,7 +93,11 @@ mod tests {
     }
 
     fn is_caught(one: &str, other: &str) -> bool {
-        !lint((one, "struct Queue {}"), (other, "pub(super) enum Queue {}")).is_empty()
+        !lint(
+            (one, "struct Queue {}"),
+            (other, "pub(super) enum Queue {}"),
+        )
+        .is_empty()
     }
 
     #[test]
@@ -88,7 +105,10 @@ mod tests {
         let other = "//! A.\n\npub(crate) type Queue<T> = Vec<T>;\n";
 
         assert_eq!(
-            lint(("crates/a/src/x.rs", "pub struct Queue;"), ("crates/a/src/y/z.rs", other)),
+            lint(
+                ("crates/a/src/x.rs", "pub struct Queue;"),
+                ("crates/a/src/y/z.rs", other)
+            ),
             ["crates/a/src/y/z.rs:3: `Queue` is also a type of crates/a/src/x.rs; rename one"]
         );
         assert!(!is_caught("crates/a/src/x.rs", "crates/b/src/x.rs"));
@@ -103,7 +123,11 @@ mod tests {
             "impl A for B {\n    type Queue = C;\n}\n",
         ] {
             let one = ("crates/a/src/x.rs", "struct Queue;");
-            assert_eq!(lint(one, ("crates/a/src/y.rs", text)), Vec::<String>::new(), "{text}");
+            assert_eq!(
+                lint(one, ("crates/a/src/y.rs", text)),
+                Vec::<String>::new(),
+                "{text}"
+            );
         }
     }
 
@@ -111,11 +135,23 @@ mod tests {
     fn platform_and_blocking_types_are_exempt() {
         let alternatives = "#[cfg(unix)]\nstruct Queue;\n#[cfg(windows)]\nstruct Queue;\n";
 
-        assert!(lint(("crates/a/src/x.rs", alternatives), ("crates/a/src/y.rs", "")).is_empty());
-        assert!(!is_caught(&format!("{BLOCKING_DIR}/kinds.rs"), "crates/leasehold/src/client.rs"));
+        assert!(
+            lint(
+                ("crates/a/src/x.rs", alternatives),
+                ("crates/a/src/y.rs", "")
+            )
+            .is_empty()
+        );
+        assert!(!is_caught(
+            &format!("{BLOCKING_DIR}/kinds.rs"),
+            "crates/leasehold/src/client.rs"
+        ));
         let system = |name: &str| format!("crates/leasehold/src/runtime/{name}.rs");
         assert!(!is_caught(&system("linux"), &system("other")));
-        assert!(is_caught(&system("linux"), "crates/leasehold/src/client.rs"));
+        assert!(is_caught(
+            &system("linux"),
+            "crates/leasehold/src/client.rs"
+        ));
     }
 
     #[test]
@@ -129,10 +165,19 @@ mod tests {
         ] {
             assert!(!is_caught(&engine(one), &engine(other)), "{one} {other}");
         }
-        assert!(is_caught(&engine("sqlite/rows.rs"), &engine("sqlite/wake.rs")));
+        assert!(is_caught(
+            &engine("sqlite/rows.rs"),
+            &engine("sqlite/wake.rs")
+        ));
         for engine in [engine("memory.rs"), engine("mysql/mod.rs")] {
-            assert!(is_caught("crates/leasehold/src/engine/mod.rs", &engine), "{engine}");
-            assert!(is_caught("crates/leasehold/src/engines/mod.rs", &engine), "{engine}");
+            assert!(
+                is_caught("crates/leasehold/src/engine/mod.rs", &engine),
+                "{engine}"
+            );
+            assert!(
+                is_caught("crates/leasehold/src/engines/mod.rs", &engine),
+                "{engine}"
+            );
         }
     }
 }

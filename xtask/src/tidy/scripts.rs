@@ -14,12 +14,19 @@ const FRAGMENT_MARKERS: [&str; 4] = ["fragment", "half", "put in front", "put be
 
 pub fn check(file: &TextFile) -> Vec<Violation> {
     let header = parse_header(&file.text);
-    let mentions = |words: &[&str]| words.iter().any(|word| header.to_lowercase().contains(word));
+    let mentions = |words: &[&str]| {
+        words
+            .iter()
+            .any(|word| header.to_lowercase().contains(word))
+    };
     let headings: &[&[&str]] = match file.path.rsplit('.').next() {
         Some("lua") if mentions(&FRAGMENT_MARKERS) => &[],
         Some("lua") => &LUA_HEADER,
         Some("sql")
-            if file.text.lines().any(|line| !line.starts_with("--") && line.contains('?')) =>
+            if file
+                .text
+                .lines()
+                .any(|line| !line.starts_with("--") && line.contains('?')) =>
         {
             &SQL_HEADER
         }
@@ -30,7 +37,10 @@ pub fn check(file: &TextFile) -> Vec<Violation> {
     let mut report =
         |message: &str, fix: &str| violations.push(Violation::new(&file.path, 1, message, fix));
     if header.trim().is_empty() {
-        report("no header", "begin with a one-sentence comment on what it does");
+        report(
+            "no header",
+            "begin with a one-sentence comment on what it does",
+        );
     }
     for heading in headings.iter().filter(|words| !mentions(words)) {
         let message = format!("the header lacks `{}`", heading[0]);
@@ -41,8 +51,13 @@ pub fn check(file: &TextFile) -> Vec<Violation> {
 
 /// Returns the comment at the start of the file, after any `#!` line and empty lines.
 fn parse_header(text: &str) -> String {
-    let lines = text.lines().skip_while(|line| line.starts_with("#!") || line.trim().is_empty());
-    lines.map_while(|line| line.strip_prefix("--")).collect::<Vec<_>>().join("\n")
+    let lines = text
+        .lines()
+        .skip_while(|line| line.starts_with("#!") || line.trim().is_empty());
+    lines
+        .map_while(|line| line.strip_prefix("--"))
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 #[cfg(test)]
@@ -52,15 +67,26 @@ mod tests {
     const VALID: &str = "#!lua\n-- Releases a hold.\n-- KEYS: 1 the record\n-- ARGV: 1 the claim\n-- Returns: 1 or 0\n-- Complexity: O(1)\nreturn 1\n";
 
     fn lint(path: &str, text: &str) -> Vec<String> {
-        check(&TextFile::new(path, text)).into_iter().map(|violation| violation.message).collect()
+        check(&TextFile::new(path, text))
+            .into_iter()
+            .map(|violation| violation.message)
+            .collect()
     }
 
     #[test]
     fn lua_header_needs_every_heading() {
         assert!(lint("a.lua", VALID).is_empty());
         for heading in LUA_HEADER {
-            let says = |line: &&str| heading.iter().any(|word| line.to_lowercase().contains(word));
-            let without = VALID.lines().filter(|line| !says(line)).collect::<Vec<_>>().join("\n");
+            let says = |line: &&str| {
+                heading
+                    .iter()
+                    .any(|word| line.to_lowercase().contains(word))
+            };
+            let without = VALID
+                .lines()
+                .filter(|line| !says(line))
+                .collect::<Vec<_>>()
+                .join("\n");
             assert_eq!(lint("a.lua", &without).len(), 1, "{heading:?}");
         }
         assert_eq!(lint("a.lua", "return 1\n").len(), 5);
@@ -74,7 +100,11 @@ mod tests {
     #[test]
     fn lua_fragment_needs_no_headings() {
         assert!(
-            lint("a.lua", "\n-- claim.lua, its second half: the decision.\nlocal x\n").is_empty()
+            lint(
+                "a.lua",
+                "\n-- claim.lua, its second half: the decision.\nlocal x\n"
+            )
+            .is_empty()
         );
         assert_eq!(lint("a.lua", "\n-- The decision.\nlocal x\n").len(), 4);
     }
@@ -82,10 +112,17 @@ mod tests {
     #[test]
     fn sql_header_needs_purpose_and_parameters() {
         assert!(
-            lint("a.sql", "-- Ends a hold.\n-- Params: ?1 the claim\nDELETE FROM a;\n").is_empty()
+            lint(
+                "a.sql",
+                "-- Ends a hold.\n-- Params: ?1 the claim\nDELETE FROM a;\n"
+            )
+            .is_empty()
         );
         assert_eq!(lint("a.sql", "DELETE FROM a WHERE b = ?1;\n").len(), 2);
-        assert_eq!(lint("a.sql", "-- Ends a hold.\nDELETE FROM a WHERE b = ?1;\n").len(), 1);
+        assert_eq!(
+            lint("a.sql", "-- Ends a hold.\nDELETE FROM a WHERE b = ?1;\n").len(),
+            1
+        );
         assert!(lint("a.sql", "-- Ends all holds.\nDELETE FROM a;\n").is_empty());
         assert!(lint("a.rs", "fn a() {}").is_empty());
     }

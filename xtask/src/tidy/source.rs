@@ -42,7 +42,11 @@ impl Source {
     /// Returns the first syntax error.
     pub fn parse(file: &TextFile) -> syn::Result<Source> {
         let path = file.path.clone();
-        let mut source = Source { in_test: is_test_file(&path), path, ..Source::default() };
+        let mut source = Source {
+            in_test: is_test_file(&path),
+            path,
+            ..Source::default()
+        };
         source.visit_file(&syn::parse_file(&file.text)?);
 
         let is_code = |line: &str| !line.is_empty() && !line.starts_with("//");
@@ -63,7 +67,9 @@ impl Source {
             UseTree::Rename(it) => (Some(it.rename.to_string()), it.ident.to_string()),
             UseTree::Glob(_) => (None, "*".to_owned()),
         };
-        let path = format!("{prefix}{last}").trim_end_matches("::self").to_owned();
+        let path = format!("{prefix}{last}")
+            .trim_end_matches("::self")
+            .to_owned();
         let name = name.unwrap_or_else(|| path.rsplit("::").next().unwrap_or_default().to_owned());
         self.imports.push((name, path.clone()));
         self.paths.push((line_of(tree), path));
@@ -71,9 +77,12 @@ impl Source {
 
     fn check_fn(&mut self, attributes: &[Attribute], vis: &syn::Visibility, sig: &syn::Signature) {
         let is_public = matches!(vis, syn::Visibility::Public(_));
-        let is_documented = attributes.iter().any(|it| doc_contains(it, "# Cancel safety"));
+        let is_documented = attributes
+            .iter()
+            .any(|it| doc_contains(it, "# Cancel safety"));
         if is_public && sig.asyncness.is_some() && !is_documented && !self.in_test {
-            self.undocumented_futures.push((line_of(&sig.ident), sig.ident.to_string()));
+            self.undocumented_futures
+                .push((line_of(&sig.ident), sig.ident.to_string()));
         }
     }
 }
@@ -97,7 +106,8 @@ impl Visit<'_> for Source {
             self.test_lines.push(line_of(item)..=item.span().end().line);
         }
         let name = name.filter(|_| self.depth == 0 && !self.in_test);
-        self.types.extend(name.map(|name| (line_of(name), name.to_string())));
+        self.types
+            .extend(name.map(|name| (line_of(name), name.to_string())));
         self.depth += 1;
         visit::visit_item(self, item);
         self.depth -= 1;
@@ -124,8 +134,12 @@ impl Visit<'_> for Source {
     }
 
     fn visit_signature(&mut self, sig: &syn::Signature) {
-        self.async_lines
-            .extend(sig.asyncness.iter().filter(|_| !self.in_test).map(|_| line_of(&sig.ident)));
+        self.async_lines.extend(
+            sig.asyncness
+                .iter()
+                .filter(|_| !self.in_test)
+                .map(|_| line_of(&sig.ident)),
+        );
         visit::visit_signature(self, sig);
     }
 
@@ -144,8 +158,13 @@ impl Visit<'_> for Source {
         match expr {
             _ if self.in_test => {}
             Expr::Async(it) => self.async_lines.push(line_of(&it.async_token)),
-            Expr::MethodCall(it) => self.calls.push((line_of(&it.method), it.method.to_string())),
-            Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(text), .. }) => {
+            Expr::MethodCall(it) => self
+                .calls
+                .push((line_of(&it.method), it.method.to_string())),
+            Expr::Lit(syn::ExprLit {
+                lit: syn::Lit::Str(text),
+                ..
+            }) => {
                 self.strings.push((line_of(text), text.value()));
             }
             _ => {}
@@ -155,8 +174,13 @@ impl Visit<'_> for Source {
 
     fn visit_path(&mut self, path: &syn::Path) {
         if path.segments.len() > 1 && !self.in_test {
-            let names: Vec<String> = path.segments.iter().map(|it| it.ident.to_string()).collect();
-            self.paths.push((line_of(&path.segments[0].ident), names.join("::")));
+            let names: Vec<String> = path
+                .segments
+                .iter()
+                .map(|it| it.ident.to_string())
+                .collect();
+            self.paths
+                .push((line_of(&path.segments[0].ident), names.join("::")));
         }
         visit::visit_path(self, path);
     }
@@ -164,7 +188,10 @@ impl Visit<'_> for Source {
     /// Visits the arguments of macros that take expressions, such as `format!`.
     fn visit_macro(&mut self, call: &syn::Macro) {
         let arguments = call.parse_body_with(Punctuated::<Expr, Token![,]>::parse_terminated);
-        arguments.iter().flatten().for_each(|argument| self.visit_expr(argument));
+        arguments
+            .iter()
+            .flatten()
+            .for_each(|argument| self.visit_expr(argument));
         self.visit_path(&call.path);
     }
 
@@ -175,8 +202,16 @@ impl Visit<'_> for Source {
 
 /// Returns true for tests, their fixtures, and the conformance suites, which are shipped tests.
 pub fn is_test_file(path: &str) -> bool {
-    let names = ["tests", "benches", "examples", "conformance", "tests.rs", "conformance.rs"];
-    path.split('/').any(|part| names.contains(&part) || part == "leasehold-testkit")
+    let names = [
+        "tests",
+        "benches",
+        "examples",
+        "conformance",
+        "tests.rs",
+        "conformance.rs",
+    ];
+    path.split('/')
+        .any(|part| names.contains(&part) || part == "leasehold-testkit")
 }
 
 fn line_of(node: &impl Spanned) -> usize {
@@ -184,7 +219,10 @@ fn line_of(node: &impl Spanned) -> usize {
 }
 
 fn is_cfg_test(attribute: &Attribute) -> bool {
-    let condition = attribute.meta.require_list().map(|list| list.tokens.to_string());
+    let condition = attribute
+        .meta
+        .require_list()
+        .map(|list| list.tokens.to_string());
     let is_test = |it: String| it == "test" || it.replace(' ', "").starts_with("all(test,");
     attribute.path().is_ident("cfg") && condition.is_ok_and(is_test)
 }

@@ -42,13 +42,17 @@ impl Apt {
     /// Fails if `apt-get` does.
     pub fn install(&self, packages: &[&str]) -> io::Result<()> {
         let mut command = self.command();
-        command.args(["-qq", "install", "--yes", "--no-install-recommends"]).args(packages);
+        command
+            .args(["-qq", "install", "--yes", "--no-install-recommends"])
+            .args(packages);
 
         let status = command.status()?;
         if status.success() {
             return Ok(());
         }
-        Err(io::Error::other(format!("apt-get install failed ({status})")))
+        Err(io::Error::other(format!(
+            "apt-get install failed ({status})"
+        )))
     }
 
     fn command(&self) -> Command {
@@ -57,7 +61,9 @@ impl Apt {
             command.arg("env");
         }
         command.args(["DEBIAN_FRONTEND=noninteractive", "apt-get"]);
-        command.args(["-o", "DPkg::Lock::Timeout=120"]).stdin(Stdio::null());
+        command
+            .args(["-o", "DPkg::Lock::Timeout=120"])
+            .stdin(Stdio::null());
         command
     }
 }
@@ -68,7 +74,12 @@ pub fn is_present() -> bool {
 }
 
 fn may_use_sudo(may_prompt: bool) -> bool {
-    let sudo = |argument| Command::new("sudo").args(["-n", argument]).env("LC_ALL", "C").output();
+    let sudo = |argument| {
+        Command::new("sudo")
+            .args(["-n", argument])
+            .env("LC_ALL", "C")
+            .output()
+    };
     if sudo("true").is_ok_and(|output| output.status.success()) {
         return true;
     }
@@ -83,15 +94,31 @@ fn may_use_sudo(may_prompt: bool) -> bool {
 /// Returns what `apt-get` says it would do, or `None` if it cannot install `packages`.
 fn dry_run(packages: &[&str]) -> Option<String> {
     let mut command = Command::new("apt-get");
-    command.args(["install", "--print-uris", "--yes", "--no-install-recommends"]).args(packages);
+    command
+        .args([
+            "install",
+            "--print-uris",
+            "--yes",
+            "--no-install-recommends",
+        ])
+        .args(packages);
 
-    let output = command.env("LC_ALL", "C").stdin(Stdio::null()).output().ok()?;
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    let output = command
+        .env("LC_ALL", "C")
+        .stdin(Stdio::null())
+        .output()
+        .ok()?;
+    output
+        .status
+        .success()
+        .then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 fn size_lines(dry_run: &str) -> Vec<String> {
     let marks = ["newly installed", "Need to get", "After this operation"];
-    let lines = dry_run.lines().filter(|line| marks.iter().any(|mark| line.contains(mark)));
+    let lines = dry_run
+        .lines()
+        .filter(|line| marks.iter().any(|mark| line.contains(mark)));
     lines.map(String::from).collect()
 }
 

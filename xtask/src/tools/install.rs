@@ -57,14 +57,19 @@ impl Plan {
         let will_exist = |tool: &Tool| !missing.contains(tool) || from_apt.contains(tool);
         let can_download = |tool: &Tool| {
             let recipe = recipe(*tool);
-            let Origin::Download(download) = recipe.origin else { return false };
+            let Origin::Download(download) = recipe.origin else {
+                return false;
+            };
             download.package.exists_for_host()
                 && will_exist(&download.package.installer())
                 && recipe.requires.iter().all(will_exist)
         };
         let downloads = missing.iter().copied().filter(can_download).collect();
 
-        Plan { from_apt, downloads }
+        Plan {
+            from_apt,
+            downloads,
+        }
     }
 
     fn is_empty(&self) -> bool {
@@ -99,7 +104,9 @@ impl Plan {
         }
 
         for recipe in self.downloads.iter().copied().map(recipe) {
-            let Origin::Download(download) = recipe.origin else { continue };
+            let Origin::Download(download) = recipe.origin else {
+                continue;
+            };
             println!("downloading {}", recipe.name);
             if let Err(error) = download.package.download(root) {
                 println!("{} cannot be downloaded: {error}", recipe.name);
@@ -113,7 +120,9 @@ fn is_confirmed() -> bool {
     let _ = io::stdout().flush();
 
     let mut answer = String::new();
-    let is_answered = io::stdin().read_line(&mut answer).is_ok_and(|length| length > 0);
+    let is_answered = io::stdin()
+        .read_line(&mut answer)
+        .is_ok_and(|length| length > 0);
     is_answered && is_yes(&answer)
 }
 
@@ -141,7 +150,13 @@ mod tests {
 
         let plan = Plan::new(&missing, |_| false);
 
-        assert_eq!(plan, Plan { from_apt: [].into(), downloads: [Tool::Minio].into() });
+        assert_eq!(
+            plan,
+            Plan {
+                from_apt: [].into(),
+                downloads: [Tool::Minio].into()
+            }
+        );
     }
 
     #[test]

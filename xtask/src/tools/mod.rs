@@ -45,13 +45,17 @@ impl Toolbox {
             match recipe(tool).origin {
                 Origin::Download(download) if download.package.is_downloaded(root) => {
                     let program = download.package.program(root);
-                    toolbox.downloaded.extend(program.map(|program| (tool, program)));
+                    toolbox
+                        .downloaded
+                        .extend(program.map(|program| (tool, program)));
                 }
                 _ if is_on_machine(tool) => {}
                 Origin::Download(download) => {
                     let installer = download.package.installer();
                     toolbox.missing.insert(tool);
-                    toolbox.missing.extend(Some(installer).filter(|it| !is_on_machine(*it)));
+                    toolbox
+                        .missing
+                        .extend(Some(installer).filter(|it| !is_on_machine(*it)));
                 }
                 _ => drop(toolbox.missing.insert(tool)),
             }
@@ -70,11 +74,20 @@ impl Toolbox {
     /// Fails if a path cannot be a part of `PATH`.
     pub fn configure(&self, command: &mut Command, tools: &[Tool]) -> io::Result<()> {
         let tools = with_requirements(tools.iter().copied());
-        let usable = tools.iter().filter(|tool| self.missing_of(&[**tool]).is_empty());
-        command.env(AVAILABLE_ENV, usable.map(|tool| tool.id()).collect::<Vec<_>>().join(","));
+        let usable = tools
+            .iter()
+            .filter(|tool| self.missing_of(&[**tool]).is_empty());
+        command.env(
+            AVAILABLE_ENV,
+            usable.map(|tool| tool.id()).collect::<Vec<_>>().join(","),
+        );
 
         let mut folders = Vec::new();
-        for (tool, program) in self.downloaded.iter().filter(|(tool, _)| tools.contains(tool)) {
+        for (tool, program) in self
+            .downloaded
+            .iter()
+            .filter(|(tool, _)| tools.contains(tool))
+        {
             match recipe(*tool).variable {
                 Some(variable) => drop(command.env(variable, program)),
                 None => folders.extend(program.parent().map(Path::to_path_buf)),
@@ -107,7 +120,11 @@ impl Toolbox {
         }
 
         let packages = install::apt_packages(&self.missing).join(" ");
-        let sudo = if rustix::process::geteuid().is_root() { "" } else { "sudo " };
+        let sudo = if rustix::process::geteuid().is_root() {
+            ""
+        } else {
+            "sudo "
+        };
         let install = format!("{sudo}apt-get install --no-install-recommends {packages}");
         lines.push(if packages.is_empty() {
             format!("Then run: {command}")
@@ -122,7 +139,11 @@ impl Toolbox {
 
 /// Returns the names of `tools`, for a message.
 pub fn names(tools: &BTreeSet<Tool>) -> String {
-    tools.iter().map(|tool| recipe(*tool).name).collect::<Vec<_>>().join(", ")
+    tools
+        .iter()
+        .map(|tool| recipe(*tool).name)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Returns `tools` with all that they require.
@@ -136,10 +157,18 @@ pub fn with_requirements(tools: impl IntoIterator<Item = Tool>) -> BTreeSet<Tool
 }
 
 fn is_on_machine(tool: Tool) -> bool {
-    let Some(probe) = recipe(tool).probe else { return false };
+    let Some(probe) = recipe(tool).probe else {
+        return false;
+    };
     let mut shell = Command::new("sh");
-    shell.args(["-c", probe]).env("PATH", env::join_paths(search_path(None)).unwrap_or_default());
-    shell.stdin(Stdio::null()).output().is_ok_and(|output| output.status.success())
+    shell.args(["-c", probe]).env(
+        "PATH",
+        env::join_paths(search_path(None)).unwrap_or_default(),
+    );
+    shell
+        .stdin(Stdio::null())
+        .output()
+        .is_ok_and(|output| output.status.success())
 }
 
 /// Returns the directories of `path` or else of our own `PATH`, and that of Debian's servers.
@@ -159,10 +188,15 @@ mod tests {
 
     #[test]
     fn tool_is_unusable_without_its_requirements() {
-        let toolbox = Toolbox { missing: [Tool::Curl].into(), ..Toolbox::default() };
+        let toolbox = Toolbox {
+            missing: [Tool::Curl].into(),
+            ..Toolbox::default()
+        };
         let mut command = Command::new("true");
 
-        toolbox.configure(&mut command, &[Tool::Redis, Tool::Kubernetes]).unwrap();
+        toolbox
+            .configure(&mut command, &[Tool::Redis, Tool::Kubernetes])
+            .unwrap();
 
         assert_eq!(toolbox.missing_of(&[Tool::Kubernetes]), [Tool::Curl].into());
         assert_eq!(variable(&command, AVAILABLE_ENV).unwrap(), "Redis,Openssl");
@@ -170,30 +204,47 @@ mod tests {
 
     #[test]
     fn command_gets_only_the_downloads_that_it_asks_for() {
-        let downloaded = [(Tool::Minio, "/m/bin/minio".into()), (Tool::Redis8, "/r/redis".into())];
-        let toolbox = Toolbox { downloaded: downloaded.into(), ..Toolbox::default() };
+        let downloaded = [
+            (Tool::Minio, "/m/bin/minio".into()),
+            (Tool::Redis8, "/r/redis".into()),
+        ];
+        let toolbox = Toolbox {
+            downloaded: downloaded.into(),
+            ..Toolbox::default()
+        };
         let mut minio = Command::new("true");
         let mut redis = Command::new("true");
 
-        toolbox.configure(&mut minio, &[Tool::Redis, Tool::Minio]).unwrap();
+        toolbox
+            .configure(&mut minio, &[Tool::Redis, Tool::Minio])
+            .unwrap();
         toolbox.configure(&mut redis, &[Tool::Redis8]).unwrap();
 
         assert!(variable(&minio, "PATH").unwrap().starts_with("/m/bin:"));
         assert_eq!(variable(&minio, "LEASEHOLD_REDIS_SERVER"), None);
         assert!(!variable(&redis, "PATH").unwrap().contains("/m/bin"));
-        assert_eq!(variable(&redis, "LEASEHOLD_REDIS_SERVER").unwrap(), "/r/redis");
+        assert_eq!(
+            variable(&redis, "LEASEHOLD_REDIS_SERVER").unwrap(),
+            "/r/redis"
+        );
     }
 
     #[test]
     fn remedy_names_all_packages_in_one_command() {
         let missing = [Tool::Redis, Tool::Etcd, Tool::Go];
-        let toolbox = Toolbox { missing: missing.into(), ..Toolbox::default() };
+        let toolbox = Toolbox {
+            missing: missing.into(),
+            ..Toolbox::default()
+        };
 
         let lines = toolbox.remedy("cargo xtask test");
 
         assert_eq!(lines.len(), 2, "{lines:?}");
         assert_eq!(lines[0], "For Go, install Go 1.26.");
-        assert!(lines[1].contains("redis-server etcd-server etcd-client"), "{lines:?}");
+        assert!(
+            lines[1].contains("redis-server etcd-server etcd-client"),
+            "{lines:?}"
+        );
         assert!(lines[1].ends_with("cargo xtask test"), "{lines:?}");
         assert!(Toolbox::default().remedy("cargo xtask test").is_empty());
     }

@@ -50,7 +50,13 @@ macro_rules! buy_in_sql {
     ($pool:expr, $fences:expr, $dialect:ident, $record:expr) => {{
         let mut transaction = $pool.begin().await?;
         for (name, fence) in $fences {
-            let SqlFence { sql, resource, token, claim, .. } = fence.$dialect(name);
+            let SqlFence {
+                sql,
+                resource,
+                token,
+                claim,
+                ..
+            } = fence.$dialect(name);
             let statement = sqlx::query(sql).bind(resource).bind(token).bind(claim);
             statement.execute(&mut *transaction).await?;
         }
@@ -90,10 +96,19 @@ impl Buyer {
             return self.run_guide(command[1]).await;
         };
 
-        let guards = self.locks.lock_all(names)?.with(|lock| lock.ttl(TTL)).acquire().await?;
+        let guards = self
+            .locks
+            .lock_all(names)?
+            .with(|lock| lock.ttl(TTL))
+            .acquire()
+            .await?;
         pause(&format!("locked {}", guards.guards()[0].token()));
 
-        let fences = if verb == "fenced" { guards.fences()? } else { Vec::new() };
+        let fences = if verb == "fenced" {
+            guards.fences()?
+        } else {
+            Vec::new()
+        };
         let outcome = self.buy(store, purchase, fences).await;
 
         // Whatever the release finds, the outcome stands.
@@ -118,7 +133,12 @@ impl Buyer {
     fn buy_in_redis(&mut self, purchase: &str, fence: Option<Fence>) -> Outcome {
         let [get, mut set] = match fence.map(|fence| fence.redis("stock")) {
             Some(fence) => [fence.read_script, fence.script].map(|script| {
-                let arguments = (&fence.value_key, &fence.fence_key, &fence.token, &fence.claim);
+                let arguments = (
+                    &fence.value_key,
+                    &fence.fence_key,
+                    &fence.token,
+                    &fence.claim,
+                );
                 redis::cmd("EVAL").arg(script).arg(2).arg(arguments).clone()
             }),
             None => ["GET", "SET"].map(|name| redis::cmd(name).arg("stock").clone()),

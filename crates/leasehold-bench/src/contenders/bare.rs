@@ -27,7 +27,9 @@ pub struct Bare {
 
 /// Opens one connection for all tasks of the process.
 pub async fn connect(url: &str, keys: &[String]) -> Result<Vec<Bare>, Error> {
-    let connection = redis::Client::open(url)?.get_multiplexed_async_connection().await?;
+    let connection = redis::Client::open(url)?
+        .get_multiplexed_async_connection()
+        .await?;
     let release = Arc::new(Script::new(RELEASE));
     let new_handle = |key: &String| Bare {
         connection: connection.clone(),
@@ -42,7 +44,11 @@ impl Locker for Bare {
     async fn acquire(&mut self) -> Result<u64, Error> {
         self.id = unique_id();
         let mut set = redis::cmd("SET");
-        set.arg(&self.key).arg(&self.id).arg("NX").arg("PX").arg(TTL.as_millis() as u64);
+        set.arg(&self.key)
+            .arg(&self.id)
+            .arg("NX")
+            .arg("PX")
+            .arg(TTL.as_millis() as u64);
         while !set.query_async::<bool>(&mut self.connection).await? {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -50,8 +56,16 @@ impl Locker for Bare {
     }
 
     async fn release(&mut self) -> Result<(), Error> {
-        let deleted: u64 =
-            self.release.key(&self.key).arg(&self.id).invoke_async(&mut self.connection).await?;
-        if deleted == 1 { Ok(()) } else { Err("the lock was lost before its release".into()) }
+        let deleted: u64 = self
+            .release
+            .key(&self.key)
+            .arg(&self.id)
+            .invoke_async(&mut self.connection)
+            .await?;
+        if deleted == 1 {
+            Ok(())
+        } else {
+            Err("the lock was lost before its release".into())
+        }
     }
 }

@@ -16,16 +16,24 @@ pub async fn connect(url: &str, keys: &[String]) -> Result<Vec<Blpop>, Error> {
     let no_timeout = AsyncConnectionConfig::new().set_response_timeout(None);
     let mut handles = Vec::new();
     for key in keys {
-        let connection = client.get_multiplexed_async_connection_with_config(&no_timeout).await?;
-        handles.push(Blpop { connection, key: key.clone() });
+        let connection = client
+            .get_multiplexed_async_connection_with_config(&no_timeout)
+            .await?;
+        handles.push(Blpop {
+            connection,
+            key: key.clone(),
+        });
     }
     Ok(handles)
 }
 
 impl Locker for Blpop {
     async fn acquire(&mut self) -> Result<u64, Error> {
-        let _: (String, String) =
-            redis::cmd("BLPOP").arg(&self.key).arg(0).query_async(&mut self.connection).await?;
+        let _: (String, String) = redis::cmd("BLPOP")
+            .arg(&self.key)
+            .arg(0)
+            .query_async(&mut self.connection)
+            .await?;
         Ok(0)
     }
 

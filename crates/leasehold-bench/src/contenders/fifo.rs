@@ -16,12 +16,18 @@ struct Waiters(Mutex<HashMap<String, oneshot::Sender<()>>>);
 impl Waiters {
     fn register(&self, id: &str) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(id.to_owned(), sender);
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(id.to_owned(), sender);
         receiver
     }
 
     fn remove(&self, id: &str) -> Option<oneshot::Sender<()>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(id)
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(id)
     }
 
     fn on_push(&self, push: &PushInfo) -> Result<(), ()> {
@@ -56,7 +62,9 @@ pub async fn connect(url: &str, keys: &[String]) -> Result<Vec<Fifo>, Error> {
     let config =
         AsyncConnectionConfig::new().set_push_sender(move |push: PushInfo| listener.on_push(&push));
     let client = redis::Client::open(format!("{url}/?protocol=resp3"))?;
-    let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
+    let mut connection = client
+        .get_multiplexed_async_connection_with_config(&config)
+        .await?;
     connection.subscribe(&unique_id()[..16]).await?;
     let shared = Arc::new(Shared {
         waiters,
@@ -83,7 +91,9 @@ impl Locker for Fifo {
         // Register first: the push message may arrive before the reply.
         let grant = self.shared.waiters.register(&self.id);
         let mut call = self.shared.acquire.key(&self.key);
-        call.key(&self.queue).arg(&self.id).arg(TTL.as_millis() as u64);
+        call.key(&self.queue)
+            .arg(&self.id)
+            .arg(TTL.as_millis() as u64);
         if call.invoke_async::<u64>(&mut self.connection).await? == 1 {
             self.shared.waiters.remove(&self.id);
         } else {
@@ -94,8 +104,14 @@ impl Locker for Fifo {
 
     async fn release(&mut self) -> Result<(), Error> {
         let mut call = self.shared.release.key(&self.key);
-        call.key(&self.queue).arg(&self.id).arg(TTL.as_millis() as u64);
+        call.key(&self.queue)
+            .arg(&self.id)
+            .arg(TTL.as_millis() as u64);
         let released: u64 = call.invoke_async(&mut self.connection).await?;
-        if released == 1 { Ok(()) } else { Err("the lock was lost before its release".into()) }
+        if released == 1 {
+            Ok(())
+        } else {
+            Err("the lock was lost before its release".into())
+        }
     }
 }

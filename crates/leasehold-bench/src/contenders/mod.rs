@@ -122,7 +122,12 @@ impl Kind {
     /// Counts the client requests in the server's command statistics: Leasehold's native claims,
     /// top-level script calls, or plain commands.
     pub fn count_requests(self, calls: &HashMap<String, u64>, is_contended: bool) -> u64 {
-        let sum = |names: &[&str]| names.iter().filter_map(|name| calls.get(*name)).sum::<u64>();
+        let sum = |names: &[&str]| {
+            names
+                .iter()
+                .filter_map(|name| calls.get(*name))
+                .sum::<u64>()
+        };
         match self {
             // A native claim is counted by its `INCR`, which no script calls. Registry writes are
             // subtracted: each calls `ZADD` once on the set of clients, and no other request does.

@@ -15,7 +15,9 @@ pub fn mutex(client: &Client, name: &str, local_queue: bool) -> Result<Mutex, Er
 
 /// Records lock metrics as an application would: in a Prometheus recorder with periodic upkeep.
 pub fn with_metrics(builder: ClientBuilder) -> Result<ClientBuilder, Error> {
-    let recorder = PrometheusBuilder::new().set_buckets(&Metrics::BUCKETS)?.build_recorder();
+    let recorder = PrometheusBuilder::new()
+        .set_buckets(&Metrics::BUCKETS)?
+        .build_recorder();
     let handle = recorder.handle();
     std::thread::spawn(move || {
         loop {

@@ -32,7 +32,14 @@ pub fn connect(
         let connection = client.get_connection()?;
         let key = key.clone();
         let stop = Arc::clone(stop);
-        Ok(Poll { connection, release: Script::new(RELEASE), key, id: String::new(), delay, stop })
+        Ok(Poll {
+            connection,
+            release: Script::new(RELEASE),
+            key,
+            id: String::new(),
+            delay,
+            stop,
+        })
     };
     keys.iter().map(new_handle).collect()
 }
@@ -43,7 +50,11 @@ impl Locker for Poll {
     async fn acquire(&mut self) -> Result<u64, Error> {
         self.id = unique_id();
         let mut set = redis::cmd("SET");
-        set.arg(&self.key).arg(&self.id).arg("NX").arg("PX").arg(TTL.as_millis() as u64);
+        set.arg(&self.key)
+            .arg(&self.id)
+            .arg("NX")
+            .arg("PX")
+            .arg(TTL.as_millis() as u64);
         while !set.query::<bool>(&mut self.connection)? {
             if self.stop.load(Ordering::Relaxed) {
                 return Err(STOPPED_ERROR.into());
@@ -54,8 +65,15 @@ impl Locker for Poll {
     }
 
     async fn release(&mut self) -> Result<(), Error> {
-        let deleted: u64 =
-            self.release.key(&self.key).arg(&self.id).invoke(&mut self.connection)?;
-        if deleted == 1 { Ok(()) } else { Err("the lock was lost before its release".into()) }
+        let deleted: u64 = self
+            .release
+            .key(&self.key)
+            .arg(&self.id)
+            .invoke(&mut self.connection)?;
+        if deleted == 1 {
+            Ok(())
+        } else {
+            Err("the lock was lost before its release".into())
+        }
     }
 }

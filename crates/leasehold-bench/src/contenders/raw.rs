@@ -14,7 +14,11 @@ pub fn run(url: &str, keys: &[String], plan: &Plan) -> Result<Vec<Record>, Error
     let mut socket = TcpStream::connect(url.trim_start_matches("redis://"))?;
     socket.set_nodelay(true)?;
     let script = Script::new(RELEASE);
-    exchange(&mut socket, &encode(&["SCRIPT", "LOAD", RELEASE]), "$40\r\n".len() + 42)?;
+    exchange(
+        &mut socket,
+        &encode(&["SCRIPT", "LOAD", RELEASE]),
+        "$40\r\n".len() + 42,
+    )?;
     clock::sleep_until(plan.start);
     let ttl = TTL.as_millis().to_string();
     let hash = script.get_hash();
@@ -26,12 +30,14 @@ pub fn run(url: &str, keys: &[String], plan: &Plan) -> Result<Vec<Record>, Error
         }
         let ids: Vec<String> = keys.iter().map(|_| unique_id()).collect();
         let pairs = || keys.iter().zip(&ids);
-        let claims: Vec<u8> =
-            pairs().flat_map(|(key, id)| encode(&["SET", key, id, "NX", "PX", &ttl])).collect();
+        let claims: Vec<u8> = pairs()
+            .flat_map(|(key, id)| encode(&["SET", key, id, "NX", "PX", &ttl]))
+            .collect();
         expect(&mut socket, &claims, "+OK\r\n", keys.len())?;
         let start = clock::now();
-        let releases: Vec<u8> =
-            pairs().flat_map(|(key, id)| encode(&["EVALSHA", hash, "1", key, id])).collect();
+        let releases: Vec<u8> = pairs()
+            .flat_map(|(key, id)| encode(&["EVALSHA", hash, "1", key, id]))
+            .collect();
         expect(&mut socket, &releases, ":1\r\n", keys.len())?;
         records.extend((0..keys.len()).map(|task| Record {
             task: task as u64,
@@ -54,7 +60,10 @@ fn encode(args: &[&str]) -> Vec<u8> {
 /// Sends `bytes` and expects `count` copies of `reply`.
 fn expect(socket: &mut TcpStream, bytes: &[u8], reply: &str, count: usize) -> Result<(), Error> {
     let replies = exchange(socket, bytes, reply.len() * count)?;
-    if replies.chunks(reply.len()).all(|chunk| chunk == reply.as_bytes()) {
+    if replies
+        .chunks(reply.len())
+        .all(|chunk| chunk == reply.as_bytes())
+    {
         return Ok(());
     }
     Err(format!("unexpected reply {:?}", String::from_utf8_lossy(&replies)).into())

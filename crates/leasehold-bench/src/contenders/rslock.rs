@@ -19,13 +19,21 @@ pub fn connect(url: &str, keys: &[String], max_delay: Option<Duration>) -> Vec<R
         manager.set_retry(u32::MAX, delay);
     }
     keys.iter()
-        .map(|key| Rslock { manager: manager.clone(), key: key.clone(), lock: None })
+        .map(|key| Rslock {
+            manager: manager.clone(),
+            key: key.clone(),
+            lock: None,
+        })
         .collect()
 }
 
 impl Locker for Rslock {
     async fn acquire(&mut self) -> Result<u64, Error> {
-        self.lock = Some(self.manager.acquire_no_guard(self.key.as_str(), TTL).await?);
+        self.lock = Some(
+            self.manager
+                .acquire_no_guard(self.key.as_str(), TTL)
+                .await?,
+        );
         Ok(0)
     }
 

@@ -22,12 +22,20 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
         duration: Duration::from_millis(80),
     };
     let outcome = run(server, Kind::NoLock, &workload, options)?;
-    let hits =
-        |text: &str| outcome.violations.iter().filter(|violation| violation.contains(text)).count();
+    let hits = |text: &str| {
+        outcome
+            .violations
+            .iter()
+            .filter(|violation| violation.contains(text))
+            .count()
+    };
     let [overlaps, tokens] = ["holds overlapped", "was granted after"].map(hits);
-    let missed = [(overlaps, "overlapping holds"), (tokens, "non-increasing tokens")]
-        .into_iter()
-        .filter(|(count, _)| *count == 0);
+    let missed = [
+        (overlaps, "overlapping holds"),
+        (tokens, "non-increasing tokens"),
+    ]
+    .into_iter()
+    .filter(|(count, _)| *count == 0);
     Ok(Section {
         name: "control/cross".into(),
         intro: "The negative control: two processes work without a lock, and the checker must catch them."

@@ -22,36 +22,66 @@ pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Error> {
     let intro = "Tasks of one client acquire and release locks of their own, or four clients contend for one lock. Every commit is \
                  flushed to the local disk; `commit_delay` adds the 2 ms. Advisory locks and `GET_LOCK` are not durable and have no \
                  token. The lock table takes one upsert and one update per cycle, as ShedLock does. A peer has one connection per task.";
-    let head = row(["database", "work", "cycles/s", "peer", "peer's cycles/s", "× peer"]);
-    let mut section =
-        Section { name: NAME.into(), intro: intro.into(), rows: vec![head], ..Section::default() };
+    let head = row([
+        "database",
+        "work",
+        "cycles/s",
+        "peer",
+        "peer's cycles/s",
+        "× peer",
+    ]);
+    let mut section = Section {
+        name: NAME.into(),
+        intro: intro.into(),
+        rows: vec![head],
+        ..Section::default()
+    };
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    runtime.worker_threads(options.workers).enable_all().build()?.block_on(async {
-        let server = PostgresServer::start_with(&DURABLE_COMMITS);
-        let database = Database { name: "PostgreSQL", url: server.url() };
-        // Advisory locks write nothing, whereas each of our cycles logs and flushes two updates.
-        for matchup in Matchup::all(Peer::Advisory, Some(0.5)) {
-            matchup.run(&database, options, &mut section).await?;
-        }
-        drop(server);
+    runtime
+        .worker_threads(options.workers)
+        .enable_all()
+        .build()?
+        .block_on(async {
+            let server = PostgresServer::start_with(&DURABLE_COMMITS);
+            let database = Database {
+                name: "PostgreSQL",
+                url: server.url(),
+            };
+            // Advisory locks write nothing, whereas each of our cycles logs and flushes two updates.
+            for matchup in Matchup::all(Peer::Advisory, Some(0.5)) {
+                matchup.run(&database, options, &mut section).await?;
+            }
+            drop(server);
 
-        let server = PostgresServer::start_with(&[&DURABLE_COMMITS[..], &SLOW_COMMITS].concat());
-        server.query(lock_table_sql(0));
-        let database = Database { name: "PostgreSQL, 2 ms per commit", url: server.url() };
-        let load = Load::OwnLocks(64);
-        let peer = Peer::LockTable;
-        let matchup = Matchup { load, peer, peer_load: load, min_ratio: Some(0.8) };
-        matchup.run(&database, options, &mut section).await?;
-        drop(server);
-
-        let server = MysqlServer::start_with(&["--innodb-flush-log-at-trx-commit=1"]);
-        server.query("CREATE DATABASE app");
-        let database = Database { name: "MariaDB", url: server.url("app") };
-        for matchup in Matchup::all(Peer::GetLock, None) {
+            let server =
+                PostgresServer::start_with(&[&DURABLE_COMMITS[..], &SLOW_COMMITS].concat());
+            server.query(lock_table_sql(0));
+            let database = Database {
+                name: "PostgreSQL, 2 ms per commit",
+                url: server.url(),
+            };
+            let load = Load::OwnLocks(64);
+            let peer = Peer::LockTable;
+            let matchup = Matchup {
+                load,
+                peer,
+                peer_load: load,
+                min_ratio: Some(0.8),
+            };
             matchup.run(&database, options, &mut section).await?;
-        }
-        Ok(section)
-    })
+            drop(server);
+
+            let server = MysqlServer::start_with(&["--innodb-flush-log-at-trx-commit=1"]);
+            server.query("CREATE DATABASE app");
+            let database = Database {
+                name: "MariaDB",
+                url: server.url("app"),
+            };
+            for matchup in Matchup::all(Peer::GetLock, None) {
+                matchup.run(&database, options, &mut section).await?;
+            }
+            Ok(section)
+        })
 }
 
 struct Database {
@@ -107,27 +137,37 @@ impl Peer {
                 ["lock", "unlock"].map(|action| format!("SELECT pg_advisory_{action}({key})"))
             }
             Peer::LockTable => [1, 2].map(|i| lock_table_sql(i).replace("{key}", &key.to_string())),
-            Peer::GetLock => {
-                [format!("DO GET_LOCK('{key}', 10)"), format!("DO RELEASE_LOCK('{key}')")]
-            }
+            Peer::GetLock => [
+                format!("DO GET_LOCK('{key}', 10)"),
+                format!("DO RELEASE_LOCK('{key}')"),
+            ],
         }
     }
 
     async fn connect(self, url: &str, key: usize) -> Result<Task, Error> {
         let [acquire, release] = self.statements(key);
         if let Peer::GetLock = self {
-            return Ok(Task::Mysql(mysql_async::Conn::from_url(url).await?, [acquire, release]));
+            return Ok(Task::Mysql(
+                mysql_async::Conn::from_url(url).await?,
+                [acquire, release],
+            ));
         }
         let (client, connection) = tokio_postgres::connect(url, tokio_postgres::NoTls).await?;
         tokio::spawn(connection);
-        let statements = [client.prepare(&acquire).await?, client.prepare(&release).await?];
+        let statements = [
+            client.prepare(&acquire).await?,
+            client.prepare(&release).await?,
+        ];
         Ok(Task::Postgres(client, statements))
     }
 }
 
 /// Returns one of the three statements of [`Peer::LockTable`].
 fn lock_table_sql(index: usize) -> &'static str {
-    include_str!("sql/lock_table.sql").split(';').nth(index).expect("the file has three statements")
+    include_str!("sql/lock_table.sql")
+        .split(';')
+        .nth(index)
+        .expect("the file has three statements")
 }
 
 /// Leasehold against one peer, in alternating runs.
@@ -141,8 +181,17 @@ struct Matchup {
 impl Matchup {
     /// Returns the matchups with a database's native lock. `min_ratio` applies only to 64 tasks.
     fn all(peer: Peer, min_ratio: Option<f64>) -> [Matchup; 3] {
-        let equal = |load| Matchup { load, peer, peer_load: load, min_ratio: None };
-        let many = Matchup { load: Load::OwnLocks(64), min_ratio, ..equal(Load::OwnLocks(16)) };
+        let equal = |load| Matchup {
+            load,
+            peer,
+            peer_load: load,
+            min_ratio: None,
+        };
+        let many = Matchup {
+            load: Load::OwnLocks(64),
+            min_ratio,
+            ..equal(Load::OwnLocks(16))
+        };
         [many, equal(Load::OwnLocks(1)), equal(Load::OneLock(4))]
     }
 
@@ -167,7 +216,11 @@ impl Matchup {
             peer_rates.push(measure_rate(&mut peers, duration).await?);
         }
 
-        let ratios: Vec<f64> = our_rates.iter().zip(&peer_rates).map(|(a, b)| a / b).collect();
+        let ratios: Vec<f64> = our_rates
+            .iter()
+            .zip(&peer_rates)
+            .map(|(a, b)| a / b)
+            .collect();
         let median = |values: &[f64]| spread(values).map_or(0.0, |spread| spread.median);
         let [our_rate, peer_rate] =
             [&our_rates, &peer_rates].map(|rates| table::number(median(rates)));
@@ -182,9 +235,17 @@ impl Matchup {
             &table::ratio(&ratios),
         ]));
         section.checks.extend(self.min_ratio.map(|min| {
-            let name =
-                format!("databases: {}, {load} against {}", database.name, self.peer.label());
-            Check::new(name, format!("≥ {min} ×"), table::number(ratio), ratio >= min)
+            let name = format!(
+                "databases: {}, {load} against {}",
+                database.name,
+                self.peer.label()
+            );
+            Check::new(
+                name,
+                format!("≥ {min} ×"),
+                table::number(ratio),
+                ratio >= min,
+            )
         }));
         Ok(())
     }

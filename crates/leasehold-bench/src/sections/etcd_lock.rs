@@ -55,17 +55,25 @@ impl EtcdLock {
             .connect()
             .await?;
         let mut lock = EtcdLock { channel, lease: 0 };
-        let lease: LeaseResponse =
-            lock.call("/etcdserverpb.Lease/LeaseGrant", LeaseRequest { seconds: 600 }).await?;
+        let lease: LeaseResponse = lock
+            .call(
+                "/etcdserverpb.Lease/LeaseGrant",
+                LeaseRequest { seconds: 600 },
+            )
+            .await?;
         lock.lease = lease.id;
         Ok(lock)
     }
 
     pub async fn lock_and_release(&self) -> Result<(), Error> {
-        let request = LockRequest { name: "a".into(), lease: self.lease };
+        let request = LockRequest {
+            name: "a".into(),
+            lease: self.lease,
+        };
         let locked: LockResponse = self.call("/v3lockpb.Lock/Lock", request).await?;
-        let _: UnlockResponse =
-            self.call("/v3lockpb.Lock/Unlock", UnlockRequest { key: locked.key }).await?;
+        let _: UnlockResponse = self
+            .call("/v3lockpb.Lock/Unlock", UnlockRequest { key: locked.key })
+            .await?;
         Ok(())
     }
 

@@ -35,8 +35,14 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
 
     let cores = |cpu: u64| cpu as f64 / 1e9 / elapsed;
     let [client, server_cpu] = [cores(after.cpu - before.cpu), cores(cpu)];
-    let text = [acquire_s, client, server_cpu, requests, after.min_remaining_ms as f64 / 1e3]
-        .map(table::number);
+    let text = [
+        acquire_s,
+        client,
+        server_cpu,
+        requests,
+        after.min_remaining_ms as f64 / 1e3,
+    ]
+    .map(table::number);
     let [in_doubt, lost] = [after.in_doubt_checks, after.lost].map(|count| count.to_string());
     let intro = format!(
         "{LOCK_COUNT} locks of one client, TTL 30 s, held for {seconds} s, one run. A lock is in doubt with less than a third of its lease left. Every guard is checked each second, and the client's \
@@ -51,8 +57,10 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
         "seen in doubt",
         "lost",
     ];
-    let cells =
-        [&text[0], &text[1], &text[2], &text[3], &text[4], &in_doubt, &lost].map(String::as_str);
+    let cells = [
+        &text[0], &text[1], &text[2], &text[3], &text[4], &in_doubt, &lost,
+    ]
+    .map(String::as_str);
     let checks = vec![
         Check::new(
             format!("client CPU for {LOCK_COUNT} held locks, {seconds} s"),

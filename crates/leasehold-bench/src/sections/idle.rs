@@ -43,10 +43,14 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
         };
         let rates = measure_idle(server, options, kind, Duration::from_millis(millis))?;
         let [requests, client, server_cpu] = rates.map(table::number);
-        section.rows.push(row([kind.name(), &requests, &client, &server_cpu]));
+        section
+            .rows
+            .push(row([kind.name(), &requests, &client, &server_cpu]));
         if !polls {
             let name = format!("requests per idle waiter and second, {kind}");
-            section.checks.push(Check::new(name, "≤ 0.5".into(), requests, rates[0] <= 0.5));
+            section
+                .checks
+                .push(Check::new(name, "≤ 0.5".into(), requests, rates[0] <= 0.5));
         }
     }
     Ok(section)

@@ -25,7 +25,11 @@ fn key(n: usize) -> String {
 
 /// Measures waiters, and held locks against a bare `SET` of the same name and id.
 pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Error> {
-    let (count, waiters) = if options.quick { (10_000, 1_000) } else { (100_000, 10_000) };
+    let (count, waiters) = if options.quick {
+        (10_000, 1_000)
+    } else {
+        (100_000, 10_000)
+    };
     // These can run in parallel: each has its own server, and byte counts do not depend on timing.
     let (bare, held, waiting) = std::thread::scope(|scope| {
         let bare = scope.spawn(|| measure_bare(count));
@@ -41,9 +45,20 @@ pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Error> {
         "`used_memory` without connection buffers and Lua garbage, on a dedicated server, in the last of several rounds: {count} held locks of one client, {waiters} waiters of one \
          client for one lock. The registry tells `list` and `inspect` who holds and waits."
     );
-    let mut rows =
-        vec![row(["bytes", "of the lock", "of the registry", "left after release", "keys left"])];
-    rows.push(row(["bare `SET key id NX PX`", &table::number(bare), "–", "–", "–"]));
+    let mut rows = vec![row([
+        "bytes",
+        "of the lock",
+        "of the registry",
+        "left after release",
+        "keys left",
+    ])];
+    rows.push(row([
+        "bare `SET key id NX PX`",
+        &table::number(bare),
+        "–",
+        "–",
+        "–",
+    ]));
     for (name, mem) in [("a held lock", &held), ("a waiter", &waiting)] {
         let [lock, registry, residue] = [mem.lock, mem.registry, mem.residue].map(table::number);
         rows.push(row([
@@ -57,8 +72,13 @@ pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Error> {
     let ratio = held.lock / bare;
     let is_counter = |key: &String| key.ends_with("token");
     let is_clean = |mem: &MemoryUsage| mem.residue < 1.0 && mem.keys_left.iter().all(is_counter);
-    let [residue, actual, registry, waiter] =
-        [held.residue.max(waiting.residue), ratio, held.registry, waiting.lock].map(table::number);
+    let [residue, actual, registry, waiter] = [
+        held.residue.max(waiting.residue),
+        ratio,
+        held.registry,
+        waiting.lock,
+    ]
+    .map(table::number);
     let checks = vec![
         Check::new(
             "bytes left for each lock or waiter after a release".into(),
@@ -66,7 +86,12 @@ pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Error> {
             residue,
             is_clean(&held) && is_clean(&waiting),
         ),
-        Check::new("a held lock against a bare SET".into(), "≤ 1.1 ×".into(), actual, ratio <= 1.1),
+        Check::new(
+            "a held lock against a bare SET".into(),
+            "≤ 1.1 ×".into(),
+            actual,
+            ratio <= 1.1,
+        ),
         Check::new(
             "its bytes in the registry".into(),
             "≤ 130".into(),
@@ -80,7 +105,13 @@ pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Error> {
             waiting.lock <= 250.0,
         ),
     ];
-    Ok(Section { name: "memory/cross".into(), intro, rows, checks, violations: Vec::new() })
+    Ok(Section {
+        name: "memory/cross".into(),
+        intro,
+        rows,
+        checks,
+        violations: Vec::new(),
+    })
 }
 
 /// Bytes per lock or waiter. `residue` and `keys_left` are what remains after the release.
@@ -104,8 +135,9 @@ fn registry_bytes(server: &mut Server) -> Result<f64, Error> {
     let keys: Vec<String> = server.query(&["KEYS", REGISTRY_PATTERN])?;
     let mut bytes = 0.0;
     for key in keys {
-        bytes +=
-            server.query::<Option<f64>>(&["MEMORY", "USAGE", &key, "SAMPLES", "0"])?.unwrap_or(0.0);
+        bytes += server
+            .query::<Option<f64>>(&["MEMORY", "USAGE", &key, "SAMPLES", "0"])?
+            .unwrap_or(0.0);
     }
     Ok(bytes)
 }
@@ -181,7 +213,10 @@ fn run_step(server: &mut Server, worker: &mut StepWorker, step: &str) -> Result<
     let before = (used_memory(server)?, registry_bytes(server)?);
     worker.step(step)?;
     wait_until_stable(server, ACTIVE_TOLERANCE, LONG_SETTLE_DELAY)?;
-    Ok((used_memory(server)? - before.0, registry_bytes(server)? - before.1))
+    Ok((
+        used_memory(server)? - before.0,
+        registry_bytes(server)? - before.1,
+    ))
 }
 
 /// Runs `round` until a new server has grown its own buffers. Then runs it once more to measure the

@@ -55,7 +55,12 @@ impl StepWorker {
         keys: Vec<String>,
         options: &Options,
     ) -> Result<StepWorker, Error> {
-        let spec = Spec { kind, url: server.url(), keys, workers: options.workers };
+        let spec = Spec {
+            kind,
+            url: server.url(),
+            keys,
+            workers: options.workers,
+        };
         let mut worker = StepWorker(Process::start("step-worker", &spec)?);
         worker.read_status()?;
         Ok(worker)

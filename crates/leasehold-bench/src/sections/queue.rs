@@ -33,7 +33,9 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
         ])],
         ..Section::default()
     };
-    for kind in [Kind::OursViaRedis, Kind::Fifo].into_iter().take(if options.quick { 1 } else { 2 })
+    for kind in [Kind::OursViaRedis, Kind::Fifo]
+        .into_iter()
+        .take(if options.quick { 1 } else { 2 })
     {
         let mut short = Vec::new();
         let mut long = Vec::new();
@@ -43,10 +45,23 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
             (false, _) => 5,
         };
         for _ in 0..options.repeat.unwrap_or(repeats) {
-            short.push(run(server, kind, &workload(SHORT_QUEUE, options.quick), options)?);
-            long.push(run(server, kind, &workload(LONG_QUEUE, options.quick), options)?);
+            short.push(run(
+                server,
+                kind,
+                &workload(SHORT_QUEUE, options.quick),
+                options,
+            )?);
+            long.push(run(
+                server,
+                kind,
+                &workload(LONG_QUEUE, options.quick),
+                options,
+            )?);
         }
-        let violations = short.iter().chain(&long).flat_map(|outcome| &outcome.violations);
+        let violations = short
+            .iter()
+            .chain(&long)
+            .flat_map(|outcome| &outcome.violations);
         section
             .violations
             .extend(violations.map(|violation| format!("queue/cross, {kind}: {violation}")));
@@ -74,7 +89,12 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
         if kind == Kind::OursViaRedis {
             let passed = spread(&ratio).is_some_and(|ratio| ratio.median <= 1.5);
             let name = "server time per hand-off, 10 000 waiters against 10";
-            section.checks.push(Check::new(name.into(), "≤ 1.5 ×".into(), ratio_text, passed));
+            section.checks.push(Check::new(
+                name.into(),
+                "≤ 1.5 ×".into(),
+                ratio_text,
+                passed,
+            ));
         }
     }
     Ok(section)

@@ -46,7 +46,12 @@ pub fn measure_distance(_: &mut Server, options: &Options) -> Result<Section, Er
     for (p50, (servers, _, _, base)) in best.into_iter().zip(CASES) {
         let ratio = p50 / best[base];
         let base = CASES[base].0;
-        section.rows.push(row([servers, &table::time(p50), &table::number(ratio), base]));
+        section.rows.push(row([
+            servers,
+            &table::time(p50),
+            &table::number(ratio),
+            base,
+        ]));
         if servers != base {
             let name = format!("redlock: {servers}, against {base}, lock and release");
             section.checks.push(Check::new(
@@ -62,11 +67,17 @@ pub fn measure_distance(_: &mut Server, options: &Options) -> Result<Section, Er
 
 /// Returns the median nanoseconds per cycle on `count` servers. `failure` affects a minority.
 fn median_cycle(count: usize, failure: Option<Failure>, options: &Options) -> Result<f64, Error> {
-    let mut servers =
-        (0..count).map(|_| Server::start()).collect::<Result<Vec<Server>, Error>>()?;
-    let proxies: Vec<Proxy> = servers.iter().map(|server| Proxy::for_port(server.port())).collect();
-    let hosts: Vec<String> =
-        proxies.iter().map(|proxy| format!("127.0.0.1:{}", proxy.port())).collect();
+    let mut servers = (0..count)
+        .map(|_| Server::start())
+        .collect::<Result<Vec<Server>, Error>>()?;
+    let proxies: Vec<Proxy> = servers
+        .iter()
+        .map(|server| Proxy::for_port(server.port()))
+        .collect();
+    let hosts: Vec<String> = proxies
+        .iter()
+        .map(|proxy| format!("127.0.0.1:{}", proxy.port()))
+        .collect();
     let scheme = if count == 1 { "redis" } else { "redlock" };
     let url = format!("{scheme}://{}", hosts.join(","));
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -75,7 +86,9 @@ fn median_cycle(count: usize, failure: Option<Failure>, options: &Options) -> Re
         .build()?;
     runtime.block_on(async {
         let lock = Client::connect(&url).await?.mutex("a")?;
-        proxies.iter().for_each(|proxy| proxy.set_delay(ONE_WAY_DELAY));
+        proxies
+            .iter()
+            .for_each(|proxy| proxy.set_delay(ONE_WAY_DELAY));
         lock.acquire().await?.release().await?;
         let minority = (count - 1) / 2;
         match failure {
@@ -106,9 +119,14 @@ pub fn measure_crowd(_: &mut Server, options: &Options) -> Result<Section, Error
     };
     let duration = Duration::from_secs(if options.quick { 2 } else { 10 });
     for count in [8, 64] {
-        let servers = (0..3).map(|_| Server::start()).collect::<Result<Vec<Server>, Error>>()?;
+        let servers = (0..3)
+            .map(|_| Server::start())
+            .collect::<Result<Vec<Server>, Error>>()?;
         let ports: Vec<u16> = servers.iter().map(Server::port).collect();
-        let hosts: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        let hosts: Vec<String> = ports
+            .iter()
+            .map(|port| format!("127.0.0.1:{port}"))
+            .collect();
         let url = format!("redlock://{}", hosts.join(","));
         let runs = (0..options.repeats()).map(|_| {
             let published = contend(count, duration, |number| textbook_redlock(&ports, number));
@@ -120,15 +138,30 @@ pub fn measure_crowd(_: &mut Server, options: &Options) -> Result<Section, Error
             .iter()
             .map(|(ours, published)| ours.grants_per_s / published.grants_per_s)
             .collect();
-        let waits: Vec<f64> =
-            runs.iter().map(|(ours, published)| ours.p99.div_duration_f64(published.p99)).collect();
+        let waits: Vec<f64> = runs
+            .iter()
+            .map(|(ours, published)| ours.p99.div_duration_f64(published.p99))
+            .collect();
         let [ours_p99, published_p99] = [
-            median(runs.iter().map(|(ours, _)| ours.p99.as_nanos() as f64).collect()),
-            median(runs.iter().map(|(_, published)| published.p99.as_nanos() as f64).collect()),
+            median(
+                runs.iter()
+                    .map(|(ours, _)| ours.p99.as_nanos() as f64)
+                    .collect(),
+            ),
+            median(
+                runs.iter()
+                    .map(|(_, published)| published.p99.as_nanos() as f64)
+                    .collect(),
+            ),
         ];
         section.rows.push(row([
             &count.to_string(),
-            &table::median(&runs.iter().map(|(ours, _)| ours.grants_per_s).collect::<Vec<_>>()),
+            &table::median(
+                &runs
+                    .iter()
+                    .map(|(ours, _)| ours.grants_per_s)
+                    .collect::<Vec<_>>(),
+            ),
             &table::ratio(&grants),
             &table::time(ours_p99),
             &table::time(published_p99),
@@ -138,10 +171,20 @@ pub fn measure_crowd(_: &mut Server, options: &Options) -> Result<Section, Error
             |metric| format!("redlock: {count} clients against the published algorithm, {metric}");
         let actual = table::ratio(&grants);
         let passed = median(grants) >= 0.8;
-        section.checks.push(Check::new(name("grants/s"), "≥ 0.8 ×".into(), actual, passed));
+        section.checks.push(Check::new(
+            name("grants/s"),
+            "≥ 0.8 ×".into(),
+            actual,
+            passed,
+        ));
         let actual = table::ratio(&waits);
         let passed = median(waits) <= 0.5;
-        section.checks.push(Check::new(name("p99 wait"), "≤ 0.5 ×".into(), actual, passed));
+        section.checks.push(Check::new(
+            name("p99 wait"),
+            "≤ 0.5 ×".into(),
+            actual,
+            passed,
+        ));
     }
     Ok(section)
 }

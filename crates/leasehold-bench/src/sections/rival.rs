@@ -31,10 +31,19 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
         let count = waits.len().to_string();
         let [p50, p99, max] = [0.5, 0.99, 1.0].map(|quantile| table::time(wait_at(quantile)));
         let limit = table::time(bound.as_nanos() as f64);
-        section.rows.push(row([&format!("{hold_ms} ms"), &count, &p50, &p99, &max, &limit]));
+        section.rows.push(row([
+            &format!("{hold_ms} ms"),
+            &count,
+            &p50,
+            &p99,
+            &max,
+            &limit,
+        ]));
         let name = format!("p99 wait of a rival process, holds of {hold_ms} ms");
         let passed = !waits.is_empty() && wait_at(0.99) <= bound.as_nanos() as f64;
-        section.checks.push(Check::new(name, format!("≤ {limit}"), p99, passed));
+        section
+            .checks
+            .push(Check::new(name, format!("≤ {limit}"), p99, passed));
     }
     Ok(section)
 }
@@ -77,8 +86,12 @@ fn measure_waits(
     };
     let mut waits = Vec::new();
     for _ in 0..options.repeat.unwrap_or(repeats) {
-        let outcome =
-            run(server, Kind::Ours, &workload(hold_ms, Duration::from_millis(millis)), options)?;
+        let outcome = run(
+            server,
+            Kind::Ours,
+            &workload(hold_ms, Duration::from_millis(millis)),
+            options,
+        )?;
         waits.extend(outcome.rival_waits);
         violations.extend(
             outcome

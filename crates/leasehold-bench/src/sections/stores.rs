@@ -169,7 +169,12 @@ fn add_results(section: &mut Section, native: &NativeLock, stats: &Stats) {
         &ratio_text,
     ]));
     // MySQL cannot notify, so a waiter polls every 10 ms.
-    let allowed = 15.0 + if store == "MariaDB" { 0.010 * cycles * 2.0 } else { 0.0 };
+    let allowed = 15.0
+        + if store == "MariaDB" {
+            0.010 * cycles * 2.0
+        } else {
+            0.0
+        };
     let mut check = |label: &str, target: String, actual: f64, passed: bool| {
         section.checks.push(Check::new(
             format!("stores: {store}, {label}"),
@@ -178,11 +183,26 @@ fn add_results(section: &mut Section, native: &NativeLock, stats: &Stats) {
             passed,
         ));
     };
-    check("round trips from release to grant", format!("≤ {allowed:.0}"), trips, trips <= allowed);
-    check("longest wait against the mean", "≤ 3 ×".into(), wait_ratio, wait_ratio <= 3.0);
+    check(
+        "round trips from release to grant",
+        format!("≤ {allowed:.0}"),
+        trips,
+        trips <= allowed,
+    );
+    check(
+        "longest wait against the mean",
+        "≤ 3 ×".into(),
+        wait_ratio,
+        wait_ratio <= 3.0,
+    );
     if let Some(min) = native.min_ratio() {
         let ratio = median(&stats.ratios);
-        check("cycles against its own lock", format!("≥ {min} ×"), ratio, ratio >= min);
+        check(
+            "cycles against its own lock",
+            format!("≥ {min} ×"),
+            ratio,
+            ratio >= min,
+        );
     }
 }
 

@@ -22,11 +22,21 @@ impl ZookeeperLock {
         let mut lock = ZookeeperLock { stream };
         // Open a session with a timeout of 10 s.
         lock.exchange(
-            &[&[0; 12][..], &10_000_i32.to_be_bytes(), &[0; 8], &16_i32.to_be_bytes(), &[0; 17]]
-                .concat(),
+            &[
+                &[0; 12][..],
+                &10_000_i32.to_be_bytes(),
+                &[0; 8],
+                &16_i32.to_be_bytes(),
+                &[0; 17],
+            ]
+            .concat(),
         )
         .await?;
-        lock.request(CREATE, &[&frame("/own"), &frame("")[..], OPEN_ACL, &[0; 4]].concat()).await?;
+        lock.request(
+            CREATE,
+            &[&frame("/own"), &frame("")[..], OPEN_ACL, &[0; 4]].concat(),
+        )
+        .await?;
         Ok(lock)
     }
 
@@ -35,21 +45,31 @@ impl ZookeeperLock {
         let node = self
             .request(
                 CREATE,
-                &[&frame("/own/lock-"), &frame("")[..], OPEN_ACL, &3_i32.to_be_bytes()].concat(),
+                &[
+                    &frame("/own/lock-"),
+                    &frame("")[..],
+                    OPEN_ACL,
+                    &3_i32.to_be_bytes(),
+                ]
+                .concat(),
             )
             .await?;
-        let children = self.request(GET_CHILDREN, &[&frame("/own")[..], &[0]].concat()).await?;
+        let children = self
+            .request(GET_CHILDREN, &[&frame("/own")[..], &[0]].concat())
+            .await?;
         if children[..4] != 1_i32.to_be_bytes() {
             return Err("another client uses the lock".into());
         }
-        self.request(DELETE, &[&node[..], &(-1_i32).to_be_bytes()].concat()).await?;
+        self.request(DELETE, &[&node[..], &(-1_i32).to_be_bytes()].concat())
+            .await?;
         Ok(())
     }
 
     /// Returns the reply without its header: xid, zxid and error code.
     async fn request(&mut self, op: i32, body: &[u8]) -> Result<Vec<u8>, Error> {
-        let reply =
-            self.exchange(&[&1_i32.to_be_bytes()[..], &op.to_be_bytes(), body].concat()).await?;
+        let reply = self
+            .exchange(&[&1_i32.to_be_bytes()[..], &op.to_be_bytes(), body].concat())
+            .await?;
         match reply.get(12..16) {
             Some([0, 0, 0, 0]) => Ok(reply[16..].to_vec()),
             _ => Err("ZooKeeper rejected a request".into()),
@@ -67,5 +87,9 @@ impl ZookeeperLock {
 /// Prefixes `bytes` with their length.
 fn frame(bytes: impl AsRef<[u8]>) -> Vec<u8> {
     let bytes = bytes.as_ref();
-    [&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes(), bytes].concat()
+    [
+        &u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes(),
+        bytes,
+    ]
+    .concat()
 }

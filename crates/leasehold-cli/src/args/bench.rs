@@ -84,7 +84,8 @@ pub enum Protocol {
 impl Protocol {
     /// Returns the protocol's name on the command line.
     pub fn name(self) -> String {
-        self.to_possible_value().map_or(String::new(), |value| value.get_name().into())
+        self.to_possible_value()
+            .map_or(String::new(), |value| value.get_name().into())
     }
 }
 
@@ -123,8 +124,9 @@ with --verify:
    \"paused\", \"stuck\", \"elapsed_ms\", \"sales_per_s\", \"wait_us\": SPREAD, \"ok\"}], \"ok\"}";
 
 fn parse_seconds(text: &str) -> Result<Duration, String> {
-    let number: f64 =
-        text.parse().map_err(|_| "a number of seconds, such as 5 or 0.5".to_string())?;
+    let number: f64 = text
+        .parse()
+        .map_err(|_| "a number of seconds, such as 5 or 0.5".to_string())?;
     if !(0.05..=600.0).contains(&number) {
         return Err("at least 0.05 and at most 600".into());
     }

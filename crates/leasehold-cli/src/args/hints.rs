@@ -10,7 +10,13 @@ use std::ffi::OsString;
 /// Options of `flock` and other lock tools, the equivalent option here, and the hint.
 const FOREIGN_OPTIONS: [(&[&str], &str, &str); 9] = [
     (
-        &["--timeout", "--lock-timeout", "--wait-timeout", "--max-wait", "-w"],
+        &[
+            "--timeout",
+            "--lock-timeout",
+            "--wait-timeout",
+            "--max-wait",
+            "-w",
+        ],
         "wait",
         "`--wait 10s` limits the wait for the lock, `--max-runtime 10s` of `run` the time that the command runs",
     ),
@@ -45,7 +51,11 @@ const FOREIGN_OPTIONS: [(&[&str], &str, &str); 9] = [
         "shared",
         "`--shared` holds the lock together with other readers",
     ),
-    (&["--host", "--redis", "--server", "--store"], "url", "`--url redis://HOST` names the store"),
+    (
+        &["--host", "--redis", "--server", "--store"],
+        "url",
+        "`--url redis://HOST` names the store",
+    ),
     (
         &["--count", "--limit", "--max", "--slots"],
         "permits",
@@ -82,8 +92,10 @@ pub fn usage_hint(argv: &[OsString], error: &clap::Error) -> Option<String> {
 fn missing_dashes_hint(argv: &[OsString]) -> Option<String> {
     // More than any realistic number of options and lock names.
     const MAX_ARGS: usize = 50;
-    let subcommand =
-        argv.get(1)?.to_str().filter(|subcommand| ["run", "elect"].contains(subcommand))?;
+    let subcommand = argv
+        .get(1)?
+        .to_str()
+        .filter(|subcommand| ["run", "elect"].contains(subcommand))?;
     if argv.iter().any(|arg| arg == "--") {
         return None;
     }
@@ -93,10 +105,14 @@ fn missing_dashes_hint(argv: &[OsString]) -> Option<String> {
         Cli::try_parse_from(fixed).is_ok()
     };
     let is_option = |index: &usize| argv[*index].as_encoded_bytes().starts_with(b"-");
-    let index = (3..argv.len().min(MAX_ARGS)).filter(|index| !is_option(index)).find(is_command)?;
+    let index = (3..argv.len().min(MAX_ARGS))
+        .filter(|index| !is_option(index))
+        .find(is_command)?;
     let first = || printable(&argv[index].to_string_lossy()) + " …";
     let command = shell_command(&argv[index..]).unwrap_or_else(first);
-    Some(format!("put `--` before the command: leasehold {subcommand} NAME -- {command}"))
+    Some(format!(
+        "put `--` before the command: leasehold {subcommand} NAME -- {command}"
+    ))
 }
 
 fn foreign_option_hint(argv: &[OsString], error: &clap::Error) -> Option<String> {
@@ -107,8 +123,11 @@ fn foreign_option_hint(argv: &[OsString], error: &clap::Error) -> Option<String>
     };
     let cli = Cli::command();
     let command = cli.find_subcommand(argv.get(1)?)?;
-    let has_option =
-        |option: &str| command.get_arguments().any(|arg| arg.get_long() == Some(option));
+    let has_option = |option: &str| {
+        command
+            .get_arguments()
+            .any(|arg| arg.get_long() == Some(option))
+    };
     let hint = FOREIGN_OPTIONS
         .iter()
         .find(|(names, option, _)| names.contains(&given.as_str()) && has_option(option))?
@@ -123,7 +142,10 @@ fn foreign_command_hint(argv: &[OsString], error: &clap::Error) -> Option<String
         return None;
     }
     let given = argv.get(1)?.to_str()?;
-    if let Some((_, hint)) = FOREIGN_COMMANDS.iter().find(|(names, _)| names.contains(&given)) {
+    if let Some((_, hint)) = FOREIGN_COMMANDS
+        .iter()
+        .find(|(names, _)| names.contains(&given))
+    {
         return Some(format!("there is no command {given}: {hint}"));
     }
     let has_command = argv.iter().any(|arg| arg == "--");
@@ -137,7 +159,9 @@ fn claim_or_force_hint(argv: &[OsString], error: &clap::Error) -> Option<String>
         return None;
     };
     let is_release = argv.get(1).is_some_and(|arg| arg == "release");
-    let lacks_claim = missing.iter().all(|argument| argument.starts_with("--claim"));
+    let lacks_claim = missing
+        .iter()
+        .all(|argument| argument.starts_with("--claim"));
     (is_release && lacks_claim).then(|| {
         "add `--claim CLAIM`, as `acquire` printed it, or `--force`, which revokes the lock from its holder"
             .to_owned()
@@ -147,10 +171,14 @@ fn claim_or_force_hint(argv: &[OsString], error: &clap::Error) -> Option<String>
 /// Returns a hint for a command that failed to start because it needs an interpreter or a shell.
 pub fn spawn_hint(argv: &[OsString]) -> Option<String> {
     let first = argv.first()?.to_str()?;
-    match INTERPRETERS.iter().find(|(extension, _)| first.to_lowercase().ends_with(extension)) {
-        Some((_, program)) => {
-            Some(format!("a script needs its interpreter: -- {program} {}", quoted(first)))
-        }
+    match INTERPRETERS
+        .iter()
+        .find(|(extension, _)| first.to_lowercase().ends_with(extension))
+    {
+        Some((_, program)) => Some(format!(
+            "a script needs its interpreter: -- {program} {}",
+            quoted(first)
+        )),
         None => Some(format!("to run it in a shell: -- {}", shell_command(argv)?)),
     }
 }
@@ -164,7 +192,10 @@ fn shell_command(argv: &[OsString]) -> Option<String> {
     }
     let rest = argv[1..].iter().map(|arg| quoted(&arg.to_string_lossy()));
     let line: Vec<String> = std::iter::once(first.to_owned()).chain(rest).collect();
-    Some(printable(&format!("{SHELL_PREFIX} {}", quoted(&line.join(" ")))))
+    Some(printable(&format!(
+        "{SHELL_PREFIX} {}",
+        quoted(&line.join(" "))
+    )))
 }
 
 #[cfg(test)]
@@ -180,7 +211,10 @@ mod tests {
     fn shell_line_is_distinguished_from_program() {
         let lines: [(&[&str], &str); 3] = [
             (&["echo hi | cat"], "sh -c 'echo hi | cat'"),
-            (&["LEVEL=1", "./job", "a b"], "sh -c 'LEVEL=1 ./job '\\''a b'\\'''"),
+            (
+                &["LEVEL=1", "./job", "a b"],
+                "sh -c 'LEVEL=1 ./job '\\''a b'\\'''",
+            ),
             (&["cd", "/srv"], "sh -c 'cd /srv'"),
         ];
         for (line, command) in lines {
@@ -200,8 +234,16 @@ mod tests {
         };
         let run = hint(&["leasehold", "nightly-backup", "--", "./backup.sh"]).unwrap();
         assert!(run.starts_with("put `run` before the name"), "{run}");
-        assert!(hint(&["leasehold", "unlock", "a"]).unwrap().contains("release NAME"));
-        assert!(hint(&["leasehold", "release", "a"]).unwrap().contains("`--force`"));
+        assert!(
+            hint(&["leasehold", "unlock", "a"])
+                .unwrap()
+                .contains("release NAME")
+        );
+        assert!(
+            hint(&["leasehold", "release", "a"])
+                .unwrap()
+                .contains("`--force`")
+        );
         assert_eq!(hint(&["leasehold", "release"]), None);
         assert_eq!(hint(&["leasehold", "isnpect", "a"]), None);
     }
@@ -213,11 +255,24 @@ mod tests {
             foreign_option_hint(&line, &Cli::try_parse_from(&line).err()?)
         };
         let wait = hint(&["leasehold", "run", "a", "--timeout", "5s", "--", "true"]).unwrap();
-        assert!(wait.starts_with("there is no --timeout: `--wait 10s` limits the wait"), "{wait}");
-        assert!(hint(&["leasehold", "acquire", "a", "-n"]).unwrap().contains("`--wait 0s`"));
+        assert!(
+            wait.starts_with("there is no --timeout: `--wait 10s` limits the wait"),
+            "{wait}"
+        );
+        assert!(
+            hint(&["leasehold", "acquire", "a", "-n"])
+                .unwrap()
+                .contains("`--wait 0s`")
+        );
         let elect = hint(&["leasehold", "elect", "a", "--timeout", "5s", "--", "true"]).unwrap();
         assert!(elect.contains("without a limit"), "{elect}");
-        assert_eq!(hint(&["leasehold", "inspect", "a", "--timeout", "5s"]), None);
-        assert_eq!(hint(&["leasehold", "run", "a", "--frobnicate", "--", "true"]), None);
+        assert_eq!(
+            hint(&["leasehold", "inspect", "a", "--timeout", "5s"]),
+            None
+        );
+        assert_eq!(
+            hint(&["leasehold", "run", "a", "--frobnicate", "--", "true"]),
+            None
+        );
     }
 }

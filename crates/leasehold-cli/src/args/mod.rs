@@ -118,8 +118,18 @@ pub struct StoreArgs {
 impl StoreArgs {
     /// Converts the arguments.
     pub fn to_options(&self) -> StoreOptions {
-        let StoreArgs { url, url_file, fallback, quiet } = self.clone();
-        StoreOptions { url, url_file, fallback, quiet }
+        let StoreArgs {
+            url,
+            url_file,
+            fallback,
+            quiet,
+        } = self.clone();
+        StoreOptions {
+            url,
+            url_file,
+            fallback,
+            quiet,
+        }
     }
 }
 
@@ -182,7 +192,11 @@ pub struct WaitArgs {
 impl WaitArgs {
     /// Converts the arguments.
     pub fn to_options(&self) -> WaitOptions {
-        WaitOptions { wait: self.wait, busy_exit: self.busy_exit, label: self.label.clone() }
+        WaitOptions {
+            wait: self.wait,
+            busy_exit: self.busy_exit,
+            label: self.label.clone(),
+        }
     }
 }
 
@@ -342,7 +356,8 @@ pub struct Man {
 
 /// Parses a claim from the command line.
 pub fn parse_claim(text: &str) -> Result<ClaimId, Fault> {
-    text.parse().map_err(|error| Fault::usage(format!("--claim: {error}")))
+    text.parse()
+        .map_err(|error| Fault::usage(format!("--claim: {error}")))
 }
 
 #[cfg(test)]
@@ -352,7 +367,10 @@ mod tests {
 
     fn parse_run(argv: &[&str]) -> Result<Run, String> {
         let argv = ["leasehold", "run"].iter().chain(argv);
-        match Cli::try_parse_from(argv).map_err(|error| error.to_string())?.command {
+        match Cli::try_parse_from(argv)
+            .map_err(|error| error.to_string())?
+            .command
+        {
             Command::Run(run) => Ok(run),
             other => panic!("{other:?}"),
         }
@@ -365,9 +383,20 @@ mod tests {
 
     #[test]
     fn wait_is_forever_or_duration_with_unit() {
-        assert_eq!(parse_run(&["a", "--", "true"]).unwrap().waiting.wait, Wait::Forever);
-        for (text, millis) in [("0s", 0), ("10s", 10_000), ("1m 30s", 90_000), ("250ms", 250)] {
-            assert_eq!(parse_wait(text), Ok(Wait::For(Duration::from_millis(millis))));
+        assert_eq!(
+            parse_run(&["a", "--", "true"]).unwrap().waiting.wait,
+            Wait::Forever
+        );
+        for (text, millis) in [
+            ("0s", 0),
+            ("10s", 10_000),
+            ("1m 30s", 90_000),
+            ("250ms", 250),
+        ] {
+            assert_eq!(
+                parse_wait(text),
+                Ok(Wait::For(Duration::from_millis(millis)))
+            );
         }
         for keyword in ["forever", "inf", "Infinity"] {
             assert_eq!(parse_wait(keyword), Ok(Wait::Forever));

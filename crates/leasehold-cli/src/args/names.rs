@@ -26,9 +26,14 @@ pub fn name_warnings(command: &Command, argv: &[OsString]) -> Vec<String> {
     let Some(subcommand) = argv.get(1).and_then(|name| cli.find_subcommand(name)) else {
         return Vec::new();
     };
-    let words = argv[2..].iter().map(|word| word.to_string_lossy().into_owned());
+    let words = argv[2..]
+        .iter()
+        .map(|word| word.to_string_lossy().into_owned());
     let line = CommandLine {
-        options: subcommand.get_arguments().filter(|arg| !arg.is_positional()).collect(),
+        options: subcommand
+            .get_arguments()
+            .filter(|arg| !arg.is_positional())
+            .collect(),
         words: words.take_while(|word| word != "--").collect(),
     };
 
@@ -36,7 +41,9 @@ pub fn name_warnings(command: &Command, argv: &[OsString]) -> Vec<String> {
     let warning = |&at: &usize| {
         let intent = line.likely_intent(at, &positions)?;
         let name = &line.words[at];
-        Some(printable(&format!("{name} is taken as a lock name; did you mean {intent}?")))
+        Some(printable(&format!(
+            "{name} is taken as a lock name; did you mean {intent}?"
+        )))
     };
     positions.iter().filter_map(warning).collect()
 }
@@ -66,7 +73,9 @@ impl CommandLine<'_> {
     /// Returns the positions of the words that are neither options nor their values.
     fn name_positions(&self) -> Vec<usize> {
         let is_value = |at: usize| {
-            let previous = at.checked_sub(1).and_then(|at| self.option(&self.words[at]));
+            let previous = at
+                .checked_sub(1)
+                .and_then(|at| self.option(&self.words[at]));
             previous.is_some_and(takes_value)
         };
         let is_name = |&at: &usize| !self.words[at].starts_with('-') && !is_value(at);
@@ -74,7 +83,9 @@ impl CommandLine<'_> {
     }
 
     fn likely_intent(&self, at: usize, names: &[usize]) -> Option<String> {
-        let typographic = self.with_plain_dashes(at).or_else(|| self.with_plain_quotes(at));
+        let typographic = self
+            .with_plain_dashes(at)
+            .or_else(|| self.with_plain_quotes(at));
         // A command needs a name, so its only one is no stray word.
         if typographic.is_some() || names.len() < 2 {
             return typographic;
@@ -106,9 +117,14 @@ impl CommandLine<'_> {
             let assigned = word.split_once('=').filter(|_| word.starts_with("--"));
             assigned.map_or(word, |(_, value)| value)
         }
-        let start = self.words[..=at].iter().rposition(|word| value(word).starts_with(QUOTES))?;
+        let start = self.words[..=at]
+            .iter()
+            .rposition(|word| value(word).starts_with(QUOTES))?;
         let quoted = self.words[start..=at].join(" ");
-        Some(format!("\"{}\", in straight quotes", value(&quoted).trim_matches(QUOTES)))
+        Some(format!(
+            "\"{}\", in straight quotes",
+            value(&quoted).trim_matches(QUOTES)
+        ))
     }
 
     /// Handles `--min-hold 1h 30m`.
@@ -121,13 +137,21 @@ impl CommandLine<'_> {
         self.option(option).filter(|option| takes_time(option))?;
 
         // In `--ttl 1m 5m 1h`, the names may be those of intervals.
-        if names.iter().all(|&name| parse_duration(&self.words[name]).is_ok()) {
+        if names
+            .iter()
+            .all(|&name| parse_duration(&self.words[name]).is_ok())
+        {
             return None;
         }
-        let adjacent = (at..).take_while(|next| names.contains(next)).take(names.len() - 1);
+        let adjacent = (at..)
+            .take_while(|next| names.contains(next))
+            .take(names.len() - 1);
         let times = adjacent.map(|end| format!("{value} {}", self.words[at..=end].join(" ")));
         // A time has few parts, and a run may have thousands of names.
-        let time = times.take(8).filter(|time| parse_duration(time).is_ok()).last()?;
+        let time = times
+            .take(8)
+            .filter(|time| parse_duration(time).is_ok())
+            .last()?;
         Some(format!("{option} \"{time}\""))
     }
 
@@ -152,7 +176,8 @@ impl CommandLine<'_> {
             None => return None,
         };
 
-        self.option(&format!("--{name}")).filter(|option| takes_time(option))?;
+        self.option(&format!("--{name}"))
+            .filter(|option| takes_time(option))?;
         parse_duration(value).ok()?;
         Some(format!("--{name} {value}"))
     }
@@ -162,7 +187,9 @@ impl CommandLine<'_> {
         let name = word.strip_prefix('-')?;
         let is_match = |option: &&Arg| match name.strip_prefix('-') {
             Some(long) => option.get_long() == Some(long),
-            None => option.get_short().is_some_and(|short| name.chars().eq([short])),
+            None => option
+                .get_short()
+                .is_some_and(|short| name.chars().eq([short])),
         };
         self.options.iter().copied().find(is_match)
     }
@@ -173,7 +200,9 @@ fn takes_value(option: &Arg) -> bool {
 }
 
 fn takes_time(option: &Arg) -> bool {
-    option.get_value_names().is_some_and(|names| names.iter().any(|name| name == "TIME"))
+    option
+        .get_value_names()
+        .is_some_and(|names| names.iter().any(|name| name == "TIME"))
 }
 
 #[cfg(test)]
@@ -182,7 +211,10 @@ mod tests {
     use clap::Parser;
 
     fn warnings(line: &str) -> Vec<String> {
-        let argv: Vec<OsString> = format!("leasehold {line}").split(' ').map(Into::into).collect();
+        let argv: Vec<OsString> = format!("leasehold {line}")
+            .split(' ')
+            .map(Into::into)
+            .collect();
         let cli = Cli::try_parse_from(&argv).unwrap_or_else(|error| panic!("{line}: {error}"));
         name_warnings(&cli.command, &argv)
     }
@@ -190,18 +222,62 @@ mod tests {
     #[test]
     fn mistyped_option_is_shown_with_its_likely_intent() {
         for (line, name, intent) in [
-            ("run report --min-hold 1h 30m -- true", "30m", "--min-hold \"1h 30m\""),
-            ("run --ttl=1h 30m 5s report -- true", "30m", "--ttl \"1h 30m 5s\""),
-            ("run report --wait 1h 30 min -- true", "30", "--wait \"1h 30 min\""),
-            ("run import –wait 0s -- true", "–wait", "--wait, with plain hyphens"),
-            ("run import —-ttl=5m -- true", "—-ttl=5m", "--ttl=5m, with plain hyphens"),
+            (
+                "run report --min-hold 1h 30m -- true",
+                "30m",
+                "--min-hold \"1h 30m\"",
+            ),
+            (
+                "run --ttl=1h 30m 5s report -- true",
+                "30m",
+                "--ttl \"1h 30m 5s\"",
+            ),
+            (
+                "run report --wait 1h 30 min -- true",
+                "30",
+                "--wait \"1h 30 min\"",
+            ),
+            (
+                "run import –wait 0s -- true",
+                "–wait",
+                "--wait, with plain hyphens",
+            ),
+            (
+                "run import —-ttl=5m -- true",
+                "—-ttl=5m",
+                "--ttl=5m, with plain hyphens",
+            ),
             ("run import –q -- true", "–q", "-q, with plain hyphens"),
-            ("run “report” -- true", "“report”", "\"report\", in straight quotes"),
-            ("acquire ‘report’", "‘report’", "\"report\", in straight quotes"),
-            ("run a --label “my job” -- true", "job”", "\"my job\", in straight quotes"),
-            ("run a --label=„my job“ -- true", "job“", "\"my job\", in straight quotes"),
-            ("run a --shared true -- true", "true", "--shared alone, which takes no value"),
-            ("run a --shared false -- true", "false", "to omit --shared, which takes no value"),
+            (
+                "run “report” -- true",
+                "“report”",
+                "\"report\", in straight quotes",
+            ),
+            (
+                "acquire ‘report’",
+                "‘report’",
+                "\"report\", in straight quotes",
+            ),
+            (
+                "run a --label “my job” -- true",
+                "job”",
+                "\"my job\", in straight quotes",
+            ),
+            (
+                "run a --label=„my job“ -- true",
+                "job“",
+                "\"my job\", in straight quotes",
+            ),
+            (
+                "run a --shared true -- true",
+                "true",
+                "--shared alone, which takes no value",
+            ),
+            (
+                "run a --shared false -- true",
+                "false",
+                "to omit --shared, which takes no value",
+            ),
             ("run a wait 0s -- true", "wait", "--wait 0s"),
             ("run a ttl=5m -- true", "ttl=5m", "--ttl 5m"),
         ] {

@@ -122,9 +122,10 @@ impl WaitOptions {
     /// Replaces the exit code [`exit::BUSY`] with that of `--busy-exit`.
     pub fn apply_busy_exit(&self, fault: Fault) -> Fault {
         match self.busy_exit {
-            Some(code) if fault.code == exit::BUSY => {
-                Fault { code: Code::new(code.into()), ..fault }
-            }
+            Some(code) if fault.code == exit::BUSY => Fault {
+                code: Code::new(code.into()),
+                ..fault
+            },
             _ => fault,
         }
     }

@@ -17,7 +17,11 @@ pub struct ShareArgs {
 
 impl From<ShareArgs> for Share {
     fn from(args: ShareArgs) -> Share {
-        if args.shared { Share::Reader } else { args.permits.map_or(Share::Mutex, Share::Permits) }
+        if args.shared {
+            Share::Reader
+        } else {
+            args.permits.map_or(Share::Mutex, Share::Permits)
+        }
     }
 }
 
@@ -38,7 +42,10 @@ mod tests {
 
     #[test]
     fn permits_parse_as_fraction_or_capacity() {
-        let one_of_five = Permits { count: 1, capacity: 5 };
+        let one_of_five = Permits {
+            count: 1,
+            capacity: 5,
+        };
         for text in ["1/5", "1 / 5", " 1/ 5 ", "5"] {
             assert_eq!(parse_permits(text), Ok(one_of_five), "{text}");
         }

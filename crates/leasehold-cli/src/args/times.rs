@@ -18,7 +18,9 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 }
 
 fn parse_with_hint(text: &str, hint: &str) -> Result<Duration, String> {
-    let is_number = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    let is_number = text
+        .bytes()
+        .all(|byte| byte.is_ascii_digit() || byte == b'.');
     if is_number && text.parse::<f64>().is_ok_and(|number| number != 0.0) {
         return Err(format!("a time needs a unit: {text}s, {text}ms or {text}m"));
     }
@@ -33,20 +35,32 @@ fn parse_with_hint(text: &str, hint: &str) -> Result<Duration, String> {
 /// Parses a duration of at most 24 h, the limit of a hold policy.
 pub fn parse_up_to_a_day(text: &str) -> Result<Duration, String> {
     let duration = parse_duration(text)?;
-    if duration > HoldPolicy::MAX_TTL { Err("must be at most 24h".into()) } else { Ok(duration) }
+    if duration > HoldPolicy::MAX_TTL {
+        Err("must be at most 24h".into())
+    } else {
+        Ok(duration)
+    }
 }
 
 /// Parses a non-zero duration.
 pub fn parse_positive(text: &str) -> Result<Duration, String> {
     let duration = parse_duration(text)?;
     let error = "must be more than zero; omit the option for no limit";
-    if duration.is_zero() { Err(error.into()) } else { Ok(duration) }
+    if duration.is_zero() {
+        Err(error.into())
+    } else {
+        Ok(duration)
+    }
 }
 
 /// Parses a TTL.
 pub fn parse_ttl(text: &str) -> Result<Duration, String> {
     let duration = parse_up_to_a_day(text)?;
-    if duration < HoldPolicy::MIN_TTL { Err("must be at least 400ms".into()) } else { Ok(duration) }
+    if duration < HoldPolicy::MIN_TTL {
+        Err("must be at least 400ms".into())
+    } else {
+        Ok(duration)
+    }
 }
 
 /// Parses the value of `--wait`.
@@ -55,8 +69,11 @@ pub fn parse_wait(text: &str) -> Result<Wait, String> {
     if keywords.iter().any(|word| text.eq_ignore_ascii_case(word)) {
         return Ok(Wait::Forever);
     }
-    parse_with_hint(text, "write `forever`, `0s` to try once, or a time such as 10s or 5m")
-        .map(Wait::For)
+    parse_with_hint(
+        text,
+        "write `forever`, `0s` to try once, or a time such as 10s or 5m",
+    )
+    .map(Wait::For)
 }
 
 #[cfg(test)]

@@ -35,7 +35,11 @@ pub enum Detail {
 impl Report {
     /// Creates the report of these checks.
     pub fn new(store: &Store, checks: Vec<Finding>) -> Report {
-        let worst = checks.iter().map(|check| check.severity).max().unwrap_or(Severity::Ok);
+        let worst = checks
+            .iter()
+            .map(|check| check.severity)
+            .max()
+            .unwrap_or(Severity::Ok);
         let exit_code = match worst {
             Severity::Ok | Severity::Note => exit::OK,
             Severity::Warning => exit::WARNING,
@@ -54,7 +58,10 @@ impl Report {
     pub fn from_fault(store: &Store, fault: &Fault) -> Report {
         let check = Finding::danger("store", "the store cannot be checked", &fault.message)
             .means("locks do not work from here");
-        Report { exit_code: fault.code, ..Report::new(store, vec![check]) }
+        Report {
+            exit_code: fault.code,
+            ..Report::new(store, vec![check])
+        }
     }
 
     /// Returns the exit code of the most severe check.
@@ -69,8 +76,11 @@ impl Report {
             (Detail::Plain, Severity::Warning | Severity::Danger) => Severity::Note,
             _ => Severity::Warning,
         };
-        let mut shown: Vec<&Finding> =
-            self.checks.iter().filter(|check| check.severity >= min_severity).collect();
+        let mut shown: Vec<&Finding> = self
+            .checks
+            .iter()
+            .filter(|check| check.severity >= min_severity)
+            .collect();
         // Most severe first. The sort is stable, so ties keep their order.
         shown.sort_by_key(|check| std::cmp::Reverse(check.severity));
         let mut text = String::new();
@@ -85,13 +95,21 @@ impl Report {
 
     fn summary(&self, detail: Detail) -> String {
         let count_text = |severity, noun: &str| {
-            let count = self.checks.iter().filter(|check| check.severity == severity).count();
+            let count = self
+                .checks
+                .iter()
+                .filter(|check| check.severity == severity)
+                .count();
             (count > 0).then(|| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }))
         };
         let checks = self.checks.len();
         let notes = count_text(Severity::Note, "note");
         if self.worst < Severity::Warning {
-            let hint = if detail == Detail::Verbose { "" } else { " (--verbose shows them)" };
+            let hint = if detail == Detail::Verbose {
+                ""
+            } else {
+                " (--verbose shows them)"
+            };
             let notes = notes.map_or(String::new(), |notes| format!(", {notes}{hint}"));
             return format!("nothing found · {checks} checks{notes}");
         }
@@ -107,9 +125,12 @@ impl Report {
     /// Returns the notes that apply to all proposed commands.
     fn footer(&self, shown: &[&Finding]) -> String {
         let any_remedy_has = |needle: &str| {
-            shown
-                .iter()
-                .any(|check| check.remedy.as_ref().is_some_and(|text| text.contains(needle)))
+            shown.iter().any(|check| {
+                check
+                    .remedy
+                    .as_ref()
+                    .is_some_and(|text| text.contains(needle))
+            })
         };
         let mut text = String::new();
         if any_remedy_has("CONFIG SET") {
@@ -141,8 +162,17 @@ fn format_finding(check: &Finding) -> String {
         text += &wrap("  means  ", means, 9);
     }
     // Commands are never wrapped, so that users can paste them.
-    for (index, line) in check.remedy.iter().flat_map(|remedy| remedy.lines()).enumerate() {
-        let _ = writeln!(text, "{}{line}", if index == 0 { "  do     " } else { "         " });
+    for (index, line) in check
+        .remedy
+        .iter()
+        .flat_map(|remedy| remedy.lines())
+        .enumerate()
+    {
+        let _ = writeln!(
+            text,
+            "{}{line}",
+            if index == 0 { "  do     " } else { "         " }
+        );
     }
     text
 }
@@ -173,7 +203,10 @@ mod tests {
 
     #[test]
     fn healthy_report_is_one_line_that_counts_notes() {
-        let healthy = report(vec![Finding::ok("a", "t", "s"), Finding::note("b", "t", "s")]);
+        let healthy = report(vec![
+            Finding::ok("a", "t", "s"),
+            Finding::note("b", "t", "s"),
+        ]);
         assert_eq!(
             healthy.to_text(Detail::Plain),
             "nothing found · 2 checks, 1 note (--verbose shows them)\n"
@@ -188,7 +221,9 @@ mod tests {
         let checks = vec![
             Finding::note("a", "low", "s"),
             Finding::warning("b", "mid", "s"),
-            Finding::danger("c", "high", "s").means("m").remedy("x CONFIG SET y\nz"),
+            Finding::danger("c", "high", "s")
+                .means("m")
+                .remedy("x CONFIG SET y\nz"),
         ];
         let mixed = report(checks.clone());
         let text = mixed.to_text(Detail::Plain);
@@ -224,7 +259,9 @@ mod tests {
         let text = wrap("  seen   ", &"word ".repeat(40), 9);
         assert!(
             text.lines().count() > 1
-                && text.lines().all(|line| line.chars().count() <= MAX_LINE_WIDTH),
+                && text
+                    .lines()
+                    .all(|line| line.chars().count() <= MAX_LINE_WIDTH),
             "{text}"
         );
     }

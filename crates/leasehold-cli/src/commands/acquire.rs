@@ -41,7 +41,11 @@ pub fn acquire(args: Acquire) -> Result<Code, Fault> {
                 fail_eval(fault.code)?;
             }
             let is_hidden = is_busy && waiting.hides_busy(args.store.quiet);
-            return if is_hidden { Ok(fault.code) } else { Err(fault) };
+            return if is_hidden {
+                Ok(fault.code)
+            } else {
+                Err(fault)
+            };
         }
     };
     let text = if args.json {
@@ -65,7 +69,10 @@ pub fn acquire(args: Acquire) -> Result<Code, Fault> {
 
 async fn release(output: &AcquireOutput) -> Result<(), Fault> {
     let client = output.store.connect(None).await?;
-    client.detached_hold(&output.name, parse_claim(&output.claim)?)?.release().await?;
+    client
+        .detached_hold(&output.name, parse_claim(&output.claim)?)?
+        .release()
+        .await?;
     disconnect(client).await;
     Ok(())
 }
@@ -78,7 +85,11 @@ pub fn fail_eval(code: Code) -> Result<(), Fault> {
         return Ok(());
     }
     // With `--busy-exit 0` the script itself must exit, successfully.
-    print(&if code == exit::OK { "exit 0\n".into() } else { format!("(exit {code})\n") })
+    print(&if code == exit::OK {
+        "exit 0\n".into()
+    } else {
+        format!("(exit {code})\n")
+    })
 }
 
 fn try_acquire(args: &Acquire) -> Result<AcquireOutput, Fault> {
@@ -121,7 +132,10 @@ async fn acquire_and_detach(args: &Acquire, store: &Store) -> Result<Detached, F
             return Err(fault);
         }
     };
-    let limit = client.time_left().unwrap_or(Duration::MAX).saturating_add(DETACH_TIMEOUT);
+    let limit = client
+        .time_left()
+        .unwrap_or(Duration::MAX)
+        .saturating_add(DETACH_TIMEOUT);
     // If the store stops responding, `detach` takes a whole TTL. Dropping it releases the lock.
     let detaching = async {
         let detached = timeout(limit, guard.detach()).await;

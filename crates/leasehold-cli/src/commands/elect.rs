@@ -14,7 +14,11 @@ pub fn elect(args: Elect) -> Code {
         store: args.store.to_options(),
         request: LockRequest {
             lock: args.policy.to_options(Share::Mutex),
-            waiting: WaitOptions { wait: Wait::Forever, busy_exit: None, label: args.address },
+            waiting: WaitOptions {
+                wait: Wait::Forever,
+                busy_exit: None,
+                label: args.address,
+            },
             program: run::program_name(&args.command),
             skips_cooldown: false,
             is_candidate: true,

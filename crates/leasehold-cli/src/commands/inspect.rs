@@ -12,9 +12,14 @@ use leasehold::diagnose::text::quoted;
 /// Prints one lock.
 pub fn inspect(args: Inspect) -> Result<Code, Fault> {
     let store = choose_store(&args.store.to_options())?;
-    let lock =
-        request_once(store.connect_read_only(), async |client| client.inspect(&args.name).await)?;
-    print_as(args.json, &LockView::from(&lock), &view::inspect_table(&lock))?;
+    let lock = request_once(store.connect_read_only(), async |client| {
+        client.inspect(&args.name).await
+    })?;
+    print_as(
+        args.json,
+        &LockView::from(&lock),
+        &view::inspect_table(&lock),
+    )?;
     let is_free = lock.holders.is_empty() && lock.waiters.is_empty();
     if is_free && !args.store.quiet && args.name.contains(['*', '?']) {
         print_message(format_args!(

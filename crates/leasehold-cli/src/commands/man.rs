@@ -15,7 +15,9 @@ pub fn man(args: args::Man) -> Result<Code, Fault> {
         return Ok(exit::OK);
     }
     let mut text = Vec::new();
-    Man::new(Cli::command()).render(&mut text).map_err(os_fault)?;
+    Man::new(Cli::command())
+        .render(&mut text)
+        .map_err(os_fault)?;
     print(&String::from_utf8_lossy(&text))?;
     Ok(exit::OK)
 }

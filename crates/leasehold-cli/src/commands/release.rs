@@ -38,20 +38,38 @@ fn release_claim(args: &Release, claim_id: &str) -> Result<Code, Fault> {
         Released::Taken { by: id } => id.map(|id| id.to_string()),
         _ => None,
     };
-    let output =
-        ReleaseOutput { name, answer: release_label(&released), by: taken_by, holds: None };
+    let output = ReleaseOutput {
+        name,
+        answer: release_label(&released),
+        by: taken_by,
+        holds: None,
+    };
     print_as(args.json, &output, &(describe(&released) + "\n"))?;
-    Ok(if released == Released::Released { exit::OK } else { exit::LOST })
+    Ok(if released == Released::Released {
+        exit::OK
+    } else {
+        exit::LOST
+    })
 }
 
 fn force_release(args: &Release) -> Result<Code, Fault> {
     let name = &args.name;
     let now = args.now;
-    let revoked =
-        with_client(&args.store.to_options(), async |client| revoke(client, name, now).await)?;
+    let revoked = with_client(&args.store.to_options(), async |client| {
+        revoke(client, name, now).await
+    })?;
     if args.json {
-        let status = if revoked.is_foreign { "foreign" } else { "revoked" };
-        print_json(&ReleaseOutput { name, answer: status, by: None, holds: Some(revoked.holds) })?;
+        let status = if revoked.is_foreign {
+            "foreign"
+        } else {
+            "revoked"
+        };
+        print_json(&ReleaseOutput {
+            name,
+            answer: status,
+            by: None,
+            holds: Some(revoked.holds),
+        })?;
     } else if !revoked.is_foreign {
         print(&format!("{}\n", revoked_text(revoked, now)))?;
     }

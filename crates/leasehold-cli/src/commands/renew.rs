@@ -24,16 +24,29 @@ struct RenewOutput {
 /// Renews the lease, and prints the time left on it.
 pub fn renew(args: Renew) -> Result<Code, Fault> {
     let claim = parse_claim(&args.claim)?;
-    let remaining =
-        with_client(&args.store.to_options(), async |client| extend(client, &args, claim).await)?;
+    let remaining = with_client(&args.store.to_options(), async |client| {
+        extend(client, &args, claim).await
+    })?;
     let (status, text) = match remaining {
-        Some(remaining) => ("renewed", format!("renewed for {}\n", format_duration(remaining))),
+        Some(remaining) => (
+            "renewed",
+            format!("renewed for {}\n", format_duration(remaining)),
+        ),
         None => ("lost", format!("lost ({NOT_HELD_REASON})\n")),
     };
     let lease_left_ms = remaining.map(millis);
-    let output = RenewOutput { name: args.name, claim: args.claim, answer: status, lease_left_ms };
+    let output = RenewOutput {
+        name: args.name,
+        claim: args.claim,
+        answer: status,
+        lease_left_ms,
+    };
     print_as(args.json, &output, &text)?;
-    Ok(if remaining.is_some() { exit::OK } else { exit::LOST })
+    Ok(if remaining.is_some() {
+        exit::OK
+    } else {
+        exit::LOST
+    })
 }
 
 /// Renews the lease. Returns the time left on it, or `None` if the claim does not hold the lock.
@@ -43,6 +56,8 @@ async fn extend(client: &Client, args: &Renew, claim: ClaimId) -> Result<Option<
     let ttl = args.ttl.unwrap_or_else(|| recorded_ttl(holder));
     let renewed = client.detached_hold(&args.name, claim)?.renew(ttl).await?;
     // The store never shortens a lease.
-    let remaining = holder.and_then(|holder| holder.lease_left).unwrap_or_default();
+    let remaining = holder
+        .and_then(|holder| holder.lease_left)
+        .unwrap_or_default();
     Ok(renewed.map(|_| remaining.max(ttl)))
 }

@@ -25,14 +25,21 @@ pub fn resize(args: Resize) -> Result<Code, Fault> {
         })
     })?;
     if args.json {
-        print_json(&ResizeOutput { name: args.name.clone(), permits, before })?;
+        print_json(&ResizeOutput {
+            name: args.name.clone(),
+            permits,
+            before,
+        })?;
     }
     // The waiters may want permits, with their own capacity. Not every store reports that.
     if waiters > 0 {
         let message = format!(
             "{name} was not resized: it is in use as a mutex or a read-write lock, with {waiters} waiting; try again once a command with --permits holds it"
         );
-        return Err(Fault { code: exit::BUSY, message });
+        return Err(Fault {
+            code: exit::BUSY,
+            message,
+        });
     }
     if !args.json {
         print(&match before {

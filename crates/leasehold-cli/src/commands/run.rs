@@ -9,13 +9,20 @@ use leasehold::Renewal;
 
 /// Runs the command, and returns its exit code.
 pub fn run(args: Run) -> Code {
-    let renew = if args.no_renew { Renewal::Off } else { Renewal::Auto };
+    let renew = if args.no_renew {
+        Renewal::Off
+    } else {
+        Renewal::Auto
+    };
     run::run(&RunPlan {
         names: args.names,
         claim: args.claim,
         store: args.store.to_options(),
         request: LockRequest {
-            lock: LockOptions { renew, ..args.policy.to_options(args.share.into()) },
+            lock: LockOptions {
+                renew,
+                ..args.policy.to_options(args.share.into())
+            },
             waiting: args.waiting.to_options(),
             program: run::program_name(&args.command),
             skips_cooldown: args.reopen,

@@ -91,17 +91,26 @@ async fn next_holder(changes: &mut LeaderChanges) -> Result<Option<ClaimInfo>, E
         Ok::<(), Error>(())
     };
     // Metadata that arrives later is reported as a separate change.
-    timeout(METADATA_DELAY, await_metadata).await.unwrap_or(Ok(()))?;
+    timeout(METADATA_DELAY, await_metadata)
+        .await
+        .unwrap_or(Ok(()))?;
     Ok(holder)
 }
 
 fn format_change(args: &Watch, holder: Option<&ClaimInfo>) -> String {
     let at = timestamp();
     if args.json {
-        let change = HolderChange { at, name: &args.name, holder: holder.map(ClaimView::from) };
+        let change = HolderChange {
+            at,
+            name: &args.name,
+            holder: holder.map(ClaimView::from),
+        };
         return serde_json::to_string(&change).expect("strings and numbers serialize") + "\n";
     }
     let token = holder.and_then(|holder| holder.token);
     let token = token.map_or(String::new(), |token| format!("  token {token}"));
-    format!("{at}  {}{token}\n", holder.map_or("none".into(), view::client_text))
+    format!(
+        "{at}  {}{token}\n",
+        holder.map_or("none".into(), view::client_text)
+    )
 }

@@ -22,12 +22,16 @@ const MAX_TIMEOUTS_IN_A_ROW: u32 = 3;
 /// so that another host can run an unfinished job. A release that starts a cooldown is retried
 /// until `deadline`, when the leases expire.
 pub fn release(holds: &[HeldLock], is_done: bool, deadline: Instant) {
-    let (Some(first), Ok(runtime)) = (holds.first(), new_runtime()) else { return };
+    let (Some(first), Ok(runtime)) = (holds.first(), new_runtime()) else {
+        return;
+    };
     let cooldown_end = Instant::from_nanos(if is_done { first.cooldown_end_ns } else { 0 });
     let starts_cooldown = now() < cooldown_end;
     let retry_until = if starts_cooldown { deadline } else { now() };
     let are_released = runtime.block_on(async {
-        let Some(client) = connect(&first.store, retry_until).await else { return false };
+        let Some(client) = connect(&first.store, retry_until).await else {
+            return false;
+        };
         let are_released = release_all(&client, holds, cooldown_end, retry_until).await;
         if let (false, Some(_)) = (is_done, are_released) {
             let claims = holds.iter().filter_map(|hold| hold.claim.parse().ok());
@@ -61,7 +65,9 @@ async fn release_all(
     let mut are_released = true;
     let mut timeouts = 0;
     for hold in holds {
-        let cooldown = cooldown_end.since(now()).max(Duration::from_millis(hold.delay_ms));
+        let cooldown = cooldown_end
+            .since(now())
+            .max(Duration::from_millis(hold.delay_ms));
         let limit = RELEASE_TIMEOUT.max(retry_until.since(now()));
         let released = timeout(limit, release_claim(client, hold, cooldown)).await;
         are_released &= released == Ok(Some(Released::Released));
@@ -74,8 +80,13 @@ async fn release_all(
 }
 
 async fn release_claim(client: &Client, hold: &HeldLock, cooldown: Duration) -> Option<Released> {
-    let claimed = client.detached_hold(&hold.name, hold.claim.parse().ok()?).ok()?;
-    claimed.release_abandoned_retrying(cooldown, is_outage).await.ok()
+    let claimed = client
+        .detached_hold(&hold.name, hold.claim.parse().ok()?)
+        .ok()?;
+    claimed
+        .release_abandoned_retrying(cooldown, is_outage)
+        .await
+        .ok()
 }
 
 fn is_outage(error: &Error) -> bool {

@@ -127,8 +127,10 @@ impl TreeRules {
             }
             // Already terminating. `lost` is kept: a command that exited in time lost nothing.
             TreeStage::Terminating { kill_by, lost } => {
-                self.stage =
-                    TreeStage::Terminating { kill_by: kill_by.min(now + self.times.grace), lost };
+                self.stage = TreeStage::Terminating {
+                    kill_by: kill_by.min(now + self.times.grace),
+                    lost,
+                };
                 self.tick(now)
             }
             TreeStage::Killing { .. } => None,
@@ -183,8 +185,10 @@ impl TreeRules {
                 self.terminate(now, Instant::FAR, true)
             }
             TreeStage::Watching if !self.is_detached && now >= self.timeout_at => {
-                self.stage =
-                    TreeStage::Terminating { kill_by: now + self.times.grace, lost: false };
+                self.stage = TreeStage::Terminating {
+                    kill_by: now + self.times.grace,
+                    lost: false,
+                };
                 self.is_timed_out = true;
                 Some(TreeAction::TimeOut)
             }
@@ -290,7 +294,11 @@ mod tests {
 
     /// TTL 30 s: reserve 3 s, grace 5 s, deadline at 30 s; so TERM at 22 s, KILL at 27 s.
     fn rules() -> TreeRules {
-        TreeRules::new(KillTimes::for_ttl(TTL, KillTimes::DEFAULT_KILL_DELAY), true, at(30_000))
+        TreeRules::new(
+            KillTimes::for_ttl(TTL, KillTimes::DEFAULT_KILL_DELAY),
+            true,
+            at(30_000),
+        )
     }
 
     #[test]
@@ -298,7 +306,10 @@ mod tests {
         for (limit, kill) in [(2_000, 7_000), (21_999, 26_999)] {
             let mut rules = rules();
             rules.set_timeout(at(limit));
-            assert_eq!((rules.next_tick(), rules.tick(at(limit - 1))), (at(limit), None));
+            assert_eq!(
+                (rules.next_tick(), rules.tick(at(limit - 1))),
+                (at(limit), None)
+            );
             assert_eq!(rules.tick(at(limit)), Some(TreeAction::TimeOut));
             assert_eq!(
                 (rules.next_tick(), rules.tick(at(kill))),
@@ -317,7 +328,10 @@ mod tests {
         let times = KillTimes::for_ttl(Duration::from_secs(3), KillTimes::DEFAULT_KILL_DELAY);
         assert_eq!(
             times,
-            KillTimes { grace: Duration::from_secs(1), reserve: Duration::from_millis(300) }
+            KillTimes {
+                grace: Duration::from_secs(1),
+                reserve: Duration::from_millis(300)
+            }
         );
         assert_eq!(
             KillTimes::for_ttl(Duration::from_millis(400), Duration::ZERO).reserve,
@@ -399,7 +413,10 @@ mod tests {
     #[test]
     fn abandoned_release_needs_empty_tree_and_valid_lease() {
         let mut rules = rules();
-        assert!(!rules.may_release(at(1_000), true), "leasehold is still running");
+        assert!(
+            !rules.may_release(at(1_000), true),
+            "leasehold is still running"
+        );
         rules.on_hangup(at(1_000));
         assert!(!rules.may_release(at(2_000), false));
         assert!(rules.may_release(at(2_000), true));
@@ -440,7 +457,10 @@ mod tests {
         rules.on_command_exit();
         assert!(!rules.is_finished(false));
         assert!(rules.is_finished(true));
-        assert_eq!(rules.kill_leftovers(at(20_000)), Some(TreeAction::Terminate));
+        assert_eq!(
+            rules.kill_leftovers(at(20_000)),
+            Some(TreeAction::Terminate)
+        );
         assert_eq!(rules.next_tick(), at(25_000));
         assert_eq!(rules.kill_leftovers(at(20_001)), None);
         assert_eq!(rules.on_lost(at(20_001)), None);
@@ -476,7 +496,10 @@ mod tests {
         rules.on_command_exit();
         rules.detach();
         assert!(rules.is_finished(false));
-        assert_eq!((rules.tick(at(29_000)), rules.next_tick()), (None, Instant::FAR));
+        assert_eq!(
+            (rules.tick(at(29_000)), rules.next_tick()),
+            (None, Instant::FAR)
+        );
         assert_eq!(rules.on_hangup(at(29_000)), None);
         assert!(!rules.was_lost() && rules.may_release(at(29_000), false));
     }
@@ -499,8 +522,11 @@ mod tests {
         rules.on_renewed(at(20_000));
         assert_eq!(rules.next_tick(), at(26_999));
         assert_eq!(rules.kill_leftovers(at(26_999)), None);
-        let mut last =
-            TreeRules::new(KillTimes::for_ttl(TTL, KillTimes::DEFAULT_KILL_DELAY), true, at(4_000));
+        let mut last = TreeRules::new(
+            KillTimes::for_ttl(TTL, KillTimes::DEFAULT_KILL_DELAY),
+            true,
+            at(4_000),
+        );
         last.on_command_exit();
         assert_eq!(last.kill_leftovers(at(1_000)), Some(TreeAction::Kill));
     }

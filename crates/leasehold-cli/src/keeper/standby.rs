@@ -59,7 +59,12 @@ pub fn main(args: &[OsString]) -> ExitCode {
     };
     // No command has run, so neither `--min-hold` nor `--lock-delay` applies.
     let holds = std::iter::from_fn(|| json_lines::decode_next::<HeldLock>(&mut received));
-    let holds: Vec<_> = holds.map(|hold| HeldLock { delay_ms: 0, ..hold }).collect();
+    let holds: Vec<_> = holds
+        .map(|hold| HeldLock {
+            delay_ms: 0,
+            ..hold
+        })
+        .collect();
     abandoned_holds::release(&holds, false, crate::os::now());
     ExitCode::SUCCESS
 }

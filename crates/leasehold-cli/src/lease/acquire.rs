@@ -83,10 +83,22 @@ impl<'a> LockClient<'a> {
     pub fn new(request: &'a LockRequest, store: &'a Store) -> LockClient<'a> {
         let outages = Arc::new(OutageReporter::new(store, request.quiet));
         let (sender, fatal) = unbounded_channel();
-        let observer = Arc::new(FailureObserver { outages: Arc::clone(&outages), fatal: sender });
+        let observer = Arc::new(FailureObserver {
+            outages: Arc::clone(&outages),
+            fatal: sender,
+        });
         let started = now();
         let deadline = Instant::FAR;
-        LockClient { request, store, outages, client: None, started, deadline, observer, fatal }
+        LockClient {
+            request,
+            store,
+            outages,
+            client: None,
+            started,
+            deadline,
+            observer,
+            fatal,
+        }
     }
 
     /// Acquires the lock `name`. After an error, [`LockClient::abort`] completes the withdrawal.
@@ -96,9 +108,12 @@ impl<'a> LockClient<'a> {
     pub async fn acquire(&mut self, name: &str, signals: &Signals) -> Result<Guard, Fault> {
         let trimmed = name.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
         // `cmd.exe` keeps single quotes, and env files keep both kinds.
-        let unquoted = ['\'', '"'].iter().find_map(|q| name.strip_prefix(*q)?.strip_suffix(*q));
-        let (cause, intended) = unquoted
-            .map_or(("white space surrounds", trimmed), |intended| ("quotes surround", intended));
+        let unquoted = ['\'', '"']
+            .iter()
+            .find_map(|q| name.strip_prefix(*q)?.strip_suffix(*q));
+        let (cause, intended) = unquoted.map_or(("white space surrounds", trimmed), |intended| {
+            ("quotes surround", intended)
+        });
         if intended != name && !self.request.quiet {
             print_message(format_args!(
                 "warning: {cause} the name, so this is a different lock from {intended}"
@@ -110,7 +125,9 @@ impl<'a> LockClient<'a> {
         self.deadline = time_left.map_or(Instant::FAR, |left| now() + left + MAX_OVERRUN);
         let with_timeout = async {
             let waiting = timeout(self.deadline.since(now()), self.connect_and_wait(name));
-            waiting.await.unwrap_or_else(|_| Err(self.timeout_fault(name)))
+            waiting
+                .await
+                .unwrap_or_else(|_| Err(self.timeout_fault(name)))
         };
         unless_signalled(signals, with_timeout).await
     }
@@ -124,9 +141,14 @@ impl<'a> LockClient<'a> {
             print_message(format_args!("warning: {warning}"));
         }
 
-        let cooldown = request.lock.min_hold.unwrap_or_default().max(request.lock.lock_delay);
-        if let Some(warning) =
-            client.cooldown_warning(cooldown).filter(|_| is_first && !request.quiet)
+        let cooldown = request
+            .lock
+            .min_hold
+            .unwrap_or_default()
+            .max(request.lock.lock_delay);
+        if let Some(warning) = client
+            .cooldown_warning(cooldown)
+            .filter(|_| is_first && !request.quiet)
         {
             print_message(format_args!("warning: {warning}"));
         }
@@ -157,7 +179,10 @@ impl<'a> LockClient<'a> {
             Ok(Ok(inspection)) => view::holder_text(&inspection),
             _ => "held by another client".into(),
         };
-        Err(Fault::new(exit::BUSY, format!("{name} was not granted: {reason}")))
+        Err(Fault::new(
+            exit::BUSY,
+            format!("{name} was not granted: {reason}"),
+        ))
     }
 
     /// Returns the client, to acquire `name`. If the store is down, retries while the wait lasts.
@@ -193,23 +218,39 @@ impl<'a> LockClient<'a> {
             }
             sleep(backoff.min(time_left)).await;
             // The last attempt may start at the timeout, and finishes within the overrun.
-            attempt_timeout = time_left.saturating_sub(backoff).saturating_add(MAX_OVERRUN / 2);
+            attempt_timeout = time_left
+                .saturating_sub(backoff)
+                .saturating_add(MAX_OVERRUN / 2);
             last_error = Some(error);
             backoff = (backoff * 2).min(Duration::from_secs(2));
         }
     }
 
     fn builder(&self) -> ClientBuilder {
-        let LockRequest { waiting, program, quiet, .. } = self.request;
-        let builder = Client::builder().label(waiting.label.clone()).program(program.clone());
+        let LockRequest {
+            waiting,
+            program,
+            quiet,
+            ..
+        } = self.request;
+        let builder = Client::builder()
+            .label(waiting.label.clone())
+            .program(program.clone());
         let builder = builder.observer(self.observer.clone());
-        if *quiet { builder } else { builder.observer(Arc::new(CapacityWarning::default())) }
+        if *quiet {
+            builder
+        } else {
+            builder.observer(Arc::new(CapacityWarning::default()))
+        }
     }
 
     /// Prints each warning only once, since `elect` connects again for each term.
     fn print_store_warnings(&self, client: &Client) {
         if !self.request.quiet {
-            client.warnings().iter().for_each(|warning| self.store.warn_once(warning));
+            client
+                .warnings()
+                .iter()
+                .for_each(|warning| self.store.warn_once(warning));
         }
     }
 
@@ -223,8 +264,14 @@ impl<'a> LockClient<'a> {
 
     /// Returns the fault for a store that did not respond before the timeout.
     pub fn timeout_fault(&self, name: &str) -> Fault {
-        let message = format!("{name} was not granted: {} does not answer", self.store.title());
-        Fault { code: exit::UNAVAILABLE, message }
+        let message = format!(
+            "{name} was not granted: {} does not answer",
+            self.store.title()
+        );
+        Fault {
+            code: exit::UNAVAILABLE,
+            message,
+        }
     }
 
     /// Returns the client if it is connected.
@@ -242,7 +289,11 @@ impl<'a> LockClient<'a> {
     /// Disconnects after a failed acquire, within its timeout.
     pub async fn abort(self) {
         // The withdrawal was sent. Its reply changes nothing.
-        let _ = timeout(self.deadline.since(now()).max(MAX_OVERRUN / 9), self.disconnect()).await;
+        let _ = timeout(
+            self.deadline.since(now()).max(MAX_OVERRUN / 9),
+            self.disconnect(),
+        )
+        .await;
     }
 }
 
@@ -310,8 +361,10 @@ async fn report_wait<T>(
     let reporting = async {
         sleep(WAIT_MESSAGE_DELAY).await;
         if !request.quiet {
-            let inspection =
-                client.inspect(name).await.map(|inspection| wait_reason(request, &inspection));
+            let inspection = client
+                .inspect(name)
+                .await
+                .map(|inspection| wait_reason(request, &inspection));
             print_message(format_args!(
                 "waiting for {name}: {}",
                 inspection.unwrap_or_else(|error| Fault::from(error).message)
@@ -359,7 +412,10 @@ fn wait_reason(request: &LockRequest, lock: &Inspection) -> String {
     let this_process = ClientInfo::this_process(None);
     let is_own =
         |client: &ClientInfo| client.pid == this_process.pid && client.host == this_process.host;
-    let is_free = lock.holders.iter().all(|holder| holder.client_info().is_some_and(is_own));
+    let is_free = lock
+        .holders
+        .iter()
+        .all(|holder| holder.client_info().is_some_and(is_own));
     match request.lock.durability() {
         Durability::Replicas(_) if is_free => "too few replicas have confirmed it".into(),
         Durability::Fsync if is_free => "the server's disk does not have it yet".into(),
@@ -380,8 +436,13 @@ async fn warn_of_deadlock(request: &LockRequest, name: &str, client: &Client) {
             .saturating_sub(WAIT_MESSAGE_DELAY),
     )
     .await;
-    let Ok(inspection) = client.inspect(name).await else { return };
-    let mut claims = inspection.holders.iter().filter_map(|holder| Some(holder.claim?.to_string()));
+    let Ok(inspection) = client.inspect(name).await else {
+        return;
+    };
+    let mut claims = inspection
+        .holders
+        .iter()
+        .filter_map(|holder| Some(holder.claim?.to_string()));
     if claims.any(|claim| outer_locks.iter().any(|held| held.claim == claim)) {
         print_message(format_args!(
             "warning: {name} is held by the `leasehold run` that started this command, so this may wait forever"

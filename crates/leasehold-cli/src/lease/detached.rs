@@ -33,7 +33,12 @@ impl Resumption<'_> {
     /// [`exit::LOST`] if the claim does not hold the lock, bad usage if it is not from `acquire`,
     /// and errors of the store.
     pub async fn resume(self, client: &Client) -> Result<Lease, Fault> {
-        let Resumption { name, claim, ttl, outer } = self;
+        let Resumption {
+            name,
+            claim,
+            ttl,
+            outer,
+        } = self;
         let inspection = client.inspect(name).await?;
         let holder = latest_hold(&inspection, claim);
         // Another run uses this claim. Unless it waits for us, it could release the lock while our
@@ -51,16 +56,22 @@ impl Resumption<'_> {
         let Some(guard) = client.detached_hold(name, claim)?.resume(ttl).await? else {
             let message =
                 format!("this claim does not hold {name}: the name is wrong, {NOT_HELD_REASON}");
-            return Err(Fault { code: exit::LOST, message });
+            return Err(Fault {
+                code: exit::LOST,
+                message,
+            });
         };
         Ok(Lease {
             name: name.into(),
             claim: claim.to_string(),
-            token: holder.and_then(|holder| holder.token).map_or(0, |token| token.as_u64()),
+            token: holder
+                .and_then(|holder| holder.token)
+                .map_or(0, |token| token.as_u64()),
             ttl,
-            partial_permits: outer
-                .as_ref()
-                .map_or_else(|| recorded_permits(holder), |outer| outer.held.partial_permits()),
+            partial_permits: outer.as_ref().map_or_else(
+                || recorded_permits(holder),
+                |outer| outer.held.partial_permits(),
+            ),
             deadline: guard.deadline(),
             source: LeaseSource::Resumed(guard, outer),
         })
@@ -69,7 +80,9 @@ impl Resumption<'_> {
 
 /// Returns the latest hold of a claim. An earlier one may still be in its `lock_delay`.
 pub fn latest_hold(lock: &Inspection, claim: ClaimId) -> Option<&ClaimInfo> {
-    lock.holders.iter().rfind(|holder| holder.claim == Some(claim))
+    lock.holders
+        .iter()
+        .rfind(|holder| holder.claim == Some(claim))
 }
 
 /// Returns the TTL that `acquire` was given for this hold, or the default if it is unknown.
@@ -86,5 +99,9 @@ fn recorded_permits(holder: Option<&ClaimInfo>) -> Option<u32> {
 
 /// Returns the text before `--ttl`, and the TTL.
 fn recorded_options(holder: Option<&ClaimInfo>) -> Option<(&str, &str)> {
-    holder?.client_info()?.program.strip_prefix(PROGRAM_PREFIX)?.split_once("--ttl ")
+    holder?
+        .client_info()?
+        .program
+        .strip_prefix(PROGRAM_PREFIX)?
+        .split_once("--ttl ")
 }

@@ -38,8 +38,14 @@ pub struct CapacityWarning {
 
 impl Observer for CapacityWarning {
     fn on_event(&self, event: &LockEvent) {
-        let EventKind::Capacity { in_use, wanted } = *event.kind() else { return };
-        if !self.reported.lock().is_ok_and(|mut reported| reported.insert(event.resource.clone())) {
+        let EventKind::Capacity { in_use, wanted } = *event.kind() else {
+            return;
+        };
+        if !self
+            .reported
+            .lock()
+            .is_ok_and(|mut reported| reported.insert(event.resource.clone()))
+        {
             return;
         }
         let name = event.resource.as_str();

@@ -42,7 +42,9 @@ pub struct OuterLock {
 impl OuterLock {
     /// Returns the number of permits held; `None` for an exclusive hold.
     pub fn partial_permits(&self) -> Option<u32> {
-        self.store.split_once('/').map(|(_, permits)| permits.parse().unwrap_or(1))
+        self.store
+            .split_once('/')
+            .map(|(_, permits)| permits.parse().unwrap_or(1))
     }
 
     /// Returns a second entry for an inner run of version `f572e2c`, if it would miss this one.
@@ -55,7 +57,8 @@ impl OuterLock {
 
     /// Returns true if this hold includes the `wanted` permits, where `None` means all.
     pub fn covers(&self, wanted: Option<u32>) -> bool {
-        self.partial_permits().is_none_or(|held| wanted.is_some_and(|count| count <= held))
+        self.partial_permits()
+            .is_none_or(|held| wanted.is_some_and(|count| count <= held))
     }
 }
 
@@ -69,7 +72,11 @@ pub fn encode_store(store: &Store, partial_permits: Option<u32>) -> String {
 
 /// Returns the name of the variable with this index: `LEASEHOLD_HELD`, `LEASEHOLD_HELD_2`, …
 fn variable_name(index: usize) -> String {
-    if index == 0 { HELD_VARIABLE.into() } else { format!("{HELD_VARIABLE}_{}", index + 1) }
+    if index == 0 {
+        HELD_VARIABLE.into()
+    } else {
+        format!("{HELD_VARIABLE}_{}", index + 1)
+    }
 }
 
 /// Returns the locks of the outer runs, according to the environment.
@@ -86,7 +93,10 @@ pub fn encode_variables(held: &[OuterLock]) -> Vec<(String, String)> {
     let mut lists: Vec<String> = Vec::new();
     for lock in held {
         let entry = serde_json::to_string(lock).expect("strings and numbers always serialise");
-        match lists.last_mut().filter(|list| list.len() + entry.len() < MAX_VARIABLE_LEN) {
+        match lists
+            .last_mut()
+            .filter(|list| list.len() + entry.len() < MAX_VARIABLE_LEN)
+        {
             Some(list) => list.extend([",", &entry]),
             None => lists.push(entry),
         }
@@ -111,11 +121,18 @@ impl OuterRun {
     pub fn find(name: &str, store: &Store) -> Option<OuterRun> {
         let fingerprints = [store.fingerprint(), store.literal_fingerprint()];
         let is_in_store = |held: &OuterLock| {
-            fingerprints.iter().any(|known| held.store.split('/').next() == Some(known))
-                && held.context_hash.as_ref().is_none_or(|hash| *hash == store.context_hash())
+            fingerprints
+                .iter()
+                .any(|known| held.store.split('/').next() == Some(known))
+                && held
+                    .context_hash
+                    .as_ref()
+                    .is_none_or(|hash| *hash == store.context_hash())
         };
-        let held =
-            outer_locks().iter().rfind(|held| held.name == name && is_in_store(held))?.clone();
+        let held = outer_locks()
+            .iter()
+            .rfind(|held| held.name == name && is_in_store(held))?
+            .clone();
         let keeper = tree::ancestors(own_pid())
             .into_iter()
             .find(|&pid| tree::is_keeper_of(pid, &held.claim))?;
@@ -128,7 +145,9 @@ impl OuterRun {
         // Skip runs nested in one of those, and commands that a keeper has only just forked.
         let has_joined =
             |pid: &Pid| tree::ancestors(*pid).into_iter().find(is_keeper) == Some(self.keeper);
-        let others = tree::descendants(self.keeper).into_iter().filter(|pid| *pid != own_keeper);
+        let others = tree::descendants(self.keeper)
+            .into_iter()
+            .filter(|pid| *pid != own_keeper);
         others.filter(is_keeper).filter(has_joined).count()
     }
 
@@ -151,17 +170,25 @@ impl OuterRun {
 pub fn is_outer_claim(claim: ClaimId) -> bool {
     let claim = claim.to_string();
     outer_locks().iter().any(|held| held.claim == claim)
-        && tree::ancestors(own_pid()).into_iter().any(|pid| tree::is_keeper_of(pid, &claim))
+        && tree::ancestors(own_pid())
+            .into_iter()
+            .any(|pid| tree::is_keeper_of(pid, &claim))
 }
 
 /// Returns one claim of each outer run whose command does nothing but wait for this process.
 pub fn blocked_runs() -> Vec<ClaimId> {
     let waiting = tree::waiting_ancestors();
-    let is_blocked =
-        |held: &&OuterLock| waiting.iter().any(|&pid| tree::is_keeper_of(pid, &held.claim));
+    let is_blocked = |held: &&OuterLock| {
+        waiting
+            .iter()
+            .any(|&pid| tree::is_keeper_of(pid, &held.claim))
+    };
     let mut runs: Vec<&OuterLock> = outer_locks().iter().collect();
     runs.dedup_by_key(|held| held.claim.parse().ok().map(|claim: ClaimId| claim.client()));
-    runs.into_iter().filter(is_blocked).filter_map(|held| held.claim.parse().ok()).collect()
+    runs.into_iter()
+        .filter(is_blocked)
+        .filter_map(|held| held.claim.parse().ok())
+        .collect()
 }
 
 /// Waits until no inner run below `keeper` uses one of `claims`. Cancel safe.
@@ -173,7 +200,12 @@ pub async fn wait_for_inner_runs(keeper: Pid, claims: &[String]) {
         let is_used = tree::descendants(keeper).into_iter().any(uses_claim);
         misses = if is_used { 0 } else { misses + 1 };
         if misses < 2 {
-            sleep(if is_used { POLL_INTERVAL } else { POLL_INTERVAL / 10 }).await;
+            sleep(if is_used {
+                POLL_INTERVAL
+            } else {
+                POLL_INTERVAL / 10
+            })
+            .await;
         }
     }
 }
@@ -194,7 +226,10 @@ mod tests {
             kill_on_loss: true,
         };
         let (_, text) = encode_variables(std::slice::from_ref(&held)).remove(0);
-        assert_eq!(serde_json::from_str::<Vec<OuterLock>>(&text).unwrap(), [held]);
+        assert_eq!(
+            serde_json::from_str::<Vec<OuterLock>>(&text).unwrap(),
+            [held]
+        );
     }
 
     #[test]
@@ -209,7 +244,10 @@ mod tests {
             kill_on_loss: true,
         };
         assert_eq!(
-            (held(None).partial_permits(), held(Some(2)).partial_permits()),
+            (
+                held(None).partial_permits(),
+                held(Some(2)).partial_permits()
+            ),
             (None, Some(2))
         );
         assert!(held(None).covers(None) && held(None).covers(Some(5)));

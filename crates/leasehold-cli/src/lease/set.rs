@@ -103,7 +103,8 @@ impl LeaseSet {
     /// Adds the lease of the name at `position`.
     pub fn insert(&mut self, position: usize, lease: Lease) {
         let change = lease.source.clone().next_change(lease.deadline);
-        self.changes.push(change.map(move |change| (position, change)).boxed_local());
+        self.changes
+            .push(change.map(move |change| (position, change)).boxed_local());
         self.leases.insert(position, lease);
     }
 
@@ -119,7 +120,9 @@ impl LeaseSet {
 
     /// Returns the lease of the first name.
     pub fn first(&self) -> &Lease {
-        self.iter().next().expect("a command runs under at least one lock")
+        self.iter()
+            .next()
+            .expect("a command runs under at least one lock")
     }
 
     /// Returns the claims that hold the locks.
@@ -129,13 +132,19 @@ impl LeaseSet {
 
     /// Returns the name and the deadline of the lease that expires first, as last reported.
     pub fn next_deadline(&self) -> (&str, Instant) {
-        let deadlines = self.iter().map(|lease| (lease.name.as_str(), lease.deadline));
-        deadlines.min_by_key(|(_, deadline)| *deadline).unwrap_or(("", Instant::FAR))
+        let deadlines = self
+            .iter()
+            .map(|lease| (lease.name.as_str(), lease.deadline));
+        deadlines
+            .min_by_key(|(_, deadline)| *deadline)
+            .unwrap_or(("", Instant::FAR))
     }
 
     /// Returns the next change with the lock's name. Cancel safe. Pends once all leases are lost.
     pub async fn next_change(&mut self) -> (String, LeaseChange) {
-        let Some((position, change)) = self.changes.next().await else { return pending().await };
+        let Some((position, change)) = self.changes.next().await else {
+            return pending().await;
+        };
         let name = self.leases[&position].name.clone();
         if let LeaseChange::Renewed(deadline) = change
             && let Some(lease) = self.leases.remove(&position)

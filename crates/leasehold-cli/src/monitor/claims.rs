@@ -56,7 +56,10 @@ pub struct EndedClaim {
 impl TrackedClaim {
     /// Returns true if a holder that renewed its lease before has stopped doing so.
     pub fn has_stopped_renewing(&self) -> bool {
-        let is_overdue = self.info.lease_left.is_some_and(|left| left < self.max_lease / 3);
+        let is_overdue = self
+            .info
+            .lease_left
+            .is_some_and(|left| left < self.max_lease / 3);
         self.info.state == ClaimState::Live && self.was_renewed && is_overdue
     }
 
@@ -126,7 +129,9 @@ impl TrackedClaim {
 
     /// Returns how this hold ended, now that the store shows it in cooldown.
     pub(super) fn cooldown_ending(&self, cooldown: &ClaimInfo, interval: PollWindow) -> Ending {
-        let end = cooldown.lease_left.map(|left| interval.time.received + left);
+        let end = cooldown
+            .lease_left
+            .map(|left| interval.time.received + left);
         // On Redis, a lease includes its lock delay, so an expiry does not move the reported end.
         // Nor does a release with a `min_hold` that is as long as the TTL.
         let has_same_end = self.info.state != ClaimState::Cooldown && is_near(self.lease_end, end);
@@ -144,7 +149,13 @@ impl TrackedClaim {
         at: Duration,
         ending: Ending,
     ) -> EndedClaim {
-        EndedClaim { resource: resource.clone(), role, claim: self, at, ending }
+        EndedClaim {
+            resource: resource.clone(),
+            role,
+            claim: self,
+            at,
+            ending,
+        }
     }
 }
 

@@ -85,7 +85,10 @@ impl ClaimEnd {
 
     /// Adds a cause.
     pub fn due_to(self, cause: EndCause) -> Ending {
-        Ending { end: self, cause: Some(cause) }
+        Ending {
+            end: self,
+            cause: Some(cause),
+        }
     }
 }
 
@@ -112,8 +115,14 @@ impl Ending {
 
     fn infer(hold: &TrackedClaim, window: PollWindow) -> Ending {
         let is_young = window.is_busy && hold.last_seen.saturating_sub(hold.began) < MAX_YOUNG_AGE;
-        let probably_lost = if is_young { ClaimEnd::Unknown } else { ClaimEnd::Lost };
-        let may_have_expired = hold.valid_until.is_some_and(|end| end <= window.time.received);
+        let probably_lost = if is_young {
+            ClaimEnd::Unknown
+        } else {
+            ClaimEnd::Lost
+        };
+        let may_have_expired = hold
+            .valid_until
+            .is_some_and(|end| end <= window.time.received);
         let outage = window
             .recovered_at
             .filter(|&at| hold.began < at && hold.last_seen < at + MAX_RELEASE_DELAY);
@@ -144,7 +153,10 @@ mod tests {
     fn poll(second: u64, holds: impl IntoIterator<Item = u64>, left: u64) -> Snapshot {
         let lock = |id: u64| lock_with(&id.to_string(), vec![claim(id, 1, 0, left * 1000)], vec![]);
         let locks = holds.into_iter().map(lock).collect();
-        Snapshot { generation: Some("first".into()), ..snapshot(second * 1000, locks) }
+        Snapshot {
+            generation: Some("first".into()),
+            ..snapshot(second * 1000, locks)
+        }
     }
 
     /// Returns the endings that the last snapshot shows. `None` is a failed poll.
@@ -161,7 +173,10 @@ mod tests {
     }
 
     fn flushed(snapshot: Snapshot) -> Option<Snapshot> {
-        Some(Snapshot { generation: Some("second".into()), ..snapshot })
+        Some(Snapshot {
+            generation: Some("second".into()),
+            ..snapshot
+        })
     }
 
     #[test]
@@ -193,7 +208,10 @@ mod tests {
     fn new_generation_is_data_loss_unless_hold_survives() {
         let after = |holds| endings([Some(poll(0, [1, 2], 9)), flushed(poll(1, holds, 9))]);
 
-        assert_eq!(after(vec![]), [ClaimEnd::Lost.due_to(EndCause::DataLoss); 2]);
+        assert_eq!(
+            after(vec![]),
+            [ClaimEnd::Lost.due_to(EndCause::DataLoss); 2]
+        );
         assert_eq!(after(vec![2]), [ClaimEnd::Released.into()]);
     }
 
@@ -211,8 +229,17 @@ mod tests {
     #[test]
     fn many_holds_vanishing_without_generation_are_unknown() {
         let after = |clients| {
-            let polls = [poll(0, 0..clients, 30), poll(20, 0..clients, 30), poll(21, [], 0)];
-            endings(polls.map(|poll| Some(Snapshot { generation: None, ..poll })))
+            let polls = [
+                poll(0, 0..clients, 30),
+                poll(20, 0..clients, 30),
+                poll(21, [], 0),
+            ];
+            endings(polls.map(|poll| {
+                Some(Snapshot {
+                    generation: None,
+                    ..poll
+                })
+            }))
         };
 
         assert_eq!(after(3), [ClaimEnd::Unknown.due_to(EndCause::DataLoss); 3]);
@@ -223,23 +250,39 @@ mod tests {
     fn notice_determines_ending() {
         let after = |notice: fn(ClaimId) -> Notice| {
             let notices = vec![(notice(ClaimId::new(1, 1)), ClaimInfo::default())];
-            endings([Some(poll(0, [1], 9)), Some(Snapshot { notices, ..poll(1, [], 0) })])
+            endings([
+                Some(poll(0, [1], 9)),
+                Some(Snapshot {
+                    notices,
+                    ..poll(1, [], 0)
+                }),
+            ])
         };
 
         assert_eq!(after(Notice::Revoked), [ClaimEnd::Revoked.into()]);
-        assert_eq!(after(Notice::Abandoned), [ClaimEnd::Lost.due_to(EndCause::Crashed)]);
+        assert_eq!(
+            after(Notice::Abandoned),
+            [ClaimEnd::Lost.due_to(EndCause::Crashed)]
+        );
         assert_eq!(after(Notice::Inside), [ClaimEnd::Released.into()]);
     }
 
     #[test]
     fn restart_is_data_loss_only_if_token_counter_is_gone() {
-        let with_generation =
-            |generation: &str, poll| Some(Snapshot { generation: Some(generation.into()), ..poll });
+        let with_generation = |generation: &str, poll| {
+            Some(Snapshot {
+                generation: Some(generation.into()),
+                ..poll
+            })
+        };
         let first = || with_generation("1run_id:a", poll(0, [1], 9));
         let after = |generation| endings([first(), with_generation(generation, poll(1, [], 0))]);
         let lost = [ClaimEnd::Lost.due_to(EndCause::DataLoss)];
 
-        assert_eq!(after("1run_id:b"), [ClaimEnd::Unknown.due_to(EndCause::DataLoss)]);
+        assert_eq!(
+            after("1run_id:b"),
+            [ClaimEnd::Unknown.due_to(EndCause::DataLoss)]
+        );
         assert_eq!(after("0run_id:b"), lost);
         assert_eq!(after("1run_id:acmdstat_flushall:calls=1"), lost);
         let long_outage = endings([first(), None, with_generation("1run_id:b", poll(37, [], 0))]);

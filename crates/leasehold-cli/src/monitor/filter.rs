@@ -81,9 +81,14 @@ mod tests {
         ] {
             assert!(glob_match(pattern, name), "{pattern} {name}");
         }
-        for (pattern, name) in
-            [("", "a"), ("a", "ab"), ("?", ""), ("a*b", "abc"), ("*a*b*", "ba"), ("a", "A")]
-        {
+        for (pattern, name) in [
+            ("", "a"),
+            ("a", "ab"),
+            ("?", ""),
+            ("a*b", "abc"),
+            ("*a*b*", "ba"),
+            ("a", "A"),
+        ] {
             assert!(!glob_match(pattern, name), "{pattern} {name}");
         }
     }

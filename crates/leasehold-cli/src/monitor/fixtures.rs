@@ -7,7 +7,14 @@ use std::time::Duration;
 /// Returns a snapshot that took no time, at this millisecond.
 pub fn snapshot(ms: u64, locks: Vec<Inspection>) -> Snapshot {
     let [requested, received] = [Duration::from_millis(ms); 2];
-    Snapshot { time: PollTime { requested, received }, locks, ..Snapshot::default() }
+    Snapshot {
+        time: PollTime {
+            requested,
+            received,
+        },
+        locks,
+        ..Snapshot::default()
+    }
 }
 
 /// Returns a claim with this age and remaining lease, in milliseconds. Zero means unknown.
@@ -23,7 +30,9 @@ pub fn claim(client: u64, serial: u64, age: u64, left: u64) -> ClaimInfo {
 pub fn usage(at_ms: u64, holds: u64) -> Option<Usage> {
     let report = serde_json::json!({"at_ms": at_ms, "locks": [{"name": "a", "holds": holds}]});
     let mut usage = Usage::default();
-    usage.clients.push((1, serde_json::from_value(report).ok()?));
+    usage
+        .clients
+        .push((1, serde_json::from_value(report).ok()?));
     Some(usage)
 }
 

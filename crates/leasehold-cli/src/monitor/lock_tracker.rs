@@ -52,7 +52,8 @@ impl LockTracker {
 
     /// Returns true if this lock was inspected individually after the poll at `when` was sent.
     pub(super) fn is_newer_than(&self, time: PollTime) -> bool {
-        self.inspected_at.is_some_and(|inspected_at| inspected_at > time.requested)
+        self.inspected_at
+            .is_some_and(|inspected_at| inspected_at > time.requested)
     }
 
     pub(super) fn add_changes(&mut self, time: PollTime, changes: u32) {
@@ -75,8 +76,10 @@ impl LockTracker {
         let mut old = std::mem::take(&mut self.holds);
         let mut changed = 0;
         for holder in &lock.holders {
-            let known =
-                old.iter().position(|hold| hold.same_claim(holder)).map(|at| old.swap_remove(at));
+            let known = old
+                .iter()
+                .position(|hold| hold.same_claim(holder))
+                .map(|at| old.swap_remove(at));
             let (same, earlier) = match known {
                 Some(hold) if hold.matches_token(holder) => (Some(hold), None),
                 other => (None, other),
@@ -84,9 +87,9 @@ impl LockTracker {
             changed += u32::from(same.is_none());
             let ending = match holder.state {
                 ClaimState::Revoked => Some(ClaimEnd::Revoked.into()),
-                ClaimState::Cooldown => {
-                    same.as_ref().map(|hold| hold.cooldown_ending(holder, window))
-                }
+                ClaimState::Cooldown => same
+                    .as_ref()
+                    .map(|hold| hold.cooldown_ending(holder, window)),
                 _ => None,
             };
             let mut hold = TrackedClaim::new(time, holder, same);
@@ -107,7 +110,9 @@ impl LockTracker {
             let ending = Ending::determine(&hold, window);
             self.losses += u32::from(ending.end.is_loss());
             let expiry = hold.lease_end.filter(|_| ending.end == ClaimEnd::Lost);
-            let at = self.end_time(&hold, time).min(expiry.unwrap_or(Duration::MAX));
+            let at = self
+                .end_time(&hold, time)
+                .min(expiry.unwrap_or(Duration::MAX));
             ended.push(hold.into_ended(resource, ClaimRole::Holds, at, ending));
         }
         self.update_waiters(time, lock, ended);
@@ -119,14 +124,20 @@ impl LockTracker {
     }
 
     fn update_waiters(&mut self, time: PollTime, lock: &Inspection, ended: &mut Vec<EndedClaim>) {
-        let mut old: HashMap<Option<ClaimId>, TrackedClaim> =
-            self.waits.drain(..).map(|wait| (wait.info.claim, wait)).collect();
+        let mut old: HashMap<Option<ClaimId>, TrackedClaim> = self
+            .waits
+            .drain(..)
+            .map(|wait| (wait.info.claim, wait))
+            .collect();
         for waiter in &lock.waiters {
             let known = old.remove(&waiter.claim);
             self.waits.push(TrackedClaim::new(time, waiter, known));
         }
         for wait in old.into_values() {
-            let grant = self.holds.iter().find(|hold| hold.info.claim == wait.info.claim);
+            let grant = self
+                .holds
+                .iter()
+                .find(|hold| hold.info.claim == wait.info.claim);
             let (at, end) = match grant {
                 Some(hold) => (hold.began.max(wait.began), ClaimEnd::Granted),
                 None => (time.received, ClaimEnd::Gone),
@@ -138,7 +149,9 @@ impl LockTracker {
     /// Returns when a hold ended: at the start of the next hold if there is just one, else now.
     fn end_time(&self, hold: &TrackedClaim, time: PollTime) -> Duration {
         match &self.holds[..] {
-            [next] => next.began.clamp(hold.last_seen.min(time.received), time.received),
+            [next] => next
+                .began
+                .clamp(hold.last_seen.min(time.received), time.received),
             _ => time.received,
         }
     }

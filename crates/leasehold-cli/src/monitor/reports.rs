@@ -30,7 +30,11 @@ type Locks = HashMap<ResourceName, LockTracker>;
 impl ClientReports {
     /// Starts from this report, whose holds are not counted.
     pub fn since(last: ClientUsage, seen: Duration) -> ClientReports {
-        ClientReports { last, seen, deltas: VecDeque::new() }
+        ClientReports {
+            last,
+            seen,
+            deltas: VecDeque::new(),
+        }
     }
 
     /// Adds the holds that were reported between two `polls` to `locks`, and returns their number.
@@ -45,7 +49,9 @@ impl ClientReports {
             let is_same = |old: &&LockUsage| (&old.name, old.since_ms) == (&new.name, new.since_ms);
             let old = self.last.locks.iter().find(is_same).unwrap_or(&zero);
             let holds = new.holds.saturating_sub(old.holds);
-            let (Ok(resource), 1..) = (ResourceName::new(&new.name), holds) else { continue };
+            let (Ok(resource), 1..) = (ResourceName::new(&new.name), holds) else {
+                continue;
+            };
             let lock = locks.entry(resource.clone()).or_default();
             let add = |sum: u64, new: u64, old| sum.saturating_add(new.saturating_sub(old));
             lock.reported.holds = lock.reported.holds.saturating_add(holds);
@@ -54,12 +60,19 @@ impl ClientReports {
             lock.last_seen = now;
             per_lock.push((resource, holds));
         }
-        let lock_sum = per_lock.iter().fold(0_u64, |sum, (_, holds)| sum.saturating_add(*holds));
+        let lock_sum = per_lock
+            .iter()
+            .fold(0_u64, |sum, (_, holds)| sum.saturating_add(*holds));
         let holds = report.holds.saturating_sub(self.last.holds).max(lock_sum);
         // The earlier poll would have shown older holds, so the client was idle until then.
         let active_ms = (now.saturating_sub(before) + IDLE_TIMEOUT).as_millis() as u64;
         let from_ms = self.last.at_ms.max(report.at_ms.saturating_sub(active_ms));
-        self.deltas.push_back(ReportDelta { from_ms, to_ms: report.at_ms, holds, locks: per_lock });
+        self.deltas.push_back(ReportDelta {
+            from_ms,
+            to_ms: report.at_ms,
+            holds,
+            locks: per_lock,
+        });
         self.last = report.clone();
         self.seen = now;
         holds
@@ -72,7 +85,13 @@ impl ClientReports {
         let start_ms = end.saturating_sub(period).as_millis() as u64;
         self.deltas.retain(|step| step.to_ms > start_ms);
         let mut total = 0.0;
-        for ReportDelta { from_ms, to_ms, holds, locks: per_lock } in &self.deltas {
+        for ReportDelta {
+            from_ms,
+            to_ms,
+            holds,
+            locks: per_lock,
+        } in &self.deltas
+        {
             let fraction = (to_ms - start_ms.max(*from_ms)) as f64 / (to_ms - from_ms) as f64;
             total += *holds as f64 * fraction;
             for (resource, holds) in per_lock {

@@ -68,7 +68,9 @@ impl Snapshot {
 
 /// Waits until the next poll is due: after `delay`, or as soon as the store fails a small request.
 pub async fn wait_for_next_poll(client: Option<&Client>, delay: Duration) {
-    let Some(client) = client else { return sleep(delay).await };
+    let Some(client) = client else {
+        return sleep(delay).await;
+    };
     let probe_until_failure = async {
         loop {
             sleep(PROBE_INTERVAL).await;
@@ -101,13 +103,32 @@ pub async fn poll_store(
                 Err(_) => on_progress(client.list_progress()),
             }
         };
-        let time = PollTime { requested, received: clock() };
+        let time = PollTime {
+            requested,
+            received: clock(),
+        };
         // A long listing may time out on a healthy store, so the next probe decides.
         let is_slow = time.received - requested > SLOW_LISTING_DELAY;
-        if !result.as_ref().is_err_and(|error| is_slow && error.kind() == ErrorKind::Unavailable) {
-            let StoreSnapshot { locks, notices, generation, usage, .. } = result?;
+        if !result
+            .as_ref()
+            .is_err_and(|error| is_slow && error.kind() == ErrorKind::Unavailable)
+        {
+            let StoreSnapshot {
+                locks,
+                notices,
+                generation,
+                usage,
+                ..
+            } = result?;
             let round_trip = requested - start;
-            return Ok(Snapshot { time, round_trip, locks, notices, generation, usage });
+            return Ok(Snapshot {
+                time,
+                round_trip,
+                locks,
+                notices,
+                generation,
+                usage,
+            });
         }
     }
 }
@@ -120,8 +141,16 @@ mod tests {
     fn poll_delay_grows_with_listing_time_not_latency() {
         let delay = |elapsed, round_trip| {
             let [received, round_trip] = [elapsed, round_trip].map(Duration::from_millis);
-            let time = PollTime { requested: Duration::ZERO, received };
-            Snapshot { time, round_trip, ..Snapshot::default() }.min_poll_delay()
+            let time = PollTime {
+                requested: Duration::ZERO,
+                received,
+            };
+            Snapshot {
+                time,
+                round_trip,
+                ..Snapshot::default()
+            }
+            .min_poll_delay()
         };
         assert_eq!(delay(203, 1), Duration::from_millis(1800));
         assert_eq!(delay(600, 200), Duration::ZERO);

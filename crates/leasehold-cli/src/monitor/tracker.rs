@@ -44,7 +44,10 @@ pub struct Tracker {
 impl Tracker {
     /// Returns an empty tracker, for polls at this interval.
     pub fn new(interval: Duration) -> Tracker {
-        Tracker { period: MIN_RATE_PERIOD.max(interval * 3), ..Tracker::default() }
+        Tracker {
+            period: MIN_RATE_PERIOD.max(interval * 3),
+            ..Tracker::default()
+        }
     }
 
     /// Applies a snapshot and returns the claims that have ended. The first one counts no changes.
@@ -53,8 +56,10 @@ impl Tracker {
         let listed = &snapshot.locks;
         let before = self.last_poll;
         self.apply_notices(snapshot);
-        let window =
-            PollWindow { data_loss: self.find_data_loss(snapshot), ..self.window_until(time) };
+        let window = PollWindow {
+            data_loss: self.find_data_loss(snapshot),
+            ..self.window_until(time)
+        };
         self.window = window;
         self.last_poll = time.received;
         self.generation.clone_from(&snapshot.generation);
@@ -86,9 +91,11 @@ impl Tracker {
         let usage = snapshot.usage.as_ref();
         let reported = usage.map_or(0.0, |usage| self.apply_reports(usage, is_first, before));
         self.update_rates(reported);
-        self.locks.retain(|_, it| !it.is_free() || it.last_seen + FREE_LOCK_TTL > time.received);
+        self.locks
+            .retain(|_, it| !it.is_free() || it.last_seen + FREE_LOCK_TTL > time.received);
         if self.locks.len() > listed.len() + MAX_FREE_LOCKS {
-            self.locks.retain(|_, state| state.last_seen == time.received);
+            self.locks
+                .retain(|_, state| state.last_seen == time.received);
         }
         ended
     }
@@ -119,7 +126,10 @@ impl Tracker {
     /// Counts a loss that became known after its hold had ended.
     pub fn count_loss(&mut self, resource: &ResourceName) {
         self.losses += 1;
-        self.locks.get_mut(resource).into_iter().for_each(|lock| lock.losses += 1);
+        self.locks
+            .get_mut(resource)
+            .into_iter()
+            .for_each(|lock| lock.losses += 1);
     }
 
     /// Returns a lower bound of the holds of all locks.
@@ -130,7 +140,10 @@ impl Tracker {
     /// Returns the lock with the highest rate, if that is at least one hold per second.
     pub fn hottest(&self) -> Option<&ResourceName> {
         let busy = self.locks().filter(|(_, lock)| lock.rate >= 1.0);
-        Some(busy.max_by_key(|(name, lock)| ((lock.rate * 10.0) as u64, *name))?.0)
+        Some(
+            busy.max_by_key(|(name, lock)| ((lock.rate * 10.0) as u64, *name))?
+                .0,
+        )
     }
 
     /// Returns the locks that have holders or waiters, or are busy between polls.
@@ -140,7 +153,10 @@ impl Tracker {
 
     /// Returns how many locks are held, and how many claims wait.
     pub fn totals(&self) -> (usize, usize) {
-        let held = self.locks().filter(|(_, lock)| !lock.holds.is_empty()).count();
+        let held = self
+            .locks()
+            .filter(|(_, lock)| !lock.holds.is_empty())
+            .count();
         (held, self.locks().map(|(_, lock)| lock.waits.len()).sum())
     }
 
@@ -152,7 +168,10 @@ impl Tracker {
     fn add_counts(&mut self, time: PollTime, changes: u32, ended: &[EndedClaim]) {
         self.changes.push_back((time.received, changes));
         self.hold_counts[0] += u64::from(changes);
-        self.losses += ended.iter().filter(|claim| claim.ending.end.is_loss()).count() as u64;
+        self.losses += ended
+            .iter()
+            .filter(|claim| claim.ending.end.is_loss())
+            .count() as u64;
     }
 
     fn window_until(&mut self, time: PollTime) -> PollWindow {
@@ -160,11 +179,19 @@ impl Tracker {
             self.window.recovered_at = Some(time.received);
         }
         let is_busy = self.changes.iter().map(|(_, count)| count).sum::<u32>() > BUSY_THRESHOLD;
-        PollWindow { time, is_busy, data_loss: None, recovered_at: self.window.recovered_at }
+        PollWindow {
+            time,
+            is_busy,
+            data_loss: None,
+            recovered_at: self.window.recovered_at,
+        }
     }
 
     fn apply_notices(&mut self, snapshot: &Snapshot) {
-        let found = snapshot.notices.iter().filter_map(|(notice, _)| Ending::from_notice(*notice));
+        let found = snapshot
+            .notices
+            .iter()
+            .filter_map(|(notice, _)| Ending::from_notice(*notice));
         for (claim, ending) in found {
             let mut holds = self.locks.values_mut().flat_map(|lock| &mut lock.holds);
             if let Some(hold) = holds.find(|hold| hold.info.claim == Some(claim))
@@ -185,7 +212,10 @@ impl Tracker {
         }
         // A hold that is still there proves that the data has survived.
         let has_survivor = |lock: &Inspection| {
-            let holds = self.lock(&lock.resource).into_iter().flat_map(|state| &state.holds);
+            let holds = self
+                .lock(&lock.resource)
+                .into_iter()
+                .flat_map(|state| &state.holds);
             let mut earlier = holds.filter(|hold| hold.began <= self.last_poll);
             earlier.any(|hold| lock.holders.iter().any(|holder| hold.same_claim(holder)))
         };
@@ -194,13 +224,18 @@ impl Tracker {
         }
         if let Some((before, now)) = generations {
             let is_lost = is_data_loss(before, now);
-            return Some(if is_lost { ClaimEnd::Lost } else { ClaimEnd::Unknown });
+            return Some(if is_lost {
+                ClaimEnd::Lost
+            } else {
+                ClaimEnd::Unknown
+            });
         }
         let holds = self.locks.values().flat_map(|lock| &lock.holds);
         let long_holds = holds
             .filter(|hold| hold.ending.is_none() && hold.began + self.period <= hold.last_seen);
-        let clients: HashSet<u64> =
-            long_holds.filter_map(|hold| Some(hold.info.claim?.client())).collect();
+        let clients: HashSet<u64> = long_holds
+            .filter_map(|hold| Some(hold.info.claim?.client()))
+            .collect();
         (clients.len() >= MIN_DATA_LOSS_CLIENTS).then_some(ClaimEnd::Unknown)
     }
 
@@ -211,20 +246,35 @@ impl Tracker {
         let locks = &mut self.locks;
         for (client, report) in &usage.clients {
             let is_old = is_first || Duration::from_millis(report.at_ms) > period;
-            let start =
-                || ClientReports::since(if is_old { report.clone() } else { <_>::default() }, now);
+            let start = || {
+                ClientReports::since(
+                    if is_old {
+                        report.clone()
+                    } else {
+                        <_>::default()
+                    },
+                    now,
+                )
+            };
             let reports = self.reports.entry(*client).or_insert_with(start);
             let holds = reports.update(report, [before, now], locks);
             self.hold_counts[1] = self.hold_counts[1].saturating_add(holds);
         }
-        self.reports.retain(|_, client| client.seen + period + FREE_LOCK_TTL > now);
-        self.reports.values_mut().map(|client| client.add_recent(now, period, locks)).sum()
+        self.reports
+            .retain(|_, client| client.seen + period + FREE_LOCK_TTL > now);
+        self.reports
+            .values_mut()
+            .map(|client| client.add_recent(now, period, locks))
+            .sum()
     }
 
     fn update_rates(&mut self, reported: f64) {
         let now = self.last_poll;
         let period = self.period;
-        let seconds = now.saturating_sub(self.first_poll.unwrap_or(now)).min(period).as_secs_f64();
+        let seconds = now
+            .saturating_sub(self.first_poll.unwrap_or(now))
+            .min(period)
+            .as_secs_f64();
         let rate = |holds: f64| (holds / seconds.max(1.0) * 10.0).round() / 10.0;
         let polled = |changes: &VecDeque<(_, u32)>| changes.iter().map(|it| f64::from(it.1)).sum();
         for lock in self.locks.values_mut() {
@@ -280,20 +330,46 @@ mod tests {
         let [first, renewed, next] = [held(1, 1, 900), held(1, 1, 990), held(2, 2, 900)];
         for (polls, per_second) in [
             (vec![(0, first.clone())], 0.0),
-            (vec![(0, no_token.clone()), (1000, renewed), (2000, no_token)], 0.0),
-            (vec![(0, first.clone()), (2000, next.clone()), (4000, held(2, 3, 900))], 0.5),
-            (vec![(0, first.clone()), (1000, vec![]), (2000, next.clone())], 0.5),
-            (vec![(0, first.clone()), (1000, next.clone()), (10_000, next.clone())], 0.1),
+            (
+                vec![(0, no_token.clone()), (1000, renewed), (2000, no_token)],
+                0.0,
+            ),
+            (
+                vec![
+                    (0, first.clone()),
+                    (2000, next.clone()),
+                    (4000, held(2, 3, 900)),
+                ],
+                0.5,
+            ),
+            (
+                vec![(0, first.clone()), (1000, vec![]), (2000, next.clone())],
+                0.5,
+            ),
+            (
+                vec![
+                    (0, first.clone()),
+                    (1000, next.clone()),
+                    (10_000, next.clone()),
+                ],
+                0.1,
+            ),
             (vec![(0, first), (1000, next.clone()), (11_000, next)], 0.0),
         ] {
             let tracker = tracker(&polls);
-            assert_eq!([tracker.lock(&name()).unwrap().rate, tracker.rate], [per_second; 2]);
+            assert_eq!(
+                [tracker.lock(&name()).unwrap().rate, tracker.rate],
+                [per_second; 2]
+            );
         }
     }
 
     /// Applies a snapshot at `ms` with one client's report, and returns the rate.
     fn rate_after(tracker: &mut Tracker, ms: u64, at_ms: u64, holds: u64) -> f64 {
-        tracker.update(&Snapshot { usage: usage(at_ms, holds), ..snapshot(ms, vec![]) });
+        tracker.update(&Snapshot {
+            usage: usage(at_ms, holds),
+            ..snapshot(ms, vec![])
+        });
         tracker.rate
     }
 
@@ -305,8 +381,14 @@ mod tests {
             let rates =
                 Vec::from_iter(times.map(|(ms, at)| rate_after(&mut tracker, ms, at, at * 2)));
 
-            assert_eq!((&rates[5..], tracker.hottest()), (&[2000.0; 8][..], Some(&name())));
-            assert_eq!((rate_after(&mut tracker, 400_000, 0, 0), tracker.hottest()), (0.0, None));
+            assert_eq!(
+                (&rates[5..], tracker.hottest()),
+                (&[2000.0; 8][..], Some(&name()))
+            );
+            assert_eq!(
+                (rate_after(&mut tracker, 400_000, 0, 0), tracker.hottest()),
+                (0.0, None)
+            );
         }
     }
 
@@ -324,7 +406,11 @@ mod tests {
 
     #[test]
     fn unrenewed_lease_counts_as_loss() {
-        let polls = [(0, held(1, 1, 3000)), (1000, held(1, 1, 2000)), (2500, held(1, 1, 500))];
+        let polls = [
+            (0, held(1, 1, 3000)),
+            (1000, held(1, 1, 2000)),
+            (2500, held(1, 1, 500)),
+        ];
         let mut gone = tracker(&polls);
         gone.update(&snapshot(3500, vec![]));
         assert_eq!((gone.lock(&name()).unwrap().losses, gone.losses), (1, 1));
@@ -339,13 +425,23 @@ mod tests {
     fn possible_release_or_renewal_is_not_loss() {
         let losses = |polls: &[(u64, Vec<Inspection>)]| tracker(polls).losses;
         // The hold ended before its lease.
-        assert_eq!(losses(&[(0, held(1, 1, 3000)), (2500, held(1, 1, 500)), (2900, vec![])]), 0);
+        assert_eq!(
+            losses(&[
+                (0, held(1, 1, 3000)),
+                (2500, held(1, 1, 500)),
+                (2900, vec![])
+            ]),
+            0
+        );
         // More than a third of the lease was left, so no renewal was due.
         assert_eq!(losses(&[(0, held(1, 1, 900)), (1000, vec![])]), 0);
         // The holder released the lock, and a cooldown keeps others out.
         let mut cooldown = held(1, 1, 500);
         cooldown[0].holders[0].state = ClaimState::Cooldown;
-        assert_eq!(losses(&[(0, held(1, 1, 3000)), (2500, cooldown), (3500, vec![])]), 0);
+        assert_eq!(
+            losses(&[(0, held(1, 1, 3000)), (2500, cooldown), (3500, vec![])]),
+            0
+        );
     }
 
     #[test]
@@ -363,7 +459,14 @@ mod tests {
         let seconds = |at: Duration| at.as_secs_f64();
         let found: Vec<_> = ended
             .iter()
-            .map(|it| (it.role, it.ending.end, seconds(it.claim.began), seconds(it.at)))
+            .map(|it| {
+                (
+                    it.role,
+                    it.ending.end,
+                    seconds(it.claim.began),
+                    seconds(it.at),
+                )
+            })
             .collect();
         assert_eq!(
             found,
@@ -383,7 +486,11 @@ mod tests {
             lock[0].holders[0].since = Some(Duration::from_secs(seconds));
             lock
         };
-        let mut tracker = tracker(&[(8000, waits.clone()), (9000, waits), (10_000, held_since(5))]);
+        let mut tracker = tracker(&[
+            (8000, waits.clone()),
+            (9000, waits),
+            (10_000, held_since(5)),
+        ]);
         let began = |tracker: &Tracker| tracker.lock(&name()).unwrap().holds[0].began.as_secs();
 
         assert_eq!(began(&tracker), 9);
@@ -400,7 +507,10 @@ mod tests {
         late.time.requested = Duration::from_millis(1200);
         assert!(tracker.update(&late).is_empty());
 
-        assert_eq!(tracker.lock(&name()).unwrap().holds[0].info.claim, Some(ClaimId::new(1, 2)));
+        assert_eq!(
+            tracker.lock(&name()).unwrap().holds[0].info.claim,
+            Some(ClaimId::new(1, 2))
+        );
         assert_eq!(tracker.hand_offs(), 1);
     }
 
@@ -410,7 +520,10 @@ mod tests {
         lock[0].waiters = std::mem::take(&mut lock[0].holders);
         let mut tracker = tracker(&[(1000, lock.clone()), (2000, lock)]);
 
-        assert_eq!(tracker.lock(&name()).unwrap().idle_since, Some(Duration::from_secs(1)));
+        assert_eq!(
+            tracker.lock(&name()).unwrap().idle_since,
+            Some(Duration::from_secs(1))
+        );
         tracker.update(&snapshot(3000, held(1, 1, 900)));
         assert_eq!(tracker.lock(&name()).unwrap().idle_since, None);
     }

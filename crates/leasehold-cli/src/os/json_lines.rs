@@ -27,9 +27,17 @@ mod tests {
 
     #[test]
     fn messages_decode_in_order_and_partial_line_is_kept() {
-        let mut received =
-            [encode(&"a\nb"), b"no JSON\n".to_vec(), encode(&"c"), b"\"d".to_vec()].concat();
-        assert_eq!(decode_next::<String>(&mut received).as_deref(), Some("a\nb"));
+        let mut received = [
+            encode(&"a\nb"),
+            b"no JSON\n".to_vec(),
+            encode(&"c"),
+            b"\"d".to_vec(),
+        ]
+        .concat();
+        assert_eq!(
+            decode_next::<String>(&mut received).as_deref(),
+            Some("a\nb")
+        );
         assert_eq!(decode_next::<String>(&mut received).as_deref(), Some("c"));
         assert_eq!(decode_next::<String>(&mut received), None);
         received.extend(b"\"\n");

@@ -45,15 +45,25 @@ pub struct Code {
 
 impl Code {
     /// After Ctrl-C on the terminal.
-    pub const CTRL_C: Code =
-        Code { number: 128 + signals::INTERRUPT, is_interrupt: true, interrupts_job: false };
+    pub const CTRL_C: Code = Code {
+        number: 128 + signals::INTERRUPT,
+        is_interrupt: true,
+        interrupts_job: false,
+    };
 
     /// After a Ctrl-C that reached only the command. A script around this process must get it too.
-    pub const CTRL_C_FOR_JOB: Code = Code { interrupts_job: true, ..Code::CTRL_C };
+    pub const CTRL_C_FOR_JOB: Code = Code {
+        interrupts_job: true,
+        ..Code::CTRL_C
+    };
 
     /// The exit code with this number: that of the command itself, or one that the user chose.
     pub const fn new(number: i32) -> Code {
-        Code { number, is_interrupt: false, interrupts_job: false }
+        Code {
+            number,
+            is_interrupt: false,
+            interrupts_job: false,
+        }
     }
 
     /// Returns the exit code for a signal that terminated the command.
@@ -63,12 +73,20 @@ impl Code {
 
     /// Returns the exit code for a signal that terminated this process or cancelled its wait.
     pub fn from_received(signal: ReceivedSignal) -> Code {
-        if signal.is_ctrl_c() { Code::CTRL_C } else { Code::from_signal(signal.signal) }
+        if signal.is_ctrl_c() {
+            Code::CTRL_C
+        } else {
+            Code::from_signal(signal.signal)
+        }
     }
 
     /// Returns the exit code of a service that a signal shut down: success, except after Ctrl-C.
     pub fn from_shutdown(is_interrupt: bool) -> Code {
-        if is_interrupt && io::stdin().is_terminal() { Code::CTRL_C } else { OK }
+        if is_interrupt && io::stdin().is_terminal() {
+            Code::CTRL_C
+        } else {
+            OK
+        }
     }
 
     /// Exits this process. After Ctrl-C it dies of SIGINT, since a shell would continue its loop or

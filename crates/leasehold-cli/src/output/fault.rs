@@ -16,7 +16,10 @@ pub struct Fault {
 impl Fault {
     /// A fault with this exit code.
     pub fn new(code: Code, message: impl Into<String>) -> Fault {
-        Fault { code, message: message.into() }
+        Fault {
+            code,
+            message: message.into(),
+        }
     }
 
     /// A usage error.
@@ -30,12 +33,18 @@ impl From<Error> for Fault {
         // `Debug` prints the message, its causes, and any statements for an administrator.
         let mut message = format!("{error:?}");
         // The user did not name the locks of our own checks.
-        let is_internal =
-            |name: &str| INTERNAL_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+        let is_internal = |name: &str| {
+            INTERNAL_PREFIXES
+                .iter()
+                .any(|prefix| name.starts_with(prefix))
+        };
         if let Some(name) = error.resource().filter(|name| is_internal(name.as_str())) {
             message = message.replace(&format!(" (resource {name:?})"), "");
         }
-        Fault { code: Code::from_error(error.kind()), message }
+        Fault {
+            code: Code::from_error(error.kind()),
+            message,
+        }
     }
 }
 
@@ -43,7 +52,10 @@ const INTERNAL_PREFIXES: [&str; 2] = ["leasehold:", "leasehold-doctor:"];
 
 /// Returns the fault for a failed system call.
 pub fn os_fault(error: io::Error) -> Fault {
-    Fault::new(exit::UNAVAILABLE, format!("operating system error: {error}"))
+    Fault::new(
+        exit::UNAVAILABLE,
+        format!("operating system error: {error}"),
+    )
 }
 
 #[cfg(test)]

@@ -18,7 +18,10 @@ pub fn write_file(file: &Path, text: &[u8], mode: Option<u32>) -> io::Result<()>
     let resolved = fs::canonicalize(file)
         .or_else(|_| fs::read_link(file).map(|target| file.with_file_name(target)));
     let file = resolved.as_deref().unwrap_or(file);
-    let name = file.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_string_lossy();
+    let name = file
+        .file_name()
+        .ok_or(io::ErrorKind::InvalidInput)?
+        .to_string_lossy();
     let temp = file.with_file_name(format!(".{name}.{}", std::process::id()));
     // A killed process or another program may have left this path behind. Never write through it.
     let _ = fs::remove_file(&temp);

@@ -25,7 +25,11 @@ pub fn printable(text: &str) -> String {
     };
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
-        if needs_escape(c) { escaped.extend(c.escape_debug()) } else { escaped.push(c) }
+        if needs_escape(c) {
+            escaped.extend(c.escape_debug())
+        } else {
+            escaped.push(c)
+        }
     }
     escaped
 }
@@ -37,7 +41,10 @@ mod tests {
     #[test]
     fn message_and_statements_get_one_line_each() {
         assert_eq!(join_lines("a\nb: ERROR\nHINT"), "a b: ERROR HINT");
-        assert_eq!(join_lines("a\nb; an admin runs:\nGRANT x;"), "a b; an admin runs:\nGRANT x;");
+        assert_eq!(
+            join_lines("a\nb; an admin runs:\nGRANT x;"),
+            "a b; an admin runs:\nGRANT x;"
+        );
     }
 
     #[test]

@@ -19,7 +19,11 @@ pub fn write_all(text: &str) -> io::Result<()> {
 
 /// Writes a result to stdout: `value` for `--json`, otherwise `text`.
 pub fn print_as(is_json: bool, value: &impl serde::Serialize, text: &str) -> Result<(), Fault> {
-    if is_json { print_json(value) } else { print(text) }
+    if is_json {
+        print_json(value)
+    } else {
+        print(text)
+    }
 }
 
 /// Writes a result to stdout as JSON.

@@ -78,18 +78,27 @@ pub fn holder_text(lock: &Inspection) -> String {
         0 | 1 => String::new(),
         count => format!(", {count} waiting"),
     };
-    let Some(holder) = lock.holders.first() else { return format!("just released{waiters}") };
+    let Some(holder) = lock.holders.first() else {
+        return format!("just released{waiters}");
+    };
     if holder.state == ClaimState::Cooldown {
-        let left = holder.lease_left.map_or("some time".into(), format_duration);
+        let left = holder
+            .lease_left
+            .map_or("some time".into(), format_duration);
         return format!("in cooldown for another {left} (--min-hold or --lock-delay){waiters}");
     }
-    let since =
-        holder.since.map_or(String::new(), |since| format!(" for {}", format_duration(since)));
+    let since = holder.since.map_or(String::new(), |since| {
+        format!(" for {}", format_duration(since))
+    });
     let more = match lock.holders.len() {
         1 => String::new(),
         count => format!(" and {} more", count - 1),
     };
-    format!("held by {}{more}{since}, {}{waiters}", client_text(holder), lease_text(holder))
+    format!(
+        "held by {}{more}{since}, {}{waiters}",
+        client_text(holder),
+        lease_text(holder)
+    )
 }
 
 /// Returns true if the lock can have several holders, so that its permits are worth showing.
@@ -103,8 +112,17 @@ pub fn has_permits(lock: &Inspection) -> bool {
 
 /// Formats the sum of these claims' permits and the lock's capacity, as `--permits` takes them.
 pub fn permits_text(lock: &Inspection, infos: &[ClaimInfo]) -> String {
-    let capacity = lock.permits.map(u64::from).filter(|capacity| *capacity != RW_LOCK_PERMITS);
-    match (infos.iter().filter_map(|info| info.permits.map(u64::from)).sum::<u64>(), capacity) {
+    let capacity = lock
+        .permits
+        .map(u64::from)
+        .filter(|capacity| *capacity != RW_LOCK_PERMITS);
+    match (
+        infos
+            .iter()
+            .filter_map(|info| info.permits.map(u64::from))
+            .sum::<u64>(),
+        capacity,
+    ) {
         (0, _) => "-".into(),
         (RW_LOCK_PERMITS, _) => "all".into(),
         (permits, Some(capacity)) => format!("{permits}/{capacity}"),
@@ -119,8 +137,19 @@ pub fn list_table(locks: &[Inspection]) -> String {
     let mut rows = vec![["NAME", "HELD BY", "SINCE", "LEFT", "WAITING", permits].map(String::from)];
     for lock in locks {
         let [name, holder, since, left] = summary_columns(lock);
-        let permits = if with_permits { permits_text(lock, &lock.holders) } else { String::new() };
-        rows.push([name, holder, since, left, lock.waiters.len().to_string(), permits]);
+        let permits = if with_permits {
+            permits_text(lock, &lock.holders)
+        } else {
+            String::new()
+        };
+        rows.push([
+            name,
+            holder,
+            since,
+            left,
+            lock.waiters.len().to_string(),
+            permits,
+        ]);
     }
     table(&rows)
 }
@@ -129,11 +158,17 @@ pub fn list_table(locks: &[Inspection]) -> String {
 pub fn summary_columns(lock: &Inspection) -> [String; 4] {
     let holder = lock.holders.first();
     let count = lock.holders.len();
-    let more = if count > 1 { format!(" +{}", count - 1) } else { String::new() };
+    let more = if count > 1 {
+        format!(" +{}", count - 1)
+    } else {
+        String::new()
+    };
     [
         printable(lock.resource.as_str()),
         holder.map_or("-".into(), |holder| client_text(holder) + &more),
-        holder.and_then(|holder| holder.since).map_or("-".into(), format_duration),
+        holder
+            .and_then(|holder| holder.since)
+            .map_or("-".into(), format_duration),
         holder.map_or("-".into(), lease_left_text),
     ]
 }
@@ -155,7 +190,11 @@ pub fn inspect_table(lock: &Inspection) -> String {
             lease_left_text(info),
             info.token.map_or("-".into(), |token| token.to_string()),
             info.claim.map_or("-".into(), |claim| claim.to_string()),
-            if with_permits { permits_text(lock, from_ref(info)) } else { String::new() },
+            if with_permits {
+                permits_text(lock, from_ref(info))
+            } else {
+                String::new()
+            },
         ]);
     }
     table(&rows)
@@ -179,11 +218,21 @@ pub fn client_text(info: &ClaimInfo) -> String {
 }
 
 fn process_text(client: &ClientInfo, state: ClaimState) -> String {
-    let label = client.label.as_ref().map_or(String::new(), |label| format!(" {label:?}"));
+    let label = client
+        .label
+        .as_ref()
+        .map_or(String::new(), |label| format!(" {label:?}"));
     // The process that acquired a detached hold has exited.
-    let pid =
-        if state == ClaimState::Detached { String::new() } else { format!(" pid {}", client.pid) };
-    format!("{}{pid} on {}{label}", printable(&client.program), printable(&client.host))
+    let pid = if state == ClaimState::Detached {
+        String::new()
+    } else {
+        format!(" pid {}", client.pid)
+    };
+    format!(
+        "{}{pid} on {}{label}",
+        printable(&client.program),
+        printable(&client.host)
+    )
 }
 
 /// Describes when a hold expires, if that is known.
@@ -214,8 +263,12 @@ fn lease_left_text(info: &ClaimInfo) -> String {
 
 /// Returns aligned columns, two spaces apart, without trailing spaces.
 pub fn table<const N: usize>(rows: &[[String; N]]) -> String {
-    let width =
-        |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let width = |column: usize| {
+        rows.iter()
+            .map(|row| row[column].chars().count())
+            .max()
+            .unwrap_or(0)
+    };
     let widths: Vec<usize> = (0..N).map(width).collect();
     let mut text = String::new();
     for row in rows {
@@ -267,7 +320,10 @@ mod tests {
             \"program\":\"p\",\"label\":\"l\",\"permits\":null}],\"waiters\":[{\"claim\":null,\"foreign\":\"x\",\"token\":null,\
             \"since_ms\":null,\"lease_left_ms\":null,\"state\":\"live\",\"host\":null,\"pid\":null,\"program\":null,\
             \"label\":null,\"permits\":null}],\"permits\":null}";
-        assert_eq!(serde_json::to_string(&LockView::from(&lock())).unwrap(), expected);
+        assert_eq!(
+            serde_json::to_string(&LockView::from(&lock())).unwrap(),
+            expected
+        );
     }
 
     #[test]
@@ -315,8 +371,15 @@ mod tests {
             label: Some("\u{9b}1m".into()),
         };
         lock.holders[0].about = Some(client);
-        for text in [list_table(&[lock.clone()]), inspect_table(&lock), holder_text(&lock)] {
-            assert!(text.contains(r#"p\n\u{202e} pid 7 on h\u{1b}[2J "\u{9b}1m""#), "{text}");
+        for text in [
+            list_table(&[lock.clone()]),
+            inspect_table(&lock),
+            holder_text(&lock),
+        ] {
+            assert!(
+                text.contains(r#"p\n\u{202e} pid 7 on h\u{1b}[2J "\u{9b}1m""#),
+                "{text}"
+            );
         }
     }
 
@@ -329,11 +392,16 @@ mod tests {
         mutex.holders.push(ClaimInfo::default());
         mutex.holders[0].permits = Some(1);
         let last_words = |text: &str| {
-            let words = text.lines().map(|line| line.split(' ').next_back().unwrap().to_owned());
+            let words = text
+                .lines()
+                .map(|line| line.split(' ').next_back().unwrap().to_owned());
             words.collect::<Vec<_>>()
         };
         assert_eq!(last_words(&inspect_table(&lock)), ["PERMITS", "2", "all"]);
-        assert_eq!(last_words(&list_table(&[lock.clone(), mutex.clone()])), ["PERMITS", "2", "1"]);
+        assert_eq!(
+            last_words(&list_table(&[lock.clone(), mutex.clone()])),
+            ["PERMITS", "2", "1"]
+        );
         lock.permits = Some(5);
         assert_eq!(last_words(&list_table(&[lock.clone()])), ["PERMITS", "2/5"]);
         lock.waiters.clear();
@@ -344,6 +412,9 @@ mod tests {
 
     #[test]
     fn free_lock_is_shown_as_free() {
-        assert_eq!(inspect_table(&Inspection::free(ResourceName::new("a").unwrap())), "a: free\n");
+        assert_eq!(
+            inspect_table(&Inspection::free(ResourceName::new("a").unwrap())),
+            "a: free\n"
+        );
     }
 }

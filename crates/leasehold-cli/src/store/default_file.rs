@@ -12,7 +12,9 @@ pub fn second_file_warning() -> Option<String> {
     let other = home.join(".local/state/leasehold/locks.db");
 
     // One may be a symbolic link to the other.
-    let resolved = fs::canonicalize(&other).ok().filter(|_| home.is_absolute())?;
+    let resolved = fs::canonicalize(&other)
+        .ok()
+        .filter(|_| home.is_absolute())?;
     if fs::canonicalize(used).is_ok_and(|used| used == resolved) {
         return None;
     }

@@ -55,7 +55,10 @@ impl Store {
             return Err(Fault::usage(reason));
         }
         if !options.quiet {
-            store.warnings.iter().for_each(|warning| store.warn_once(warning));
+            store
+                .warnings
+                .iter()
+                .for_each(|warning| store.warn_once(warning));
         }
         Ok(store)
     }
@@ -69,9 +72,17 @@ impl Store {
             Some(url) => Some(url.clone()),
             None => url_from_env("LEASEHOLD_FALLBACK", "use no fallback")?,
         };
-        let fallback = fallback_text.as_deref().map(clean_url).transpose()?.map(|url| {
-            if url.eq_ignore_ascii_case(LOCAL_UNSAFE) { LOCAL_UNSAFE.to_owned() } else { url }
-        });
+        let fallback = fallback_text
+            .as_deref()
+            .map(clean_url)
+            .transpose()?
+            .map(|url| {
+                if url.eq_ignore_ascii_case(LOCAL_UNSAFE) {
+                    LOCAL_UNSAFE.to_owned()
+                } else {
+                    url
+                }
+            });
 
         let text = match (&options.url, &options.url_file) {
             (Some(url), _) => Some(url.clone()),
@@ -93,10 +104,22 @@ impl Store {
         }
 
         let has_password = store.scheme().is_some_and(Scheme::has_password);
-        let file = options.url_file.as_deref().filter(|_| options.url.is_none() && has_password);
+        let file = options
+            .url_file
+            .as_deref()
+            .filter(|_| options.url.is_none() && has_password);
         let url_file = file.and_then(url_file::reusable_path);
-        let warnings = text.iter().chain(&fallback_text).flat_map(|it| url_warnings(it)).collect();
-        Ok(Store { fallback, url_file, warnings, ..store })
+        let warnings = text
+            .iter()
+            .chain(&fallback_text)
+            .flat_map(|it| url_warnings(it))
+            .collect();
+        Ok(Store {
+            fallback,
+            url_file,
+            warnings,
+            ..store
+        })
     }
 
     fn default_file(quiet: bool) -> Result<Store, Fault> {
@@ -117,13 +140,16 @@ impl Store {
 
     fn from_user_url(url: String, quiet: bool) -> Result<Store, Fault> {
         if let Some(suggestion) = guess_url(&url) {
-            return Err(Fault::usage(format!("{url:?} has no scheme; did you mean {suggestion}?")));
+            return Err(Fault::usage(format!(
+                "{url:?} has no scheme; did you mean {suggestion}?"
+            )));
         }
         let full = absolute_url(&url);
         let caveat = if lacks_drive(&url) {
             Some("a path without a drive letter names a different lock file on each drive")
         } else {
-            full.as_ref().map(|_| "a relative path names a different lock file in each directory")
+            full.as_ref()
+                .map(|_| "a relative path names a different lock file in each directory")
         };
         let url = full.unwrap_or(url);
         if let Some(caveat) = caveat.filter(|_| !quiet) {
@@ -134,17 +160,28 @@ impl Store {
 
     /// Returns the store for a URL that was already validated.
     pub fn from_url(url: impl Into<String>) -> Store {
-        Store { url: url.into(), fallback: None, url_file: None, warnings: Vec::new() }
+        Store {
+            url: url.into(),
+            fallback: None,
+            url_file: None,
+            warnings: Vec::new(),
+        }
     }
 
     /// Returns the store with another URL.
     pub fn with_url(self, url: &str) -> Store {
-        Store { url: url.into(), ..self }
+        Store {
+            url: url.into(),
+            ..self
+        }
     }
 
     /// Returns the store without its fallback.
     pub fn without_fallback(self) -> Store {
-        Store { fallback: None, ..self }
+        Store {
+            fallback: None,
+            ..self
+        }
     }
 
     /// Returns the warnings about the URLs and those of `client`, each once.
@@ -166,7 +203,10 @@ impl Store {
 
     /// Returns the URL with the credentials that `--url-file` has now.
     pub fn current_url(&self) -> String {
-        let in_file = self.url_file.as_deref().map(|file| url_file::current_url(file, &self.url));
+        let in_file = self
+            .url_file
+            .as_deref()
+            .map(|file| url_file::current_url(file, &self.url));
         in_file.unwrap_or_else(|| self.url.clone())
     }
 
@@ -211,12 +251,15 @@ impl Store {
     /// Names the store and its address, without a secret.
     pub fn title(&self) -> String {
         let urls = std::iter::once(self.url()).chain(self.fallback());
-        urls.map(|url| Url::parse(url).title()).collect::<Vec<_>>().join(" or ")
+        urls.map(|url| Url::parse(url).title())
+            .collect::<Vec<_>>()
+            .join(" or ")
     }
 
     /// Returns true if other programs may have locks in this store.
     pub fn is_redis(&self) -> bool {
-        self.scheme().is_some_and(|scheme| scheme.is_redis() && scheme != Scheme::Redlock)
+        self.scheme()
+            .is_some_and(|scheme| scheme.is_redis() && scheme != Scheme::Redlock)
     }
 
     /// Connects.
@@ -224,7 +267,8 @@ impl Store {
     /// # Errors
     /// Errors of [`Client::connect`].
     pub async fn connect(&self, label: Option<&str>) -> Result<Client, Error> {
-        self.connect_with(Client::builder().label(label.map(String::from))).await
+        self.connect_with(Client::builder().label(label.map(String::from)))
+            .await
     }
 
     /// Connects a client that creates nothing in the store, and needs only read privileges.
@@ -255,9 +299,9 @@ impl Store {
     pub async fn connect_ignoring_url_file(&self, builder: ClientBuilder) -> Result<Client, Error> {
         let builder = match self.fallback.as_deref() {
             None => builder,
-            Some(LOCAL_UNSAFE) => {
-                builder.fallback(Fallback::LocalUnsafe).observer(Arc::new(UnprotectedWarning))
-            }
+            Some(LOCAL_UNSAFE) => builder
+                .fallback(Fallback::LocalUnsafe)
+                .observer(Arc::new(UnprotectedWarning)),
             Some(url) => builder.fallback(url),
         };
         builder.connect(&self.url).await
@@ -276,7 +320,9 @@ impl Store {
     /// Hashes the user and the environment variables that make one URL name different stores.
     pub fn context_hash(&self) -> String {
         let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let user = Url::parse(&self.url).database_of_user().map(|user| format!("@{user}"));
+        let user = Url::parse(&self.url)
+            .database_of_user()
+            .map(|user| format!("@{user}"));
         stable_hash(&(user.unwrap_or_default() + &endpoint_env(&self.url, env)))
     }
 }
@@ -306,11 +352,17 @@ impl Observer for UnprotectedWarning {
 /// Reads a URL from the environment, as written. An unusable one is an error: if it were ignored,
 /// the lock would be in another store.
 fn url_from_env(name: &str, if_unset: &str) -> Result<Option<String>, Fault> {
-    let Some(value) = std::env::var_os(name) else { return Ok(None) };
-    let value = value.to_str().ok_or_else(|| Fault::usage(format!("{name} is not UTF-8")))?;
+    let Some(value) = std::env::var_os(name) else {
+        return Ok(None);
+    };
+    let value = value
+        .to_str()
+        .ok_or_else(|| Fault::usage(format!("{name} is not UTF-8")))?;
     let url = clean_url(value).map_err(|error| Fault::usage(format!("{name}: {error}")))?;
     if url.is_empty() {
-        return Err(Fault::usage(format!("{name} is empty; unset it to {if_unset}")));
+        return Err(Fault::usage(format!(
+            "{name} is empty; unset it to {if_unset}"
+        )));
     }
     Ok(Some(value.to_owned()))
 }
@@ -321,11 +373,16 @@ fn guess_url(text: &str) -> Option<String> {
     let is_number = |text: &str| text.parse::<u16>().is_ok();
     let port_of = |address| {
         let (host, port) = str::split_once(address, ':')?;
-        let is_host =
-            !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c));
+        let is_host = !host.is_empty()
+            && host
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "-.".contains(c));
         (is_host && is_number(port)).then_some(port)
     };
-    let ports = addresses.split(',').map(port_of).collect::<Option<Vec<&str>>>()?;
+    let ports = addresses
+        .split(',')
+        .map(port_of)
+        .collect::<Option<Vec<&str>>>()?;
     let scheme = match ports[..] {
         ["2379", ..] => "etcd",
         ["2181", ..] => "zookeeper",
@@ -376,16 +433,26 @@ fn encode_path(path: &Path) -> String {
 
 /// The environment variables that point one URL to different stores, by scheme.
 const ENDPOINT_VARIABLES: [(&str, &[&str]); 3] = [
-    ("az:", &["AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT_NAME"]),
+    (
+        "az:",
+        &["AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT_NAME"],
+    ),
     ("kubernetes:", &["KUBECONFIG"]),
-    ("s3:", &["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"]),
+    (
+        "s3:",
+        &["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"],
+    ),
 ];
 
 /// Returns the endpoint variables for this URL with their values. Empty for most stores.
 fn endpoint_env(url: &str, env: impl Fn(&str) -> Option<String>) -> String {
-    let matching = ENDPOINT_VARIABLES.iter().filter(|(scheme, _)| url.starts_with(scheme));
+    let matching = ENDPOINT_VARIABLES
+        .iter()
+        .filter(|(scheme, _)| url.starts_with(scheme));
     let names = matching.flat_map(|(_, names)| names.iter());
-    names.filter_map(|name| Some(format!("\n{name}={}", env(name)?))).collect()
+    names
+        .filter_map(|name| Some(format!("\n{name}={}", env(name)?)))
+        .collect()
 }
 
 /// Resolves the path of a `sqlite:` URL, so that it means the same file from any directory.
@@ -412,8 +479,14 @@ mod tests {
 
     #[test]
     fn fingerprint_depends_on_store_but_not_user() {
-        assert_eq!(store("redis://a:b@h:1/0").fingerprint(), store("redis://h:1/0").fingerprint());
-        assert_ne!(store("redis://h:1/0").fingerprint(), store("redis://h:2/0").fingerprint());
+        assert_eq!(
+            store("redis://a:b@h:1/0").fingerprint(),
+            store("redis://h:1/0").fingerprint()
+        );
+        assert_ne!(
+            store("redis://h:1/0").fingerprint(),
+            store("redis://h:2/0").fingerprint()
+        );
         assert_eq!(
             store("sqlite:x.db").fingerprint(),
             store(&format!("sqlite:{}/x.db", cwd())).fingerprint()
@@ -424,8 +497,17 @@ mod tests {
     #[test]
     fn equivalent_urls_have_same_fingerprint() {
         for variants in [
-            &["redis://h", "redis://h:6379/", "redis://u:p@h/0", "redis://h?db=0"][..],
-            &["redis://h:7/1?prefix=x", "redis://h:7?db=1&prefix=x", "redis://h:7/?prefix=x&db=1"],
+            &[
+                "redis://h",
+                "redis://h:6379/",
+                "redis://u:p@h/0",
+                "redis://h?db=0",
+            ][..],
+            &[
+                "redis://h:7/1?prefix=x",
+                "redis://h:7?db=1&prefix=x",
+                "redis://h:7/?prefix=x&db=1",
+            ],
             &["redis://[::1]/2", "redis://[::1]:6379?db=2"],
             &["postgres://h/app", "postgresql://u@h:5432/app"],
             &["mysql://h/app", "mariadb://h:3306/app"],
@@ -441,7 +523,11 @@ mod tests {
             ("postgres://h/app", "postgres://h/app?schema=x"),
             ("etcd://a,b", "etcd://a"),
         ] {
-            assert_ne!(store(one).fingerprint(), store(other).fingerprint(), "{other}");
+            assert_ne!(
+                store(one).fingerprint(),
+                store(other).fingerprint(),
+                "{other}"
+            );
         }
     }
 
@@ -449,9 +535,15 @@ mod tests {
     fn user_counts_only_if_url_has_no_database() {
         let hash = |url: &str| Store::from_url(url).context_hash();
         assert_ne!(hash("postgres://one:p@h"), hash("postgres://other:p@h"));
-        assert_ne!(hash("postgres://one@h/?schema=x"), hash("postgres://h/?schema=x&user=other"));
+        assert_ne!(
+            hash("postgres://one@h/?schema=x"),
+            hash("postgres://h/?schema=x&user=other")
+        );
         assert_eq!(hash("postgres://one@h/app"), hash("postgres://other@h/app"));
-        assert!(!hash("postgres://one@h").contains("one"), "the command gets this text");
+        assert!(
+            !hash("postgres://one@h").contains("one"),
+            "the command gets this text"
+        );
     }
 
     #[test]
@@ -470,20 +562,38 @@ mod tests {
     fn title_has_address_and_no_secret() {
         for (url, title) in [
             ("redis://u:secret@h:1/0?prefix=x", "Redis at h:1"),
-            ("redis+sentinel://a:1,b:2/main?sentinel_password=secret", "Redis at a:1,b:2"),
+            (
+                "redis+sentinel://a:1,b:2/main?sentinel_password=secret",
+                "Redis at a:1,b:2",
+            ),
             ("rediss+cluster://h", "Redis at h"),
-            ("redis+unix:///run/redis.sock?password=secret", "Redis at /run/redis.sock"),
+            (
+                "redis+unix:///run/redis.sock?password=secret",
+                "Redis at /run/redis.sock",
+            ),
             ("postgres://u:secret@h:5432/app", "PostgreSQL at h:5432"),
-            ("postgres:///app?user=u&host=a,b&password=secret", "PostgreSQL at a,b"),
+            (
+                "postgres:///app?user=u&host=a,b&password=secret",
+                "PostgreSQL at a,b",
+            ),
             ("etcd+tls://h:2379", "etcd at h:2379"),
-            ("sqlite:/var/locks.db?fs=any", "the lock file at /var/locks.db"),
-            ("s3://my-bucket/locks?endpoint=http://h:1", "the bucket my-bucket"),
+            (
+                "sqlite:/var/locks.db?fs=any",
+                "the lock file at /var/locks.db",
+            ),
+            (
+                "s3://my-bucket/locks?endpoint=http://h:1",
+                "the bucket my-bucket",
+            ),
             ("kubernetes://jobs", "Kubernetes, namespace jobs"),
         ] {
             assert_eq!(store(url).title(), title);
         }
         let fallback = Some("mysql://u:secret@h/app".into());
-        let both = Store { fallback, ..store("redis://h:1") };
+        let both = Store {
+            fallback,
+            ..store("redis://h:1")
+        };
         assert_eq!(both.title(), "Redis at h:1 or MySQL at h");
     }
 
@@ -515,9 +625,19 @@ mod tests {
     fn relative_path_becomes_absolute_and_keeps_options() {
         assert_eq!(
             absolute_url("sqlite:./a%3f.db?fs=any"),
-            Some(format!("sqlite:{}{}a%3f.db?fs=any", cwd(), path::MAIN_SEPARATOR))
+            Some(format!(
+                "sqlite:{}{}a%3f.db?fs=any",
+                cwd(),
+                path::MAIN_SEPARATOR
+            ))
         );
-        for other in ["sqlite:/a.db", "sqlite:///a.db", "sqlite:", "sqlite::memory:", "redis://h"] {
+        for other in [
+            "sqlite:/a.db",
+            "sqlite:///a.db",
+            "sqlite:",
+            "sqlite::memory:",
+            "redis://h",
+        ] {
             assert_eq!(absolute_url(other), None, "{other}");
         }
     }

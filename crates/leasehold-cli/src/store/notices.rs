@@ -26,7 +26,10 @@ struct NoticeBudget {
 
 impl NoticeBudget {
     const fn new() -> NoticeBudget {
-        NoticeBudget { remaining: 0, refills_at: Instant::from_nanos(0) }
+        NoticeBudget {
+            remaining: 0,
+            refills_at: Instant::from_nanos(0),
+        }
     }
 
     /// Returns how many of the `wanted` notices may be posted.
@@ -44,14 +47,19 @@ impl NoticeBudget {
 /// Posts the notices in a local task, and drops those that exceed the rate limit.
 pub fn post_in_background(client: Client, mut notices: Vec<Notice>) -> Option<JoinHandle<()>> {
     static BUDGET: Mutex<NoticeBudget> = Mutex::new(NoticeBudget::new());
-    let allowed = BUDGET.lock().unwrap_or_else(PoisonError::into_inner).take(now(), notices.len());
+    let allowed = BUDGET
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .take(now(), notices.len());
     notices.truncate(allowed);
     (!notices.is_empty()).then(|| spawn_local(async move { post(&client, notices).await }))
 }
 
 /// Returns the notices for locks that were acquired together, after their holder has lost them.
 pub fn for_loss<'g>(guards: impl IntoIterator<Item = &'g Guard>) -> Vec<Notice> {
-    let states = guards.into_iter().map(|guard| (guard.claim(), guard.lost().now_or_never()));
+    let states = guards
+        .into_iter()
+        .map(|guard| (guard.claim(), guard.lost().now_or_never()));
     loss_notices(&states.collect::<Vec<_>>())
 }
 
@@ -61,8 +69,9 @@ fn loss_notices(states: &[(ClaimId, Option<LossReason>)]) -> Vec<Notice> {
     let were_taken = states
         .iter()
         .any(|(_, loss)| matches!(loss, Some(LossReason::Store | LossReason::Revoked)));
-    let lost =
-        states.iter().filter(|(_, loss)| loss.map_or(!were_taken, |it| it != LossReason::Revoked));
+    let lost = states
+        .iter()
+        .filter(|(_, loss)| loss.map_or(!were_taken, |it| it != LossReason::Revoked));
     lost.map(|(claim, _)| Notice::Lost(*claim)).collect()
 }
 
@@ -85,7 +94,10 @@ mod tests {
         let mut budget = NoticeBudget::new();
         let start = Instant::from_nanos(1);
 
-        assert_eq!((0..10_000).map(|_| budget.take(start, 1)).sum::<usize>(), MAX_NOTICES);
+        assert_eq!(
+            (0..10_000).map(|_| budget.take(start, 1)).sum::<usize>(),
+            MAX_NOTICES
+        );
         assert_eq!(budget.take(start + REFILL_INTERVAL, 2), 2);
     }
 
@@ -95,7 +107,10 @@ mod tests {
         let notices_after = |loss| loss_notices(&[(one, loss), (two, None)]);
 
         assert_eq!(notices_after(None), [one, two].map(Notice::Lost));
-        assert_eq!(notices_after(Some(LossReason::Ended)), [one, two].map(Notice::Lost));
+        assert_eq!(
+            notices_after(Some(LossReason::Ended)),
+            [one, two].map(Notice::Lost)
+        );
         assert_eq!(notices_after(Some(LossReason::Store)), [Notice::Lost(one)]);
         assert_eq!(notices_after(Some(LossReason::Revoked)), []);
     }

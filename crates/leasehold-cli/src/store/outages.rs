@@ -19,7 +19,11 @@ pub struct OutageReporter {
 impl OutageReporter {
     /// Reports outages of `store`. Prints nothing if `is_quiet`.
     pub fn new(store: &Store, is_quiet: bool) -> OutageReporter {
-        OutageReporter { title: store.title(), is_quiet, is_reported: AtomicBool::new(false) }
+        OutageReporter {
+            title: store.title(),
+            is_quiet,
+            is_reported: AtomicBool::new(false),
+        }
     }
 
     /// Records a failed request that will be retried.
@@ -49,13 +53,23 @@ fn outage_message(store: &str, error: &Error) -> String {
         return format!("{store} cannot replicate the lock, still trying: {error:?}");
     }
     let causes = std::iter::successors(error.source(), |error| (*error).source());
-    let cause = causes.filter_map(|cause| cause.downcast_ref::<io::Error>()).last();
+    let cause = causes
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .last();
     // An error that a server sent has the kind `Other`.
     let network_cause = cause.filter(|cause| cause.kind() != io::ErrorKind::Other);
-    let is_disconnected = ["no connection", "was lost", "connection ended", "was closed"]
-        .iter()
-        .any(|phrase| text.contains(phrase));
-    match (text.contains("credentials") || text.contains("the token in"), network_cause) {
+    let is_disconnected = [
+        "no connection",
+        "was lost",
+        "connection ended",
+        "was closed",
+    ]
+    .iter()
+    .any(|phrase| text.contains(phrase));
+    match (
+        text.contains("credentials") || text.contains("the token in"),
+        network_cause,
+    ) {
         (false, Some(cause)) => format!("{store} does not answer, still trying: {cause}"),
         (false, None) if is_disconnected => {
             format!("{store} does not answer, still trying: {error:?}")
@@ -73,12 +87,14 @@ mod tests {
         let timed_out =
             Error::unavailable("the store did not answer in time").with_unknown_outcome();
         let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
-        let refused =
-            Error::unavailable("no connection to h:1").with_engine("redis").caused_by(refused);
+        let refused = Error::unavailable("no connection to h:1")
+            .with_engine("redis")
+            .caused_by(refused);
         let loading = Error::unavailable("the server is loading its data").with_engine("redis");
         let reply = Error::unavailable("Column 'a' cannot be null");
-        let read_only =
-            Error::unavailable("its read_only is on").with_engine("mysql").caused_by(reply);
+        let read_only = Error::unavailable("its read_only is on")
+            .with_engine("mysql")
+            .caused_by(reply);
 
         let messages = [timed_out, refused, loading, read_only]
             .map(|error| outage_message("Redis at h:1", &error));
@@ -87,7 +103,10 @@ mod tests {
         let unavailable = "Redis at h:1 is unavailable, still trying";
         assert_eq!(messages[0], unreachable);
         assert_eq!(messages[1], format!("{unreachable}: connection refused"));
-        assert_eq!(messages[2], format!("{unavailable}: redis: the server is loading its data"));
+        assert_eq!(
+            messages[2],
+            format!("{unavailable}: redis: the server is loading its data")
+        );
         assert_eq!(
             messages[3],
             format!("{unavailable}: mysql: its read_only is on: Column 'a' cannot be null")

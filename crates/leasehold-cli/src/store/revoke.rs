@@ -29,9 +29,18 @@ pub async fn revoke(
 ) -> Result<RevokeOutcome, Error> {
     let holds = revoke_holds(client, name, immediately).await?;
     let is_foreign = holds == 0
-        && client.inspect(name).await?.holders.iter().any(|holder| holder.foreign.is_some());
+        && client
+            .inspect(name)
+            .await?
+            .holders
+            .iter()
+            .any(|holder| holder.foreign.is_some());
     let was_in_cooldown = !immediately && holds > 0 && client.reopen(name).await?;
-    Ok(RevokeOutcome { holds, is_foreign, was_in_cooldown })
+    Ok(RevokeOutcome {
+        holds,
+        is_foreign,
+        was_in_cooldown,
+    })
 }
 
 /// Calls [`Client::revoke`], and posts a notice: the holder may release before any monitor has seen
@@ -43,7 +52,9 @@ pub async fn revoke_holds(client: &Client, name: &str, immediately: bool) -> Res
     let (before, holds) = join(client.inspect(name), client.revoke(name, immediately)).await;
     let holders = before.map(|lock| lock.holders).unwrap_or_default();
     let holds = holds?;
-    let active = holders.iter().filter(|holder| holds > 0 && holder.state != ClaimState::Cooldown);
+    let active = holders
+        .iter()
+        .filter(|holder| holds > 0 && holder.state != ClaimState::Cooldown);
     let claims = active.filter_map(|holder| holder.claim);
     notices::post(client, claims.map(Notice::Revoked).collect()).await;
     Ok(holds)
@@ -53,9 +64,10 @@ pub async fn revoke_holds(client: &Client, name: &str, immediately: bool) -> Res
 pub fn revoked_text(outcome: RevokeOutcome, immediately: bool) -> &'static str {
     match outcome {
         RevokeOutcome { holds: 0, .. } => "nobody holds it",
-        RevokeOutcome { was_in_cooldown: true, .. } => {
-            "revoked; --min-hold had closed it, and others may hold it now"
-        }
+        RevokeOutcome {
+            was_in_cooldown: true,
+            ..
+        } => "revoked; --min-hold had closed it, and others may hold it now",
         _ if immediately => "revoked; others may hold it now",
         _ => "revoked; free when its holder lets go, or its lease ends",
     }

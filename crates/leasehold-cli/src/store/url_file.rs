@@ -7,8 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Global, since a process has at most one URL file.
-static STATE: Mutex<UrlFileState> =
-    Mutex::new(UrlFileState { first: None, last_good: None, problem: None });
+static STATE: Mutex<UrlFileState> = Mutex::new(UrlFileState {
+    first: None,
+    last_good: None,
+    problem: None,
+});
 
 struct UrlFileState {
     first: Option<String>,
@@ -38,10 +41,13 @@ pub fn first_url(file: &Path) -> Result<String, Fault> {
 
 /// Returns a path by which any process can reread the file; `None` for a pipe or a descriptor.
 pub fn reusable_path(file: &Path) -> Option<PathBuf> {
-    let is_descriptor =
-        ["/dev/stdin", "/dev/fd", "/proc/self"].iter().any(|dir| file.starts_with(dir));
+    let is_descriptor = ["/dev/stdin", "/dev/fd", "/proc/self"]
+        .iter()
+        .any(|dir| file.starts_with(dir));
     // Not the canonical path: Kubernetes updates a secret by replacing a symbolic link.
-    let path = std::path::absolute(file).ok().filter(|file| file.is_file() && !is_descriptor);
+    let path = std::path::absolute(file)
+        .ok()
+        .filter(|file| file.is_file() && !is_descriptor);
     // The keeper gets the path as JSON.
     path.filter(|path| path.to_str().is_some())
 }
@@ -49,11 +55,19 @@ pub fn reusable_path(file: &Path) -> Option<PathBuf> {
 /// Returns the URL in the file if only its credentials differ from `first`. Otherwise warns, and
 /// returns the last such URL.
 pub fn current_url(file: &Path, first: &str) -> String {
-    let result = read_url(file).map_err(|error| error.to_string()).and_then(|url| {
-        let is_same = Url::parse(&url).credentials_for(&Url::parse(first)).is_some();
-        let reason = "it now names another store or other options, which need a restart";
-        if is_same { Ok(url) } else { Err(reason.to_owned()) }
-    });
+    let result = read_url(file)
+        .map_err(|error| error.to_string())
+        .and_then(|url| {
+            let is_same = Url::parse(&url)
+                .credentials_for(&Url::parse(first))
+                .is_some();
+            let reason = "it now names another store or other options, which need a restart";
+            if is_same {
+                Ok(url)
+            } else {
+                Err(reason.to_owned())
+            }
+        });
     let mut state = state();
     match result {
         Ok(url) => {
@@ -80,9 +94,13 @@ fn read_url(file: &Path) -> Result<String, String> {
 fn read_text(file: &Path) -> Result<String, String> {
     let mut reader = leasehold::open_text(file, 1).map_err(|error| error.to_string())?;
     let mut text = Vec::new();
-    reader.read_until(b'\n', &mut text).map_err(|error| error.to_string())?;
+    reader
+        .read_until(b'\n', &mut text)
+        .map_err(|error| error.to_string())?;
     if starts_with_keyword(&String::from_utf8_lossy(&text)) {
-        reader.read_to_end(&mut text).map_err(|error| error.to_string())?;
+        reader
+            .read_to_end(&mut text)
+            .map_err(|error| error.to_string())?;
     }
     String::from_utf8(text).map_err(|_| "it is not UTF-8".to_owned())
 }
@@ -97,7 +115,9 @@ fn parse_url(text: &str) -> Result<String, String> {
 
 /// True for `KEYWORD=`, with which no URL begins.
 fn starts_with_keyword(line: &str) -> bool {
-    let Some((keyword, _)) = line.split_once('=') else { return false };
+    let Some((keyword, _)) = line.split_once('=') else {
+        return false;
+    };
     let keyword = keyword.trim_matches(|c: char| !c.is_ascii_graphic());
     keyword.chars().all(|c| c.is_ascii_lowercase() || c == '_')
 }
@@ -110,9 +130,18 @@ mod tests {
     fn libpq_string_is_read_whole_and_url_to_end_of_line() {
         let file = tempfile::NamedTempFile::new().unwrap();
         for (text, url) in [
-            ("host=h port=1 user=u\ndbname=app\n", "postgres://u@h:1/app?sslmode=prefer"),
-            ("\u{feff}host = h\r\n\r\nport=1\r\ndbname=app", "postgres://h:1/app?sslmode=prefer"),
-            ("postgres://h/d?user=u\ndbname=app\n", "postgres://h/d?user=u"),
+            (
+                "host=h port=1 user=u\ndbname=app\n",
+                "postgres://u@h:1/app?sslmode=prefer",
+            ),
+            (
+                "\u{feff}host = h\r\n\r\nport=1\r\ndbname=app",
+                "postgres://h:1/app?sslmode=prefer",
+            ),
+            (
+                "postgres://h/d?user=u\ndbname=app\n",
+                "postgres://h/d?user=u",
+            ),
         ] {
             std::fs::write(file.path(), text).unwrap();
             assert_eq!(read_url(file.path()).unwrap(), url);
@@ -129,7 +158,10 @@ mod tests {
             assert_eq!(read_url(file.path()).unwrap(), "redis://h/0?prefix=größe");
 
             std::fs::write(file.path(), &bytes[..bytes.len() - 1]).unwrap();
-            assert_eq!(read_url(file.path()).unwrap_err(), "it is not UTF-8 or UTF-16");
+            assert_eq!(
+                read_url(file.path()).unwrap_err(),
+                "it is not UTF-8 or UTF-16"
+            );
         }
     }
 }

@@ -29,7 +29,10 @@ fn check_resume_of_all_kinds(dir: &TestDir, url: &str) {
         let ticket = first.detach(&grant, HOUR_MS);
         let holder = second.holders("a").remove(0);
         assert_eq!(holder["state"], "detached", "{request}");
-        assert!(holder["lease_left_ms"].as_u64().unwrap() > HOUR_MS / 2, "{holder}");
+        assert!(
+            holder["lease_left_ms"].as_u64().unwrap() > HOUR_MS / 2,
+            "{holder}"
+        );
 
         let resumed = second.resume(&ticket);
 
@@ -39,13 +42,23 @@ fn check_resume_of_all_kinds(dir: &TestDir, url: &str) {
         for field in ["names", "permits", "shared"] {
             assert_eq!(resumed[field], request[field], "{resumed}");
         }
-        assert_eq!(second.holders("a")[0]["permits"], holder["permits"], "{request}");
+        assert_eq!(
+            second.holders("a")[0]["permits"],
+            holder["permits"],
+            "{request}"
+        );
         if request["shared"] == false || request["permits"].is_array() {
             let response = second.request("downgrade", json!({"hold": resumed["id"]}));
-            assert!(response["for_ms"].as_u64().is_some_and(|ms| ms > 0), "{request}: {response}");
+            assert!(
+                response["for_ms"].as_u64().is_some_and(|ms| ms > 0),
+                "{request}: {response}"
+            );
             assert_eq!(second.holders("a")[0]["permits"], 1, "{request}");
         }
-        assert!(second.release(&resumed) && first.is_free("a") && first.is_free("b"), "{request}");
+        assert!(
+            second.release(&resumed) && first.is_free("a") && first.is_free("b"),
+            "{request}"
+        );
     }
 }
 
@@ -59,7 +72,10 @@ fn every_lock_kind_is_resumed_with_its_token() {
 #[test]
 fn every_lock_kind_is_resumed_on_redis() {
     let dir = TestDir::new();
-    check_resume_of_all_kinds(&dir, &crate::support::server::Server::start(&dir, &[]).url());
+    check_resume_of_all_kinds(
+        &dir,
+        &crate::support::server::Server::start(&dir, &[]).url(),
+    );
 }
 
 #[cfg(feature = "_servers")]
@@ -70,20 +86,33 @@ fn resumed_lock_leaves_no_entry_in_original_registry() {
     let [mut first, mut second] = [(); 2].map(|()| Agent::start(&dir, &server.url()));
     // Each agent has a registry of its own.
     let registries = || {
-        let keys = server.keys().into_iter().filter(|key| key.contains("client:"));
-        keys.map(|key| server.query(&format!("HVALS {key}"))).collect::<String>()
+        let keys = server
+            .keys()
+            .into_iter()
+            .filter(|key| key.contains("client:"));
+        keys.map(|key| server.query(&format!("HVALS {key}")))
+            .collect::<String>()
     };
-    for request in [json!({"name": "job"}), json!({"name": "job", "permits": [1, 2]})] {
+    for request in [
+        json!({"name": "job"}),
+        json!({"name": "job", "permits": [1, 2]}),
+    ] {
         for is_same_process in [true, false] {
             let grant = first.acquire(request.clone());
             let ticket = first.detach(&grant, HOUR_MS);
             assert!(registries().contains(" job"), "{}", registries());
-            let worker = if is_same_process { &mut first } else { &mut second };
+            let worker = if is_same_process {
+                &mut first
+            } else {
+                &mut second
+            };
 
             let resumed = worker.resume(&ticket);
             assert!(worker.release(&resumed));
 
-            wait_for("an empty registry", || (!registries().contains(" job")).then_some(()));
+            wait_for("an empty registry", || {
+                (!registries().contains(" job")).then_some(())
+            });
         }
     }
 }
@@ -101,9 +130,14 @@ fn resumed_lock_keeps_options_and_is_released_on_disconnect() {
     assert_eq!(worker.resume(&ticket)["busy"], true);
     drop(worker);
 
-    assert!(resumed["name"] == "a" && resumed["ttl_ms"] == 60_000, "{resumed}");
+    assert!(
+        resumed["name"] == "a" && resumed["ttl_ms"] == 60_000,
+        "{resumed}"
+    );
     assert!((HOUR_MS / 2..=HOUR_MS).contains(&resumed["min_hold_ms"].as_u64().unwrap()));
-    wait_for("the cooldown", || (first.holders("a")[0]["state"] == "cooldown").then_some(()));
+    wait_for("the cooldown", || {
+        (first.holders("a")[0]["state"] == "cooldown").then_some(())
+    });
     assert_eq!(first.resume_job(&ticket)["error"], "lost");
 }
 
@@ -116,11 +150,17 @@ fn ticket_from_local_queue_never_affects_next_holder() {
     first.holders("a");
     first.release(&earlier);
     let grant = first.response(next);
-    assert_eq!(grant["claim"], earlier["claim"], "the hand-off happened inside the agent");
+    assert_eq!(
+        grant["claim"], earlier["claim"],
+        "the hand-off happened inside the agent"
+    );
 
     let ticket = first.detach(&grant, HOUR_MS);
     let resumed = second.resume(&ticket);
-    assert!(resumed["token"] == grant["token"] && second.release(&resumed), "{resumed}");
+    assert!(
+        resumed["token"] == grant["token"] && second.release(&resumed),
+        "{resumed}"
+    );
     let later = first.response(last);
 
     assert_eq!(second.resume(&ticket)["error"], "lost");
@@ -169,7 +209,10 @@ fn failed_detach_releases_locks() {
         let grant = agent.acquire(request);
         let response = agent.request("detach", json!({"hold": grant["id"], "ttl_ms": ttl_ms}));
 
-        assert!(response["error"] == "config" && message(&response).contains(cause), "{response}");
+        assert!(
+            response["error"] == "config" && message(&response).contains(cause),
+            "{response}"
+        );
         wait_for("the release", || agent.is_free("0").then_some(()));
         let again = agent.request("detach", json!({"hold": grant["id"], "ttl_ms": HOUR_MS}));
         assert_eq!(again["error"], "lost");
@@ -189,7 +232,9 @@ fn release_undoes_detach_before_or_after_its_response() {
         }
         agent.release(&grant);
 
-        wait_for("the release", || (agent.is_free("a") && agent.is_free("b")).then_some(()));
+        wait_for("the release", || {
+            (agent.is_free("a") && agent.is_free("b")).then_some(())
+        });
     }
 }
 
@@ -207,7 +252,10 @@ fn detach_cancels_resume_and_keeps_ticket_valid() {
         }
         second.request("detach", json!({"hold": resume, "ttl_ms": 400}));
 
-        assert_eq!(second.request("check", json!({"hold": resume}))["for_ms"], 0);
+        assert_eq!(
+            second.request("check", json!({"hold": resume}))["for_ms"],
+            0
+        );
         assert!(first.holders("a")[0]["lease_left_ms"].as_u64().unwrap() > HOUR_MS / 2);
     }
     assert_eq!(first.resume(&ticket)["token"], grant["token"]);
@@ -245,7 +293,11 @@ fn detach_is_unsupported_with_fallback() {
 
     let mut other = agent.connect(json!({"fallback": "local-unsafe"}));
 
-    assert!(agent.hello["detach"] == true && other.hello["detach"].is_null(), "{}", other.hello);
+    assert!(
+        agent.hello["detach"] == true && other.hello["detach"].is_null(),
+        "{}",
+        other.hello
+    );
     assert_eq!(other.resume(&ticket)["error"], "unsupported");
 }
 
@@ -256,7 +308,10 @@ fn locks_are_freed_only_after_their_agent_exits() {
     let set = old.acquire(json!({"names": ["a", "b"], "ttl_ms": HOUR_MS}));
     let job = old.acquire(json!({"name": "job", "ttl_ms": HOUR_MS}));
     let hello = old.hello.clone();
-    assert!(!old.free(&hello, set["claims"].clone(), 0), "the agent itself");
+    assert!(
+        !old.free(&hello, set["claims"].clone(), 0),
+        "the agent itself"
+    );
     assert!(!new.free(&hello, set["claims"].clone(), 0), "another agent");
 
     old.process.signal("KILL");
@@ -298,5 +353,11 @@ fn unconfirmed_release_returns_warning() {
 
     let response = agent.request("release", json!({"hold": grant["id"]}));
 
-    assert!(response["warnings"][0].as_str().unwrap().contains("the release of a"), "{response}");
+    assert!(
+        response["warnings"][0]
+            .as_str()
+            .unwrap()
+            .contains("the release of a"),
+        "{response}"
+    );
 }

@@ -26,7 +26,12 @@ impl Job {
 
         options["name"] = json!("job");
         let grant = healthy.acquire(options);
-        Job { ticket: healthy.detach(&grant, HOUR_MS), healthy, server, dir }
+        Job {
+            ticket: healthy.detach(&grant, HOUR_MS),
+            healthy,
+            server,
+            dir,
+        }
     }
 
     fn worker(&self) -> Agent {
@@ -51,7 +56,10 @@ impl Job {
         agent.process.wait();
 
         let claims = json!({"job": grant["claim"]});
-        assert!(!self.healthy.free(&agent.hello, claims.clone(), 0), "a client of 0.3.0");
+        assert!(
+            !self.healthy.free(&agent.hello, claims.clone(), 0),
+            "a client of 0.3.0"
+        );
 
         let free = json!({"instance": agent.hello["instance"], "claims": claims, "worker": grant["worker"]});
         let response = self.healthy.request("free", free);
@@ -61,12 +69,22 @@ impl Job {
 
 fn wait_for_loss(agent: &mut Agent, grant: &Value) {
     let check = json!({"hold": grant["id"]});
-    wait_for("the loss", || (agent.request("check", check.clone())["for_ms"] == 0).then_some(()));
+    wait_for("the loss", || {
+        (agent.request("check", check.clone())["for_ms"] == 0).then_some(())
+    });
 }
 
 #[test]
 fn worker_without_mutex_never_releases_reservation() {
-    for ending in ["release", "late release", "undo", "bad detach", "max_hold", "exit", "free"] {
+    for ending in [
+        "release",
+        "late release",
+        "undo",
+        "bad detach",
+        "max_hold",
+        "exit",
+        "free",
+    ] {
         let mut job = Job::queue(json!({"ttl_ms": 6000}));
         let mut stale = job.worker();
         let grant = stale.resume(&job.ticket);
@@ -186,7 +204,9 @@ fn retry_waits_for_lock_delay_only_after_a_death() {
     assert!(dying.resume_job(&job.ticket)["token"].is_string());
     drop(dying);
 
-    let retry = job.healthy.request("resume", json!({"ticket": job.ticket, "wait_ms": 3000}));
+    let retry = job
+        .healthy
+        .request("resume", json!({"ticket": job.ticket, "wait_ms": 3000}));
     assert_eq!(retry["busy"], true, "{retry}");
     assert_eq!(retry["error"], "unavailable", "for a client of 0.3.0");
 }
@@ -206,15 +226,22 @@ fn revoked_reservation_is_not_kept() {
 #[test]
 fn denied_mutex_causes_one_warning() {
     let mut job = Job::queue(json!({}));
-    job.server.query("ACL SETUSER app on >secret ~leasehold:job* ~leasehold:?[^{]* &* +@all");
+    job.server
+        .query("ACL SETUSER app on >secret ~leasehold:job* ~leasehold:?[^{]* &* +@all");
     let url = job.server.url().replace("://", "://app:secret@");
     let mut worker = Agent::start(&job.dir, &url);
 
     let failing = worker.resume_job(&job.ticket);
-    assert!(failing["warnings"].to_string().contains("delivered twice"), "{failing}");
+    assert!(
+        failing["warnings"].to_string().contains("delivered twice"),
+        "{failing}"
+    );
     assert!(worker.release(&failing));
 
     let retry = worker.resume(&job.ticket);
-    assert!(retry["token"].is_string() && retry["warnings"].is_null(), "{retry}");
+    assert!(
+        retry["token"].is_string() && retry["warnings"].is_null(),
+        "{retry}"
+    );
     assert!(worker.release(&retry) && job.healthy.is_free("job"));
 }

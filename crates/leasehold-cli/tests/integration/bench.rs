@@ -8,11 +8,17 @@ use std::path::Path;
 use std::process::Output;
 
 /// A short sale. The short TTL keeps a killed holder from blocking the lock for long.
-const VERIFY_ARGS: [&str; 9] =
-    ["bench", "--verify", "--buyers", "4", "--stock", "60", "--ttl", "500ms", "--json"];
+const VERIFY_ARGS: [&str; 9] = [
+    "bench", "--verify", "--buyers", "4", "--stock", "60", "--ttl", "500ms", "--json",
+];
 
 fn verify_args<'a>(url: &'a str, extra: &[&'a str]) -> Vec<&'a str> {
-    VERIFY_ARGS.iter().copied().chain(["--url", url]).chain(extra.iter().copied()).collect()
+    VERIFY_ARGS
+        .iter()
+        .copied()
+        .chain(["--url", url])
+        .chain(extra.iter().copied())
+        .collect()
 }
 
 fn json(output: &Output) -> Value {
@@ -28,12 +34,29 @@ fn wait_until_clean(server: &Server) {
 }
 
 fn numbers<'a>(value: &'a Value, keys: &'a [&str]) -> impl Iterator<Item = f64> + 'a {
-    keys.iter().map(move |key| value[*key].as_f64().unwrap_or_else(|| panic!("{key} in {value}")))
+    keys.iter().map(move |key| {
+        value[*key]
+            .as_f64()
+            .unwrap_or_else(|| panic!("{key} in {value}"))
+    })
 }
 
 fn check_benchmark(dir: &TestDir, url: &str) {
-    let output = dir.output(&["bench", "--url", url, "--tasks", "3", "--seconds", "1", "--json"]);
-    assert_eq!((code(&output), err(&output).as_str()), (0, ""), "{output:?}");
+    let output = dir.output(&[
+        "bench",
+        "--url",
+        url,
+        "--tasks",
+        "3",
+        "--seconds",
+        "1",
+        "--json",
+    ]);
+    assert_eq!(
+        (code(&output), err(&output).as_str()),
+        (0, ""),
+        "{output:?}"
+    );
     let report = json(&output);
     assert_eq!(
         (&report["store"], &report["tasks"], &report["clients"]),
@@ -85,7 +108,10 @@ fn measures_sqlite_and_memory() {
     let dir = TestDir::new();
     check_benchmark(&dir, &dir.url());
     check_benchmark(&dir, "memory:");
-    assert_eq!(out(&dir.output(&["list"])), "no lock is held or waited for\n");
+    assert_eq!(
+        out(&dir.output(&["list"])),
+        "no lock is held or waited for\n"
+    );
 }
 
 #[test]
@@ -94,9 +120,14 @@ fn text_output_has_table_and_verdict() {
     let output = dir.output(&["bench", "--url", "memory:", "--seconds", "0.1"]);
     let text = out(&output);
     assert_eq!((code(&output), err(&output).as_str()), (0, ""));
-    for expected in
-        ["cycles/s", "hand-offs/s", "fairness", "P99.9", "wait in line", "no two held at once"]
-    {
+    for expected in [
+        "cycles/s",
+        "hand-offs/s",
+        "fairness",
+        "P99.9",
+        "wait in line",
+        "no two held at once",
+    ] {
         assert!(text.contains(expected), "{expected} in {text}");
     }
 }
@@ -128,16 +159,28 @@ fn check_exact_sale(dir: &TestDir, url: &str) {
     );
     assert!(checked["fenced"].as_u64().unwrap() >= 1, "{checked}");
     let elapsed = checked["elapsed_ms"].as_f64().unwrap() / 1000.0;
-    assert!((checked["sales_per_s"].as_f64().unwrap() - 60.0 / elapsed).abs() < 1.0, "{checked}");
-    assert_eq!((&unchecked["token_check"], &unchecked["fenced"]), (&false.into(), &Value::Null));
-    assert!(unchecked["oversold"].as_u64() >= Some(1) && unchecked["ok"] == false, "{unchecked}");
+    assert!(
+        (checked["sales_per_s"].as_f64().unwrap() - 60.0 / elapsed).abs() < 1.0,
+        "{checked}"
+    );
+    assert_eq!(
+        (&unchecked["token_check"], &unchecked["fenced"]),
+        (&false.into(), &Value::Null)
+    );
+    assert!(
+        unchecked["oversold"].as_u64() >= Some(1) && unchecked["ok"] == false,
+        "{unchecked}"
+    );
     // The lock's guarantee holds in this run too: the paused holder's guard reports the loss.
     assert_eq!(
         (&unchecked["overlaps"], &unchecked["tokens_out_of_order"]),
         (&0.into(), &0.into()),
         "{unchecked}"
     );
-    assert!(unchecked["first_oversold"]["item"].as_u64().is_some(), "{unchecked}");
+    assert!(
+        unchecked["first_oversold"]["item"].as_u64().is_some(),
+        "{unchecked}"
+    );
 }
 
 #[test]
@@ -153,7 +196,10 @@ fn leasehold_on_redis_sells_exactly_the_stock() {
 fn leasehold_on_sqlite_sells_exactly_the_stock() {
     let dir = TestDir::new();
     check_exact_sale(&dir, &dir.url());
-    assert_eq!(out(&dir.output(&["list"])), "no lock is held or waited for\n");
+    assert_eq!(
+        out(&dir.output(&["list"])),
+        "no lock is held or waited for\n"
+    );
 }
 
 #[test]
@@ -166,14 +212,25 @@ fn textbook_protocols_with_expiry_oversell() {
         let report = json(&output);
         let run = &report["runs"][0];
         assert_eq!(
-            (code(&output), &report["ok"], report["runs"].as_array().unwrap().len()),
+            (
+                code(&output),
+                &report["ok"],
+                report["runs"].as_array().unwrap().len()
+            ),
             (1, &false.into(), 1),
             "{report}"
         );
-        assert_eq!((&run["protocol"], &run["stuck"]), (&protocol.into(), &false.into()), "{run}");
+        assert_eq!(
+            (&run["protocol"], &run["stuck"]),
+            (&protocol.into(), &false.into()),
+            "{run}"
+        );
         assert!(run["oversold"].as_u64() >= Some(1), "{run}");
         assert!(run["overlaps"].as_u64().unwrap() >= 1, "{run}");
-        assert_eq!((&run["fenced"], &run["tokens_out_of_order"]), (&Value::Null, &Value::Null));
+        assert_eq!(
+            (&run["fenced"], &run["tokens_out_of_order"]),
+            (&Value::Null, &Value::Null)
+        );
         assert_eq!(server.keys(), [""; 0]);
     }
 }
@@ -183,7 +240,9 @@ fn textbook_protocols_with_expiry_oversell() {
 fn published_redlock_oversells_and_leasehold_does_not() {
     let dir = TestDir::new();
     let servers = [0; 3].map(|_| Server::start(&dir, &[]));
-    let hosts = servers.each_ref().map(|server| format!("127.0.0.1:{}", server.port()));
+    let hosts = servers
+        .each_ref()
+        .map(|server| format!("127.0.0.1:{}", server.port()));
     let url = format!("redlock://{}", hosts.join(","));
     let report = json(&dir.output(&verify_args(&url, &[])));
     assert_eq!(
@@ -212,7 +271,10 @@ fn textbook_protocol_without_expiry_stalls_after_kill() {
         (1, &true.into(), &1.into()),
         "{report}"
     );
-    assert!(run["oversold"] == 0 && run["sold"].as_u64().unwrap() < 60, "{run}");
+    assert!(
+        run["oversold"] == 0 && run["sold"].as_u64().unwrap() < 60,
+        "{run}"
+    );
     assert_eq!(server.keys(), [""; 0]);
 }
 
@@ -267,10 +329,17 @@ fn usage_errors_name_the_problem() {
     let assert_rejected = |args: &[&str], expected: &str| {
         let output = dir.output(&[&["bench"], args].concat());
         assert_eq!(code(&output), 64, "{args:?}: {output:?}");
-        assert!(err(&output).contains(expected), "{args:?}: {}", err(&output));
+        assert!(
+            err(&output).contains(expected),
+            "{args:?}: {}",
+            err(&output)
+        );
     };
     for protocol in ["setnx", "setnx-expire", "set-nx-ex"] {
-        assert_rejected(&["--verify", "--protocol", protocol], "needs a Redis server");
+        assert_rejected(
+            &["--verify", "--protocol", protocol],
+            "needs a Redis server",
+        );
     }
     assert_rejected(&["--verify", "--protocol", "nope"], "invalid value");
     assert_rejected(&["--verify", "--url", "memory:"], "lives in one process");
@@ -289,26 +358,41 @@ fn unreachable_store_exits_69_and_bad_password_77() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &["--requirepass", "hunter2"]);
     let wrong_url = server.url().replace("//", "//:wrong@");
-    for args in
-        [&["bench"][..], &["bench", "--verify"], &["bench", "--verify", "--protocol", "set-nx-ex"]]
-    {
-        for (url, expected) in [("redis://127.0.0.1:1", 69), (&server.url(), 77), (&wrong_url, 77)]
-        {
+    for args in [
+        &["bench"][..],
+        &["bench", "--verify"],
+        &["bench", "--verify", "--protocol", "set-nx-ex"],
+    ] {
+        for (url, expected) in [
+            ("redis://127.0.0.1:1", 69),
+            (&server.url(), 77),
+            (&wrong_url, 77),
+        ] {
             let output = dir.output(&[args, &["--url", url]].concat());
             assert_eq!(code(&output), expected, "{args:?} {url}: {output:?}");
             assert!(!err(&output).contains("wrong@"), "{}", err(&output));
         }
     }
     let good_url = server.url().replace("//", "//:hunter2@");
-    let output = dir
-        .output(&verify_args(&good_url, &["--protocol", "setnx", "--kill", "0", "--pause", "0"]));
-    assert_eq!((code(&output), out(&output).contains("hunter2")), (0, false), "{output:?}");
+    let output = dir.output(&verify_args(
+        &good_url,
+        &["--protocol", "setnx", "--kill", "0", "--pause", "0"],
+    ));
+    assert_eq!(
+        (code(&output), out(&output).contains("hunter2")),
+        (0, false),
+        "{output:?}"
+    );
 }
 
 fn buyer_cmdlines(pid: i32) -> Vec<String> {
     let read =
         |child: i32| fs::read_to_string(format!("/proc/{child}/cmdline")).unwrap_or_default();
-    children(pid).into_iter().map(read).filter(|line| line.contains("__buyers")).collect()
+    children(pid)
+        .into_iter()
+        .map(read)
+        .filter(|line| line.contains("__buyers"))
+        .collect()
 }
 
 #[test]
@@ -323,20 +407,31 @@ fn signal_stops_all_buyers_and_leaves_no_keys() {
         })
     };
     for (signal, expected) in [("INT", Some(130)), ("TERM", Some(143)), ("KILL", None)] {
-        let mut command = dir
-            .leasehold(&["bench", "--verify", "--stock", "1000000", "--kill", "0", "--pause", "0"]);
+        let mut command = dir.leasehold(&[
+            "bench", "--verify", "--stock", "1000000", "--kill", "0", "--pause", "0",
+        ]);
         command.env("LEASEHOLD_URL", &url);
         let mut bench = dir.start_command("bench", command);
-        wait_for("a sale", || server.query_as("hunter2", "KEYS *").contains("bench").then_some(()));
+        wait_for("a sale", || {
+            server
+                .query_as("hunter2", "KEYS *")
+                .contains("bench")
+                .then_some(())
+        });
         let lines = wait_for("all processes", || {
             Some(buyer_cmdlines(bench.pid())).filter(|lines| lines.len() == 4)
         });
-        assert!(lines.iter().all(|line| !line.contains("hunter2")), "{lines:?}");
+        assert!(
+            lines.iter().all(|line| !line.contains("hunter2")),
+            "{lines:?}"
+        );
         let processes = children(bench.pid());
         bench.signal(signal);
         assert_eq!(bench.wait().code(), expected, "{}", dir.read("bench.err"));
         let is_alive = |pid: &i32| is_buyer(*pid);
-        wait_for("all buyers to exit", || (!processes.iter().any(is_alive)).then_some(()));
+        wait_for("all buyers to exit", || {
+            (!processes.iter().any(is_alive)).then_some(())
+        });
         assert_eq!(dir.read("bench.out"), "");
         wait_for_cleanup();
     }
@@ -357,7 +452,11 @@ fn interrupted_benchmark_leaves_no_keys() {
     let url = server.url();
     let mut bench = dir.start("bench", &["bench", "--seconds", "60", "--url", &url]);
     wait_for("the first keys", || {
-        server.keys().iter().any(|key| key.contains("bench")).then_some(())
+        server
+            .keys()
+            .iter()
+            .any(|key| key.contains("bench"))
+            .then_some(())
     });
     bench.signal("INT");
     assert_eq!(

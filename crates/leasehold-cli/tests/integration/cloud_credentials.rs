@@ -28,13 +28,24 @@ impl FakeCloud {
         let sts_error = Arc::new(Mutex::new(None));
         let error = Arc::clone(&sts_error);
         bucket.set_quirk(move |contents, request| {
-            let authorization = request.headers.get("authorization").map_or("", String::as_str);
-            log.lock().unwrap().push(format!("{} {authorization}", request.path));
+            let authorization = request
+                .headers
+                .get("authorization")
+                .map_or("", String::as_str);
+            log.lock()
+                .unwrap()
+                .push(format!("{} {authorization}", request.path));
             issue_credentials(request, *error.lock().unwrap())
                 .unwrap_or_else(|| contents.execute(request))
         });
         let address = bucket.url().split(['=', '&']).nth(1).unwrap().to_owned();
-        FakeCloud { dir: TestDir::new(), address, requests, sts_error, _bucket: bucket }
+        FakeCloud {
+            dir: TestDir::new(),
+            address,
+            requests,
+            sts_error,
+            _bucket: bucket,
+        }
     }
 
     fn write_file(&self, name: &str, text: &str) -> String {
@@ -55,24 +66,40 @@ impl FakeCloud {
             .env_clear()
             .env("HOME", &home)
             .env("PATH", format!("{}bin:/usr/bin:/bin", home.display()));
-        command.env("LEASEHOLD_URL", format!("{scheme}://locks?endpoint={address}&account=a"));
+        command.env(
+            "LEASEHOLD_URL",
+            format!("{scheme}://locks?endpoint={address}&account=a"),
+        );
         command
             .env("AWS_METADATA_ENDPOINT", address)
             .env("AWS_ENDPOINT_URL_STS", format!("{address}/sts"));
-        command.env("GCE_METADATA_HOST", host).env("GCE_METADATA_IP", host);
-        command.env("IDENTITY_ENDPOINT", format!("{address}/msi")).envs(vars.iter().copied());
+        command
+            .env("GCE_METADATA_HOST", host)
+            .env("GCE_METADATA_IP", host);
+        command
+            .env("IDENTITY_ENDPOINT", format!("{address}/msi"))
+            .envs(vars.iter().copied());
         command
     }
 
     /// Runs a command under a lock. Also returns the requests that it made.
     fn run(&self, scheme: &str, vars: EnvVars<'_>) -> (Output, String) {
-        let output =
-            self.leasehold(scheme, &["run", "a", "--wait", "20s", "--", "true"], vars).output();
-        (output.unwrap(), std::mem::take(&mut *self.requests.lock().unwrap()).join("\n"))
+        let output = self
+            .leasehold(scheme, &["run", "a", "--wait", "20s", "--", "true"], vars)
+            .output();
+        (
+            output.unwrap(),
+            std::mem::take(&mut *self.requests.lock().unwrap()).join("\n"),
+        )
     }
 
     fn count_requests(&self, pattern: &str) -> usize {
-        self.requests.lock().unwrap().iter().filter(|request| request.contains(pattern)).count()
+        self.requests
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|request| request.contains(pattern))
+            .count()
     }
 }
 
@@ -99,23 +126,35 @@ fn issue_credentials(request: &WebRequest, sts_error: Option<&str>) -> Option<We
 fn run_survives_sts_throttling_and_outage() {
     let cloud = FakeCloud::start();
     let token = cloud.write_file("token", "j");
-    let role = [("AWS_ROLE_ARN", "r"), ("AWS_WEB_IDENTITY_TOKEN_FILE", &*token)];
+    let role = [
+        ("AWS_ROLE_ARN", "r"),
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", &*token),
+    ];
     let script = "touch up; until test -e enough; do sleep 0.05; done";
     let set_sts_error = |code| *cloud.sts_error.lock().unwrap() = code;
 
     set_sts_error(Some("Throttling"));
     let command = cloud.leasehold("s3", &["run", "a", "--", "sh", "-c", script], &role);
     let mut holder = cloud.dir.start_command("holder", command);
-    wait_for("a second request to STS", || (cloud.count_requests("/sts") > 1).then_some(()));
+    wait_for("a second request to STS", || {
+        (cloud.count_requests("/sts") > 1).then_some(())
+    });
     set_sts_error(None);
     wait_for_file(&cloud.dir.path("up"));
     set_sts_error(Some("AccessDenied"));
     std::thread::sleep(Duration::from_millis(200));
     cloud.write_file("enough", "");
 
-    assert_eq!(holder.wait().code(), Some(0), "{}", cloud.dir.read("holder.err"));
+    assert_eq!(
+        holder.wait().code(),
+        Some(0),
+        "{}",
+        cloud.dir.read("holder.err")
+    );
     set_sts_error(None);
-    let next = cloud.leasehold("s3", &["run", "a", "--wait", "0", "--", "true"], &role).output();
+    let next = cloud
+        .leasehold("s3", &["run", "a", "--wait", "0", "--", "true"], &role)
+        .output();
     assert_eq!(code(&next.unwrap()), 0, "the release needs no STS");
     set_sts_error(Some("InvalidIdentityToken"));
     let (rejected, _) = cloud.run("s3", &role);
@@ -135,7 +174,10 @@ fn aws_credential_chain_matches_aws_cli() {
     assert!(code(&mistyped) == 64 && err(&mistyped).contains("\"prodd\"") && requests.is_empty());
     let (disabled, requests) = cloud.run("s3", &[("AWS_EC2_METADATA_DISABLED", "true")]);
     assert!(code(&disabled) == 77 && requests.is_empty(), "{disabled:?}");
-    let (_, requests) = cloud.run("s3", &[container, ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "T")]);
+    let (_, requests) = cloud.run(
+        "s3",
+        &[container, ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "T")],
+    );
     assert!(
         requests.starts_with("/container T") && requests.contains("=OFCONTAINER/"),
         "{requests}"
@@ -148,7 +190,10 @@ fn aws_credential_chain_matches_aws_cli() {
     let empty_vars =
         ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION"].map(|name| (name, ""));
     let (output, requests) = cloud.run("s3", &empty_vars);
-    assert!(code(&output) == 0 && requests.contains("=OFFILE/"), "{output:?}");
+    assert!(
+        code(&output) == 0 && requests.contains("=OFFILE/"),
+        "{output:?}"
+    );
 }
 
 #[test]
@@ -158,20 +203,31 @@ fn google_and_azure_use_host_identity_unless_logged_in() {
         cloud.requests.lock().unwrap().clear();
         let command = cloud.leasehold(scheme, &["inspect", "a"], vars);
         let _running = cloud.dir.start_command("inspect", command);
-        wait_for("a request to the bucket", || (cloud.count_requests("/locks/") > 0).then_some(()));
+        wait_for("a request to the bucket", || {
+            (cloud.count_requests("/locks/") > 0).then_some(())
+        });
         cloud.requests.lock().unwrap().join("\n")
     };
     let token =
         r#"{"accessToken":"OFAZ","tokenType":"Bearer","expiresOn":"2999-01-01 00:00:00.000000"}"#;
     cloud.write_file("bin/az", &format!("#!/bin/sh\necho '{token}'"));
-    cloud.write_file(".azure/azureProfile.json", "\u{feff}{\"subscriptions\": []}");
+    cloud.write_file(
+        ".azure/azureProfile.json",
+        "\u{feff}{\"subscriptions\": []}",
+    );
     cloud.write_file("task/azureProfile.json", "{\"subscriptions\": [{}]}");
     let config_dir = cloud.dir.path("task").display().to_string();
 
-    let unrelated = [("SERVICE_ACCOUNT", "a@b.c"), ("GOOGLE_APPLICATION_CREDENTIALS", "")];
+    let unrelated = [
+        ("SERVICE_ACCOUNT", "a@b.c"),
+        ("GOOGLE_APPLICATION_CREDENTIALS", ""),
+    ];
     assert!(first_requests("gs", &unrelated).contains("Bearer OFHOST"));
     assert!(first_requests("az", &[("AZURE_STORAGE_ACCOUNT_KEY", "")]).contains("Bearer OFHOST"));
     assert!(first_requests("az", &[("AZURE_CONFIG_DIR", &config_dir)]).contains("Bearer OFAZ"));
-    let connection_string = [("AZURE_STORAGE_CONNECTION_STRING", "AccountName=a;AccountKey=a2V5")];
+    let connection_string = [(
+        "AZURE_STORAGE_CONNECTION_STRING",
+        "AccountName=a;AccountKey=a2V5",
+    )];
     assert!(first_requests("az", &connection_string).contains("SharedKey a:"));
 }

@@ -24,8 +24,13 @@ fn check_counter(url: &str, inject_fault: impl FnOnce()) {
     std::fs::write(dir.path("numbers"), "").unwrap();
     let start_counter = |number: usize| -> Process {
         let mut command = Command::new("sh");
-        command.args(["-c", COUNTER_LOOP]).current_dir(dir.path("")).env("COUNT", INCREMENT);
-        command.env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold")).env("LEASEHOLD_URL", url);
+        command
+            .args(["-c", COUNTER_LOOP])
+            .current_dir(dir.path(""))
+            .env("COUNT", INCREMENT);
+        command
+            .env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold"))
+            .env("LEASEHOLD_URL", url);
         dir.start_command(&format!("counter{number}"), command)
     };
     let counters: Vec<Process> = (0..8).map(start_counter).collect();
@@ -33,7 +38,9 @@ fn check_counter(url: &str, inject_fault: impl FnOnce()) {
     wait_for("the first numbers", || (count() > 5).then_some(()));
     inject_fault();
     let before = count();
-    wait_for("more numbers after the fault", || (count() > before + 5).then_some(()));
+    wait_for("more numbers after the fault", || {
+        (count() > before + 5).then_some(())
+    });
     std::fs::write(dir.path("enough"), "").unwrap();
     for mut counter in counters {
         // On a slow machine, a lease of 2 s can expire at any time.
@@ -75,10 +82,23 @@ fn run_an_hour_ahead(url: &str, args: &[&str]) -> (Option<i32>, String) {
     let dir = TestDir::new();
     let mut command = Command::new("faketime");
     // Leases are measured on the monotonic clock, which is not shifted.
-    command.args(["-m", "--exclude-monotonic", "-f", "+1h", env!("CARGO_BIN_EXE_leasehold")]);
-    let output = command.args(args).env("LEASEHOLD_URL", url).current_dir(dir.path("")).output();
+    command.args([
+        "-m",
+        "--exclude-monotonic",
+        "-f",
+        "+1h",
+        env!("CARGO_BIN_EXE_leasehold"),
+    ]);
+    let output = command
+        .args(args)
+        .env("LEASEHOLD_URL", url)
+        .current_dir(dir.path(""))
+        .output();
     let output = output.unwrap();
-    (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    (
+        output.status.code(),
+        String::from_utf8(output.stderr).unwrap(),
+    )
 }
 
 #[test]
@@ -103,7 +123,14 @@ fn clock_skew_does_not_break_exclusion_on_kubernetes() {
     };
     let mut holder = dir.start_command(
         "held",
-        leasehold(&["run", "a", "--", "sh", "-c", &format!("touch up; {WAIT_FOR_STOP}")]),
+        leasehold(&[
+            "run",
+            "a",
+            "--",
+            "sh",
+            "-c",
+            &format!("touch up; {WAIT_FOR_STOP}"),
+        ]),
     );
     wait_for("the command", || dir.path("up").exists().then_some(()));
     for _ in 0..3 {
@@ -114,7 +141,10 @@ fn clock_skew_does_not_break_exclusion_on_kubernetes() {
     }
     std::fs::write(dir.path("enough"), "").unwrap();
     assert_eq!(holder.wait().code(), Some(0));
-    assert_eq!(run_an_hour_ahead(&url, &["run", "a", "--", "true"]).0, Some(0));
+    assert_eq!(
+        run_an_hour_ahead(&url, &["run", "a", "--", "true"]).0,
+        Some(0)
+    );
 }
 
 /// Returns a directory with programs that print their name and arguments.
@@ -134,25 +164,51 @@ fn documented_ci_recipes_work() {
     let server = MinioServer::start();
     let document = include_str!("../../../../docs/guides/recipes-ci.md");
     for prefix in ["        run: ", "    - "] {
-        let commands = document.lines().filter_map(|line| line.strip_prefix(prefix));
-        let script = commands.map(|command| format!("({command})\n")).collect::<String>();
+        let commands = document
+            .lines()
+            .filter_map(|line| line.strip_prefix(prefix));
+        let script = commands
+            .map(|command| format!("({command})\n"))
+            .collect::<String>();
         let dir = dir_with_stubs(&["migrate", "terraform"]);
-        let path = format!("{}:{}", dir.path("").display(), std::env::var("PATH").unwrap());
+        let path = format!(
+            "{}:{}",
+            dir.path("").display(),
+            std::env::var("PATH").unwrap()
+        );
         let mut shell = Command::new("bash");
-        shell.args(["-e", "-c", &script]).current_dir(dir.path("")).env("PATH", path);
+        shell
+            .args(["-e", "-c", &script])
+            .current_dir(dir.path(""))
+            .env("PATH", path);
         let output = shell.env("LEASEHOLD_URL", server.url()).output().unwrap();
         let stdout = String::from_utf8(output.stdout).unwrap();
-        assert_eq!(stdout, "migrate up\nterraform apply -auto-approve\n", "{script}");
+        assert_eq!(
+            stdout, "migrate up\nterraform apply -auto-approve\n",
+            "{script}"
+        );
     }
 }
 
 /// Returns the document's manifest of this kind, and the arguments of its `command:`.
 fn manifest_and_command(document: &str, kind: &str) -> (String, Vec<String>) {
-    let manifests = document.split("```yaml\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let manifests = document
+        .split("```yaml\n")
+        .skip(1)
+        .filter_map(|rest| rest.split("```").next());
     let kind = format!("kind: {kind}\n");
-    let manifest = manifests.into_iter().find(|manifest| manifest.contains(&kind)).unwrap();
-    let command = manifest.lines().find_map(|line| line.trim().strip_prefix("command: [")).unwrap();
-    let args = command.trim_end_matches(']').split(", ").map(|arg| arg.trim_matches('"').into());
+    let manifest = manifests
+        .into_iter()
+        .find(|manifest| manifest.contains(&kind))
+        .unwrap();
+    let command = manifest
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("command: ["))
+        .unwrap();
+    let args = command
+        .trim_end_matches(']')
+        .split(", ")
+        .map(|arg| arg.trim_matches('"').into());
     (manifest.to_owned(), args.collect())
 }
 
@@ -162,32 +218,51 @@ fn documented_kubernetes_manifests_work() {
     let server = KubeServer::start();
     let bucket = MinioServer::start();
     let document = include_str!("../../../../docs/stores/kubernetes.md");
-    for (kind, program, url) in
-        [("Deployment", "worker", server.url()), ("CronJob", "report", bucket.url())]
-    {
+    for (kind, program, url) in [
+        ("Deployment", "worker", server.url()),
+        ("CronJob", "report", bucket.url()),
+    ] {
         let (manifest, mut args) = manifest_and_command(document, kind);
         server.apply("default", &manifest);
         // This is how long the other replicas wait in case the first one dies.
-        args.iter_mut().filter(|arg| *arg == "5m").for_each(|arg| *arg = "8s".to_owned());
+        args.iter_mut()
+            .filter(|arg| *arg == "5m")
+            .for_each(|arg| *arg = "8s".to_owned());
         let dir = dir_with_stubs(&[program]);
         let work = if kind == "CronJob" { "" } else { WAIT_FOR_STOP };
-        std::fs::write(dir.path(program), format!("#!/bin/sh\necho run >> runs; {work}\n"))
-            .unwrap();
+        std::fs::write(
+            dir.path(program),
+            format!("#!/bin/sh\necho run >> runs; {work}\n"),
+        )
+        .unwrap();
         let start = |replica: usize| {
             let mut command = Command::new(dir.path(&args[0]));
-            command.args(&args[1..]).current_dir(dir.path("")).env("LEASEHOLD_URL", &url);
+            command
+                .args(&args[1..])
+                .current_dir(dir.path(""))
+                .env("LEASEHOLD_URL", &url);
             dir.start_command(&format!("replica{replica}"), command)
         };
         let mut replicas: Vec<Process> = (0..3).map(start).collect();
         if kind == "CronJob" {
-            replicas.iter_mut().for_each(|replica| assert_eq!(replica.wait().code(), Some(0)));
-            assert_eq!(dir.read("runs"), "run\n", "one of the clusters runs the job");
+            replicas
+                .iter_mut()
+                .for_each(|replica| assert_eq!(replica.wait().code(), Some(0)));
+            assert_eq!(
+                dir.read("runs"),
+                "run\n",
+                "one of the clusters runs the job"
+            );
         } else {
-            wait_for("the first worker", || dir.read("runs").contains("run").then_some(()));
+            wait_for("the first worker", || {
+                dir.read("runs").contains("run").then_some(())
+            });
             sleep(Duration::from_secs(1));
             assert_eq!(dir.read("runs"), "run\n", "one of the replicas works");
             std::fs::write(dir.path("enough"), "").unwrap();
-            replicas.iter_mut().for_each(|replica| assert_eq!(replica.wait().code(), Some(0)));
+            replicas
+                .iter_mut()
+                .for_each(|replica| assert_eq!(replica.wait().code(), Some(0)));
             assert_eq!(dir.read("runs"), "run\n".repeat(3), "the others take over");
         }
     }

@@ -31,14 +31,26 @@ fn shape(text: &str, volatile: &[&str]) -> Value {
     value
 }
 
-const VOLATILE: [&str; 7] = ["claim", "token", "since_ms", "lease_left_ms", "host", "pid", "by"];
+const VOLATILE: [&str; 7] = [
+    "claim",
+    "token",
+    "since_ms",
+    "lease_left_ms",
+    "host",
+    "pid",
+    "by",
+];
 
 #[test]
 fn separate_processes_acquire_renew_and_release() {
     let dir = TestDir::new();
     let output = dir.output(&["acquire", "a", "--ttl", "20s", "--label", "build"]);
     let text = out(&output);
-    let (claim, token) = text.strip_prefix("claim=").unwrap().split_once("\ntoken=").unwrap();
+    let (claim, token) = text
+        .strip_prefix("claim=")
+        .unwrap()
+        .split_once("\ntoken=")
+        .unwrap();
     assert_eq!((claim.len(), err(&output).as_str()), (32, ""));
     assert!(token.trim_end().parse::<u64>().is_ok());
     let lock = dir.inspect("a");
@@ -52,16 +64,30 @@ fn separate_processes_acquire_renew_and_release() {
         (0, "renewed for 10m 0s\n"),
         "{renewed:?}"
     );
-    assert!(dir.inspect("a")["holders"][0]["lease_left_ms"].as_u64().unwrap() > 60_000);
+    assert!(
+        dir.inspect("a")["holders"][0]["lease_left_ms"]
+            .as_u64()
+            .unwrap()
+            > 60_000
+    );
     let released = dir.output(&["release", "a", "--claim", claim]);
-    assert_eq!((code(&released), out(&released).as_str()), (0, "released\n"));
+    assert_eq!(
+        (code(&released), out(&released).as_str()),
+        (0, "released\n")
+    );
     let reason = "(it was released before, or its lease has ended)";
     for (command, outcome) in [("renew", "lost"), ("release", "gone")] {
         let late = dir.output(&[command, "a", "--claim", claim]);
-        assert_eq!((code(&late), out(&late)), (70, format!("{outcome} {reason}\n")));
+        assert_eq!(
+            (code(&late), out(&late)),
+            (70, format!("{outcome} {reason}\n"))
+        );
     }
     let step = dir.output(&["run", "a", "--claim", claim, "--", "true"]);
-    assert!(code(&step) == 70 && err(&step).contains("it was released before"), "{step:?}");
+    assert!(
+        code(&step) == 70 && err(&step).contains("it was released before"),
+        "{step:?}"
+    );
 }
 
 #[test]
@@ -72,8 +98,10 @@ fn json_output_has_stable_shape() {
         shape(&acquired, &VOLATILE),
         json!({"name": "a", "claim": "TEXT", "token": "NUMBER", "lease_left_ms": "NUMBER"})
     );
-    let claim =
-        serde_json::from_str::<Value>(&acquired).unwrap()["claim"].as_str().unwrap().to_string();
+    let claim = serde_json::from_str::<Value>(&acquired).unwrap()["claim"]
+        .as_str()
+        .unwrap()
+        .to_string();
     let renewed = out(&dir.output(&["renew", "a", "--claim", &claim, "--json"]));
     let expected =
         json!({"name": "a", "claim": "TEXT", "answer": "renewed", "lease_left_ms": "NUMBER"});
@@ -89,14 +117,20 @@ fn json_output_has_stable_shape() {
         json!([{"name": "a", "permits": null, "holders": [holder], "waiters": []}])
     );
     let released = out(&dir.output(&["release", "a", "--claim", &claim, "--json"]));
-    assert_eq!(shape(&released, &VOLATILE), json!({"name": "a", "answer": "released"}));
+    assert_eq!(
+        shape(&released, &VOLATILE),
+        json!({"name": "a", "answer": "released"})
+    );
     let lost = out(&dir.output(&["renew", "a", "--claim", &claim, "--json"]));
     assert_eq!(
         shape(&lost, &VOLATILE),
         json!({"name": "a", "claim": "TEXT", "answer": "lost", "lease_left_ms": null})
     );
     let forced = out(&dir.output(&["release", "a", "--force", "--json"]));
-    assert_eq!(shape(&forced, &VOLATILE), json!({"name": "a", "answer": "revoked", "holds": 0}));
+    assert_eq!(
+        shape(&forced, &VOLATILE),
+        json!({"name": "a", "answer": "revoked", "holds": 0})
+    );
     let inspected = out(&dir.output(&["inspect", "a", "--json"]));
     assert_eq!(
         shape(&inspected, &VOLATILE),
@@ -108,14 +142,25 @@ fn json_output_has_stable_shape() {
 fn release_exits_70_if_another_claim_holds_the_lock() {
     let dir = TestDir::new();
     let first = out(&dir.output(&["acquire", "a", "--ttl", "3s"]));
-    let first = first.lines().next().unwrap().strip_prefix("claim=").unwrap().to_string();
+    let first = first
+        .lines()
+        .next()
+        .unwrap()
+        .strip_prefix("claim=")
+        .unwrap()
+        .to_string();
     let second = out(&dir.output(&["acquire", "a", "--json", "--ttl", "1m"]));
-    let second =
-        serde_json::from_str::<Value>(&second).unwrap()["claim"].as_str().unwrap().to_string();
+    let second = serde_json::from_str::<Value>(&second).unwrap()["claim"]
+        .as_str()
+        .unwrap()
+        .to_string();
     let output = dir.output(&["release", "a", "--claim", &first]);
     assert_eq!(
         (code(&output), out(&output)),
-        (70, format!("taken by {second} (the lease had already ended)\n"))
+        (
+            70,
+            format!("taken by {second} (the lease had already ended)\n")
+        )
     );
 }
 
@@ -123,7 +168,10 @@ fn release_exits_70_if_another_claim_holds_the_lock() {
 fn list_filters_by_pattern_and_inspect_shows_queue() {
     let dir = TestDir::new();
     let empty = dir.output(&["list"]);
-    assert_eq!((code(&empty), out(&empty).as_str()), (0, "no lock is held or waited for\n"));
+    assert_eq!(
+        (code(&empty), out(&empty).as_str()),
+        (0, "no lock is held or waited for\n")
+    );
     for name in ["order:1:pay", "order:2:pay", "user:1"] {
         dir.output(&["acquire", name, "--ttl", "1m"]);
     }
@@ -143,8 +191,14 @@ fn list_filters_by_pattern_and_inspect_shows_queue() {
     let table = out(&dir.output(&["list", "order:*"]));
     let lines: Vec<&str> = table.lines().collect();
     assert!(lines[0].starts_with("NAME         HELD BY"), "{table}");
-    assert!(lines[1].starts_with("order:1:pay  leasehold acquire --ttl 1m on "), "{table}");
-    let waiter = dir.start("waiter", &["run", "user:1", "--label", "next one", "--", "true"]);
+    assert!(
+        lines[1].starts_with("order:1:pay  leasehold acquire --ttl 1m on "),
+        "{table}"
+    );
+    let waiter = dir.start(
+        "waiter",
+        &["run", "user:1", "--label", "next one", "--", "true"],
+    );
     wait_for("the waiter", || {
         (dir.inspect("user:1")["waiters"].as_array()?.len() == 1).then_some(())
     });
@@ -165,14 +219,32 @@ fn force_now_frees_lock_immediately() {
     let dir = TestDir::new();
     let mut holder = dir.start(
         "holder",
-        &["run", "a", "--ttl", "20s", "--", "sh", "-c", "trap '' TERM; touch up; sleep 60"],
+        &[
+            "run",
+            "a",
+            "--ttl",
+            "20s",
+            "--",
+            "sh",
+            "-c",
+            "trap '' TERM; touch up; sleep 60",
+        ],
     );
     wait_for_file(&dir.path("up"));
     assert_eq!(code(&dir.output(&["release", "a", "--force"])), 0);
-    assert_eq!(code(&dir.output(&["run", "a", "--wait", "0s", "--", "true"])), 75);
+    assert_eq!(
+        code(&dir.output(&["run", "a", "--wait", "0s", "--", "true"])),
+        75
+    );
     let output = dir.output(&["release", "a", "--force", "--now"]);
-    assert_eq!((code(&output), out(&output).as_str()), (0, "revoked; others may hold it now\n"));
-    assert_eq!(code(&dir.output(&["run", "a", "--wait", "0s", "--", "true"])), 0);
+    assert_eq!(
+        (code(&output), out(&output).as_str()),
+        (0, "revoked; others may hold it now\n")
+    );
+    assert_eq!(
+        code(&dir.output(&["run", "a", "--wait", "0s", "--", "true"])),
+        0
+    );
     assert_eq!(holder.wait().code(), Some(70));
 }
 
@@ -181,7 +253,10 @@ fn completions_and_man_pages_are_generated() {
     let dir = TestDir::new();
     for shell in ["bash", "zsh", "fish"] {
         let output = dir.output(&["completions", shell]);
-        assert!(code(&output) == 0 && out(&output).contains("busy-exit"), "{shell}");
+        assert!(
+            code(&output) == 0 && out(&output).contains("busy-exit"),
+            "{shell}"
+        );
     }
     let page = out(&dir.output(&["man"]));
     assert!(page.contains(".TH leasehold 1"), "{page}");
@@ -217,9 +292,11 @@ fn invisible_characters_around_url_are_ignored() {
     };
     let run = ["run", "a", "--wait", "0s", "--", "true"];
     let upper = plain_url.replace("sqlite:", "SQLite:");
-    for url in
-        [&format!("{plain_url}\r"), &format!("\u{feff} {plain_url}\r\n\n"), &format!("{upper}\t ")]
-    {
+    for url in [
+        &format!("{plain_url}\r"),
+        &format!("\u{feff} {plain_url}\r\n\n"),
+        &format!("{upper}\t "),
+    ] {
         assert_busy(dir.leasehold(&run).env("LEASEHOLD_URL", url));
         assert_busy(&mut dir.leasehold(&["run", "a", "--wait", "0s", "--url", url, "--", "true"]));
         std::fs::write(dir.path("url"), url).unwrap();
@@ -242,7 +319,11 @@ fn inner_run_joins_despite_whitespace_around_url() {
     let script =
         "LEASEHOLD_URL=\"$LEASEHOLD_URL$(printf ' \\r')\" $LEASEHOLD run a --wait 0s -- echo in";
     let output = dir.output(&["run", "a", "--", "sh", "-c", script]);
-    assert_eq!((code(&output), out(&output).as_str()), (0, "in\n"), "{output:?}");
+    assert_eq!(
+        (code(&output), out(&output).as_str()),
+        (0, "in\n"),
+        "{output:?}"
+    );
 }
 
 #[test]
@@ -255,10 +336,17 @@ fn quoted_or_blank_url_is_rejected() {
         ("LEASEHOLD_FALLBACK", "'postgres://h/db'", "quotes"),
         ("LEASEHOLD_FALLBACK", " ", "empty"),
     ] {
-        let output = dir.leasehold(&["list"]).env(variable, value).output().unwrap();
+        let output = dir
+            .leasehold(&["list"])
+            .env(variable, value)
+            .output()
+            .unwrap();
         let stderr = err(&output);
         assert_eq!(code(&output), 64, "{stderr}");
-        assert!(stderr.contains(variable) && stderr.contains(expected), "{stderr}");
+        assert!(
+            stderr.contains(variable) && stderr.contains(expected),
+            "{stderr}"
+        );
     }
 }
 
@@ -268,7 +356,10 @@ fn name_with_quotes_or_trailing_space_warns() {
     for name in ["deploy ", "'deploy'", "\"deploy\""] {
         let output = dir.output(&["run", name, "--", "true"]);
         assert_eq!(code(&output), 0);
-        assert!(err(&output).contains("a different lock from deploy"), "{output:?}");
+        assert!(
+            err(&output).contains("a different lock from deploy"),
+            "{output:?}"
+        );
     }
 }
 
@@ -279,8 +370,15 @@ fn url_file_may_be_a_pipe() {
     let mut shell = Command::new("bash");
     shell.args(["-c", script]).env("URL", dir.url());
 
-    let listed = shell.env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold")).output().unwrap();
+    let listed = shell
+        .env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold"))
+        .output()
+        .unwrap();
 
-    assert_eq!((code(&listed), err(&listed).as_str()), (0, ""), "{listed:?}");
+    assert_eq!(
+        (code(&listed), err(&listed).as_str()),
+        (0, ""),
+        "{listed:?}"
+    );
     assert_eq!(out(&listed), "no lock is held or waited for\n");
 }

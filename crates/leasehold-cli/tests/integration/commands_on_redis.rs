@@ -33,7 +33,10 @@ impl TestEnv {
 
     fn wait_for_waiters(&self, count: usize) {
         wait_for("the waiters", || {
-            (self.json(&["inspect", "a", "--json"])["waiters"].as_array()?.len() == count)
+            (self.json(&["inspect", "a", "--json"])["waiters"]
+                .as_array()?
+                .len()
+                == count)
                 .then_some(())
         });
     }
@@ -55,25 +58,42 @@ fn detached_hold_is_used_by_several_processes() {
     let claim = acquired["claim"].as_str().unwrap();
     // The holder's label may be written after the lock.
     let has_label = |listed: &Value| listed[0]["holders"][0]["label"] == "build";
-    let listed =
-        wait_for("the holder's label", || Some(env.json(&["list", "--json"])).filter(has_label));
+    let listed = wait_for("the holder's label", || {
+        Some(env.json(&["list", "--json"])).filter(has_label)
+    });
     assert_eq!(
         (&listed[0]["name"], &listed[0]["holders"][0]["state"]),
         (&"a".into(), &"detached".into()),
         "{listed}"
     );
     assert_eq!(listed[0]["holders"][0]["claim"], claim);
-    assert_eq!(code(&env.output(&["run", "a", "--wait", "0s", "--", "true"])), 75);
+    assert_eq!(
+        code(&env.output(&["run", "a", "--wait", "0s", "--", "true"])),
+        75
+    );
     assert_eq!(
         env.json(&["renew", "a", "--claim", claim, "--ttl", "10m", "--json"])["answer"],
         "renewed"
     );
     let lock = env.json(&["inspect", "a", "--json"]);
-    assert!(lock["holders"][0]["lease_left_ms"].as_u64().unwrap() > 60_000, "{lock}");
-    assert_eq!(env.json(&["release", "a", "--claim", claim, "--json"])["answer"], "released");
+    assert!(
+        lock["holders"][0]["lease_left_ms"].as_u64().unwrap() > 60_000,
+        "{lock}"
+    );
+    assert_eq!(
+        env.json(&["release", "a", "--claim", claim, "--json"])["answer"],
+        "released"
+    );
     let late = env.output(&["renew", "a", "--claim", claim, "--json"]);
-    assert_eq!((code(&late), out(&late).contains("\"lost\"")), (70, true), "{late:?}");
-    assert_eq!(code(&env.output(&["run", "a", "--wait", "0s", "--", "true"])), 0);
+    assert_eq!(
+        (code(&late), out(&late).contains("\"lost\"")),
+        (70, true),
+        "{late:?}"
+    );
+    assert_eq!(
+        code(&env.output(&["run", "a", "--wait", "0s", "--", "true"])),
+        0
+    );
     assert_eq!(env.leftover_keys(), [""; 0]);
 }
 
@@ -93,11 +113,28 @@ fn force_revokes_and_now_frees_lock() {
     let mut holder = env.dir.start_command("holder", command);
     wait_for_file(&env.dir.path("up"));
     let forced = env.json(&["release", "a", "--force", "--json"]);
-    assert_eq!((&forced["answer"], &forced["holds"]), (&"revoked".into(), &1.into()));
-    assert_eq!(code(&env.output(&["run", "a", "--wait", "0s", "--", "true"])), 75);
-    assert_eq!(env.json(&["release", "a", "--force", "--now", "--json"])["answer"], "revoked");
-    assert_eq!(code(&env.output(&["run", "a", "--wait", "0s", "--", "true"])), 0);
-    assert_eq!(holder.wait().code(), Some(70), "{}", env.dir.read("holder.err"));
+    assert_eq!(
+        (&forced["answer"], &forced["holds"]),
+        (&"revoked".into(), &1.into())
+    );
+    assert_eq!(
+        code(&env.output(&["run", "a", "--wait", "0s", "--", "true"])),
+        75
+    );
+    assert_eq!(
+        env.json(&["release", "a", "--force", "--now", "--json"])["answer"],
+        "revoked"
+    );
+    assert_eq!(
+        code(&env.output(&["run", "a", "--wait", "0s", "--", "true"])),
+        0
+    );
+    assert_eq!(
+        holder.wait().code(),
+        Some(70),
+        "{}",
+        env.dir.read("holder.err")
+    );
     assert_eq!(env.json(&["release", "a", "--force", "--json"])["holds"], 0);
 }
 
@@ -106,7 +143,10 @@ fn nested_run_joins_without_exposing_password() {
     let env = TestEnv::new(&["--requirepass", "hunter2"]);
     let script = "echo $LEASEHOLD_TOKEN; echo \"$LEASEHOLD_HELD\" >&2; $LEASEHOLD run a --wait 0s --report inner -- sh -c 'echo $LEASEHOLD_TOKEN'";
     let mut run = env.leasehold(&["run", "a", "--report", "outer", "--", "sh", "-c", script]);
-    run.env("LEASEHOLD_URL", env.server.url().replace("//", "//:hunter2@"));
+    run.env(
+        "LEASEHOLD_URL",
+        env.server.url().replace("//", "//:hunter2@"),
+    );
     let output = run.output().unwrap();
     assert_eq!(code(&output), 0, "{output:?}");
     let text = out(&output);
@@ -115,7 +155,10 @@ fn nested_run_joins_without_exposing_password() {
     let inner: Value = serde_json::from_str(&env.dir.read("inner")).unwrap();
     assert_eq!(inner["joined"], true);
     for printed in [err(&output), env.dir.read("inner"), env.dir.read("outer")] {
-        assert!(!printed.contains("hunter2") && !printed.contains("redis:"), "{printed}");
+        assert!(
+            !printed.contains("hunter2") && !printed.contains("redis:"),
+            "{printed}"
+        );
     }
 }
 
@@ -130,7 +173,10 @@ fn signalled_waiter_leaves_no_keys() {
             waiter.signal(signal);
             assert_eq!(waiter.wait().code(), Some(expected), "{args:?}");
             assert_eq!(
-                env.json(&["inspect", "a", "--json"])["waiters"].as_array().unwrap().len(),
+                env.json(&["inspect", "a", "--json"])["waiters"]
+                    .as_array()
+                    .unwrap()
+                    .len(),
                 0,
                 "{args:?}"
             );
@@ -143,7 +189,9 @@ fn signalled_waiter_leaves_no_keys() {
 fn holder_and_waiter_each_report_outage_once() {
     let env = TestEnv::new(&[]);
     let start = |name: &str, args: &[&str]| env.dir.start_command(name, env.leasehold(args));
-    let options = ["run", "a", "--ttl", "12s", "--grace", "500ms", "--", "sh", "-c"];
+    let options = [
+        "run", "a", "--ttl", "12s", "--grace", "500ms", "--", "sh", "-c",
+    ];
     let mut holder = start("holder", &[&options[..], &["touch up; sleep 60"]].concat());
     wait_for_file(&env.dir.path("up"));
     let mut waiter = start("waiter", &["run", "a", "--wait", "10s", "--", "true"]);
@@ -154,7 +202,9 @@ fn holder_and_waiter_each_report_outage_once() {
     let port = env.server.port();
     let line = format!("leasehold: Redis at 127.0.0.1:{port} does not answer, still trying");
     let count_messages = |name: &str| env.dir.read(&format!("{name}.err")).matches(&line).count();
-    wait_for("the holder's message", || (count_messages("holder") > 0).then_some(()));
+    wait_for("the holder's message", || {
+        (count_messages("holder") > 0).then_some(())
+    });
     // Several more requests fail before the waiter times out.
     waiter.wait();
 
@@ -168,11 +218,24 @@ fn holder_and_waiter_each_report_outage_once() {
 #[test]
 fn outage_message_has_address_and_cause() {
     let mut env = TestEnv::new(&[]);
-    let args = ["run", "a", "--ttl", "12s", "--", "sh", "-c", "touch up; sleep 60"];
+    let args = [
+        "run",
+        "a",
+        "--ttl",
+        "12s",
+        "--",
+        "sh",
+        "-c",
+        "touch up; sleep 60",
+    ];
     let mut run = env.dir.start_command("run", env.leasehold(&args));
     wait_for_file(&env.dir.path("up"));
-    let _watch = env.dir.start_command("watch", env.leasehold(&["watch", "a"]));
-    wait_for("the holder", || env.dir.read("watch.out").contains("token").then_some(()));
+    let _watch = env
+        .dir
+        .start_command("watch", env.leasehold(&["watch", "a"]));
+    wait_for("the holder", || {
+        env.dir.read("watch.out").contains("token").then_some(())
+    });
 
     env.server.kill();
 
@@ -192,13 +255,22 @@ fn outage_message_has_address_and_cause() {
 fn watch_waits_for_store_that_is_down_at_startup() {
     let mut env = TestEnv::new(&[]);
     env.server.kill();
-    let _watch = env.dir.start_command("watch", env.leasehold(&["watch", "a"]));
-    let has_message = || env.dir.read("watch.err").contains("still trying").then_some(());
+    let _watch = env
+        .dir
+        .start_command("watch", env.leasehold(&["watch", "a"]));
+    let has_message = || {
+        env.dir
+            .read("watch.err")
+            .contains("still trying")
+            .then_some(())
+    };
     wait_for("the message about the outage", has_message);
 
     env.server.restart();
 
-    wait_for("the holder", || env.dir.read("watch.out").contains("none").then_some(()));
+    wait_for("the holder", || {
+        env.dir.read("watch.out").contains("none").then_some(())
+    });
 }
 
 #[test]
@@ -211,7 +283,12 @@ fn delayed_release_is_not_a_failure() {
     env.server.freeze();
     std::fs::write(env.dir.path("go"), "").unwrap();
     // The message means that the first release attempt got no reply.
-    let has_message = || env.dir.read("run.err").contains("still trying").then_some(());
+    let has_message = || {
+        env.dir
+            .read("run.err")
+            .contains("still trying")
+            .then_some(())
+    };
     wait_for("the message about the outage", has_message);
     env.server.thaw();
 
@@ -221,7 +298,10 @@ fn delayed_release_is_not_a_failure() {
     assert!(!stderr.contains("the lock will expire"), "{stderr}");
     let report: Value = serde_json::from_str(&env.dir.read("report")).unwrap();
     assert_eq!(report["release"], "released", "{stderr}");
-    assert_eq!(env.json(&["inspect", "a", "--json"])["holders"], serde_json::json!([]));
+    assert_eq!(
+        env.json(&["inspect", "a", "--json"])["holders"],
+        serde_json::json!([])
+    );
 }
 
 #[test]
@@ -229,14 +309,29 @@ fn acquire_exits_if_store_stalls_after_grant() {
     let env = TestEnv::new(&[]);
     let acquire = |name: &str, wait: &str| {
         let url = env.server.url_stalling_after_grant();
-        env.dir.start(name, &["acquire", name, "--ttl", "10m", "--wait", wait, "--url", &url])
+        env.dir.start(
+            name,
+            &[
+                "acquire", name, "--ttl", "10m", "--wait", wait, "--url", &url,
+            ],
+        )
     };
 
     let mut limited = acquire("limited", "1s");
     let mut unlimited = acquire("endless", "forever");
-    assert_eq!(limited.wait().code(), Some(69), "{}", env.dir.read("limited.err"));
+    assert_eq!(
+        limited.wait().code(),
+        Some(69),
+        "{}",
+        env.dir.read("limited.err")
+    );
 
-    let has_message = || env.dir.read("endless.err").contains("still trying").then_some(());
+    let has_message = || {
+        env.dir
+            .read("endless.err")
+            .contains("still trying")
+            .then_some(())
+    };
     wait_for("the message about the outage", has_message);
     unlimited.signal("TERM");
     assert_eq!(unlimited.wait().code(), Some(143));
@@ -246,9 +341,18 @@ fn acquire_exits_if_store_stalls_after_grant() {
 fn run_warns_once_of_eviction_policy() {
     let env = TestEnv::new(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]);
     let stderr = err(&env.output(&["run", "a", "b", "--", "true"]));
-    let warning = format!("leasehold: warning: Redis at 127.0.0.1:{}: ", env.server.port());
-    assert!(stderr.starts_with(&warning) && stderr.lines().count() == 1, "{stderr}");
-    assert!(stderr.contains("may evict locks") && stderr.contains("noeviction"), "{stderr}");
+    let warning = format!(
+        "leasehold: warning: Redis at 127.0.0.1:{}: ",
+        env.server.port()
+    );
+    assert!(
+        stderr.starts_with(&warning) && stderr.lines().count() == 1,
+        "{stderr}"
+    );
+    assert!(
+        stderr.contains("may evict locks") && stderr.contains("noeviction"),
+        "{stderr}"
+    );
     assert_eq!(err(&env.output(&["run", "a", "-q", "--", "true"])), "");
 }
 
@@ -259,7 +363,10 @@ fn empty_list_explains_how_to_see_foreign_locks() {
     let listed = env.output(&["list"]);
     assert_eq!(out(&listed), "no lock is held or waited for\n");
     let stderr = err(&listed);
-    assert!(stderr.contains("redis-py") && stderr.contains("add ?prefix= to the URL"), "{stderr}");
+    assert!(
+        stderr.contains("redis-py") && stderr.contains("add ?prefix= to the URL"),
+        "{stderr}"
+    );
 
     let url = env.server.url() + "?prefix=";
     let stdout = out(&env.output(&["inspect", "theirs", "--url", &url]));
@@ -274,8 +381,13 @@ fn unresponsive_server_is_named_after_wait() {
     let address = listener.local_addr().unwrap().to_string();
     let url = format!("redis://{address}");
     for wait in ["500ms", "3s"] {
-        let output = dir.output(&["run", "a", "-q", "--wait", wait, "--url", &url, "--", "true"]);
-        assert!(code(&output) == 69 && err(&output).contains(&address), "{wait}: {output:?}");
+        let output = dir.output(&[
+            "run", "a", "-q", "--wait", wait, "--url", &url, "--", "true",
+        ]);
+        assert!(
+            code(&output) == 69 && err(&output).contains(&address),
+            "{wait}: {output:?}"
+        );
     }
 }
 
@@ -298,7 +410,10 @@ fn each_failure_has_its_exit_code() {
     let good_url = env.server.url().replace("//", "//:hunter2@");
     let run = ["run", "a", "--wait", "3s", "--", "true"];
     assert_eq!(code_at(&good_url, &run), 0);
-    assert_eq!(code_at(&env.server.url().replace("//", "//:wrong@"), &run), 77);
+    assert_eq!(
+        code_at(&env.server.url().replace("//", "//:wrong@"), &run),
+        77
+    );
     assert_eq!(code_at(&env.server.url(), &run), 77);
     assert_eq!(code_at("redis://127.0.0.1:1", &run), 69);
     assert_eq!(code_at("redis://127.0.0.1:1", &["inspect", "a"]), 69);
@@ -307,7 +422,10 @@ fn each_failure_has_its_exit_code() {
     assert_eq!(code_at("nope://x", &run), 64);
     code_at(&good_url, &["acquire", "a", "--ttl", "1m"]);
     assert_eq!(code_at(&good_url, &run), 75);
-    assert_eq!(code_at(&good_url, &["run", "a", "--wait", "0s", "--", "true"]), 75);
+    assert_eq!(
+        code_at(&good_url, &["run", "a", "--wait", "0s", "--", "true"]),
+        75
+    );
 }
 
 #[test]
@@ -339,10 +457,18 @@ fn password_is_never_printed() {
         "postgres://u:hunter2@127.0.0.1:1/db".into(),
     ];
     for url in urls {
-        for args in
-            [&["run", "a", "--wait", "300ms", "--report", "report", "--", "true"][..], &["list"]]
-        {
-            let by_env = env.dir.leasehold(args).env("LEASEHOLD_URL", &url).output().unwrap();
+        for args in [
+            &[
+                "run", "a", "--wait", "300ms", "--report", "report", "--", "true",
+            ][..],
+            &["list"],
+        ] {
+            let by_env = env
+                .dir
+                .leasehold(args)
+                .env("LEASEHOLD_URL", &url)
+                .output()
+                .unwrap();
             let file = env.dir.path("url");
             std::fs::write(&file, &url).unwrap();
             let mut with_option = vec![args[0], "--url", &url];

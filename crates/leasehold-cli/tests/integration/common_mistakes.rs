@@ -8,7 +8,9 @@ use std::process::Output;
 /// Runs a script in the test's directory, with `leasehold` on the `PATH`.
 fn run_shell(dir: &TestDir, program: &str, script: &str) -> Output {
     let mut shell = std::process::Command::new(program);
-    let bin = std::path::Path::new(env!("CARGO_BIN_EXE_leasehold")).parent().unwrap();
+    let bin = std::path::Path::new(env!("CARGO_BIN_EXE_leasehold"))
+        .parent()
+        .unwrap();
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
     shell
         .args(["-ec", script])
@@ -28,7 +30,10 @@ fn on_each_store(test: impl Fn(&TestDir, &str)) {
 }
 
 fn run_at(dir: &TestDir, url: &str, args: &[&str]) -> Output {
-    dir.leasehold(args).env("LEASEHOLD_URL", url).output().unwrap()
+    dir.leasehold(args)
+        .env("LEASEHOLD_URL", url)
+        .output()
+        .unwrap()
 }
 
 fn start_at(dir: &TestDir, url: &str, name: &str, args: &[&str]) -> Process {
@@ -39,7 +44,12 @@ fn start_at(dir: &TestDir, url: &str, name: &str, args: &[&str]) -> Process {
 
 fn acquire_claim(dir: &TestDir, url: &str, args: &[&str]) -> String {
     let text = out(&run_at(dir, url, args));
-    text.lines().next().unwrap().strip_prefix("claim=").unwrap().to_owned()
+    text.lines()
+        .next()
+        .unwrap()
+        .strip_prefix("claim=")
+        .unwrap()
+        .to_owned()
 }
 
 #[test]
@@ -57,11 +67,22 @@ fn failed_acquire_fails_ci_script() {
                 "{program}: {script}: {output:?}"
             );
         }
-        let mistyped =
-            run_shell(&dir, program, "eval $(leasehold acquire build --wiat 0s); echo DEPLOYING");
-        assert_eq!((code(&mistyped), out(&mistyped).as_str()), (64, ""), "{mistyped:?}");
+        let mistyped = run_shell(
+            &dir,
+            program,
+            "eval $(leasehold acquire build --wiat 0s); echo DEPLOYING",
+        );
+        assert_eq!(
+            (code(&mistyped), out(&mistyped).as_str()),
+            (64, ""),
+            "{mistyped:?}"
+        );
     }
-    let granted = run_shell(&dir, "bash", "eval $(leasehold acquire other); echo ${#claim}");
+    let granted = run_shell(
+        &dir,
+        "bash",
+        "eval $(leasehold acquire other); echo ${#claim}",
+    );
     assert_eq!((code(&granted), out(&granted).as_str()), (0, "32\n"));
 }
 
@@ -70,14 +91,21 @@ fn failed_acquire_writes_nothing_to_redirected_file() {
     let dir = TestDir::new();
     dir.output(&["acquire", "build", "--ttl", "1m"]);
     let mut acquire = dir.start("acquire", &["acquire", "build", "--wait", "0s"]);
-    assert_eq!((acquire.wait().code(), dir.read("acquire.out").as_str()), (Some(75), ""));
+    assert_eq!(
+        (acquire.wait().code(), dir.read("acquire.out").as_str()),
+        (Some(75), "")
+    );
 }
 
 #[test]
 fn help_shows_only_safe_form_of_acquire() {
     let dir = TestDir::new();
-    for args in [&["acquire", "--help"][..], &["run", "--help"], &["renew", "--help"], &["--help"]]
-    {
+    for args in [
+        &["acquire", "--help"][..],
+        &["run", "--help"],
+        &["renew", "--help"],
+        &["--help"],
+    ] {
         let text = out(&dir.output(args));
         assert!(!text.contains("eval $("), "{args:?}: {text}");
     }
@@ -103,8 +131,14 @@ fn multi_host_example_uses_shared_store() {
 #[test]
 fn terminated_background_processes_are_reported() {
     let dir = TestDir::new();
-    let one =
-        dir.output(&["run", "d", "--", "sh", "-c", "nohup sleep 77 >/dev/null 2>&1 & sleep 1"]);
+    let one = dir.output(&[
+        "run",
+        "d",
+        "--",
+        "sh",
+        "-c",
+        "nohup sleep 77 >/dev/null 2>&1 & sleep 1",
+    ]);
     assert_eq!(
         (code(&one), err(&one).as_str()),
         (
@@ -121,14 +155,24 @@ fn terminated_background_processes_are_reported() {
     );
     let help = out(&dir.output(&["run", "--help"]));
     let summary = help.split("Usage").next().unwrap();
-    assert!(summary.contains("background processes are terminated"), "{summary}");
+    assert!(
+        summary.contains("background processes are terminated"),
+        "{summary}"
+    );
 }
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn busy_message_names_min_hold() {
     on_each_store(|dir, url| {
-        assert_eq!(code(&run_at(dir, url, &["run", "cron", "--min-hold", "5m", "--", "true"])), 0);
+        assert_eq!(
+            code(&run_at(
+                dir,
+                url,
+                &["run", "cron", "--min-hold", "5m", "--", "true"]
+            )),
+            0
+        );
         let busy = run_at(dir, url, &["run", "cron", "--wait", "0s", "--", "true"]);
         let text = err(&busy);
         assert!(
@@ -143,8 +187,21 @@ fn busy_message_names_min_hold() {
 fn quiet_busy_exit_0_prints_nothing() {
     let dir = TestDir::new();
     dir.output(&["acquire", "a", "--ttl", "1m"]);
-    let output = dir.output(&["run", "a", "--wait", "0s", "--busy-exit", "0", "-q", "--", "true"]);
-    assert_eq!((code(&output), out(&output).as_str(), err(&output).as_str()), (0, "", ""));
+    let output = dir.output(&[
+        "run",
+        "a",
+        "--wait",
+        "0s",
+        "--busy-exit",
+        "0",
+        "-q",
+        "--",
+        "true",
+    ]);
+    assert_eq!(
+        (code(&output), out(&output).as_str(), err(&output).as_str()),
+        (0, "", "")
+    );
     // A script that calls `acquire` must not continue without the lock.
     let script =
         "lock=$(leasehold acquire a --wait 0s --busy-exit 0 -q); eval \"$lock\"; echo DEPLOYING";
@@ -163,7 +220,10 @@ fn claim_is_released_if_it_cannot_be_printed() {
     let dir = TestDir::new();
     let output = run_shell(&dir, "sh", "leasehold acquire a --ttl 10m >/dev/full");
     assert_eq!(code(&output), 69, "{output:?}");
-    assert!(err(&output).contains("so the lock was released"), "{output:?}");
+    assert!(
+        err(&output).contains("so the lock was released"),
+        "{output:?}"
+    );
     assert_eq!(dir.inspect("a")["holders"].as_array().unwrap().len(), 0);
 }
 
@@ -177,13 +237,20 @@ fn run_works_with_process_group_outside_pid_namespace() {
         "sh",
         "unshare --map-root-user --pid --fork --mount-proc leasehold run a -- echo works",
     );
-    assert_eq!((code(&output), out(&output).as_str()), (0, "works\n"), "{output:?}");
+    assert_eq!(
+        (code(&output), out(&output).as_str()),
+        (0, "works\n"),
+        "{output:?}"
+    );
 }
 
 #[test]
 fn nested_run_with_different_url_for_same_store_warns() {
     let dir = TestDir::new();
-    let inner = format!("leasehold run a --ttl 1s --wait 3s --url '{}?fs=any' -- true", dir.url());
+    let inner = format!(
+        "leasehold run a --ttl 1s --wait 3s --url '{}?fs=any' -- true",
+        dir.url()
+    );
     let output = run_shell(&dir, "sh", &format!("leasehold run a -- {inner}"));
     assert_eq!(code(&output), 75, "{output:?}");
     assert!(
@@ -195,12 +262,27 @@ fn nested_run_with_different_url_for_same_store_warns() {
 #[test]
 fn mistyped_sqlite_path_is_reported_as_missing() {
     let dir = TestDir::new();
-    for args in [&["list"][..], &["inspect", "a"], &["release", "a", "--force"]] {
+    for args in [
+        &["list"][..],
+        &["inspect", "a"],
+        &["release", "a", "--force"],
+    ] {
         let typo = dir.path(args[0]);
         let output = run_at(&dir, &format!("sqlite:{}", typo.display()), args);
-        assert!(err(&output).contains(&format!("{} does not exist", typo.display())), "{output:?}");
-        run_at(&dir, &format!("sqlite:{}", typo.display()), &["run", "a", "--", "true"]);
-        assert_eq!(err(&run_at(&dir, &format!("sqlite:{}", typo.display()), args)), "", "{args:?}");
+        assert!(
+            err(&output).contains(&format!("{} does not exist", typo.display())),
+            "{output:?}"
+        );
+        run_at(
+            &dir,
+            &format!("sqlite:{}", typo.display()),
+            &["run", "a", "--", "true"],
+        );
+        assert_eq!(
+            err(&run_at(&dir, &format!("sqlite:{}", typo.display()), args)),
+            "",
+            "{args:?}"
+        );
     }
 }
 
@@ -212,7 +294,16 @@ fn lock_is_released_promptly_after_leasehold_is_killed() {
             dir,
             url,
             "holder",
-            &["run", "a", "--ttl", "1h", "--", "sh", "-c", "touch up; sleep 300"],
+            &[
+                "run",
+                "a",
+                "--ttl",
+                "1h",
+                "--",
+                "sh",
+                "-c",
+                "touch up; sleep 300",
+            ],
         );
         wait_for_file(&dir.path("up"));
 
@@ -236,7 +327,10 @@ fn memory_store_is_rejected() {
     ] {
         let output = dir.output(args);
         assert_eq!(code(&output), 64, "{output:?}");
-        assert!(err(&output).contains("memory: locks nothing here"), "{output:?}");
+        assert!(
+            err(&output).contains("memory: locks nothing here"),
+            "{output:?}"
+        );
     }
 }
 
@@ -246,8 +340,14 @@ fn relative_sqlite_path_is_printed_as_absolute() {
     let absolute = std::fs::canonicalize(dir.path("")).unwrap().join("mine.db");
     let output = dir.output(&["run", "a", "--url", "sqlite:mine.db", "--", "true"]);
     assert_eq!((code(&output), absolute.exists()), (0, true));
-    assert!(err(&output).contains(&format!("using {}: ", absolute.display())), "{output:?}");
-    assert_eq!(err(&dir.output(&["run", "a", "-q", "--url", "sqlite:mine.db", "--", "true"])), "");
+    assert!(
+        err(&output).contains(&format!("using {}: ", absolute.display())),
+        "{output:?}"
+    );
+    assert_eq!(
+        err(&dir.output(&["run", "a", "-q", "--url", "sqlite:mine.db", "--", "true"])),
+        ""
+    );
 }
 
 #[test]
@@ -256,7 +356,10 @@ fn inspect_with_pattern_suggests_list() {
     dir.output(&["acquire", "order:1:pay"]);
     let output = dir.output(&["inspect", "order:*"]);
     assert_eq!(out(&output), "order:*: free\n");
-    assert!(err(&output).contains("leasehold list 'order:*'"), "{output:?}");
+    assert!(
+        err(&output).contains("leasehold list 'order:*'"),
+        "{output:?}"
+    );
 }
 
 #[test]
@@ -267,12 +370,22 @@ fn force_release_rejects_foreign_key() {
     let url = format!("{}?prefix=lock:", server.url());
     server.query("SET lock:a somebody");
     let output = run_at(&dir, &url, &["release", "a", "--force"]);
-    assert_eq!((code(&output), out(&output).as_str()), (64, ""), "{output:?}");
+    assert_eq!(
+        (code(&output), out(&output).as_str()),
+        (64, ""),
+        "{output:?}"
+    );
     assert!(err(&output).contains("another program's key"), "{output:?}");
     let json = run_at(&dir, &url, &["release", "a", "--force", "--json"]);
-    assert!(code(&json) == 64 && out(&json).contains("\"foreign\""), "{json:?}");
+    assert!(
+        code(&json) == 64 && out(&json).contains("\"foreign\""),
+        "{json:?}"
+    );
     assert!(server.query("GET lock:a").contains("somebody"));
-    assert_eq!(code(&run_at(&dir, &url, &["release", "free", "--force"])), 0);
+    assert_eq!(
+        code(&run_at(&dir, &url, &["release", "free", "--force"])),
+        0
+    );
 }
 
 #[test]
@@ -290,7 +403,11 @@ fn renew_reuses_ttl_and_prints_remaining_time() {
                 "{renewed:?}"
             );
         }
-        let shorter = out(&run_at(dir, url, &["renew", "a", "--claim", &claim, "--ttl", "10s"]));
+        let shorter = out(&run_at(
+            dir,
+            url,
+            &["renew", "a", "--claim", &claim, "--ttl", "10s"],
+        ));
         assert!(shorter.starts_with("renewed for 29m 5"), "{shorter}");
     });
 }
@@ -310,18 +427,42 @@ fn acquire_warns_if_enclosing_run_holds_the_lock() {
 fn usage_errors_include_hint() {
     let dir = TestDir::new();
     let cases: &[(&[&str], &str)] = &[
-        (&["run", "x", "echo", "hi"], "put `--` before the command: leasehold run NAME -- echo …"),
-        (&["run", "x", "--ttl", "5s", "echo", "hi"], "put `--` before the command"),
-        (&["list", "--url", "localhost:6379"], "did you mean redis://localhost:6379?"),
-        (&["run", "x", "--ttl", "999999d", "--", "true"], "at most 24h"),
+        (
+            &["run", "x", "echo", "hi"],
+            "put `--` before the command: leasehold run NAME -- echo …",
+        ),
+        (
+            &["run", "x", "--ttl", "5s", "echo", "hi"],
+            "put `--` before the command",
+        ),
+        (
+            &["list", "--url", "localhost:6379"],
+            "did you mean redis://localhost:6379?",
+        ),
+        (
+            &["run", "x", "--ttl", "999999d", "--", "true"],
+            "at most 24h",
+        ),
         (
             &["run", "x", "--wait", "never", "--", "true"],
             "`forever`, `0s` to try once, or a time such as 10s",
         ),
-        (&["run", "x", "--max-hold", "soon", "--", "true"], "a time such as 500ms, 10s or 1h 30m"),
-        (&["run", "x", "--max-hold", "5M", "--", "true"], "units must be lower case: 5m"),
-        (&["run", "x", "--timeout", "5s", "--", "true"], "`--wait 10s` limits the wait"),
-        (&["run", "x", "echo hi | cat"], "leasehold run NAME -- sh -c 'echo hi | cat'"),
+        (
+            &["run", "x", "--max-hold", "soon", "--", "true"],
+            "a time such as 500ms, 10s or 1h 30m",
+        ),
+        (
+            &["run", "x", "--max-hold", "5M", "--", "true"],
+            "units must be lower case: 5m",
+        ),
+        (
+            &["run", "x", "--timeout", "5s", "--", "true"],
+            "`--wait 10s` limits the wait",
+        ),
+        (
+            &["run", "x", "echo hi | cat"],
+            "leasehold run NAME -- sh -c 'echo hi | cat'",
+        ),
     ];
     for (args, hint) in cases {
         let output = dir.output(args);
@@ -347,20 +488,34 @@ fn list_and_waiters_show_command_of_holder() {
             dir,
             url,
             "holder",
-            &["run", "a", "--", "/bin/sh", "-c", "touch up; until [ -e go ]; do sleep 0.05; done"],
+            &[
+                "run",
+                "a",
+                "--",
+                "/bin/sh",
+                "-c",
+                "touch up; until [ -e go ]; do sleep 0.05; done",
+            ],
         );
         wait_for_file(&dir.path("up"));
         let listed = wait_for("the holder in the list", || {
             let text = out(&run_at(dir, url, &["list"]));
             text.contains("a     sh pid ").then_some(text)
         });
-        let waiter = err(&run_at(dir, url, &["run", "a", "--wait", "3s", "--", "true"]));
+        let waiter = err(&run_at(
+            dir,
+            url,
+            &["run", "a", "--wait", "3s", "--", "true"],
+        ));
         let first = waiter.lines().next().unwrap();
         assert!(
             first.starts_with("leasehold: waiting for a: held by sh pid "),
             "{waiter} {listed}"
         );
-        assert!(first.ends_with(", renewed until it is released"), "{waiter}");
+        assert!(
+            first.ends_with(", renewed until it is released"),
+            "{waiter}"
+        );
         std::fs::write(dir.path("go"), "").unwrap();
         assert_eq!(holder.wait().code(), Some(0));
     });
@@ -381,12 +536,34 @@ fn run_with_claim_uses_detached_hold_and_keeps_it() {
                 "sh", "-c", script,
             ],
         );
-        assert_eq!((code(&step), out(&step)), (3, format!("{claim}\njoined\n")), "{step:?}");
+        assert_eq!(
+            (code(&step), out(&step)),
+            (3, format!("{claim}\njoined\n")),
+            "{step:?}"
+        );
         assert!(dir.read("report").contains("\"release\": \"kept\""));
-        assert_eq!(code(&run_at(dir, url, &["run", "build", "--wait", "0s", "--", "true"])), 75);
-        assert_eq!(code(&run_at(dir, url, &["release", "build", "--claim", &claim])), 0);
-        let late = run_at(dir, url, &["run", "build", "--claim", &claim, "--", "touch", "late"]);
-        assert_eq!((code(&late), dir.path("late").exists()), (70, false), "{late:?}");
+        assert_eq!(
+            code(&run_at(
+                dir,
+                url,
+                &["run", "build", "--wait", "0s", "--", "true"]
+            )),
+            75
+        );
+        assert_eq!(
+            code(&run_at(dir, url, &["release", "build", "--claim", &claim])),
+            0
+        );
+        let late = run_at(
+            dir,
+            url,
+            &["run", "build", "--claim", &claim, "--", "touch", "late"],
+        );
+        assert_eq!(
+            (code(&late), dir.path("late").exists()),
+            (70, false),
+            "{late:?}"
+        );
     });
 }
 
@@ -399,7 +576,16 @@ fn run_with_claim_is_terminated_when_hold_is_revoked() {
             dir,
             url,
             "step",
-            &["run", "build", "--claim", &claim, "--", "sh", "-c", "touch up; sleep 60"],
+            &[
+                "run",
+                "build",
+                "--claim",
+                &claim,
+                "--",
+                "sh",
+                "-c",
+                "touch up; sleep 60",
+            ],
         );
         wait_for_file(&dir.path("up"));
         assert_eq!(code(&run_at(dir, url, &["release", "build", "--force"])), 0);
@@ -441,6 +627,13 @@ fn run_with_claim_rejects_claim_of_another_run() {
     let dir = TestDir::new();
     let script = "env -u LEASEHOLD_HELD $LEASEHOLD run a --claim $LEASEHOLD_CLAIM -- touch in";
     let output = dir.output(&["run", "a", "--", "sh", "-c", script]);
-    assert_eq!((code(&output), dir.path("in").exists()), (64, false), "{output:?}");
-    assert!(err(&output).contains("--claim takes a lock from `leasehold acquire`"), "{output:?}");
+    assert_eq!(
+        (code(&output), dir.path("in").exists()),
+        (64, false),
+        "{output:?}"
+    );
+    assert!(
+        err(&output).contains("--claim takes a lock from `leasehold acquire`"),
+        "{output:?}"
+    );
 }

@@ -32,8 +32,18 @@ impl TestEnv {
 
     /// Starts a job, and waits until it has created the file `up`.
     fn start_job(&self, options: &[&str], job: &str) -> Process {
-        let args = ["run", "cron", "--url", &self.server.url(), "--min-hold", "15m", "-q"];
-        let run = self.dir.start("run", &[&args, options, &["--", "sh", "-c", job]].concat());
+        let args = [
+            "run",
+            "cron",
+            "--url",
+            &self.server.url(),
+            "--min-hold",
+            "15m",
+            "-q",
+        ];
+        let run = self
+            .dir
+            .start("run", &[&args, options, &["--", "sh", "-c", job]].concat());
         wait_for_file(&self.dir.path("up"));
         run
     }
@@ -51,21 +61,31 @@ impl TestEnv {
     }
 
     fn is_in_cooldown(&self) -> bool {
-        let output = self.dir.output(&["inspect", "cron", "--url", &self.server.url(), "--json"]);
+        let output = self
+            .dir
+            .output(&["inspect", "cron", "--url", &self.server.url(), "--json"]);
         String::from_utf8_lossy(&output.stdout).contains("\"cooldown\"")
     }
 
     /// Starts an agent, and acquires the lock through it.
     fn start_agent(&self, ttl_ms: u64) -> (Process, impl FnMut() -> String + use<>) {
         let mut command = self.dir.leasehold(&["agent", "--url", &self.server.url()]);
-        let mut agent =
-            Process(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+        let mut agent = Process(
+            command
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .spawn()
+                .unwrap(),
+        );
         let mut lines = BufReader::new(agent.0.stdout.take().unwrap()).lines();
         let mut receive = move || lines.next().unwrap().unwrap();
         send(&mut agent, r#""id":1,"do":"hello","version":2"#);
         receive();
         let options = format!(r#""ttl_ms":{ttl_ms},"min_hold_ms":900000"#);
-        send(&mut agent, &format!(r#""id":2,"do":"acquire","name":"cron",{options}"#));
+        send(
+            &mut agent,
+            &format!(r#""id":2,"do":"acquire","name":"cron",{options}"#),
+        );
         assert!(receive().contains("token"));
         (agent, receive)
     }
@@ -95,7 +115,11 @@ fn quiet_run_warns_if_cooldown_is_not_stored() {
     env.finish_job();
 
     run.wait();
-    assert!(env.dir.read("run.err").contains(WARNING), "{}", env.dir.read("run.err"));
+    assert!(
+        env.dir.read("run.err").contains(WARNING),
+        "{}",
+        env.dir.read("run.err")
+    );
 }
 
 #[test]
@@ -111,7 +135,10 @@ fn signal_during_release_warns_of_each_cooldown() {
     });
 
     let stderr = env.dir.read("run.err");
-    assert!(stderr.contains(WARNING) && stderr.contains("cooldown of other"), "{stderr}");
+    assert!(
+        stderr.contains(WARNING) && stderr.contains("cooldown of other"),
+        "{stderr}"
+    );
 }
 
 #[test]
@@ -155,16 +182,26 @@ fn agent_warns_if_cooldown_is_not_stored() {
 #[test]
 fn shutdown_stores_cooldown_of_dropped_guard() {
     let mut env = TestEnv::new();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let client = runtime.block_on(Client::connect(&env.server.url())).unwrap();
-    let lock =
-        client.mutex("cron").unwrap().ttl(RECOVERY_DELAY * 10).min_hold(RECOVERY_DELAY * 100);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    let client = runtime
+        .block_on(Client::connect(&env.server.url()))
+        .unwrap();
+    let lock = client
+        .mutex("cron")
+        .unwrap()
+        .ttl(RECOVERY_DELAY * 10)
+        .min_hold(RECOVERY_DELAY * 100);
     let guard = runtime.block_on(lock.acquire()).unwrap();
     let mut shutdown = None;
 
     env.with_outage(|_| {
         drop(guard);
-        shutdown = Some(std::thread::spawn(move || runtime.block_on(client.shutdown())));
+        shutdown = Some(std::thread::spawn(move || {
+            runtime.block_on(client.shutdown())
+        }));
     });
 
     shutdown.unwrap().join().unwrap();
@@ -186,7 +223,11 @@ fn run_warns_about_cooldown_only_with_fallback() {
 
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{stderr}");
-        assert_eq!(stderr.matches("can run twice").count(), usize::from(warns), "{options}");
+        assert_eq!(
+            stderr.matches("can run twice").count(),
+            usize::from(warns),
+            "{options}"
+        );
     }
 }
 

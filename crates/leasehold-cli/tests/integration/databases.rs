@@ -17,13 +17,19 @@ fn mysql_warns_of_lock_table_in_empty_app_database() {
     assert!(doctor("app").contains("(mysql.empty)"));
     assert_eq!(server.query("SHOW TABLES IN app"), [""; 0]);
     let warning = run("app");
-    assert!(warning.contains("in the empty database app: Flyway"), "{warning}");
+    assert!(
+        warning.contains("in the empty database app: Flyway"),
+        "{warning}"
+    );
     assert_eq!([run("app"), run("leasehold")], ["", ""]);
 
     // The agent checks its URL, then exits because it has no client.
     dir.output(&["agent", "--url", &server.url("new")]);
     let release = dir.output(&["release", "a", "--force", "--url", &server.url("new")]);
-    assert!(err(&release).contains("in the empty database new"), "{release:?}");
+    assert!(
+        err(&release).contains("in the empty database new"),
+        "{release:?}"
+    );
 
     server.query("CREATE TABLE app.orders (id int)");
     assert!(doctor("app").contains("(mysql.database)"));
@@ -37,14 +43,30 @@ fn mysqldump_is_reported_and_blocks_only_its_database() {
     server.query("CREATE DATABASE leasehold; CREATE DATABASE app; USE app; CREATE TABLE big SELECT REPEAT('x', 1000) FROM seq_1_to_3000");
     let shared_url = server.url("app");
     let own_url = server.url("leasehold");
-    let args =
-        ["run", "a", "--url", &shared_url, "--ttl", "8s", "--", "sh", "-c", "touch up; sleep 300"];
+    let args = [
+        "run",
+        "a",
+        "--url",
+        &shared_url,
+        "--ttl",
+        "8s",
+        "--",
+        "sh",
+        "-c",
+        "touch up; sleep 300",
+    ];
     let _holder = dir.start("holder", &args);
     wait_for_file(&dir.path("up"));
 
     // `mysqldump` keeps its table locks as long as nothing reads its output.
     let mut dump = Command::new("mysqldump");
-    dump.args(["--no-defaults", "-h127.0.0.1", &format!("-P{}", server.port()), "-uroot", "app"]);
+    dump.args([
+        "--no-defaults",
+        "-h127.0.0.1",
+        &format!("-P{}", server.port()),
+        "-uroot",
+        "app",
+    ]);
     let _dump = crate::support::Process(dump.stdout(Stdio::piped()).spawn().unwrap());
 
     let stderr = wait_for("the outage", || {
@@ -56,12 +78,26 @@ fn mysqldump_is_reported_and_blocks_only_its_database() {
         "{stderr}"
     );
     wait_for("the cause", || {
-        let stderr =
-            err(&dir.output(&["run", "b", "--url", &shared_url, "--wait", "0s", "--", "true"]));
-        let cause = format!("127.0.0.1:{} has the table leasehold_lock locked", server.port());
+        let stderr = err(&dir.output(&[
+            "run",
+            "b",
+            "--url",
+            &shared_url,
+            "--wait",
+            "0s",
+            "--",
+            "true",
+        ]));
+        let cause = format!(
+            "127.0.0.1:{} has the table leasehold_lock locked",
+            server.port()
+        );
         (stderr.contains(&cause) && stderr.contains("--single-transaction")).then_some(())
     });
-    assert_eq!(code(&dir.output(&["run", "b", "--url", &own_url, "--", "true"])), 0);
+    assert_eq!(
+        code(&dir.output(&["run", "b", "--url", &own_url, "--", "true"])),
+        0
+    );
 }
 
 #[test]
@@ -73,7 +109,10 @@ fn postgres_backup_works_and_public_schema_warns() {
     assert_eq!(run(&server.url()), "");
 
     let url = server.url().replace("postgres@", "backup@");
-    let dump = Command::new("pg_dump").args(["--exclude-schema=leasehold", &url]).output().unwrap();
+    let dump = Command::new("pg_dump")
+        .args(["--exclude-schema=leasehold", &url])
+        .output()
+        .unwrap();
 
     assert_eq!(code(&dump), 0, "{dump:?}");
     let public_url = format!("{}?lock_schema=public", server.url());

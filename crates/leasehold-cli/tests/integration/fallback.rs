@@ -15,18 +15,32 @@ fn commands_use_database_when_redis_dies() {
     let database = PostgresServer::start();
     let redis = Server::start(&dir, &[]);
     let url = redis.url();
-    let fallback = format!("{}?access_lease_ms={}", database.url(), ACCESS_LEASE_TTL.as_millis());
+    let fallback = format!(
+        "{}?access_lease_ms={}",
+        database.url(),
+        ACCESS_LEASE_TTL.as_millis()
+    );
     let leasehold = |args: &[&str]| -> Command {
         let mut command = dir.leasehold(args);
-        command.env("LEASEHOLD_URL", &url).env("LEASEHOLD_FALLBACK", &fallback);
+        command
+            .env("LEASEHOLD_URL", &url)
+            .env("LEASEHOLD_FALLBACK", &fallback);
         command
     };
     // The short grace period lets a lease this short survive a stall.
     let run = |name: &str, command: &[&str]| {
-        leasehold(&[&["run", name, "--ttl", "4s", "--grace", "100ms", "--"], command].concat())
+        leasehold(
+            &[
+                &["run", name, "--ttl", "4s", "--grace", "100ms", "--"],
+                command,
+            ]
+            .concat(),
+        )
     };
     let next_token = || {
-        let output = run("a", &["sh", "-c", "echo $LEASEHOLD_TOKEN"]).output().unwrap();
+        let output = run("a", &["sh", "-c", "echo $LEASEHOLD_TOKEN"])
+            .output()
+            .unwrap();
         assert_eq!(code(&output), 0, "{}", err(&output));
         out(&output).trim().parse::<u64>().unwrap()
     };
@@ -46,30 +60,52 @@ fn commands_use_database_when_redis_dies() {
     let killed = dir.start_command("dead", run("b", &["sleep", "60"]));
     killed.only_child();
     wait_for("the lock", || {
-        out(&leasehold(&["list"]).output().unwrap()).contains("b ").then_some(())
+        out(&leasehold(&["list"]).output().unwrap())
+            .contains("b ")
+            .then_some(())
     });
     killed.signal("KILL");
     drop(redis);
     let started = Instant::now();
     let second = next_token();
-    assert!(second >> 53 > first >> 53, "not a token from the database: {first} {second}");
-    assert!(started.elapsed() < ACCESS_LEASE_TTL * 4, "it took {:?}", started.elapsed());
+    assert!(
+        second >> 53 > first >> 53,
+        "not a token from the database: {first} {second}"
+    );
+    assert!(
+        started.elapsed() < ACCESS_LEASE_TTL * 4,
+        "it took {:?}",
+        started.elapsed()
+    );
 
     let mut holder = dir.start_command("held", run("c", &["sleep", "60"]));
     wait_for("the lock", || {
-        out(&leasehold(&["list"]).output().unwrap()).contains("c ").then_some(())
+        out(&leasehold(&["list"]).output().unwrap())
+            .contains("c ")
+            .then_some(())
     });
     let inspected = out(&leasehold(&["inspect", "c"]).output().unwrap());
     assert!(inspected.contains(&holder.pid().to_string()), "{inspected}");
     assert_prints(&doctor(), "the first store cannot be reached from here");
     let names = database.query("SELECT name FROM leasehold.lock").join(" ");
     assert!(!names.contains("doctor"), "{names}");
-    assert_eq!(code(&leasehold(&["release", "--force", "c"]).output().unwrap()), 0);
+    assert_eq!(
+        code(&leasehold(&["release", "--force", "c"]).output().unwrap()),
+        0
+    );
     assert_eq!(holder.wait().code(), Some(70), "{}", dir.read("held.err"));
 
-    let local = leasehold(&["run", "d", "--fallback", "local-unsafe", "--", "sleep", "0.5"])
-        .output()
-        .unwrap();
+    let local = leasehold(&[
+        "run",
+        "d",
+        "--fallback",
+        "local-unsafe",
+        "--",
+        "sleep",
+        "0.5",
+    ])
+    .output()
+    .unwrap();
     assert_prints(&local, "d excludes no other process");
     assert_eq!(code(&local), 0);
 }

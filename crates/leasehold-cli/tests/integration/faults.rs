@@ -38,36 +38,62 @@ fn set_up(ttl: &str) -> Scenario {
 fn try_set_up(ttl: &str) -> Option<Scenario> {
     let (dir, mut holder) = start_tree(&["--ttl", ttl])?;
     if is_tree_gone(&dir) {
-        assert_eq!(holder.wait().code(), Some(70), "only a lost lease frees the tree's flock");
+        assert_eq!(
+            holder.wait().code(),
+            Some(70),
+            "only a lost lease frees the tree's flock"
+        );
         return None;
     }
-    let waiter =
-        dir.start("waiter", &["run", "a", "--ttl", "10s", "--", "flock", "-n", "tree", "true"]);
+    let waiter = dir.start(
+        "waiter",
+        &[
+            "run", "a", "--ttl", "10s", "--", "flock", "-n", "tree", "true",
+        ],
+    );
     let queued = wait_for("the waiter", || {
         let is_queued = dir.inspect("a")["waiters"].as_array()?.len() == 1;
         (is_queued || holder.has_exited()).then_some(is_queued)
     });
-    queued.then_some(Scenario { dir, holder, waiter })
+    queued.then_some(Scenario {
+        dir,
+        holder,
+        waiter,
+    })
 }
 
 /// Returns `None` if the holder's lease expired before the tree started.
 fn start_tree(options: &[&str]) -> Option<(TestDir, Process)> {
     let dir = TestDir::new();
-    let mut holder =
-        dir.start("holder", &[&["run", "a"], options, &["--", "bash", "-c", TREE_SCRIPT]].concat());
+    let mut holder = dir.start(
+        "holder",
+        &[&["run", "a"], options, &["--", "bash", "-c", TREE_SCRIPT]].concat(),
+    );
     let up = dir.path("up");
-    wait_for("the tree", || (up.exists() || holder.has_exited()).then(|| up.exists()))
-        .then_some((dir, holder))
+    wait_for("the tree", || {
+        (up.exists() || holder.has_exited()).then(|| up.exists())
+    })
+    .then_some((dir, holder))
 }
 
 fn is_tree_gone(dir: &TestDir) -> bool {
     let mut flock = std::process::Command::new("flock");
-    flock.args(["-n", "tree", "true"]).current_dir(dir.path("")).status().unwrap().success()
+    flock
+        .args(["-n", "tree", "true"])
+        .current_dir(dir.path(""))
+        .status()
+        .unwrap()
+        .success()
 }
 
 impl Scenario {
     fn assert_tree_gone_at_grant(&mut self) {
-        assert_eq!(self.waiter.wait().code(), Some(0), "{}", self.dir.read("waiter.err"));
+        assert_eq!(
+            self.waiter.wait().code(),
+            Some(0),
+            "{}",
+            self.dir.read("waiter.err")
+        );
     }
 }
 
@@ -112,7 +138,12 @@ fn killed_keeper_leaves_no_tree_and_run_exits_70() {
         crate::support::send_signal(scenario.holder.only_child(), "KILL");
         assert_eq!(scenario.holder.wait().code(), Some(70));
         scenario.assert_tree_gone_at_grant();
-        assert!(scenario.dir.read("holder.err").contains("the keeper was killed"));
+        assert!(
+            scenario
+                .dir
+                .read("holder.err")
+                .contains("the keeper was killed")
+        );
     });
 }
 
@@ -122,9 +153,17 @@ fn expired_lease_leaves_no_tree() {
         let (dir, holder) = (0..20)
             .find_map(|_| start_tree(&["--ttl", ttl, "--no-renew"]))
             .expect("a lease that is long enough");
-        let waiter =
-            dir.start("waiter", &["run", "a", "--ttl", "10s", "--", "flock", "-n", "tree", "true"]);
-        let mut scenario = Scenario { dir, holder, waiter };
+        let waiter = dir.start(
+            "waiter",
+            &[
+                "run", "a", "--ttl", "10s", "--", "flock", "-n", "tree", "true",
+            ],
+        );
+        let mut scenario = Scenario {
+            dir,
+            holder,
+            waiter,
+        };
         scenario.assert_tree_gone_at_grant();
         assert_eq!(scenario.holder.wait().code(), Some(70));
     });
@@ -137,15 +176,18 @@ fn frozen_store_leaves_no_tree() {
     let server = RedisServer::start();
     let url = server.url();
     let run = |name: &str, args: &[&str]| {
-        let mut command =
-            dir.leasehold(&["run", "a", "--ttl", "4s", "--grace", "100ms", "--url", &url, "--"]);
+        let mut command = dir.leasehold(&[
+            "run", "a", "--ttl", "4s", "--grace", "100ms", "--url", &url, "--",
+        ]);
         command.args(args);
         dir.start_command(name, command)
     };
     let mut holder = run("holder", &["bash", "-c", TREE_SCRIPT]);
     wait_for_file(&dir.path("up"));
     let mut waiter = run("waiter", &["flock", "-n", "tree", "true"]);
-    wait_for("the waiter", || dir.read("waiter.err").contains("held by").then_some(()));
+    wait_for("the waiter", || {
+        dir.read("waiter.err").contains("held by").then_some(())
+    });
     server.freeze();
     wait_for("the tree to exit", || is_tree_gone(&dir).then_some(()));
     server.thaw();
@@ -165,14 +207,20 @@ fn command_survives_outage_of_half_ttl_minus_grace() {
         let server = RedisServer::start();
         let url = server.url();
         let job = "trap 'touch term; exit' TERM; touch up; while :; do sleep 0.05; done";
-        let options = ["run", "a", "--ttl", "12s", "--grace", "500ms", "--url", &url];
+        let options = [
+            "run", "a", "--ttl", "12s", "--grace", "500ms", "--url", &url,
+        ];
         let mut run = dir.start("run", &[&options[..], &["--", "sh", "-c", job]].concat());
         wait_for_file(&dir.path("up"));
         std::thread::sleep(delay);
         let started = Instant::now();
         server.freeze();
         wait_for_file(&dir.path("term"));
-        assert!(started.elapsed() >= outage, "SIGTERM after {:?} < {outage:?}", started.elapsed());
+        assert!(
+            started.elapsed() >= outage,
+            "SIGTERM after {:?} < {outage:?}",
+            started.elapsed()
+        );
         assert_eq!(run.wait().code(), Some(70));
     };
     std::thread::scope(|scope| {
@@ -187,8 +235,20 @@ fn rapidly_forking_tree_is_killed() {
     let dir = TestDir::new();
     // Each process starts a successor in a new session and exits, so none can be found twice.
     let script = "echo 'setsid sh hare & exit' > hare; trap '' TERM; exec 9>tree; flock 9; sh hare; sh hare; sh hare; touch up; sleep 300";
-    let mut holder =
-        dir.start("holder", &["run", "a", "--ttl", "1s", "--no-renew", "--", "bash", "-c", script]);
+    let mut holder = dir.start(
+        "holder",
+        &[
+            "run",
+            "a",
+            "--ttl",
+            "1s",
+            "--no-renew",
+            "--",
+            "bash",
+            "-c",
+            script,
+        ],
+    );
     assert_eq!(holder.wait().code(), Some(70), "{}", dir.read("holder.err"));
     assert!(is_tree_gone(&dir));
 }
@@ -204,11 +264,26 @@ fn large_tree_that_keeps_forking_is_killed() {
         while ((SECONDS < 15)); do sleep 2 & sleep 0.002; done
         touch survived";
 
-    let mut holder =
-        dir.start("holder", &["run", "a", "--ttl", "4s", "--no-renew", "--", "bash", "-c", script]);
+    let mut holder = dir.start(
+        "holder",
+        &[
+            "run",
+            "a",
+            "--ttl",
+            "4s",
+            "--no-renew",
+            "--",
+            "bash",
+            "-c",
+            script,
+        ],
+    );
 
     assert_eq!(holder.wait().code(), Some(70), "{}", dir.read("holder.err"));
-    assert!(!dir.path("survived").exists(), "the command has outlived its lease");
+    assert!(
+        !dir.path("survived").exists(),
+        "the command has outlived its lease"
+    );
     assert!(is_tree_gone(&dir));
 }
 
@@ -217,7 +292,17 @@ fn stopped_tree_is_killed() {
     let dir = TestDir::new();
     let mut holder = dir.start(
         "holder",
-        &["run", "a", "--ttl", "1s", "--no-renew", "--", "bash", "-c", "kill -STOP $$"],
+        &[
+            "run",
+            "a",
+            "--ttl",
+            "1s",
+            "--no-renew",
+            "--",
+            "bash",
+            "-c",
+            "kill -STOP $$",
+        ],
     );
     assert_eq!(holder.wait().code(), Some(70));
 }
@@ -235,7 +320,10 @@ fn children_from_before_exec_survive_keeper_death() {
     let mut run = dir.start_command("run", shell);
     wait_for_file(&dir.path("up"));
     let old_child: i32 = dir.read("mine").trim().parse().unwrap();
-    let keeper = *children(run.pid()).iter().find(|child| **child != old_child).unwrap();
+    let keeper = *children(run.pid())
+        .iter()
+        .find(|child| **child != old_child)
+        .unwrap();
     crate::support::send_signal(keeper, "KILL");
     assert_eq!(run.wait().code(), Some(70));
     crate::support::send_signal(old_child, "KILL");
@@ -244,11 +332,25 @@ fn children_from_before_exec_survive_keeper_death() {
 #[test]
 fn lock_is_released_promptly_after_keeper_death() {
     let dir = TestDir::new();
-    let mut holder =
-        dir.start("holder", &["run", "a", "--ttl", "1h", "--", "sh", "-c", "touch up; sleep 300"]);
+    let mut holder = dir.start(
+        "holder",
+        &[
+            "run",
+            "a",
+            "--ttl",
+            "1h",
+            "--",
+            "sh",
+            "-c",
+            "touch up; sleep 300",
+        ],
+    );
     wait_for_file(&dir.path("up"));
     crate::support::send_signal(holder.only_child(), "KILL");
     assert_eq!(holder.wait().code(), Some(70));
     // Without a release, the lock would be held for an hour.
-    assert_eq!(code(&dir.output(&["run", "a", "--wait", "30s", "--", "true"])), 0);
+    assert_eq!(
+        code(&dir.output(&["run", "a", "--wait", "30s", "--", "true"])),
+        0
+    );
 }

@@ -12,9 +12,16 @@ use std::process::{Command, Output};
 /// Runs a script with the binary in `$LEASEHOLD`, and the default store under `state`.
 fn run_bash(dir: &TestDir, script: &str) -> Output {
     let mut shell = Command::new("bash");
-    shell.args(["-c", script]).current_dir(dir.path("")).env("HOME", dir.path("state"));
+    shell
+        .args(["-c", script])
+        .current_dir(dir.path(""))
+        .env("HOME", dir.path("state"));
     shell.env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold"));
-    shell.env_remove("LEASEHOLD_URL").env_remove("XDG_STATE_HOME").output().unwrap()
+    shell
+        .env_remove("LEASEHOLD_URL")
+        .env_remove("XDG_STATE_HOME")
+        .output()
+        .unwrap()
 }
 
 /// Waiting could block the very command that would free up space.
@@ -29,10 +36,17 @@ fn full_disk_fails_without_waiting() {
         rm state/fill; $LEASEHOLD run a -- true; dd if=/dev/zero of=state/fill bs=1k 2>/dev/null; \
         $LEASEHOLD run a -- echo ran; echo code $?";
 
-    let output = run_bash(&dir, &format!("unshare --map-root-user --mount bash -c '{script}'"));
+    let output = run_bash(
+        &dir,
+        &format!("unshare --map-root-user --mount bash -c '{script}'"),
+    );
 
     assert_eq!(out(&output), "code 69\ncode 69\n", "{output:?}");
-    assert_eq!(err(&output).matches("no space left").count(), 2, "{output:?}");
+    assert_eq!(
+        err(&output).matches("no space left").count(),
+        2,
+        "{output:?}"
+    );
 }
 
 #[test]
@@ -47,14 +61,18 @@ fn unwritable_home_fails_without_waiting() {
     let read_only = format!("unshare --map-root-user --mount bash -c '{read_only}'");
     let in_proc = format!("export HOME=/proc; {run}");
 
-    for (script, home, expected) in
-        [(in_proc, "/proc", "code 64\n"), (read_only, "state", "code 77\n")]
-    {
+    for (script, home, expected) in [
+        (in_proc, "/proc", "code 64\n"),
+        (read_only, "state", "code 77\n"),
+    ] {
         let output = run_bash(&dir, &script);
         let message =
             "/.local/state/leasehold cannot be created: set HOME, XDG_STATE_HOME or a URL";
         assert_eq!(out(&output), expected, "{output:?}");
-        assert!(err(&output).contains(&format!("{home}{message}")), "{output:?}");
+        assert!(
+            err(&output).contains(&format!("{home}{message}")),
+            "{output:?}"
+        );
     }
 }
 
@@ -79,21 +97,34 @@ fn without_proc_run_works_on_redis_but_not_on_sqlite() {
     let run = |options: &str| {
         let hide_proc = "mount -t tmpfs none /proc; exec $LEASEHOLD run a";
         let run = format!("{hide_proc} {options} -- sh -c \"sleep 300 & echo ran\"");
-        run_bash(&dir, &format!("unshare --map-root-user --mount bash -c '{run}'"))
+        run_bash(
+            &dir,
+            &format!("unshare --map-root-user --mount bash -c '{run}'"),
+        )
     };
 
     let output = run(&format!("--url {}", server.url()));
-    assert_eq!((code(&output), out(&output).as_str()), (0, "ran\n"), "{output:?}");
+    assert_eq!(
+        (code(&output), out(&output).as_str()),
+        (0, "ran\n"),
+        "{output:?}"
+    );
 
     let rejected = run("");
     assert_eq!(code(&rejected), 64, "{rejected:?}");
-    assert!(err(&rejected).contains("on Linux, /proc must be mounted"), "{rejected:?}");
+    assert!(
+        err(&rejected).contains("on Linux, /proc must be mounted"),
+        "{rejected:?}"
+    );
 }
 
 /// Runs `leasehold` in a mount namespace in which `folder` is empty.
 fn run_without(folder: &str, dir: &TestDir, args: &str) -> Output {
     let run = format!("mount -t tmpfs none {folder} && $LEASEHOLD {args}");
-    run_bash(dir, &format!("unshare --map-root-user --mount bash -c '{run}'"))
+    run_bash(
+        dir,
+        &format!("unshare --map-root-user --mount bash -c '{run}'"),
+    )
 }
 
 #[test]
@@ -103,7 +134,10 @@ fn without_proc_doctor_reports_sqlite_as_unusable() {
     let output = run_without("/proc", &TestDir::new(), "doctor 2>&1");
 
     assert_ne!(code(&output), 0, "{output:?}");
-    assert!(out(&output).contains("on Linux, /proc must be mounted"), "{output:?}");
+    assert!(
+        out(&output).contains("on Linux, /proc must be mounted"),
+        "{output:?}"
+    );
 }
 
 #[test]
@@ -114,9 +148,17 @@ fn localhost_resolves_without_etc_hosts() {
     let server = Server::start(&dir, &[]);
     let url = server.url().replace("127.0.0.1", "localhost");
 
-    let output = run_without("/etc", &dir, &format!("run a --wait 20s --url {url} -- echo ran"));
+    let output = run_without(
+        "/etc",
+        &dir,
+        &format!("run a --wait 20s --url {url} -- echo ran"),
+    );
 
-    assert_eq!((code(&output), out(&output).as_str()), (0, "ran\n"), "{output:?}");
+    assert_eq!(
+        (code(&output), out(&output).as_str()),
+        (0, "ran\n"),
+        "{output:?}"
+    );
 }
 
 #[test]
@@ -135,10 +177,16 @@ fn missing_dev_null_is_reported() {
 /// needs to start that user's processes.
 fn leasehold_without_cap_kill(dir: &TestDir, args: &[&str]) -> Option<Command> {
     let as_other_user = ["--reuid=1234", "--clear-groups", "true"];
-    let is_root = Command::new("setpriv").args(as_other_user).status().unwrap().success();
+    let is_root = Command::new("setpriv")
+        .args(as_other_user)
+        .status()
+        .unwrap()
+        .success();
     let mut run = Command::new("setpriv");
-    run.args(["--bounding-set=-kill", env!("CARGO_BIN_EXE_leasehold")]).args(args);
-    run.env("LEASEHOLD_URL", dir.url()).env_remove("LEASEHOLD_HELD");
+    run.args(["--bounding-set=-kill", env!("CARGO_BIN_EXE_leasehold")])
+        .args(args);
+    run.env("LEASEHOLD_URL", dir.url())
+        .env_remove("LEASEHOLD_HELD");
     is_root.then_some(run)
 }
 
@@ -156,7 +204,9 @@ fn unkillable_process_is_reported_and_keeps_lock_held() {
     let mut run = dir.start_command("run", run);
 
     let message = "cannot be killed by this user; the lock is held while they run";
-    wait_for("the message", || dir.read("run.err").contains(message).then_some(()));
+    wait_for("the message", || {
+        dir.read("run.err").contains(message).then_some(())
+    });
     assert_eq!(dir.inspect("a")["holders"][0]["state"], "live");
     send_signal(dir.read("run.out").trim().parse().unwrap(), "KILL");
     assert_eq!(run.wait().code(), Some(0));
@@ -166,7 +216,14 @@ fn unkillable_process_is_reported_and_keeps_lock_held() {
 #[test]
 fn command_that_cannot_be_signalled_is_reported() {
     let dir = TestDir::new();
-    let job = ["setpriv", "--reuid=1234", "--clear-groups", "sh", "-c", "echo $$; exec sleep 300"];
+    let job = [
+        "setpriv",
+        "--reuid=1234",
+        "--clear-groups",
+        "sh",
+        "-c",
+        "echo $$; exec sleep 300",
+    ];
     let args = [&["run", "a", "--"][..], &job].concat();
     let Some(run) = leasehold_without_cap_kill(&dir, &args) else {
         return skip::because("only root can start a process of another user");
@@ -176,8 +233,11 @@ fn command_that_cannot_be_signalled_is_reported() {
 
     run.signal("TERM");
 
-    let has_message =
-        || dir.read("run.err").contains("cannot be killed by this user").then_some(());
+    let has_message = || {
+        dir.read("run.err")
+            .contains("cannot be killed by this user")
+            .then_some(())
+    };
     wait_for("the message", has_message);
     send_signal(pid, "KILL");
     assert_eq!(run.wait().code(), Some(137));
@@ -197,8 +257,14 @@ fn files_that_root_creates_in_home_belong_to_its_owner() {
 
     assert_eq!(code(&output), 0, "{output:?}");
     let created = owners_under(&home);
-    assert!(created.iter().any(|(path, _)| path.ends_with("locks.db")), "{created:?}");
-    assert!(created.iter().all(|(_, owner)| *owner == 1234), "{created:?}");
+    assert!(
+        created.iter().any(|(path, _)| path.ends_with("locks.db")),
+        "{created:?}"
+    );
+    assert!(
+        created.iter().all(|(_, owner)| *owner == 1234),
+        "{created:?}"
+    );
 }
 
 fn owners_under(directory: &Path) -> Vec<(String, u32)> {
@@ -206,8 +272,14 @@ fn owners_under(directory: &Path) -> Vec<(String, u32)> {
     let owners = entries.flat_map(|entry| {
         let path = entry.path();
         let metadata = entry.metadata().unwrap();
-        let nested = if metadata.is_dir() { owners_under(&path) } else { Vec::new() };
-        nested.into_iter().chain([(path.display().to_string(), metadata.uid())])
+        let nested = if metadata.is_dir() {
+            owners_under(&path)
+        } else {
+            Vec::new()
+        };
+        nested
+            .into_iter()
+            .chain([(path.display().to_string(), metadata.uid())])
     });
     owners.collect()
 }

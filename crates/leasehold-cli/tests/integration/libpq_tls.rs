@@ -61,22 +61,42 @@ fn modes_and_root_certificates_work_as_in_psql() {
         (BY_NAME, "PGSSLMODE=require", Unverified),
         (KEYWORDS, "PGSSLMODE=require", Unverified),
         (BY_NAME, "PGREQUIRESSL=1", Unverified),
-        (BY_NAME, "PGSSLMODE=require PGSSLROOTCERT=missing.crt", Unverified),
-        (BY_ADDRESS, "PGSSLMODE=require PGSSLROOTCERT=ca.crt", Encrypted),
+        (
+            BY_NAME,
+            "PGSSLMODE=require PGSSLROOTCERT=missing.crt",
+            Unverified,
+        ),
+        (
+            BY_ADDRESS,
+            "PGSSLMODE=require PGSSLROOTCERT=ca.crt",
+            Encrypted,
+        ),
         (BY_NAME, "PGSSLMODE=require PGSSLROOTCERT=other.crt", Failed),
         (BY_NAME, "PGSSLMODE=require root.crt<other.crt", Failed),
         (BY_ADDRESS, "PGSSLMODE=verify-ca root.crt<ca.crt", Encrypted),
-        (BY_NAME, "PGSSLMODE=verify-ca PGSSLROOTCERT=missing.crt", Failed),
+        (
+            BY_NAME,
+            "PGSSLMODE=verify-ca PGSSLROOTCERT=missing.crt",
+            Failed,
+        ),
         (BY_NAME, "PGSSLMODE=verify-full", Failed),
         (BY_NAME, "PGSSLMODE=verify-full root.crt<ca.crt", Encrypted),
         (BY_ADDRESS, "PGSSLMODE=verify-full root.crt<ca.crt", Failed),
-        (BY_NAME, "PGSSLMODE=verify-full PGSSLROOTCERT=other.crt root.crt<ca.crt", Failed),
+        (
+            BY_NAME,
+            "PGSSLMODE=verify-full PGSSLROOTCERT=other.crt root.crt<ca.crt",
+            Failed,
+        ),
         (VERIFY_FULL, "PGSSLMODE=require", Failed),
         (VERIFY_FULL, "PGSSLROOTCERT=ca.crt", Encrypted),
         (VERIFY_FULL, "root.crt<ca.crt", Encrypted),
         (VERIFY_FULL, "root.crt<other.crt", Failed),
         (REQUIRE, "PGSSLMODE=disable PGSSLROOTCERT=ca.crt", Encrypted),
-        ("postgres://app@localhost:PORT/postgres?sslmode=disable", "PGSSLMODE=require", Plain),
+        (
+            "postgres://app@localhost:PORT/postgres?sslmode=disable",
+            "PGSSLMODE=require",
+            Plain,
+        ),
     ]);
 }
 
@@ -84,13 +104,21 @@ fn modes_and_root_certificates_work_as_in_psql() {
 fn logins_over_tls_work_as_in_psql() {
     TestEnv::with_tls(&[]).assert_same_as_psql(&[
         (BY_CERT, "PGSSLMODE=require", Failed),
-        (BY_CERT, "PGSSLMODE=require PGSSLCERT=by_cert.crt PGSSLKEY=by_cert.key", Unverified),
+        (
+            BY_CERT,
+            "PGSSLMODE=require PGSSLCERT=by_cert.crt PGSSLKEY=by_cert.key",
+            Unverified,
+        ),
         (
             BY_CERT,
             "PGSSLMODE=prefer postgresql.crt<by_cert.crt postgresql.key<by_cert.key",
             Encrypted,
         ),
-        (BY_CERT, "PGSSLCERT=by_cert.crt PGSSLKEY=by_cert.key", Encrypted),
+        (
+            BY_CERT,
+            "PGSSLCERT=by_cert.crt PGSSLKEY=by_cert.key",
+            Encrypted,
+        ),
         (
             "postgres://by_cert@localhost:PORT/postgres?sslcert=by_cert.crt",
             "PGSSLMODE=require PGSSLKEY=by_cert.key",
@@ -101,13 +129,33 @@ fn logins_over_tls_work_as_in_psql() {
             "PGSSLMODE=require PGSSLCERT=by_cert.crt",
             Unverified,
         ),
-        (BY_NAME, "PGSSLMODE=require PGSSLCERT=missing.crt PGSSLKEY=missing.key", Unverified),
-        (BY_NAME, "PGSSLMODE=require PGSSLCERT=missing.crt", Unverified),
+        (
+            BY_NAME,
+            "PGSSLMODE=require PGSSLCERT=missing.crt PGSSLKEY=missing.key",
+            Unverified,
+        ),
+        (
+            BY_NAME,
+            "PGSSLMODE=require PGSSLCERT=missing.crt",
+            Unverified,
+        ),
         (BY_PASSWORD, "PGCHANNELBINDING=require", Unverified),
-        (BY_PASSWORD, "PGCHANNELBINDING=require PGSSLMODE=disable", Failed),
+        (
+            BY_PASSWORD,
+            "PGCHANNELBINDING=require PGSSLMODE=disable",
+            Failed,
+        ),
         (BY_NAME, "PGCHANNELBINDING=require", Failed),
-        ("host=localhost port=PORT dbname=postgres user=cert_or_plain", "", Plain),
-        ("postgres://cert_or_plain@localhost:PORT/postgres", "PGSSLMODE=require", Failed),
+        (
+            "host=localhost port=PORT dbname=postgres user=cert_or_plain",
+            "",
+            Plain,
+        ),
+        (
+            "postgres://cert_or_plain@localhost:PORT/postgres",
+            "PGSSLMODE=require",
+            Failed,
+        ),
     ]);
 }
 
@@ -128,8 +176,16 @@ fn demand_for_encryption_never_ends_in_plain_text() {
 #[test]
 fn minimum_protocol_version_works_as_in_psql() {
     TestEnv::with_tls(&["ssl_max_protocol_version=TLSv1.2"]).assert_same_as_psql(&[
-        (BY_NAME, "PGSSLMODE=require PGSSLMINPROTOCOLVERSION=TLSv1.2", Unverified),
-        (BY_NAME, "PGSSLMODE=require PGSSLMINPROTOCOLVERSION=TLSv1.3", Failed),
+        (
+            BY_NAME,
+            "PGSSLMODE=require PGSSLMINPROTOCOLVERSION=TLSv1.2",
+            Unverified,
+        ),
+        (
+            BY_NAME,
+            "PGSSLMODE=require PGSSLMINPROTOCOLVERSION=TLSv1.3",
+            Failed,
+        ),
     ]);
 }
 
@@ -142,8 +198,22 @@ fn url_keeps_its_meaning_where_psql_differs() {
         ((BY_NAME, "", Plain), Encrypted),
         ((REQUIRE, "", Failed), Encrypted),
         ((REQUIRE, "PGSSLMODE=require", Failed), Encrypted),
-        ((VERIFY_FULL, "SSL_CERT_FILE=ca.crt root.crt<other.crt", Encrypted), Failed),
-        ((VERIFY_FULL, "SSL_CERT_FILE=ca.crt postgresql.crt<other.crt", Encrypted), Failed),
+        (
+            (
+                VERIFY_FULL,
+                "SSL_CERT_FILE=ca.crt root.crt<other.crt",
+                Encrypted,
+            ),
+            Failed,
+        ),
+        (
+            (
+                VERIFY_FULL,
+                "SSL_CERT_FILE=ca.crt postgresql.crt<other.crt",
+                Encrypted,
+            ),
+            Failed,
+        ),
     ] {
         env.assert_outcomes(setup, with_psql);
     }
@@ -154,8 +224,11 @@ fn url_keeps_its_meaning_where_psql_differs() {
 fn certificate_for_another_server_does_not_break_prefer() {
     let env = TestEnv::with_tls(&[]);
 
-    let output =
-        env.leasehold(KEYWORDS, "postgresql.crt<other.crt postgresql.key<other.key", &["list"]);
+    let output = env.leasehold(
+        KEYWORDS,
+        "postgresql.crt<other.crt postgresql.key<other.key",
+        &["list"],
+    );
 
     assert!(output.status.success(), "{output:?}");
 }
@@ -167,13 +240,29 @@ fn messages_name_the_cause() {
 
     for (text, environment, expected) in [
         (wrong_password, "", "refuses this user or password"),
-        (BY_NAME, "PGSSLMODE=require", "is not verified (PGSSLMODE=require)"),
-        (BY_NAME, "PGSSLMODE=require PGSSLCERT=by_cert.crt", "by_cert.crt is not used"),
-        (BY_NAME, "PGSSLMODE=require PGSSLCRL=ca.crt", "revocation list ca.crt is not checked"),
+        (
+            BY_NAME,
+            "PGSSLMODE=require",
+            "is not verified (PGSSLMODE=require)",
+        ),
+        (
+            BY_NAME,
+            "PGSSLMODE=require PGSSLCERT=by_cert.crt",
+            "by_cert.crt is not used",
+        ),
+        (
+            BY_NAME,
+            "PGSSLMODE=require PGSSLCRL=ca.crt",
+            "revocation list ca.crt is not checked",
+        ),
     ] {
         let stderr = err(&env.leasehold(text, environment, &["list"]));
 
-        assert_eq!(stderr.matches(expected).count(), 1, "{environment}: {stderr}");
+        assert_eq!(
+            stderr.matches(expected).count(),
+            1,
+            "{environment}: {stderr}"
+        );
     }
 
     let report = out(&env.leasehold(BY_NAME, "PGSSLMODE=require", &["doctor"]));
@@ -198,25 +287,41 @@ impl TestEnv {
         Tool::Openssl.require();
         let certificates = TempFolder::new();
         let mut script = Command::new("sh");
-        let output = script.args(["-c", CERTIFICATES_SCRIPT]).current_dir(&*certificates).output();
+        let output = script
+            .args(["-c", CERTIFICATES_SCRIPT])
+            .current_dir(&*certificates)
+            .output();
         let output = output.unwrap();
         assert!(output.status.success(), "{output:?}");
 
-        let files = [("key", "localhost.key"), ("cert", "localhost.crt"), ("ca", "ca.crt")]
-            .map(|(kind, file)| format!("ssl_{kind}_file={}", certificates.join(file).display()));
+        let files = [
+            ("key", "localhost.key"),
+            ("cert", "localhost.crt"),
+            ("ca", "ca.crt"),
+        ]
+        .map(|(kind, file)| format!("ssl_{kind}_file={}", certificates.join(file).display()));
         let files = files.each_ref().map(String::as_str);
         let server = PostgresServer::start_with(&[settings, &files].concat());
 
         for user in ["app", "by_cert", "by_password", "cert_or_plain"] {
-            server.query(&format!("CREATE ROLE {user} LOGIN SUPERUSER PASSWORD 'secret'"));
+            server.query(&format!(
+                "CREATE ROLE {user} LOGIN SUPERUSER PASSWORD 'secret'"
+            ));
         }
         server.prepend_hba_rule(HBA_RULES);
-        TestEnv { server, certificates }
+        TestEnv {
+            server,
+            certificates,
+        }
     }
 
     fn assert_same_as_psql(&self, setups: &[Setup]) {
         for &(text, environment, outcome) in setups {
-            let with_psql = if outcome == Unverified { Encrypted } else { outcome };
+            let with_psql = if outcome == Unverified {
+                Encrypted
+            } else {
+                outcome
+            };
             self.assert_outcomes((text, environment, outcome), with_psql);
         }
     }
@@ -224,9 +329,14 @@ impl TestEnv {
     fn assert_outcomes(&self, (text, environment, outcome): Setup, with_psql: Outcome) {
         let mut psql = Command::new(find_program("psql"));
         let own_session = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
-        psql.args(["-XAtw", "-c", own_session]).arg(self.with_port(text));
+        psql.args(["-XAtw", "-c", own_session])
+            .arg(self.with_port(text));
         let output = self.run(psql, environment);
-        assert_eq!(outcome_of(&output), with_psql, "psql {text} with {environment}: {output:?}");
+        assert_eq!(
+            outcome_of(&output),
+            with_psql,
+            "psql {text} with {environment}: {output:?}"
+        );
 
         // While the lock is held, another session sees whether its connections are encrypted.
         let sessions = "SELECT DISTINCT ssl FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) \
@@ -237,12 +347,18 @@ impl TestEnv {
         // A rejected connection fails at once, so the wait only limits a wrong outcome.
         let args = [&["run", "a", "--wait", "20s", "--"][..], &observer].concat();
         let output = self.leasehold(text, environment, &args);
-        assert_eq!(outcome_of(&output), outcome, "{text} with {environment}: {output:?}");
+        assert_eq!(
+            outcome_of(&output),
+            outcome,
+            "{text} with {environment}: {output:?}"
+        );
     }
 
     fn leasehold(&self, text: &str, environment: &str, args: &[&str]) -> Output {
         let mut command = Command::new(env!("CARGO_BIN_EXE_leasehold"));
-        command.args([args[0], "--url", &self.with_port(text)]).args(&args[1..]);
+        command
+            .args([args[0], "--url", &self.with_port(text)])
+            .args(&args[1..]);
         self.run(command, environment)
     }
 
@@ -257,8 +373,11 @@ impl TestEnv {
 
         for word in environment.split_whitespace() {
             if let Some((name, file)) = word.split_once('<') {
-                fs::copy(self.certificates.join(file), home.path(".postgresql").join(name))
-                    .unwrap();
+                fs::copy(
+                    self.certificates.join(file),
+                    home.path(".postgresql").join(name),
+                )
+                .unwrap();
             }
             command.envs(word.split_once('='));
         }

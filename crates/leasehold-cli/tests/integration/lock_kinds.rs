@@ -15,7 +15,11 @@ struct TestEnv {
 
 impl TestEnv {
     fn output(&self, args: &[&str]) -> Output {
-        self.dir.leasehold(args).env("LEASEHOLD_URL", &self.url).output().unwrap()
+        self.dir
+            .leasehold(args)
+            .env("LEASEHOLD_URL", &self.url)
+            .output()
+            .unwrap()
     }
 
     fn code(&self, args: &[&str]) -> i32 {
@@ -30,8 +34,10 @@ impl TestEnv {
 
     /// Starts a run that holds its locks until [`TestEnv::finish`].
     fn hold(&self, name: &str, options: &[&str]) -> Process {
-        let run =
-            self.start(name, &[&["run"], options, &["--", "sh", "-c", HOLD_SCRIPT, name]].concat());
+        let run = self.start(
+            name,
+            &[&["run"], options, &["--", "sh", "-c", HOLD_SCRIPT, name]].concat(),
+        );
         wait_for_file(&self.dir.path(name));
         run
     }
@@ -60,7 +66,10 @@ fn on_each_store(test: impl Fn(&TestEnv)) {
     test(&TestEnv { dir, url });
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
-    test(&TestEnv { dir, url: server.url() });
+    test(&TestEnv {
+        dir,
+        url: server.url(),
+    });
 }
 
 fn json(output: &Output) -> Value {
@@ -71,14 +80,22 @@ fn json(output: &Output) -> Value {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn readers_share_lock_and_writer_is_exclusive() {
     on_each_store(|env| {
-        let readers =
-            vec![env.hold("one", &["a", "--shared"]), env.hold("two", &["--shared", "a"])];
+        let readers = vec![
+            env.hold("one", &["a", "--shared"]),
+            env.hold("two", &["--shared", "a"]),
+        ];
         assert_eq!(env.code(&["run", "a", "--wait", "0s", "--", "true"]), 75);
-        assert_eq!(env.code(&["run", "a", "--shared", "--wait", "0s", "--", "true"]), 0);
+        assert_eq!(
+            env.code(&["run", "a", "--shared", "--wait", "0s", "--", "true"]),
+            0
+        );
         env.finish(readers);
 
         let writer = vec![env.hold("writer", &["a"])];
-        assert_eq!(env.code(&["run", "a", "--shared", "--wait", "0s", "--", "true"]), 75);
+        assert_eq!(
+            env.code(&["run", "a", "--shared", "--wait", "0s", "--", "true"]),
+            75
+        );
         env.finish(writer);
     });
 }
@@ -91,14 +108,29 @@ fn permits_limit_holders_and_resize_changes_limit() {
             env.hold("one", &["a", "--permits", "1/2"]),
             env.hold("two", &["a", "--permits", "2"]),
         ];
-        let third = ["run", "a", "--permits", "1 / 2", "--wait", "0s", "--", "true"];
+        let third = [
+            "run",
+            "a",
+            "--permits",
+            "1 / 2",
+            "--wait",
+            "0s",
+            "--",
+            "true",
+        ];
         assert_eq!(env.code(&third), 75);
         let listed = out(&env.output(&["list"]));
-        assert!(listed.lines().next().unwrap().ends_with("PERMITS"), "{listed}");
+        assert!(
+            listed.lines().next().unwrap().ends_with("PERMITS"),
+            "{listed}"
+        );
         assert!(listed.lines().nth(1).unwrap().ends_with(" 2/2"), "{listed}");
         let lock = json(&env.output(&["inspect", "a", "--json"]));
         assert_eq!(
-            (&lock["holders"][0]["permits"], &lock["holders"][1]["permits"]),
+            (
+                &lock["holders"][0]["permits"],
+                &lock["holders"][1]["permits"]
+            ),
             (&1.into(), &1.into())
         );
 
@@ -113,12 +145,16 @@ fn permits_limit_holders_and_resize_changes_limit() {
         holders.push(env.hold("reader", &["a", "--shared"]));
         wait_for("the other warning", || {
             let text = env.dir.read("reader.err");
-            text.contains("in use as another kind of lock").then_some(())
+            text.contains("in use as another kind of lock")
+                .then_some(())
         });
         env.finish(holders);
 
         let free = json(&env.output(&["resize", "a", "4", "--json"]));
-        assert_eq!(free, serde_json::json!({"name": "a", "permits": 4, "before": null}));
+        assert_eq!(
+            free,
+            serde_json::json!({"name": "a", "permits": 4, "before": null})
+        );
         assert_eq!(env.code(&["resize", "a", "1"]), 64);
         assert_eq!(env.code(&["resize", "a", "65536"]), 64);
     });
@@ -129,14 +165,24 @@ fn permits_limit_holders_and_resize_changes_limit() {
 fn resize_fails_while_permits_wait_behind_mutex() {
     on_each_store(|env| {
         let mut runs = vec![env.hold("mutex", &["a"])];
-        assert_eq!(env.code(&["resize", "a", "3"]), 0, "no command uses permits");
+        assert_eq!(
+            env.code(&["resize", "a", "3"]),
+            0,
+            "no command uses permits"
+        );
         runs.push(env.start("waiter", &["run", "a", "--permits", "1/2", "--", "true"]));
         env.wait_for_waiters("a", 1);
 
         let rejected = env.output(&["resize", "a", "3"]);
 
-        assert!(code(&rejected) == 75 && err(&rejected).contains("1 waiting"), "{rejected:?}");
-        assert_eq!(json(&env.output(&["resize", "a", "3", "--json"]))["before"], Value::Null);
+        assert!(
+            code(&rejected) == 75 && err(&rejected).contains("1 waiting"),
+            "{rejected:?}"
+        );
+        assert_eq!(
+            json(&env.output(&["resize", "a", "3", "--json"]))["before"],
+            Value::Null
+        );
         env.finish(runs);
     });
 }
@@ -147,14 +193,19 @@ fn run_killed_while_waiting_releases_its_other_locks() {
     on_each_store(|env| {
         let holder = vec![env.hold("holder", &["c"])];
         let options = ["--ttl", "1h", "--min-hold", "1h", "--lock-delay", "1h"];
-        let mut run =
-            env.start("run", &[&["run", "a", "b", "c"][..], &options, &["--", "true"]].concat());
+        let mut run = env.start(
+            "run",
+            &[&["run", "a", "b", "c"][..], &options, &["--", "true"]].concat(),
+        );
         env.wait_for_waiters("c", 1);
 
         run.signal("KILL");
         run.wait();
 
-        assert_eq!(env.code(&["run", "a", "b", "--wait", "60s", "--", "true"]), 0);
+        assert_eq!(
+            env.code(&["run", "a", "b", "--wait", "60s", "--", "true"]),
+            0
+        );
         env.finish(holder);
     });
 }
@@ -185,29 +236,44 @@ fn run_holds_several_locks_and_inner_runs_join_each() {
     on_each_store(|env| {
         let script = "echo $LEASEHOLD_NAME $LEASEHOLD_TOKEN; echo \"$LEASEHOLD_HELD\"; \
             $LEASEHOLD run a --wait 0s -- true && $LEASEHOLD run b --wait 0s -- echo joined";
-        let args = ["run", "b", "a", "b", "--report", "report", "--", "sh", "-c", script];
+        let args = [
+            "run", "b", "a", "b", "--report", "report", "--", "sh", "-c", script,
+        ];
         let output = env.output(&args);
         assert_eq!(code(&output), 0, "{output:?}");
         let text = out(&output);
         let lines: Vec<&str> = text.lines().collect();
         let held: Value = serde_json::from_str(lines[1]).unwrap();
         assert_eq!(lines[0], format!("b {}", held[0]["token"]));
-        assert_eq!((&held[0]["name"], &held[1]["name"]), (&"b".into(), &"a".into()));
+        assert_eq!(
+            (&held[0]["name"], &held[1]["name"]),
+            (&"b".into(), &"a".into())
+        );
         assert_eq!((held.as_array().unwrap().len(), lines[2]), (2, "joined"));
         let report: Value = serde_json::from_str(&env.dir.read("report")).unwrap();
-        assert_eq!((&report["claim"], &report["release"]), (&held[0]["claim"], &"released".into()));
-        assert_eq!(env.code(&["run", "a", "b", "--wait", "0s", "--", "true"]), 0);
+        assert_eq!(
+            (&report["claim"], &report["release"]),
+            (&held[0]["claim"], &"released".into())
+        );
+        assert_eq!(
+            env.code(&["run", "a", "b", "--wait", "0s", "--", "true"]),
+            0
+        );
     });
 }
 
 fn lock_names(count: usize) -> Vec<String> {
-    (0..count).map(|number| format!("account:{number:04}")).collect()
+    (0..count)
+        .map(|number| format!("account:{number:04}"))
+        .collect()
 }
 
 /// Returns how many connections the server has accepted, including the one for this query.
 fn connection_count(server: &Server) -> u64 {
     let stats = server.query("INFO stats");
-    let count = stats.lines().find_map(|line| line.strip_prefix("total_connections_received:"));
+    let count = stats
+        .lines()
+        .find_map(|line| line.strip_prefix("total_connections_received:"));
     count.unwrap().trim().parse().unwrap()
 }
 
@@ -227,8 +293,16 @@ fn thousand_locks_need_no_more_connections_and_under_2_gb() {
         ]);
         run.args(["run", "--ttl", "10m"]).args(&names).arg("--");
         // The inner run joins the last lock of the list. It would not be granted otherwise.
-        run.args([env!("CARGO_BIN_EXE_leasehold"), "run", &names[count - 1], "--wait", "0s"]);
-        run.args(["--", "true"]).env("LEASEHOLD_URL", server.url()).env_remove("LEASEHOLD_HELD");
+        run.args([
+            env!("CARGO_BIN_EXE_leasehold"),
+            "run",
+            &names[count - 1],
+            "--wait",
+            "0s",
+        ]);
+        run.args(["--", "true"])
+            .env("LEASEHOLD_URL", server.url())
+            .env_remove("LEASEHOLD_HELD");
         let output = run.output().unwrap();
         assert_eq!(code(&output), 0, "{}", err(&output));
         connection_count(&server) - before
@@ -238,8 +312,14 @@ fn thousand_locks_need_no_more_connections_and_under_2_gb() {
     let thousand = connections_for(1000);
 
     // On a stalled machine, a client may replace a connection that seems dead.
-    assert!(thousand <= two + 2, "{thousand} connections instead of {two}");
-    assert_eq!(out(&dir.output(&["list", "--json", "--url", &server.url()])).trim(), "[]");
+    assert!(
+        thousand <= two + 2,
+        "{thousand} connections instead of {two}"
+    );
+    assert_eq!(
+        out(&dir.output(&["list", "--json", "--url", &server.url()])).trim(),
+        "[]"
+    );
 }
 
 #[test]
@@ -247,9 +327,16 @@ fn thousand_locks_need_no_more_connections_and_under_2_gb() {
 fn keeper_of_killed_run_releases_all_locks_with_one_client() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
-    let env = TestEnv { url: server.url(), dir };
+    let env = TestEnv {
+        url: server.url(),
+        dir,
+    };
     let names = lock_names(50);
-    let args: Vec<&str> = names.iter().map(String::as_str).chain(["--ttl", "10m"]).collect();
+    let args: Vec<&str> = names
+        .iter()
+        .map(String::as_str)
+        .chain(["--ttl", "10m"])
+        .collect();
     let mut run = env.hold("many", &args);
     let before = connection_count(&server);
     let mut polling = 0;
@@ -272,7 +359,18 @@ fn keeper_of_killed_run_releases_all_locks_with_one_client() {
 fn run_releases_other_locks_if_one_is_not_granted() {
     on_each_store(|env| {
         let holder = vec![env.hold("holder", &["b"])];
-        let both = ["run", "b", "a", "--wait", "3s", "--min-hold", "10m", "--", "touch", "ran"];
+        let both = [
+            "run",
+            "b",
+            "a",
+            "--wait",
+            "3s",
+            "--min-hold",
+            "10m",
+            "--",
+            "touch",
+            "ran",
+        ];
         let output = env.output(&both);
         assert_eq!(code(&output), 75, "{output:?}");
         assert!(err(&output).contains("b was not granted") && !env.dir.path("ran").exists());
@@ -285,7 +383,17 @@ fn run_releases_other_locks_if_one_is_not_granted() {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn command_is_terminated_when_any_lock_is_lost() {
     on_each_store(|env| {
-        let args = ["run", "a", "b", "--ttl", "10s", "--", "sh", "-c", "touch up; sleep 300"];
+        let args = [
+            "run",
+            "a",
+            "b",
+            "--ttl",
+            "10s",
+            "--",
+            "sh",
+            "-c",
+            "touch up; sleep 300",
+        ];
         let mut run = env.start("run", &args);
         wait_for_file(&env.dir.path("up"));
         assert_eq!(env.code(&["release", "b", "--force"]), 0);
@@ -295,8 +403,10 @@ fn command_is_terminated_when_any_lock_is_lost() {
         assert_eq!(env.code(&both), 0);
 
         std::fs::remove_file(env.dir.path("up")).unwrap();
-        let mut killed =
-            env.start("killed", &["run", "a", "b", "--", "sh", "-c", "touch up; sleep 300"]);
+        let mut killed = env.start(
+            "killed",
+            &["run", "a", "b", "--", "sh", "-c", "touch up; sleep 300"],
+        );
         wait_for_file(&env.dir.path("up"));
         killed.signal("KILL");
         killed.wait();
@@ -309,7 +419,9 @@ fn command_is_terminated_when_any_lock_is_lost() {
 fn lock_lost_while_waiting_for_next_is_in_report() {
     on_each_store(|env| {
         let holder = vec![env.hold("holder", &["b"])];
-        let both = ["run", "a", "b", "--ttl", "10s", "--report", "report", "--", "touch", "ran"];
+        let both = [
+            "run", "a", "b", "--ttl", "10s", "--report", "report", "--", "touch", "ran",
+        ];
         let mut run = env.start("run", &both);
         wait_for("the first lock", || {
             let lock = json(&env.output(&["inspect", "a", "--json"]));
@@ -320,7 +432,10 @@ fn lock_lost_while_waiting_for_next_is_in_report() {
 
         assert_eq!(run.wait().code(), Some(70), "{}", env.dir.read("run.err"));
         let report: Value = serde_json::from_str(&env.dir.read("report")).unwrap();
-        assert!(report["lost"].is_string() && !env.dir.path("ran").exists(), "{report}");
+        assert!(
+            report["lost"].is_string() && !env.dir.path("ran").exists(),
+            "{report}"
+        );
         env.finish(holder);
     });
 }
@@ -335,13 +450,23 @@ fn run_inside_reader_can_read_but_not_write() {
     assert_eq!(code(&run_nested(&["run", "a"], "--shared")), 0);
     assert_eq!(code(&run_nested(&["run", "a", "--shared"], "--shared")), 0);
     let rejected = run_nested(&["run", "a", "--shared"], "");
-    assert!(code(&rejected) == 64 && err(&rejected).contains("only part of a"), "{rejected:?}");
+    assert!(
+        code(&rejected) == 64 && err(&rejected).contains("only part of a"),
+        "{rejected:?}"
+    );
 
     let acquired = json(&dir.output(&["acquire", "a", "--shared", "--ttl", "10m", "--json"]));
     let claim = acquired["claim"].as_str().unwrap();
     let renewed = out(&dir.output(&["renew", "a", "--claim", claim]));
-    assert!(["renewed for 10m", "renewed for 9m"].iter().any(|prefix| renewed.starts_with(prefix)));
-    assert_eq!(code(&run_nested(&["run", "a", "--claim", claim], "--shared")), 0);
+    assert!(
+        ["renewed for 10m", "renewed for 9m"]
+            .iter()
+            .any(|prefix| renewed.starts_with(prefix))
+    );
+    assert_eq!(
+        code(&run_nested(&["run", "a", "--claim", claim], "--shared")),
+        0
+    );
     assert_eq!(code(&run_nested(&["run", "a", "--claim", claim], "")), 64);
 }
 
@@ -351,9 +476,18 @@ fn usage_errors_show_correct_syntax() {
     let claim = "0".repeat(32);
     let cases: [(&[&str], &str); 5] = [
         (&["run", "a", "--permits", "5/1", "--", "true"], "write 1/5"),
-        (&["run", "--permits", "1", "/", "5", "a", "--", "true"], "--permits 1/5"),
-        (&["run", "a", "--permits", "2", "--shared", "--", "true"], "cannot be used with"),
-        (&["run", "a", "b", "--claim", &claim, "--", "true"], "--claim is for one lock"),
+        (
+            &["run", "--permits", "1", "/", "5", "a", "--", "true"],
+            "--permits 1/5",
+        ),
+        (
+            &["run", "a", "--permits", "2", "--shared", "--", "true"],
+            "cannot be used with",
+        ),
+        (
+            &["run", "a", "b", "--claim", &claim, "--", "true"],
+            "--claim is for one lock",
+        ),
         (
             &["run", "a", "./job", "--verbose"],
             "put `--` before the command: leasehold run NAME -- ./job …",
@@ -361,7 +495,10 @@ fn usage_errors_show_correct_syntax() {
     ];
     for (args, hint) in cases {
         let output = dir.output(args);
-        assert!(code(&output) == 64 && err(&output).contains(hint), "{args:?}: {output:?}");
+        assert!(
+            code(&output) == 64 && err(&output).contains(hint),
+            "{args:?}: {output:?}"
+        );
     }
 }
 
@@ -379,8 +516,22 @@ fn candidates_lead_in_turn_and_campaign_again_after_loss() {
         };
         let candidate = |address: &str| {
             let job = "echo $LEASEHOLD_TOKEN >> $0; sleep 300";
-            let args = ["elect", "e", "--ttl", "10s", "--address", address, "--", "sh", "-c", job];
-            env.start(&format!("elect-{address}"), &[&args[..], &[address]].concat())
+            let args = [
+                "elect",
+                "e",
+                "--ttl",
+                "10s",
+                "--address",
+                address,
+                "--",
+                "sh",
+                "-c",
+                job,
+            ];
+            env.start(
+                &format!("elect-{address}"),
+                &[&args[..], &[address]].concat(),
+            )
         };
         let mut one = candidate("one");
         wait_for_leader("one");
@@ -391,10 +542,17 @@ fn candidates_lead_in_turn_and_campaign_again_after_loss() {
         });
 
         one.signal("TERM");
-        assert_eq!(one.wait().code(), Some(143), "{}", env.dir.read("elect-one.err"));
+        assert_eq!(
+            one.wait().code(),
+            Some(143),
+            "{}",
+            env.dir.read("elect-one.err")
+        );
         wait_for_leader("two");
         let wait_for_terms = |count| {
-            wait_for("a term", || (env.dir.read("two").lines().count() == count).then_some(()))
+            wait_for("a term", || {
+                (env.dir.read("two").lines().count() == count).then_some(())
+            })
         };
         wait_for_terms(1);
         assert_eq!(env.code(&["release", "e", "--force"]), 0);
@@ -402,7 +560,12 @@ fn candidates_lead_in_turn_and_campaign_again_after_loss() {
         wait_for_leader("two");
 
         two.signal("TERM");
-        assert_eq!(two.wait().code(), Some(143), "{}", env.dir.read("elect-two.err"));
+        assert_eq!(
+            two.wait().code(),
+            Some(143),
+            "{}",
+            env.dir.read("elect-two.err")
+        );
         drop(watch);
     });
 }
@@ -417,7 +580,8 @@ fn run_with_many_locks_exits_despite_frozen_store() {
         let url = server.url();
         let job = "touch up; until test -e end; do sleep 0.05; done";
         let mut run = dir.leasehold(&["run", "--url", &url]);
-        run.args((0..200).map(|number| format!("lock{number}"))).args(["--", "sh", "-c", job]);
+        run.args((0..200).map(|number| format!("lock{number}")))
+            .args(["--", "sh", "-c", job]);
         let mut run = Process(run.stderr(Stdio::piped()).spawn().unwrap());
         // The keeper shares this pipe, so it closes when the run's last process exits.
         let mut stderr = run.0.stderr.take().unwrap();
@@ -431,6 +595,8 @@ fn run_with_many_locks_exits_despite_frozen_store() {
             std::fs::write(dir.path("end"), "").unwrap();
         }
 
-        wait_for("the run and its keeper to exit", || reader.is_finished().then_some(()));
+        wait_for("the run and its keeper to exit", || {
+            reader.is_finished().then_some(())
+        });
     }
 }

@@ -1,6 +1,9 @@
 //! The integration tests of `leasehold-cli`, as one binary. Each module is a group of `cargo xtask test`.
 #![cfg(unix)]
-#![cfg_attr(not(feature = "_servers"), allow(unused, reason = "only some tests are built"))]
+#![cfg_attr(
+    not(feature = "_servers"),
+    allow(unused, reason = "only some tests are built")
+)]
 
 mod agent_detach;
 #[cfg(feature = "_servers")]

@@ -27,14 +27,19 @@ fn shell(dir: &TestDir, script: &str) -> Command {
 /// Starts two instances of a service as in the recipe, migrating by `script`. Returns their output.
 fn start_instances(dir: &TestDir, url: &str, script: &str) -> String {
     let recipes = include_str!("../../../../docs/guides/recipes.md");
-    let line = recipes.lines().find(|line| line.starts_with("leasehold run migrate")).unwrap();
+    let line = recipes
+        .lines()
+        .find(|line| line.starts_with("leasehold run migrate"))
+        .unwrap();
     let line = line.replacen("leasehold", env!("CARGO_BIN_EXE_leasehold"), 1);
     for (name, text) in [("migrate.sh", script), ("server", "echo serving")] {
         fs::write(dir.path(name), format!("#!/bin/sh\n{text}\n")).unwrap();
         fs::set_permissions(dir.path(name), fs::Permissions::from_mode(0o755)).unwrap();
     }
     let line = line.replace("redis://locks.internal", url);
-    let output = shell(dir, &format!("exec 2>&1; ({line}) & ({line}) & wait")).output().unwrap();
+    let output = shell(dir, &format!("exec 2>&1; ({line}) & ({line}) & wait"))
+        .output()
+        .unwrap();
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
@@ -45,7 +50,11 @@ fn flyway_on_mysql_needs_separate_lock_database() {
     let server = MysqlServer::start();
     server.query("CREATE DATABASE leasehold; CREATE DATABASE app; CREATE DATABASE shared");
     fs::create_dir(dir.path("sql")).unwrap();
-    fs::write(dir.path("sql/V1__orders.sql"), "CREATE TABLE orders (id int);").unwrap();
+    fs::write(
+        dir.path("sql/V1__orders.sql"),
+        "CREATE TABLE orders (id int);",
+    )
+    .unwrap();
     fs::write(dir.path("pom.xml"), POM).unwrap();
     let flyway = |database: &str| {
         let url = format!("jdbc:mariadb://127.0.0.1:{}/{database}", server.port());
@@ -54,10 +63,16 @@ fn flyway_on_mysql_needs_separate_lock_database() {
 
     let output = start_instances(&dir, &server.url("leasehold"), &flyway("app"));
     assert_eq!(output.matches("serving").count(), 2, "{output}");
-    assert_eq!(server.query("SHOW TABLES IN app"), ["flyway_schema_history", "orders"]);
+    assert_eq!(
+        server.query("SHOW TABLES IN app"),
+        ["flyway_schema_history", "orders"]
+    );
 
     let output = start_instances(&dir, &server.url("shared"), &flyway("shared"));
-    assert!(output.contains("non-empty schema") && !output.contains("serving"), "{output}");
+    assert!(
+        output.contains("non-empty schema") && !output.contains("serving"),
+        "{output}"
+    );
     assert!(output.contains("in the empty database shared"), "{output}");
 }
 

@@ -10,7 +10,11 @@ fn try_run(dir: &TestDir) -> i32 {
 /// Returns the exit codes of the job's run and of the next host's run.
 fn run_then_retry(options: &[&str], job: &str) -> (i32, i32) {
     let dir = TestDir::new();
-    let args = [&["run", "cron", "--min-hold", "10m"], options, &["--", "sh", "-c", job]];
+    let args = [
+        &["run", "cron", "--min-hold", "10m"],
+        options,
+        &["--", "sh", "-c", job],
+    ];
     (code(&dir.output(&args.concat())), try_run(&dir))
 }
 
@@ -53,7 +57,16 @@ fn terminated_job_starts_cooldown_only_if_it_exits_0() {
 #[test]
 fn killed_leasehold_starts_no_cooldown() {
     let dir = TestDir::new();
-    let args = ["run", "cron", "--min-hold", "10m", "--", "sh", "-c", "touch up; sleep 300"];
+    let args = [
+        "run",
+        "cron",
+        "--min-hold",
+        "10m",
+        "--",
+        "sh",
+        "-c",
+        "touch up; sleep 300",
+    ];
     let mut run = dir.start("run", &args);
     wait_for_file(&dir.path("up"));
     run.signal("KILL");
@@ -65,10 +78,15 @@ fn killed_leasehold_starts_no_cooldown() {
 fn leasehold_killed_after_job_finished_starts_cooldown() {
     let dir = TestDir::new();
     let job = ["--", "sh", "-c", "sleep 300 & exit 0"];
-    let args = [&["run", "cron", "--min-hold", "10m", "--wait-tree"][..], &job];
+    let args = [
+        &["run", "cron", "--min-hold", "10m", "--wait-tree"][..],
+        &job,
+    ];
     let mut run = dir.start("run", &args.concat());
     let keeper = run.only_child();
-    wait_for("the job to exit", || (process_names(&children(keeper)) == ["sleep\n"]).then_some(()));
+    wait_for("the job to exit", || {
+        (process_names(&children(keeper)) == ["sleep\n"]).then_some(())
+    });
     run.signal("KILL");
     run.wait();
     wait_for("the release", || {
@@ -85,14 +103,23 @@ fn process_names(processes: &[i32]) -> Vec<String> {
 fn reopen_cancels_cooldown_but_not_live_hold() {
     let dir = TestDir::new();
     let first = ["run", "cron", "--min-hold", "10m", "--", "true"];
-    let reopen = ["run", "cron", "--reopen", "--wait", "0s", "--", "echo", "again"];
+    let reopen = [
+        "run", "cron", "--reopen", "--wait", "0s", "--", "echo", "again",
+    ];
     assert_eq!(code(&dir.output(&first)), 0);
     assert_eq!(try_run(&dir), 75);
 
     let output = dir.output(&reopen);
-    assert_eq!((code(&output), out(&output).as_str()), (0, "again\n"), "{output:?}");
+    assert_eq!(
+        (code(&output), out(&output).as_str()),
+        (0, "again\n"),
+        "{output:?}"
+    );
 
-    let mut run = dir.start("run", &["run", "cron", "--", "sh", "-c", "touch up; sleep 300"]);
+    let mut run = dir.start(
+        "run",
+        &["run", "cron", "--", "sh", "-c", "touch up; sleep 300"],
+    );
     wait_for_file(&dir.path("up"));
     assert_eq!(code(&dir.output(&reopen)), 75, "another run holds the lock");
     assert!(!run.has_exited());

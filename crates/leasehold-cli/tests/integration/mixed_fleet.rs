@@ -94,17 +94,29 @@ fn versions_take_turns_on_mysql(old: &str) {
 }
 
 fn versions_take_turns_on_etcd(old: &str) {
-    take_turns(old, &TestDir::new(), &leasehold_testkit::etcd::EtcdServer::start().url());
+    take_turns(
+        old,
+        &TestDir::new(),
+        &leasehold_testkit::etcd::EtcdServer::start().url(),
+    );
 }
 
 #[cfg(feature = "objects")]
 fn versions_take_turns_on_objects(old: &str) {
-    take_turns(old, &TestDir::new(), &leasehold_testkit::minio::MinioServer::start().url());
+    take_turns(
+        old,
+        &TestDir::new(),
+        &leasehold_testkit::minio::MinioServer::start().url(),
+    );
 }
 
 #[cfg(feature = "kubernetes")]
 fn versions_take_turns_on_kubernetes(old: &str) {
-    take_turns(old, &TestDir::new(), &leasehold_testkit::kubernetes::KubeServer::start().url());
+    take_turns(
+        old,
+        &TestDir::new(),
+        &leasehold_testkit::kubernetes::KubeServer::start().url(),
+    );
 }
 
 /// When the old version releases the lock, it grants the waiters by its own rules.
@@ -116,12 +128,17 @@ fn semaphore_keeps_limit_after_old_reader_or_mutex(old: &str) {
             let dir = TestDir::new();
             let command = |program: &str, args: &[&str]| {
                 let mut command = Command::new(program);
-                command.args(args).current_dir(dir.path("")).env("LEASEHOLD_URL", &url);
+                command
+                    .args(args)
+                    .current_dir(dir.path(""))
+                    .env("LEASEHOLD_URL", &url);
                 command
             };
             let count = |field: &str| {
-                let stdout =
-                    command(NEW_BINARY, &["inspect", "a", "--json"]).output().unwrap().stdout;
+                let stdout = command(NEW_BINARY, &["inspect", "a", "--json"])
+                    .output()
+                    .unwrap()
+                    .stdout;
                 let lock: serde_json::Value = serde_json::from_slice(&stdout).unwrap();
                 lock[field].as_array().unwrap().len()
             };
@@ -165,7 +182,9 @@ fn nested_run_joins_across_versions(old: &str) {
         (NEW_BINARY, old, server.url()),
     ] {
         let mut run = Command::new(outer);
-        run.args(["run", "a", "--", inner, "run", "a", "--wait", "0s", "--", "echo", "joined"]);
+        run.args([
+            "run", "a", "--", inner, "run", "a", "--wait", "0s", "--", "echo", "joined",
+        ]);
         let output = run.env("LEASEHOLD_URL", url).output().unwrap();
 
         assert_eq!(output.stdout, b"joined\n", "{output:?}");
@@ -182,13 +201,25 @@ fn take_turns(old: &str, dir: &TestDir, url: &str) {
             [(); WORKERS_PER_VERSION]
                 .map(|()| scope.spawn(move || run_worker(program, dir, url, total)))
         });
-        workers.map(|group| group.map(|worker| worker.join().unwrap()).iter().sum::<usize>())
+        workers.map(|group| {
+            group
+                .map(|worker| worker.join().unwrap())
+                .iter()
+                .sum::<usize>()
+        })
     });
 
     let counter: usize = dir.read("count").trim().parse().unwrap();
-    assert_eq!(counter, turns[0] + turns[1], "two processes held the lock at once");
+    assert_eq!(
+        counter,
+        turns[0] + turns[1],
+        "two processes held the lock at once"
+    );
     // The queue is FIFO, so each version gets about half of the turns.
-    assert!(turns.iter().all(|count| count * 5 > counter), "turns of [old, new]: {turns:?}");
+    assert!(
+        turns.iter().all(|count| count * 5 > counter),
+        "turns of [old, new]: {turns:?}"
+    );
 }
 
 /// Increments the counter until all turns are taken. Returns how many turns this worker took.
@@ -196,10 +227,12 @@ fn run_worker(program: &str, dir: &TestDir, url: &str, total: &AtomicUsize) -> u
     let mut own_turns = 0;
     while total.load(Ordering::Relaxed) < TOTAL_TURNS {
         let mut run = Command::new(program);
-        run.args(["run", "count", "--quiet", "--wait", "5m", "--", "sh", "-c", INCREMENT])
-            .current_dir(dir.path(""))
-            .env("LEASEHOLD_URL", url)
-            .stdin(Stdio::null());
+        run.args([
+            "run", "count", "--quiet", "--wait", "5m", "--", "sh", "-c", INCREMENT,
+        ])
+        .current_dir(dir.path(""))
+        .env("LEASEHOLD_URL", url)
+        .stdin(Stdio::null());
         let output = run.output().unwrap();
         assert!(output.status.success(), "{program}: {output:?}");
         total.fetch_add(1, Ordering::Relaxed);

@@ -30,7 +30,10 @@ fn inner_run_acquires_other_lock_and_both_can_be_joined() {
     let output = dir.output(&["run", "a", "--", "sh", "-c", script]);
     assert_eq!(code(&output), 0, "{output:?}");
     let locks: serde_json::Value = serde_json::from_str(&out(&output)).unwrap();
-    assert_eq!((&locks[0]["name"], &locks[1]["name"]), (&"a".into(), &"b".into()));
+    assert_eq!(
+        (&locks[0]["name"], &locks[1]["name"]),
+        (&"a".into(), &"b".into())
+    );
 }
 
 #[test]
@@ -61,8 +64,12 @@ fn relative_path_to_same_store_is_joined() {
 fn outer_run_releases_only_after_last_inner_run_exits() {
     let dir = TestDir::new();
     let script = "$LEASEHOLD run a -- sh -c 'touch in; sleep 5; touch late' & until [ -e in ]; do sleep 0.05; done; exit 5";
-    let mut outer = dir
-        .start("outer", &["run", "a", "--ttl", "4s", "--grace", "100ms", "--", "sh", "-c", script]);
+    let mut outer = dir.start(
+        "outer",
+        &[
+            "run", "a", "--ttl", "4s", "--grace", "100ms", "--", "sh", "-c", script,
+        ],
+    );
     wait_for_file(&dir.path("in"));
     let output = dir.output(&["run", "a", "--", "ls", "late"]);
     assert_eq!(
@@ -81,7 +88,10 @@ fn run_outside_process_tree_never_joins() {
     wait_for_file(&dir.path("up"));
 
     let mut other = dir.leasehold(&["run", "a", "--wait", "0s", "--", "true"]);
-    let output = other.env("LEASEHOLD_HELD", dir.read("held")).output().unwrap();
+    let output = other
+        .env("LEASEHOLD_HELD", dir.read("held"))
+        .output()
+        .unwrap();
 
     assert_eq!(code(&output), 75, "{output:?}");
     std::fs::write(dir.path("go"), "").unwrap();
@@ -92,10 +102,15 @@ fn run_outside_process_tree_never_joins() {
 fn inner_run_is_terminated_when_outer_lock_is_lost() {
     let dir = TestDir::new();
     let script = "$LEASEHOLD run a -- bash -c 'exec 9>tree; flock 9; trap \"\" TERM; touch in; while :; do sleep 0.05; done'";
-    let mut outer = dir.start("outer", &["run", "a", "--ttl", "10s", "--", "sh", "-c", script]);
+    let mut outer = dir.start(
+        "outer",
+        &["run", "a", "--ttl", "10s", "--", "sh", "-c", script],
+    );
     wait_for_file(&dir.path("in"));
     let mut waiter = dir.start("waiter", &["run", "a", "--", "flock", "-n", "tree", "true"]);
-    wait_for("the waiter", || (dir.inspect("a")["waiters"].as_array()?.len() == 1).then_some(()));
+    wait_for("the waiter", || {
+        (dir.inspect("a")["waiters"].as_array()?.len() == 1).then_some(())
+    });
 
     assert_eq!(code(&dir.output(&["release", "a", "--force"])), 0);
 
@@ -107,7 +122,18 @@ fn inner_run_is_terminated_when_outer_lock_is_lost() {
 fn inner_run_detects_loss_if_outer_run_only_warns() {
     let dir = TestDir::new();
     let script = "$LEASEHOLD run a --report inner -- sh -c 'touch in; sleep 60'; echo $? > code";
-    let args = ["run", "a", "--ttl", "10s", "--on-lost", "warn", "--", "sh", "-c", script];
+    let args = [
+        "run",
+        "a",
+        "--ttl",
+        "10s",
+        "--on-lost",
+        "warn",
+        "--",
+        "sh",
+        "-c",
+        script,
+    ];
     let mut outer = dir.start("outer", &args);
     wait_for_file(&dir.path("in"));
 
@@ -115,7 +141,11 @@ fn inner_run_detects_loss_if_outer_run_only_warns() {
 
     assert_eq!(outer.wait().code(), Some(0), "{}", dir.read("outer.err"));
     assert_eq!(dir.read("code"), "70\n", "{}", dir.read("outer.err"));
-    assert!(dir.read("inner").contains("\"joined\": true"), "{}", dir.read("inner"));
+    assert!(
+        dir.read("inner").contains("\"joined\": true"),
+        "{}",
+        dir.read("inner")
+    );
 }
 
 #[test]
@@ -123,11 +153,18 @@ fn lost_lock_cannot_be_joined() {
     let dir = TestDir::new();
     // On SIGTERM the command starts an inner run, which could continue for the grace period.
     let script = "trap '$LEASEHOLD run a --wait 0s -- touch joined; exit' TERM; touch in; while :; do sleep 0.05; done";
-    let args = ["run", "a", "--ttl", "30s", "--grace", "9s", "--", "bash", "-c", script];
+    let args = [
+        "run", "a", "--ttl", "30s", "--grace", "9s", "--", "bash", "-c", script,
+    ];
     let mut outer = dir.start("outer", &args);
     wait_for_file(&dir.path("in"));
-    let mut waiter = dir.start("waiter", &["run", "a", "--", "sh", "-c", "touch next; sleep 2"]);
-    wait_for("the waiter", || (dir.inspect("a")["waiters"].as_array()?.len() == 1).then_some(()));
+    let mut waiter = dir.start(
+        "waiter",
+        &["run", "a", "--", "sh", "-c", "touch next; sleep 2"],
+    );
+    wait_for("the waiter", || {
+        (dir.inspect("a")["waiters"].as_array()?.len() == 1).then_some(())
+    });
 
     assert_eq!(code(&dir.output(&["release", "a", "--force", "--now"])), 0);
 
@@ -140,11 +177,24 @@ fn lost_lock_cannot_be_joined() {
 fn inner_run_reacquires_after_outer_run_warns_of_loss() {
     let dir = TestDir::new();
     let script = "touch in; until [ -e go ]; do sleep 0.05; done; $LEASEHOLD run a -- touch again";
-    let args = ["run", "a", "--ttl", "10s", "--on-lost", "warn", "--", "sh", "-c", script];
+    let args = [
+        "run",
+        "a",
+        "--ttl",
+        "10s",
+        "--on-lost",
+        "warn",
+        "--",
+        "sh",
+        "-c",
+        script,
+    ];
     let mut outer = dir.start("outer", &args);
     wait_for_file(&dir.path("in"));
     assert_eq!(code(&dir.output(&["release", "a", "--force", "--now"])), 0);
-    wait_for("the outer run's warning", || dir.read("outer.err").contains("lost").then_some(()));
+    wait_for("the outer run's warning", || {
+        dir.read("outer.err").contains("lost").then_some(())
+    });
     std::fs::write(dir.path("go"), "").unwrap();
     assert_eq!(outer.wait().code(), Some(0), "{}", dir.read("outer.err"));
     assert!(dir.path("again").exists());
@@ -154,7 +204,10 @@ fn inner_run_reacquires_after_outer_run_warns_of_loss() {
 fn inner_run_stops_if_outer_run_and_keeper_are_killed() {
     let dir = TestDir::new();
     let script = "$LEASEHOLD run a --report inner -- sh -c 'touch in; sleep 60' & wait";
-    let outer = dir.start("outer", &["run", "a", "--ttl", "1m", "--", "sh", "-c", script]);
+    let outer = dir.start(
+        "outer",
+        &["run", "a", "--ttl", "1m", "--", "sh", "-c", script],
+    );
     wait_for_file(&dir.path("in"));
 
     // A stopped run cannot notice the death of its keeper.
@@ -174,10 +227,15 @@ fn inner_run_stops_if_outer_run_and_keeper_are_killed() {
 fn inner_command_is_killed_in_time_if_outer_run_is_killed() {
     let dir = TestDir::new();
     let script = "$LEASEHOLD run a -- bash -c 'exec 9>tree; flock 9; trap \"\" TERM; touch in; while :; do sleep 0.05; done'";
-    let outer = dir.start("outer", &["run", "a", "--ttl", "10s", "--", "sh", "-c", script]);
+    let outer = dir.start(
+        "outer",
+        &["run", "a", "--ttl", "10s", "--", "sh", "-c", script],
+    );
     wait_for_file(&dir.path("in"));
     let mut waiter = dir.start("waiter", &["run", "a", "--", "flock", "-n", "tree", "true"]);
-    wait_for("the waiter", || (dir.inspect("a")["waiters"].as_array()?.len() == 1).then_some(()));
+    wait_for("the waiter", || {
+        (dir.inspect("a")["waiters"].as_array()?.len() == 1).then_some(())
+    });
     outer.signal("KILL");
     assert_eq!(waiter.wait().code(), Some(0), "{}", dir.read("waiter.err"));
 }
@@ -210,12 +268,20 @@ fn held_variable_has_url_hash_of_earlier_release() {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });
     let is_found = |options: &[&str]| {
-        let args = [&["run", "a", "--url", &url], options, &["--", "printenv", "LEASEHOLD_HELD"]];
+        let args = [
+            &["run", "a", "--url", &url],
+            options,
+            &["--", "printenv", "LEASEHOLD_HELD"],
+        ];
         let output = dir.output(&args.concat());
         let held: Vec<serde_json::Value> = serde_json::from_slice(&output.stdout).unwrap();
-        held.iter().any(|lock| lock["name"] == "a" && lock["store"] == format!("{hash:016x}"))
+        held.iter()
+            .any(|lock| lock["name"] == "a" && lock["store"] == format!("{hash:016x}"))
     };
 
     assert!(is_found(&[]));
-    assert!(!is_found(&["--shared"]), "it would mistake a shared hold for an exclusive one");
+    assert!(
+        !is_found(&["--shared"]),
+        "it would mistake a shared hold for an exclusive one"
+    );
 }

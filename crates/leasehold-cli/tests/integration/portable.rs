@@ -7,12 +7,16 @@ const GROUP_SCRIPT: &str = "trap '' TERM; exec 9>group; flock 9; sleep 300 & tou
 
 fn start_holder(dir: &TestDir, options: &[&str], script: &str) -> Process {
     let mut run = dir.leasehold(&["run", "a"]);
-    run.args(options).args(["--", "bash", "-c", script]).env("LEASEHOLD_PORTABLE", "1");
+    run.args(options)
+        .args(["--", "bash", "-c", script])
+        .env("LEASEHOLD_PORTABLE", "1");
     dir.start_command("holder", run)
 }
 
 fn assert_group_gone_at_grant(dir: &TestDir) {
-    let next = dir.output(&["run", "a", "--wait", "30s", "--", "flock", "-n", "group", "true"]);
+    let next = dir.output(&[
+        "run", "a", "--wait", "30s", "--", "flock", "-n", "group", "true",
+    ]);
     assert_eq!(code(&next), 0, "{next:?}");
 }
 

@@ -34,18 +34,29 @@ fn check_read_only<T: PartialEq + Debug>(
 
     let _watch = dir.start_command("watch", leasehold(&dir, writer, &["watch", "a"]));
     let mut serve = ServeProcess::start(&dir, leasehold(&dir, writer, &["serve"]));
-    assert_eq!(stdout_of(writer, &["list"]), "no lock is held or waited for\n");
+    assert_eq!(
+        stdout_of(writer, &["list"]),
+        "no lock is held or waited for\n"
+    );
     assert_eq!(stdout_of(writer, &["inspect", "a"]), "a: free\n");
-    wait_for("the first line", || dir.read("watch.out").contains("none").then_some(()));
-    wait_for("the store", || (serve.metrics().get("leasehold_store_up") == 1.0).then_some(()));
+    wait_for("the first line", || {
+        dir.read("watch.out").contains("none").then_some(())
+    });
+    wait_for("the store", || {
+        (serve.metrics().get("leasehold_store_up") == 1.0).then_some(())
+    });
     let checks = serve.send("GET", "/doctor", &["Host: localhost"]).body;
     assert!(checks.contains("\"error\": null"), "{checks}");
     assert_eq!(snapshot(), before);
 
     stdout_of(writer, &["acquire", "a", "--ttl", "4m", "--label", "first"]);
     let _waiter = dir.start_command("waiter", leasehold(&dir, writer, &["acquire", "a"]));
-    wait_for("the watched holder", || dir.read("watch.out").contains("first").then_some(()));
-    wait_for("the lock's metrics", || serve.metrics().for_lock("leasehold_resource_held", "a"));
+    wait_for("the watched holder", || {
+        dir.read("watch.out").contains("first").then_some(())
+    });
+    wait_for("the lock's metrics", || {
+        serve.metrics().for_lock("leasehold_resource_held", "a")
+    });
     serve.stop("TERM");
     grant_access();
     assert!(stdout_of(reader, &["list"]).contains("first"));
@@ -60,14 +71,18 @@ fn check_read_only<T: PartialEq + Debug>(
 fn monitoring_only_reads_sqlite() {
     let dir = TestDir::new();
     let files = || {
-        let names = std::fs::read_dir(dir.path("")).unwrap().map(|file| file.unwrap().file_name());
+        let names = std::fs::read_dir(dir.path(""))
+            .unwrap()
+            .map(|file| file.unwrap().file_name());
         names.collect::<std::collections::BTreeSet<_>>()
     };
     check_read_only(&dir.url(), &dir.url(), files, || {});
 
     // A database that no process has open has no write-ahead log, and reading creates none.
     let url = format!("sqlite:{}", dir.path("idle.db").display());
-    leasehold(&dir, &url, &["acquire", "b", "--ttl", "4m"]).output().unwrap();
+    leasehold(&dir, &url, &["acquire", "b", "--ttl", "4m"])
+        .output()
+        .unwrap();
     let before = files();
     assert!(out(&leasehold(&dir, &url, &["list"]).output().unwrap()).contains("\nb "));
     assert_eq!(files(), before);
@@ -91,9 +106,20 @@ fn monitoring_only_reads_redis() {
 fn monitoring_only_reads_redlock() {
     let dir = TestDir::new();
     let servers = [(); 3].map(|()| redis_with_reader(&dir));
-    let hosts = servers.each_ref().map(|server| format!("127.0.0.1:{}", server.port())).join(",");
-    let urls = [format!("redlock://{hosts}"), format!("redlock://reader:secret@{hosts}")];
-    check_read_only(&urls[0], &urls[1], || servers.each_ref().map(Server::keys), || {});
+    let hosts = servers
+        .each_ref()
+        .map(|server| format!("127.0.0.1:{}", server.port()))
+        .join(",");
+    let urls = [
+        format!("redlock://{hosts}"),
+        format!("redlock://reader:secret@{hosts}"),
+    ];
+    check_read_only(
+        &urls[0],
+        &urls[1],
+        || servers.each_ref().map(Server::keys),
+        || {},
+    );
 }
 
 #[test]
@@ -108,7 +134,11 @@ fn monitoring_only_reads_postgres_even_as_fallback() {
     let redis = Server::start(&dir, &[]);
     let before = schemas();
     let list = dir.output(&["list", "--url", &redis.url(), "--fallback", &server.url()]);
-    assert_eq!((code(&list), schemas(), redis.keys()), (0, before, Vec::new()), "{list:?}");
+    assert_eq!(
+        (code(&list), schemas(), redis.keys()),
+        (0, before, Vec::new()),
+        "{list:?}"
+    );
 
     check_read_only(&server.url(), &reader, schemas, || {
         let stderr = crate::support::err(&dir.output(&["list", "--url", &reader]));
@@ -122,7 +152,12 @@ fn monitoring_only_reads_mysql() {
     let server = MysqlServer::start();
     server.query("CREATE DATABASE app; CREATE USER reader; GRANT SELECT ON app.* TO reader");
     let reader = server.url("app").replace("root@", "reader@");
-    check_read_only(&server.url("app"), &reader, || server.query("SHOW TABLES IN app"), || {});
+    check_read_only(
+        &server.url("app"),
+        &reader,
+        || server.query("SHOW TABLES IN app"),
+        || {},
+    );
 }
 
 #[test]
@@ -132,7 +167,11 @@ fn monitoring_only_reads_etcd() {
     let writer = server.url().replace("//", "//root:secret@");
     server.enable_auth("leasehold/");
     let as_root = |args: &str| {
-        server.ctl(&format!("--user root:secret {args}").split(' ').collect::<Vec<_>>())
+        server.ctl(
+            &format!("--user root:secret {args}")
+                .split(' ')
+                .collect::<Vec<_>>(),
+        )
     };
     as_root("role grant-permission --prefix locks read leasehold/");
     check_read_only(
@@ -146,8 +185,14 @@ fn monitoring_only_reads_etcd() {
 #[test]
 fn monitoring_only_reads_zookeeper() {
     let server = ZookeeperServer::start();
-    let nodes =
-        || server.status().lines().find(|line| line.starts_with("Node count")).unwrap().to_owned();
+    let nodes = || {
+        server
+            .status()
+            .lines()
+            .find(|line| line.starts_with("Node count"))
+            .unwrap()
+            .to_owned()
+    };
     check_read_only(&server.url(), &server.url(), nodes, || {});
 }
 
@@ -166,6 +211,11 @@ fn monitoring_only_reads_kubernetes() {
         .replace(", create, patch, delete", "");
     server.apply("default", &manifest);
     let reader = server.url_at(server.port(), &server.token_of("default", "leasehold"));
-    let leases = || server.leases("default", "GET", "", "").matches("\"name\"").count();
+    let leases = || {
+        server
+            .leases("default", "GET", "", "")
+            .matches("\"name\"")
+            .count()
+    };
     check_read_only(&server.url(), &reader, leases, || {});
 }

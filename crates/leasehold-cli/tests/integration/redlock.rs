@@ -22,8 +22,11 @@ impl TestEnv {
     }
 
     fn url(&self) -> String {
-        let hosts: Vec<String> =
-            self.servers.iter().map(|server| format!("127.0.0.1:{}", server.port())).collect();
+        let hosts: Vec<String> = self
+            .servers
+            .iter()
+            .map(|server| format!("127.0.0.1:{}", server.port()))
+            .collect();
         format!("redlock://{}", hosts.join(","))
     }
 
@@ -59,13 +62,19 @@ fn run_holds_lock_and_second_run_waits() {
     );
     crate::support::wait_for_file(&env.dir.path("began"));
 
-    assert_eq!(code(&env.output(&["run", "a", "--wait", "0s", "--", "true"])), 75);
+    assert_eq!(
+        code(&env.output(&["run", "a", "--wait", "0s", "--", "true"])),
+        75
+    );
     std::fs::write(env.dir.path("go"), "").unwrap();
     let waiter = env.output(&["run", "a", "--", "sh", "-c", "echo $LEASEHOLD_TOKEN"]);
 
     assert!(holder.wait().success());
     assert_eq!(code(&waiter), 0, "{waiter:?}");
-    assert!(out(&waiter).trim().parse::<u64>().unwrap() > 1_000_000_000_000_000, "{waiter:?}");
+    assert!(
+        out(&waiter).trim().parse::<u64>().unwrap() > 1_000_000_000_000_000,
+        "{waiter:?}"
+    );
 }
 
 #[test]
@@ -88,7 +97,12 @@ fn detached_hold_is_listed_renewed_and_released() {
     assert_eq!(code(&renewed), 0, "{renewed:?}");
     let released = env.output(&["release", "a", "--claim", claim]);
     assert_eq!(code(&released), 0, "{released:?}");
-    assert!(env.json(&["inspect", "a", "--json"])["holders"].as_array().unwrap().is_empty());
+    assert!(
+        env.json(&["inspect", "a", "--json"])["holders"]
+            .as_array()
+            .unwrap()
+            .is_empty()
+    );
 }
 
 #[test]
@@ -103,7 +117,12 @@ fn force_release_terminates_command() {
     let forced = env.output(&["release", "a", "--force"]);
 
     assert_eq!(code(&forced), 0, "{forced:?}");
-    assert_eq!(holder.wait().code(), Some(70), "{}", env.dir.read("holder.err"));
+    assert_eq!(
+        holder.wait().code(),
+        Some(70),
+        "{}",
+        env.dir.read("holder.err")
+    );
 }
 
 #[test]
@@ -117,7 +136,9 @@ fn doctor_names_server_that_does_not_vote() {
             .unwrap()
             .iter()
             .filter(|check| check["id"] == "redlock.vote");
-        checks.map(|check| check["severity"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
+        checks
+            .map(|check| check["severity"].as_str().unwrap().to_owned())
+            .collect::<Vec<_>>()
     };
     assert_eq!(votes(&healthy), ["ok", "ok", "ok"], "{healthy}");
 
@@ -132,7 +153,10 @@ fn doctor_names_server_that_does_not_vote() {
     );
 
     env.servers[2].kill();
-    assert_eq!(votes(&env.json(&["doctor", "--json"])), ["ok", "danger", "danger"]);
+    assert_eq!(
+        votes(&env.json(&["doctor", "--json"])),
+        ["ok", "danger", "danger"]
+    );
 }
 
 #[test]
@@ -140,8 +164,11 @@ fn four_servers_survive_one_failure_and_doctor_suggests_three() {
     let mut env = TestEnv::with_servers(4);
     assert_eq!(code(&env.output(&["run", "a", "--", "true"])), 0);
     let report = env.json(&["doctor", "--json"]);
-    let even =
-        report["checks"].as_array().unwrap().iter().find(|check| check["id"] == "redlock.even");
+    let even = report["checks"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|check| check["id"] == "redlock.even");
     assert!(
         even.is_some_and(|check| check["title"]
             .as_str()
@@ -153,5 +180,8 @@ fn four_servers_survive_one_failure_and_doctor_suggests_three() {
     env.servers[0].kill();
     assert_eq!(code(&env.output(&["run", "a", "--", "true"])), 0);
     env.servers[1].kill();
-    assert_eq!(code(&env.output(&["run", "a", "--wait", "0s", "--", "true"])), 69);
+    assert_eq!(
+        code(&env.output(&["run", "a", "--wait", "0s", "--", "true"])),
+        69
+    );
 }

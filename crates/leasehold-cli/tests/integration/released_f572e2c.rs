@@ -10,7 +10,10 @@ use std::process::{Command, Output};
 
 /// Scripts compare this word.
 fn first_word(output: &Output) -> String {
-    out(output).chars().take_while(|c| c.is_alphabetic()).collect()
+    out(output)
+        .chars()
+        .take_while(|c| c.is_alphabetic())
+        .collect()
 }
 
 /// Returns the JSON that a command printed, and checks that it has these keys.
@@ -50,25 +53,62 @@ fn script_holds_lock_over_several_steps() {
         $LEASEHOLD renew build --claim $claim
         $LEASEHOLD release build --claim $claim";
     let mut shell = Command::new("sh");
-    shell.args(["-ec", script]).current_dir(place.path("")).env("LEASEHOLD_URL", place.url());
-    let output = shell.env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold")).output().unwrap();
+    shell
+        .args(["-ec", script])
+        .current_dir(place.path(""))
+        .env("LEASEHOLD_URL", place.url());
+    let output = shell
+        .env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold"))
+        .output()
+        .unwrap();
 
     assert_eq!((code(&output), err(&output).as_str()), (0, ""));
     let text = out(&output);
     let lines: Vec<&str> = text.lines().collect();
-    let [step, after, renewed, released] = lines[..] else { panic!("{text}") };
+    let [step, after, renewed, released] = lines[..] else {
+        panic!("{text}")
+    };
     assert_eq!(step.strip_prefix("step "), after.strip_prefix("after "));
-    assert!(renewed.starts_with("renewed") && released.starts_with("released"), "{text}");
+    assert!(
+        renewed.starts_with("renewed") && released.starts_with("released"),
+        "{text}"
+    );
 }
 
 #[test]
 fn acquire_renew_and_release_keep_their_output() {
     let place = TestDir::new();
-    let words = ["acquire", "a", "--ttl", "10m", "--max-hold", "1h", "--min-hold", "0s"];
-    let more = ["--lock-delay", "0s", "--wait", "10s", "--busy-exit", "9", "--label", "mine", "-q"];
+    let words = [
+        "acquire",
+        "a",
+        "--ttl",
+        "10m",
+        "--max-hold",
+        "1h",
+        "--min-hold",
+        "0s",
+    ];
+    let more = [
+        "--lock-delay",
+        "0s",
+        "--wait",
+        "10s",
+        "--busy-exit",
+        "9",
+        "--label",
+        "mine",
+        "-q",
+    ];
     let text = out(&place.output(&[&words[..], &more].concat()));
-    let (claim, token) = text.strip_prefix("claim=").unwrap().split_once("\ntoken=").unwrap();
-    assert!(claim.len() == 32 && token.trim_end().parse::<u64>().is_ok(), "{text}");
+    let (claim, token) = text
+        .strip_prefix("claim=")
+        .unwrap()
+        .split_once("\ntoken=")
+        .unwrap();
+    assert!(
+        claim.len() == 32 && token.trim_end().parse::<u64>().is_ok(),
+        "{text}"
+    );
 
     let busy = place.output(&["acquire", "a", "--wait", "0s"]);
     assert_eq!((code(&busy), out(&busy).as_str()), (75, "(exit 75)\n"));
@@ -76,26 +116,46 @@ fn acquire_renew_and_release_keep_their_output() {
     assert_eq!((code(&busy), out(&busy).as_str()), (75, ""));
 
     let renewed = place.output(&["renew", "a", "--claim", claim, "--ttl", "20m"]);
-    assert_eq!((code(&renewed), first_word(&renewed).as_str()), (0, "renewed"));
+    assert_eq!(
+        (code(&renewed), first_word(&renewed).as_str()),
+        (0, "renewed")
+    );
     let renewed = place.output(&["renew", "a", "--claim", claim, "--json"]);
-    assert_eq!(json(&renewed, &["name", "claim", "lease_left_ms"])["answer"], "renewed");
+    assert_eq!(
+        json(&renewed, &["name", "claim", "lease_left_ms"])["answer"],
+        "renewed"
+    );
     let released = place.output(&["release", "a", "--claim", claim]);
-    assert_eq!((code(&released), first_word(&released).as_str()), (0, "released"));
+    assert_eq!(
+        (code(&released), first_word(&released).as_str()),
+        (0, "released")
+    );
 
     let lost = place.output(&["renew", "a", "--claim", claim]);
     assert_eq!((code(&lost), first_word(&lost).as_str()), (70, "lost"));
     assert_eq!(
-        json(&place.output(&["renew", "a", "--claim", claim, "--json"]), &[])["answer"],
+        json(
+            &place.output(&["renew", "a", "--claim", claim, "--json"]),
+            &[]
+        )["answer"],
         "lost"
     );
     let gone = place.output(&["release", "a", "--claim", claim]);
     assert_eq!((code(&gone), first_word(&gone).as_str()), (70, "gone"));
-    let next =
-        json(&place.output(&["acquire", "a", "--json"]), &["name", "token", "lease_left_ms"]);
+    let next = json(
+        &place.output(&["acquire", "a", "--json"]),
+        &["name", "token", "lease_left_ms"],
+    );
     let taken = place.output(&["release", "a", "--claim", claim]);
     assert_eq!((code(&taken), first_word(&taken).as_str()), (70, "taken"));
-    let taken = json(&place.output(&["release", "a", "--claim", claim, "--json"]), &["name"]);
-    assert_eq!((&taken["answer"], &taken["by"]), (&"taken".into(), &next["claim"]));
+    let taken = json(
+        &place.output(&["release", "a", "--claim", claim, "--json"]),
+        &["name"],
+    );
+    assert_eq!(
+        (&taken["answer"], &taken["by"]),
+        (&"taken".into(), &next["claim"])
+    );
 }
 
 #[test]
@@ -110,22 +170,34 @@ fn list_inspect_and_force_release_keep_their_output() {
     assert_keys(&listed[0]["holders"][0], &CLAIM_KEYS);
     let seen = json(&place.output(&["inspect", "a:1", "--json"]), &LOCK_KEYS);
     let holder = &seen["holders"][0];
-    assert_eq!((&holder["state"], &holder["label"]), (&"detached".into(), &"mine".into()));
+    assert_eq!(
+        (&holder["state"], &holder["label"]),
+        (&"detached".into(), &"mine".into())
+    );
     assert!(out(&place.output(&["list"])).contains("b:1"));
     assert!(out(&place.output(&["inspect", "b:1"])).contains("detached"));
 
     let state = || place.inspect("a:1")["holders"][0]["state"].clone();
     let forced = place.output(&["release", "a:1", "--force"]);
-    assert_eq!((code(&forced), first_word(&forced).as_str()), (0, "revoked"));
+    assert_eq!(
+        (code(&forced), first_word(&forced).as_str()),
+        (0, "revoked")
+    );
     assert_eq!(state(), "revoked");
     let forced = place.output(&["release", "a:1", "--force", "--now", "--json"]);
     let forced = json(&forced, &["name"]);
-    assert_eq!((&forced["answer"], &forced["holds"]), (&"revoked".into(), &1.into()));
+    assert_eq!(
+        (&forced["answer"], &forced["holds"]),
+        (&"revoked".into(), &1.into())
+    );
     let short = ["run", "a:1", "--min-hold", "1h", "--", "sh", "-c"];
     let script = "$LEASEHOLD inspect a:1 --json";
     let inside = json(&place.output(&[&short[..], &[script]].concat()), &LOCK_KEYS);
     let holder = &inside["holders"][0];
-    assert_eq!((&holder["state"], &holder["program"]), (&"live".into(), &"sh".into()));
+    assert_eq!(
+        (&holder["state"], &holder["program"]),
+        (&"live".into(), &"sh".into())
+    );
     assert_eq!(state(), "cooldown");
 }
 
@@ -135,24 +207,76 @@ fn run_accepts_all_options() {
     let script = "echo $LEASEHOLD_NAME $LEASEHOLD_CLAIM $LEASEHOLD_TOKEN
         $LEASEHOLD run a -q --wait 0s --report inner -- true
         exit 7";
-    let words = ["run", "a", "--ttl", "30s", "--max-hold", "1h", "--min-hold", "0s"];
-    let more = ["--lock-delay", "0s", "--wait", "10s", "--busy-exit", "9", "--label", "mine"];
-    let last = ["--on-lost", "kill", "--grace", "5s", "--wait-tree", "--quiet"];
-    let files = ["--report", "outer", "--metrics-file", "run.prom", "--", "sh", "-c", script];
+    let words = [
+        "run",
+        "a",
+        "--ttl",
+        "30s",
+        "--max-hold",
+        "1h",
+        "--min-hold",
+        "0s",
+    ];
+    let more = [
+        "--lock-delay",
+        "0s",
+        "--wait",
+        "10s",
+        "--busy-exit",
+        "9",
+        "--label",
+        "mine",
+    ];
+    let last = [
+        "--on-lost",
+        "kill",
+        "--grace",
+        "5s",
+        "--wait-tree",
+        "--quiet",
+    ];
+    let files = [
+        "--report",
+        "outer",
+        "--metrics-file",
+        "run.prom",
+        "--",
+        "sh",
+        "-c",
+        script,
+    ];
 
     let output = place.output(&[&words[..], &more, &last, &files].concat());
 
     assert_eq!((code(&output), err(&output).as_str()), (7, ""));
     let report = |file: &str| serde_json::from_str::<Value>(&place.read(file)).unwrap();
     let outer = report("outer");
-    let found = format!("a {} {}\n", outer["claim"].as_str().unwrap(), outer["token"]);
+    let found = format!(
+        "a {} {}\n",
+        outer["claim"].as_str().unwrap(),
+        outer["token"]
+    );
     assert_eq!(out(&output), found);
     assert_keys(
         &outer,
-        &["name", "asked_at", "granted_at", "waited_ms", "ended_at", "lost", "error"],
+        &[
+            "name",
+            "asked_at",
+            "granted_at",
+            "waited_ms",
+            "ended_at",
+            "lost",
+            "error",
+        ],
     );
-    assert_eq!((&outer["command"]["exited"], &outer["exit_code"]), (&7.into(), &7.into()));
-    assert_eq!((&outer["joined"], &outer["release"]), (&false.into(), &"released".into()));
+    assert_eq!(
+        (&outer["command"]["exited"], &outer["exit_code"]),
+        (&7.into(), &7.into())
+    );
+    assert_eq!(
+        (&outer["joined"], &outer["release"]),
+        (&false.into(), &"released".into())
+    );
     assert_eq!(
         (&report("inner")["joined"], &report("inner")["claim"]),
         (&true.into(), &outer["claim"])
@@ -179,12 +303,27 @@ fn exit_codes_are_stable() {
     assert_eq!(run(&["--", "no-such-command"]), 127);
     assert_eq!(run(&["--", "/etc/passwd"]), 126);
     assert_eq!(run(&["--ttl", "10", "--", "true"]), 64);
-    assert_eq!(run(&["--url", "redis://127.0.0.1:1", "--wait", "0s", "--", "true"]), 69);
+    assert_eq!(
+        run(&["--url", "redis://127.0.0.1:1", "--wait", "0s", "--", "true"]),
+        69
+    );
     assert_eq!(run(&["--ttl", "1s", "--no-renew", "--", "sleep", "60"]), 70);
-    let warned = ["--ttl", "4s", "--no-renew", "--on-lost", "warn", "--", "sh", "-c"];
+    let warned = [
+        "--ttl",
+        "4s",
+        "--no-renew",
+        "--on-lost",
+        "warn",
+        "--",
+        "sh",
+        "-c",
+    ];
     assert_eq!(run(&[&warned[..], &["sleep 5; exit 9"]].concat()), 9);
 
-    let mut holder = place.start("holder", &["run", "a", "--", "sh", "-c", "touch up; sleep 60"]);
+    let mut holder = place.start(
+        "holder",
+        &["run", "a", "--", "sh", "-c", "touch up; sleep 60"],
+    );
     wait_for_file(&place.path("up"));
     assert_eq!(run(&["--wait", "0s", "--", "true"]), 75);
     assert_eq!(run(&["--wait", "0s", "--busy-exit", "0", "--", "true"]), 0);
@@ -199,14 +338,20 @@ fn store_options_and_variables_are_accepted() {
     place.output(&["acquire", "a", "--ttl", "1h"]);
     let run = |options: &[&str], variables: &[(&str, &str)]| {
         let mut command = place.leasehold(&[&["run", "a"], options, &["--", "true"]].concat());
-        command.env_remove("LEASEHOLD_URL").env("XDG_STATE_HOME", place.path("state"));
+        command
+            .env_remove("LEASEHOLD_URL")
+            .env("XDG_STATE_HOME", place.path("state"));
         command.envs(variables.iter().copied()).output().unwrap()
     };
     let url = place.url();
     let here = ("LEASEHOLD_URL", url.as_str());
     let nowhere = ("LEASEHOLD_URL", "redis://127.0.0.1:1");
 
-    assert_eq!(code(&run(&["--wait", "0s"], &[])), 0, "without a URL it is a store of this user");
+    assert_eq!(
+        code(&run(&["--wait", "0s"], &[])),
+        0,
+        "without a URL it is a store of this user"
+    );
     assert!(place.path("state/leasehold/locks.db").exists());
     assert_eq!(code(&run(&["--wait", "0s", "--url", here.1], &[])), 75);
     assert_eq!(code(&run(&["--wait", "0s", "--url-file", "url"], &[])), 75);
@@ -216,11 +361,17 @@ fn store_options_and_variables_are_accepted() {
         run(&["--fallback", "local-unsafe"], &[nowhere]),
         run(&[], &[nowhere, ("LEASEHOLD_FALLBACK", "local-unsafe")]),
     ] {
-        assert!(code(&alone) == 0 && err(&alone).contains("no other process"), "{alone:?}");
+        assert!(
+            code(&alone) == 0 && err(&alone).contains("no other process"),
+            "{alone:?}"
+        );
     }
     for durable in [&["--replicas", "1"][..], &["--fsync"]] {
         let refused = run(durable, &[here]);
-        assert!(code(&refused) == 64 && err(&refused).contains("Redis"), "{refused:?}");
+        assert!(
+            code(&refused) == 64 && err(&refused).contains("Redis"),
+            "{refused:?}"
+        );
     }
 }
 
@@ -235,7 +386,11 @@ fn serve_and_top_keep_their_interface() {
     assert_eq!(wait_for("the lock", held), 1.0);
     let seen = served.metrics();
     for name in ["lease_left_seconds", "hold_seconds", "waiters"] {
-        assert!(seen.for_lock(&format!("leasehold_resource_{name}"), "a:1").is_some(), "{name}");
+        assert!(
+            seen.for_lock(&format!("leasehold_resource_{name}"), "a:1")
+                .is_some(),
+            "{name}"
+        );
     }
     let totals = ["up", "resources", "holders", "waiters"];
     let total = |name: &str| seen.get(&format!("leasehold_store_{name}"));
@@ -244,23 +399,67 @@ fn serve_and_top_keep_their_interface() {
     served.stop("TERM");
 
     let top = place.output(&["top", "--every", "1s"]);
-    assert!(code(&top) == 64 && err(&top).contains("terminal"), "{top:?}");
+    assert!(
+        code(&top) == 64 && err(&top).contains("terminal"),
+        "{top:?}"
+    );
 }
 
 #[test]
 fn bench_keeps_its_options_and_output() {
     let place = TestDir::new();
-    let load = ["--ttl", "10s", "--tasks", "2", "--clients", "2", "--seconds", "0.1", "--json"];
+    let load = [
+        "--ttl",
+        "10s",
+        "--tasks",
+        "2",
+        "--clients",
+        "2",
+        "--seconds",
+        "0.1",
+        "--json",
+    ];
     let measured = place.output(&[&["bench", "--url", "memory:"], &load[..]].concat());
-    let measured = json(&measured, &["store", "uncontended", "contended", "hand_off", "overlaps"]);
-    assert_keys(&measured["uncontended"], &["cycles_per_s", "acquire_us", "release_us"]);
+    let measured = json(
+        &measured,
+        &["store", "uncontended", "contended", "hand_off", "overlaps"],
+    );
+    assert_keys(
+        &measured["uncontended"],
+        &["cycles_per_s", "acquire_us", "release_us"],
+    );
 
-    let sale =
-        ["bench", "--verify", "--ttl", "500ms", "--processes", "4", "--buyers", "4", "--json"];
-    let more = ["--stock", "60", "--kill", "2", "--pause", "1", "--protocol", "leasehold"];
+    let sale = [
+        "bench",
+        "--verify",
+        "--ttl",
+        "500ms",
+        "--processes",
+        "4",
+        "--buyers",
+        "4",
+        "--json",
+    ];
+    let more = [
+        "--stock",
+        "60",
+        "--kill",
+        "2",
+        "--pause",
+        "1",
+        "--protocol",
+        "leasehold",
+    ];
     let sold = place.output(&[&sale[..], &more].concat());
-    let sold = json(&sold, &["store", "processes", "buyers", "stock", "ttl_ms", "runs"]);
-    assert_eq!((&sold["ok"], &sold["runs"][0]["sold"]), (&true.into(), &60.into()), "{sold}");
+    let sold = json(
+        &sold,
+        &["store", "processes", "buyers", "stock", "ttl_ms", "runs"],
+    );
+    assert_eq!(
+        (&sold["ok"], &sold["runs"][0]["sold"]),
+        (&true.into(), &60.into()),
+        "{sold}"
+    );
 }
 
 #[test]
@@ -269,13 +468,19 @@ fn doctor_completions_and_man_keep_their_output() {
     let checked = place.output(&["doctor", "--json"]);
     let report = json(&checked, &["store", "checks", "worst"]);
     assert_eq!(report["exit_code"], code(&checked));
-    assert_keys(&report["checks"][0], &["id", "severity", "title", "seen", "means", "do"]);
+    assert_keys(
+        &report["checks"][0],
+        &["id", "severity", "title", "seen", "means", "do"],
+    );
     for option in ["-v", "--verbose"] {
         assert!(out(&place.output(&["doctor", option])).contains("sqlite."));
     }
 
     for shell in ["bash", "zsh", "fish"] {
-        assert!(out(&place.output(&["completions", shell])).contains("leasehold"), "{shell}");
+        assert!(
+            out(&place.output(&["completions", shell])).contains("leasehold"),
+            "{shell}"
+        );
     }
     assert!(out(&place.output(&["man"])).contains(".TH leasehold"));
     std::fs::create_dir(place.path("man")).unwrap();
@@ -283,6 +488,9 @@ fn doctor_completions_and_man_keep_their_output() {
     assert!(place.path("man/leasehold-run.1").exists());
     for help in [&["--version"][..], &["--help"], &["run", "--help"]] {
         let output = place.output(help);
-        assert!(code(&output) == 0 && out(&output).contains("leasehold"), "{help:?}");
+        assert!(
+            code(&output) == 0 && out(&output).contains("leasehold"),
+            "{help:?}"
+        );
     }
 }

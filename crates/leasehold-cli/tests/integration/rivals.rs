@@ -32,7 +32,10 @@ const TREE_SCRIPT: &str = "
 /// machine, a holder may lose its lock too early.
 fn run_rounds(fault: impl Fn(u64) -> bool + Copy + Send + 'static) {
     leasehold_testkit::rounds::run_concurrently(move |round| {
-        assert!((0..8).any(|_| fault(round)), "round {round} lost its lock too early every time")
+        assert!(
+            (0..8).any(|_| fault(round)),
+            "round {round} lost its lock too early every time"
+        )
     });
 }
 
@@ -102,7 +105,16 @@ impl<S> Scenario<S> {
             }
             dir.path("up").exists().then_some(())
         });
-        Scenario { dir, server, url, name, proxy, holder, ttl, round }
+        Scenario {
+            dir,
+            server,
+            url,
+            name,
+            proxy,
+            holder,
+            ttl,
+            round,
+        }
     }
 
     /// Injects `fault` while a contender waits, asserts that the tree is gone at the contender's
@@ -123,8 +135,14 @@ impl<S> Scenario<S> {
                 || !any_tree_process_runs(&cwd);
             grant_tx.send((guard, was_gone)).unwrap();
         });
-        let is_queued = || client.inspect(&self.name).is_ok_and(|info| info.waiters.len() == 1);
-        wait_for("the contender", || (is_queued() || contender.is_finished()).then_some(()));
+        let is_queued = || {
+            client
+                .inspect(&self.name)
+                .is_ok_and(|info| info.waiters.len() == 1)
+        };
+        wait_for("the contender", || {
+            (is_queued() || contender.is_finished()).then_some(())
+        });
         thread::sleep(self.ttl * u32::try_from(self.round % 7).unwrap() / 10);
         let lost_early = is_tree_gone(&self.dir) || contender.is_finished();
         if !lost_early {
@@ -152,7 +170,12 @@ impl<S> Scenario<S> {
     }
 
     fn assert_lost(&mut self) {
-        assert_eq!(self.holder.wait().code(), Some(70), "{}", self.dir.read("holder.err"));
+        assert_eq!(
+            self.holder.wait().code(),
+            Some(70),
+            "{}",
+            self.dir.read("holder.err")
+        );
     }
 }
 
@@ -163,7 +186,10 @@ fn is_tree_gone(dir: &TestDir) -> bool {
 /// Returns true if a process of the tree can still run its own code. A killed process cannot, but
 /// on a busy machine the kernel may take a while to remove it and release its flock.
 fn any_tree_process_runs(dir: &Path) -> bool {
-    let processes = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path());
+    let processes = fs::read_dir("/proc")
+        .unwrap()
+        .flatten()
+        .map(|entry| entry.path());
     let tree_dir = fs::canonicalize(dir).unwrap();
     processes
         .filter(|process| fs::read_link(process.join("cwd")).is_ok_and(|cwd| cwd == tree_dir))
@@ -226,8 +252,10 @@ fn tree_dies_first_if_server_restarts_with_its_data() {
 #[test]
 fn tree_dies_first_if_connection_is_black_holed() {
     run_rounds(|round| {
-        Scenario::new(round)
-            .inject(|scenario| scenario.proxy.black_hole(true), Scenario::assert_lost)
+        Scenario::new(round).inject(
+            |scenario| scenario.proxy.black_hole(true),
+            Scenario::assert_lost,
+        )
     });
 }
 
@@ -246,8 +274,10 @@ fn tree_dies_first_if_connection_is_cut() {
 #[test]
 fn tree_dies_first_if_replies_are_lost() {
     run_rounds(|round| {
-        Scenario::new(round)
-            .inject(|scenario| scenario.proxy.lose_replies(true), Scenario::assert_lost)
+        Scenario::new(round).inject(
+            |scenario| scenario.proxy.lose_replies(true),
+            Scenario::assert_lost,
+        )
     });
 }
 
@@ -312,10 +342,15 @@ fn tree_dies_first_if_keeper_is_killed() {
 fn inject_on_redlock(round: u64, fault: fn(&mut Scenario<Vec<Server>>)) -> bool {
     let dir = TestDir::new();
     let server: Vec<Server> = (0..3).map(|_| Server::start(&dir, &[])).collect();
-    let hosts: Vec<String> =
-        server.iter().map(|server| format!("127.0.0.1:{}", server.port())).collect();
-    let store =
-        Store { url: format!("redlock://{}", hosts.join(",")), port: server[1].port(), server };
+    let hosts: Vec<String> = server
+        .iter()
+        .map(|server| format!("127.0.0.1:{}", server.port()))
+        .collect();
+    let store = Store {
+        url: format!("redlock://{}", hosts.join(",")),
+        port: server[1].port(),
+        server,
+    };
     Scenario::with_store(dir, store, "", round).inject(fault, Scenario::assert_lost)
 }
 
@@ -323,7 +358,9 @@ fn inject_on_redlock(round: u64, fault: fn(&mut Scenario<Vec<Server>>)) -> bool 
 fn tree_dies_first_if_redlock_majority_is_frozen() {
     run_rounds(|round| {
         inject_on_redlock(round, |scenario| {
-            scenario.server[1..].iter().for_each(|server| server.freeze());
+            scenario.server[1..]
+                .iter()
+                .for_each(|server| server.freeze());
             thread::sleep(scenario.ttl);
             scenario.server[1..].iter().for_each(|server| server.thaw());
         })
@@ -347,15 +384,23 @@ fn check_on_shared_store(url: String, port: u16) {
     run_rounds(move |round| {
         let scenario = Scenario::with_store(
             TestDir::new(),
-            Store { server: (), url: url.to_owned(), port },
+            Store {
+                server: (),
+                url: url.to_owned(),
+                port,
+            },
             "",
             round,
         );
         match round % 3 {
-            0 => scenario.inject(|scenario| scenario.proxy.black_hole(true), Scenario::assert_lost),
-            1 => {
-                scenario.inject(|scenario| scenario.proxy.lose_replies(true), Scenario::assert_lost)
-            }
+            0 => scenario.inject(
+                |scenario| scenario.proxy.black_hole(true),
+                Scenario::assert_lost,
+            ),
+            1 => scenario.inject(
+                |scenario| scenario.proxy.lose_replies(true),
+                Scenario::assert_lost,
+            ),
             _ => scenario.inject(|scenario| scenario.holder.signal("KILL"), |_| ()),
         }
     });

@@ -41,7 +41,16 @@ fn environment_describes_lock_without_url() {
     let dir = TestDir::new();
     let script = "echo $LEASEHOLD_NAME; echo $LEASEHOLD_TOKEN; echo $LEASEHOLD_CLAIM; echo $LEASEHOLD_HELD; \
                   $LEASEHOLD inspect $LEASEHOLD_NAME --json";
-    let output = dir.output(&["run", "order:1:pay", "--label", "mine", "--", "sh", "-c", script]);
+    let output = dir.output(&[
+        "run",
+        "order:1:pay",
+        "--label",
+        "mine",
+        "--",
+        "sh",
+        "-c",
+        script,
+    ]);
     let text = out(&output);
     let mut lines = text.splitn(5, '\n');
     let mut line = || lines.next().unwrap().to_string();
@@ -93,7 +102,10 @@ fn command_inherits_signals_and_descriptors_unchanged() {
         .stdin(Stdio::null())
         .output()
         .unwrap();
-    assert_eq!(out(&dir.output(&["run", "a", "--", "sh", "-c", script])), out(&direct));
+    assert_eq!(
+        out(&dir.output(&["run", "a", "--", "sh", "-c", script])),
+        out(&direct)
+    );
 }
 
 #[test]
@@ -123,7 +135,11 @@ fn bad_usage_exits_64_and_help_exits_0() {
         err(&dir.output(&["run", "a", "--wait", "10", "--", "true"]))
             .contains("a time needs a unit: 10s")
     );
-    let empty = dir.leasehold(&["list"]).env("LEASEHOLD_URL", "").output().unwrap();
+    let empty = dir
+        .leasehold(&["list"])
+        .env("LEASEHOLD_URL", "")
+        .output()
+        .unwrap();
     assert_eq!(code(&empty), 64, "{empty:?}");
     for args in [&["--help"][..], &["run", "--help"], &["--version"]] {
         let output = dir.output(args);
@@ -137,13 +153,20 @@ fn busy_lock_exits_75_or_with_busy_exit_code() {
     let dir = TestDir::new();
     assert_eq!(code(&dir.output(&["acquire", "a", "--ttl", "1m"])), 0);
     let started = Instant::now();
-    assert_eq!(code(&dir.output(&["run", "a", "--wait", "0s", "--", "true"])), 75);
+    assert_eq!(
+        code(&dir.output(&["run", "a", "--wait", "0s", "--", "true"])),
+        75
+    );
     assert_eq!(
         code(&dir.output(&["run", "a", "--wait", "0s", "--busy-exit", "0", "--", "true"])),
         0
     );
     // A run that waited would take a minute.
-    assert!(started.elapsed() < Duration::from_secs(30), "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() < Duration::from_secs(30),
+        "{:?}",
+        started.elapsed()
+    );
     let started = Instant::now();
     let output = dir.output(&["run", "a", "--wait", "2s", "--", "true"]);
     assert_eq!(code(&output), 75);
@@ -178,8 +201,17 @@ fn busy_lock_exits_75_or_with_busy_exit_code() {
 #[test]
 fn unlimited_wait_is_granted_after_release() {
     let dir = TestDir::new();
-    let mut holder =
-        dir.start("holder", &["run", "a", "--", "sh", "-c", "touch up; sleep 1; touch done"]);
+    let mut holder = dir.start(
+        "holder",
+        &[
+            "run",
+            "a",
+            "--",
+            "sh",
+            "-c",
+            "touch up; sleep 1; touch done",
+        ],
+    );
     wait_for_file(&dir.path("up"));
     let output = dir.output(&["run", "a", "--", "ls", "done"]);
     assert_eq!(out(&output), "done\n");
@@ -206,7 +238,9 @@ fn unrenewed_lease_terminates_command_in_time() {
 #[test]
 fn renewed_lease_outlives_its_ttl_many_times() {
     let dir = TestDir::new();
-    let output = dir.output(&["run", "a", "--ttl", "4s", "--grace", "100ms", "--", "sleep", "12"]);
+    let output = dir.output(&[
+        "run", "a", "--ttl", "4s", "--grace", "100ms", "--", "sleep", "12",
+    ]);
     assert_eq!((code(&output), err(&output).as_str()), (0, ""));
 }
 
@@ -227,22 +261,43 @@ fn on_lost_warn_lets_command_continue() {
         "sleep 5; exit 9",
     ]);
     assert_eq!(code(&output), 9);
-    assert!(err(&output).contains("and the command continues without it"), "{output:?}");
+    assert!(
+        err(&output).contains("and the command continues without it"),
+        "{output:?}"
+    );
 }
 
 #[test]
 fn revoked_hold_terminates_command() {
     let dir = TestDir::new();
-    let mut run =
-        dir.start("run", &["run", "a", "--ttl", "10s", "--", "sh", "-c", "touch up; sleep 60"]);
+    let mut run = dir.start(
+        "run",
+        &[
+            "run",
+            "a",
+            "--ttl",
+            "10s",
+            "--",
+            "sh",
+            "-c",
+            "touch up; sleep 60",
+        ],
+    );
     wait_for_file(&dir.path("up"));
     let output = dir.output(&["release", "a", "--force"]);
     assert_eq!(
         (code(&output), out(&output).as_str()),
-        (0, "revoked; free when its holder lets go, or its lease ends\n")
+        (
+            0,
+            "revoked; free when its holder lets go, or its lease ends\n"
+        )
     );
     assert_eq!(run.wait().code(), Some(70));
-    assert!(dir.read("run.err").contains("an operator revoked it"), "{}", dir.read("run.err"));
+    assert!(
+        dir.read("run.err").contains("an operator revoked it"),
+        "{}",
+        dir.read("run.err")
+    );
 }
 
 #[test]
@@ -252,11 +307,28 @@ fn background_processes_are_terminated_before_release() {
     let script = "(trap '' HUP; sleep 300) & setsid sleep 300 & exit 5";
     let output = dir.output(&["run", "a", "--", "sh", "-c", script]);
     assert_eq!(code(&output), 5);
-    assert!(started.elapsed() < Duration::from_secs(60), "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() < Duration::from_secs(60),
+        "{:?}",
+        started.elapsed()
+    );
     let ignores_term = "(trap '' TERM; while :; do sleep 300; done) & exit 6";
-    let output = dir.output(&["run", "a", "--grace", "200ms", "--", "sh", "-c", ignores_term]);
+    let output = dir.output(&[
+        "run",
+        "a",
+        "--grace",
+        "200ms",
+        "--",
+        "sh",
+        "-c",
+        ignores_term,
+    ]);
     assert_eq!(code(&output), 6);
-    assert!(started.elapsed() < Duration::from_secs(60), "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() < Duration::from_secs(60),
+        "{:?}",
+        started.elapsed()
+    );
 }
 
 #[test]
@@ -302,8 +374,14 @@ fn leave_tree_lets_service_outlive_lock() {
 #[test]
 fn min_hold_starts_cooldown_after_short_command() {
     let dir = TestDir::new();
-    assert_eq!(code(&dir.output(&["run", "a", "--min-hold", "6s", "--", "true"])), 0);
-    assert_eq!(code(&dir.output(&["run", "a", "--wait", "0s", "--", "true"])), 75);
+    assert_eq!(
+        code(&dir.output(&["run", "a", "--min-hold", "6s", "--", "true"])),
+        0
+    );
+    assert_eq!(
+        code(&dir.output(&["run", "a", "--wait", "0s", "--", "true"])),
+        75
+    );
     assert_eq!(dir.inspect("a")["holders"][0]["state"], "cooldown");
     assert_eq!(code(&dir.output(&["run", "a", "--", "true"])), 0);
 }
@@ -318,7 +396,11 @@ fn report_has_all_fields() {
     let mut report: serde_json::Value = serde_json::from_str(&dir.read("report")).unwrap();
     for key in ["asked_at", "granted_at", "ended_at"] {
         let time = report[key].take();
-        assert_eq!(time.as_str().map(str::len), Some("2026-01-01T00:00:00.000Z".len()), "{key}");
+        assert_eq!(
+            time.as_str().map(str::len),
+            Some("2026-01-01T00:00:00.000Z".len()),
+            "{key}"
+        );
     }
     assert!(report["waited_ms"].take().is_u64());
     assert_eq!(report["claim"].take().as_str().map(str::len), Some(32));
@@ -346,13 +428,21 @@ fn report_records_lost_and_busy_lock() {
         "sleep",
         "60",
     ]);
-    assert_eq!((&report()["exit_code"], &report()["command"]["killed"]), (&70.into(), &15.into()));
+    assert_eq!(
+        (&report()["exit_code"], &report()["command"]["killed"]),
+        (&70.into(), &15.into())
+    );
     assert!(report()["lost"].is_string());
     dir.output(&["acquire", "a", "--ttl", "1m"]);
-    dir.output(&["run", "a", "--wait", "0s", "--report", "report", "--", "true"]);
+    dir.output(&[
+        "run", "a", "--wait", "0s", "--report", "report", "--", "true",
+    ]);
     assert_eq!(&report()["exit_code"], 75);
     assert!(
-        report()["error"].as_str().unwrap().starts_with("a was not granted: held by "),
+        report()["error"]
+            .as_str()
+            .unwrap()
+            .starts_with("a was not granted: held by "),
         "{}",
         report()
     );
@@ -385,13 +475,23 @@ fn unreachable_store_exits_69_after_wait() {
     let output = dir.output(&["run", "a", "--url", &url, "--wait", "0s", "--", "true"]);
     assert_eq!(code(&output), 69, "{output:?}");
     // A run that ignored `--wait` would retry for ever.
-    assert!(started.elapsed() < Duration::from_secs(15), "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() < Duration::from_secs(15),
+        "{:?}",
+        started.elapsed()
+    );
     let started = Instant::now();
     let output = dir.output(&["run", "a", "--url", &url, "--wait", "2s", "--", "true"]);
     assert_eq!(code(&output), 69, "{output:?}");
     let elapsed = started.elapsed();
-    assert!(elapsed >= Duration::from_secs(2) && elapsed < Duration::from_secs(15), "{elapsed:?}");
-    assert!(err(&output).starts_with("leasehold: waiting for the store: "), "{output:?}");
+    assert!(
+        elapsed >= Duration::from_secs(2) && elapsed < Duration::from_secs(15),
+        "{elapsed:?}"
+    );
+    assert!(
+        err(&output).starts_with("leasehold: waiting for the store: "),
+        "{output:?}"
+    );
     assert!(!err(&output).contains("secret"), "{output:?}");
 }
 
@@ -405,10 +505,16 @@ fn default_store_is_per_user_and_is_announced() {
         .output()
         .unwrap();
     assert_eq!(code(&output), 0, "{output:?}");
-    assert!(err(&output).contains("this user on this host only; set LEASEHOLD_URL"), "{output:?}");
+    assert!(
+        err(&output).contains("this user on this host only; set LEASEHOLD_URL"),
+        "{output:?}"
+    );
     assert!(dir.path("state/leasehold/locks.db").exists());
     for created in ["state", "state/leasehold"] {
-        let mode = std::fs::metadata(dir.path(created)).unwrap().permissions().mode();
+        let mode = std::fs::metadata(dir.path(created))
+            .unwrap()
+            .permissions()
+            .mode();
         assert_eq!(mode & 0o777, 0o700, "{created}");
     }
     let mut command = dir.leasehold(&["run", "a", "-q", "--", "true"]);
@@ -437,18 +543,31 @@ fn dangling_symlink_as_database_is_rejected() {
     let dir = TestDir::new();
     std::os::unix::fs::symlink("/nowhere/locks.db", dir.path("link.db")).unwrap();
     let link = format!("sqlite:{}", dir.path("link.db").display());
-    let output =
-        dir.leasehold(&["run", "a", "--", "true"]).env("LEASEHOLD_URL", link).output().unwrap();
+    let output = dir
+        .leasehold(&["run", "a", "--", "true"])
+        .env("LEASEHOLD_URL", link)
+        .output()
+        .unwrap();
     assert_eq!(code(&output), 64, "{output:?}");
-    assert!(err(&output).contains("a broken symbolic link"), "{output:?}");
+    assert!(
+        err(&output).contains("a broken symbolic link"),
+        "{output:?}"
+    );
 }
 
 #[test]
 fn url_is_read_from_first_line_of_url_file() {
     let dir = TestDir::new();
     let other = dir.path("other.db");
-    std::fs::write(dir.path("url"), format!("sqlite:{}\nsecond line\n", other.display())).unwrap();
-    assert_eq!(code(&dir.output(&["run", "a", "--url-file", "url", "--", "true"])), 0);
+    std::fs::write(
+        dir.path("url"),
+        format!("sqlite:{}\nsecond line\n", other.display()),
+    )
+    .unwrap();
+    assert_eq!(
+        code(&dir.output(&["run", "a", "--url-file", "url", "--", "true"])),
+        0
+    );
     assert!(other.exists());
 }
 
@@ -470,27 +589,47 @@ fn durable_lock_is_not_granted_without_replica() {
     let dir = TestDir::new();
     let server = crate::support::server::Server::start(&dir, &[]);
     let run = |options: &[&str]| {
-        let args = [&["run", "a", "--wait", "3s"], options, &["--", "touch", "ran"]].concat();
-        dir.leasehold(&args).env("LEASEHOLD_URL", server.url()).output().unwrap()
+        let args = [
+            &["run", "a", "--wait", "3s"],
+            options,
+            &["--", "touch", "ran"],
+        ]
+        .concat();
+        dir.leasehold(&args)
+            .env("LEASEHOLD_URL", server.url())
+            .output()
+            .unwrap()
     };
     let output = run(&["--replicas", "1"]);
-    assert!(err(&output).contains("has 0: connect more replicas, or ask for fewer"), "{output:?}");
+    assert!(
+        err(&output).contains("has 0: connect more replicas, or ask for fewer"),
+        "{output:?}"
+    );
     assert!(code(&output) != 0 && !dir.path("ran").exists());
-    assert_eq!(code(&run(&["--replicas", "0"])), 64, "a durable lock needs a replica");
+    assert_eq!(
+        code(&run(&["--replicas", "0"])),
+        64,
+        "a durable lock needs a replica"
+    );
     assert_eq!(code(&run(&[])), 0);
 }
 
 #[test]
 fn waiter_does_not_expose_password_in_shell_line() {
     let dir = TestDir::new();
-    for (line, program) in
-        [("mysqldump -phunter2 app", "mysqldump"), ("PGPASSWORD=hunter2/x", "PGPASSWORD")]
-    {
+    for (line, program) in [
+        ("mysqldump -phunter2 app", "mysqldump"),
+        ("PGPASSWORD=hunter2/x", "PGPASSWORD"),
+    ] {
         assert_eq!(code(&dir.output(&["acquire", program, "--ttl", "1h"])), 0);
 
         let _waiter = dir.start("waiter", &["run", program, "--", line]);
 
-        let shown = || dir.inspect(program)["waiters"][0]["program"].as_str().map(str::to_owned);
+        let shown = || {
+            dir.inspect(program)["waiters"][0]["program"]
+                .as_str()
+                .map(str::to_owned)
+        };
         assert_eq!(wait_for("the waiter", shown), program);
     }
 }

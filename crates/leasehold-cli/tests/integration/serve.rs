@@ -33,20 +33,35 @@ impl TestEnv {
 }
 
 fn check_lock_metrics(url: &str, dir: TestDir) {
-    let env = TestEnv { dir, url: url.into() };
+    let env = TestEnv {
+        dir,
+        url: url.into(),
+    };
     let mut serve = env.serve(&[]);
     let empty = serve.metrics();
     assert_eq!(
-        (empty.get("leasehold_store_up"), empty.get("leasehold_store_resources")),
+        (
+            empty.get("leasehold_store_up"),
+            empty.get("leasehold_store_resources")
+        ),
         (1.0, 0.0)
     );
     assert_eq!(empty.get("leasehold_attempts_total"), 0.0);
-    let mut holder =
-        env.start("holder", &["run", "order 1: é", "--ttl", "30s", "--", "sleep", "300"]);
-    wait_for("the holder", || serve.metrics().for_lock("leasehold_resource_held", "order 1: é"));
+    let mut holder = env.start(
+        "holder",
+        &["run", "order 1: é", "--ttl", "30s", "--", "sleep", "300"],
+    );
+    wait_for("the holder", || {
+        serve
+            .metrics()
+            .for_lock("leasehold_resource_held", "order 1: é")
+    });
     let mut waiters = Vec::new();
     for count in 1..=4_u32 {
-        waiters.push(env.start(&format!("waiter{count}"), &["run", "order 1: é", "--", "true"]));
+        waiters.push(env.start(
+            &format!("waiter{count}"),
+            &["run", "order 1: é", "--", "true"],
+        ));
         let is_counted = || {
             serve
                 .metrics()
@@ -59,19 +74,33 @@ fn check_lock_metrics(url: &str, dir: TestDir) {
             metrics.for_lock("leasehold_resource_waiters", "order 1: é"),
             Some(count.into())
         );
-        assert_eq!(metrics.for_lock("leasehold_resource_held", "order 1: é"), Some(1.0));
         assert_eq!(
-            (metrics.get("leasehold_store_holders"), metrics.get("leasehold_store_waiters")),
+            metrics.for_lock("leasehold_resource_held", "order 1: é"),
+            Some(1.0)
+        );
+        assert_eq!(
+            (
+                metrics.get("leasehold_store_holders"),
+                metrics.get("leasehold_store_waiters")
+            ),
             (1.0, count.into())
         );
     }
     let metrics = serve.metrics();
-    let lease_left =
-        metrics.for_lock("leasehold_resource_lease_left_seconds", "order 1: é").unwrap();
+    let lease_left = metrics
+        .for_lock("leasehold_resource_lease_left_seconds", "order 1: é")
+        .unwrap();
     assert!(lease_left > 10.0 && lease_left <= 30.0, "{lease_left}");
-    let held = metrics.for_lock("leasehold_resource_hold_seconds", "order 1: é").unwrap();
-    let waited = metrics.for_lock("leasehold_resource_wait_seconds", "order 1: é").unwrap();
-    assert!(waited > 0.0 && held >= waited, "held {held}, waited {waited}");
+    let held = metrics
+        .for_lock("leasehold_resource_hold_seconds", "order 1: é")
+        .unwrap();
+    let waited = metrics
+        .for_lock("leasehold_resource_wait_seconds", "order 1: é")
+        .unwrap();
+    assert!(
+        waited > 0.0 && held >= waited,
+        "held {held}, waited {waited}"
+    );
     holder.signal("TERM");
     holder.wait();
     for waiter in &mut waiters {
@@ -81,7 +110,9 @@ fn check_lock_metrics(url: &str, dir: TestDir) {
         (serve.metrics().get("leasehold_store_resources") == 0.0).then_some(())
     });
     assert_eq!(
-        serve.metrics().for_lock("leasehold_resource_held", "order 1: é"),
+        serve
+            .metrics()
+            .for_lock("leasehold_resource_held", "order 1: é"),
         None,
         "a free lock has no series"
     );
@@ -101,7 +132,9 @@ fn holders_and_waiters_are_exported_on_redis() {
 fn holders_and_waiters_are_exported_on_redlock() {
     let dir = TestDir::new();
     let servers = [0; 3].map(|_| Server::start(&dir, &[]));
-    let hosts = servers.each_ref().map(|server| format!("127.0.0.1:{}", server.port()));
+    let hosts = servers
+        .each_ref()
+        .map(|server| format!("127.0.0.1:{}", server.port()));
     check_lock_metrics(&format!("redlock://{}", hosts.join(",")), dir);
 }
 
@@ -114,14 +147,22 @@ fn holders_and_waiters_are_exported_on_sqlite() {
 #[test]
 fn force_release_now_counts_as_loss_but_release_does_not() {
     let dir = TestDir::new();
-    let env = TestEnv { url: dir.url(), dir };
+    let env = TestEnv {
+        url: dir.url(),
+        dir,
+    };
     let serve = env.serve(&[]);
     let run = |args: &[&str]| env.leasehold(args).output().unwrap();
     let metric = |name, cause| serve.metrics().find(name, cause);
-    let mut released = env.start("released", &["run", "a", "--ttl", "5m", "--", "sleep", "300"]);
+    let mut released = env.start(
+        "released",
+        &["run", "a", "--ttl", "5m", "--", "sleep", "300"],
+    );
     run(&["acquire", "b", "--ttl", "1h"]);
     for name in ["a", "b"] {
-        wait_for(name, || metric("leasehold_resource_ran_out_total", Some(("resource", name))));
+        wait_for(name, || {
+            metric("leasehold_resource_ran_out_total", Some(("resource", name)))
+        });
     }
 
     released.signal("TERM");
@@ -137,11 +178,17 @@ fn force_release_now_counts_as_loss_but_release_does_not() {
 #[test]
 fn kill_or_timeout_counts_as_crash_but_failure_does_not() {
     let dir = TestDir::new();
-    let env = TestEnv { url: dir.url(), dir };
+    let env = TestEnv {
+        url: dir.url(),
+        dir,
+    };
     let serve = env.serve(&[]);
     let start = |name: &str, last_step: &str| {
         let script = format!("until [ -e go ]; do sleep 0.1; done; {last_step}");
-        env.start(name, &["run", name, "--ttl", "5m", "--", "sh", "-c", &script])
+        env.start(
+            name,
+            &["run", name, "--ttl", "5m", "--", "sh", "-c", &script],
+        )
     };
     let endings = [
         ("failed", "exit 1"),
@@ -151,17 +198,39 @@ fn kill_or_timeout_counts_as_crash_but_failure_does_not() {
     ];
     let mut runs = endings.map(|(name, last_step)| start(name, last_step));
     for (name, _) in endings {
-        wait_for(name, || serve.metrics().for_lock("leasehold_resource_ran_out_total", name));
+        wait_for(name, || {
+            serve
+                .metrics()
+                .for_lock("leasehold_resource_ran_out_total", name)
+        });
     }
-    let crashed =
-        || serve.metrics().find("leasehold_store_losses_total", Some(("cause", "crashed")));
+    let crashed = || {
+        serve
+            .metrics()
+            .find("leasehold_store_losses_total", Some(("cause", "crashed")))
+    };
 
     std::fs::write(env.dir.path("go"), "").unwrap();
 
-    assert_eq!(runs.each_mut().map(|run| run.wait().code()), [1, 141, 137, 137].map(Some));
-    wait_for("the killed commands", || (crashed() == Some(2.0)).then_some(()));
+    assert_eq!(
+        runs.each_mut().map(|run| run.wait().code()),
+        [1, 141, 137, 137].map(Some)
+    );
+    wait_for("the killed commands", || {
+        (crashed() == Some(2.0)).then_some(())
+    });
     // A hold that no poll has seen is not counted.
-    let args = ["run", "slow", "--ttl", "5m", "--max-runtime", "2500ms", "--", "sleep", "300"];
+    let args = [
+        "run",
+        "slow",
+        "--ttl",
+        "5m",
+        "--max-runtime",
+        "2500ms",
+        "--",
+        "sleep",
+        "300",
+    ];
     wait_for("the timeout", || {
         assert_eq!(env.start("slow", &args).wait().code(), Some(124));
         (crashed() > Some(2.0)).then_some(())
@@ -171,9 +240,18 @@ fn kill_or_timeout_counts_as_crash_but_failure_does_not() {
 #[test]
 fn pattern_and_max_limit_exported_locks() {
     let dir = TestDir::new();
-    let env = TestEnv { url: dir.url(), dir };
-    let acquire_args =
-        |name: &str| ["acquire".to_owned(), name.to_owned(), "--ttl".into(), "1h".into()];
+    let env = TestEnv {
+        url: dir.url(),
+        dir,
+    };
+    let acquire_args = |name: &str| {
+        [
+            "acquire".to_owned(),
+            name.to_owned(),
+            "--ttl".into(),
+            "1h".into(),
+        ]
+    };
     for name in ["a:1", "a:2", "a:3", "b:1"] {
         let args = acquire_args(name);
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
@@ -211,31 +289,56 @@ fn pattern_and_max_limit_exported_locks() {
 fn frozen_store_is_reported_without_blocking() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
-    let env = TestEnv { dir, url: server.url() };
+    let env = TestEnv {
+        dir,
+        url: server.url(),
+    };
     let mut serve = env.serve(&[]);
     assert_eq!(
-        (serve.metrics().get("leasehold_store_up"), serve.request("GET", "/healthz").status),
+        (
+            serve.metrics().get("leasehold_store_up"),
+            serve.request("GET", "/healthz").status
+        ),
         (1.0, 200)
     );
     server.freeze();
     for path in ["/metrics", "/healthz", "/metrics"] {
         let started = Instant::now();
         let response = serve.request("GET", path);
-        assert!(started.elapsed() < MAX_DELAY, "{path} took {:?}", started.elapsed());
+        assert!(
+            started.elapsed() < MAX_DELAY,
+            "{path} took {:?}",
+            started.elapsed()
+        );
         if path == "/healthz" {
-            assert!(response.status == 503 && !response.body.contains("resource"), "{response:?}");
+            assert!(
+                response.status == 503 && !response.body.contains("resource"),
+                "{response:?}"
+            );
         } else {
             let metrics = crate::support::metrics::Metrics::parse(&response.body);
-            assert_eq!((response.status, metrics.get("leasehold_store_up")), (200, 0.0));
-            assert_eq!(metrics.find("leasehold_store_resources", None), None, "nothing is known");
+            assert_eq!(
+                (response.status, metrics.get("leasehold_store_up")),
+                (200, 0.0)
+            );
+            assert_eq!(
+                metrics.find("leasehold_store_resources", None),
+                None,
+                "nothing is known"
+            );
             assert!(metrics.get("leasehold_store_scrape_errors_total") >= 1.0);
         }
     }
     server.thaw();
-    wait_for("the store", || (serve.metrics().get("leasehold_store_up") == 1.0).then_some(()));
+    wait_for("the store", || {
+        (serve.metrics().get("leasehold_store_up") == 1.0).then_some(())
+    });
     assert_eq!(serve.request("GET", "/healthz").status, 200);
     server.freeze();
-    assert!(serve.stop("INT") < MAX_DELAY, "shutdown must not wait for the store");
+    assert!(
+        serve.stop("INT") < MAX_DELAY,
+        "shutdown must not wait for the store"
+    );
     server.thaw();
 }
 
@@ -245,17 +348,27 @@ fn starts_while_store_is_down_and_connects_later() {
     let dir = TestDir::new();
     let mut server = Server::start(&dir, &[]);
     server.kill();
-    let env = TestEnv { dir, url: server.url() };
+    let env = TestEnv {
+        dir,
+        url: server.url(),
+    };
     let mut serve = env.serve(&[]);
     assert_eq!(
-        (serve.metrics().get("leasehold_store_up"), serve.request("GET", "/healthz").status),
+        (
+            serve.metrics().get("leasehold_store_up"),
+            serve.request("GET", "/healthz").status
+        ),
         (0.0, 503)
     );
     server.restart();
-    wait_for("the store", || (serve.metrics().get("leasehold_store_up") == 1.0).then_some(()));
+    wait_for("the store", || {
+        (serve.metrics().get("leasehold_store_up") == 1.0).then_some(())
+    });
     assert!(env.dir.read("serve.err").contains("waiting for the store"));
     server.kill();
-    wait_for("the outage", || (serve.metrics().get("leasehold_store_up") == 0.0).then_some(()));
+    wait_for("the outage", || {
+        (serve.metrics().get("leasehold_store_up") == 0.0).then_some(())
+    });
     assert!(serve.stop("TERM") < MAX_DELAY);
 }
 
@@ -264,7 +377,10 @@ fn starts_while_store_is_down_and_connects_later() {
 fn doctor_checks_again_after_store_recovers() {
     let dir = TestDir::new();
     let mut server = Server::start(&dir, &[]);
-    let env = TestEnv { dir, url: server.url() };
+    let env = TestEnv {
+        dir,
+        url: server.url(),
+    };
     let serve = env.serve(&[]);
     let findings = || serve.send("GET", "/doctor", &["Host: localhost"]).body;
     server.kill();
@@ -281,7 +397,10 @@ fn doctor_checks_again_after_store_recovers() {
 fn routes_are_read_only_and_hide_password() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &["--requirepass", "hunter2"]);
-    let env = TestEnv { dir, url: server.url().replace("//", "//:hunter2@") };
+    let env = TestEnv {
+        dir,
+        url: server.url().replace("//", "//:hunter2@"),
+    };
     let serve = env.serve(&[]);
     let statuses = |method: &str| {
         ["/metrics", "/healthz", "/", "/metrics/", "/locks"]
@@ -293,7 +412,10 @@ fn routes_are_read_only_and_hide_password() {
         assert_eq!(statuses(method), [405, 405, 405, 404, 404], "{method}");
     }
     let head = serve.request("GET", "/metrics").head.to_lowercase();
-    assert!(head.contains("content-type: text/plain; version=0.0.4"), "{head}");
+    assert!(
+        head.contains("content-type: text/plain; version=0.0.4"),
+        "{head}"
+    );
     server.freeze();
     for path in ["/metrics", "/healthz"] {
         let response = serve.request("GET", path);
@@ -308,8 +430,14 @@ fn routes_are_read_only_and_hide_password() {
 fn wrong_password_or_address_in_use_fails_at_startup() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &["--requirepass", "hunter2"]);
-    let env = TestEnv { dir, url: server.url().replace("//", "//:wrong@") };
-    let rejected = env.leasehold(&["serve", "--listen", "127.0.0.1:0"]).output().unwrap();
+    let env = TestEnv {
+        dir,
+        url: server.url().replace("//", "//:wrong@"),
+    };
+    let rejected = env
+        .leasehold(&["serve", "--listen", "127.0.0.1:0"])
+        .output()
+        .unwrap();
     assert_eq!(code(&rejected), 77, "{rejected:?}");
     assert!(!err(&rejected).contains("wrong@"));
     let port_in_use = env
@@ -317,29 +445,47 @@ fn wrong_password_or_address_in_use_fails_at_startup() {
         .output()
         .unwrap();
     assert_eq!(code(&port_in_use), 64, "{port_in_use:?}");
-    assert!(err(&port_in_use).contains("--listen 127.0.0.1:"), "{port_in_use:?}");
+    assert!(
+        err(&port_in_use).contains("--listen 127.0.0.1:"),
+        "{port_in_use:?}"
+    );
 }
 
 #[test]
 fn incomplete_listen_address_is_rejected_with_hint() {
     let dir = TestDir::new();
-    let env = TestEnv { url: dir.url(), dir };
+    let env = TestEnv {
+        url: dir.url(),
+        dir,
+    };
     for address in ["9464", ":9464", "127.0.0.1"] {
-        let rejected = env.leasehold(&["serve", "--listen", address]).output().unwrap();
+        let rejected = env
+            .leasehold(&["serve", "--listen", address])
+            .output()
+            .unwrap();
         assert_eq!(code(&rejected), 64, "{rejected:?}");
-        assert!(err(&rejected).contains("0.0.0.0:9464 for all"), "{rejected:?}");
+        assert!(
+            err(&rejected).contains("0.0.0.0:9464 for all"),
+            "{rejected:?}"
+        );
     }
 }
 
 #[test]
 fn idle_clients_block_neither_scrapes_nor_shutdown() {
     let dir = TestDir::new();
-    let env = TestEnv { url: dir.url(), dir };
+    let env = TestEnv {
+        url: dir.url(),
+        dir,
+    };
     let mut serve = env.serve(&[]);
-    let silent: Vec<TcpStream> =
-        (0..20).map(|_| TcpStream::connect(serve.address).unwrap()).collect();
+    let silent: Vec<TcpStream> = (0..20)
+        .map(|_| TcpStream::connect(serve.address).unwrap())
+        .collect();
     let mut partial = TcpStream::connect(serve.address).unwrap();
-    partial.write_all(b"GET /metrics HTTP/1.1\r\nHost: ").unwrap();
+    partial
+        .write_all(b"GET /metrics HTTP/1.1\r\nHost: ")
+        .unwrap();
     assert_eq!(serve.metrics().get("leasehold_store_up"), 1.0);
     assert!(serve.stop("TERM") < MAX_DELAY);
     drop((silent, partial));
@@ -354,20 +500,27 @@ fn unfinished_requests_do_not_starve_other_clients() {
         "ulimit -n 100 && exec \"$0\" serve \"$@\"",
         env!("CARGO_BIN_EXE_leasehold"),
     ]);
-    command.current_dir(dir.path("")).env("LEASEHOLD_URL", dir.url());
+    command
+        .current_dir(dir.path(""))
+        .env("LEASEHOLD_URL", dir.url());
     let mut serve = ServeProcess::start(&dir, command);
     // More connections than the process has file descriptors.
-    let mut slow_clients: Vec<TcpStream> =
-        (0..150).map(|_| TcpStream::connect(serve.address).unwrap()).collect();
+    let mut slow_clients: Vec<TcpStream> = (0..150)
+        .map(|_| TcpStream::connect(serve.address).unwrap())
+        .collect();
     for client in &mut slow_clients {
         client.write_all(b"GET /metr").unwrap();
     }
     let started = Instant::now();
     wait_for("a response", || {
         // Sending single bytes does not extend the request timeout.
-        slow_clients.iter_mut().for_each(|client| drop(client.write_all(b"i")));
+        slow_clients
+            .iter_mut()
+            .for_each(|client| drop(client.write_all(b"i")));
         let mut probe = TcpStream::connect(serve.address).ok()?;
-        probe.write_all(b"GET /healthz HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n").ok()?;
+        probe
+            .write_all(b"GET /healthz HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n")
+            .ok()?;
         probe.set_read_timeout(Some(Duration::from_secs(20))).ok()?;
         let mut response = String::new();
         probe.read_to_string(&mut response).ok()?;
@@ -380,13 +533,18 @@ fn unfinished_requests_do_not_starve_other_clients() {
 #[test]
 fn keep_alive_connection_serves_repeated_requests() {
     let dir = TestDir::new();
-    let env = TestEnv { url: dir.url(), dir };
+    let env = TestEnv {
+        url: dir.url(),
+        dir,
+    };
     let serve = env.serve(&[]);
     let mut socket = TcpStream::connect(serve.address).unwrap();
     socket.set_read_timeout(Some(MAX_DELAY)).unwrap();
     // In total, this takes longer than the timeout of one request.
     for _ in 0..4 {
-        socket.write_all(b"GET /healthz HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
+        socket
+            .write_all(b"GET /healthz HTTP/1.1\r\nHost: h\r\n\r\n")
+            .unwrap();
         let mut response = [0; 512];
         let count = socket.read(&mut response).unwrap();
         assert!(

@@ -32,7 +32,9 @@ fn service_process() {
     assert_eq!(env::var("LISTEN_FDS").as_deref(), Ok("1"));
     let manager = UnixDatagram::unbound().unwrap();
     let notify = |message: &str| {
-        manager.send_to(message.as_bytes(), env::var_os("NOTIFY_SOCKET").unwrap()).unwrap();
+        manager
+            .send_to(message.as_bytes(), env::var_os("NOTIFY_SOCKET").unwrap())
+            .unwrap();
     };
     let listener = TcpListener::from(io::stdin().as_fd().try_clone_to_owned().unwrap());
 
@@ -53,12 +55,31 @@ fn socket_activation_notify_and_watchdog_work() {
     let mut command = Command::new("sh");
     // The shell gets the socket as its input, and passes it on as descriptor 3.
     command.args(["-c", &format!("{MANAGER_SCRIPT} 3<&0 </dev/null"), "sh"]);
-    command.args([env!("CARGO_BIN_EXE_leasehold"), "run", "api", "--", "sh", "-c"]);
-    command.arg("exec \"$0\" \"$@\" --nocapture <&3").arg(service);
-    command.args(leasehold_testkit::child::arguments(module_path!(), "service_process"));
-    command.env("LEASEHOLD_URL", dir.url()).env_remove("LEASEHOLD_HELD").env(SERVICE_VAR, "1");
-    command.env("NOTIFY_SOCKET", dir.path("notify")).env("WATCHDOG_USEC", "30000000");
-    command.env("LISTEN_FDS", "1").stdin(OwnedFd::from(listener));
+    command.args([
+        env!("CARGO_BIN_EXE_leasehold"),
+        "run",
+        "api",
+        "--",
+        "sh",
+        "-c",
+    ]);
+    command
+        .arg("exec \"$0\" \"$@\" --nocapture <&3")
+        .arg(service);
+    command.args(leasehold_testkit::child::arguments(
+        module_path!(),
+        "service_process",
+    ));
+    command
+        .env("LEASEHOLD_URL", dir.url())
+        .env_remove("LEASEHOLD_HELD")
+        .env(SERVICE_VAR, "1");
+    command
+        .env("NOTIFY_SOCKET", dir.path("notify"))
+        .env("WATCHDOG_USEC", "30000000");
+    command
+        .env("LISTEN_FDS", "1")
+        .stdin(OwnedFd::from(listener));
     let receive = || {
         let mut message = [0; 100];
         let length = manager.recv(&mut message).unwrap_or_else(|_| {
@@ -71,8 +92,14 @@ fn socket_activation_notify_and_watchdog_work() {
 
     assert_eq!(receive(), "READY=1");
     let mut response = String::new();
-    TcpStream::connect(address).unwrap().read_to_string(&mut response).unwrap();
-    assert_eq!((response.as_str(), receive().as_str()), ("served", "WATCHDOG=1"));
+    TcpStream::connect(address)
+        .unwrap()
+        .read_to_string(&mut response)
+        .unwrap();
+    assert_eq!(
+        (response.as_str(), receive().as_str()),
+        ("served", "WATCHDOG=1")
+    );
     assert_eq!(run.wait().code(), Some(0), "{}", dir.read("run.out"));
 }
 
@@ -80,11 +107,24 @@ fn socket_activation_notify_and_watchdog_work() {
 fn pid_variables_of_other_processes_are_unchanged() {
     let dir = TestDir::new();
     let script = "echo $LISTEN_PID $WATCHDOG_PID $SYSTEMD_EXEC_PID $LISTEN_PIDFDID; echo $$";
-    let run = [env!("CARGO_BIN_EXE_leasehold"), "run", "api", "--", "sh", "-c", script];
+    let run = [
+        env!("CARGO_BIN_EXE_leasehold"),
+        "run",
+        "api",
+        "--",
+        "sh",
+        "-c",
+        script,
+    ];
     let vars_and_pid = |wrapper: &str| {
         let mut shell = Command::new("sh");
-        shell.args(["-c", MANAGER_SCRIPT, "sh"]).args(wrapper.split_whitespace()).args(run);
-        shell.env("LEASEHOLD_URL", dir.url()).env("LISTEN_PIDFDID", "7");
+        shell
+            .args(["-c", MANAGER_SCRIPT, "sh"])
+            .args(wrapper.split_whitespace())
+            .args(run);
+        shell
+            .env("LEASEHOLD_URL", dir.url())
+            .env("LISTEN_PIDFDID", "7");
         let output = shell.output().unwrap();
         assert_eq!(code(&output), 0, "{output:?}");
         let text = out(&output);
@@ -93,7 +133,11 @@ fn pid_variables_of_other_processes_are_unchanged() {
     };
 
     let (variables, pid) = vars_and_pid("");
-    assert_eq!(variables, format!("{pid} {pid} {pid}"), "the variables name the command");
+    assert_eq!(
+        variables,
+        format!("{pid} {pid} {pid}"),
+        "the variables name the command"
+    );
     let (variables, _) = vars_and_pid("env LISTEN_PID=1 WATCHDOG_PID=2 SYSTEMD_EXEC_PID=3");
     assert_eq!(variables, "1 2 3 7");
 }

@@ -21,7 +21,10 @@ fn log_filter_finishes_after_its_script_exits() {
     // On a stalled machine, the filter may use up its time.
     let has_timed_out =
         started.elapsed() >= LEFTOVER_TIMEOUT && err(&output).contains("terminated");
-    assert!(dir.read("log").lines().count() == 100 || has_timed_out, "{output:?}");
+    assert!(
+        dir.read("log").lines().count() == 100 || has_timed_out,
+        "{output:?}"
+    );
 }
 
 #[test]
@@ -36,9 +39,16 @@ fn leftover_gets_one_second_under_the_lock() {
     fs::write(dir.path("go"), "").unwrap();
 
     assert_eq!(run.wait().code(), Some(3));
-    assert!(started.elapsed() >= LEFTOVER_TIMEOUT, "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() >= LEFTOVER_TIMEOUT,
+        "{:?}",
+        started.elapsed()
+    );
     assert_ne!(dir.read("seen"), "a: free\n");
-    assert!(dir.read("run.err").contains("that the command left running"));
+    assert!(
+        dir.read("run.err")
+            .contains("that the command left running")
+    );
 }
 
 #[test]
@@ -71,7 +81,10 @@ fn mistyped_option_warns_and_stays_a_lock_name() {
 /// Runs quietly on the default file, with the test's directory as the home directory.
 fn run_on_default_file(dir: &TestDir, state_home: Option<&str>) -> Output {
     let mut command = dir.leasehold(&["run", "backup", "-q", "--", "true"]);
-    command.env_remove("LEASEHOLD_URL").env_remove("XDG_STATE_HOME").env("HOME", dir.path(""));
+    command
+        .env_remove("LEASEHOLD_URL")
+        .env_remove("XDG_STATE_HOME")
+        .env("HOME", dir.path(""));
     command.envs(state_home.map(|name| ("XDG_STATE_HOME", dir.path(name))));
 
     let output = command.output().unwrap();
@@ -82,13 +95,23 @@ fn run_on_default_file(dir: &TestDir, state_home: Option<&str>) -> Output {
 #[test]
 fn second_default_file_warns_even_if_quiet() {
     let dir = TestDir::new();
-    assert_eq!(err(&run_on_default_file(&dir, Some("state"))), "", "there is only one file");
+    assert_eq!(
+        err(&run_on_default_file(&dir, Some("state"))),
+        "",
+        "there is only one file"
+    );
     run_on_default_file(&dir, None);
 
     let warning = err(&run_on_default_file(&dir, Some("state")));
 
-    for file in ["state/leasehold/locks.db", ".local/state/leasehold/locks.db"] {
-        assert!(warning.contains(dir.path(file).to_str().unwrap()), "{warning}");
+    for file in [
+        "state/leasehold/locks.db",
+        ".local/state/leasehold/locks.db",
+    ] {
+        assert!(
+            warning.contains(dir.path(file).to_str().unwrap()),
+            "{warning}"
+        );
         assert!(dir.path(file).exists(), "{file} was moved");
     }
 }
@@ -100,7 +123,11 @@ fn one_default_file_under_two_names_does_not_warn() {
     symlink(".local/state", dir.path("link")).unwrap();
 
     for state_home in [None, Some(".local/state"), Some("link")] {
-        assert_eq!(err(&run_on_default_file(&dir, state_home)), "", "{state_home:?}");
+        assert_eq!(
+            err(&run_on_default_file(&dir, state_home)),
+            "",
+            "{state_home:?}"
+        );
     }
 }
 
@@ -113,18 +140,30 @@ fn write_script(dir: &TestDir, text: &str) {
 fn script_that_cannot_start_is_reported_with_its_cause() {
     for (text, cause) in [
         ("#!/bin/sh\r\necho done\r\n", "Windows line ends (CRLF)"),
-        ("#!/usr/bin/env sh\r\necho done\r\n", "Windows line ends (CRLF)"),
-        ("#! /no/python3 -u\n", "the interpreter /no/python3 in its #! line does not exist"),
+        (
+            "#!/usr/bin/env sh\r\necho done\r\n",
+            "Windows line ends (CRLF)",
+        ),
+        (
+            "#! /no/python3 -u\n",
+            "the interpreter /no/python3 in its #! line does not exist",
+        ),
     ] {
         let dir = TestDir::new();
         write_script(&dir, text);
         let path = format!("{}:/usr/bin:/bin", dir.path("").display());
 
         for program in ["./job", "job"] {
-            let output = dir.leasehold(&["run", "a", "--", program]).env("PATH", &path).output();
+            let output = dir
+                .leasehold(&["run", "a", "--", program])
+                .env("PATH", &path)
+                .output();
 
             let output = output.unwrap();
-            assert!(code(&output) == 127 && err(&output).contains(cause), "{output:?}");
+            assert!(
+                code(&output) == 127 && err(&output).contains(cause),
+                "{output:?}"
+            );
         }
     }
 }
@@ -137,7 +176,10 @@ fn missing_command_is_not_blamed_on_an_interpreter() {
     let missing = dir.output(&["run", "a", "--", "./other"]);
     let failed = dir.output(&["run", "a", "--", "sh", "job"]);
 
-    assert!(code(&missing) == 127 && err(&missing).contains("No such file"), "{missing:?}");
+    assert!(
+        code(&missing) == 127 && err(&missing).contains("No such file"),
+        "{missing:?}"
+    );
     assert_eq!((code(&failed), &*err(&failed)), (127, ""));
 }
 
@@ -149,7 +191,11 @@ fn comment_after_setting_warns_once_from_any_source() {
 
     for source in [&["--url", &url][..], &["--url-file", "url"], &[]] {
         let args = [&["run", "a"], source, &["--", "true"]].concat();
-        let output = dir.leasehold(&args).env("LEASEHOLD_URL", &url).output().unwrap();
+        let output = dir
+            .leasehold(&args)
+            .env("LEASEHOLD_URL", &url)
+            .output()
+            .unwrap();
 
         assert_eq!(code(&output), 0, "{output:?}");
         assert_eq!(err(&output).matches("comment").count(), 1, "{output:?}");

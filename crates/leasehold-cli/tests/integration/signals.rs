@@ -21,7 +21,11 @@ fn each_signal_is_forwarded_to_command() {
         run.signal(signal);
         assert_eq!(run.wait().code(), Some(9), "{signal}");
         assert_eq!(dir.read("run.out"), format!("got {signal}\n"));
-        assert!(!dir.read("run.err").contains("leasehold"), "{signal}: {}", dir.read("run.err"));
+        assert!(
+            !dir.read("run.err").contains("leasehold"),
+            "{signal}: {}",
+            dir.read("run.err")
+        );
     }
 }
 
@@ -39,7 +43,10 @@ fn signal_racing_with_grant_terminates_command() {
             holder.signal("TERM");
             std::thread::sleep(Duration::from_millis(delay));
             waiter.signal("TERM");
-            assert_eq!((holder.wait().code(), waiter.wait().code()), (Some(143), Some(143)));
+            assert_eq!(
+                (holder.wait().code(), waiter.wait().code()),
+                (Some(143), Some(143))
+            );
         }
     };
     std::thread::scope(|scope| {
@@ -50,7 +57,10 @@ fn signal_racing_with_grant_terminates_command() {
 #[test]
 fn fatal_signal_exits_128_plus_its_number() {
     let dir = TestDir::new();
-    let mut run = dir.start("run", &["run", "a", "--", "sh", "-c", "touch up; exec sleep 60"]);
+    let mut run = dir.start(
+        "run",
+        &["run", "a", "--", "sh", "-c", "touch up; exec sleep 60"],
+    );
     wait_for_file(&dir.path("up"));
     run.signal("TERM");
     assert_eq!(run.wait().code(), Some(143));
@@ -72,8 +82,12 @@ fn signal_reaches_grandchildren_in_process_group() {
 fn command_may_exit_slowly_after_signal() {
     let dir = TestDir::new();
     let script = "trap 'sleep 5; exit 4' TERM; touch up; while :; do sleep 0.05; done";
-    let mut run = dir
-        .start("run", &["run", "a", "--ttl", "4s", "--grace", "100ms", "--", "sh", "-c", script]);
+    let mut run = dir.start(
+        "run",
+        &[
+            "run", "a", "--ttl", "4s", "--grace", "100ms", "--", "sh", "-c", script,
+        ],
+    );
     wait_for_file(&dir.path("up"));
     run.signal("TERM");
     assert_eq!(run.wait().code(), Some(4), "{}", dir.read("run.err"));
@@ -102,10 +116,19 @@ fn signal_cancels_wait_for_unreachable_store() {
     let port = free_port();
     let mut waiter = dir.start(
         "waiter",
-        &["run", "a", "--url", &format!("redis://127.0.0.1:{port}"), "--", "true"],
+        &[
+            "run",
+            "a",
+            "--url",
+            &format!("redis://127.0.0.1:{port}"),
+            "--",
+            "true",
+        ],
     );
     wait_for("the first message", || {
-        dir.read("waiter.err").contains("waiting for the store").then_some(())
+        dir.read("waiter.err")
+            .contains("waiting for the store")
+            .then_some(())
     });
     waiter.signal("TERM");
     assert_eq!(waiter.wait().code(), Some(143));
@@ -133,8 +156,12 @@ fn ignored_sighup_stays_ignored() {
 fn keeper_survives_stray_signals() {
     let dir = TestDir::new();
     let script = "trap '' TERM INT HUP; touch up; sleep 5; exit 8";
-    let mut run = dir
-        .start("run", &["run", "a", "--ttl", "4s", "--grace", "100ms", "--", "sh", "-c", script]);
+    let mut run = dir.start(
+        "run",
+        &[
+            "run", "a", "--ttl", "4s", "--grace", "100ms", "--", "sh", "-c", script,
+        ],
+    );
     wait_for_file(&dir.path("up"));
     for signal in ["TERM", "INT", "HUP", "USR1", "ALRM", "PIPE", "CHLD"] {
         crate::support::send_signal(run.only_child(), signal);
@@ -150,15 +177,23 @@ fn cancelled_github_step_signals_command_and_releases_lock() {
         include_str!("../../../../docs/guides/recipes-ci.md"),
     ];
     let steps = recipes.iter().flat_map(|text| text.lines());
-    let steps: Vec<&str> = steps.filter_map(|line| line.strip_prefix("        run: ")).collect();
-    assert!(steps.iter().all(|step| step.starts_with("exec leasehold ")), "{steps:?}");
+    let steps: Vec<&str> = steps
+        .filter_map(|line| line.strip_prefix("        run: "))
+        .collect();
+    assert!(
+        steps.iter().all(|step| step.starts_with("exec leasehold ")),
+        "{steps:?}"
+    );
     let (step, _) = steps.last().unwrap().split_once(" -- ").unwrap();
     let dir = TestDir::new();
     let command = "sh -c 'trap \"touch term; exit 1\" TERM; touch up; sleep 300 & wait'";
     let step = step.replacen("leasehold", env!("CARGO_BIN_EXE_leasehold"), 1);
     std::fs::write(dir.path("step"), format!("{step} -- {command}\n")).unwrap();
     let mut shell = Command::new("bash");
-    shell.args(["-e", "step"]).current_dir(dir.path("")).env("LEASEHOLD_URL", dir.url());
+    shell
+        .args(["-e", "step"])
+        .current_dir(dir.path(""))
+        .env("LEASEHOLD_URL", dir.url());
     let mut shell = dir.start_command("step", shell);
     wait_for_file(&dir.path("up"));
 

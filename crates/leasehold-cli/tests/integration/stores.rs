@@ -27,20 +27,34 @@ struct Cli<'a> {
 
 impl Cli<'_> {
     fn leasehold(&self, args: &[&str]) -> Output {
-        self.dir.leasehold(args).env("LEASEHOLD_URL", self.url).output().unwrap()
+        self.dir
+            .leasehold(args)
+            .env("LEASEHOLD_URL", self.url)
+            .output()
+            .unwrap()
     }
 
     /// Returns the exit code and the standard output.
     fn run(&self, args: &[&str]) -> (i32, String) {
         let output = self.leasehold(args);
-        (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
+        (
+            output.status.code().unwrap(),
+            String::from_utf8(output.stdout).unwrap(),
+        )
     }
 }
 
 fn check_commands(url: &str) {
     let dir = TestDir::new();
     let cli = Cli { dir: &dir, url };
-    let print_token = ["run", "order:1", "--", "sh", "-c", "echo $LEASEHOLD_TOKEN; exit 3"];
+    let print_token = [
+        "run",
+        "order:1",
+        "--",
+        "sh",
+        "-c",
+        "echo $LEASEHOLD_TOKEN; exit 3",
+    ];
     let (code, first) = cli.run(&print_token);
     assert_eq!(code, 3, "the command's exit code");
     let (_, second) = cli.run(&print_token);
@@ -66,12 +80,17 @@ fn check_commands(url: &str) {
         "another process has the lock"
     );
     let (_, list) = cli.run(&["list"]);
-    assert!(list.contains("order:1") && list.contains(&holder.pid().to_string()), "{list}");
+    assert!(
+        list.contains("order:1") && list.contains(&holder.pid().to_string()),
+        "{list}"
+    );
     let mut command = dir.leasehold(&["serve"]);
     command.env("LEASEHOLD_URL", url);
     let mut serve = ServeProcess::start(&dir, command);
     wait_for("the lock's metrics", || {
-        serve.metrics().for_lock("leasehold_resource_held", "order:1")
+        serve
+            .metrics()
+            .for_lock("leasehold_resource_held", "order:1")
     });
     serve.stop("TERM");
     std::fs::write(dir.path("go"), "").unwrap();
@@ -81,15 +100,31 @@ fn check_commands(url: &str) {
     assert!(code == 0 && lock.starts_with("claim="), "{lock}");
     assert_eq!(cli.run(&["release", "--force", "order:2"]).0, 0);
     assert_eq!(cli.run(&["inspect", "order:1"]).1, "order:1: free\n");
-    let job = ["run", "cron", "--wait", "0s", "--min-hold", "1m", "--", "true"];
-    assert_eq!((cli.run(&job).0, cli.run(&job).0), (0, 75), "the lock is in cooldown");
+    let job = [
+        "run",
+        "cron",
+        "--wait",
+        "0s",
+        "--min-hold",
+        "1m",
+        "--",
+        "true",
+    ];
+    assert_eq!(
+        (cli.run(&job).0, cli.run(&job).0),
+        (0, 75),
+        "the lock is in cooldown"
+    );
     let (code, stdout) = cli.run(&["release", "cron", "--force"]);
     assert!(code == 0 && stdout.contains("had closed it"), "{stdout}");
     assert_eq!(cli.run(&job).0, 0, "the cooldown was cancelled");
     let doctor = cli.leasehold(&["doctor", "--verbose"]);
     let text = String::from_utf8(doctor.stdout).unwrap();
     assert!(text.contains("ok       lock.mutex: "), "{text}");
-    assert!(text.contains("latency") || url.starts_with("sqlite:"), "{text}");
+    assert!(
+        text.contains("latency") || url.starts_with("sqlite:"),
+        "{text}"
+    );
     check_detach_and_resume(&dir, url);
     check_one_worker_per_ticket(&dir, url);
 }
@@ -102,7 +137,12 @@ fn check_one_worker_per_ticket(dir: &TestDir, url: &str) {
 
     let failing = first.resume_job(&ticket);
     assert_eq!(second.resume(&ticket)["busy"], true);
-    assert!(!second.request("list", json!({})).to_string().contains("ticket"));
+    assert!(
+        !second
+            .request("list", json!({}))
+            .to_string()
+            .contains("ticket")
+    );
     assert!(first.release(&failing));
 
     let mut dying = second.connect(json!({}));
@@ -111,7 +151,10 @@ fn check_one_worker_per_ticket(dir: &TestDir, url: &str) {
 
     let last = first.resume_job(&ticket);
     let duplicate = second.send("resume", json!({"ticket": ticket, "wait_ms": 60_000}));
-    assert!(last["token"] == grant["token"] && first.finish_job(&last), "{last}");
+    assert!(
+        last["token"] == grant["token"] && first.finish_job(&last),
+        "{last}"
+    );
     assert_eq!(second.response(duplicate)["error"], "lost");
     assert!(second.is_free("job"));
 }
@@ -135,7 +178,10 @@ fn check_detach_and_resume(dir: &TestDir, url: &str) {
 
 /// Checks a listing of the store's contents after [`check_commands`].
 fn assert_no_doctor_lock(listing: &str) {
-    assert!(listing.contains("order") && !listing.contains("doctor"), "{listing}");
+    assert!(
+        listing.contains("order") && !listing.contains("doctor"),
+        "{listing}"
+    );
 }
 
 /// The user at `url` may not create the tables. The error's last line is the SQL that fixes this.
@@ -160,14 +206,24 @@ fn check_wait_timeout(url: &str, signal: impl Fn(Signal)) {
         command.env("LEASEHOLD_URL", url);
         command
     };
-    let hold_args =
-        ["run", "order:3", "--", "sh", "-c", "touch up; until test -e go; do sleep 0.05; done"];
+    let hold_args = [
+        "run",
+        "order:3",
+        "--",
+        "sh",
+        "-c",
+        "touch up; until test -e go; do sleep 0.05; done",
+    ];
     let mut holder = dir.start_command("held", command(&hold_args));
     wait_for("the command", || dir.path("up").exists().then_some(()));
 
-    let mut waiter =
-        dir.start_command("late", command(&["run", "order:3", "--wait", "3s", "--", "true"]));
-    wait_for("the waiter", || dir.read("late.err").contains("waiting for").then_some(()));
+    let mut waiter = dir.start_command(
+        "late",
+        command(&["run", "order:3", "--wait", "3s", "--", "true"]),
+    );
+    wait_for("the waiter", || {
+        dir.read("late.err").contains("waiting for").then_some(())
+    });
     let started = Instant::now();
     signal(Signal::STOP);
     let code = waiter.wait().code();
@@ -175,7 +231,10 @@ fn check_wait_timeout(url: &str, signal: impl Fn(Signal)) {
     signal(Signal::CONT);
     assert!(matches!(code, Some(69 | 75)), "{code:?}");
     // Without the timeout, looking up the holder and leaving the queue would take 4 s more.
-    assert!(elapsed < Duration::from_secs(5), "--wait 3s took {elapsed:?}");
+    assert!(
+        elapsed < Duration::from_secs(5),
+        "--wait 3s took {elapsed:?}"
+    );
     std::fs::write(dir.path("go"), "").unwrap();
     assert_eq!(holder.wait().code(), Some(0), "{}", dir.read("held.err"));
 }
@@ -200,10 +259,17 @@ fn rejected_password_hints_at_trailing_comment() {
     let url = format!("{}?user=app&password=hunter2 # prod", server.url());
 
     for command in ["list", "doctor"] {
-        let output = Cli { dir: &dir, url: &url }.leasehold(&[command]);
+        let output = Cli {
+            dir: &dir,
+            url: &url,
+        }
+        .leasehold(&[command]);
 
         let stderr = String::from_utf8(output.stderr).unwrap();
-        assert!(stderr.contains("ends with a comment") && !stderr.contains("hunter2"), "{stderr}");
+        assert!(
+            stderr.contains("ends with a comment") && !stderr.contains("hunter2"),
+            "{stderr}"
+        );
     }
 }
 
@@ -211,11 +277,20 @@ fn rejected_password_hints_at_trailing_comment() {
 fn run_reports_waiting_for_replica() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
-    let cli = Cli { dir: &dir, url: &server.url() };
+    let cli = Cli {
+        dir: &dir,
+        url: &server.url(),
+    };
     let args = ["run", "a", "--replicas", "1", "--wait", "3s", "--", "true"];
     let stderr = String::from_utf8(cli.leasehold(&args).stderr).unwrap();
-    assert!(stderr.contains("waiting for a: too few replicas have confirmed it"), "{stderr}");
-    assert!(stderr.contains("cannot replicate the lock, still trying"), "{stderr}");
+    assert!(
+        stderr.contains("waiting for a: too few replicas have confirmed it"),
+        "{stderr}"
+    );
+    assert!(
+        stderr.contains("cannot replicate the lock, still trying"),
+        "{stderr}"
+    );
     assert!(stderr.contains("must be on 1 replica, and"), "{stderr}");
 }
 
@@ -260,10 +335,16 @@ fn check_more_locks_than_connections(url: &str) {
 fn check_pgsslmode_hint(url: &str) {
     let dir = TestDir::new();
 
-    let output = dir.leasehold(&["list", "--url", url]).env("PGSSLMODE", "require").output();
+    let output = dir
+        .leasehold(&["list", "--url", url])
+        .env("PGSSLMODE", "require")
+        .output();
 
     let stderr = String::from_utf8(output.unwrap().stderr).unwrap();
-    assert!(stderr.contains("the environment sets PGSSLMODE=require"), "{stderr}");
+    assert!(
+        stderr.contains("the environment sets PGSSLMODE=require"),
+        "{stderr}"
+    );
 }
 
 #[test]
@@ -284,7 +365,9 @@ fn commands_work_on_postgres() {
 fn commands_work_on_etcd() {
     let server = EtcdServer::start();
     check_commands(&server.url());
-    let keys = server.ctl(&["get", "--prefix", "--keys-only", "leasehold/"]).join(" ");
+    let keys = server
+        .ctl(&["get", "--prefix", "--keys-only", "leasehold/"])
+        .join(" ");
     assert!(!keys.contains("doctor"), "{keys}");
     check_wait_timeout(&server.url(), |signal| server.signal(signal));
 }
@@ -323,14 +406,20 @@ fn commands_work_on_mysql() {
     let as_app = server.url("app").replace("root@", "app@");
     check_setup_hint(&as_app, |sql| drop(server.query(sql)));
     check_commands(&server.url("app"));
-    assert_no_doctor_lock(&server.query("SELECT name FROM app.leasehold_lock").join(" "));
+    assert_no_doctor_lock(
+        &server
+            .query("SELECT name FROM app.leasehold_lock")
+            .join(" "),
+    );
     check_wait_timeout(&server.url("app"), |signal| server.signal(signal));
 }
 
 #[test]
 fn ticket_has_one_worker_on_redlock() {
     let servers = [(); 3].map(|()| RedisServer::start());
-    let hosts = servers.each_ref().map(|server| format!("127.0.0.1:{}", server.port()));
+    let hosts = servers
+        .each_ref()
+        .map(|server| format!("127.0.0.1:{}", server.port()));
 
     check_one_worker_per_ticket(&TestDir::new(), &format!("redlock://{}", hosts.join(",")));
 }
@@ -349,7 +438,11 @@ fn ticket_has_one_worker_on_cluster() {
     let send = |command: &str| node.send_inline(command).unwrap();
     send("CONFIG SET cluster-announce-ip 127.0.0.1");
     send("CLUSTER ADDSLOTSRANGE 0 16383");
-    wait_for("the cluster", || send("CLUSTER INFO").contains("cluster_state:ok").then_some(()));
+    wait_for("the cluster", || {
+        send("CLUSTER INFO")
+            .contains("cluster_state:ok")
+            .then_some(())
+    });
 
     let url = format!("redis+cluster://127.0.0.1:{}", node.port());
     check_one_worker_per_ticket(&TestDir::new(), &url);

@@ -20,8 +20,15 @@ struct Shell {
 impl Shell {
     fn start(dir: &TestDir) -> Shell {
         let terminal = open_pty();
-        let name = ptsname(&terminal, Vec::new()).unwrap().into_string().unwrap();
-        let tty = OpenOptions::new().read(true).write(true).open(name).unwrap();
+        let name = ptsname(&terminal, Vec::new())
+            .unwrap()
+            .into_string()
+            .unwrap();
+        let tty = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .open(name)
+            .unwrap();
         let clone_tty = || OwnedFd::from(tty.try_clone().unwrap());
         let mut bash = Command::new("setsid");
         bash.args(["--ctty", "--wait", "bash", "--norc", "--noprofile", "-i"])
@@ -29,12 +36,23 @@ impl Shell {
         bash.env("PS1", "$ ")
             .env("L", env!("CARGO_BIN_EXE_leasehold"))
             .env("LEASEHOLD_URL", dir.url());
-        bash.env("TERM", "dumb").stdin(clone_tty()).stdout(clone_tty()).stderr(clone_tty());
+        bash.env("TERM", "dumb")
+            .stdin(clone_tty())
+            .stdout(clone_tty())
+            .stderr(clone_tty());
         let bash = Process(bash.spawn().unwrap());
         let pty = File::from(terminal);
         let output = Arc::new(Mutex::new(String::new()));
-        spawn_reader(pty.as_fd().try_clone_to_owned().unwrap().into(), Arc::clone(&output));
-        let mut shell = Shell { pty, output, read_offset: 0, _bash: bash };
+        spawn_reader(
+            pty.as_fd().try_clone_to_owned().unwrap().into(),
+            Arc::clone(&output),
+        );
+        let mut shell = Shell {
+            pty,
+            output,
+            read_offset: 0,
+            _bash: bash,
+        };
         shell.enter("stty -echo; bind 'set enable-bracketed-paste off' 2>/dev/null; echo rea''dy");
         shell.expect("ready");
         shell
@@ -51,12 +69,14 @@ impl Shell {
     /// Waits for `text` after the previous match. Returns the output from there through `text`.
     fn expect(&mut self, text: &str) -> String {
         let start = self.read_offset;
-        let (end, shown) =
-            wait_for(&format!("{text:?} after {:?}", self.output.lock().unwrap()), || {
+        let (end, shown) = wait_for(
+            &format!("{text:?} after {:?}", self.output.lock().unwrap()),
+            || {
                 let output = self.output.lock().unwrap();
                 let end = start + output[start..].find(text)? + text.len();
                 Some((end, output[start..end].to_string()))
-            });
+            },
+        );
         self.read_offset = end;
         shown
     }
@@ -66,7 +86,10 @@ fn spawn_reader(mut terminal: File, output: Arc<Mutex<String>>) {
     std::thread::spawn(move || {
         let mut bytes = [0; 4096];
         while let Ok(count @ 1..) = terminal.read(&mut bytes) {
-            output.lock().unwrap().push_str(&String::from_utf8_lossy(&bytes[..count]));
+            output
+                .lock()
+                .unwrap()
+                .push_str(&String::from_utf8_lossy(&bytes[..count]));
         }
     });
 }
@@ -101,7 +124,13 @@ fn ctrl_c_interrupts_command_once() {
 #[test]
 fn unkillable_command_in_pipeline_is_reported() {
     let as_other_user = ["--reuid=1234", "--clear-groups", "true"];
-    if !Command::new("setpriv").args(as_other_user).output().unwrap().status.success() {
+    if !Command::new("setpriv")
+        .args(as_other_user)
+        .output()
+        .unwrap()
+        .status
+        .success()
+    {
         return skip::because("only root can start a process of another user");
     }
 
@@ -227,8 +256,14 @@ fn ctrl_c_aborts_loop_whether_command_runs_or_waits() {
         "$L serve --listen 127.0.0.1:0",
         "$L agent --socket agent.sock",
     ] {
-        shell.enter(&format!("for n in first second; do echo be''gun; {step}; done; echo af''ter"));
-        shell.expect(if step.contains("up") { "up-first" } else { "begun" });
+        shell.enter(&format!(
+            "for n in first second; do echo be''gun; {step}; done; echo af''ter"
+        ));
+        shell.expect(if step.contains("up") {
+            "up-first"
+        } else {
+            "begun"
+        });
         if step.contains("held") {
             shell.expect("waiting for held");
         }
@@ -238,7 +273,10 @@ fn ctrl_c_aborts_loop_whether_command_runs_or_waits() {
         shell.press("\x03");
         shell.enter("echo \"code $?\"");
         let shown = shell.expect("code 130");
-        assert!(!shown.contains("begun") && !shown.contains("after"), "{step}: {shown}");
+        assert!(
+            !shown.contains("begun") && !shown.contains("after"),
+            "{step}: {shown}"
+        );
     }
 }
 
@@ -315,15 +353,24 @@ fn portable_shell(dir: &TestDir) -> Shell {
 #[test]
 fn without_proc_loss_kills_children_in_script_and_pipeline() {
     let dir = TestDir::new();
-    std::fs::write(dir.path("job"), "flock child sh -c 'echo up; sleep 300'; echo end").unwrap();
+    std::fs::write(
+        dir.path("job"),
+        "flock child sh -c 'echo up; sleep 300'; echo end",
+    )
+    .unwrap();
     let mut shell = portable_shell(&dir);
-    for line in ["sh -c '$L run a -- sh job; true'", "$L run a -- sh job | cat"] {
+    for line in [
+        "sh -c '$L run a -- sh job; true'",
+        "$L run a -- sh job | cat",
+    ] {
         shell.enter(line);
         shell.expect("up");
 
         dir.output(&["release", "a", "--force"]);
 
-        let next = dir.output(&["run", "a", "--wait", "1m", "--", "flock", "-n", "child", "true"]);
+        let next = dir.output(&[
+            "run", "a", "--wait", "1m", "--", "flock", "-n", "child", "true",
+        ]);
         assert_eq!(next.status.code(), Some(0), "{line}: {next:?}");
     }
 }
@@ -354,7 +401,10 @@ fn without_proc_terminal_input_and_ctrl_z_work_in_script() {
 fn without_proc_ctrl_c_aborts_script() {
     let dir = TestDir::new();
     let mut shell = portable_shell(&dir);
-    for job in ["echo up; exec sleep 300", "stty -echo; echo up; exec sleep 300"] {
+    for job in [
+        "echo up; exec sleep 300",
+        "stty -echo; echo up; exec sleep 300",
+    ] {
         std::fs::write(dir.path("job"), job).unwrap();
         shell.enter("bash -c '$L run a -- sh job; exit 9'");
         shell.expect("up");

@@ -41,20 +41,40 @@ impl Terminal {
     fn with_size(command: Command, (rows, columns): (u16, u16)) -> Terminal {
         let terminal = open_pty();
         tcsetwinsize(&terminal, size(rows, columns)).unwrap();
-        let name = ptsname(&terminal, Vec::new()).unwrap().into_string().unwrap();
-        let tty = OwnedFd::from(OpenOptions::new().read(true).write(true).open(name).unwrap());
+        let name = ptsname(&terminal, Vec::new())
+            .unwrap()
+            .into_string()
+            .unwrap();
+        let tty = OwnedFd::from(
+            OpenOptions::new()
+                .read(true)
+                .write(true)
+                .open(name)
+                .unwrap(),
+        );
         let mut leader = Command::new("setsid");
-        leader.arg("--ctty").arg(command.get_program()).args(command.get_args());
+        leader
+            .arg("--ctty")
+            .arg(command.get_program())
+            .args(command.get_args());
         for (key, value) in command.get_envs() {
             match value {
                 Some(value) => leader.env(key, value),
                 None => leader.env_remove(key),
             };
         }
-        leader.current_dir(command.get_current_dir().unwrap()).env("TERM", "xterm-256color");
+        leader
+            .current_dir(command.get_current_dir().unwrap())
+            .env("TERM", "xterm-256color");
         let clone = || tty.try_clone().unwrap();
-        let process =
-            Process(leader.stdin(clone()).stdout(clone()).stderr(clone()).spawn().unwrap());
+        let process = Process(
+            leader
+                .stdin(clone())
+                .stdout(clone())
+                .stderr(clone())
+                .spawn()
+                .unwrap(),
+        );
         let pty = Arc::new(File::from(terminal));
         let captured = Arc::new(Mutex::new(Captured {
             bytes: Vec::new(),
@@ -65,7 +85,14 @@ impl Terminal {
         let sink = Arc::clone(&captured);
         let closed = Arc::clone(&is_closed);
         let reader = std::thread::spawn(move || read_output(&reader_pty, &sink, &closed));
-        Terminal { pty, tty, captured, process, is_closed, reader }
+        Terminal {
+            pty,
+            tty,
+            captured,
+            process,
+            is_closed,
+            reader,
+        }
     }
 
     /// Closes the terminal, as closing its window would.
@@ -81,7 +108,10 @@ impl Terminal {
 
     fn resize(&self, rows: u16, columns: u16) {
         let mut captured = self.captured.lock().unwrap();
-        captured.parser.screen_mut().set_size(non_zero(rows), non_zero(columns));
+        captured
+            .parser
+            .screen_mut()
+            .set_size(non_zero(rows), non_zero(columns));
         tcsetwinsize(&*self.pty, size(rows, columns)).unwrap();
     }
 
@@ -127,13 +157,20 @@ impl Terminal {
     /// Waits until the process has exited and the terminal is restored.
     fn wait(&mut self) -> std::process::ExitStatus {
         let status = self.process.wait();
-        wait_for("the terminal to be restored", || self.is_restored().then_some(()));
+        wait_for("the terminal to be restored", || {
+            self.is_restored().then_some(())
+        });
         status
     }
 }
 
 fn size(rows: u16, columns: u16) -> Winsize {
-    Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 }
+    Winsize {
+        ws_row: rows,
+        ws_col: columns,
+        ws_xpixel: 0,
+        ws_ypixel: 0,
+    }
 }
 
 fn non_zero(count: u16) -> NonZeroU16 {
@@ -143,11 +180,16 @@ fn non_zero(count: u16) -> NonZeroU16 {
 fn read_output(mut terminal: &File, captured: &Mutex<Captured>, is_closed: &AtomicBool) {
     let mut bytes = [0; 4096];
     while !is_closed.load(Ordering::Acquire) {
-        let timeout = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
+        let timeout = Timespec {
+            tv_sec: 0,
+            tv_nsec: 50_000_000,
+        };
         if poll(&mut [PollFd::new(terminal, PollFlags::IN)], Some(&timeout)).unwrap_or(0) == 0 {
             continue;
         }
-        let Ok(count @ 1..) = terminal.read(&mut bytes) else { return };
+        let Ok(count @ 1..) = terminal.read(&mut bytes) else {
+            return;
+        };
         let mut captured = captured.lock().unwrap();
         captured.bytes.extend_from_slice(&bytes[..count]);
         captured.parser.process(&bytes[..count]);
@@ -157,8 +199,12 @@ fn read_output(mut terminal: &File, captured: &Mutex<Captured>, is_closed: &Atom
 /// Returns a bash command with the environment variables that `leasehold` needs.
 fn bash(dir: &TestDir, args: &[&str]) -> Command {
     let mut bash = Command::new("bash");
-    bash.args(["--norc", "--noprofile"]).args(args).current_dir(dir.path("")).env("PS1", "$ ");
-    bash.env("LEASEHOLD_URL", dir.url()).env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold"));
+    bash.args(["--norc", "--noprofile"])
+        .args(args)
+        .current_dir(dir.path(""))
+        .env("PS1", "$ ");
+    bash.env("LEASEHOLD_URL", dir.url())
+        .env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold"));
     bash
 }
 
@@ -176,7 +222,10 @@ fn with_url(url: &str, mut command: Command) -> Command {
 }
 
 fn row_names(text: &str) -> Vec<String> {
-    let table = text.lines().skip_while(|line| !line.starts_with("RESOURCE")).skip(1);
+    let table = text
+        .lines()
+        .skip_while(|line| !line.starts_with("RESOURCE"))
+        .skip(1);
     table
         .take_while(|line| !line.trim().is_empty())
         .map(|line| line.split_whitespace().next().unwrap().to_string())
@@ -184,18 +233,31 @@ fn row_names(text: &str) -> Vec<String> {
 }
 
 fn acquire(dir: &TestDir, name: &str) {
-    assert_eq!(code(&dir.output(&["acquire", name, "--ttl", "10m", "--label", "build 7"])), 0);
+    assert_eq!(
+        code(&dir.output(&["acquire", name, "--ttl", "10m", "--label", "build 7"])),
+        0
+    );
 }
 
 fn start_waiters(dir: &TestDir, name: &str, count: usize) -> Vec<Process> {
     let waiters = (0..count).map(|i| {
         dir.start(
             &format!("waiter{i}"),
-            &["run", name, "-q", "--label", &format!("no{i}"), "--", "true"],
+            &[
+                "run",
+                name,
+                "-q",
+                "--label",
+                &format!("no{i}"),
+                "--",
+                "true",
+            ],
         )
     });
     let waiters: Vec<Process> = waiters.collect();
-    wait_for("waiters", || (dir.inspect(name)["waiters"].as_array()?.len() == count).then_some(()));
+    wait_for("waiters", || {
+        (dir.inspect(name)["waiters"].as_array()?.len() == count).then_some(())
+    });
     waiters
 }
 
@@ -209,9 +271,18 @@ fn locks_and_waiters_are_shown_until_released() {
     let waiters = start_waiters(&dir, "order:2", 2);
     let text = terminal.expect_text("2 held · 2 waiting");
     assert_eq!(row_names(&text), ["order:1", "order:2"], "{text}");
-    assert!(text.contains("\"build 7\" [detached]") && text.contains("9m 5"), "{text}");
-    assert!(text.contains("q quit") && text.contains("round trip"), "{text}");
-    assert_eq!(code(&dir.output(&["release", "order:1", "--force", "--now"])), 0);
+    assert!(
+        text.contains("\"build 7\" [detached]") && text.contains("9m 5"),
+        "{text}"
+    );
+    assert!(
+        text.contains("q quit") && text.contains("round trip"),
+        "{text}"
+    );
+    assert_eq!(
+        code(&dir.output(&["release", "order:1", "--force", "--now"])),
+        0
+    );
     terminal.expect("one lock", |text| row_names(text) == ["order:2"]);
     drop(waiters);
     terminal.press("q");
@@ -224,21 +295,28 @@ fn show_lock(dir: &TestDir, url: &str) -> Terminal {
     terminal.expect_text("no lock is held");
     assert_eq!(
         code(
-            &with_url(url, dir.leasehold(&["acquire", "order:1", "--ttl", "2m"])).output().unwrap()
+            &with_url(url, dir.leasehold(&["acquire", "order:1", "--ttl", "2m"]))
+                .output()
+                .unwrap()
         ),
         0
     );
     let waiter = Process(
-        with_url(url, dir.leasehold(&["run", "order:1", "-q", "--", "true"])).spawn().unwrap(),
+        with_url(url, dir.leasehold(&["run", "order:1", "-q", "--", "true"]))
+            .spawn()
+            .unwrap(),
     );
     let text = terminal.expect_text("1 held · 1 waiting");
     assert_eq!(row_names(&text), ["order:1"]);
     drop(waiter);
     assert_eq!(
         code(
-            &with_url(url, dir.leasehold(&["release", "order:1", "--force", "--now"]))
-                .output()
-                .unwrap()
+            &with_url(
+                url,
+                dir.leasehold(&["release", "order:1", "--force", "--now"])
+            )
+            .output()
+            .unwrap()
         ),
         0
     );
@@ -251,7 +329,9 @@ fn show_lock(dir: &TestDir, url: &str) -> Terminal {
 fn shows_locks_on_redlock() {
     let dir = TestDir::new();
     let servers = [0; 3].map(|_| Server::start(&dir, &[]));
-    let hosts = servers.each_ref().map(|server| format!("127.0.0.1:{}", server.port()));
+    let hosts = servers
+        .each_ref()
+        .map(|server| format!("127.0.0.1:{}", server.port()));
     check_store(&format!("redlock://{}", hosts.join(",")));
 }
 
@@ -294,7 +374,9 @@ fn shows_locks_on_redis_and_writes_no_keys() {
     let server = Server::start(&dir, &[]);
     let mut terminal = show_lock(&dir, &server.url());
     server.query("FLUSHALL");
-    terminal.expect("a poll", |_| server.query("INFO commandstats").contains("cmdstat_zrange"));
+    terminal.expect("a poll", |_| {
+        server.query("INFO commandstats").contains("cmdstat_zrange")
+    });
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(server.keys(), [""; 0]);
     terminal.press("q");
@@ -305,12 +387,16 @@ fn shows_locks_on_redis_and_writes_no_keys() {
 #[test]
 fn filter_narrows_rows_and_escape_clears_it() {
     let dir = TestDir::new();
-    ["order:1", "order:2", "user:1"].iter().for_each(|name| acquire(&dir, name));
+    ["order:1", "order:2", "user:1"]
+        .iter()
+        .for_each(|name| acquire(&dir, name));
     let mut terminal = Terminal::start(top(&dir));
     terminal.expect_text("3 held");
     terminal.press("/ORD");
     terminal.expect_text("/ORD");
-    terminal.expect("two locks", |text| row_names(text) == ["order:1", "order:2"]);
+    terminal.expect("two locks", |text| {
+        row_names(text) == ["order:1", "order:2"]
+    });
     terminal.press("\r");
     terminal.expect_text("2 match \"ORD\"");
     terminal.press("/\x15*:1\r");
@@ -354,12 +440,17 @@ fn detail_pane_lists_all_waiters() {
     terminal.expect_text("2 held · 3 waiting");
     terminal.press("j\r");
     let text = terminal.expect_text("b — 1 held, 3 waiting");
-    let claim = dir.inspect("b")["holders"][0]["claim"].as_str().unwrap().to_string();
+    let claim = dir.inspect("b")["holders"][0]["claim"]
+        .as_str()
+        .unwrap()
+        .to_string();
     assert!(text.contains(&claim), "{text}");
     let listed = dir.output(&["inspect", "b"]);
     let labels = |text: &str| -> Vec<String> {
         let lines = text.lines().filter(|line| line.starts_with("waits "));
-        lines.filter_map(|line| Some(line.split('"').nth(1)?.to_string())).collect()
+        lines
+            .filter_map(|line| Some(line.split('"').nth(1)?.to_string()))
+            .collect()
     };
     assert_eq!(labels(&text), labels(&out(&listed)));
     assert_eq!(labels(&text).len(), 3, "{text}");
@@ -384,14 +475,20 @@ fn hand_offs_and_expired_leases_are_counted() {
             row_names(text) == ["a"] && !text.contains("≥0 hand-offs/s")
         });
         assert!(!text.contains("ran out"), "{text}");
-        terminal.expect_text("no lock is held").contains("· 1 ran out")
+        terminal
+            .expect_text("no lock is held")
+            .contains("· 1 ran out")
     };
     assert!((0..10).any(is_counted), "{}", terminal.text());
     assert_eq!(code(&dir.output(&["acquire", "a", "--ttl", "10m"])), 0);
     let text = terminal.expect("the lock again", |text| row_names(text) == ["a"]);
     let column = text.lines().find_map(|line| line.find("RAN OUT")).unwrap();
     let row = text.lines().find(|line| line.starts_with("a ")).unwrap();
-    assert_eq!(row.chars().skip(column).take(2).collect::<String>(), "1 ", "{text}");
+    assert_eq!(
+        row.chars().skip(column).take(2).collect::<String>(),
+        "1 ",
+        "{text}"
+    );
 }
 
 #[test]
@@ -424,8 +521,9 @@ fn key_press_during_resize_is_handled_promptly() {
         terminal.press("?");
         terminal.resize(24, if round % 2 == 0 { 120 } else { 140 });
         let is_help = round % 2 == 0;
-        terminal
-            .expect("the key's effect", |text| text.contains("Nothing here changes") == is_help);
+        terminal.expect("the key's effect", |text| {
+            text.contains("Nothing here changes") == is_help
+        });
     }
     terminal.press("q");
     assert_eq!(terminal.wait().code(), Some(0));
@@ -435,7 +533,13 @@ fn key_press_during_resize_is_handled_promptly() {
 fn unknown_terminal_size_defaults_to_80_by_24() {
     let dir = TestDir::new();
     let mut terminal = Terminal::with_size(top(&dir), (0, 0));
-    terminal.captured.lock().unwrap().parser.screen_mut().set_size(non_zero(24), non_zero(80));
+    terminal
+        .captured
+        .lock()
+        .unwrap()
+        .parser
+        .screen_mut()
+        .set_size(non_zero(24), non_zero(80));
     terminal.expect_text("no lock is held");
     terminal.press("q");
     assert_eq!(terminal.wait().code(), Some(0));
@@ -448,9 +552,12 @@ fn outage_is_shown_and_polling_resumes_afterwards() {
     let mut server = Server::start(&dir, &["--appendonly", "yes", "--appendfsync", "always"]);
     assert_eq!(
         code(
-            &with_server(&server, dir.leasehold(&["acquire", "order:1", "--ttl", "10m"]))
-                .output()
-                .unwrap()
+            &with_server(
+                &server,
+                dir.leasehold(&["acquire", "order:1", "--ttl", "10m"])
+            )
+            .output()
+            .unwrap()
         ),
         0
     );
@@ -458,20 +565,30 @@ fn outage_is_shown_and_polling_resumes_afterwards() {
     terminal.expect_text("1 held");
     server.kill();
     let text = terminal.expect_text("store down since");
-    assert_eq!(row_names(&text), ["order:1"], "the last snapshot stays visible: {text}");
+    assert_eq!(
+        row_names(&text),
+        ["order:1"],
+        "the last snapshot stays visible: {text}"
+    );
     let text = terminal.expect("the outage to last", |text| {
         (2..60).any(|seconds| text.contains(&format!("store down since {seconds}s")))
     });
-    assert!(!text.contains("(resource"), "the error must not name a lock: {text}");
+    assert!(
+        !text.contains("(resource"),
+        "the error must not name a lock: {text}"
+    );
     server.restart();
     terminal.expect("the store back", |text| {
         !text.contains("store down") && row_names(text) == ["order:1"]
     });
     assert_eq!(
         code(
-            &with_server(&server, dir.leasehold(&["acquire", "order:2", "--ttl", "10m"]))
-                .output()
-                .unwrap()
+            &with_server(
+                &server,
+                dir.leasehold(&["acquire", "order:2", "--ttl", "10m"])
+            )
+            .output()
+            .unwrap()
         ),
         0
     );
@@ -481,7 +598,11 @@ fn outage_is_shown_and_polling_resumes_afterwards() {
     server.thaw();
     terminal.expect("the store back", |text| !text.contains("store down"));
     terminal.press("\x03");
-    assert_eq!(terminal.wait().signal(), Some(libc::SIGINT), "so that a shell loop stops too");
+    assert_eq!(
+        terminal.wait().signal(),
+        Some(libc::SIGINT),
+        "so that a shell loop stops too"
+    );
 }
 
 #[test]
@@ -489,8 +610,10 @@ fn outage_is_shown_and_polling_resumes_afterwards() {
 fn outage_and_its_end_are_shown_between_rare_refreshes() {
     let dir = TestDir::new();
     let mut server = Server::start(&dir, &[]);
-    let mut terminal =
-        Terminal::start(with_server(&server, dir.leasehold(&["top", "--every", "1h"])));
+    let mut terminal = Terminal::start(with_server(
+        &server,
+        dir.leasehold(&["top", "--every", "1h"]),
+    ));
     terminal.expect_text("waiting for the next refresh — data is");
 
     server.freeze();
@@ -511,7 +634,10 @@ fn waits_for_store_at_startup_and_hides_password() {
     let mut server = Server::start(&dir, &["--requirepass", "sesame"]);
     server.kill();
     let mut command = top(&dir);
-    command.env("LEASEHOLD_URL", format!("redis://:sesame@127.0.0.1:{}", server.port()));
+    command.env(
+        "LEASEHOLD_URL",
+        format!("redis://:sesame@127.0.0.1:{}", server.port()),
+    );
     let mut terminal = Terminal::start(command);
     terminal.expect_text("store down since");
     server.restart();
@@ -556,7 +682,15 @@ fn signals_restore_terminal() {
         let mut terminal = Terminal::start(top(&dir));
         terminal.expect_text("1 held");
         assert!(!terminal.is_cooked());
-        assert!(terminal.captured.lock().unwrap().parser.screen().alternate_screen());
+        assert!(
+            terminal
+                .captured
+                .lock()
+                .unwrap()
+                .parser
+                .screen()
+                .alternate_screen()
+        );
         terminal.process.signal(signal);
         assert_eq!(terminal.wait().code(), Some(expected), "{signal}");
     }
@@ -611,13 +745,23 @@ fn ctrl_z_suspends_and_fg_redraws() {
     terminal.press("stty -a | grep -o -- '-*icanon'; echo in''between\r");
     let text = terminal.expect_text("inbetween");
     assert!(text.lines().any(|line| line == "icanon"), "{text}");
-    assert!(!terminal.captured.lock().unwrap().parser.screen().alternate_screen());
+    assert!(
+        !terminal
+            .captured
+            .lock()
+            .unwrap()
+            .parser
+            .screen()
+            .alternate_screen()
+    );
     terminal.press("fg\r");
     terminal.expect_text("1 held");
     terminal.press("q");
     // `leasehold top` may still read keys that are pressed before the prompt.
     let has_prompt = |text: &str| {
-        text.lines().rfind(|line| !line.trim().is_empty()).is_some_and(|line| line.trim() == "$")
+        text.lines()
+            .rfind(|line| !line.trim().is_empty())
+            .is_some_and(|line| line.trim() == "$")
     };
     terminal.expect("the shell", |text| {
         text.contains("inbetween") && !text.contains("1 held") && has_prompt(text)
@@ -648,7 +792,10 @@ fn quit_works_while_store_is_unresponsive() {
     let mut command = top(&dir);
     command.env(
         "LEASEHOLD_URL",
-        format!("redis://127.0.0.1:{}", listener.local_addr().unwrap().port()),
+        format!(
+            "redis://127.0.0.1:{}",
+            listener.local_addr().unwrap().port()
+        ),
     );
     let mut terminal = Terminal::start(command);
     let text = terminal.expect_text("waiting for the store");
@@ -660,11 +807,19 @@ fn quit_works_while_store_is_unresponsive() {
 #[test]
 fn unusual_names_are_shown_with_controls_escaped() {
     let dir = TestDir::new();
-    for name in ["鎖:größe", "a\u{202e}b", "\u{1f468}\u{200d}\u{1f469}x", "e\u{301}"] {
+    for name in [
+        "鎖:größe",
+        "a\u{202e}b",
+        "\u{1f468}\u{200d}\u{1f469}x",
+        "e\u{301}",
+    ] {
         acquire(&dir, name);
     }
     let label = "\u{1b}]0;owned\u{7}\u{9b}2J";
-    assert_eq!(code(&dir.output(&["acquire", "labelled", "--ttl", "10m", "--label", label])), 0);
+    assert_eq!(
+        code(&dir.output(&["acquire", "labelled", "--ttl", "10m", "--label", label])),
+        0
+    );
     let terminal = Terminal::with_size(top(&dir), (24, 160));
     let text = terminal.expect_text("5 held");
     assert!(
@@ -690,12 +845,16 @@ fn no_color_is_respected() {
         terminal.expect_text("1 held");
         let bytes = String::from_utf8_lossy(&terminal.bytes()).into_owned();
         // Matches every SGR code that sets a color. `39` and `49` select the default colors.
-        bytes.split("\x1b[").skip(1).filter_map(|rest| rest.split_once('m')).any(|(codes, _)| {
-            codes.chars().all(|c| c.is_ascii_digit() || c == ';')
-                && codes
-                    .split(';')
-                    .any(|code| matches!(code.parse::<u8>(), Ok(30..=38 | 40..=48 | 90..=107)))
-        })
+        bytes
+            .split("\x1b[")
+            .skip(1)
+            .filter_map(|rest| rest.split_once('m'))
+            .any(|(codes, _)| {
+                codes.chars().all(|c| c.is_ascii_digit() || c == ';')
+                    && codes
+                        .split(';')
+                        .any(|code| matches!(code.parse::<u8>(), Ok(30..=38 | 40..=48 | 90..=107)))
+            })
     };
     assert!(has_color(""));
     assert!(!has_color("1"));

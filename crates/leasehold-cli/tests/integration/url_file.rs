@@ -11,24 +11,48 @@ fn rotated_password_is_reloaded_but_other_changes_are_not() {
     let dir = TestDir::new();
     let server = RedisServer::start();
     let write_url = |url: &str| {
-        std::fs::write(dir.path("new"), url.replace("PORT", &server.port().to_string())).unwrap();
+        std::fs::write(
+            dir.path("new"),
+            url.replace("PORT", &server.port().to_string()),
+        )
+        .unwrap();
         std::fs::rename(dir.path("new"), dir.path("url")).unwrap();
     };
     let disconnect = || server.query::<()>(&["CLIENT", "KILL", "USER", "app"]);
     server.query::<()>(&["ACL", "SETUSER", "app", "on", ">first", "~*", "&*", "+@all"]);
     write_url("redis://app:first@127.0.0.1:PORT");
     let run = |name: &str, script: &str| {
-        dir.start(name, &["run", "a", "--ttl", "1m", "--url-file", "url", "--", "sh", "-c", script])
+        dir.start(
+            name,
+            &[
+                "run",
+                "a",
+                "--ttl",
+                "1m",
+                "--url-file",
+                "url",
+                "--",
+                "sh",
+                "-c",
+                script,
+            ],
+        )
     };
     let mut holder = run("holder", WAIT_FOR_STOP);
     wait_for_file(&dir.path("up"));
     let mut waiter = run("waiter", "true");
-    wait_for("the wait", || dir.read("waiter.err").contains("waiting for a").then_some(()));
+    wait_for("the wait", || {
+        dir.read("waiter.err")
+            .contains("waiting for a")
+            .then_some(())
+    });
 
     write_url("redis://app:elsewhere@127.0.0.1:PORT/5");
     wait_for("a warning", || {
         disconnect();
-        dir.read("holder.err").contains("keeping the last good URL").then_some(())
+        dir.read("holder.err")
+            .contains("keeping the last good URL")
+            .then_some(())
     });
     server.query::<()>(&["ACL", "SETUSER", "app", "resetpass", ">second"]);
     disconnect();
@@ -39,7 +63,9 @@ fn rotated_password_is_reloaded_but_other_changes_are_not() {
     let printed = dir.read("holder.err") + &dir.read("waiter.err");
     assert_eq!(codes, (Some(0), Some(0)), "{printed}");
     assert!(
-        !["first", "elsewhere", "second"].iter().any(|secret| printed.contains(secret)),
+        !["first", "elsewhere", "second"]
+            .iter()
+            .any(|secret| printed.contains(secret)),
         "{printed}"
     );
 }
@@ -68,7 +94,11 @@ fn endless_or_huge_input_is_rejected() {
     let label = "x".repeat(100_000);
     for (option, value, expected) in [
         ("--url-file", "/dev/zero", "larger than 1 MiB"),
-        ("--url", "rediss://127.0.0.1:1?ca=/dev/zero", "larger than 32 MiB"),
+        (
+            "--url",
+            "rediss://127.0.0.1:1?ca=/dev/zero",
+            "larger than 32 MiB",
+        ),
         ("--label", &label, "at most 4096 bytes"),
     ] {
         let output = dir.output(&["run", "a", option, value, "--", "true"]);
@@ -86,7 +116,10 @@ fn serve_rejects_endless_files() {
     for option in ["--token-file", "--history"] {
         let output = dir.output(&["serve", "--listen", "127.0.0.1:0", option, "/dev/zero"]);
 
-        assert!(code(&output) == 64 && err(&output).contains("larger than"), "{output:?}");
+        assert!(
+            code(&output) == 64 && err(&output).contains("larger than"),
+            "{output:?}"
+        );
     }
 }
 
@@ -99,5 +132,8 @@ fn comment_after_url_is_rejected() {
 
     let output = dir.output(&["run", "a", "--url-file", &file, "--", "true"]);
 
-    assert!(code(&output) == 64 && err(&output).contains("# comment"), "{output:?}");
+    assert!(
+        code(&output) == 64 && err(&output).contains("# comment"),
+        "{output:?}"
+    );
 }

@@ -148,7 +148,10 @@ impl AccessRecord {
     /// Executes a request at the store's time `now`.
     pub fn apply(&mut self, now: Instant, request: &AccessRequest) -> AccessReply {
         self.clients.retain(|entry| entry.end > now);
-        let own_index = self.clients.iter().position(|entry| entry.client == request.client);
+        let own_index = self
+            .clients
+            .iter()
+            .position(|entry| entry.client == request.client);
         // Ignore a request that arrives after a later one from the same client.
         if own_index.is_none_or(|at| self.clients[at].number < request.number) {
             self.detect_failover(now, request);
@@ -167,7 +170,10 @@ impl AccessRecord {
                 AccessOperation::Renew { .. } | AccessOperation::Look => {}
             }
         }
-        let own_entry = self.clients.iter().find(|entry| entry.client == request.client);
+        let own_entry = self
+            .clients
+            .iter()
+            .find(|entry| entry.client == request.client);
         AccessReply {
             granted: own_entry.is_some_and(|entry| entry.number == request.number),
             store: self.store,
@@ -209,8 +215,11 @@ impl AccessRecord {
             return true;
         }
         // The last possible change must be to the database, where the locks then stay.
-        let max_epoch =
-            if store == WhichStore::First { Token::MAX_EPOCH - 1 } else { Token::MAX_EPOCH };
+        let max_epoch = if store == WhichStore::First {
+            Token::MAX_EPOCH - 1
+        } else {
+            Token::MAX_EPOCH
+        };
         if self.epoch >= max_epoch {
             return same_first && accepts_either;
         }
@@ -265,7 +274,10 @@ impl AccessLease {
     /// Records that a request is sent now, and returns its number. Joining or leaving ends the
     /// access lease, so do either only after all holds of the process have ended.
     pub fn send(&mut self, now: Instant, operation: AccessOperation) -> u64 {
-        if !matches!(operation, AccessOperation::Renew { .. } | AccessOperation::Look) {
+        if !matches!(
+            operation,
+            AccessOperation::Renew { .. } | AccessOperation::Look
+        ) {
             self.access = None;
         }
         self.last_request += 1;
@@ -282,13 +294,19 @@ impl AccessLease {
         timing: Timing,
         duration: Duration,
     ) {
-        let Some(sent_at) = self.sent_at.take_if(|_| number == self.last_request) else { return };
+        let Some(sent_at) = self.sent_at.take_if(|_| number == self.last_request) else {
+            return;
+        };
         if !reply.granted {
             return;
         }
         let end = timing.deadline(sent_at, duration);
         // Only a renewal finds an existing lease, and it is granted only in the same epoch.
         let end = self.access.map_or(end, |access| access.end.max(end));
-        self.access = Some(Access { store: reply.store, epoch: reply.epoch, end });
+        self.access = Some(Access {
+            store: reply.store,
+            epoch: reply.epoch,
+            end,
+        });
     }
 }

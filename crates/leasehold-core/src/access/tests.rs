@@ -12,7 +12,10 @@ use std::vec;
 const NOW: Instant = Instant::from_nanos(1 << 40);
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 const ACCESS_TTL: Duration = TICK_INTERVAL;
-const TIMING: Timing = Timing { drift_ppm: 0, margin: Duration::ZERO };
+const TIMING: Timing = Timing {
+    drift_ppm: 0,
+    margin: Duration::ZERO,
+};
 const MAX_STORE_CHANGES: u16 = 1;
 
 /// The protocol, and each way to weaken it.
@@ -114,22 +117,31 @@ impl SearchState {
             }
             lease.access = lease
                 .access
-                .map(|access| Access { end: access.end.before(TICK_INTERVAL), ..access })
+                .map(|access| Access {
+                    end: access.end.before(TICK_INTERVAL),
+                    ..access
+                })
                 .filter(|access| access.end > NOW);
-            process.hold = process
-                .hold
-                .take()
-                .and_then(|hold| Some(StoreHold { ttl: count_down(hold.ttl)?, ..hold }));
+            process.hold = process.hold.take().and_then(|hold| {
+                Some(StoreHold {
+                    ttl: count_down(hold.ttl)?,
+                    ..hold
+                })
+            });
             for claim in &mut process.claims {
                 // A claim that is too old to count may still arrive.
                 *claim = claim
                     .take()
-                    .map(|claim| Claim { ttl: claim.ttl.saturating_sub(1), ..claim })
+                    .map(|claim| Claim {
+                        ttl: claim.ttl.saturating_sub(1),
+                        ..claim
+                    })
                     .filter(|claim| !claim.granted || claim.ttl > 0);
             }
         }
-        next.locks =
-            next.locks.map(|lock| lock.and_then(|(owner, ttl)| Some((owner, count_down(ttl)?))));
+        next.locks = next
+            .locks
+            .map(|lock| lock.and_then(|(owner, ttl)| Some((owner, count_down(ttl)?))));
         next
     }
 
@@ -138,12 +150,23 @@ impl SearchState {
         let may_leave = process.hold.is_none() || variant == Variant::LeaveWhileHolding;
         let mut operations = Vec::new();
         if may_leave && variant != Variant::NoAccessLeases {
-            operations.push(AccessOperation::Join { store: WhichStore::First, either: true });
-            operations.push(AccessOperation::Join { store: WhichStore::Second, either: false });
+            operations.push(AccessOperation::Join {
+                store: WhichStore::First,
+                either: true,
+            });
+            operations.push(AccessOperation::Join {
+                store: WhichStore::Second,
+                either: false,
+            });
             operations.extend(process.lease.access(NOW).map(|_| AccessOperation::Leave));
         }
         operations.extend(
-            process.lease.access(NOW).map(|access| AccessOperation::Renew { epoch: access.epoch }),
+            process
+                .lease
+                .access(NOW)
+                .map(|access| AccessOperation::Renew {
+                    epoch: access.epoch,
+                }),
         );
         for operation in operations {
             let mut state = self.clone();
@@ -198,13 +221,20 @@ impl SearchState {
     fn execute(&mut self, variant: Variant, request: &AccessRequest) -> AccessReply {
         let others = self.record.clients.clone();
         if variant == Variant::SwitchWhileInUse {
-            self.record.clients.retain(|entry| entry.client == request.client);
-        }
-        let reply = AccessReply { others: 0, ..self.record.apply(NOW, request) };
-        if variant == Variant::SwitchWhileInUse {
             self.record
                 .clients
-                .extend(others.into_iter().filter(|entry| entry.client != request.client));
+                .retain(|entry| entry.client == request.client);
+        }
+        let reply = AccessReply {
+            others: 0,
+            ..self.record.apply(NOW, request)
+        };
+        if variant == Variant::SwitchWhileInUse {
+            self.record.clients.extend(
+                others
+                    .into_iter()
+                    .filter(|entry| entry.client != request.client),
+            );
         }
         reply
     }
@@ -224,8 +254,11 @@ impl SearchState {
             if same_store && (usable.is_some() || variant == Variant::NoAccessLeases) {
                 let epoch = usable.map_or(0, |access| access.epoch);
                 states.push(self.with(id, |process| {
-                    process.claims[store] =
-                        Some(Claim { epoch, ttl: self.lock_ttl, granted: false })
+                    process.claims[store] = Some(Claim {
+                        epoch,
+                        ttl: self.lock_ttl,
+                        granted: false,
+                    })
                 }));
             }
             if process.hold.is_none() && self.locks[store].is_some_and(|(owner, _)| owner == id) {
@@ -241,8 +274,11 @@ impl SearchState {
         if !claim.granted {
             if self.locks[store].is_none_or(|(owner, _)| owner == id) {
                 next.locks[store] = Some((id, self.lock_ttl));
-                next.processes[id].claims[store] =
-                    Some(Claim { granted: true, ..claim.clone() }).filter(|claim| claim.ttl > 0);
+                next.processes[id].claims[store] = Some(Claim {
+                    granted: true,
+                    ..claim.clone()
+                })
+                .filter(|claim| claim.ttl > 0);
                 states.push(next);
             }
             return;
@@ -260,8 +296,15 @@ impl SearchState {
             claim.ttl.min(ticks)
         };
         if same_store && hold_ttl > 0 {
-            let ttl = process.hold.as_ref().map_or(hold_ttl, |hold| hold.ttl.max(hold_ttl));
-            next.processes[id].hold = Some(StoreHold { store, epoch: claim.epoch, ttl });
+            let ttl = process
+                .hold
+                .as_ref()
+                .map_or(hold_ttl, |hold| hold.ttl.max(hold_ttl));
+            next.processes[id].hold = Some(StoreHold {
+                store,
+                epoch: claim.epoch,
+                ttl,
+            });
             states.push(next);
         }
     }
@@ -291,9 +334,15 @@ impl SearchState {
                 request.client = 1 - request.client;
             }
         }
-        state.record.clients.iter_mut().for_each(|entry| entry.client = 1 - entry.client);
+        state
+            .record
+            .clients
+            .iter_mut()
+            .for_each(|entry| entry.client = 1 - entry.client);
         state.record.clients.reverse();
-        state.locks = state.locks.map(|lock| lock.map(|(owner, ttl)| (1 - owner, ttl)));
+        state.locks = state
+            .locks
+            .map(|lock| lock.map(|(owner, ttl)| (1 - owner, ttl)));
         state
     }
 
@@ -301,17 +350,28 @@ impl SearchState {
     fn normalize(&mut self) {
         self.record.clients.sort_by_key(|entry| entry.client);
         for (id, process) in self.processes.iter_mut().enumerate() {
-            let entry = self.record.clients.iter_mut().find(|entry| entry.client == id as u64);
+            let entry = self
+                .record
+                .clients
+                .iter_mut()
+                .find(|entry| entry.client == id as u64);
             let mut numbers: Vec<&mut u64> = vec![&mut process.lease.last_request];
             numbers.extend(entry.map(|entry| &mut entry.number));
             numbers.extend(process.request.as_mut().map(|request| &mut request.number));
-            numbers.extend(process.abandoned.as_mut().map(|request| &mut request.number));
+            numbers.extend(
+                process
+                    .abandoned
+                    .as_mut()
+                    .map(|request| &mut request.number),
+            );
             numbers.extend(process.reply.as_mut().map(|(number, _)| number));
             let mut sorted: Vec<u64> = numbers.iter().map(|number| **number).collect();
             sorted.sort_unstable();
             sorted.dedup();
             for number in numbers {
-                *number = sorted.binary_search(number).expect("all numbers are listed") as u64;
+                *number = sorted
+                    .binary_search(number)
+                    .expect("all numbers are listed") as u64;
             }
         }
     }
@@ -319,7 +379,11 @@ impl SearchState {
 
 /// Visits every reachable state. Returns the first violation and the number of states.
 fn search(variant: Variant, lock_ttl: u8, late_requests_left: u8) -> (Option<&'static str>, usize) {
-    let start = SearchState { lock_ttl, late_requests_left, ..SearchState::default() };
+    let start = SearchState {
+        lock_ttl,
+        late_requests_left,
+        ..SearchState::default()
+    };
     // Store only hashes: the states themselves would take gigabytes.
     let hasher = RandomState::new();
     let mut seen = HashSet::from([hasher.hash_one(&start)]);
@@ -373,7 +437,10 @@ fn request(number: u64, client: u64, operation: AccessOperation) -> AccessReques
 }
 
 fn join(store: WhichStore) -> AccessOperation {
-    AccessOperation::Join { store, either: false }
+    AccessOperation::Join {
+        store,
+        either: false,
+    }
 }
 
 #[test]
@@ -392,7 +459,10 @@ fn second_store_stays_active_when_epochs_run_out() {
             WhichStore::First
         });
     }
-    assert_eq!((last.store, last.epoch), (WhichStore::Second, Token::MAX_EPOCH - 1));
+    assert_eq!(
+        (last.store, last.epoch),
+        (WhichStore::Second, Token::MAX_EPOCH - 1)
+    );
     assert!(last.is_final());
     assert!(change(WhichStore::Second).granted);
 }
@@ -400,26 +470,49 @@ fn second_store_stays_active_when_epochs_run_out() {
 #[test]
 fn out_of_order_request_is_ignored() {
     let mut record = AccessRecord::default();
-    assert!(record.apply(NOW, &request(2, 1, join(WhichStore::Second))).granted);
+    assert!(
+        record
+            .apply(NOW, &request(2, 1, join(WhichStore::Second)))
+            .granted
+    );
     for late in [join(WhichStore::First), AccessOperation::Leave] {
         assert!(!record.apply(NOW, &request(1, 1, late)).granted);
     }
     let other = record.apply(NOW, &request(1, 2, join(WhichStore::First)));
-    assert_eq!((other.granted, other.store, other.others), (false, WhichStore::Second, 1));
+    assert_eq!(
+        (other.granted, other.store, other.others),
+        (false, WhichStore::Second, 1)
+    );
 }
 
 #[test]
 fn database_failover_blocks_joins_until_leases_expire() {
     let mut record = AccessRecord::default();
-    let failed_over = |request| AccessRequest { history: "2".into(), ..request };
-    assert!(record.apply(NOW, &request(1, 1, join(WhichStore::First))).granted);
+    let failed_over = |request| AccessRequest {
+        history: "2".into(),
+        ..request
+    };
+    assert!(
+        record
+            .apply(NOW, &request(1, 1, join(WhichStore::First)))
+            .granted
+    );
     let rejected = record.apply(NOW, &failed_over(request(1, 2, join(WhichStore::First))));
-    assert_eq!((rejected.granted, rejected.closed_for), (false, TICK_INTERVAL * 60));
+    assert_eq!(
+        (rejected.granted, rejected.closed_for),
+        (false, TICK_INTERVAL * 60)
+    );
     let text = record.write(NOW);
     let mut record = AccessRecord::read(&text, NOW).unwrap();
-    let mut grants =
-        |ticks: u32, next| record.apply(NOW + TICK_INTERVAL * ticks, &failed_over(next)).granted;
-    assert!(grants(1, request(2, 1, AccessOperation::Renew { epoch: 1 })));
+    let mut grants = |ticks: u32, next| {
+        record
+            .apply(NOW + TICK_INTERVAL * ticks, &failed_over(next))
+            .granted
+    };
+    assert!(grants(
+        1,
+        request(2, 1, AccessOperation::Renew { epoch: 1 })
+    ));
     assert!(!grants(59, request(2, 2, join(WhichStore::First))));
     assert!(grants(60, request(3, 2, join(WhichStore::First))));
 }
@@ -429,8 +522,11 @@ fn read_applies_appended_requests() {
     let mut record = AccessRecord::default();
     record.apply(NOW, &request(1, 1, join(WhichStore::Second)));
     let mut text = record.write(NOW);
-    let operations =
-        [join(WhichStore::Second), AccessOperation::Renew { epoch: 2 }, AccessOperation::Leave];
+    let operations = [
+        join(WhichStore::Second),
+        AccessOperation::Renew { epoch: 2 },
+        AccessOperation::Leave,
+    ];
     for (number, operation) in (1..).zip(operations) {
         let request = request(number, 2, operation);
         text += &alloc::format!("+{} {}", number * 1_000_000, request.line());

@@ -24,12 +24,20 @@ const FORMAT: u32 = 1;
 impl AccessRecord {
     /// Encodes the record, with times relative to `base`. Expired leases are omitted.
     pub fn write(&self, base: Instant) -> String {
-        let mut text =
-            format!("{FORMAT} {} {} {}\n", self.epoch, to_digit(self.store), self.first_store);
+        let mut text = format!(
+            "{FORMAT} {} {} {}\n",
+            self.epoch,
+            to_digit(self.store),
+            self.first_store
+        );
         if !self.history.is_empty() {
             // Writing to a string cannot fail.
-            let _ =
-                writeln!(text, "d {} {}", self.history, self.closed_until.since(base).as_micros());
+            let _ = writeln!(
+                text,
+                "d {} {}",
+                self.history,
+                self.closed_until.since(base).as_micros()
+            );
         }
         for entry in self.clients.iter().filter(|entry| entry.end > base) {
             let _ = writeln!(
@@ -49,7 +57,9 @@ impl AccessRecord {
     /// A [`TextError`] if the text is malformed or has a newer format.
     pub fn read(text: &str, base: Instant) -> Result<AccessRecord, TextError> {
         let mut lines = text.lines();
-        let Some(header) = lines.next() else { return Ok(AccessRecord::default()) };
+        let Some(header) = lines.next() else {
+            return Ok(AccessRecord::default());
+        };
         let mut fields = header.split_ascii_whitespace();
         let format = parse_next(&mut fields)?;
         if format != FORMAT {
@@ -102,8 +112,14 @@ impl AccessRequest {
     /// Encodes this request as a line to append to the record's text, after `+OFFSET `.
     pub fn line(&self) -> String {
         let operation = match self.operation() {
-            AccessOperation::Join { store, either: false } => format!("{}", to_digit(store)),
-            AccessOperation::Join { store, either: true } => format!("{}?", to_digit(store)),
+            AccessOperation::Join {
+                store,
+                either: false,
+            } => format!("{}", to_digit(store)),
+            AccessOperation::Join {
+                store,
+                either: true,
+            } => format!("{}?", to_digit(store)),
             AccessOperation::Renew { epoch } => format!("r{epoch}"),
             AccessOperation::Leave => "leave".into(),
             AccessOperation::Look => "look".into(),
@@ -125,9 +141,9 @@ fn parse_request(fields: &mut SplitAsciiWhitespace<'_>) -> Result<AccessRequest,
     let span = parse_micros(fields)?;
     let field = fields.next().ok_or(TextError::Malformed)?;
     let operation = match field.strip_prefix('r') {
-        Some(epoch) => {
-            AccessOperation::Renew { epoch: epoch.parse().map_err(|_| TextError::Malformed)? }
-        }
+        Some(epoch) => AccessOperation::Renew {
+            epoch: epoch.parse().map_err(|_| TextError::Malformed)?,
+        },
         None if field == "leave" => AccessOperation::Leave,
         None if field == "look" => AccessOperation::Look,
         None => AccessOperation::Join {
@@ -146,7 +162,10 @@ fn parse_request(fields: &mut SplitAsciiWhitespace<'_>) -> Result<AccessRequest,
 }
 
 fn parse_next<T: FromStr>(fields: &mut SplitAsciiWhitespace<'_>) -> Result<T, TextError> {
-    fields.next().and_then(|field| field.parse().ok()).ok_or(TextError::Malformed)
+    fields
+        .next()
+        .and_then(|field| field.parse().ok())
+        .ok_or(TextError::Malformed)
 }
 
 fn parse_micros(fields: &mut SplitAsciiWhitespace<'_>) -> Result<Duration, TextError> {

@@ -173,10 +173,16 @@ impl<E: RequestError> Holder<E> {
         sent_at: Option<Instant>,
     ) -> Option<Lease> {
         match bound {
-            LeaseSpan::FromSend(duration) => Some(Lease { sent_at: sent_at?, duration }),
+            LeaseSpan::FromSend(duration) => Some(Lease {
+                sent_at: sent_at?,
+                duration,
+            }),
             LeaseSpan::FromClaim(no) => {
                 let sent_at = self.sent_claims.sent_at(no)?;
-                Some(Lease { sent_at, duration: self.params.policy.place_life() })
+                Some(Lease {
+                    sent_at,
+                    duration: self.params.policy.place_life(),
+                })
             }
         }
     }
@@ -200,16 +206,21 @@ impl<E: RequestError> Holder<E> {
         // Jitter only upwards, so a waiter sends less than one request per interval. Its queue
         // entry lives 3 intervals: at least 1.9 are then left, or 0.8 after a lost heartbeat.
         let delay = self.jitter.lengthen(heartbeat);
-        let Phase::Acquiring(state) = &mut self.phase else { return };
+        let Phase::Acquiring(state) = &mut self.phase else {
+            return;
+        };
         state.must_withdraw = true;
         state.has_result = true;
         state.last_error = None;
         state.failures = 0;
         state.blocker = blocker;
         // This timer detects a dead holder. A live one has renewed by then, and has a new expiry.
-        let lease_end =
-            blocker.lease_left.map_or(Instant::FAR, |left| now + left + Duration::from_millis(2));
-        state.next_send = lease_end.min(call.sent_at + delay).max(now + MIN_RETRY_DELAY);
+        let lease_end = blocker
+            .lease_left
+            .map_or(Instant::FAR, |left| now + left + Duration::from_millis(2));
+        state.next_send = lease_end
+            .min(call.sent_at + delay)
+            .max(now + MIN_RETRY_DELAY);
         if core::mem::take(&mut state.resend_now) {
             state.next_send = now;
         }
@@ -229,12 +240,14 @@ impl<E: RequestError> Holder<E> {
 
     fn on_claim_error(&mut self, now: Instant, error: E) {
         let delay = match &self.phase {
-            Phase::Acquiring(state) => {
-                self.jitter.backoff(state.failures, self.params.policy.heartbeat_interval())
-            }
+            Phase::Acquiring(state) => self
+                .jitter
+                .backoff(state.failures, self.params.policy.heartbeat_interval()),
             _ => return,
         };
-        let Phase::Acquiring(state) = &mut self.phase else { return };
+        let Phase::Acquiring(state) = &mut self.phase else {
+            return;
+        };
         state.must_withdraw |= error.outcome_unknown();
         state.has_result = true;
         state.failures += 1;
@@ -250,7 +263,9 @@ impl<E: RequestError> Holder<E> {
     }
 
     pub(super) fn check_wait_timeout(&mut self, now: Instant) {
-        let Phase::Acquiring(state) = &self.phase else { return };
+        let Phase::Acquiring(state) = &self.phase else {
+            return;
+        };
         if !matches!(self.params.wait, Wait::Until(end) if now >= end) {
             return;
         }
@@ -278,7 +293,9 @@ impl<E: RequestError> Holder<E> {
     }
 
     fn withdraw(&mut self, now: Instant) {
-        let Phase::Acquiring(state) = &self.phase else { return };
+        let Phase::Acquiring(state) = &self.phase else {
+            return;
+        };
         if state.must_withdraw || self.calls.claim.is_some() {
             self.phase = Phase::Releasing(Releasing::new(&self.params, now));
         } else {

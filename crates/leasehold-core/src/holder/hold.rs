@@ -67,8 +67,15 @@ impl Hold {
     }
 
     pub(super) fn next_wake(&self, renewal_in_flight: bool) -> Instant {
-        let renew = self.next_renew.filter(|_| !renewal_in_flight).unwrap_or(Instant::FAR);
-        let doubt = if self.can_enter_doubt() { self.doubt_at() } else { Instant::FAR };
+        let renew = self
+            .next_renew
+            .filter(|_| !renewal_in_flight)
+            .unwrap_or(Instant::FAR);
+        let doubt = if self.can_enter_doubt() {
+            self.doubt_at()
+        } else {
+            Instant::FAR
+        };
         self.deadline.min(renew).min(doubt)
     }
 
@@ -88,8 +95,9 @@ impl Hold {
     /// Cancels a renewal that was planned within `max_hold`, but was not sent in time.
     pub(super) fn enforce_max_hold(&mut self, params: &Start, now: Instant) {
         if self.is_reported && !self.detaching {
-            self.next_renew =
-                self.next_renew.filter(|_| self.within_max_hold(params, now).is_some());
+            self.next_renew = self
+                .next_renew
+                .filter(|_| self.within_max_hold(params, now).is_some());
         }
     }
 
@@ -100,9 +108,15 @@ impl Hold {
     /// True if the spare tokens may run out before a reply can arrive, or `others_wait` is stale.
     pub(super) fn needs_refresh(&self, now: Instant, hand_offs: u32) -> bool {
         let reserve = self.block_size / 2;
-        let needed = if self.others_wait { reserve.min(hand_offs) } else { reserve };
+        let needed = if self.others_wait {
+            reserve.min(hand_offs)
+        } else {
+            reserve
+        };
         self.spare.count() < needed
-            || self.queue_polled_at.is_none_or(|at| now.since(at) > QUEUE_POLL_INTERVAL)
+            || self
+                .queue_polled_at
+                .is_none_or(|at| now.since(at) > QUEUE_POLL_INTERVAL)
     }
 
     fn take_token(&mut self) -> Option<Token> {
@@ -129,8 +143,10 @@ impl Hold {
     }
 
     fn within_max_hold(&self, params: &Start, at: Instant) -> Option<Instant> {
-        let latest =
-            params.policy.max_hold.map_or(Instant::FAR, |max_hold| self.granted_at + max_hold);
+        let latest = params
+            .policy
+            .max_hold
+            .map_or(Instant::FAR, |max_hold| self.granted_at + max_hold);
         (at <= latest).then_some(at)
     }
 }
@@ -167,7 +183,13 @@ impl<E: RequestError> Holder<E> {
             hold.next_renew = hold.plan_renewal(&self.params, lease, &mut self.jitter);
         }
         if let Some(first) = grant.token.after(1) {
-            hold.spare.add(Block { first, count: grant.spare }, grant.token);
+            hold.spare.add(
+                Block {
+                    first,
+                    count: grant.spare,
+                },
+                grant.token,
+            );
         }
         hold
     }
@@ -194,7 +216,9 @@ impl<E: RequestError> Holder<E> {
     }
 
     fn record_renewal(&mut self, call: Call, renewed: Renewed) {
-        let Phase::Held(hold) = &mut self.phase else { return };
+        let Phase::Held(hold) = &mut self.phase else {
+            return;
+        };
         hold.queue_polled_at = Some(call.sent_at);
         hold.others_wait = renewed.others_wait;
         if renewed.others_wait {
@@ -207,7 +231,9 @@ impl<E: RequestError> Holder<E> {
 
     fn on_renewed(&mut self, now: Instant, call: Call, lease: Lease) {
         self.extend_lease(lease);
-        let Phase::Held(hold) = &mut self.phase else { return };
+        let Phase::Held(hold) = &mut self.phase else {
+            return;
+        };
         if call.detached {
             self.events.push_back(Event::Detached);
             return self.finish();
@@ -233,7 +259,9 @@ impl<E: RequestError> Holder<E> {
     /// Passes the hold to another task of the process: immediately if there is a spare token and
     /// enough of the lease is left, otherwise after a renewal.
     pub(super) fn hand_off(&mut self, now: Instant) {
-        let Phase::Held(hold) = &mut self.phase else { return };
+        let Phase::Held(hold) = &mut self.phase else {
+            return;
+        };
         hold.granted_at = now;
         hold.cooldown_end = None;
         hold.in_doubt = false;
@@ -257,7 +285,9 @@ impl<E: RequestError> Holder<E> {
 
     /// Renews now to fetch tokens and update `others_wait`, unless renewals have stopped or fail.
     pub(super) fn refresh(&mut self, now: Instant) {
-        let Phase::Held(hold) = &mut self.phase else { return };
+        let Phase::Held(hold) = &mut self.phase else {
+            return;
+        };
         if hold.is_reported && hold.is_renewing() && hold.failures == 0 {
             hold.wants_refill = true;
             hold.next_renew = Some(now);
@@ -265,12 +295,21 @@ impl<E: RequestError> Holder<E> {
     }
 
     pub(super) fn renew_request(&mut self) -> Option<Verb> {
-        let Phase::Held(hold) = &mut self.phase else { return None };
+        let Phase::Held(hold) = &mut self.phase else {
+            return None;
+        };
         let is_low = hold.needs_token
             || (core::mem::take(&mut hold.wants_refill) && hold.spare.count() < hold.block_size);
         // If every hand-off needs a renewal anyway, each renewal fetches just one token.
-        let tokens = if self.params.needs_full_ttl() { 1 } else { hold.block_size };
-        Some(Verb::Renew { detached: hold.detaching, tokens: if is_low { tokens } else { 0 } })
+        let tokens = if self.params.needs_full_ttl() {
+            1
+        } else {
+            hold.block_size
+        };
+        Some(Verb::Renew {
+            detached: hold.detaching,
+            tokens: if is_low { tokens } else { 0 },
+        })
     }
 
     /// Handles the reply to a claim request that a pushed grant has overtaken.
@@ -286,7 +325,9 @@ impl<E: RequestError> Holder<E> {
 
     /// Extends the deadline, which never moves back, and plans the next renewal.
     fn extend_lease(&mut self, lease: Lease) {
-        let Phase::Held(hold) = &mut self.phase else { return };
+        let Phase::Held(hold) = &mut self.phase else {
+            return;
+        };
         let deadline = self.params.timing.deadline(lease.sent_at, lease.duration);
         if deadline > hold.deadline {
             hold.deadline = deadline;
@@ -295,15 +336,23 @@ impl<E: RequestError> Holder<E> {
         hold.failures = 0;
         let planned = hold.plan_renewal(&self.params, lease, &mut self.jitter);
         // A renewal that was already in flight at the detach does not mark the hold as detached.
-        hold.next_renew = if hold.detaching { Some(lease.sent_at) } else { planned };
+        hold.next_renew = if hold.detaching {
+            Some(lease.sent_at)
+        } else {
+            planned
+        };
         if core::mem::take(&mut hold.in_doubt) {
             self.events.push_back(Event::Recovered);
         }
     }
 
     fn on_renew_error(&mut self, now: Instant, error: E) {
-        let Phase::Held(hold) = &mut self.phase else { return };
-        let delay = self.jitter.backoff(hold.failures, self.params.policy.heartbeat_interval() / 2);
+        let Phase::Held(hold) = &mut self.phase else {
+            return;
+        };
+        let delay = self
+            .jitter
+            .backoff(hold.failures, self.params.policy.heartbeat_interval() / 2);
         hold.failures += 1;
 
         // Only a renewal reports the grant. If `max_hold` ended its retries, the lock would stay
@@ -324,7 +373,9 @@ impl<E: RequestError> Holder<E> {
 
     /// Ends the hold without a release. The loss is final, and is reported once.
     pub(super) fn mark_lost(&mut self, now: Instant, reason: LossReason) {
-        let Phase::Held(hold) = &self.phase else { return };
+        let Phase::Held(hold) = &self.phase else {
+            return;
+        };
         if !hold.is_reported {
             // No task knows of this grant yet, so none has lost a lock: only the attempt failed.
             self.events.push_back(Event::Failed(Failed::GrantTooLate));
@@ -332,8 +383,9 @@ impl<E: RequestError> Holder<E> {
             return;
         }
         self.events.push_back(Event::Lost(reason));
-        self.phase =
-            Phase::Lost { is_expired: matches!(reason, LossReason::Ended | LossReason::Expired) };
+        self.phase = Phase::Lost {
+            is_expired: matches!(reason, LossReason::Ended | LossReason::Expired),
+        };
     }
 
     pub(super) fn detach(&mut self, now: Instant) {

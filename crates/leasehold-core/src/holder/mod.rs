@@ -407,7 +407,9 @@ impl<E: RequestError> Holder<E> {
                 if self.calls.release.is_none()
                     && releasing.next_release.is_some_and(|at| at <= now) =>
             {
-                Verb::Release { keep: releasing.cooldown }
+                Verb::Release {
+                    keep: releasing.cooldown,
+                }
             }
             _ => return None,
         };
@@ -422,7 +424,11 @@ impl<E: RequestError> Holder<E> {
     /// The time of the next [`Input::Tick`], if no other input comes before.
     pub fn poll_wake(&self) -> Option<Instant> {
         let in_flight = [self.calls.claim, self.calls.renew, self.calls.release];
-        let io = in_flight.iter().flatten().map(|call| call.io_deadline).min();
+        let io = in_flight
+            .iter()
+            .flatten()
+            .map(|call| call.io_deadline)
+            .min();
         let timer = match &self.phase {
             Phase::Acquiring(acquiring) => self.acquiring_wake(acquiring),
             Phase::Held(hold) => Some(hold.next_wake(self.calls.renew.is_some())),
@@ -440,7 +446,11 @@ impl<E: RequestError> Holder<E> {
         if let Phase::Held(hold) = &self.phase
             && now >= hold.deadline
         {
-            let reason = if hold.is_renewing() { LossReason::Expired } else { LossReason::Ended };
+            let reason = if hold.is_renewing() {
+                LossReason::Expired
+            } else {
+                LossReason::Ended
+            };
             self.mark_lost(now, reason);
         }
         self.time_out_calls(now);
@@ -458,8 +468,10 @@ impl<E: RequestError> Holder<E> {
     }
 
     fn time_out_calls(&mut self, now: Instant) {
-        let overdue =
-            |call: Option<Call>| call.filter(|call| now >= call.io_deadline).map(|call| call.no);
+        let overdue = |call: Option<Call>| {
+            call.filter(|call| now >= call.io_deadline)
+                .map(|call| call.no)
+        };
         if let Some(no) = overdue(self.calls.claim) {
             self.on_reply(now, no, Reply::Claim(Err(E::unanswered())));
         }
@@ -520,7 +532,11 @@ impl<E: RequestError> Holder<E> {
             Verb::Renew { .. } => self.calls.renew = Some(call),
             Verb::Release { .. } => self.calls.release = Some(call),
         }
-        Request { no, verb, io_deadline: call.io_deadline }
+        Request {
+            no,
+            verb,
+            io_deadline: call.io_deadline,
+        }
     }
 
     /// Usually one heartbeat interval, and less for a release that only confirms a loss.

@@ -48,7 +48,11 @@ impl SentClaims {
 
     /// `None` if the request is too old. A grant that names it then has no deadline.
     pub(super) fn sent_at(&self, no: ReqNo) -> Option<Instant> {
-        self.last.iter().chain(&self.earlier).find(|(sent, _)| *sent == no).map(|(_, at)| *at)
+        self.last
+            .iter()
+            .chain(&self.earlier)
+            .find(|(sent, _)| *sent == no)
+            .map(|(_, at)| *at)
     }
 }
 
@@ -59,7 +63,10 @@ pub(super) struct SpareTokens(VecDeque<Block>);
 impl SpareTokens {
     /// Ignores a block that is out of order, since tokens must never decrease.
     pub(super) fn add(&mut self, block: Block, current: Token) {
-        let last = self.0.back().and_then(|block| block.first.after(block.count.saturating_sub(1)));
+        let last = self
+            .0
+            .back()
+            .and_then(|block| block.first.after(block.count.saturating_sub(1)));
         if block.count > 0 && block.first > last.unwrap_or(current) {
             self.0.push_back(block);
         }
@@ -121,10 +128,14 @@ mod tests {
     #[test]
     fn heartbeat_jitter_adds_up_to_ten_percent() {
         let base = Duration::from_secs(2);
-        let delays: alloc::vec::Vec<Duration> =
-            (0..200).map(|seed| Jitter::new(seed << 40).lengthen(base)).collect();
+        let delays: alloc::vec::Vec<Duration> = (0..200)
+            .map(|seed| Jitter::new(seed << 40).lengthen(base))
+            .collect();
         let max = Duration::from_millis(2_200);
-        assert!(delays.iter().all(|delay| (base..=max).contains(delay)), "{delays:?}");
+        assert!(
+            delays.iter().all(|delay| (base..=max).contains(delay)),
+            "{delays:?}"
+        );
         let spread = *delays.iter().max().unwrap() - *delays.iter().min().unwrap();
         assert!(spread > Duration::from_millis(150), "{spread:?}");
         let mut jitter = Jitter::new(7);

@@ -44,7 +44,10 @@ impl Releasing {
     }
 
     pub(super) fn next_wake(&self, release_in_flight: bool) -> Option<Instant> {
-        let next = self.next_release.filter(|_| !release_in_flight).unwrap_or(Instant::FAR);
+        let next = self
+            .next_release
+            .filter(|_| !release_in_flight)
+            .unwrap_or(Instant::FAR);
         Some(next.min(self.give_up_at))
     }
 
@@ -64,13 +67,17 @@ impl<E: RequestError> Holder<E> {
     }
 
     pub(crate) fn cooldown_end(&self) -> Option<Instant> {
-        let Phase::Held(hold) = &self.phase else { return None };
+        let Phase::Held(hold) = &self.phase else {
+            return None;
+        };
         hold.cooldown_end
     }
 
     /// The deadline by which a pending release must succeed to start its cooldown.
     pub fn cooldown_due(&self) -> Option<Instant> {
-        let Phase::Releasing(state) = &self.phase else { return None };
+        let Phase::Releasing(state) = &self.phase else {
+            return None;
+        };
         state.cooldown_due
     }
 
@@ -99,7 +106,9 @@ impl<E: RequestError> Holder<E> {
     /// if the grant came while the release was in flight, unless a caller awaits the result: a hold
     /// is released long after its last claim request was sent.
     pub(super) fn release_again(&mut self, now: Instant) {
-        let Phase::Releasing(state) = &mut self.phase else { return };
+        let Phase::Releasing(state) = &mut self.phase else {
+            return;
+        };
         match state.next_release {
             None => state.next_release = Some(now),
             Some(_) => state.must_repeat |= self.calls.release.is_some() && !state.is_awaited,
@@ -107,7 +116,9 @@ impl<E: RequestError> Holder<E> {
     }
 
     pub(super) fn on_release_reply(&mut self, now: Instant, result: Result<ReleaseReply, E>) {
-        let Phase::Releasing(state) = &mut self.phase else { return };
+        let Phase::Releasing(state) = &mut self.phase else {
+            return;
+        };
         let released = match result {
             Ok(reply) => {
                 state.next_release = core::mem::take(&mut state.must_repeat).then_some(now);
@@ -124,7 +135,11 @@ impl<E: RequestError> Holder<E> {
                     return self.events.push_back(Event::RequestFailed(error));
                 }
                 // If the lease has expired by the local clock, the store's reply does not matter.
-                if state.expired { Released::Expired } else { Released::Unknown(error) }
+                if state.expired {
+                    Released::Expired
+                } else {
+                    Released::Unknown(error)
+                }
             }
         };
         state.cooldown_due = None;

@@ -160,7 +160,10 @@ impl<T, E: RequestError> LocalQueue<T, E> {
     /// Fails all waiting tasks with this reason.
     pub fn end_waits(&mut self, now: Instant, reason: &Failed<E>) {
         while let Some(task) = self.waiters.pop() {
-            self.events.push_back(QueueEvent::Failed { task, why: reason.clone() });
+            self.events.push_back(QueueEvent::Failed {
+                task,
+                why: reason.clone(),
+            });
         }
         self.withdraw_if_no_waiters(now);
     }
@@ -172,16 +175,30 @@ impl<T, E: RequestError> LocalQueue<T, E> {
 
     /// Starts the claim that the waiting tasks share. Its id must be unused; `seed` is for jitter.
     pub fn start_claim(&mut self, now: Instant, claim: ClaimId, seed: u64) {
-        let QueueOptions { want, policy, timing, waits, full_ttl } = self.options;
+        let QueueOptions {
+            want,
+            policy,
+            timing,
+            waits,
+            full_ttl,
+        } = self.options;
         let start = Start {
             claim,
             want,
             policy,
             timing,
-            wait: if waits { Wait::Until(Instant::FAR) } else { Wait::Once },
+            wait: if waits {
+                Wait::Until(Instant::FAR)
+            } else {
+                Wait::Once
+            },
             full_ttl,
             // A single task would waste spare tokens.
-            spare: if self.waiters.len() > 1 { MAX_HAND_OFFS } else { 0 },
+            spare: if self.waiters.len() > 1 {
+                MAX_HAND_OFFS
+            } else {
+                0
+            },
             pause: initial_delay(self.late_grants),
             seed,
         };
@@ -196,7 +213,11 @@ impl<T, E: RequestError> LocalQueue<T, E> {
 
     /// Passes an input to one of the claims.
     pub fn handle(&mut self, now: Instant, claim: ClaimId, input: Input<E>) {
-        let Some(index) = self.claims.iter().position(|holder| holder.claim() == claim) else {
+        let Some(index) = self
+            .claims
+            .iter()
+            .position(|holder| holder.claim() == claim)
+        else {
             return;
         };
         self.claims[index].handle(now, input);
@@ -214,13 +235,21 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             self.handle(now, claim, Input::HandOn);
             return true;
         }
-        self.handle(now, claim, if used { Input::Release } else { Input::Cancel });
+        self.handle(
+            now,
+            claim,
+            if used { Input::Release } else { Input::Cancel },
+        );
         false
     }
 
     /// Overrides `min_hold` for the current task: its release starts a cooldown until `end`.
     pub fn keep_until(&mut self, claim: ClaimId, end: Instant) {
-        if let Some(holder) = self.claims.iter_mut().find(|holder| holder.claim() == claim) {
+        if let Some(holder) = self
+            .claims
+            .iter_mut()
+            .find(|holder| holder.claim() == claim)
+        {
             holder.set_cooldown_end(end);
         }
     }
@@ -230,7 +259,10 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         if self.waiters.next_deadline().is_some_and(|at| at <= now) {
             let reason = self.failure_reason();
             while let Some(task) = self.waiters.pop_timed_out(now) {
-                self.events.push_back(QueueEvent::Failed { task, why: reason.clone() });
+                self.events.push_back(QueueEvent::Failed {
+                    task,
+                    why: reason.clone(),
+                });
             }
             self.withdraw_if_no_waiters(now);
         }
@@ -243,7 +275,9 @@ impl<T, E: RequestError> LocalQueue<T, E> {
 
     /// The next request to send now, and the claim that sends it.
     pub fn poll_request(&mut self, now: Instant) -> Option<(ClaimId, Request)> {
-        self.claims.iter_mut().find_map(|holder| Some((holder.claim(), holder.poll_request(now)?)))
+        self.claims
+            .iter_mut()
+            .find_map(|holder| Some((holder.claim(), holder.poll_request(now)?)))
     }
 
     /// The next event, if any.
@@ -253,7 +287,11 @@ impl<T, E: RequestError> LocalQueue<T, E> {
 
     /// When to call [`LocalQueue::tick`], if nothing else happens before.
     pub fn poll_wake(&self) -> Option<Instant> {
-        self.claims.iter().filter_map(Holder::poll_wake).chain(self.waiters.next_deadline()).min()
+        self.claims
+            .iter()
+            .filter_map(Holder::poll_wake)
+            .chain(self.waiters.next_deadline())
+            .min()
     }
 
     /// Handles the events of the claim at `index`, and removes the claim once it has finished.
@@ -287,14 +325,24 @@ impl<T, E: RequestError> LocalQueue<T, E> {
     }
 
     fn grant(&mut self, now: Instant, claim: ClaimId, token: Token) {
-        let Some(task) = self.waiters.pop() else { return self.withdraw_if_no_waiters(now) };
+        let Some(task) = self.waiters.pop() else {
+            return self.withdraw_if_no_waiters(now);
+        };
         let tenure = match self.stage {
-            Stage::Waiting(_, Some(tenure)) => Tenure { held_since: now, ..tenure },
-            _ => Tenure { started_at: now, hand_offs: 0, held_since: now },
+            Stage::Waiting(_, Some(tenure)) => Tenure {
+                held_since: now,
+                ..tenure
+            },
+            _ => Tenure {
+                started_at: now,
+                hand_offs: 0,
+                held_since: now,
+            },
         };
         self.stage = Stage::Held(claim, tenure);
         self.late_grants = 0;
-        self.events.push_back(QueueEvent::Granted { task, claim, token });
+        self.events
+            .push_back(QueueEvent::Granted { task, claim, token });
         self.prepare_hand_off(now);
     }
 
@@ -327,10 +375,14 @@ impl<T, E: RequestError> LocalQueue<T, E> {
 
     /// Renews early if the next hand-off would lack tokens or a recent poll of the store's queue.
     fn prepare_hand_off(&mut self, now: Instant) {
-        let Stage::Held(claim, tenure) = self.stage else { return };
+        let Stage::Held(claim, tenure) = self.stage else {
+            return;
+        };
         let remaining = MAX_HAND_OFFS.saturating_sub(tenure.hand_offs);
         if !self.waiters.is_empty()
-            && self.claim(claim).is_some_and(|holder| holder.needs_refresh(now, remaining))
+            && self
+                .claim(claim)
+                .is_some_and(|holder| holder.needs_refresh(now, remaining))
         {
             self.handle(now, claim, Input::Refresh);
         }
@@ -338,14 +390,19 @@ impl<T, E: RequestError> LocalQueue<T, E> {
 
     /// The tenure after a hand-off to the next task; `None` if the lock must return to the store.
     fn continue_tenure(&self, now: Instant, claim: ClaimId, used: bool) -> Option<Tenure> {
-        let Stage::Held(shared, tenure) = self.stage else { return None };
+        let Stage::Held(shared, tenure) = self.stage else {
+            return None;
+        };
         if shared != claim || self.waiters.is_empty() {
             return None;
         }
         let min_hold_end = tenure.held_since + self.options.policy.min_hold;
         let needs_cooldown =
             used && now < self.claim(claim)?.cooldown_end().unwrap_or(min_hold_end);
-        let tenure = Tenure { hand_offs: tenure.hand_offs + 1, ..tenure };
+        let tenure = Tenure {
+            hand_offs: tenure.hand_offs + 1,
+            ..tenure
+        };
         let is_over = needs_cooldown || tenure.is_over(now, self.claim(claim)?.uncontended_at());
         (!is_over).then_some(tenure)
     }
@@ -358,9 +415,10 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         }
         match holder {
             // Until the store replies, assume that the lock is still held.
-            Some(holder) if holder.shows_contention() || self.was_held => {
-                Failed::Held(Blocker { by: Some(holder.claim()), lease_left: None })
-            }
+            Some(holder) if holder.shows_contention() || self.was_held => Failed::Held(Blocker {
+                by: Some(holder.claim()),
+                lease_left: None,
+            }),
             _ => Failed::Error(E::unanswered()),
         }
     }

@@ -17,7 +17,11 @@ pub(super) struct Waiters<T> {
 
 impl<T> Default for Waiters<T> {
     fn default() -> Waiters<T> {
-        Waiters { tasks: BTreeMap::new(), deadlines: BTreeSet::new(), last: Ticket(0) }
+        Waiters {
+            tasks: BTreeMap::new(),
+            deadlines: BTreeSet::new(),
+            last: Ticket(0),
+        }
     }
 }
 

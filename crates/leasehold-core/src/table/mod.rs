@@ -79,7 +79,10 @@ impl RecordReply {
             }
             RecordReply::Renew(RenewReply::Renewed(renewed)) => {
                 let block = renewed.block.and_then(|block| {
-                    Some(Block { first: Tokens::resolve(block.first, write)?, ..block })
+                    Some(Block {
+                        first: Tokens::resolve(block.first, write)?,
+                        ..block
+                    })
                 });
                 RecordReply::Renew(RenewReply::Renewed(Renewed { block, ..renewed }))
             }
@@ -226,7 +229,9 @@ impl Table {
         resource: &ResourceName,
         request: &RecordRequest,
     ) -> Outcome<RecordReply> {
-        self.write(resource, |record, tokens| record.execute(now, request, tokens))
+        self.write(resource, |record, tokens| {
+            record.execute(now, request, tokens)
+        })
     }
 
     /// Requests permits. If a waiter repeats this, its queue entry is refreshed. If the holder
@@ -240,7 +245,9 @@ impl Table {
         resource: &ResourceName,
         request: &ClaimRequest,
     ) -> Result<Outcome<ClaimReply>, Refusal> {
-        Ok(self.write(resource, |record, tokens| record.claim(now, request, tokens)))
+        Ok(self.write(resource, |record, tokens| {
+            record.claim(now, request, tokens)
+        }))
     }
 
     /// Extends a held lease to the full TTL from now. Never acquires, revives or shortens one.
@@ -250,7 +257,9 @@ impl Table {
         resource: &ResourceName,
         renewal: &RenewRequest,
     ) -> Outcome<RenewReply> {
-        self.write(resource, |record, tokens| record.renew(now, renewal, tokens))
+        self.write(resource, |record, tokens| {
+            record.renew(now, renewal, tokens)
+        })
     }
 
     /// Ends a hold or removes a queue entry, on behalf of its owner or an operator.
@@ -261,7 +270,9 @@ impl Table {
         claim: ClaimId,
         mode: ReleaseMode,
     ) -> Outcome<ReleaseReply> {
-        self.write(resource, |record, tokens| record.release(now, (claim, mode), tokens))
+        self.write(resource, |record, tokens| {
+            record.release(now, (claim, mode), tokens)
+        })
     }
 
     /// Changes the capacity of a resource, and returns the previous one. Returns `None` and changes
@@ -275,7 +286,9 @@ impl Table {
         resource: &ResourceName,
         capacity: u32,
     ) -> Outcome<Option<u32>> {
-        self.write(resource, |record, tokens| record.resize(now, capacity, tokens))
+        self.write(resource, |record, tokens| {
+            record.resize(now, capacity, tokens)
+        })
     }
 
     /// As [`Record::other_capacity`].
@@ -315,15 +328,21 @@ impl Table {
     /// Returns the current holders and waiters. It writes nothing, so it omits an expired hold but
     /// still lists its waiters as waiters.
     pub fn inspect(&self, now: Instant, resource: &ResourceName) -> View {
-        self.records
-            .get(resource)
-            .map_or(View { holders: Vec::new(), waiters: Vec::new() }, |record| record.view(now))
+        self.records.get(resource).map_or(
+            View {
+                holders: Vec::new(),
+                waiters: Vec::new(),
+            },
+            |record| record.view(now),
+        )
     }
 
     /// Every resource that is held or waited for now, sorted by name.
     pub fn list(&self, now: Instant) -> Vec<(ResourceName, View)> {
-        let views =
-            self.records.iter().map(|(resource, record)| (resource.clone(), record.view(now)));
+        let views = self
+            .records
+            .iter()
+            .map(|(resource, record)| (resource.clone(), record.view(now)));
         views.filter(|(_, view)| !view.is_free()).collect()
     }
 
@@ -360,12 +379,20 @@ impl View {
 
 impl<R> Outcome<R> {
     fn new(reply: R, grants: Vec<Grant>) -> Outcome<R> {
-        Outcome { reply, grants, revoked: Vec::new() }
+        Outcome {
+            reply,
+            grants,
+            revoked: Vec::new(),
+        }
     }
 
     /// Transforms the reply, and keeps the notifications.
     pub fn map<T>(self, reply: impl FnOnce(R) -> T) -> Outcome<T> {
-        Outcome { reply: reply(self.reply), grants: self.grants, revoked: self.revoked }
+        Outcome {
+            reply: reply(self.reply),
+            grants: self.grants,
+            revoked: self.revoked,
+        }
     }
 }
 
@@ -378,7 +405,10 @@ pub struct Tokens {
 
 impl Default for Tokens {
     fn default() -> Tokens {
-        Tokens { last: 0, limit: Token::MAX_COUNTER }
+        Tokens {
+            last: 0,
+            limit: Token::MAX_COUNTER,
+        }
     }
 }
 
@@ -393,12 +423,18 @@ impl Tokens {
     /// [`Tokens::PER_WRITE`] pending tokens, for a write whose number the store assigns. Convert
     /// each with [`Tokens::resolve`].
     pub fn of_next_write() -> Tokens {
-        Tokens { last: Tokens::PENDING, limit: Tokens::PENDING + u64::from(Tokens::PER_WRITE) }
+        Tokens {
+            last: Tokens::PENDING,
+            limit: Tokens::PENDING + u64::from(Tokens::PER_WRITE),
+        }
     }
 
     /// Tokens that follow `last`, for a store that keeps the last token's counter.
     pub fn after(last: u64) -> Tokens {
-        Tokens { last, ..Tokens::default() }
+        Tokens {
+            last,
+            ..Tokens::default()
+        }
     }
 
     /// The counter of the last token.
@@ -413,8 +449,9 @@ impl Tokens {
 
     /// The real token, given the number of its write; `None` if it would be too large.
     pub fn resolve(token: Token, write: u64) -> Option<Token> {
-        Tokens::place_in_write(token)
-            .map_or(Some(token), |index| Token::new(0, write.checked_add(index)?))
+        Tokens::place_in_write(token).map_or(Some(token), |index| {
+            Token::new(0, write.checked_add(index)?)
+        })
     }
 
     /// True if the next grant must wait for another write.
@@ -440,10 +477,16 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Refusal::Capacity { in_use, wanted } => {
-                write!(f, "the resource is in use with a capacity of {in_use}, not {wanted}")
+                write!(
+                    f,
+                    "the resource is in use with a capacity of {in_use}, not {wanted}"
+                )
             }
             Refusal::Permits { before, wanted } => {
-                write!(f, "the claim requested {before} permits before, and {wanted} now")
+                write!(
+                    f,
+                    "the claim requested {before} permits before, and {wanted} now"
+                )
             }
         }
     }

@@ -91,11 +91,19 @@ impl Record {
     /// them with its own measurements.
     pub fn leases(&mut self) -> impl Iterator<Item = (LeaseId, &mut Instant, &mut Instant)> {
         let holds = self.holds.iter_mut().map(|hold| {
-            let id = LeaseId { claim: hold.claim, token: Some(hold.token), number: hold.changes };
+            let id = LeaseId {
+                claim: hold.claim,
+                token: Some(hold.token),
+                number: hold.changes,
+            };
             (id, &mut hold.since, &mut hold.lease_end)
         });
         let entries = self.places.iter_mut().map(|entry| {
-            let id = LeaseId { claim: entry.claim, token: None, number: entry.no.0 };
+            let id = LeaseId {
+                claim: entry.claim,
+                token: None,
+                number: entry.no.0,
+            };
             (id, &mut entry.since, &mut entry.end)
         });
         holds.chain(entries)
@@ -118,19 +126,39 @@ impl Record {
         request: &RecordRequest,
         tokens: &mut Tokens,
     ) -> Outcome<RecordReply> {
-        let RecordRequest { claim, want, terms, operation } = *request;
+        let RecordRequest {
+            claim,
+            want,
+            terms,
+            operation,
+        } = *request;
         match operation {
             Operation::Claim(ask) => {
-                let claim_request = ClaimRequest { claim, want, terms, ask };
-                self.claim(now, &claim_request, tokens).map(RecordReply::Claim)
+                let claim_request = ClaimRequest {
+                    claim,
+                    want,
+                    terms,
+                    ask,
+                };
+                self.claim(now, &claim_request, tokens)
+                    .map(RecordReply::Claim)
             }
-            Operation::Renew { detached, tokens: count } => {
-                let renewal = RenewRequest { claim, want, terms, detached, tokens: count };
+            Operation::Renew {
+                detached,
+                tokens: count,
+            } => {
+                let renewal = RenewRequest {
+                    claim,
+                    want,
+                    terms,
+                    detached,
+                    tokens: count,
+                };
                 self.renew(now, &renewal, tokens).map(RecordReply::Renew)
             }
-            Operation::Release(mode) => {
-                self.release(now, (claim, mode), tokens).map(RecordReply::Release)
-            }
+            Operation::Release(mode) => self
+                .release(now, (claim, mode), tokens)
+                .map(RecordReply::Release),
         }
     }
 
@@ -154,15 +182,23 @@ impl Record {
 
     /// How many released holds are in cooldown.
     pub fn cooldowns(&self) -> usize {
-        self.holds.iter().filter(|hold| hold.state() == HoldState::Cooldown).count()
+        self.holds
+            .iter()
+            .filter(|hold| hold.state() == HoldState::Cooldown)
+            .count()
     }
 
     /// The waiter that must be notified to retry after this operation. A release with a cooldown
     /// keeps its permits, so no grant notifies a waiter. For the n-th hold in cooldown this is the
     /// n-th waiter, so that one waiter retries at the end of each cooldown.
     pub fn waiter_to_notify(&self, operation: Operation) -> Option<ClaimId> {
-        let Operation::Release(ReleaseMode::Own { keep }) = operation else { return None };
-        let index = self.cooldowns().checked_sub(1).filter(|_| !keep.is_zero())?;
+        let Operation::Release(ReleaseMode::Own { keep }) = operation else {
+            return None;
+        };
+        let index = self
+            .cooldowns()
+            .checked_sub(1)
+            .filter(|_| !keep.is_zero())?;
         Some(self.places.get(index)?.claim)
     }
 
@@ -178,11 +214,16 @@ impl Record {
     /// versions. They would act on it by letting a semaphore share a read-write lock's permits.
     pub fn hides_note(&self) -> impl Fn(&QueueEntry) -> bool + use<> {
         let is_rw = |entry: &QueueEntry| {
-            entry.asked.is_some_and(|asked| asked.capacity() == PermitRequest::READERS)
+            entry
+                .asked
+                .is_some_and(|asked| asked.capacity() == PermitRequest::READERS)
         };
         let has_rw = self.capacity == PermitRequest::READERS || self.places.iter().any(is_rw);
         move |entry| {
-            has_rw && entry.asked.is_some_and(|asked| asked.is_other_kind(PermitRequest::READERS))
+            has_rw
+                && entry
+                    .asked
+                    .is_some_and(|asked| asked.is_other_kind(PermitRequest::READERS))
         }
     }
 
@@ -194,7 +235,11 @@ impl Record {
         tokens: &mut Tokens,
     ) -> Outcome<ClaimReply> {
         self.expire(now);
-        if self.holds.iter().any(|hold| hold.claim == request.claim && hold.is_terminated()) {
+        if self
+            .holds
+            .iter()
+            .any(|hold| hold.claim == request.claim && hold.is_terminated())
+        {
             return Outcome::new(ClaimReply::Stale, self.promote(now, tokens, None));
         }
         if let Some(hold) = self.live_hold(now, request.claim) {
@@ -247,7 +292,9 @@ impl Record {
             others_wait: !self.places.is_empty(),
         };
         Outcome::new(
-            reserved.map_or(RenewReply::Lost, |block| RenewReply::Renewed(renewed(block))),
+            reserved.map_or(RenewReply::Lost, |block| {
+                RenewReply::Renewed(renewed(block))
+            }),
             grants,
         )
     }
@@ -265,12 +312,14 @@ impl Record {
             || self.places.iter().any(|entry| entry.claim == claim);
         self.places.retain(|entry| entry.claim != claim);
         match mode {
-            ReleaseMode::Own { keep } => {
-                self.holds.retain_mut(|hold| hold.claim != claim || hold.apply_release(now, keep))
-            }
-            ReleaseMode::Revoke => {
-                self.holds.iter_mut().filter(|hold| hold.claim == claim).for_each(HoldEntry::revoke)
-            }
+            ReleaseMode::Own { keep } => self
+                .holds
+                .retain_mut(|hold| hold.claim != claim || hold.apply_release(now, keep)),
+            ReleaseMode::Revoke => self
+                .holds
+                .iter_mut()
+                .filter(|hold| hold.claim == claim)
+                .for_each(HoldEntry::revoke),
             ReleaseMode::RevokeNow => self.holds.retain(|hold| hold.claim != claim),
         }
         let grants = self.promote(now, tokens, None);
@@ -282,7 +331,15 @@ impl Record {
             (false, true) => ReleaseReply::Taken(self.blocker(now)),
         };
         let is_revoked = known && !matches!(mode, ReleaseMode::Own { .. });
-        Outcome { reply, grants, revoked: if is_revoked { Vec::from([claim]) } else { Vec::new() } }
+        Outcome {
+            reply,
+            grants,
+            revoked: if is_revoked {
+                Vec::from([claim])
+            } else {
+                Vec::new()
+            },
+        }
     }
 
     /// As [`Table::resize`](super::Table::resize).
@@ -324,10 +381,20 @@ impl Record {
 
     /// The holders and waiters whose time has not expired.
     pub fn view(&self, now: Instant) -> View {
-        let holders = self.holds.iter().filter(|hold| now < hold.end()).map(|hold| hold.view(now));
-        let waiters =
-            self.places.iter().filter(|entry| now < entry.end).map(|entry| entry.view(now));
-        View { holders: holders.collect(), waiters: waiters.collect() }
+        let holders = self
+            .holds
+            .iter()
+            .filter(|hold| now < hold.end())
+            .map(|hold| hold.view(now));
+        let waiters = self
+            .places
+            .iter()
+            .filter(|entry| now < entry.end)
+            .map(|entry| entry.view(now));
+        View {
+            holders: holders.collect(),
+            waiters: waiters.collect(),
+        }
     }
 
     fn expire(&mut self, now: Instant) {
@@ -337,7 +404,12 @@ impl Record {
 
     /// Appends the claim to the queue, or refreshes its entry. Never shortens an entry's life.
     fn enqueue(&mut self, now: Instant, request: &ClaimRequest) {
-        let ClaimRequest { claim, want, terms, ask } = *request;
+        let ClaimRequest {
+            claim,
+            want,
+            terms,
+            ask,
+        } = *request;
         let needs_note = match self.capacity {
             1 => want.capacity() > 1 || self.is_mixed(),
             capacity => want.is_other_kind(capacity),
@@ -370,9 +442,14 @@ impl Record {
             return;
         }
         let before = self.capacity;
-        let next =
-            self.places.iter().find(|entry| is_eligible(entry)).and_then(|entry| entry.asked);
-        let Some(want) = next.filter(|want| want.capacity() > 1) else { return };
+        let next = self
+            .places
+            .iter()
+            .find(|entry| is_eligible(entry))
+            .and_then(|entry| entry.asked);
+        let Some(want) = next.filter(|want| want.capacity() > 1) else {
+            return;
+        };
         // A mutex waiter without a note may be a client that only knows mutexes. It would renew one
         // permit out of many.
         if before == 1 && self.places.iter().any(|entry| entry.asked.is_none()) {
@@ -406,7 +483,10 @@ impl Record {
             request_of(entry).is_some() || entry.end.since(now) >= entry.margin
         };
         self.adopt_next_capacity(is_eligible);
-        let held = self.holds.iter().fold(0u32, |sum, hold| sum.saturating_add(hold.permits));
+        let held = self
+            .holds
+            .iter()
+            .fold(0u32, |sum, hold| sum.saturating_add(hold.permits));
         let mut free = self.capacity.saturating_sub(held);
         let mut grants = Vec::new();
         let mut index = 0;
@@ -422,13 +502,21 @@ impl Record {
             let entry = self.places.remove(index);
             free -= entry.permits;
             let (lease_end, bound) = match request_of(&entry) {
-                Some(request) => (now + request.terms.ttl, LeaseSpan::FromSend(request.terms.ttl)),
+                Some(request) => (
+                    now + request.terms.ttl,
+                    LeaseSpan::FromSend(request.terms.ttl),
+                ),
                 // Safe: the entry was refreshed after that request was sent, so it expires no
                 // sooner than `place_life` after the send time.
                 None => (entry.end, LeaseSpan::FromClaim(entry.no)),
             };
             let hold = entry.into_hold(now, lease_end, tokens.next());
-            grants.push(Grant { claim: hold.claim, token: hold.token, spare: 0, bound });
+            grants.push(Grant {
+                claim: hold.claim,
+                token: hold.token,
+                spare: 0,
+                bound,
+            });
             self.holds.push(hold);
         }
         grants
@@ -436,7 +524,9 @@ impl Record {
 
     /// The claim's hold, unless it expired. In its `lock_delay`, the owner is like any other claim.
     fn live_hold(&mut self, now: Instant, claim: ClaimId) -> Option<&mut HoldEntry> {
-        self.holds.iter_mut().find(|hold| hold.claim == claim && now < hold.lease_end)
+        self.holds
+            .iter_mut()
+            .find(|hold| hold.claim == claim && now < hold.lease_end)
     }
 
     /// The hold that expires first, since that is when a waiter should retry.
@@ -512,7 +602,11 @@ impl HoldEntry {
             token: Some(self.token),
             since: now.since(self.since),
             left: self.end().since(now),
-            standing: if in_delay { HoldState::Cooldown } else { self.state() },
+            standing: if in_delay {
+                HoldState::Cooldown
+            } else {
+                self.state()
+            },
         }
     }
 }
@@ -530,11 +624,18 @@ impl QueueEntry {
         // A temporarily smaller capacity may have turned a partial request into an exclusive one.
         self.permits = new.permits;
         // The appended line of a mutex does not repeat its note.
-        self.asked = new.asked.or(self.asked.filter(|asked| asked.capacity() == 1));
+        self.asked = new
+            .asked
+            .or(self.asked.filter(|asked| asked.capacity() == 1));
     }
 
     fn into_hold(self, now: Instant, lease_end: Instant, token: Token) -> HoldEntry {
-        let QueueEntry { claim, permits, lock_delay, .. } = self;
+        let QueueEntry {
+            claim,
+            permits,
+            lock_delay,
+            ..
+        } = self;
         HoldEntry {
             claim,
             permits,

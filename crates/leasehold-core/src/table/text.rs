@@ -66,7 +66,12 @@ impl Record {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{FORMAT} {}", self.capacity);
         for hold in &self.holds {
-            let HoldEntry { claim, permits, token, .. } = hold;
+            let HoldEntry {
+                claim,
+                permits,
+                token,
+                ..
+            } = hold;
             let _ = write!(text, "h {claim} {permits} ");
             let _ = match Tokens::place_in_write(*token) {
                 Some(index) => write!(text, "+{index}"),
@@ -84,12 +89,23 @@ impl Record {
         }
         let hides_note = self.hides_note();
         for entry in &self.places {
-            let QueueEntry { claim, permits, no, margin, lock_delay, .. } = entry;
+            let QueueEntry {
+                claim,
+                permits,
+                no,
+                margin,
+                lock_delay,
+                ..
+            } = entry;
             let since = offset(entry.since, base);
             let end = offset(entry.end, base);
             let margin = margin.as_micros();
             let delay = lock_delay.as_micros();
-            let _ = write!(text, "w {claim} {permits} {} {since} {end} {margin} {delay}", no.0);
+            let _ = write!(
+                text,
+                "w {claim} {permits} {} {since} {end} {margin} {delay}",
+                no.0
+            );
             if let Some(asked) = entry.asked {
                 let mark = if hides_note(entry) { "?" } else { "" };
                 let _ = write!(text, " {mark}{} {}", asked.permits(), asked.capacity());
@@ -100,7 +116,12 @@ impl Record {
 
     /// Encodes a waiter's request as a line to append to a record's text, after `+OFFSET `.
     pub fn place_line(request: &ClaimRequest) -> String {
-        let ClaimRequest { claim, want, terms, ask } = request;
+        let ClaimRequest {
+            claim,
+            want,
+            terms,
+            ask,
+        } = request;
         let life = terms.place_life.as_micros();
         let margin = terms.place_margin.as_micros();
         let delay = terms.lock_delay.as_micros();
@@ -118,7 +139,9 @@ impl Record {
     /// A [`TextError`] if the text is malformed or has a newer format.
     pub fn read(text: &str, base: Instant, write_number: u64) -> Result<Record, TextError> {
         let mut lines = text.lines();
-        let Some(header) = lines.next() else { return Ok(Record::default()) };
+        let Some(header) = lines.next() else {
+            return Ok(Record::default());
+        };
         let mut fields = Fields(header.split_ascii_whitespace());
         let format = fields.next()?;
         if format != FORMAT {
@@ -128,7 +151,10 @@ impl Record {
                 TextError::Malformed
             });
         }
-        let mut record = Record { capacity: fields.next()?, ..Record::default() };
+        let mut record = Record {
+            capacity: fields.next()?,
+            ..Record::default()
+        };
         for line in lines {
             let mut fields = Fields(line.get(1..).unwrap_or_default().split_ascii_whitespace());
             match line.as_bytes().first() {
@@ -146,7 +172,10 @@ struct Fields<'a>(SplitAsciiWhitespace<'a>);
 
 impl Fields<'_> {
     fn next<T: FromStr>(&mut self) -> Result<T, TextError> {
-        self.0.next().and_then(|field| field.parse().ok()).ok_or(TextError::Malformed)
+        self.0
+            .next()
+            .and_then(|field| field.parse().ok())
+            .ok_or(TextError::Malformed)
     }
 
     fn duration(&mut self) -> Result<Duration, TextError> {
@@ -156,14 +185,25 @@ impl Fields<'_> {
     fn instant(&mut self, base: Instant) -> Result<Instant, TextError> {
         let micros: i64 = self.next()?;
         let distance = Duration::from_micros(micros.unsigned_abs());
-        Ok(if micros < 0 { base.before(distance) } else { base + distance })
+        Ok(if micros < 0 {
+            base.before(distance)
+        } else {
+            base + distance
+        })
     }
 
     fn token(&mut self, write: u64) -> Result<Token, TextError> {
         let field = self.0.next().ok_or(TextError::Malformed)?;
-        let (base, digits) = field.strip_prefix('+').map_or((0, field), |index| (write, index));
-        let number = digits.parse::<u64>().ok().and_then(|number| number.checked_add(base));
-        number.and_then(|number| Token::new(0, number)).ok_or(TextError::Malformed)
+        let (base, digits) = field
+            .strip_prefix('+')
+            .map_or((0, field), |index| (write, index));
+        let number = digits
+            .parse::<u64>()
+            .ok()
+            .and_then(|number| number.checked_add(base));
+        number
+            .and_then(|number| Token::new(0, number))
+            .ok_or(TextError::Malformed)
     }
 
     fn hold(&mut self, base: Instant, write: u64) -> Result<HoldEntry, TextError> {
@@ -195,7 +235,16 @@ impl Fields<'_> {
         let margin = self.duration()?;
         let lock_delay = self.duration()?;
         let asked = self.note();
-        Ok(QueueEntry { claim, permits, asked, no, since, end, margin, lock_delay })
+        Ok(QueueEntry {
+            claim,
+            permits,
+            asked,
+            no,
+            since,
+            end,
+            margin,
+            lock_delay,
+        })
     }
 
     fn note(&mut self) -> Option<PermitRequest> {
@@ -228,7 +277,9 @@ impl Fields<'_> {
             return Ok(());
         }
         // If the claim's entry had expired by then, it queues again as a new waiter.
-        record.places.retain(|entry| entry.claim != claim || since < entry.end);
+        record
+            .places
+            .retain(|entry| entry.claim != claim || since < entry.end);
         match record.places.iter_mut().find(|entry| entry.claim == claim) {
             Some(entry) => entry.refresh(&new),
             None => record.places.push(new),

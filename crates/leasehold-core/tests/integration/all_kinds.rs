@@ -81,7 +81,10 @@ impl Model {
                 return;
             }
             // An old client does not know notes, so it drops them when it writes.
-            self.record.places.iter_mut().for_each(|entry| entry.asked = None);
+            self.record
+                .places
+                .iter_mut()
+                .for_each(|entry| entry.asked = None);
         }
         let (permits, capacity) = REQUESTS[client];
         let want = PermitRequest::new(permits, capacity).unwrap();
@@ -91,37 +94,64 @@ impl Model {
             PermitRequest::AS_HELD
         };
         let claim = ClaimId::new(client as u64, self.claims[client]);
-        let request = RecordRequest { claim, want, terms: terms(), operation };
-        self.record.execute(self.now, &request, &mut Tokens::of_next_write());
+        let request = RecordRequest {
+            claim,
+            want,
+            terms: terms(),
+            operation,
+        };
+        self.record
+            .execute(self.now, &request, &mut Tokens::of_next_write());
     }
 
     fn apply(&mut self, step: Step) {
         match step {
             Step::Claim { client, wait } => {
-                let ask = ClaimOptions { no: ReqNo(1), first: false, wait, spare: 0 };
+                let ask = ClaimOptions {
+                    no: ReqNo(1),
+                    first: false,
+                    wait,
+                    spare: 0,
+                };
                 self.execute(client, Operation::Claim(ask));
             }
-            Step::Renew { client } => {
-                self.execute(client, Operation::Renew { detached: false, tokens: 0 })
-            }
+            Step::Renew { client } => self.execute(
+                client,
+                Operation::Renew {
+                    detached: false,
+                    tokens: 0,
+                },
+            ),
             Step::Release { client } => {
-                let mode = ReleaseMode::Own { keep: Duration::ZERO };
+                let mode = ReleaseMode::Own {
+                    keep: Duration::ZERO,
+                };
                 self.execute(client, Operation::Release(mode));
                 self.claims[client] += 1;
             }
             Step::Resize { capacity } => {
-                self.record.resize(self.now, capacity, &mut Tokens::of_next_write());
+                self.record
+                    .resize(self.now, capacity, &mut Tokens::of_next_write());
             }
             Step::DropHiddenNotes => {
                 let hides_note = self.record.hides_note();
-                let hidden = self.record.places.iter_mut().filter(|entry| hides_note(entry));
+                let hidden = self
+                    .record
+                    .places
+                    .iter_mut()
+                    .filter(|entry| hides_note(entry));
                 hidden.for_each(|entry| entry.asked = None);
                 // That release applies the first note to all waiters, if it can read every note.
                 let notes = self.record.places.iter().map(|entry| entry.asked);
                 let notes: Vec<PermitRequest> = notes.collect::<Option<_>>().unwrap_or_default();
-                if notes.first().is_some_and(|first| first.capacity() == PermitRequest::READERS) {
+                if notes
+                    .first()
+                    .is_some_and(|first| first.capacity() == PermitRequest::READERS)
+                {
                     assert!(
-                        !notes.iter().any(|note| note.is_other_kind(PermitRequest::READERS)),
+                        !notes
+                            .iter()
+                            .any(|note| note.is_other_kind(PermitRequest::READERS)),
                         "{notes:?}"
                     );
                 }
@@ -133,7 +163,12 @@ impl Model {
 
 fn terms() -> LeaseTerms {
     let ms = Duration::from_millis;
-    LeaseTerms { ttl: ms(400), lock_delay: ms(0), place_life: ms(300), place_margin: ms(100) }
+    LeaseTerms {
+        ttl: ms(400),
+        lock_delay: ms(0),
+        place_life: ms(300),
+        place_margin: ms(100),
+    }
 }
 
 proptest! {

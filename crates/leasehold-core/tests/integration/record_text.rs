@@ -64,31 +64,69 @@ fn terms(ms: u64) -> LeaseTerms {
 }
 
 fn claim_request(claim: u64, permits: u32, wait: bool, ms: u64) -> ClaimRequest {
-    let ask = ClaimOptions { no: ReqNo(ms as u32), first: false, wait, spare: 0 };
+    let ask = ClaimOptions {
+        no: ReqNo(ms as u32),
+        first: false,
+        wait,
+        spare: 0,
+    };
     let want = PermitRequest::new(permits, CAPACITY).unwrap();
-    ClaimRequest { claim: ClaimId::new(claim, claim), want, terms: terms(ms), ask }
+    ClaimRequest {
+        claim: ClaimId::new(claim, claim),
+        want,
+        terms: terms(ms),
+        ask,
+    }
 }
 
 /// Returns the record's reply, as text.
 fn apply_step(record: &mut Record, now: Instant, step: &Step, tokens: &mut Tokens) -> String {
     let (claim, want, terms, operation) = match *step {
-        Step::Claim { claim, permits, wait, ms } => {
-            let ask = ClaimOptions { no: ReqNo(ms as u32), first: false, wait, spare: 0 };
+        Step::Claim {
+            claim,
+            permits,
+            wait,
+            ms,
+        } => {
+            let ask = ClaimOptions {
+                no: ReqNo(ms as u32),
+                first: false,
+                wait,
+                spare: 0,
+            };
             let want = PermitRequest::new(permits, CAPACITY).unwrap_or(PermitRequest::MUTEX);
             (claim, want, terms(ms), Operation::Claim(ask))
         }
-        Step::Renew { claim, permits, detached, tokens } => {
+        Step::Renew {
+            claim,
+            permits,
+            detached,
+            tokens,
+        } => {
             let want = PermitRequest::new(permits, CAPACITY).unwrap();
-            (claim, want, terms(500), Operation::Renew { detached, tokens })
+            (
+                claim,
+                want,
+                terms(500),
+                Operation::Renew { detached, tokens },
+            )
         }
-        Step::Release { claim, mode } => {
-            (claim, PermitRequest::AS_HELD, terms(500), Operation::Release(mode))
-        }
+        Step::Release { claim, mode } => (
+            claim,
+            PermitRequest::AS_HELD,
+            terms(500),
+            Operation::Release(mode),
+        ),
         Step::Resize { capacity } => return format!("{:?}", record.resize(now, capacity, tokens)),
         Step::Advance { .. } => return String::new(),
     };
     let claim = ClaimId::new(claim, claim);
-    let request = RecordRequest { claim, want, terms, operation };
+    let request = RecordRequest {
+        claim,
+        want,
+        terms,
+        operation,
+    };
     format!("{:?}", record.execute(now, &request, tokens))
 }
 
@@ -127,9 +165,18 @@ proptest! {
 #[test]
 fn renewal_survives_change_counter_overflow() {
     let now = Instant::from_nanos(9_000_000);
-    let text = format!("1 4\nh {} 1 16 0 900000 0 l {}\n", ClaimId::new(1, 1), u32::MAX);
+    let text = format!(
+        "1 4\nh {} 1 16 0 900000 0 l {}\n",
+        ClaimId::new(1, 1),
+        u32::MAX
+    );
     let mut record = Record::read(&text, now, 0).unwrap();
-    let renewal = Step::Renew { claim: 1, permits: 1, detached: false, tokens: 0 };
+    let renewal = Step::Renew {
+        claim: 1,
+        permits: 1,
+        detached: false,
+        tokens: 0,
+    };
     let reply = apply_step(&mut record, now, &renewal, &mut Tokens::default());
     assert!(reply.contains("Renewed"), "{reply}");
 }
@@ -146,7 +193,10 @@ fn pending_token_resolves_from_write_number() {
     record.write(now, &mut text);
     let view = Record::read(&text, now, 160).unwrap().view(now);
     assert_eq!(
-        view.holders.iter().map(|hold| hold.token).collect::<Vec<_>>(),
+        view.holders
+            .iter()
+            .map(|hold| hold.token)
+            .collect::<Vec<_>>(),
         [Token::new(0, 160), Token::new(0, 161)]
     );
 }
@@ -157,8 +207,10 @@ fn one_write_grants_only_as_many_as_it_has_tokens() {
     let mut record = Record::default();
     let mut tokens = Tokens::default();
     let want = |permits| PermitRequest::new(permits, 20).unwrap();
-    let request =
-        |claim, permits| ClaimRequest { want: want(permits), ..claim_request(claim, 1, true, 900) };
+    let request = |claim, permits| ClaimRequest {
+        want: want(permits),
+        ..claim_request(claim, 1, true, 900)
+    };
     record.claim(now, &request(0, 20), &mut tokens);
     (1..=20).for_each(|claim| drop(record.claim(now, &request(claim, 1), &mut tokens)));
 
@@ -179,9 +231,14 @@ fn appended_waiter_joins_end_of_queue() {
     let mut text = String::new();
     record.write(now, &mut text);
     let late = claim_request(2, 3, true, 500);
-    text += &format!("+2000 {}i unknown lines are skipped\n", Record::place_line(&late));
-    let other_capacity =
-        ClaimRequest { want: PermitRequest::MUTEX, ..claim_request(3, 1, true, 500) };
+    text += &format!(
+        "+2000 {}i unknown lines are skipped\n",
+        Record::place_line(&late)
+    );
+    let other_capacity = ClaimRequest {
+        want: PermitRequest::MUTEX,
+        ..claim_request(3, 1, true, 500)
+    };
     text += &format!("+2000 {}", Record::place_line(&other_capacity));
 
     let mut read = Record::read(&text, now, 0).unwrap();
@@ -203,7 +260,11 @@ fn appended_request_extends_queue_entry() {
     let ms = Duration::from_millis;
     let mut record = Record::default();
     (1..=3).for_each(|claim| {
-        drop(record.claim(start, &claim_request(claim, 4, true, 900), &mut Tokens::default()))
+        drop(record.claim(
+            start,
+            &claim_request(claim, 4, true, 900),
+            &mut Tokens::default(),
+        ))
     });
     let mut text = String::new();
     record.write(start, &mut text);
@@ -221,13 +282,18 @@ fn appended_request_extends_queue_entry() {
 fn waiter_behind_mutex_notes_its_original_request() {
     let now = Instant::from_nanos(9_000_000);
     let mut record = Record::default();
-    let mutex =
-        |claim| ClaimRequest { want: PermitRequest::MUTEX, ..claim_request(claim, 1, true, 900) };
+    let mutex = |claim| ClaimRequest {
+        want: PermitRequest::MUTEX,
+        ..claim_request(claim, 1, true, 900)
+    };
     record.claim(now, &mutex(1), &mut Tokens::default());
     record.claim(now, &mutex(2), &mut Tokens::default());
     let mut text = String::new();
     record.write(now, &mut text);
-    assert!(text.ends_with(" 150000 0\n"), "mutexes alone need no note: {text}");
+    assert!(
+        text.ends_with(" 150000 0\n"),
+        "mutexes alone need no note: {text}"
+    );
 
     record.claim(now, &claim_request(3, 2, true, 900), &mut Tokens::default());
     text.clear();
@@ -236,7 +302,10 @@ fn waiter_behind_mutex_notes_its_original_request() {
     let late = mutex(4);
     text += &format!("+2000 {}", Record::place_line(&late));
     let read = Record::read(&text, now, 0).unwrap();
-    assert!(!read.knows_waiter(late.claim, late.want), "only a note tells it from an old client");
+    assert!(
+        !read.knows_waiter(late.claim, late.want),
+        "only a note tells it from an old client"
+    );
 }
 
 #[test]

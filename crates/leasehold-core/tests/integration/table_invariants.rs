@@ -16,12 +16,32 @@ const CLIENTS: usize = 5;
 
 #[derive(Clone, Debug)]
 enum Step {
-    Claim { client: usize, lock: usize, permits: u32, wait: bool, terms_ms: TermsMs },
-    Renew { client: usize, lock: usize, permits: u32, terms_ms: TermsMs, tokens: u32 },
-    Release { client: usize, lock: usize, mode: ReleaseMode },
-    Expire { lock: usize },
+    Claim {
+        client: usize,
+        lock: usize,
+        permits: u32,
+        wait: bool,
+        terms_ms: TermsMs,
+    },
+    Renew {
+        client: usize,
+        lock: usize,
+        permits: u32,
+        terms_ms: TermsMs,
+        tokens: u32,
+    },
+    Release {
+        client: usize,
+        lock: usize,
+        mode: ReleaseMode,
+    },
+    Expire {
+        lock: usize,
+    },
     Sweep,
-    Advance { ms: u64 },
+    Advance {
+        ms: u64,
+    },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -46,24 +66,43 @@ impl TermsMs {
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let client = 0..CLIENTS;
     let lock = 0..CAPACITIES.len();
-    let terms_ms = (1u64..600, prop_oneof![3 => Just(0u64), 1 => 1u64..300], 1u64..450)
-        .prop_map(|(ttl, delay, entry_ttl)| TermsMs { ttl, delay, entry_ttl });
+    let terms_ms = (
+        1u64..600,
+        prop_oneof![3 => Just(0u64), 1 => 1u64..300],
+        1u64..450,
+    )
+        .prop_map(|(ttl, delay, entry_ttl)| TermsMs {
+            ttl,
+            delay,
+            entry_ttl,
+        });
     let mode = prop_oneof![
         5 => Just(ReleaseMode::Own { keep: Duration::ZERO }),
         2 => (1u64..300).prop_map(|ms| ReleaseMode::Own { keep: Duration::from_millis(ms) }),
         1 => Just(ReleaseMode::Revoke),
         1 => Just(ReleaseMode::RevokeNow),
     ];
-    let claim = (client.clone(), lock.clone(), 1u32..=4, any::<bool>(), terms_ms.clone()).prop_map(
-        |(client, lock, permits, wait, terms_ms)| Step::Claim {
+    let claim = (
+        client.clone(),
+        lock.clone(),
+        1u32..=4,
+        any::<bool>(),
+        terms_ms.clone(),
+    )
+        .prop_map(|(client, lock, permits, wait, terms_ms)| Step::Claim {
             client,
             lock,
             permits,
             wait: wait || permits > 1,
             terms_ms,
-        },
-    );
-    let renew = (client.clone(), lock.clone(), 1u32..=4, terms_ms, prop_oneof![Just(0), 1u32..20])
+        });
+    let renew = (
+        client.clone(),
+        lock.clone(),
+        1u32..=4,
+        terms_ms,
+        prop_oneof![Just(0), 1u32..20],
+    )
         .prop_map(|(client, lock, permits, terms_ms, tokens)| Step::Renew {
             client,
             lock,
@@ -121,16 +160,41 @@ impl Checker {
 
     fn apply(&mut self, step: &Step) {
         match *step {
-            Step::Claim { client, lock, permits, wait, terms_ms } => {
-                self.claim(User { client, resource: lock }, permits, wait, terms_ms.terms())
-            }
-            Step::Renew { client, lock, permits, terms_ms, tokens } => {
-                let user = User { client, resource: lock };
+            Step::Claim {
+                client,
+                lock,
+                permits,
+                wait,
+                terms_ms,
+            } => self.claim(
+                User {
+                    client,
+                    resource: lock,
+                },
+                permits,
+                wait,
+                terms_ms.terms(),
+            ),
+            Step::Renew {
+                client,
+                lock,
+                permits,
+                terms_ms,
+                tokens,
+            } => {
+                let user = User {
+                    client,
+                    resource: lock,
+                };
                 self.renew(user, permits, tokens, terms_ms.terms())
             }
-            Step::Release { client, lock, mode } => {
-                self.release(User { client, resource: lock }, mode)
-            }
+            Step::Release { client, lock, mode } => self.release(
+                User {
+                    client,
+                    resource: lock,
+                },
+                mode,
+            ),
             Step::Expire { lock } => self.expire(lock),
             Step::Sweep => self.sweep(),
             Step::Advance { ms } => self.now = self.now + Duration::from_millis(ms),
@@ -143,7 +207,10 @@ impl Checker {
         let before = self.view(user.resource);
         let want = PermitRequest::new(permits, CAPACITIES[user.resource]).unwrap();
         let request = self.new_request(claim, want, wait, terms);
-        let outcome = self.table.claim(self.now, &name(user.resource), &request).unwrap();
+        let outcome = self
+            .table
+            .claim(self.now, &name(user.resource), &request)
+            .unwrap();
         self.check(user.resource, &before, &outcome, Some(claim));
         let after = self.view(user.resource);
         let hold = find_hold(&after, claim);
@@ -161,7 +228,10 @@ impl Checker {
                 assert_eq!(grant.bound, LeaseSpan::FromSend(terms.ttl));
                 let entry = hold.expect("a granted claim holds");
                 assert_eq!(Some(grant.token), entry.token);
-                assert!(entry.left >= terms.ttl, "the lease is the full TTL at least");
+                assert!(
+                    entry.left >= terms.ttl,
+                    "the lease is the full TTL at least"
+                );
                 assert!(waiter.is_none(), "a holder does not wait");
             }
             ClaimReply::Queued(_) => {
@@ -196,7 +266,10 @@ impl Checker {
         let before = self.view(lock);
         let again = self.table.claim(self.now, &name(lock), request).unwrap();
         self.check(lock, &before, &again, Some(request.claim));
-        assert_eq!(core::mem::discriminant(&first), core::mem::discriminant(&again.reply));
+        assert_eq!(
+            core::mem::discriminant(&first),
+            core::mem::discriminant(&again.reply)
+        );
         assert_eq!(again.grants, [], "a repeat changes nothing for others");
         assert_eq!(without_tokens(before), without_tokens(self.view(lock)));
     }
@@ -204,19 +277,31 @@ impl Checker {
     fn renew(&mut self, user: User, permits: u32, tokens: u32, terms: LeaseTerms) {
         let (claim, _) = self.current_claim(user, 1);
         let before = self.view(user.resource);
-        let want =
-            PermitRequest::new(permits.min(CAPACITIES[user.resource]), CAPACITIES[user.resource])
-                .unwrap();
+        let want = PermitRequest::new(
+            permits.min(CAPACITIES[user.resource]),
+            CAPACITIES[user.resource],
+        )
+        .unwrap();
         let last_token = self.last_token;
         let outcome = self.table.renew(
             self.now,
             &name(user.resource),
-            &RenewRequest { claim, want, terms, detached: false, tokens },
+            &RenewRequest {
+                claim,
+                want,
+                terms,
+                detached: false,
+                tokens,
+            },
         );
         self.check(user.resource, &before, &outcome, None);
         let live = find_hold(&before, claim).filter(|entry| entry.state() == HoldState::Live);
         match outcome.reply {
-            RenewReply::Renewed(Renewed { bound, block, others_wait }) => {
+            RenewReply::Renewed(Renewed {
+                bound,
+                block,
+                others_wait,
+            }) => {
                 let before = live.expect("a renewal never acquires and never revives");
                 let after = find_hold(&self.view(user.resource), claim).expect("it still holds");
                 assert_eq!(bound, LeaseSpan::FromSend(terms.ttl));
@@ -251,28 +336,39 @@ impl Checker {
     fn release(&mut self, user: User, mode: ReleaseMode) {
         let (claim, _) = self.current_claim(user, 1);
         let before = self.view(user.resource);
-        let outcome = self.table.release(self.now, &name(user.resource), claim, mode);
+        let outcome = self
+            .table
+            .release(self.now, &name(user.resource), claim, mode);
         self.check(user.resource, &before, &outcome, Some(claim));
         let known = find_hold(&before, claim).is_some() || find_waiter(&before, claim).is_some();
         assert_eq!(outcome.reply == ReleaseReply::Released, known);
         let after = self.view(user.resource);
-        assert!(find_waiter(&after, claim).is_none(), "a released claim does not wait");
+        assert!(
+            find_waiter(&after, claim).is_none(),
+            "a released claim does not wait"
+        );
         let state = find_hold(&after, claim).map(|entry| entry.state());
         match mode {
             ReleaseMode::Own { .. } => assert!(matches!(state, None | Some(HoldState::Cooldown))),
             ReleaseMode::Revoke => {
-                assert!(matches!(state, None | Some(HoldState::Cooldown | HoldState::Revoked)))
+                assert!(matches!(
+                    state,
+                    None | Some(HoldState::Cooldown | HoldState::Revoked)
+                ))
             }
             ReleaseMode::RevokeNow => assert_eq!(state, None),
         }
-        let again = self.table.release(self.now, &name(user.resource), claim, mode);
+        let again = self
+            .table
+            .release(self.now, &name(user.resource), claim, mode);
         assert_eq!(again.grants, [], "a second release changes nothing");
         assert_eq!(after, self.view(user.resource));
         if matches!(mode, ReleaseMode::Own { .. }) {
             let cooldown = state.is_some();
             let (serial, permits) = self.attempts[&user];
             // A released id is only reused during its cooldown, to check that it is stale.
-            self.attempts.insert(user, (serial + u64::from(!cooldown), permits));
+            self.attempts
+                .insert(user, (serial + u64::from(!cooldown), permits));
         }
     }
 
@@ -332,7 +428,11 @@ impl Checker {
 
     fn check_tokens_increase(&mut self, grants: &[Grant]) {
         for grant in grants {
-            assert!(Some(grant.token) > self.last_token, "{grant:?} after {:?}", self.last_token);
+            assert!(
+                Some(grant.token) > self.last_token,
+                "{grant:?} after {:?}",
+                self.last_token
+            );
             self.last_token = Some(grant.token);
         }
     }
@@ -341,9 +441,16 @@ impl Checker {
     /// and that the grant expires when the queue entry would have.
     fn check_order(&self, lock: usize, before: &View, grants: &[Grant], caller: Option<ClaimId>) {
         let after = self.view(lock);
-        assert!(grants.is_sorted_by(|a, b| a.token < b.token), "grants are reported in order");
+        assert!(
+            grants.is_sorted_by(|a, b| a.token < b.token),
+            "grants are reported in order"
+        );
         for grant in grants {
-            assert_ne!(Some(grant.claim), caller, "the caller's grant is in the reply");
+            assert_ne!(
+                Some(grant.claim),
+                caller,
+                "the caller's grant is in the reply"
+            );
             let position = before
                 .waiters
                 .iter()
@@ -361,7 +468,10 @@ impl Checker {
                 waiter.left + self.terms[&grant.claim].lock_delay,
                 "the grant expires with the queue entry"
             );
-            assert_eq!(grant.bound, LeaseSpan::FromClaim(self.numbers[&grant.claim]));
+            assert_eq!(
+                grant.bound,
+                LeaseSpan::FromClaim(self.numbers[&grant.claim])
+            );
             let earlier = before.waiters[..position]
                 .iter()
                 .filter(|entry| find_waiter(&after, entry.claim).is_some());
@@ -378,7 +488,11 @@ impl Checker {
     fn check_settled(&self, lock: usize, caller: Option<ClaimId>) {
         let view = self.view(lock);
         let taken: u32 = view.holders.iter().map(|entry| entry.permits).sum();
-        assert!(taken <= CAPACITIES[lock], "{taken} of {} permits are held", CAPACITIES[lock]);
+        assert!(
+            taken <= CAPACITIES[lock],
+            "{taken} of {} permits are held",
+            CAPACITIES[lock]
+        );
         let is_eligible = |entry: &&ClaimView| {
             Some(entry.claim) == caller || entry.left >= self.terms[&entry.claim].place_margin
         };
@@ -393,20 +507,31 @@ impl Checker {
     /// A hold ends only when it expires or is released.
     fn check_no_eviction(&self, lock: usize, before: &View, caller: Option<ClaimId>) {
         let after = self.view(lock);
-        for entry in before.holders.iter().filter(|entry| Some(entry.claim) != caller) {
+        for entry in before
+            .holders
+            .iter()
+            .filter(|entry| Some(entry.claim) != caller)
+        {
             let kept = after
                 .holders
                 .iter()
                 .any(|kept| kept.claim == entry.claim && kept.left >= entry.left);
             assert!(kept, "{entry:?} has neither expired nor been released");
         }
-        let order = |view: &View| view.waiters.iter().map(|entry| entry.claim).collect::<Vec<_>>();
+        let order = |view: &View| {
+            view.waiters
+                .iter()
+                .map(|entry| entry.claim)
+                .collect::<Vec<_>>()
+        };
         let stayed: Vec<_> = order(&after)
             .into_iter()
             .filter(|claim| find_waiter(before, *claim).is_some())
             .collect();
-        let expected: Vec<_> =
-            order(before).into_iter().filter(|claim| stayed.contains(claim)).collect();
+        let expected: Vec<_> = order(before)
+            .into_iter()
+            .filter(|claim| stayed.contains(claim))
+            .collect();
         assert_eq!(stayed, expected, "waiters keep their order");
     }
 
@@ -424,7 +549,9 @@ impl Checker {
         // not know counts as fresh.
         let claim = ClaimId::new(client, *serial);
         let hold = find_hold(&view, claim).filter(|entry| entry.state() == HoldState::Live);
-        *wanted = hold.or(find_waiter(&view, claim)).map_or(permits, |entry| entry.permits);
+        *wanted = hold
+            .or(find_waiter(&view, claim))
+            .map_or(permits, |entry| entry.permits);
         (claim, *wanted)
     }
 
@@ -438,8 +565,18 @@ impl Checker {
         self.last_req_no += 1;
         self.terms.insert(claim, terms);
         self.numbers.insert(claim, ReqNo(self.last_req_no));
-        let ask = ClaimOptions { no: ReqNo(self.last_req_no), first: false, wait, spare: 0 };
-        ClaimRequest { claim, want, terms, ask }
+        let ask = ClaimOptions {
+            no: ReqNo(self.last_req_no),
+            first: false,
+            wait,
+            spare: 0,
+        };
+        ClaimRequest {
+            claim,
+            want,
+            terms,
+            ask,
+        }
     }
 
     fn view(&self, lock: usize) -> View {
@@ -451,7 +588,11 @@ struct GrantInReply(Option<Grant>);
 
 impl From<ClaimReply> for GrantInReply {
     fn from(reply: ClaimReply) -> GrantInReply {
-        GrantInReply(if let ClaimReply::Granted(grant) = reply { Some(grant) } else { None })
+        GrantInReply(if let ClaimReply::Granted(grant) = reply {
+            Some(grant)
+        } else {
+            None
+        })
     }
 }
 
@@ -473,11 +614,18 @@ fn name(lock: usize) -> ResourceName {
 
 fn find_hold(view: &View, claim: ClaimId) -> Option<ClaimView> {
     // During the lock delay of its own lost lease, a claim can be granted a second hold.
-    view.holders.iter().rev().find(|entry| entry.claim == claim).copied()
+    view.holders
+        .iter()
+        .rev()
+        .find(|entry| entry.claim == claim)
+        .copied()
 }
 
 fn find_waiter(view: &View, claim: ClaimId) -> Option<ClaimView> {
-    view.waiters.iter().find(|entry| entry.claim == claim).copied()
+    view.waiters
+        .iter()
+        .find(|entry| entry.claim == claim)
+        .copied()
 }
 
 fn without_tokens(mut view: View) -> View {

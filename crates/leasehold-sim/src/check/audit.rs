@@ -37,14 +37,24 @@ pub(crate) fn on_request(host: usize, name: &str, claim: ClaimId, verb: Verb) {
     let was_used = || history::with(|history| history.holds.iter().any(|it| it.claim == claim));
 
     if keep.is_zero() || !was_used() {
-        let release = Release { host, name: name.to_owned(), claim, sent: now() };
+        let release = Release {
+            host,
+            name: name.to_owned(),
+            claim,
+            sent: now(),
+        };
         RELEASES.with_borrow_mut(|releases| releases.push(release));
     }
 }
 
 /// Checks a hold whose guard reports it as held.
 pub(super) fn check_lease(scene: &Scene, hold: &HoldRecord) {
-    let HoldRecord { job, claim, deadline, .. } = *hold;
+    let HoldRecord {
+        job,
+        claim,
+        deadline,
+        ..
+    } = *hold;
     let describe = |place, end: Option<Duration>| {
         format!("#{job} holds until {deadline:.3?}, and its lease {place} ends at {end:.3?}")
     };
@@ -76,7 +86,10 @@ pub(super) fn check_token_is_counted(scene: &Scene, hold: &HoldRecord) {
 
     let servers = redis::servers_that_counted(hold.token.counter());
     if servers < required && !is_excused(scene, hold.job, |it| it.may_be_erased(hold, now())) {
-        report(Guarantee::TokensRise, format!("#{} has a token beyond the counter", hold.job));
+        report(
+            Guarantee::TokensRise,
+            format!("#{} has a token beyond the counter", hold.job),
+        );
     }
 }
 
@@ -103,13 +116,20 @@ fn stored_lease_end(store: StoreKind, hold: &HoldRecord) -> Option<Duration> {
         return network::has_claim(&name, hold.claim).then_some(Duration::MAX);
     }
 
-    let prefix = if store.has_fallback() { "fallback:" } else { "" };
+    let prefix = if store.has_fallback() {
+        "fallback:"
+    } else {
+        ""
+    };
     let on_redis = redis::lease_ends(&format!("{prefix}{name}"), hold.claim);
 
     if store == StoreKind::Redlock {
         return on_redis.get(redis::shard_count(store) / 2).copied();
     }
-    on_redis.first().copied().max(network::lease_end(&name, hold.claim))
+    on_redis
+        .first()
+        .copied()
+        .max(network::lease_end(&name, hold.claim))
 }
 
 /// The fallback can switch stores as soon as the last access lease is over.
@@ -132,10 +152,16 @@ fn check_access_lease(scene: &Scene, hold: &HoldRecord) {
 
     let job = hold.job;
     if own.others == stranger.others || own.epoch != hold.token.epoch() {
-        report(Guarantee::StoreKeepsLease, format!("#{job} outlasts its client's access lease"));
+        report(
+            Guarantee::StoreKeepsLease,
+            format!("#{job} outlasts its client's access lease"),
+        );
     }
     if scene.jobs[job].phase == Phase::Calm && own.store == WhichStore::Second {
-        report(Guarantee::Failback, format!("#{job} still gets its lock from the fallback"));
+        report(
+            Guarantee::Failback,
+            format!("#{job} still gets its lock from the fallback"),
+        );
     }
 }
 
@@ -143,7 +169,10 @@ fn check_access_lease(scene: &Scene, hold: &HoldRecord) {
 pub(crate) fn check_releases(scene: &Scene) {
     let mut releases = RELEASES.take();
     let is_calm = |history: &mut History| {
-        history.attempts.iter().any(|it| it.job.phase == Phase::Calm && it.started.is_some())
+        history
+            .attempts
+            .iter()
+            .any(|it| it.job.phase == Phase::Calm && it.started.is_some())
     };
     if releases.is_empty() || !(has_time_for_conflicts(scene) || history::with(is_calm)) {
         return;
@@ -151,13 +180,18 @@ pub(crate) fn check_releases(scene: &Scene) {
 
     let leftovers: Vec<_> = history::with(|history| {
         let checker = Checker::new(scene, history);
-        let due =
-            releases.extract_if(.., |it| it.sent + checker.max_heartbeat + checker.slack() < now());
-        due.filter(|release| checker.has_left_claim_behind(release)).collect()
+        let due = releases.extract_if(.., |it| {
+            it.sent + checker.max_heartbeat + checker.slack() < now()
+        });
+        due.filter(|release| checker.has_left_claim_behind(release))
+            .collect()
     });
     RELEASES.set(releases);
 
-    for Release { host, name, sent, .. } in leftovers {
+    for Release {
+        host, name, sent, ..
+    } in leftovers
+    {
         let details = format!("client {host} released {name} at {sent:.3?}, and its claim is left");
         report(Guarantee::NothingLeftBehind, details);
     }
@@ -165,7 +199,9 @@ pub(crate) fn check_releases(scene: &Scene) {
 
 impl Checker<'_> {
     fn has_left_claim_behind(&self, release: &Release) -> bool {
-        let Release { host, claim, sent, .. } = *release;
+        let Release {
+            host, claim, sent, ..
+        } = *release;
         let mut servers = redis::servers_with_claim(claim);
         servers.extend(network::has_claim(&release.name, claim).then_some(0));
 
@@ -181,16 +217,21 @@ impl Checker<'_> {
         // An expired hold gets only a brief release, and a failover can restore an older state.
         let mut holds = self.history.holds.iter().filter(|hold| hold.claim == claim);
         let is_lost = holds.any(|hold| {
-            matches!(self.attempt(hold).loss, Some((_, LossReason::Expired | LossReason::Ended)))
-                || self.may_be_erased(hold, sent)
+            matches!(
+                self.attempt(hold).loss,
+                Some((_, LossReason::Expired | LossReason::Ended))
+            ) || self.may_be_erased(hold, sent)
         });
 
         // A failover can also bring back the queue entry of a claim that has moved into a permit
         // record. Once it has expired, it blocks no waiter, and it disappears with the queue.
-        let is_restored_entry =
-            self.history.data_losses.iter().any(|it| it.cause.kind.is_failover())
-                && redis::queue_entry_end(claim).is_some_and(|end| end < sent)
-                && redis::lease_ends(&release.name, claim).is_empty();
+        let is_restored_entry = self
+            .history
+            .data_losses
+            .iter()
+            .any(|it| it.cause.kind.is_failover())
+            && redis::queue_entry_end(claim).is_some_and(|end| end < sent)
+            && redis::lease_ends(&release.name, claim).is_empty();
 
         // In a crowd, a withdrawal can lose all of its write conflicts.
         let is_crowd = self.scene.hosts.len() > 12 && self.queue_may_overflow(self.job_count());

@@ -21,19 +21,25 @@ impl Checker<'_> {
 
     /// True if the store may have lost a hold, and its holder may not have noticed yet.
     pub(super) fn may_be_stale(&self, hold: &HoldRecord, at: Duration) -> bool {
-        self.losses_of(hold, at).any(|loss| at < self.detection_time(hold, loss))
+        self.losses_of(hold, at)
+            .any(|loss| at < self.detection_time(hold, loss))
     }
 
     /// True if a data loss explains why a grant's token is not larger than an earlier one.
     pub(super) fn excuses_token(&self, old: &HoldRecord, new: &HoldRecord) -> bool {
-        let has_two_primaries =
-            self.losses_of(old, old.granted).any(|it| it.cause.kind == FaultKind::SplitBrain);
+        let has_two_primaries = self
+            .losses_of(old, old.granted)
+            .any(|it| it.cause.kind == FaultKind::SplitBrain);
         // A token from before the loss may reach its holder after one that was issued later.
         let is_overtaken = old.token != new.token && self.may_be_erased(new, old.granted);
         // After its object is deleted, a lock's tokens restart from `Date`, which has whole seconds.
         let hosts = &self.scene.hosts;
         let own = hosts[self.attempt(new).job.host].gateway_offset_s;
-        let lag = hosts.iter().map(|it| it.gateway_offset_s - own).max().unwrap_or_default();
+        let lag = hosts
+            .iter()
+            .map(|it| it.gateway_offset_s - own)
+            .max()
+            .unwrap_or_default();
         let is_clock_behind = self.scene.store.is_bucket()
             && self.may_be_erased(old, new.granted)
             && new.requested < old.granted + Duration::from_secs(lag.unsigned_abs() + 2);
@@ -50,10 +56,15 @@ impl Checker<'_> {
             hold.granted < loss.period.start && is_certain(loss) && self.includes(loss, hold.lock)
         })?;
 
-        let at = self.detached_renewal_after(hold, loss.period.end).or_else(|| {
-            Some(self.detection_time(hold, loss)).filter(|at| *at < self.held_until(hold))
-        })?;
-        Some((at, "still holds after the store has lost its lock".to_owned()))
+        let at = self
+            .detached_renewal_after(hold, loss.period.end)
+            .or_else(|| {
+                Some(self.detection_time(hold, loss)).filter(|at| *at < self.held_until(hold))
+            })?;
+        Some((
+            at,
+            "still holds after the store has lost its lock".to_owned(),
+        ))
     }
 
     /// The data losses up to `at` that did not end before the store granted the hold's claim.
@@ -76,13 +87,26 @@ impl Checker<'_> {
     /// The earliest time at which the store can have confirmed the grant of a hold's claim.
     fn earliest_grant(&self, hold: &HoldRecord, loss: &DataLoss) -> Duration {
         let host = self.attempt(hold).job.host;
-        let first = self.history.holds.iter().find(|it| it.claim == hold.claim).unwrap_or(hold);
+        let first = self
+            .history
+            .holds
+            .iter()
+            .find(|it| it.claim == hold.claim)
+            .unwrap_or(hold);
         let sent = first.granted.saturating_sub(self.slack());
         // A set holds its first lock while it waits, and may pass it on to another task.
-        let has_set = self.scene.jobs.iter().any(|it| it.host == host && it.kind == LockKind::Set);
+        let has_set = self
+            .scene
+            .jobs
+            .iter()
+            .any(|it| it.host == host && it.kind == LockKind::Set);
         let mut faults = self.delivery_faults(host, sent..first.granted);
         let is_timely = !has_set && faults.all(|it| *it == loss.cause);
-        if is_timely { sent.max(first.requested) } else { first.requested }
+        if is_timely {
+            sent.max(first.requested)
+        } else {
+            first.requested
+        }
     }
 
     /// A holder detects a data loss at its next renewal, or at the latest when its lease expires.
@@ -96,8 +120,11 @@ impl Checker<'_> {
         };
         let renewal = self.next_renewal(hold, loss.period.end + reconnect_delay);
         let has_reply = |at: &Duration| {
-            self.delivery_faults(job.host, loss.period.start..*at).all(|it| *it == loss.cause)
+            self.delivery_faults(job.host, loss.period.start..*at)
+                .all(|it| *it == loss.cause)
         };
-        renewal.filter(has_reply).map_or(expiry, |at| at.min(expiry))
+        renewal
+            .filter(has_reply)
+            .map_or(expiry, |at| at.min(expiry))
     }
 }

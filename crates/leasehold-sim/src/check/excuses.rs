@@ -10,7 +10,9 @@ impl Checker<'_> {
         let mut sum = WaitingTime::default();
 
         for attempt in &self.history.attempts {
-            let Some(wait) = self.wait_period(attempt) else { continue };
+            let Some(wait) = self.wait_period(attempt) else {
+                continue;
+            };
             let recovery = self.recovery_periods(attempt);
             let disturbed: Vec<_> = self.disturbed_periods(attempt).collect();
             let held = self.periods_held_by_others(attempt);
@@ -27,8 +29,14 @@ impl Checker<'_> {
     }
 
     fn periods_held_by_others(&self, attempt: &Attempt) -> Vec<Period> {
-        let holds = self.history.holds.iter().filter(|hold| attempt.job.uses(hold.lock));
-        holds.map(|hold| hold.granted..self.held_until(hold)).collect()
+        let holds = self
+            .history
+            .holds
+            .iter()
+            .filter(|hold| attempt.job.uses(hold.lock));
+        holds
+            .map(|hold| hold.granted..self.held_until(hold))
+            .collect()
     }
 }
 
@@ -40,7 +48,10 @@ fn covered<const N: usize>(wait: &Period, lists: [&Vec<Period>; N]) -> Duration 
     let mut total = Duration::ZERO;
     let mut counted_until = wait.start;
     for period in periods {
-        total += period.end.min(wait.end).saturating_sub(period.start.max(counted_until));
+        total += period
+            .end
+            .min(wait.end)
+            .saturating_sub(period.start.max(counted_until));
         counted_until = counted_until.max(period.end);
     }
     total

@@ -49,11 +49,19 @@ pub(crate) fn is_fast_enough(scene: &Scene) -> bool {
 
 pub(super) fn is_too_slow_for(scene: &Scene, job: &Job) -> bool {
     // A fallback's probe of its first store times out after a second.
-    let probe_timeout = if scene.store.has_fallback() { SECOND } else { MAX_TIME };
+    let probe_timeout = if scene.store.has_fallback() {
+        SECOND
+    } else {
+        MAX_TIME
+    };
     let timeout = scene.store.heartbeat(job.options.ttl).min(probe_timeout);
 
     // A claim may also have to connect and read the store's clock, or wait for a replica.
-    let round_trips = if scene.store.is_http() || job.options.is_durable { 8 } else { 3 };
+    let round_trips = if scene.store.is_http() || job.options.is_durable {
+        8
+    } else {
+        3
+    };
     scene.round_trip * round_trips > timeout
 }
 
@@ -63,7 +71,10 @@ pub(crate) fn has_time_for_conflicts(scene: &Scene) -> bool {
 }
 
 pub(super) fn heartbeats(scene: &Scene) -> impl Iterator<Item = Duration> {
-    scene.jobs.iter().map(|job| scene.store.heartbeat(job.options.ttl))
+    scene
+        .jobs
+        .iter()
+        .map(|job| scene.store.heartbeat(job.options.ttl))
 }
 
 pub(super) fn max_blocking_time(job: &Job) -> Duration {
@@ -83,12 +94,18 @@ impl Checker<'_> {
 
     /// The time from the end of an outage to the first reply. Sentinels are queried first.
     pub(super) fn reconnect_time(&self) -> Duration {
-        self.slack() * if self.scene.store.has_replicas() { 2 } else { 1 }
+        self.slack()
+            * if self.scene.store.has_replicas() {
+                2
+            } else {
+                1
+            }
     }
 
     /// True if no fault can have made a host lose a lock or fail an acquire in this period.
     pub(super) fn is_healthy(&self, host: usize, period: &Period) -> bool {
-        self.faults_during(host, period).all(|fault| self.impact(fault) == Impact::MinorityDown)
+        self.faults_during(host, period)
+            .all(|fault| self.impact(fault) == Impact::MinorityDown)
     }
 
     /// True if no fault can have delayed a host's requests in this period.
@@ -102,14 +119,15 @@ impl Checker<'_> {
         use FaultKind::{DeadConnections, Duplicate, LoseReplies, Pause, Unavailable};
 
         let outages =
-            self.faults_during(host, period).map(|fault| match (self.impact(fault), fault.kind) {
-                (Impact::Outage, _) => Some(fault.from..fault.until),
-                (
-                    Impact::Disruption,
-                    DeadConnections | Duplicate | LoseReplies | Pause | Unavailable,
-                ) => Some(fault.from..self.end_of_messages(fault)),
-                _ => None,
-            });
+            self.faults_during(host, period)
+                .map(|fault| match (self.impact(fault), fault.kind) {
+                    (Impact::Outage, _) => Some(fault.from..fault.until),
+                    (
+                        Impact::Disruption,
+                        DeadConnections | Duplicate | LoseReplies | Pause | Unavailable,
+                    ) => Some(fault.from..self.end_of_messages(fault)),
+                    _ => None,
+                });
 
         let outages: Vec<Period> = outages.collect::<Option<_>>()?;
         Some(outages.iter().map(|it| it.start).min()?..outages.iter().map(|it| it.end).max()?)
@@ -130,12 +148,18 @@ impl Checker<'_> {
     }
 
     pub(super) fn may_be_revoked(&self, job: &Job, period: &Period) -> bool {
-        let mut records =
-            self.history.interventions.iter().filter(|it| job.uses(it.intervention.lock));
+        let mut records = self
+            .history
+            .interventions
+            .iter()
+            .filter(|it| job.uses(it.intervention.lock));
         records.any(|record| {
             let is_timely = self.is_undisturbed(record.intervention.host, &record.period);
             let end =
-                record.period.end.saturating_add(if is_timely { self.slack() } else { MAX_TIME });
+                record
+                    .period
+                    .end
+                    .saturating_add(if is_timely { self.slack() } else { MAX_TIME });
             record.intervention.action == OperatorAction::Revoke
                 && overlap(&(record.period.start..end), period)
         })
@@ -143,7 +167,10 @@ impl Checker<'_> {
 
     /// The faults that may have any effect on clients.
     pub(super) fn faults(&self) -> impl Iterator<Item = &Fault> {
-        self.history.faults.iter().filter(|fault| self.impact(fault) != Impact::None)
+        self.history
+            .faults
+            .iter()
+            .filter(|fault| self.impact(fault) != Impact::None)
     }
 
     /// When a fault's last delayed message has arrived, and its clients have reconnected.
@@ -173,7 +200,9 @@ impl Checker<'_> {
     pub(super) fn end_of_impact(&self, fault: &Fault) -> Duration {
         match self.impact(fault) {
             Impact::MinorityDown | Impact::Quarantine if fault.kind != FaultKind::Unreachable => {
-                *self.end_of_quarantine.get_or_init(|| self.find_end_of_quarantine())
+                *self
+                    .end_of_quarantine
+                    .get_or_init(|| self.find_end_of_quarantine())
             }
             _ => self.end_of_messages(fault),
         }
@@ -197,7 +226,9 @@ impl Checker<'_> {
             let is_served = faults_end <= wait.start && attempt.granted().is_some();
             (at <= wait.end || is_served && is_running).then_some(at)
         });
-        contacts.min().map_or(MAX_TIME, |at| at + QUARANTINE_DELAY + heartbeat + self.slack())
+        contacts.min().map_or(MAX_TIME, |at| {
+            at + QUARANTINE_DELAY + heartbeat + self.slack()
+        })
     }
 
     pub(super) fn impact(&self, fault: &Fault) -> Impact {
@@ -206,8 +237,11 @@ impl Checker<'_> {
         let is_durable = self.scene.jobs.iter().any(|job| job.options.is_durable);
         let hits_server =
             |it: &Fault| matches!(it.kind, Flush | Restart | RestartEmpty | Unreachable);
-        let hits_only_one =
-            self.history.faults.iter().all(|it| !hits_server(it) || it.server == fault.server);
+        let hits_only_one = self
+            .history
+            .faults
+            .iter()
+            .all(|it| !hits_server(it) || it.server == fault.server);
         match (fault.kind, self.scene.store) {
             (FaultKind::ForgetScripts | FaultKind::StaleSentinel, _) => Impact::None,
             (_, store) if store.has_fallback() => Impact::StoreSwitch,
@@ -223,6 +257,9 @@ impl Checker<'_> {
 
     pub(super) fn loses_data(&self, fault: &Fault) -> bool {
         let period = fault.from..fault.until;
-        self.history.data_losses.iter().any(|loss| overlap(&loss.period, &period))
+        self.history
+            .data_losses
+            .iter()
+            .any(|loss| overlap(&loss.period, &period))
     }
 }

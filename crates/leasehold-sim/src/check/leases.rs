@@ -16,11 +16,18 @@ impl Checker<'_> {
             let period = attempt.started?..released + self.slack();
             // The store grants a set's first lock, or a paused job's, long before the job has it.
             let is_timely = job.kind != LockKind::Set && self.is_undisturbed(job.host, &period);
-            let granted =
-                if is_timely { old.granted.saturating_sub(self.slack()) } else { period.start };
+            let granted = if is_timely {
+                old.granted.saturating_sub(self.slack())
+            } else {
+                period.start
+            };
             let end = granted + job.options.min_hold.mul_f64(0.99);
             // A release that never arrives leaves only the lease.
-            let end = if self.release_arrives(old, released) { end } else { end.min(old.deadline) };
+            let end = if self.release_arrives(old, released) {
+                end
+            } else {
+                end.min(old.deadline)
+            };
             (applies && !self.may_be_revoked(&job, &(period.start..end))).then_some(released..end)
         })
     }
@@ -38,7 +45,9 @@ impl Checker<'_> {
         has_time && self.crash_time(attempt).is_none() && self.is_undisturbed(host, &period)
             || has_time
                 && is_retried
-                && self.outage_period(host, &(released..hold.deadline)).is_some_and(is_in_time)
+                && self
+                    .outage_period(host, &(released..hold.deadline))
+                    .is_some_and(is_in_time)
     }
 
     pub(super) fn check_lock_delay(&self, hold: &HoldRecord) -> Breach {
@@ -59,51 +68,84 @@ impl Checker<'_> {
     ) -> Breach {
         let at = hold.granted;
         let kind = self.attempt(hold).job.kind;
-        let earlier = self.history.holds.iter().take_while(|old| !std::ptr::eq(*old, hold));
+        let earlier = self
+            .history
+            .holds
+            .iter()
+            .take_while(|old| !std::ptr::eq(*old, hold));
         let (in_cooldown, others): (Vec<_>, Vec<_>) = earlier
             .filter(|old| old.lock == hold.lock && !self.may_be_erased(old, at))
             // A cooldown does not survive a fallback's switch of stores, which starts a new epoch.
             .filter(|old| old.token.epoch() == hold.token.epoch())
             .partition(|old| cooldown(old).is_some_and(|period| period.contains(&at)));
-        let first = in_cooldown.first().filter(|_| !self.may_be_stale(hold, at))?;
+        let first = in_cooldown
+            .first()
+            .filter(|_| !self.may_be_stale(hold, at))?;
         let held = others.iter().filter(|old| at < self.held_until(old));
-        let kinds = in_cooldown.iter().chain(held).map(|old| match self.attempt(old).job.kind {
-            LockKind::Downgrade => LockKind::Read,
-            kind => kind,
-        });
-        (!LockKind::can_coexist(kinds.chain([kind]), self.history.max_permits(self.scene, at)))
-            .then(|| (at, format!("holds during the {option} of #{}", first.job)))
+        let kinds = in_cooldown
+            .iter()
+            .chain(held)
+            .map(|old| match self.attempt(old).job.kind {
+                LockKind::Downgrade => LockKind::Read,
+                kind => kind,
+            });
+        (!LockKind::can_coexist(
+            kinds.chain([kind]),
+            self.history.max_permits(self.scene, at),
+        ))
+        .then(|| (at, format!("holds during the {option} of #{}", first.job)))
     }
 
     pub(super) fn check_max_hold(&self, hold: &HoldRecord) -> Breach {
         let options = self.attempt(hold).job.options;
-        let renewal_limit = if options.renews { options.max_hold? } else { Duration::ZERO };
+        let renewal_limit = if options.renews {
+            options.max_hold?
+        } else {
+            Duration::ZERO
+        };
         let lease = hold.deadline - hold.granted;
         let limit = renewal_limit + options.ttl;
-        (hold.detached.is_none() && lease > limit.mul_f64(1.005))
-            .then(|| (hold.granted + limit, format!("has a {lease:.1?} lease, limit {limit:.1?}")))
+        (hold.detached.is_none() && lease > limit.mul_f64(1.005)).then(|| {
+            (
+                hold.granted + limit,
+                format!("has a {lease:.1?} lease, limit {limit:.1?}"),
+            )
+        })
     }
 
     /// The last renewal before `max_hold` is at most a third of the TTL earlier.
     pub(super) fn check_early_expiry(&self, hold: &HoldRecord) -> Breach {
         let attempt = self.attempt(hold);
         let job = self.attempt(hold).job;
-        let (at, _) = attempt.loss.filter(|(_, reason)| *reason == LossReason::Ended)?;
+        let (at, _) = attempt
+            .loss
+            .filter(|(_, reason)| *reason == LossReason::Ended)?;
         let ttl = job.options.ttl;
-        let limit =
-            job.options.max_hold.filter(|_| job.options.renews).map_or(ttl, |it| it + ttl * 2 / 3);
+        let limit = job
+            .options
+            .max_hold
+            .filter(|_| job.options.renews)
+            .map_or(ttl, |it| it + ttl * 2 / 3);
         // With a fallback, the client's access lease limits a fixed lease.
         let is_checked = job.kind != LockKind::Set && !self.scene.store.has_fallback();
         let is_early = at + self.slack() < hold.granted + limit.mul_f64(0.98);
-        (is_checked && is_early && self.is_undisturbed(job.host, &(attempt.started?..at)))
-            .then(|| (at, format!("held for {:.1?}, not {limit:.1?}", at - hold.granted)))
+        (is_checked && is_early && self.is_undisturbed(job.host, &(attempt.started?..at))).then(
+            || {
+                (
+                    at,
+                    format!("held for {:.1?}, not {limit:.1?}", at - hold.granted),
+                )
+            },
+        )
     }
 
     /// Only a store with a clock knows the age of a lease immediately.
     pub(super) fn check_expiry_is_final(&self, hold: &HoldRecord) -> Breach {
         let attempt = self.attempt(hold);
         let job = self.attempt(hold).job;
-        let (renewal, true) = attempt.detached_renewal.clone()? else { return None };
+        let (renewal, true) = attempt.detached_renewal.clone()? else {
+            return None;
+        };
         let expiry = hold.detached? + job.options.ttl + self.slack();
         let is_age_known = self.scene.store.has_clock()
             && self.is_undisturbed(job.host, &(hold.granted..renewal.end));
@@ -112,7 +154,9 @@ impl Checker<'_> {
     }
 
     pub(super) fn check_detached_hold(&self, hold: &HoldRecord) -> Breach {
-        let (renewal, false) = self.attempt(hold).detached_renewal.clone()? else { return None };
+        let (renewal, false) = self.attempt(hold).detached_renewal.clone()? else {
+            return None;
+        };
         let period = self.attempt(hold).started?..renewal.end;
         let is_healthy = self.is_undisturbed(self.attempt(hold).job.host, &period);
         (renewal.end < hold.deadline
@@ -139,10 +183,16 @@ impl Checker<'_> {
     /// not. Faults can delay the report until the lease expires.
     fn missed_loss_time(&self, hold: &HoldRecord, removed: Duration) -> Option<Duration> {
         let job = self.attempt(hold).job;
-        let has_reply =
-            |at: &Duration| self.delivery_faults(job.host, removed..*at).next().is_none();
+        let has_reply = |at: &Duration| {
+            self.delivery_faults(job.host, removed..*at)
+                .next()
+                .is_none()
+        };
         let expiry = removed + job.options.ttl.mul_f64(1.005);
-        let detected = self.next_renewal(hold, removed).filter(has_reply).unwrap_or(expiry);
+        let detected = self
+            .next_renewal(hold, removed)
+            .filter(has_reply)
+            .unwrap_or(expiry);
         let renewed = self.detached_renewal_after(hold, removed).filter(has_reply);
         renewed.or(Some(detected.min(expiry)).filter(|at| *at < self.held_until(hold)))
     }
@@ -153,7 +203,9 @@ impl Checker<'_> {
         hold: &HoldRecord,
         at: Duration,
     ) -> Option<Duration> {
-        let (renewal, true) = self.attempt(hold).detached_renewal.clone()? else { return None };
+        let (renewal, true) = self.attempt(hold).detached_renewal.clone()? else {
+            return None;
+        };
         (at < renewal.start).then_some(renewal.end)
     }
 
@@ -162,8 +214,11 @@ impl Checker<'_> {
         let attempt = self.attempt(hold);
         let options = self.attempt(hold).job.options;
         let at = after + options.ttl.mul_f64(0.34) + self.slack();
-        let stops =
-            self.crash_time(attempt).into_iter().chain(hold.detached).any(|stop| stop <= at);
+        let stops = self
+            .crash_time(attempt)
+            .into_iter()
+            .chain(hold.detached)
+            .any(|stop| stop <= at);
         (options.renews && options.max_hold.is_none() && !stops).then_some(at)
     }
 }

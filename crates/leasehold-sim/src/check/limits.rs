@@ -23,29 +23,50 @@ impl Checker<'_> {
     /// Applies only if every claim that may be in the store requests one permit, and all fit.
     pub(super) fn check_raised_limit(&self, attempt: &Attempt) -> Breach {
         let wait = self.wait_period(attempt)?;
-        let last_end = self.history.interventions.iter().map(|it| it.period.end).max()?;
+        let last_end = self
+            .history
+            .interventions
+            .iter()
+            .map(|it| it.period.end)
+            .max()?;
         let at = last_end.checked_add(self.max_hand_off_time())?;
         let (resize, limit) = self.only_resize(attempt.job.lock, at)?;
         let period = resize.start..at;
         let is_active = |it: &&Attempt| {
-            it.started.is_some_and(|start| overlap(&(start..self.blocks_until(it, None)), &period))
+            it.started
+                .is_some_and(|start| overlap(&(start..self.blocks_until(it, None)), &period))
         };
-        let claims: Vec<_> = self.contenders(attempt).filter(is_active).chain([attempt]).collect();
+        let claims: Vec<_> = self
+            .contenders(attempt)
+            .filter(is_active)
+            .chain([attempt])
+            .collect();
         let all_fit = claims.len() as u32 <= limit
             && claims.iter().all(|it| it.job.kind == LockKind::Permits(1));
-        let is_disturbed =
-            self.recovery_periods(attempt).iter().any(|fault| overlap(fault, &period));
-        (all_fit && !is_disturbed && wait.start < resize.start && at < wait.end)
-            .then(|| (at, format!("still waits, though the limit was raised to {limit}")))
+        let is_disturbed = self
+            .recovery_periods(attempt)
+            .iter()
+            .any(|fault| overlap(fault, &period));
+        (all_fit && !is_disturbed && wait.start < resize.start && at < wait.end).then(|| {
+            (
+                at,
+                format!("still waits, though the limit was raised to {limit}"),
+            )
+        })
     }
 
     /// The period and limit of a semaphore's only resize, if one holder keeps it in use until `at`.
     fn only_resize(&self, lock: usize, at: Duration) -> Option<(Period, u32)> {
         let mut resizes =
-            self.history.interventions.iter().filter_map(|it| match it.intervention.action {
-                OperatorAction::Resize(limit) if it.intervention.lock == lock => Some((it, limit)),
-                _ => None,
-            });
+            self.history
+                .interventions
+                .iter()
+                .filter_map(|it| match it.intervention.action {
+                    OperatorAction::Resize(limit) if it.intervention.lock == lock => {
+                        Some((it, limit))
+                    }
+                    _ => None,
+                });
         let (resize, limit) = resizes.next().filter(|(it, _)| it.has_succeeded)?;
         let keeps_in_use = |hold: &HoldRecord| {
             let is_permit = matches!(self.attempt(hold).job.kind, LockKind::Permits(_));

@@ -26,17 +26,25 @@ impl Checker<'_> {
         let length = outage.end - outage.start;
         // After `max_hold`, a failed renewal is not retried.
         (renews_forever(attempt) && length + SECOND + self.reconnect_time() < ttl.mul_f64(0.65))
-            .then(|| (at, format!("lost its lock in an outage of {length:.1?}: {reason:?}")))
+            .then(|| {
+                (
+                    at,
+                    format!("lost its lock in an outage of {length:.1?}: {reason:?}"),
+                )
+            })
     }
 
     /// Returns the attempt's loss, unless an option, an operator or a flood of waiters caused it.
     fn unexplained_loss(&self, attempt: &Attempt) -> Option<(Duration, LossReason)> {
-        let (at, reason) = attempt.loss.filter(|(_, reason)| *reason != LossReason::Ended)?;
+        let (at, reason) = attempt
+            .loss
+            .filter(|(_, reason)| *reason != LossReason::Ended)?;
         let period = at.saturating_sub(attempt.job.options.ttl)..at;
         // Except over HTTP, a waiter's first request appends to the queue without reading it.
         let skips_read = !self.scene.store.is_http();
-        let arrivals =
-            self.contenders(attempt).filter(|it| it.started.is_some_and(|at| period.contains(&at)));
+        let arrivals = self
+            .contenders(attempt)
+            .filter(|it| it.started.is_some_and(|at| period.contains(&at)));
         let is_flooded = skips_read
             && self.scene.round_trip * arrivals.count() as u32 > attempt.job.options.ttl / 2;
         // Detaching renews once more, which may be too late if the policy lets the lease expire.
@@ -58,19 +66,27 @@ impl Checker<'_> {
     }
 
     pub(super) fn check_acquire_succeeds(&self, attempt: &Attempt) -> Breach {
-        let Some((at, AcquireOutcome::Failed(error))) = &attempt.outcome else { return None };
+        let Some((at, AcquireOutcome::Failed(error))) = &attempt.outcome else {
+            return None;
+        };
         // A timeout may expire before the store can reply. A non-blocking acquire times out after
         // one heartbeat interval, in which it may lose many races.
         let retry_time = self.scene.round_trip * 8 * self.job_count() as u32;
         let min_timeout = self.min_heartbeat.max(retry_time);
         let is_too_short = attempt.job.timeout.is_some_and(|it| {
-            if it.is_zero() { self.min_heartbeat < retry_time } else { it < min_timeout }
+            if it.is_zero() {
+                self.min_heartbeat < retry_time
+            } else {
+                it < min_timeout
+            }
         });
         // A set's second lock gets only what is left of the timeout after the first one.
         let start = attempt.started?;
         let is_late = attempt.job.timeout.is_some_and(|timeout| {
             let final_period = (start + timeout).saturating_sub(min_timeout)..start + timeout;
-            let mut ends = self.contenders(attempt).map(|it| self.blocks_until(it, Some(start)));
+            let mut ends = self
+                .contenders(attempt)
+                .map(|it| self.blocks_until(it, Some(start)));
             ends.any(|end| final_period.contains(&end.saturating_sub(self.slack())))
         });
         // A set fails if it loses its first lock while waiting for the second. A non-blocking
@@ -92,13 +108,16 @@ impl Checker<'_> {
 
     /// A `Busy` outcome must be explained by another claim, its leftover lease, or a fault.
     pub(super) fn check_busy_outcome(&self, attempt: &Attempt) -> Breach {
-        let Some((at, AcquireOutcome::Busy)) = attempt.outcome else { return None };
+        let Some((at, AcquireOutcome::Busy)) = attempt.outcome else {
+            return None;
+        };
         let period = attempt.started?..at;
         let claims = self
             .contenders(attempt)
             .filter_map(|it| Some(it.started?..self.blocks_until(it, None)));
-        let is_explained =
-            claims.chain(self.recovery_periods(attempt)).any(|other| overlap(&other, &period));
+        let is_explained = claims
+            .chain(self.recovery_periods(attempt))
+            .any(|other| overlap(&other, &period));
         (!is_explained).then(|| (at, "was refused a lock that should be free".to_owned()))
     }
 
@@ -108,31 +127,46 @@ impl Checker<'_> {
         let is_lock_set = |it: &Attempt| it.job.kind == LockKind::Set;
         let holds = self.contenders(attempt).filter_map(|other| {
             // A set holds its first lock while it waits, and a dead waiter may have been granted.
-            let unseen_hold =
-                other.started.filter(|_| is_lock_set(other)).or(self.crash_time(other));
+            let unseen_hold = other
+                .started
+                .filter(|_| is_lock_set(other))
+                .or(self.crash_time(other));
             let from = other.granted().into_iter().chain(unseen_hold).min()?;
-            other.started.map(|_| from..self.blocks_until(other, Some(wait.start)))
+            other
+                .started
+                .map(|_| from..self.blocks_until(other, Some(wait.start)))
         });
         // A polling waiter may be granted the lock and give up before its next poll, which starts a
         // second hand-off.
-        let withdrawals = self.contenders(attempt).filter_map(|other| match other.outcome {
-            Some((at, AcquireOutcome::Busy | AcquireOutcome::Cancelled))
-                if self.scene.store.is_http() && other.job.timeout != Some(Duration::ZERO) =>
-            {
-                Some(at..at)
-            }
-            _ => None,
-        });
-        let mut excused: Vec<_> =
-            holds.chain(withdrawals).chain(self.recovery_periods(attempt)).collect();
+        let withdrawals = self
+            .contenders(attempt)
+            .filter_map(|other| match other.outcome {
+                Some((at, AcquireOutcome::Busy | AcquireOutcome::Cancelled))
+                    if self.scene.store.is_http() && other.job.timeout != Some(Duration::ZERO) =>
+                {
+                    Some(at..at)
+                }
+                _ => None,
+            });
+        let mut excused: Vec<_> = holds
+            .chain(withdrawals)
+            .chain(self.recovery_periods(attempt))
+            .collect();
         // Force-releasing such a grant starts one too, once its waiter has noticed.
-        let poll_delay = if self.scene.store.is_http() { SECOND * 2 } else { Duration::ZERO };
+        let poll_delay = if self.scene.store.is_http() {
+            SECOND * 2
+        } else {
+            Duration::ZERO
+        };
         let calls = self.history.interventions.iter().map(|it| &it.period);
         excused.extend(calls.map(|it| it.start..it.end.min(it.start + self.slack()) + poll_delay));
         excused.push(wait.end..MAX_TIME);
         excused.sort_by_key(|period| period.start);
         let mut free_since = wait.start;
-        for period in excused.into_iter().filter(|period| period.start <= wait.end) {
+        for period in excused
+            .into_iter()
+            .filter(|period| period.start <= wait.end)
+        {
             let idle = period.start.saturating_sub(free_since);
             if idle > self.max_hand_off_time() && !is_lock_set(attempt) {
                 let details = format!("waited {idle:.1?} for a lock that should be free");
@@ -153,9 +187,13 @@ impl Checker<'_> {
         };
         let active: Vec<_> = self.history.attempts.iter().filter(is_active).collect();
         let is_alone_on_host = active.iter().filter(|it| it.job.host == host).count() == 1;
-        let is_disturbed = self.disturbed_periods(attempt).any(|fault| overlap(&fault, &wait));
-        let hand_offs =
-            active.iter().filter(|it| it.finished.is_none_or(|at| at <= wait.end)).count();
+        let is_disturbed = self
+            .disturbed_periods(attempt)
+            .any(|fault| overlap(&fault, &wait));
+        let hand_offs = active
+            .iter()
+            .filter(|it| it.finished.is_none_or(|at| at <= wait.end))
+            .count();
         // A force-release can add a change of holder.
         let hand_offs = hand_offs + usize::from(self.may_be_revoked(&attempt.job, &wait));
         let seconds = (wait.end - wait.start).as_secs_f64();
@@ -166,11 +204,19 @@ impl Checker<'_> {
         let per_server = 4.0 * seconds / self.min_heartbeat.as_secs_f64()
             + polls
             + 10.0 * (hand_offs + 3) as f64;
-        let limit = per_server * if self.scene.store == StoreKind::Redlock { 3.0 } else { 1.0 };
+        let limit = per_server
+            * if self.scene.store == StoreKind::Redlock {
+                3.0
+            } else {
+                1.0
+            };
         let sent = attempt.requests;
         let is_checked = is_alone_on_host && !is_disturbed;
         (is_checked && sent as f64 > limit).then(|| {
-            (wait.end, format!("sent {sent} requests in {seconds:.0} s, limit {limit:.0}"))
+            (
+                wait.end,
+                format!("sent {sent} requests in {seconds:.0} s, limit {limit:.0}"),
+            )
         })
     }
 
@@ -182,9 +228,12 @@ impl Checker<'_> {
             (None, Some(at)) if attempt.loss.is_some() => {
                 (at, options.lock_delay.max(options.min_hold))
             }
-            (None, Some(at)) => {
-                (at, attempt.granted().map_or(Duration::ZERO, |_| options.min_hold))
-            }
+            (None, Some(at)) => (
+                at,
+                attempt
+                    .granted()
+                    .map_or(Duration::ZERO, |_| options.min_hold),
+            ),
             (None, None) => return MAX_TIME,
         };
         // A waiter learns of a holder newer than its last request only at its next heartbeat.
@@ -193,8 +242,12 @@ impl Checker<'_> {
             self.crash_time(attempt).is_some() && wait_start.is_some_and(|since| since < *joined)
         };
         let heartbeat = self.max_heartbeat.mul_f64(1.1);
-        let seen_at = joined.filter(is_unseen).map_or(Duration::ZERO, |joined| joined + heartbeat);
-        self.expiry_seen_by(wait_start, last_active, remaining).max(seen_at) + self.slack()
+        let seen_at = joined
+            .filter(is_unseen)
+            .map_or(Duration::ZERO, |joined| joined + heartbeat);
+        self.expiry_seen_by(wait_start, last_active, remaining)
+            .max(seen_at)
+            + self.slack()
     }
 
     /// When a lease has expired for a waiter, or for a new client if `wait_start` is `None`.
@@ -213,7 +266,11 @@ impl Checker<'_> {
 
     /// If the store has no clock, a waiter times a lease from its first poll after the renewal.
     fn observation_delay(&self) -> Duration {
-        if self.scene.store.has_clock() { Duration::ZERO } else { self.max_heartbeat.mul_f64(1.1) }
+        if self.scene.store.has_clock() {
+            Duration::ZERO
+        } else {
+            self.max_heartbeat.mul_f64(1.1)
+        }
     }
 
     /// How long a lease of this length blocks non-blocking acquires after its last renewal.
@@ -230,9 +287,21 @@ impl Checker<'_> {
     /// Waiters outside a full queue poll once per heartbeat, and queued ones at least every 2 s.
     pub(super) fn max_hand_off_time(&self) -> Duration {
         let is_full = self.queue_may_overflow(self.job_count());
-        let backoff = if is_full { self.max_heartbeat * 4 } else { Duration::ZERO };
-        let poll_delay = if self.scene.store.is_http() { SECOND * 2 } else { Duration::ZERO };
-        let attempts = if super::has_time_for_conflicts(self.scene) { 1 } else { 2 };
+        let backoff = if is_full {
+            self.max_heartbeat * 4
+        } else {
+            Duration::ZERO
+        };
+        let poll_delay = if self.scene.store.is_http() {
+            SECOND * 2
+        } else {
+            Duration::ZERO
+        };
+        let attempts = if super::has_time_for_conflicts(self.scene) {
+            1
+        } else {
+            2
+        };
         backoff * attempts + poll_delay + self.slack()
     }
 

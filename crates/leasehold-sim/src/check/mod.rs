@@ -50,7 +50,10 @@ pub(crate) fn check_run(scene: &Scene, history: &mut History) {
     let mut waiting = WaitingTime::default();
 
     let before_calm = PhaseView::before_calm(scene, history);
-    for view in before_calm.into_iter().chain([PhaseView::calm(scene, history)]) {
+    for view in before_calm
+        .into_iter()
+        .chain([PhaseView::calm(scene, history)])
+    {
         let checker = Checker::new(&view.scene, &view.history);
         violations.extend(checker.liveness_violations(view.first_job));
         waiting += checker.waiting_time();
@@ -61,14 +64,21 @@ pub(crate) fn check_run(scene: &Scene, history: &mut History) {
 }
 
 fn violation(job: usize, guarantee: Guarantee, breach: Breach) -> Option<Violation> {
-    breach.map(|(at, text)| Violation { guarantee, at, details: format!("#{job} {text}") })
+    breach.map(|(at, text)| Violation {
+        guarantee,
+        at,
+        details: format!("#{job} {text}"),
+    })
 }
 
 impl Checker<'_> {
     fn new<'a>(scene: &'a Scene, history: &'a History) -> Checker<'a> {
         let min_heartbeat = health::heartbeats(scene).min().unwrap_or(MAX_TIME);
         let max_heartbeat = health::heartbeats(scene).max().unwrap_or_default();
-        let lags = scene.hosts.iter().map(|host| host.gateway_offset_s.min(0).unsigned_abs());
+        let lags = scene
+            .hosts
+            .iter()
+            .map(|host| host.gateway_offset_s.min(0).unsigned_abs());
         let max_gateway_lag = Duration::from_secs(lags.max().unwrap_or(0));
         Checker {
             scene,
@@ -102,19 +112,59 @@ impl Checker<'_> {
         for hold in &self.history.holds {
             report(hold.job, Guarantee::MaxHold, self.check_early_expiry(hold));
             report(hold.job, Guarantee::Revocation, self.check_revocation(hold));
-            report(hold.job, Guarantee::DataLossIsNoticed, self.check_data_loss_is_noticed(hold));
-            report(hold.job, Guarantee::HolderKeepsLock, self.check_detached_hold(hold));
-            report(hold.job, Guarantee::ArrivalOrder, self.check_arrival_order(hold));
-            report(hold.job, Guarantee::BoundedOvertaking, self.check_overtaking(hold));
+            report(
+                hold.job,
+                Guarantee::DataLossIsNoticed,
+                self.check_data_loss_is_noticed(hold),
+            );
+            report(
+                hold.job,
+                Guarantee::HolderKeepsLock,
+                self.check_detached_hold(hold),
+            );
+            report(
+                hold.job,
+                Guarantee::ArrivalOrder,
+                self.check_arrival_order(hold),
+            );
+            report(
+                hold.job,
+                Guarantee::BoundedOvertaking,
+                self.check_overtaking(hold),
+            );
         }
 
         for (job, attempt) in self.history.attempts.iter().enumerate() {
-            report(job, Guarantee::HolderKeepsLock, self.check_keeps_lock(attempt));
-            report(job, Guarantee::HolderSurvivesOutage, self.check_survives_outage(attempt));
-            report(job, Guarantee::LockIsFreeInTime, self.check_busy_outcome(attempt));
-            report(job, Guarantee::LockIsFreeInTime, self.check_hand_off_time(attempt));
-            report(job, Guarantee::RaisedLimit, self.check_raised_limit(attempt));
-            report(job, Guarantee::AcquireSucceeds, self.check_acquire_succeeds(attempt));
+            report(
+                job,
+                Guarantee::HolderKeepsLock,
+                self.check_keeps_lock(attempt),
+            );
+            report(
+                job,
+                Guarantee::HolderSurvivesOutage,
+                self.check_survives_outage(attempt),
+            );
+            report(
+                job,
+                Guarantee::LockIsFreeInTime,
+                self.check_busy_outcome(attempt),
+            );
+            report(
+                job,
+                Guarantee::LockIsFreeInTime,
+                self.check_hand_off_time(attempt),
+            );
+            report(
+                job,
+                Guarantee::RaisedLimit,
+                self.check_raised_limit(attempt),
+            );
+            report(
+                job,
+                Guarantee::AcquireSucceeds,
+                self.check_acquire_succeeds(attempt),
+            );
             report(job, Guarantee::WaiterIsServed, self.check_finishes(attempt));
             report(job, Guarantee::Cost, self.check_request_count(attempt));
         }
@@ -123,7 +173,11 @@ impl Checker<'_> {
 
     /// The number of jobs that can compete with each other.
     fn job_count(&self) -> usize {
-        let jobs = self.scene.jobs.iter().filter(|job| job.phase != Phase::Recovery);
+        let jobs = self
+            .scene
+            .jobs
+            .iter()
+            .filter(|job| job.phase != Phase::Recovery);
         let users = |lock| jobs.clone().filter(|job| job.uses(lock)).count();
         users(0).max(users(1))
     }
@@ -135,24 +189,39 @@ impl Checker<'_> {
     /// When a hold was released, was lost or reached its last deadline, whichever came first.
     fn held_until(&self, hold: &HoldRecord) -> Duration {
         let Attempt { released, loss, .. } = self.attempt(hold);
-        [*released, loss.map(|(at, _)| at)].into_iter().flatten().fold(hold.deadline, Duration::min)
+        [*released, loss.map(|(at, _)| at)]
+            .into_iter()
+            .flatten()
+            .fold(hold.deadline, Duration::min)
     }
 
     fn contenders<'a>(&'a self, attempt: &'a Attempt) -> impl Iterator<Item = &'a Attempt> {
-        let others = self.history.attempts.iter().filter(move |it| !std::ptr::eq(*it, attempt));
+        let others = self
+            .history
+            .attempts
+            .iter()
+            .filter(move |it| !std::ptr::eq(*it, attempt));
         others.filter(|other| other.job.contends_with(&attempt.job))
     }
 
     fn crash_time(&self, attempt: &Attempt) -> Option<Duration> {
         // The release of a dropped guard or a withdrawn claim continues in the background.
-        let interrupts =
-            |crash: &Duration| attempt.finished.is_none_or(|at| *crash < at + self.min_heartbeat);
+        let interrupts = |crash: &Duration| {
+            attempt
+                .finished
+                .is_none_or(|at| *crash < at + self.min_heartbeat)
+        };
         self.history.crashes[attempt.job.host].filter(interrupts)
     }
 
     fn wait_period(&self, attempt: &Attempt) -> Option<Period> {
         let returned = attempt.outcome.as_ref().map(|(at, _)| *at);
-        Some(attempt.started?..returned.or(self.crash_time(attempt)).unwrap_or(self.history.end))
+        Some(
+            attempt.started?
+                ..returned
+                    .or(self.crash_time(attempt))
+                    .unwrap_or(self.history.end),
+        )
     }
 }
 

@@ -13,7 +13,9 @@ impl Checker<'_> {
     pub(super) fn check_arrival_order(&self, hold: &HoldRecord) -> Breach {
         let winner = self.attempt(hold);
         let at = hold.granted;
-        let started = winner.started.filter(|_| winner.job.kind != LockKind::Set)?;
+        let started = winner
+            .started
+            .filter(|_| winner.job.kind != LockKind::Set)?;
         let earlier = self.skipped_waiters(hold).find(|(waiter, wait)| {
             if self.share_a_claim(waiter, winner) {
                 return wait.start < started;
@@ -33,13 +35,20 @@ impl Checker<'_> {
         let (waiter, wait) = earlier?;
         let host = waiter.job.host;
         let since = wait.start;
-        Some((at, format!("overtook client {host}, which has waited since {since:.3?}")))
+        Some((
+            at,
+            format!("overtook client {host}, which has waited since {since:.3?}"),
+        ))
     }
 
     pub(super) fn check_overtaking(&self, hold: &HoldRecord) -> Breach {
         let winner = self.attempt(hold);
         let at = hold.granted;
-        let first = self.history.holds.iter().find(|it| it.claim == hold.claim)?;
+        let first = self
+            .history
+            .holds
+            .iter()
+            .find(|it| it.claim == hold.claim)?;
         let (waiter, _) = self.skipped_waiters(hold).find(|(waiter, wait)| {
             let since = first.granted.max(wait.start + self.queueing_time());
             since + MAX_OVERTAKING_DURATION + self.slack() < at
@@ -47,8 +56,12 @@ impl Checker<'_> {
                 && self.is_queued(waiter, at)
         })?;
         let host = waiter.job.host;
-        (winner.job.kind != LockKind::Set)
-            .then(|| (at, format!("got the lock from its own client while client {host} waits")))
+        (winner.job.kind != LockKind::Set).then(|| {
+            (
+                at,
+                format!("got the lock from its own client while client {host} waits"),
+            )
+        })
     }
 
     /// The waiters that a grant skipped, except those that a fault or an operator has disturbed.
@@ -56,13 +69,21 @@ impl Checker<'_> {
         let winner = self.attempt(hold);
         let at = hold.granted;
         self.contenders(winner).filter_map(move |waiter| {
-            let wait = self.wait_period(waiter).filter(|_| waiter.job.kind != LockKind::Set)?;
+            let wait = self
+                .wait_period(waiter)
+                .filter(|_| waiter.job.kind != LockKind::Set)?;
             // Holders that share a lock learn of their grants in any order.
             let is_shared = !waiter.job.kind.is_exclusive() && !winner.job.kind.is_exclusive();
-            let observed = at + if is_shared { self.max_hand_off_time() } else { Duration::ZERO };
+            let observed = at
+                + if is_shared {
+                    self.max_hand_off_time()
+                } else {
+                    Duration::ZERO
+                };
             let period = wait.start.min(winner.started?)..observed;
-            let is_fault_free =
-                [waiter, winner].iter().all(|it| self.is_undisturbed(it.job.host, &period));
+            let is_fault_free = [waiter, winner]
+                .iter()
+                .all(|it| self.is_undisturbed(it.job.host, &period));
             let is_alive = self.crash_time(waiter).is_none_or(|crash| observed < crash);
             let is_skipped = waiter.job.lock == hold.lock && wait.start < at && observed < wait.end;
             let is_blocking = waiter.job.timeout != Some(Duration::ZERO);
@@ -76,13 +97,18 @@ impl Checker<'_> {
     fn is_queued(&self, waiter: &Attempt, at: Duration) -> bool {
         let period = waiter.started.unwrap_or(MAX_TIME)..at;
         let is_active = |it: &&Attempt| {
-            it.started.is_some_and(|start| overlap(&(start..self.blocks_until(it, None)), &period))
+            it.started
+                .is_some_and(|start| overlap(&(start..self.blocks_until(it, None)), &period))
         };
-        let is_behind_own_task =
-            self.contenders(waiter).filter(is_active).any(|it| self.share_a_claim(it, waiter));
+        let is_behind_own_task = self
+            .contenders(waiter)
+            .filter(is_active)
+            .any(|it| self.share_a_claim(it, waiter));
         // The tasks of a local queue share one queue entry.
-        let (grouped, single): (Vec<_>, Vec<_>) =
-            self.contenders(waiter).filter(is_active).partition(|it| self.share_a_claim(it, it));
+        let (grouped, single): (Vec<_>, Vec<_>) = self
+            .contenders(waiter)
+            .filter(is_active)
+            .partition(|it| self.share_a_claim(it, it));
         let hosts: BTreeSet<usize> = grouped.iter().map(|it| it.job.host).collect();
         !is_behind_own_task && !self.queue_may_overflow(single.len() + hosts.len())
     }
@@ -111,17 +137,26 @@ impl Checker<'_> {
                 && (is_abandoned || !other.job.options.min_hold.is_zero())
         };
 
-        self.history.expired_records.iter().any(|(at, lock)| *lock == name && wait.contains(at))
+        self.history
+            .expired_records
+            .iter()
+            .any(|(at, lock)| *lock == name && wait.contains(at))
             && self.contenders(waiter).any(may_expire)
     }
 
     fn has_two_queues(&self, attempt: &Attempt) -> bool {
-        self.contenders(attempt).any(|it| it.job.kind.is_mutex() != attempt.job.kind.is_mutex())
+        self.contenders(attempt)
+            .any(|it| it.job.kind.is_mutex() != attempt.job.kind.is_mutex())
     }
 
     /// How long a new waiter may take to join the queue. After a write conflict it backs off.
     fn queueing_time(&self) -> Duration {
-        self.slack() + if self.scene.store.is_http() { SECOND } else { Duration::ZERO }
+        self.slack()
+            + if self.scene.store.is_http() {
+                SECOND
+            } else {
+                Duration::ZERO
+            }
     }
 
     fn share_a_claim(&self, one: &Attempt, other: &Attempt) -> bool {

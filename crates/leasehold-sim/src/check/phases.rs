@@ -23,19 +23,29 @@ impl PhaseView {
         let mut view = PhaseView::new(scene, history, 0..first_calm_job(scene));
 
         // To a job whose TTL is too short for the network, the store is unavailable.
-        for attempt in history.attempts.iter().filter(|it| is_too_slow_for(scene, &it.job)) {
+        for attempt in history
+            .attempts
+            .iter()
+            .filter(|it| is_too_slow_for(scene, &it.job))
+        {
             let Job { host, start, .. } = attempt.job;
             let ends = attempt.finished.into_iter().chain(history.crashes[host]);
 
-            if let Some(length) = ends.fold(history.fast_since?, Duration::min).checked_sub(start) {
+            if let Some(length) = ends
+                .fold(history.fast_since?, Duration::min)
+                .checked_sub(start)
+            {
                 let fault = Fault::new(FaultKind::Unavailable, start, length);
-                view.history
-                    .faults
-                    .extend(attempt.started.map(|_| Fault { host: Some(host), ..fault }));
+                view.history.faults.extend(attempt.started.map(|_| Fault {
+                    host: Some(host),
+                    ..fault
+                }));
             }
         }
 
-        view.history.faults.extend(failback_attempts(scene, &view.history));
+        view.history
+            .faults
+            .extend(failback_attempts(scene, &view.history));
         Some(view)
     }
 
@@ -53,14 +63,24 @@ impl PhaseView {
     }
 
     fn new(scene: &Scene, history: &History, jobs: Range<usize>) -> PhaseView {
-        let scene = Scene { jobs: scene.jobs[jobs.clone()].to_vec(), ..scene.clone() };
+        let scene = Scene {
+            jobs: scene.jobs[jobs.clone()].to_vec(),
+            ..scene.clone()
+        };
 
         let mut history = history.clone();
         history.attempts = history.attempts[jobs.clone()].to_vec();
         history.holds.retain(|hold| jobs.contains(&hold.job));
-        history.holds.iter_mut().for_each(|hold| hold.job -= jobs.start);
+        history
+            .holds
+            .iter_mut()
+            .for_each(|hold| hold.job -= jobs.start);
 
-        PhaseView { scene, history, first_job: jobs.start }
+        PhaseView {
+            scene,
+            history,
+            first_job: jobs.start,
+        }
     }
 }
 
@@ -69,14 +89,21 @@ fn failback_attempts(scene: &Scene, history: &History) -> Vec<Fault> {
     // Epochs start at 1, and each switch begins a new one.
     let has_switched =
         scene.store.has_fallback() && history.holds.iter().any(|it| it.token.epoch() > 1);
-    let Some(first_fault) = history.faults.iter().map(|it| it.from).min().filter(|_| has_switched)
+    let Some(first_fault) = history
+        .faults
+        .iter()
+        .map(|it| it.from)
+        .min()
+        .filter(|_| has_switched)
     else {
         return Vec::new();
     };
 
     let minutes = first_fault.as_secs() / 60 + 1..=history.end.as_secs() / 60;
     let starts = minutes.map(|minute| Duration::from_secs(60 * minute - 1));
-    starts.map(|start| Fault::new(FaultKind::Unavailable, start, SECOND)).collect()
+    starts
+        .map(|start| Fault::new(FaultKind::Unavailable, start, SECOND))
+        .collect()
 }
 
 fn first_calm_job(scene: &Scene) -> usize {
@@ -91,7 +118,9 @@ pub(crate) fn end_of_faults(scene: &Scene, history: &History) -> Duration {
         _ => checker.end_of_messages(fault),
     });
 
-    ends.chain(history.fast_since.map(|at| at + checker.slack())).max().unwrap_or_default()
+    ends.chain(history.fast_since.map(|at| at + checker.slack()))
+        .max()
+        .unwrap_or_default()
 }
 
 /// How long after a successful acquire the faults may still have an effect.

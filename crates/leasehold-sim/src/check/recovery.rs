@@ -12,12 +12,15 @@ impl Checker<'_> {
     /// The periods in which a fault, or a lease that it has left behind, may block an attempt.
     pub(super) fn recovery_periods(&self, attempt: &Attempt) -> Vec<Period> {
         let faults = self.faults().filter(|fault| fault.kind != FaultKind::Crash);
-        let mut periods: Vec<_> =
-            faults.filter_map(|it| Some(it.from..self.end_of_recovery(attempt, it)?)).collect();
+        let mut periods: Vec<_> = faults
+            .filter_map(|it| Some(it.from..self.end_of_recovery(attempt, it)?))
+            .collect();
 
         if !has_time_for_conflicts(self.scene) {
-            periods
-                .extend(self.contenders(attempt).filter_map(|it| self.failed_release(attempt, it)));
+            periods.extend(
+                self.contenders(attempt)
+                    .filter_map(|it| self.failed_release(attempt, it)),
+            );
         }
         periods
     }
@@ -31,7 +34,11 @@ impl Checker<'_> {
         });
 
         own.filter_map(move |fault| {
-            let end = if is_redlock { MAX_TIME } else { self.end_of_errors(attempt, fault) };
+            let end = if is_redlock {
+                MAX_TIME
+            } else {
+                self.end_of_errors(attempt, fault)
+            };
             Some(fault.from..self.end_of_recovery(attempt, fault)?.min(end))
         })
     }
@@ -111,7 +118,9 @@ impl Checker<'_> {
 
         let hits = |other: &Attempt| {
             (fault.affects(other.job.host) || impact == Impact::StoreSwitch)
-                && self.request_period(other).is_some_and(|it| overlap(&it, &(first_hit..quiet)))
+                && self
+                    .request_period(other)
+                    .is_some_and(|it| overlap(&it, &(first_hit..quiet)))
         };
 
         // If the store has no clock, a waiter cannot time the leases of others during its fault.
@@ -123,7 +132,9 @@ impl Checker<'_> {
 
         let claims = self.contenders(attempt).chain([attempt]);
         let hit = claims.filter(|other| hits(other) || is_blind && is_unseen(other));
-        let lease = hit.map(|other| self.leftover_lease(other, fault, quiet)).max();
+        let lease = hit
+            .map(|other| self.leftover_lease(other, fault, quiet))
+            .max();
         let expiry = lease.map(|lease| self.end_of_leftovers(attempt, quiet, lease));
 
         expiry.max((impact == Impact::Quarantine).then(|| self.end_of_missing_majority(fault)))
@@ -132,7 +143,10 @@ impl Checker<'_> {
     /// A quarantined Redlock server blocks waiters only while a second server is missing too.
     fn end_of_missing_majority(&self, fault: &Fault) -> Duration {
         let others = self.faults().filter(|other| other.server != fault.server);
-        let end = others.map(|other| self.end_of_impact(other)).max().unwrap_or_default();
+        let end = others
+            .map(|other| self.end_of_impact(other))
+            .max()
+            .unwrap_or_default();
         end.min(self.end_of_impact(fault)).max(fault.from)
     }
 
@@ -152,7 +166,13 @@ impl Checker<'_> {
 
         // An idle client notices the outage only at its next acquire.
         let noticed = attempt.started.unwrap_or_default().max(fault.from) + SECOND * 10;
-        let ttl = self.scene.jobs.iter().map(|job| job.options.ttl).max().unwrap_or_default();
+        let ttl = self
+            .scene
+            .jobs
+            .iter()
+            .map(|job| job.options.ttl)
+            .max()
+            .unwrap_or_default();
         let mut takeover = noticed.max(fault.from + ttl + SECOND * 3) + self.slack();
 
         // A client that dies before the switch cannot give up its access, which has to expire.
@@ -170,7 +190,10 @@ impl Checker<'_> {
     fn leftover_lease(&self, attempt: &Attempt, fault: &Fault, quiet: Duration) -> Duration {
         use FaultKind::{DeleteRecord, Flush, RestartEmpty};
 
-        let end = attempt.finished.or(self.crash_time(attempt)).unwrap_or(MAX_TIME);
+        let end = attempt
+            .finished
+            .or(self.crash_time(attempt))
+            .unwrap_or(MAX_TIME);
         let outlives_fault = quiet < end && attempt.loss.is_none();
 
         // A confirmed release is final, unless the store forgets it or an older request follows.
@@ -216,14 +239,23 @@ impl Checker<'_> {
                 && quiet < self.held_until(hold)
                 && !self.may_be_erased(hold, quiet)
         });
-        proofs.map(|hold| hold.granted.max(quiet)).fold(expiry, Duration::min)
+        proofs
+            .map(|hold| hold.granted.max(quiet))
+            .fold(expiry, Duration::min)
     }
 
     /// When a client may have sent requests for an attempt. A failed release is retried.
     fn request_period(&self, attempt: &Attempt) -> Option<Period> {
-        let end = attempt.finished.or(self.crash_time(attempt)).unwrap_or(MAX_TIME);
+        let end = attempt
+            .finished
+            .or(self.crash_time(attempt))
+            .unwrap_or(MAX_TIME);
         let is_clean = self.is_undisturbed(attempt.job.host, &(end..end + self.slack()));
-        let retry_time = if is_clean { Duration::ZERO } else { max_blocking_time(&attempt.job) };
+        let retry_time = if is_clean {
+            Duration::ZERO
+        } else {
+            max_blocking_time(&attempt.job)
+        };
 
         Some(attempt.started?..end + self.slack() + retry_time)
     }
@@ -234,12 +266,18 @@ impl Checker<'_> {
         let is_silent =
             self.scene.store == StoreKind::Cluster && fault.kind == FaultKind::PrimaryVanishes;
         let stale_period = fault.until..fault.until + SLOT_REFRESH_INTERVAL;
-        let started = attempt.started.filter(|at| is_silent && stale_period.contains(at));
+        let started = attempt
+            .started
+            .filter(|at| is_silent && stale_period.contains(at));
         let retry_time = SECOND + self.max_heartbeat.mul_f64(1.1) + self.reconnect_time();
         let period = fault.from..started.unwrap_or(fault.until) + retry_time;
 
         let may_leave_claim = |other: &Attempt| {
-            let end = other.finished.or(self.crash_time(other)).unwrap_or(MAX_TIME) + self.slack();
+            let end = other
+                .finished
+                .or(self.crash_time(other))
+                .unwrap_or(MAX_TIME)
+                + self.slack();
 
             // A client that keeps running retries its releases.
             let host = other.job.host;
@@ -249,11 +287,19 @@ impl Checker<'_> {
 
             !retries
                 && fault.affects(host)
-                && other.started.is_some_and(|start| overlap(&(start..end), &period))
+                && other
+                    .started
+                    .is_some_and(|start| overlap(&(start..end), &period))
         };
 
         // A Redlock server that misses a release keeps its vote, and such votes can add up.
-        let longest_lease = self.scene.jobs.iter().map(max_blocking_time).max().unwrap_or_default();
+        let longest_lease = self
+            .scene
+            .jobs
+            .iter()
+            .map(max_blocking_time)
+            .max()
+            .unwrap_or_default();
         let fails_in_turn = self.scene.store == StoreKind::Redlock
             && self.faults().any(|it| {
                 it.kind == FaultKind::Unreachable

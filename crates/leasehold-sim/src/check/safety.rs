@@ -52,32 +52,61 @@ pub(crate) fn on_grant(job: usize, scene: &Scene, guard: &Guard) {
     let requested = history::with(|history| history.earliest_request(scene, job, lock, claim));
     let token = guard.token();
     let granted = now();
-    let record =
-        HoldRecord { job, lock, claim, token, requested, granted, deadline, detached: None };
+    let record = HoldRecord {
+        job,
+        lock,
+        claim,
+        token,
+        requested,
+        granted,
+        deadline,
+        detached: None,
+    };
     history::with(|history| history.holds.push(record));
     audit::check_lease(scene, &record);
     audit::check_token_is_counted(scene, &record);
-    check_token(scene, PastGrant { record, is_exclusive: kind.is_exclusive() });
+    check_token(
+        scene,
+        PastGrant {
+            record,
+            is_exclusive: kind.is_exclusive(),
+        },
+    );
     HOLDS.with_borrow_mut(|holds| {
         let guard = Some(guard.clone());
-        holds.push(OpenHold { record, host, kind, guard, is_superseded: false });
+        holds.push(OpenHold {
+            record,
+            host,
+            kind,
+            guard,
+            is_superseded: false,
+        });
         let capacity = history::with(|history| history.max_permits(scene, now()));
         let same_lock = holds.iter_mut().filter(|hold| hold.record.lock == lock);
         let (mut held, expired): (Vec<_>, Vec<_>) = same_lock.partition(|hold| hold.is_held());
         held.retain(|OpenHold { record, .. }| {
-            !is_excused(scene, record.job, |checker| checker.may_be_stale(record, now()))
+            !is_excused(scene, record.job, |checker| {
+                checker.may_be_stale(record, now())
+            })
         });
         if !LockKind::can_coexist(held.iter().map(|hold| hold.kind), capacity) {
-            let jobs: Vec<_> =
-                held.iter().map(|it| format!("#{} {:?}", it.record.job, it.kind)).collect();
-            report(Guarantee::Exclusion, format!("{} hold at once", jobs.join(", ")));
+            let jobs: Vec<_> = held
+                .iter()
+                .map(|it| format!("#{} {:?}", it.record.job, it.kind))
+                .collect();
+            report(
+                Guarantee::Exclusion,
+                format!("{} hold at once", jobs.join(", ")),
+            );
         }
         let conflicts = |old| !LockKind::can_coexist([old, kind].into_iter(), capacity);
         for old in expired.into_iter().filter(|old| conflicts(old.kind)) {
             old.is_superseded = true;
             if executor::resumes_at(old.host) < now() && old.guard.is_some() && !old.is_notified() {
-                let details =
-                    format!("#{job} holds before #{} was notified of its loss", old.record.job);
+                let details = format!(
+                    "#{job} holds before #{} was notified of its loss",
+                    old.record.job
+                );
                 report(Guarantee::LossComesFirst, details);
             }
         }
@@ -87,8 +116,14 @@ pub(crate) fn on_grant(job: usize, scene: &Scene, guard: &Guard) {
 /// Compares the holds of a job, or of all jobs, with what the store has.
 pub(crate) fn audit_holds(scene: &Scene, job: Option<usize>) {
     HOLDS.with_borrow(|holds| {
-        for hold in holds.iter().filter(|hold| job.is_none_or(|job| job == hold.record.job)) {
-            let record = HoldRecord { deadline: hold.deadline(), ..hold.record };
+        for hold in holds
+            .iter()
+            .filter(|hold| job.is_none_or(|job| job == hold.record.job))
+        {
+            let record = HoldRecord {
+                deadline: hold.deadline(),
+                ..hold.record
+            };
 
             if hold.is_held() {
                 audit::check_lease(scene, &record);
@@ -104,8 +139,11 @@ pub(crate) fn on_work_end(job: usize, started: Duration, has_completed: bool) {
     let (host, loss) = history::with(|it| (it.attempts[job].job.host, it.attempts[job].loss));
     let is_held = HOLDS.with_borrow(|holds| {
         let job_holds: Vec<_> = holds.iter().filter(|hold| hold.record.job == job).collect();
-        let is_held =
-            |hold: &&OpenHold| hold.guard.as_ref().is_some_and(|it| !it.remaining().is_zero());
+        let is_held = |hold: &&OpenHold| {
+            hold.guard
+                .as_ref()
+                .is_some_and(|it| !it.remaining().is_zero())
+        };
         let is_set = history::with(|it| it.attempts[job].job.kind == LockKind::Set);
         let lock_count = if is_set { LOCK_NAMES.len() } else { 1 };
         job_holds.len() == lock_count && job_holds.iter().all(is_held)
@@ -134,19 +172,33 @@ pub(crate) fn on_detach(job: usize, deadline: Instant) {
         let kind = history.attempts[job].job.kind;
         record.deadline = executor::to_true_time(host, deadline);
         record.detached = Some(now());
-        Some(OpenHold { record: *record, host, kind, guard: None, is_superseded: false })
+        Some(OpenHold {
+            record: *record,
+            host,
+            kind,
+            guard: None,
+            is_superseded: false,
+        })
     });
     HOLDS.with_borrow_mut(|holds| holds.extend(hold));
 }
 
 pub(crate) fn on_release(job: usize) {
-    let released: Vec<_> = HOLDS
-        .with_borrow_mut(|holds| holds.extract_if(.., |hold| hold.record.job == job).collect());
+    let released: Vec<_> = HOLDS.with_borrow_mut(|holds| {
+        holds
+            .extract_if(.., |hold| hold.record.job == job)
+            .collect()
+    });
     released.iter().for_each(OpenHold::record_deadline);
-    let mut superseded =
-        released.iter().filter(|hold| hold.is_superseded).flat_map(|hold| &hold.guard);
+    let mut superseded = released
+        .iter()
+        .filter(|hold| hold.is_superseded)
+        .flat_map(|hold| &hold.guard);
     if superseded.any(|guard| !guard.remaining().is_zero()) {
-        report(Guarantee::LossComesFirst, format!("#{job} holds again after its deadline"));
+        report(
+            Guarantee::LossComesFirst,
+            format!("#{job} holds again after its deadline"),
+        );
     }
 }
 
@@ -183,7 +235,10 @@ fn check_token(scene: &Scene, grant: PastGrant) {
     use StoreKind::{Bucket, BucketWithoutTimes, Cluster, Redlock};
     let has_global_order = !matches!(scene.store, Bucket | BucketWithoutTimes | Cluster | Redlock);
     let new = &grant.record;
-    let is_violation = |PastGrant { record: old, is_exclusive }: &&PastGrant| {
+    let is_violation = |PastGrant {
+                            record: old,
+                            is_exclusive,
+                        }: &&PastGrant| {
         let is_out_of_order = if old.lock == new.lock {
             // Holders that share a lock may receive their grants in any order.
             old.token == new.token || old.token > new.token && (*is_exclusive || grant.is_exclusive)
@@ -196,7 +251,10 @@ fn check_token(scene: &Scene, grant: PastGrant) {
         if let Some(PastGrant { record: old, .. }) = grants.iter().find(is_violation) {
             let job = new.job;
             let earlier = old.job;
-            let details = format!("#{job} has {} after #{earlier} had {}", new.token, old.token);
+            let details = format!(
+                "#{job} has {} after #{earlier} had {}",
+                new.token, old.token
+            );
             report(Guarantee::TokensRise, details);
         }
         grants.push(grant);

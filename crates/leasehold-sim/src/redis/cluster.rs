@@ -16,16 +16,24 @@ pub(super) struct Slots {
 
 /// The CRC-16 of a key, or of its `{tag}`.
 pub(super) fn slot_of(key: &str) -> usize {
-    let tag = key.split_once('{').and_then(|(_, rest)| rest.split_once('}')).map(|(tag, _)| tag);
+    let tag = key
+        .split_once('{')
+        .and_then(|(_, rest)| rest.split_once('}'))
+        .map(|(tag, _)| tag);
     let shift = |crc: u16, _| (crc << 1) ^ if crc & 0x8000 == 0 { 0 } else { 0x1021 };
     let bytes = tag.filter(|tag| !tag.is_empty()).unwrap_or(key).bytes();
-    let crc = bytes.fold(0, |crc, byte| (0..8).fold(crc ^ (u16::from(byte) << 8), shift));
+    let crc = bytes.fold(0, |crc, byte| {
+        (0..8).fold(crc ^ (u16::from(byte) << 8), shift)
+    });
     usize::from(crc) % SLOTS
 }
 
 impl Slots {
     pub(super) fn owner(&self, slot: usize) -> usize {
-        self.moved.get(&slot).copied().unwrap_or(slot * SHARDS / SLOTS)
+        self.moved
+            .get(&slot)
+            .copied()
+            .unwrap_or(slot * SHARDS / SLOTS)
     }
 }
 
@@ -35,16 +43,27 @@ impl Deployment {
         let slots = self.slots.as_ref()?;
         let slot = slot_of(keys.first()?);
         if keys[1..].iter().any(|key| slot_of(key) != slot) {
-            return Some(error("CROSSSLOT Keys in request don't hash to the same slot"));
+            return Some(error(
+                "CROSSSLOT Keys in request don't hash to the same slot",
+            ));
         }
         let server = self.server(id);
         let serves = |shard| id.shard == shard && server.accepts_writes;
         let redirect_to = |code, shard| {
-            Some(error(format_args!("{code} {slot} {}:6379", self.primary(shard).host())))
+            Some(error(format_args!(
+                "{code} {slot} {}:6379",
+                self.primary(shard).host()
+            )))
         };
-        let missing =
-            keys.iter().filter(|key| server.keys.get(key, wall_clock()).is_none()).count();
-        let try_again = || Some(error("TRYAGAIN Multiple keys request during rehashing of slot"));
+        let missing = keys
+            .iter()
+            .filter(|key| server.keys.get(key, wall_clock()).is_none())
+            .count();
+        let try_again = || {
+            Some(error(
+                "TRYAGAIN Multiple keys request during rehashing of slot",
+            ))
+        };
         let owner = slots.owner(slot);
         match slots.migrating.filter(|(migrating, _)| *migrating == slot) {
             Some((_, target)) if serves(owner) && missing == keys.len() => {
@@ -62,8 +81,12 @@ impl Deployment {
     /// The reply to `CLUSTER SLOTS`. A former primary still reports itself.
     pub(super) fn slot_ranges(&self, id: ServerId, slots: &Slots) -> Resp {
         let first_slots = (0..=SHARDS).map(|shard| (shard * SLOTS).div_ceil(SHARDS));
-        let mut starts: Vec<usize> =
-            slots.moved.keys().flat_map(|slot| [*slot, slot + 1]).chain(first_slots).collect();
+        let mut starts: Vec<usize> = slots
+            .moved
+            .keys()
+            .flat_map(|slot| [*slot, slot + 1])
+            .chain(first_slots)
+            .collect();
         starts.sort_unstable();
         starts.dedup();
         let range = |bounds: &[usize]| {
@@ -71,7 +94,11 @@ impl Deployment {
             let is_self = id.shard == shard && self.server(id).accepts_writes;
             let host = if is_self { id } else { self.primary(shard) }.host();
             let node = Resp::List(vec![bulk(&host), Resp::Int(6379), bulk(&host)]);
-            Resp::List(vec![Resp::Int(bounds[0] as i64), Resp::Int(bounds[1] as i64 - 1), node])
+            Resp::List(vec![
+                Resp::Int(bounds[0] as i64),
+                Resp::Int(bounds[1] as i64 - 1),
+                node,
+            ])
         };
         Resp::List(starts.windows(2).map(range).collect())
     }

@@ -24,14 +24,21 @@ impl Deployment {
             (["SENTINEL", "GET-MASTER-ADDR-BY-NAME", _], None) => {
                 let is_stale = self.session(session).can_be_stale
                     && !network::active_faults(|it| it.kind == FaultKind::StaleSentinel).is_empty();
-                let primary =
-                    if is_stale { ServerId { shard: 0, index: 0 } } else { self.primary(0) };
+                let primary = if is_stale {
+                    ServerId { shard: 0, index: 0 }
+                } else {
+                    self.primary(0)
+                };
                 Resp::List(vec![bulk(primary.host()), bulk(6379)])
             }
             (_, None) => error(format_args!("ERR unknown command '{}'", parts[0])),
             (["SCRIPT", "LOAD", source], Some(id)) => bulk(self.load_script(id, source)),
             (_, Some(id)) => self.execute_info(id, &parts).unwrap_or_else(|| {
-                let mut call = CallContext { server: id, is_asking, written_keys: Vec::new() };
+                let mut call = CallContext {
+                    server: id,
+                    is_asking,
+                    written_keys: Vec::new(),
+                };
                 let reply = self.execute_data(&mut call, args);
                 if let Some(offset) = self.replicate(id, call.written_keys) {
                     self.session(session).offset = offset;
@@ -45,11 +52,23 @@ impl Deployment {
     fn execute_info(&self, id: ServerId, args: &[&str]) -> Option<Resp> {
         let server = self.server(id);
         let version = if self.has_delex { "8.4.0" } else { "7.2.0" };
-        let role = if server.accepts_writes { "master" } else { "replica" };
+        let role = if server.accepts_writes {
+            "master"
+        } else {
+            "replica"
+        };
         Some(match (args, &self.slots) {
             (["HELLO", "3"], slots) => {
-                let mode = if slots.is_some() { "cluster" } else { "standalone" };
-                Resp::List(["version", version, "mode", mode, "role", role].map(bulk).into())
+                let mode = if slots.is_some() {
+                    "cluster"
+                } else {
+                    "standalone"
+                };
+                Resp::List(
+                    ["version", version, "mode", mode, "role", role]
+                        .map(bulk)
+                        .into(),
+                )
             }
             (["ROLE"], _) => Resp::List(vec![bulk(role)]),
             (["INFO", ..], _) => bulk(format_args!(
@@ -130,7 +149,10 @@ impl Deployment {
 
         server.has_voted |= is_vote;
         if is_vote && now() < server.quarantined_until && !has_lost_everything {
-            history::report(Guarantee::Quarantine, format!("server {} votes too early", id.shard));
+            history::report(
+                Guarantee::Quarantine,
+                format!("server {} votes too early", id.shard),
+            );
         }
     }
 
@@ -153,7 +175,9 @@ impl Deployment {
         });
         let subscribers: Vec<u64> = subscribers.map(|(id, _)| *id).collect();
         let push = Resp::Push(["message", channel, message].map(bulk).into());
-        subscribers.iter().for_each(|session| self.queue_reply(*session, &push));
+        subscribers
+            .iter()
+            .for_each(|session| self.queue_reply(*session, &push));
         subscribers.len() as i64
     }
 }

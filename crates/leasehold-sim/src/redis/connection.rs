@@ -37,7 +37,10 @@ pub(super) struct Session {
 pub(crate) fn connect(host: usize, name: &str) -> Boxed<io::Result<DuplexStream>> {
     let server = ServerId::from_host(name);
     let can_be_stale = name == "s0.invalid";
-    let route = Route { host, server: server.map(|server| server.shard) };
+    let route = Route {
+        host,
+        server: server.map(|server| server.shard),
+    };
     // A separate task, because the library treats each wake-up as progress.
     let (sender, connected) = oneshot::channel();
     executor::spawn(None, async move {
@@ -55,7 +58,11 @@ pub(crate) fn connect(host: usize, name: &str) -> Boxed<io::Result<DuplexStream>
             return drop(sender.send(result));
         }
     });
-    Box::pin(async { connected.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) })
+    Box::pin(async {
+        connected
+            .await
+            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    })
 }
 
 fn accept(route: Route, server: Option<ServerId>, can_be_stale: bool) -> DuplexStream {
@@ -147,25 +154,36 @@ async fn execute_wait(session: u64, args: &[String]) -> Resp {
         if confirmed >= required || now() >= deadline {
             return Resp::Int(confirmed as i64);
         }
-        sleep_until(if arrival > now() { arrival.min(deadline) } else { deadline }).await;
+        sleep_until(if arrival > now() {
+            arrival.min(deadline)
+        } else {
+            deadline
+        })
+        .await;
     }
 }
 
 impl Deployment {
     pub(super) fn session(&mut self, id: u64) -> &mut Session {
-        self.sessions.get_mut(&id).expect("only open connections execute commands")
+        self.sessions
+            .get_mut(&id)
+            .expect("only open connections execute commands")
     }
 
     /// How many replicas follow the session's server, and when they have its last write.
     fn replication_status(&self, session: u64) -> Option<(usize, Duration)> {
         let session = self.sessions.get(&session)?;
-        let (shard, index) = session.server.map(|id| (&self.shards[id.shard], id.index))?;
+        let (shard, index) = session
+            .server
+            .map(|id| (&self.shards[id.shard], id.index))?;
         Some((shard.replica_count(index), shard.arrival_of(session.offset)))
     }
 
     /// Sends `reply`, or executes the command if there is none. Ignores closed connections.
     fn reply(&mut self, session: u64, args: &[String], reply: Option<Resp>) {
-        let Some(&Session { route, server, .. }) = self.sessions.get(&session) else { return };
+        let Some(&Session { route, server, .. }) = self.sessions.get(&session) else {
+            return;
+        };
         let reply = reply.unwrap_or_else(|| self.execute(session, args));
         // The handshake and registry keys contain a control character.
         let is_lock_command = super::keyspace::keys(args)
@@ -188,7 +206,12 @@ impl Deployment {
     /// Sends all queued replies, in one segment per connection.
     pub(super) fn flush_replies(&mut self) {
         for (id, bytes) in std::mem::take(&mut self.unsent) {
-            let Some(Session { route, to_client, .. }) = self.sessions.get(&id) else { continue };
+            let Some(Session {
+                route, to_client, ..
+            }) = self.sessions.get(&id)
+            else {
+                continue;
+            };
             if network::is_hit_by(*route, FaultKind::LoseReplies) {
                 self.close(id, with_random(|random| random.percent(50)));
             } else {
@@ -199,21 +222,37 @@ impl Deployment {
     }
 
     pub(super) fn disconnect(&mut self, server: ServerId, is_silent: bool) {
-        let sessions = self.sessions.iter().filter(|(_, it)| it.server == Some(server));
+        let sessions = self
+            .sessions
+            .iter()
+            .filter(|(_, it)| it.server == Some(server));
         let ids: Vec<u64> = sessions.map(|(id, _)| *id).collect();
         ids.into_iter().for_each(|id| self.close(id, is_silent));
     }
 
     pub(super) fn kill_connections(&mut self, fault: Fault) {
-        let sessions = self.sessions.iter().filter(|(_, it)| fault.affects(it.route.host));
+        let sessions = self
+            .sessions
+            .iter()
+            .filter(|(_, it)| fault.affects(it.route.host));
         let ids: Vec<u64> = sessions.map(|(id, _)| *id).collect();
         ids.into_iter().for_each(|id| self.close(id, true));
     }
 
     fn close(&mut self, id: u64, is_silent: bool) {
-        let Some(Session { route, to_client, .. }) = self.sessions.remove(&id) else { return };
+        let Some(Session {
+            route, to_client, ..
+        }) = self.sessions.remove(&id)
+        else {
+            return;
+        };
         let latency = network::latency(route, FaultKind::DelayReplies);
-        let arrival = now() + if is_silent { KEEPALIVE_TIMEOUT } else { latency };
+        let arrival = now()
+            + if is_silent {
+                KEEPALIVE_TIMEOUT
+            } else {
+                latency
+            };
         let _ = to_client.send((arrival, Vec::new()));
     }
 }
@@ -224,7 +263,9 @@ fn abbreviate(args: &[String]) -> String {
     match args[0].as_str() {
         "EVAL" | "EVALSHA" => {
             let rest = keys.iter().take(1).chain(&args[3 + keys.len()..]);
-            rest.fold(super::scripts::file_name(&args[1]), |text, arg| text + " " + arg)
+            rest.fold(super::scripts::file_name(&args[1]), |text, arg| {
+                text + " " + arg
+            })
         }
         _ => args.join(" "),
     }

@@ -25,7 +25,11 @@ pub(crate) async fn inject(fault: Fault) {
     let (id, is_running, has_replicas) = with(|redis| {
         let id = redis.primary(fault.server);
         let is_running = redis.server(id).state == ServerState::Running;
-        (id, is_running, redis.shards[id.shard].replica_count(id.index) > 1)
+        (
+            id,
+            is_running,
+            redis.shards[id.shard].replica_count(id.index) > 1,
+        )
     });
     match fault.kind {
         _ if !is_running => {}
@@ -55,7 +59,11 @@ async fn restart(id: ServerId, fault: Fault) {
 
 async fn fail_over(old: ServerId, fault: Fault) {
     let is_killed = fault.kind == FaultKind::PrimaryKilled;
-    let state = if is_killed { ServerState::Killed } else { ServerState::Vanished };
+    let state = if is_killed {
+        ServerState::Killed
+    } else {
+        ServerState::Vanished
+    };
     with(|redis| redis.stop(old, state));
     if with(|redis| redis.shards[old.shard].stop_replication()) {
         history::record_data_loss(fault, fault.from..fault.until);
@@ -87,7 +95,10 @@ async fn promote(shard: usize) {
 async fn migrate(fault: Fault) {
     let slot = slot_of(&lock_key(LOCK_NAMES[0]));
     let Some((source, target)) = with(|redis| {
-        let slots = redis.slots.as_mut().filter(|slots| slots.migrating.is_none())?;
+        let slots = redis
+            .slots
+            .as_mut()
+            .filter(|slots| slots.migrating.is_none())?;
         let source = slots.owner(slot);
         slots.migrating = Some((slot, (source + 1) % SHARDS));
         Some((source, (source + 1) % SHARDS))
@@ -95,7 +106,10 @@ async fn migrate(fault: Fault) {
         return;
     };
     for _ in 0..4 {
-        sleep(with_random(|random| random.up_to((fault.until - fault.from) / 4))).await;
+        sleep(with_random(|random| {
+            random.up_to((fault.until - fault.from) / 4)
+        }))
+        .await;
         with(|redis| redis.move_key(slot, source, target));
     }
     sleep_until(fault.until).await;
@@ -141,7 +155,12 @@ impl Deployment {
     fn move_key(&mut self, slot: usize, source: usize, target: usize) -> bool {
         let source = self.primary(source);
         let target = self.primary(target);
-        let keys = self.server(source).keys.0.keys().filter(|key| slot_of(key) == slot);
+        let keys = self
+            .server(source)
+            .keys
+            .0
+            .keys()
+            .filter(|key| slot_of(key) == slot);
         let keys: Vec<&String> = keys.collect();
         if keys.is_empty() {
             return false;

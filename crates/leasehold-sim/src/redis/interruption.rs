@@ -76,7 +76,9 @@ impl Interruption {
     /// Does what `release --force --now` would do to the claim of a `SET`.
     fn force_release(&self, set: &[String]) {
         let (prefix, name) = set[1].split_at(set[1].rfind(':').expect("keys have a prefix") + 1);
-        let claim = Record::read(set[2].as_bytes()).claim().expect("a claim sets its ID");
+        let claim = Record::read(set[2].as_bytes())
+            .claim()
+            .expect("a claim sets its ID");
         let space = Space::new(prefix).expect("the client uses this prefix");
         let mut keys = space.keys(&ResourceName::new(name).expect("the client uses this name"));
         if self.control == Some(Control::SilentRevocation) {
@@ -84,7 +86,11 @@ impl Interruption {
         }
 
         let call = release(keys, claim, ReleaseMode::RevokeNow);
-        let head = ["EVAL".into(), call.script.source.into(), call.keys().len().to_string()];
+        let head = [
+            "EVAL".into(),
+            call.script.source.into(),
+            call.keys().len().to_string(),
+        ];
         self.execute(&[&head, call.keys(), call.args()].concat());
 
         // It names one claim, so the checkers must not expect another holder to lose the lock.
@@ -94,16 +100,27 @@ impl Interruption {
             lock: lock_index(name),
             action: OperatorAction::Revoke,
         };
-        let record =
-            InterventionRecord { intervention, period: now()..now(), has_succeeded: false };
+        let record = InterventionRecord {
+            intervention,
+            period: now()..now(),
+            has_succeeded: false,
+        };
         history::with(|history| history.interventions.push(record));
-        history::log(self.host, format!("its batch is interrupted by a force-release of {name}"));
+        history::log(
+            self.host,
+            format!("its batch is interrupted by a force-release of {name}"),
+        );
     }
 
     /// Lets other clients reach the server.
     async fn pause(&self) {
         let delay = Fault::new(FaultKind::DelayRequests, now(), self.length);
-        history::with(|history| history.faults.push(Fault { host: Some(self.host), ..delay }));
+        history::with(|history| {
+            history.faults.push(Fault {
+                host: Some(self.host),
+                ..delay
+            })
+        });
 
         with(Deployment::flush_replies);
         sleep(self.length).await;
@@ -112,7 +129,10 @@ impl Interruption {
     /// Returns `None` if the connection is closed.
     fn execute(&self, args: &[String]) -> Option<Resp> {
         with(|redis| {
-            redis.sessions.contains_key(&self.session).then(|| redis.execute(self.session, args))
+            redis
+                .sessions
+                .contains_key(&self.session)
+                .then(|| redis.execute(self.session, args))
         })
     }
 }

@@ -42,7 +42,9 @@ pub(super) fn is_write(command: &str) -> bool {
 /// Returns the keys of a command, or the declared keys of a script.
 pub(super) fn keys(command: &[String]) -> &[String] {
     let keys = match command[0].as_str() {
-        "EVAL" | "EVALSHA" => command.get(2).and_then(|it| command[3..].get(..it.parse().ok()?)),
+        "EVAL" | "EVALSHA" => command
+            .get(2)
+            .and_then(|it| command[3..].get(..it.parse().ok()?)),
         "DEL" | "EXISTS" => command.get(1..),
         name if is_write(name) || READ_COMMANDS.contains(&name) => command.get(1..2),
         _ => None,
@@ -54,7 +56,9 @@ impl Keyspace {
     /// Returns the entry of a key, unless it has expired by the wall-clock time `now`.
     pub(super) fn get(&self, key: &str, now: Duration) -> Option<&Entry> {
         let now_ms = now.as_millis() as i64;
-        self.0.get(key).filter(|entry| entry.expires_ms.is_none_or(|last| now_ms <= last))
+        self.0
+            .get(key)
+            .filter(|entry| entry.expires_ms.is_none_or(|last| now_ms <= last))
     }
 
     pub(super) fn put(&mut self, key: &str, entry: Option<Entry>) {
@@ -119,10 +123,16 @@ fn exec_key(name: &str, args: &[&str], entry: &mut Option<Entry>, now_ms: i64) -
         _ => Data::SortedSet(BTreeMap::new()),
     };
     let kind = std::mem::discriminant(&empty);
-    match &mut entry.get_or_insert(Entry { data: empty, expires_ms: None }).data {
-        data if std::mem::discriminant(data) != kind => {
-            Err(error("WRONGTYPE Operation against a key holding the wrong kind of value"))
-        }
+    match &mut entry
+        .get_or_insert(Entry {
+            data: empty,
+            expires_ms: None,
+        })
+        .data
+    {
+        data if std::mem::discriminant(data) != kind => Err(error(
+            "WRONGTYPE Operation against a key holding the wrong kind of value",
+        )),
         Data::Text(text) => exec_string(name, args, text),
         Data::List(list) => exec_list(name, args, list),
         Data::Hash(hash) => exec_hash(name, args, hash),
@@ -146,18 +156,26 @@ fn set(entry: &mut Option<Entry>, value: &str, options: &[&str], now_ms: i64) ->
     if is_conditional && entry.is_some() {
         return Ok(Resp::Nil);
     }
-    *entry = Some(Entry { data: Data::Text(value.to_owned()), expires_ms });
+    *entry = Some(Entry {
+        data: Data::Text(value.to_owned()),
+        expires_ms,
+    });
     Ok(ok())
 }
 
 fn exec_expiry(name: &str, args: &[&str], entry: &mut Option<Entry>, now_ms: i64) -> RespResult {
     let at = match (name, args) {
         ("PTTL", []) => {
-            let ttl = entry.as_ref().map(|it| it.expires_ms.map_or(-1, |at| at - now_ms));
+            let ttl = entry
+                .as_ref()
+                .map(|it| it.expires_ms.map_or(-1, |at| at - now_ms));
             return Ok(Resp::Int(ttl.unwrap_or(-2)));
         }
         ("PERSIST", []) => {
-            let had_expiry = entry.as_mut().and_then(|entry| entry.expires_ms.take()).is_some();
+            let had_expiry = entry
+                .as_mut()
+                .and_then(|entry| entry.expires_ms.take())
+                .is_some();
             return Ok(Resp::Int(had_expiry.into()));
         }
         ("PEXPIRE", [ms]) => now_ms + integer(ms)?,
@@ -165,7 +183,10 @@ fn exec_expiry(name: &str, args: &[&str], entry: &mut Option<Entry>, now_ms: i64
         _ => return Err(syntax_error()),
     };
     let existed = entry.is_some();
-    *entry = entry.take().filter(|_| at > now_ms).map(|it| Entry { expires_ms: Some(at), ..it });
+    *entry = entry.take().filter(|_| at > now_ms).map(|it| Entry {
+        expires_ms: Some(at),
+        ..it
+    });
     Ok(Resp::Int(existed.into()))
 }
 
@@ -180,7 +201,9 @@ fn exec_string(name: &str, args: &[&str], text: &mut String) -> RespResult {
         ("INCRBY", [amount]) => integer(amount)?,
         _ => return Err(syntax_error()),
     };
-    let sum = integer(text)?.checked_add(increment).ok_or_else(|| error("ERR overflow"))?;
+    let sum = integer(text)?
+        .checked_add(increment)
+        .ok_or_else(|| error("ERR overflow"))?;
     *text = sum.to_string();
     Ok(Resp::Int(sum))
 }
@@ -194,7 +217,10 @@ fn exec_list(name: &str, args: &[&str], list: &mut Vec<String>) -> RespResult {
         ("LINDEX", [index]) => range(list, index, index)?.first().map_or(Resp::Nil, bulk),
         ("LRANGE", [from, to]) => Resp::List(range(list, from, to)?.iter().map(bulk).collect()),
         ("LREM", ["1", item]) => {
-            let removed = list.iter().position(|it| it == item).map(|index| list.remove(index));
+            let removed = list
+                .iter()
+                .position(|it| it == item)
+                .map(|index| list.remove(index));
             Resp::Int(removed.is_some().into())
         }
         _ => return Err(syntax_error()),
@@ -205,7 +231,9 @@ fn exec_hash(name: &str, args: &[&str], hash: &mut BTreeMap<String, String>) -> 
     let get = |field: &&str| hash.get(*field).map_or(Resp::Nil, bulk);
     Ok(match (name, args) {
         ("HSET", pairs) if pairs.len() % 2 == 0 => {
-            let old = pairs.chunks(2).map(|pair| hash.insert(pair[0].into(), pair[1].into()));
+            let old = pairs
+                .chunks(2)
+                .map(|pair| hash.insert(pair[0].into(), pair[1].into()));
             Resp::Int(old.filter(Option::is_none).count() as i64)
         }
         ("HGET", [field]) => get(field),
@@ -224,7 +252,9 @@ fn exec_sorted_set(name: &str, args: &[&str], set: &mut BTreeMap<String, i64>) -
         ("ZADD", [score, member]) => drop(set.insert((*member).to_owned(), integer(score)?)),
         ("ZADD", ["GT", score, member]) => {
             let score = integer(score)?;
-            set.entry((*member).to_owned()).and_modify(|it| *it = score.max(*it)).or_insert(score);
+            set.entry((*member).to_owned())
+                .and_modify(|it| *it = score.max(*it))
+                .or_insert(score);
         }
         ("ZREM", [member]) => drop(set.remove(*member)),
         ("ZREMRANGEBYSCORE", ["-inf", below]) => {
@@ -235,7 +265,9 @@ fn exec_sorted_set(name: &str, args: &[&str], set: &mut BTreeMap<String, i64>) -
         ("ZRANGE", [from, to]) => {
             let mut members: Vec<&String> = set.keys().collect();
             members.sort_by_key(|member| set[*member]);
-            return Ok(Resp::List(range(&members, from, to)?.iter().map(bulk).collect()));
+            return Ok(Resp::List(
+                range(&members, from, to)?.iter().map(bulk).collect(),
+            ));
         }
         _ => return Err(syntax_error()),
     }
@@ -253,7 +285,10 @@ fn range<'a, T>(items: &'a [T], from: &str, to: &str) -> Result<&'a [T], Resp> {
 
 /// Redis accepts an integer only in canonical form.
 fn integer(text: &str) -> Result<i64, Resp> {
-    let number = text.parse().ok().filter(|number: &i64| number.to_string() == text);
+    let number = text
+        .parse()
+        .ok()
+        .filter(|number: &i64| number.to_string() == text);
     number.ok_or_else(|| error("ERR value is not an integer or out of range"))
 }
 

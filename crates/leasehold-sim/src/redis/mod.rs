@@ -82,7 +82,9 @@ thread_local! {
 pub(crate) fn start(scene: &Scene) {
     let replicas = if scene.store.has_replicas() { 2 } else { 0 };
     DEPLOYMENT.set(Deployment {
-        shards: (0..shard_count(scene.store)).map(|_| Shard::new(replicas)).collect(),
+        shards: (0..shard_count(scene.store))
+            .map(|_| Shard::new(replicas))
+            .collect(),
         slots: (scene.store == StoreKind::Cluster).then(Slots::default),
         has_delex: scene.seed % 2 == 1,
         run_id_suffix: scene.run_id_suffix.clone(),
@@ -97,7 +99,11 @@ pub(crate) fn finish() {
 }
 
 pub(crate) fn shard_count(store: StoreKind) -> usize {
-    if matches!(store, StoreKind::Redlock | StoreKind::Cluster) { SHARDS } else { 1 }
+    if matches!(store, StoreKind::Redlock | StoreKind::Cluster) {
+        SHARDS
+    } else {
+        1
+    }
 }
 
 pub(crate) fn initial_shard(name: &str) -> usize {
@@ -105,15 +111,25 @@ pub(crate) fn initial_shard(name: &str) -> usize {
 }
 
 pub(crate) fn delete_lock(name: &str) {
-    with(|redis| redis.server_mut(redis.primary(0)).keys.put(&lock_key(name), None));
+    with(|redis| {
+        redis
+            .server_mut(redis.primary(0))
+            .keys
+            .put(&lock_key(name), None)
+    });
 }
 
 /// Until when each primary keeps the rivals of a claim out, latest first.
 pub(crate) fn lease_ends(name: &str, claim: ClaimId) -> Vec<Duration> {
     with(|redis| {
         let end_on = |shard| {
-            let entry = redis.server(redis.primary(shard)).keys.get(&lock_key(name), wall_clock());
-            entry.and_then(|it| lease_in_entry(it, claim)).max(redis.silent_until(shard))
+            let entry = redis
+                .server(redis.primary(shard))
+                .keys
+                .get(&lock_key(name), wall_clock());
+            entry
+                .and_then(|it| lease_in_entry(it, claim))
+                .max(redis.silent_until(shard))
         };
 
         let mut ends: Vec<_> = (0..redis.shards.len()).filter_map(end_on).collect();
@@ -132,7 +148,11 @@ pub(crate) fn servers_that_counted(token: u64) -> usize {
 
     with(|redis| {
         // Redlock's servers also have a counter, for the lock that is their queue.
-        let name = if redis.shards.len() > 1 { "ballots" } else { "token" };
+        let name = if redis.shards.len() > 1 {
+            "ballots"
+        } else {
+            "token"
+        };
         let has_counted = |shard: &usize| {
             let mut entries = redis.server(redis.primary(*shard)).keys.0.iter();
             entries.any(|(key, entry)| key.ends_with(name) && counter(entry) >= Some(token))
@@ -155,7 +175,10 @@ pub(crate) fn servers_with_claim(claim: ClaimId) -> Vec<usize> {
     with(|redis| {
         let is_on = |shard: &usize| {
             let keys = &redis.server(redis.primary(*shard)).keys;
-            keys.0.keys().filter_map(|key| keys.get(key, wall_clock())).any(has_claim)
+            keys.0
+                .keys()
+                .filter_map(|key| keys.get(key, wall_clock()))
+                .any(has_claim)
         };
         (0..redis.shards.len()).filter(is_on).collect()
     })
@@ -164,30 +187,46 @@ pub(crate) fn servers_with_claim(claim: ClaimId) -> Vec<usize> {
 /// When a claim's entry in the queue of a mutex expires. `queue.lua` describes its format.
 pub(crate) fn queue_entry_end(claim: ClaimId) -> Option<Duration> {
     let end_in = |entry: &Entry| {
-        let Data::Hash(fields) = &entry.data else { return None };
-        let until_us = fields.get(&claim.to_string())?.split(' ').nth(1)?.parse().ok()?;
+        let Data::Hash(fields) = &entry.data else {
+            return None;
+        };
+        let until_us = fields
+            .get(&claim.to_string())?
+            .split(' ')
+            .nth(1)?
+            .parse()
+            .ok()?;
         Some(Duration::from_micros(until_us).saturating_sub(START_TIME))
     };
 
     with(|redis| {
         let primaries = (0..redis.shards.len()).map(|shard| redis.server(redis.primary(shard)));
-        primaries.flat_map(|server| server.keys.0.values()).filter_map(end_in).max()
+        primaries
+            .flat_map(|server| server.keys.0.values())
+            .filter_map(end_in)
+            .max()
     })
 }
 
 /// When a claim's lease expires on the replicas. `None` if they do not have it.
 pub(crate) fn replicated_lease_end(name: &str, claim: ClaimId) -> Option<Duration> {
     with(|redis| {
-        let entries =
-            redis.shards.iter_mut().filter_map(|it| it.sync_replicas().0.get(&lock_key(name)));
-        entries.filter_map(|entry| lease_in_entry(entry, claim)).max()
+        let entries = redis
+            .shards
+            .iter_mut()
+            .filter_map(|it| it.sync_replicas().0.get(&lock_key(name)));
+        entries
+            .filter_map(|entry| lease_in_entry(entry, claim))
+            .max()
     })
 }
 
 /// Parses a lock's value, whose formats `queue.lua`, `quorum_vote.lua` and
 /// `record_create.lua` describe.
 fn lease_in_entry(entry: &Entry, claim: ClaimId) -> Option<Duration> {
-    let Data::Text(value) = &entry.data else { return None };
+    let Data::Text(value) = &entry.data else {
+        return None;
+    };
     if let Some((header, record)) = value.strip_prefix('=').and_then(|it| it.split_once('\n')) {
         return lease_in_record(record, header.rsplit(' ').next()?.parse().ok()?, claim);
     }
@@ -218,7 +257,10 @@ impl Deployment {
     }
 
     fn primary(&self, shard: usize) -> ServerId {
-        ServerId { shard, index: self.shards[shard].primary }
+        ServerId {
+            shard,
+            index: self.shards[shard].primary,
+        }
     }
 
     fn server(&self, id: ServerId) -> &Server {
@@ -233,9 +275,14 @@ impl Deployment {
 impl ServerId {
     /// Parses a host name such as `redis-0-1.invalid`. Returns `None` for a sentinel.
     fn from_host(host: &str) -> Option<ServerId> {
-        let (shard, index) =
-            host.strip_prefix("redis-")?.strip_suffix(".invalid")?.split_once('-')?;
-        Some(ServerId { shard: shard.parse().ok()?, index: index.parse().ok()? })
+        let (shard, index) = host
+            .strip_prefix("redis-")?
+            .strip_suffix(".invalid")?
+            .split_once('-')?;
+        Some(ServerId {
+            shard: shard.parse().ok()?,
+            index: index.parse().ok()?,
+        })
     }
 
     fn host(self) -> String {

@@ -59,6 +59,16 @@ pub(super) fn take_command(input: &mut Vec<u8>) -> Option<Vec<String>> {
 
 /// Reads a line such as `*3` or `$5`. Returns its number, and the offset of the next line.
 fn read_length(input: &[u8], offset: usize) -> Option<(usize, usize)> {
-    let end = offset + input.get(offset..)?.iter().position(|byte| *byte == b'\n')?;
-    Some((str::from_utf8(&input[offset + 1..end - 1]).ok()?.parse().ok()?, end + 1))
+    let end = offset
+        + input
+            .get(offset..)?
+            .iter()
+            .position(|byte| *byte == b'\n')?;
+    Some((
+        str::from_utf8(&input[offset + 1..end - 1])
+            .ok()?
+            .parse()
+            .ok()?,
+        end + 1,
+    ))
 }

@@ -28,10 +28,15 @@ pub(super) fn load(source: &str) -> String {
             return digest.clone();
         }
         let digest = redis::Script::new(source).get_hash().to_owned();
-        let function =
-            this.lua.load(mutated(source)).into_function().expect("the script is valid Lua");
+        let function = this
+            .lua
+            .load(mutated(source))
+            .into_function()
+            .expect("the script is valid Lua");
         this.compiled.borrow_mut().insert(digest.clone(), function);
-        this.digests.borrow_mut().insert(source.to_owned(), digest.clone());
+        this.digests
+            .borrow_mut()
+            .insert(source.to_owned(), digest.clone());
         digest
     })
 }
@@ -53,14 +58,19 @@ pub(super) fn run(
     let (keys, argv) = args[3..].split_at(super::keyspace::keys(args).len());
     let result = INTERPRETER.with(|this| {
         let script = this.compiled.borrow()[digest].clone();
-        let to_table =
-            |texts: &[String]| this.lua.create_sequence_from(texts.iter().map(String::as_str));
+        let to_table = |texts: &[String]| {
+            this.lua
+                .create_sequence_from(texts.iter().map(String::as_str))
+        };
         this.lua.scope(|scope| {
             let execute = scope.create_function_mut(|lua, values: MultiValue| {
                 let args: mlua::Result<Vec<String>> = values.iter().map(to_argument).collect();
                 to_lua(lua, execute(&args?))
             })?;
-            from_lua(this.runner.call((script, execute, to_table(keys)?, to_table(argv)?))?)
+            from_lua(
+                this.runner
+                    .call((script, execute, to_table(keys)?, to_table(argv)?))?,
+            )
         })
     });
     result.expect("the runner catches the errors of scripts")
@@ -71,7 +81,9 @@ fn to_argument(value: &Value) -> mlua::Result<String> {
         Value::Integer(number) => Ok(number.to_string()),
         Value::Number(number) => Ok(number.to_string()),
         Value::String(text) => Ok(text.to_str()?.to_owned()),
-        _ => Err(mlua::Error::runtime("command arguments must be strings or integers")),
+        _ => Err(mlua::Error::runtime(
+            "command arguments must be strings or integers",
+        )),
     }
 }
 
@@ -113,8 +125,12 @@ pub(super) fn file_name(script: &str) -> String {
         let digests = this.digests.borrow();
         let found = digests.iter().find(|(_, digest)| *digest == script);
         let source = found.map_or(script, |(source, _)| source);
-        let mut names =
-            source.lines().filter_map(|line| line.strip_prefix("-- ")?.split_once(".lua:"));
-        names.next_back().map_or(script, |(name, _)| name).to_owned()
+        let mut names = source
+            .lines()
+            .filter_map(|line| line.strip_prefix("-- ")?.split_once(".lua:"));
+        names
+            .next_back()
+            .map_or(script, |(name, _)| name)
+            .to_owned()
     })
 }

@@ -57,30 +57,59 @@ impl Server {
 
 impl Shard {
     pub(super) fn new(replicas: usize) -> Shard {
-        let server = |index| Server { accepts_writes: index == 0, ..Server::default() };
+        let server = |index| Server {
+            accepts_writes: index == 0,
+            ..Server::default()
+        };
         let servers = (0..=replicas).map(server).collect();
         let in_transit = VecDeque::new();
-        Shard { servers, primary: 0, offset: 0, replica_keys: Keyspace::default(), in_transit }
+        Shard {
+            servers,
+            primary: 0,
+            offset: 0,
+            replica_keys: Keyspace::default(),
+            in_transit,
+        }
     }
 
     pub(super) fn replica_count(&self, server: usize) -> usize {
         let is_replica = |it: &&Server| it.state == ServerState::Running && !it.accepts_writes;
-        if server == self.primary { self.servers.iter().filter(is_replica).count() } else { 0 }
+        if server == self.primary {
+            self.servers.iter().filter(is_replica).count()
+        } else {
+            0
+        }
     }
 
     /// Sends the primary's current values of these keys to its replicas.
     pub(super) fn replicate(&mut self, keys: Vec<String>, arrival: Duration) {
         let source = &self.servers[self.primary].keys;
-        let entries = keys.into_iter().map(|key| (key.clone(), source.0.get(&key).cloned()));
-        let arrival = self.in_transit.back().map_or(arrival, |last| last.arrival.max(arrival));
-        self.in_transit.push_back(ReplicatedWrite { arrival, entries: entries.collect() });
+        let entries = keys
+            .into_iter()
+            .map(|key| (key.clone(), source.0.get(&key).cloned()));
+        let arrival = self
+            .in_transit
+            .back()
+            .map_or(arrival, |last| last.arrival.max(arrival));
+        self.in_transit.push_back(ReplicatedWrite {
+            arrival,
+            entries: entries.collect(),
+        });
         self.offset += 1;
     }
 
     /// Applies the writes that have arrived, and returns the replicas' keys.
     pub(super) fn sync_replicas(&mut self) -> &Keyspace {
-        while self.in_transit.front().is_some_and(|write| write.arrival <= now()) {
-            let entries = self.in_transit.pop_front().into_iter().flat_map(|write| write.entries);
+        while self
+            .in_transit
+            .front()
+            .is_some_and(|write| write.arrival <= now())
+        {
+            let entries = self
+                .in_transit
+                .pop_front()
+                .into_iter()
+                .flat_map(|write| write.entries);
             entries.for_each(|(key, entry)| self.replica_keys.put(&key, entry));
         }
         &self.replica_keys
@@ -88,7 +117,11 @@ impl Shard {
 
     /// When the write at this offset reaches the replicas.
     pub(super) fn arrival_of(&self, offset: u64) -> Duration {
-        let write = self.in_transit.iter().rev().nth((self.offset - offset) as usize);
+        let write = self
+            .in_transit
+            .iter()
+            .rev()
+            .nth((self.offset - offset) as usize);
         write.map_or(Duration::ZERO, |write| write.arrival)
     }
 
@@ -100,7 +133,11 @@ impl Shard {
 
     pub(super) fn promote(&mut self) {
         let is_replica = |it: &Server| it.state == ServerState::Running && !it.accepts_writes;
-        self.primary = self.servers.iter().position(is_replica).expect("a replica is running");
+        self.primary = self
+            .servers
+            .iter()
+            .position(is_replica)
+            .expect("a replica is running");
         let server = &mut self.servers[self.primary];
         server.keys = self.replica_keys.clone();
         server.accepts_writes = true;

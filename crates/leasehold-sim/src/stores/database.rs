@@ -32,7 +32,11 @@ struct Database {
 
 impl Databases {
     pub(super) fn new(commit_latency: Duration) -> Databases {
-        Databases { by_url: BTreeMap::new(), commit_latency, has_committed: false }
+        Databases {
+            by_url: BTreeMap::new(),
+            commit_latency,
+            has_committed: false,
+        }
     }
 }
 
@@ -58,7 +62,9 @@ impl Store for Databases {
                 rows.take(PAGE_SIZE).map(|(_, row)| row.clone()).collect()
             }
             Statement::Remove { records } => {
-                database.rows.retain(|name, row| !records.contains(&(name.clone(), row.version)));
+                database
+                    .rows
+                    .retain(|name, row| !records.contains(&(name.clone(), row.version)));
                 Vec::new()
             }
             single => vec![database.execute(single)],
@@ -69,15 +75,24 @@ impl Store for Databases {
     }
 
     fn response_delay(&self) -> Duration {
-        if self.has_committed { self.commit_latency } else { Duration::ZERO }
+        if self.has_committed {
+            self.commit_latency
+        } else {
+            Duration::ZERO
+        }
     }
 
     fn delete_record(&mut self, name: &str) {
-        self.by_url.values_mut().for_each(|database| drop(database.rows.remove(name)));
+        self.by_url
+            .values_mut()
+            .for_each(|database| drop(database.rows.remove(name)));
     }
 
     fn record_text(&self, name: &str) -> String {
-        self.by_url.values().filter_map(|it| Some(it.rows.get(name)?.text.as_str())).collect()
+        self.by_url
+            .values()
+            .filter_map(|it| Some(it.rows.get(name)?.text.as_str()))
+            .collect()
     }
 
     fn access_record(&self) -> Option<AccessRecord> {
@@ -88,7 +103,10 @@ impl Store for Databases {
 
     fn writes(&self) -> Writes {
         let sum = |field: fn(Writes) -> u64| self.by_url.values().map(|it| field(it.writes)).sum();
-        Writes { total: sum(|writes| writes.total), conflicts: sum(|writes| writes.conflicts) }
+        Writes {
+            total: sum(|writes| writes.total),
+            conflicts: sum(|writes| writes.conflicts),
+        }
     }
 
     fn keeps_order(&self) -> bool {
@@ -96,30 +114,55 @@ impl Store for Databases {
     }
 
     fn lease_end(&self, name: &str, claim: ClaimId) -> Option<Duration> {
-        let rows = self.by_url.values().filter_map(|database| database.rows.get(name));
-        rows.filter_map(|row| lease_in_record(&row.text, row.time_base?, claim)).max()
+        let rows = self
+            .by_url
+            .values()
+            .filter_map(|database| database.rows.get(name));
+        rows.filter_map(|row| lease_in_record(&row.text, row.time_base?, claim))
+            .max()
     }
 }
 
 impl Database {
     fn execute_unless_locked(&mut self, statement: Statement, commit_latency: Duration) -> Row {
         if let Statement::Create { name, .. } | Statement::Swap { name, .. } = &statement
-            && self.written_at.get(name).is_some_and(|began| now() < *began + commit_latency)
+            && self
+                .written_at
+                .get(name)
+                .is_some_and(|began| now() < *began + commit_latency)
         {
-            return Row { outcome: RowOutcome::Skipped, ..Row::default() };
+            return Row {
+                outcome: RowOutcome::Skipped,
+                ..Row::default()
+            };
         }
         self.execute(statement)
     }
 
     fn execute(&mut self, statement: Statement) -> Row {
         let (name, outcome) = match statement {
-            Statement::Create { name, text, place: entry } => {
+            Statement::Create {
+                name,
+                text,
+                place: entry,
+            } => {
                 let outcome = self.create(&name, text, &entry);
                 (name, outcome)
             }
-            Statement::Swap { name, row, valid_for, notifications } => {
-                let outcome =
-                    self.swap(Row { name: name.clone(), ..row }, valid_for, notifications);
+            Statement::Swap {
+                name,
+                row,
+                valid_for,
+                notifications,
+            } => {
+                let outcome = self.swap(
+                    Row {
+                        name: name.clone(),
+                        ..row
+                    },
+                    valid_for,
+                    notifications,
+                );
                 (name, outcome)
             }
             Statement::Load { name } => (name, RowOutcome::Unchanged),
@@ -135,7 +178,11 @@ impl Database {
     fn create(&mut self, name: &str, text: String, entry: &str) -> RowOutcome {
         let Some(row) = self.rows.get_mut(name).filter(|row| !row.text.is_empty()) else {
             self.writes.count(true);
-            self.replace(Row { name: name.into(), text, ..Row::default() });
+            self.replace(Row {
+                name: name.into(),
+                text,
+                ..Row::default()
+            });
             return RowOutcome::Replaced;
         };
         if entry.is_empty() {
@@ -149,8 +196,13 @@ impl Database {
     }
 
     fn swap(&mut self, new: Row, valid_for: u64, messages: Vec<(u64, String, u64)>) -> RowOutcome {
-        let Some(old) = self.rows.get(&new.name) else { return RowOutcome::Unchanged };
-        if !self.writes.count(old.version == new.version && age_us(old) < valid_for) {
+        let Some(old) = self.rows.get(&new.name) else {
+            return RowOutcome::Unchanged;
+        };
+        if !self
+            .writes
+            .count(old.version == new.version && age_us(old) < valid_for)
+        {
             return RowOutcome::Unchanged;
         }
         self.replace(new);
@@ -165,7 +217,12 @@ impl Database {
     fn replace(&mut self, row: Row) {
         self.version += TOKENS_PER_WRITE;
         let time_base = row.time_base.or(Some(now_us()));
-        let row = Row { version: self.version, token_base: self.version, time_base, ..row };
+        let row = Row {
+            version: self.version,
+            token_base: self.version,
+            time_base,
+            ..row
+        };
         self.rows.insert(row.name.clone(), row);
     }
 }

@@ -39,8 +39,12 @@ impl Store for Etcd {
             "LeaseGrant" => {
                 let ttl = decode::<GrantRequest>(request).ttl.max(1).unsigned_abs();
                 self.last_lease += 1;
-                self.leases.insert(self.last_lease, now + Duration::from_secs(ttl));
-                ok(GrantResponse { id: self.last_lease }.encode_to_vec())
+                self.leases
+                    .insert(self.last_lease, now + Duration::from_secs(ttl));
+                ok(GrantResponse {
+                    id: self.last_lease,
+                }
+                .encode_to_vec())
             }
             "LeaseRevoke" => {
                 let revoked = decode::<RevokeRequest>(request).id;
@@ -49,7 +53,10 @@ impl Store for Etcd {
             }
             "LeaseTimeToLive" => {
                 let id = decode::<LeaseRequest>(request).id;
-                let ttl = self.leases.get(&id).map_or(-1, |end| (*end - now).as_secs() as i64);
+                let ttl = self
+                    .leases
+                    .get(&id)
+                    .map_or(-1, |end| (*end - now).as_secs() as i64);
                 let attached = self.keys.values().filter(|entry| entry.lease == id);
                 let keys = attached.map(|entry| entry.key.clone()).collect();
                 ok(LeaseResponse { ttl, keys }.encode_to_vec())
@@ -69,8 +76,13 @@ impl Store for Etcd {
     }
 
     fn record_text(&self, name: &str) -> String {
-        let records = self.keys.values().filter(|entry| record_name(&entry.key) == Some(name));
-        records.map(|entry| String::from_utf8_lossy(&entry.value)).collect()
+        let records = self
+            .keys
+            .values()
+            .filter(|entry| record_name(&entry.key) == Some(name));
+        records
+            .map(|entry| String::from_utf8_lossy(&entry.value))
+            .collect()
     }
 
     fn writes(&self) -> Writes {
@@ -84,19 +96,27 @@ fn decode<T: Message + Default>(request: &NetworkRequest) -> T {
 
 /// The name of the lock, if this is the key of a record.
 fn record_name(key: &[u8]) -> Option<&str> {
-    str::from_utf8(key).ok()?.strip_prefix("leasehold/r/")?.strip_suffix('\n')
+    str::from_utf8(key)
+        .ok()?
+        .strip_prefix("leasehold/r/")?
+        .strip_suffix('\n')
 }
 
 /// True if a key lies in a range; an empty end selects one key.
 fn is_within(key: &[u8], first: &[u8], end: &[u8]) -> bool {
-    if end.is_empty() { key == first } else { first <= key && key < end }
+    if end.is_empty() {
+        key == first
+    } else {
+        first <= key && key < end
+    }
 }
 
 impl Etcd {
     fn remove_leases(&mut self, should_remove: impl Fn(i64, Duration) -> bool) {
         let lease_count = self.leases.len();
         let key_count = self.keys.len();
-        self.leases.retain(|id, expiry| !should_remove(*id, *expiry));
+        self.leases
+            .retain(|id, expiry| !should_remove(*id, *expiry));
         if self.leases.len() < lease_count {
             self.keys.retain(|key, entry| {
                 let is_kept = entry.lease == 0 || self.leases.contains_key(&entry.lease);
@@ -110,19 +130,38 @@ impl Etcd {
     }
 
     fn header(&self) -> Option<Header> {
-        Some(Header { revision: self.revision })
+        Some(Header {
+            revision: self.revision,
+        })
     }
 
     fn range(&self, RangeRequest { key, range_end }: &RangeRequest) -> RangeResponse {
-        let found = self.keys.values().filter(|entry| is_within(&entry.key, key, range_end));
-        RangeResponse { header: self.header(), kvs: found.cloned().collect() }
+        let found = self
+            .keys
+            .values()
+            .filter(|entry| is_within(&entry.key, key, range_end));
+        RangeResponse {
+            header: self.header(),
+            kvs: found.cloned().collect(),
+        }
     }
 
     /// Clients compare `create_revision` only with zero, so `mod_revision` can stand in for it.
     fn evaluate(&self, compare: &Compare) -> bool {
-        let range = RangeRequest { key: compare.key.clone(), range_end: compare.range_end.clone() };
-        let expected = compare.create_revision.or(compare.mod_revision).unwrap_or(0);
-        let newest = self.range(&range).kvs.iter().map(|entry| entry.mod_revision).max();
+        let range = RangeRequest {
+            key: compare.key.clone(),
+            range_end: compare.range_end.clone(),
+        };
+        let expected = compare
+            .create_revision
+            .or(compare.mod_revision)
+            .unwrap_or(0);
+        let newest = self
+            .range(&range)
+            .kvs
+            .iter()
+            .map(|entry| entry.mod_revision)
+            .max();
         match compare.result {
             0 => newest.unwrap_or(0) == expected,
             1 => newest.unwrap_or(0) > expected,
@@ -132,35 +171,75 @@ impl Etcd {
 
     fn transaction(&mut self, request: TxnRequest) -> NetworkResponse {
         let succeeded = request.compare.iter().all(|compare| self.evaluate(compare));
-        let branch = if succeeded { request.success } else { request.failure };
+        let branch = if succeeded {
+            request.success
+        } else {
+            request.failure
+        };
         let operations: Vec<Operate> = branch.into_iter().filter_map(|it| it.operate).collect();
         let lacks_lease = |operation: &Operate| matches!(operation, Operate::Put(put) if put.lease != 0 && !self.leases.contains_key(&put.lease));
         if operations.iter().any(lacks_lease) {
-            return NetworkResponse { status: 404, ..ok("etcdserver: requested lease not found") };
+            return NetworkResponse {
+                status: 404,
+                ..ok("etcdserver: requested lease not found")
+            };
         }
-        let has_writes = operations.iter().any(|operation| !matches!(operation, Operate::Range(_)));
+        let has_writes = operations
+            .iter()
+            .any(|operation| !matches!(operation, Operate::Range(_)));
         self.revision += i64::from(self.writes.count(has_writes));
         let mut responses = Vec::new();
         for operation in operations {
             match operation {
-                Operate::Range(range) => {
-                    responses.push(ResponseOp { range: Some(self.range(&range)) })
-                }
+                Operate::Range(range) => responses.push(ResponseOp {
+                    range: Some(self.range(&range)),
+                }),
                 Operate::Put(put) => self.put(put),
-                Operate::Delete(delete) => {
-                    self.keys.retain(|key, _| !is_within(key, &delete.key, &delete.range_end))
-                }
+                Operate::Delete(delete) => self
+                    .keys
+                    .retain(|key, _| !is_within(key, &delete.key, &delete.range_end)),
             }
         }
-        ok(TxnResponse { header: self.header(), succeeded, responses }.encode_to_vec())
+        ok(TxnResponse {
+            header: self.header(),
+            succeeded,
+            responses,
+        }
+        .encode_to_vec())
     }
 
-    fn put(&mut self, PutRequest { key, value, lease, ignore_lease }: PutRequest) {
-        let lease = self.keys.get(&key).filter(|_| ignore_lease).map_or(lease, |old| old.lease);
-        let entry = KeyValue { key: key.clone(), mod_revision: self.revision, value, lease };
+    fn put(
+        &mut self,
+        PutRequest {
+            key,
+            value,
+            lease,
+            ignore_lease,
+        }: PutRequest,
+    ) {
+        let lease = self
+            .keys
+            .get(&key)
+            .filter(|_| ignore_lease)
+            .map_or(lease, |old| old.lease);
+        let entry = KeyValue {
+            key: key.clone(),
+            mod_revision: self.revision,
+            value,
+            lease,
+        };
         if let Some(watcher) = self.watchers.get(&key) {
-            let events = vec![WatchEvent { kind: 0, kv: Some(entry.clone()) }];
-            let _ = watcher.send(WatchResponse { events, ..Default::default() }.encode_to_vec());
+            let events = vec![WatchEvent {
+                kind: 0,
+                kv: Some(entry.clone()),
+            }];
+            let _ = watcher.send(
+                WatchResponse {
+                    events,
+                    ..Default::default()
+                }
+                .encode_to_vec(),
+            );
         }
         self.keys.insert(key, entry);
     }

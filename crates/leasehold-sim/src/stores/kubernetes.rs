@@ -16,11 +16,21 @@ pub(super) struct ApiServer {
 
 impl Store for ApiServer {
     fn execute(&mut self, request: &NetworkRequest) -> NetworkResponse {
-        let (path, query) = request.target.split_once('?').unwrap_or((&request.target, ""));
-        let option = |name: &str| query.split('&').find_map(|option| option.strip_prefix(name));
+        let (path, query) = request
+            .target
+            .split_once('?')
+            .unwrap_or((&request.target, ""));
+        let option = |name: &str| {
+            query
+                .split('&')
+                .find_map(|option| option.strip_prefix(name))
+        };
         let manager = option("fieldManager=").unwrap_or("leasehold");
         let body = || serde_json::from_slice::<Value>(&request.body).unwrap_or_default();
-        match (request.method.as_str(), path.rsplit('/').next().unwrap_or_default()) {
+        match (
+            request.method.as_str(),
+            path.rsplit('/').next().unwrap_or_default(),
+        ) {
             ("GET", "version") => {
                 ok(json!({ "major": "1", "minor": self.minor_version.to_string() }).to_string())
             }
@@ -28,7 +38,10 @@ impl Store for ApiServer {
                 Some(name) => self.watch(name),
                 None => ok(json!({ "items": Vec::from_iter(self.leases.values()) }).to_string()),
             },
-            ("GET", name) => self.leases.get(name).map_or(status(404), |it| ok(it.to_string())),
+            ("GET", name) => self
+                .leases
+                .get(name)
+                .map_or(status(404), |it| ok(it.to_string())),
             ("POST", _) => self.create(body(), manager, option("dryRun=").is_some()),
             ("PATCH", name) => self.patch(name, &body(), manager),
             ("DELETE", name) => self.delete(name, &body()),
@@ -43,7 +56,10 @@ impl Store for ApiServer {
     }
 
     fn record_text(&self, name: &str) -> String {
-        self.leases.get(name).map(Value::to_string).unwrap_or_default()
+        self.leases
+            .get(name)
+            .map(Value::to_string)
+            .unwrap_or_default()
     }
 
     fn writes(&self) -> Writes {
@@ -54,7 +70,13 @@ impl Store for ApiServer {
 impl ApiServer {
     pub(super) fn new(minor_version: u32) -> ApiServer {
         let (leases, watchers, writes) = Default::default();
-        ApiServer { minor_version, resource_version: 1, leases, watchers, writes }
+        ApiServer {
+            minor_version,
+            resource_version: 1,
+            leases,
+            watchers,
+            writes,
+        }
     }
 
     fn watch(&mut self, name: &str) -> NetworkResponse {
@@ -67,7 +89,10 @@ impl ApiServer {
     }
 
     fn create(&mut self, mut lease: Value, manager: &str, is_dry_run: bool) -> NetworkResponse {
-        let name = lease["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+        let name = lease["metadata"]["name"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
         lease["metadata"]["creationTimestamp"] = timestamp();
         lease["metadata"]["managedFields"] = json!([{ "manager": manager, "time": timestamp() }]);
         if is_dry_run {
@@ -85,8 +110,13 @@ impl ApiServer {
             Err(code) => return status(code),
         };
         merge(&mut lease, patch);
-        let managers = lease["metadata"]["managedFields"].as_array_mut().expect("`create` adds it");
-        match managers.iter_mut().find(|entry| entry["manager"] == manager) {
+        let managers = lease["metadata"]["managedFields"]
+            .as_array_mut()
+            .expect("`create` adds it");
+        match managers
+            .iter_mut()
+            .find(|entry| entry["manager"] == manager)
+        {
             Some(_) if self.minor_version < 25 => {}
             Some(entry) => entry["time"] = timestamp(),
             None => {
@@ -107,7 +137,10 @@ impl ApiServer {
 
     /// Removes and returns a Lease if it has this version. Otherwise returns the error status.
     fn take_if_version(&mut self, name: &str, version: &Value) -> Result<Value, u16> {
-        let found = self.leases.get(name).map(|it| it["metadata"]["resourceVersion"] == *version);
+        let found = self
+            .leases
+            .get(name)
+            .map(|it| it["metadata"]["resourceVersion"] == *version);
         if !self.writes.count(found == Some(true)) {
             return Err(if found.is_some() { 409 } else { 404 });
         }
@@ -129,7 +162,9 @@ impl ApiServer {
 }
 
 fn timestamp() -> Value {
-    current_second().to_rfc3339_opts(SecondsFormat::Secs, true).into()
+    current_second()
+        .to_rfc3339_opts(SecondsFormat::Secs, true)
+        .into()
 }
 
 fn encode_event(kind: &str, lease: &str) -> Vec<u8> {

@@ -96,24 +96,40 @@ pub(crate) fn url(kind: StoreKind) -> &'static str {
             "s3://locks?endpoint=http://s3.invalid&region=simulated"
         }
         StoreKind::Kubernetes | StoreKind::OldKubernetes => {
-            concat!("kubernetes://jobs?kubeconfig=", env!("CARGO_MANIFEST_DIR"), "/kubeconfig.yml")
+            concat!(
+                "kubernetes://jobs?kubeconfig=",
+                env!("CARGO_MANIFEST_DIR"),
+                "/kubeconfig.yml"
+            )
         }
     }
 }
 
 pub(crate) fn status(status: u16) -> NetworkResponse {
-    NetworkResponse { status, ..NetworkResponse::default() }
+    NetworkResponse {
+        status,
+        ..NetworkResponse::default()
+    }
 }
 
 fn ok(body: impl Into<Vec<u8>>) -> NetworkResponse {
-    NetworkResponse { body: body.into(), ..status(200) }
+    NetworkResponse {
+        body: body.into(),
+        ..status(200)
+    }
 }
 
 type Subscriber = UnboundedSender<Vec<u8>>;
 
 fn subscription() -> (Subscriber, NetworkResponse) {
     let (subscriber, stream) = unbounded_channel();
-    (subscriber, NetworkResponse { stream: Some(stream), ..status(200) })
+    (
+        subscriber,
+        NetworkResponse {
+            stream: Some(stream),
+            ..status(200)
+        },
+    )
 }
 
 pub(crate) fn date(seconds: u64) -> DateTime<Utc> {

@@ -28,10 +28,15 @@ pub(crate) fn specialize(mut scene: Scene) -> Scene {
     workloads::specialize(random, &mut scene);
 
     let possible = possible_faults(&scene);
-    let enabled: Vec<_> = (0..random.between(1, 4)).map(|_| random.pick(&possible)).collect();
+    let enabled: Vec<_> = (0..random.between(1, 4))
+        .map(|_| random.pick(&possible))
+        .collect();
 
     // Each fault of a disabled kind is replaced by an aimed one, whose request may never come.
-    let removed = scene.faults.extract_if(.., |fault| !enabled.contains(&fault.kind)).count();
+    let removed = scene
+        .faults
+        .extract_if(.., |fault| !enabled.contains(&fault.kind))
+        .count();
     for _ in 0..removed.max(random.between(1, 3) as usize) {
         let kind = random.pick(&enabled);
         add_aimed_fault(random, &mut scene, kind);
@@ -42,14 +47,18 @@ pub(crate) fn specialize(mut scene: Scene) -> Scene {
     }
     if scene.store == StoreKind::Sentinel && random.percent(50) {
         let length = scene.jobs[0].options.ttl * 4;
-        scene.faults.push(Fault::new(FaultKind::StaleSentinel, Duration::ZERO, length));
+        scene
+            .faults
+            .push(Fault::new(FaultKind::StaleSentinel, Duration::ZERO, length));
     }
     if random.percent(35) {
         add_divergence(random, &mut scene);
     }
 
-    let can_batch =
-        matches!(scene.store, StoreKind::Redis | StoreKind::Sentinel | StoreKind::RedisFallback);
+    let can_batch = matches!(
+        scene.store,
+        StoreKind::Redis | StoreKind::Sentinel | StoreKind::RedisFallback
+    );
     if can_batch && random.percent(40) {
         workloads::add_burst(random, &mut scene);
     }
@@ -61,22 +70,38 @@ fn add_divergence(random: &mut Random, scene: &mut Scene) {
     let can_fail_over = scene.store.has_replicas() && !migrates(scene);
     let first = workloads::first_job(&mut scene.jobs);
     let ttl = first.options.ttl;
-    let at_grant =
-        |nth, delay, effect| AimedFault { target: RequestKind::Grant, nth, delay, effect };
+    let at_grant = |nth, delay, effect| AimedFault {
+        target: RequestKind::Grant,
+        nth,
+        delay,
+        effect,
+    };
 
     if scene.store == StoreKind::Redlock {
         // One server misses the grant, and the others then miss a renewal or the release.
         let length = random.pick(&[ttl / 20, ttl / 4]);
         first.work = first.work.max(ttl);
-        scene.aimed_faults.push(at_grant(1, Duration::ZERO, Effect::RollingPartition(length)));
+        scene.aimed_faults.push(at_grant(
+            1,
+            Duration::ZERO,
+            Effect::RollingPartition(length),
+        ));
     } else if can_fail_over {
         // The replicas miss a durable grant, or several plain ones, and then take over.
-        let (nth, lag) = if first.options.is_durable { (1, Duration::ZERO) } else { (2, ttl / 4) };
+        let (nth, lag) = if first.options.is_durable {
+            (1, Duration::ZERO)
+        } else {
+            (2, ttl / 4)
+        };
         let failover = Effect::OnAllShards(FaultKind::SplitBrain, scene.round_trip * 8);
 
         workloads::add_second_lock(random, scene);
         scene.aimed_faults.extend([
-            at_grant(nth, Duration::ZERO, Effect::OnAllShards(FaultKind::ReplicationLag, lag)),
+            at_grant(
+                nth,
+                Duration::ZERO,
+                Effect::OnAllShards(FaultKind::ReplicationLag, lag),
+            ),
             at_grant(nth, lag, failover),
         ]);
     }
@@ -85,7 +110,10 @@ fn add_divergence(random: &mut Random, scene: &mut Scene) {
 fn migrates(scene: &Scene) -> bool {
     let is_migration =
         |it: &AimedFault| matches!(it.effect, Effect::Fault(FaultKind::MigrateSlot, _));
-    scene.faults.iter().any(|it| it.kind == FaultKind::MigrateSlot)
+    scene
+        .faults
+        .iter()
+        .any(|it| it.kind == FaultKind::MigrateSlot)
         || scene.aimed_faults.iter().any(is_migration)
 }
 
@@ -101,21 +129,44 @@ fn possible_faults(scene: &Scene) -> Vec<FaultKind> {
         StoreKind::Cluster if migrates(scene) => {
             &[MigrateSlot, MigrateSlot, ForgetScripts, Restart]
         }
-        StoreKind::Sentinel | StoreKind::Cluster => {
-            &[PrimaryKilled, PrimaryVanishes, SplitBrain, SplitBrain, ReplicationLag, Restart]
-        }
-        StoreKind::Redis => &[Flush, ForgetScripts, RestartEmpty, DeleteRecord, DeadConnections],
-        StoreKind::Redlock => {
-            &[Unreachable, Unreachable, Flush, ForgetScripts, Restart, RestartEmpty]
-        }
+        StoreKind::Sentinel | StoreKind::Cluster => &[
+            PrimaryKilled,
+            PrimaryVanishes,
+            SplitBrain,
+            SplitBrain,
+            ReplicationLag,
+            Restart,
+        ],
+        StoreKind::Redis => &[
+            Flush,
+            ForgetScripts,
+            RestartEmpty,
+            DeleteRecord,
+            DeadConnections,
+        ],
+        StoreKind::Redlock => &[
+            Unreachable,
+            Unreachable,
+            Flush,
+            ForgetScripts,
+            Restart,
+            RestartEmpty,
+        ],
         StoreKind::RedisFallback => &[Unreachable, Unreachable, Restart, RestartEmpty],
         StoreKind::Fallback => &[Unreachable, Unreachable, Unreachable, DeadConnections],
         StoreKind::Database | StoreKind::Etcd => &[DeadConnections, DeleteRecord, Unavailable],
         _ => &[DeleteRecord, Duplicate, Throttle, Unavailable],
     };
 
-    let everywhere =
-        [LoseReplies, LoseReplies, DelayReplies, DelayRequests, Partition, Pause, Crash];
+    let everywhere = [
+        LoseReplies,
+        LoseReplies,
+        DelayReplies,
+        DelayRequests,
+        Partition,
+        Pause,
+        Crash,
+    ];
     [&everywhere, of_store, of_store].concat()
 }
 
@@ -124,7 +175,11 @@ fn add_aimed_fault(random: &mut Random, scene: &mut Scene, kind: FaultKind) {
     use FaultKind::{Flush, ForgetScripts, LoseReplies, Throttle, Unavailable, Unreachable};
 
     let ttl = random.pick(&scene.jobs).options.ttl;
-    let lengths = [random.up_to(ttl / 10), ttl / 2 + random.up_to(ttl / 10), random.up_to(ttl * 2)];
+    let lengths = [
+        random.up_to(ttl / 10),
+        ttl / 2 + random.up_to(ttl / 10),
+        random.up_to(ttl * 2),
+    ];
     let is_message_fault = matches!(
         kind,
         DelayReplies | DelayRequests | Duplicate | LoseReplies | Throttle | Unavailable
@@ -140,7 +195,11 @@ fn add_aimed_fault(random: &mut Random, scene: &mut Scene, kind: FaultKind) {
 
     // A Cluster elects no replica if most of its primaries are dead.
     let is_everywhere = kind == FaultKind::SplitBrain && random.percent(70);
-    let on_servers = if is_everywhere { Effect::OnAllShards } else { Effect::Fault };
+    let on_servers = if is_everywhere {
+        Effect::OnAllShards
+    } else {
+        Effect::Fault
+    };
     let plain = Effect::Fault(kind, length);
     let effect = match (kind, scene.store) {
         (Unreachable, StoreKind::Redlock) => {
@@ -161,7 +220,11 @@ fn add_aimed_fault(random: &mut Random, scene: &mut Scene, kind: FaultKind) {
     if kind.is_failover() && random.percent(70) {
         fault.delay = random.pick(&[fault.delay, ttl / 4]);
         let effect = on_servers(FaultKind::ReplicationLag, fault.delay);
-        scene.aimed_faults.push(AimedFault { delay: Duration::ZERO, effect, ..fault });
+        scene.aimed_faults.push(AimedFault {
+            delay: Duration::ZERO,
+            effect,
+            ..fault
+        });
     }
     scene.aimed_faults.push(fault);
 }
@@ -171,25 +234,56 @@ fn add_aimed_revocation(random: &mut Random, scene: &mut Scene) {
     if has_detach(scene) {
         // While the hold is being detached, or afterwards.
         let delay = random.pick(&[fault.delay, scene.round_trip * 8]);
-        fault = AimedFault { target: RequestKind::Detach, nth: 1, delay, ..fault };
+        fault = AimedFault {
+            target: RequestKind::Detach,
+            nth: 1,
+            delay,
+            ..fault
+        };
     }
 
-    scene.add_host(Host { is_one_shot: true, ..Host::default() }, []);
+    scene.add_host(
+        Host {
+            is_one_shot: true,
+            ..Host::default()
+        },
+        [],
+    );
     scene.aimed_faults.push(fault);
 }
 
 fn aim(random: &mut Random, scene: &Scene, effect: Effect) -> AimedFault {
     use RequestKind::{Confirmation, Detach, Grant, Release, Renewal, Withdrawal};
 
-    let rare = if has_detach(scene) { Detach } else { Withdrawal };
+    let rare = if has_detach(scene) {
+        Detach
+    } else {
+        Withdrawal
+    };
     let target = random.pick(&[Grant, Grant, Confirmation, Renewal, Renewal, Release, rare]);
-    let nth = if target == rare { 1 } else { random.pick(&[1, 1, 1, 2, 2, 3, 4]) };
+    let nth = if target == rare {
+        1
+    } else {
+        random.pick(&[1, 1, 1, 2, 2, 3, 4])
+    };
 
     // Before the request arrives, while its reply is on the way, or in one of the next round trips.
-    let delays = [Duration::ZERO, scene.round_trip * 2 / 3, random.up_to(scene.round_trip * 4)];
-    AimedFault { target, nth, delay: random.pick(&delays), effect }
+    let delays = [
+        Duration::ZERO,
+        scene.round_trip * 2 / 3,
+        random.up_to(scene.round_trip * 4),
+    ];
+    AimedFault {
+        target,
+        nth,
+        delay: random.pick(&delays),
+        effect,
+    }
 }
 
 fn has_detach(scene: &Scene) -> bool {
-    scene.jobs.iter().any(|job| matches!(job.end, JobEnd::Detach(_)))
+    scene
+        .jobs
+        .iter()
+        .any(|job| matches!(job.end, JobEnd::Detach(_)))
 }

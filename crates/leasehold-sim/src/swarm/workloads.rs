@@ -45,7 +45,10 @@ fn choose_options(random: &mut Random, scene: &mut Scene) {
     }
 
     if scene.store.has_replicas() && random.percent(30) {
-        scene.jobs.iter_mut().for_each(|job| job.options.is_durable = true);
+        scene
+            .jobs
+            .iter_mut()
+            .for_each(|job| job.options.is_durable = true);
     }
 
     // The first job usually gets its lock, so its requests are there to be aimed at.
@@ -63,23 +66,40 @@ fn choose_options(random: &mut Random, scene: &mut Scene) {
 /// The first holder's client also takes another lock again and again.
 pub(super) fn add_second_lock(random: &mut Random, scene: &mut Scene) {
     let first = *first_job(&mut scene.jobs);
-    let job = Job { lock: 1 - first.lock, ..short_job(scene, first) };
+    let job = Job {
+        lock: 1 - first.lock,
+        ..short_job(scene, first)
+    };
     let period = first.options.ttl / random.pick(&[4, 8]);
 
-    let job = Job { timeout: Some(period), ..job };
-    scene.jobs.extend((0..10).map(|number| Job { start: job.start + period * number, ..job }));
+    let job = Job {
+        timeout: Some(period),
+        ..job
+    };
+    scene.jobs.extend((0..10).map(|number| Job {
+        start: job.start + period * number,
+        ..job
+    }));
 }
 
 /// One client takes several locks at the same instant, so its requests leave in batches. Another
 /// one wants the same locks a moment later.
 pub(super) fn add_burst(random: &mut Random, scene: &mut Scene) {
     let first = *first_job(&mut scene.jobs);
-    let job = Job { timeout: Some(first.options.ttl / 4), ..short_job(scene, first) };
+    let job = Job {
+        timeout: Some(first.options.ttl / 4),
+        ..short_job(scene, first)
+    };
     let locks = 0..random.between(3, 6) as usize;
-    scene.jobs.extend(locks.clone().map(|lock| Job { lock, ..job }));
+    scene
+        .jobs
+        .extend(locks.clone().map(|lock| Job { lock, ..job }));
 
     let start = job.start + random.up_to(scene.round_trip * 4);
-    scene.add_host(Host::default(), locks.map(|lock| Job { lock, start, ..job }));
+    scene.add_host(
+        Host::default(),
+        locks.map(|lock| Job { lock, start, ..job }),
+    );
 
     if random.percent(50) {
         scene.batch_interruption = Some(random.up_to(scene.round_trip * 8 + job.work * 2));
@@ -89,17 +109,38 @@ pub(super) fn add_burst(random: &mut Random, scene: &mut Scene) {
 /// A connected client gives up acquires in their first round trips, or just as they succeed.
 fn add_cancellations(random: &mut Random, scene: &mut Scene) {
     let model = random.pick(&scene.jobs);
-    let job = Job { kind: random.pick(&[model.kind, LockKind::Mutex]), ..short_job(scene, model) };
+    let job = Job {
+        kind: random.pick(&[model.kind, LockKind::Mutex]),
+        ..short_job(scene, model)
+    };
 
     let min_hold = random.pick(&[Duration::ZERO, model.options.ttl / 2]);
-    let options = LockOptions { min_hold, ..job.options };
+    let options = LockOptions {
+        min_hold,
+        ..job.options
+    };
 
     for _ in 0..4 {
-        let job = Job { options, start: random.up_to(model.options.ttl * 2), ..job };
+        let job = Job {
+            options,
+            start: random.up_to(model.options.ttl * 2),
+            ..job
+        };
         let timeout = Some(random.up_to(scene.round_trip * 2) + Duration::from_micros(1));
 
-        let early = Job { timeout, cancels: true, ..job };
-        scene.jobs.push(random.pick(&[early, early, Job { cancels_when_woken: true, ..job }]));
+        let early = Job {
+            timeout,
+            cancels: true,
+            ..job
+        };
+        scene.jobs.push(random.pick(&[
+            early,
+            early,
+            Job {
+                cancels_when_woken: true,
+                ..job
+            },
+        ]));
     }
 }
 
@@ -110,14 +151,35 @@ fn add_changing_options(random: &mut Random, scene: &mut Scene) {
     let ttl = plain.options.ttl;
 
     let options = random.pick(&[
-        LockOptions { min_hold: ttl / 2, ..plain.options },
-        LockOptions { lock_delay: ttl / 3, ..plain.options },
-        LockOptions { renews: false, ..plain.options },
+        LockOptions {
+            min_hold: ttl / 2,
+            ..plain.options
+        },
+        LockOptions {
+            lock_delay: ttl / 3,
+            ..plain.options
+        },
+        LockOptions {
+            renews: false,
+            ..plain.options
+        },
     ]);
     let work = if options.renews { plain.work } else { ttl / 2 };
 
-    let changed = Job { start: plain.start + ttl / 8, options, work, ..plain };
-    scene.jobs.extend([plain, changed, Job { start: plain.start + ttl / 4, ..plain }]);
+    let changed = Job {
+        start: plain.start + ttl / 8,
+        options,
+        work,
+        ..plain
+    };
+    scene.jobs.extend([
+        plain,
+        changed,
+        Job {
+            start: plain.start + ttl / 4,
+            ..plain
+        },
+    ]);
 }
 
 /// No queue keeps the record of a dead holder alive, while requests for another lock go on.
@@ -136,24 +198,38 @@ fn abandon_without_waiters(_: &mut Random, scene: &mut Scene) {
     first.options.lock_delay = first.options.ttl.min(MAX_TTL / 3);
 
     let first = *first;
-    let job = Job { lock: 1 - first.lock, ..short_job(scene, first) };
+    let job = Job {
+        lock: 1 - first.lock,
+        ..short_job(scene, first)
+    };
     let starts = (3..8).map(|number| first.start + first.work + first.options.ttl / 4 * number);
-    scene.add_host(scene.hosts[first.host], starts.map(|start| Job { start, ..job }));
+    scene.add_host(
+        scene.hosts[first.host],
+        starts.map(|start| Job { start, ..job }),
+    );
 }
 
 /// Returns a brief hold of the model's lock as a mutex, and keeps the model's client connected.
 fn short_job(scene: &mut Scene, model: Job) -> Job {
     scene.hosts[model.host].is_one_shot = false;
 
-    let LockOptions { ttl, is_durable, .. } = model.options;
+    let LockOptions {
+        ttl, is_durable, ..
+    } = model.options;
     Job {
         host: model.host,
         lock: model.lock,
-        options: LockOptions { ttl, is_durable, ..LockOptions::default() },
+        options: LockOptions {
+            ttl,
+            is_durable,
+            ..LockOptions::default()
+        },
         ..Job::new(LockKind::Mutex, model.start, Duration::from_millis(10))
     }
 }
 
 pub(super) fn first_job(jobs: &mut [Job]) -> &mut Job {
-    jobs.iter_mut().min_by_key(|job| job.start).expect("a scene has jobs")
+    jobs.iter_mut()
+        .min_by_key(|job| job.start)
+        .expect("a scene has jobs")
 }

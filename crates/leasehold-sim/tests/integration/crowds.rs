@@ -12,8 +12,15 @@ fn check_crowd(store: StoreKind, round_trip_ms: u64, waiters: u32, work_s: u64) 
 
     let figures = CrowdFigures::from_history(&history);
     assert_eq!(history.violations, [], "{figures:?}");
-    assert_eq!((figures.granted, figures.lost), (waiters as usize + 1, 0), "{figures:?}");
-    assert!(figures.longest_hand_off <= Duration::from_secs(10), "{figures:?}");
+    assert_eq!(
+        (figures.granted, figures.lost),
+        (waiters as usize + 1, 0),
+        "{figures:?}"
+    );
+    assert!(
+        figures.longest_hand_off <= Duration::from_secs(10),
+        "{figures:?}"
+    );
     figures
 }
 
@@ -64,11 +71,18 @@ fn renewal_backlog_loses_no_lock() {
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
 fn random_crowds_violate_no_guarantee() {
-    let campaign = Campaign { size: Size::Crowd, control: None };
+    let campaign = Campaign {
+        size: Size::Crowd,
+        control: None,
+    };
 
     let failures = campaign.search(0..200).failures;
 
     if let Some((seed, violation)) = failures.first() {
-        panic!("{} scenes failed\n{}", failures.len(), campaign.report(*seed, violation));
+        panic!(
+            "{} scenes failed\n{}",
+            failures.len(),
+            campaign.report(*seed, violation)
+        );
     }
 }

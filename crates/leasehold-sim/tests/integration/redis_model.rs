@@ -34,7 +34,11 @@ fn simulated_redis_replies_like_real_redis() {
     let server = RedisServer::start();
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap();
     let command = prop_oneof![3 => key_command(now), 1 => lock_script()];
-    let config = ProptestConfig { cases: 64, failure_persistence: None, ..Default::default() };
+    let config = ProptestConfig {
+        cases: 64,
+        failure_persistence: None,
+        ..Default::default()
+    };
 
     let result = TestRunner::new(config).run(&prop::collection::vec(command, 1..200), |commands| {
         let mut model = RedisModel::default();
@@ -45,7 +49,12 @@ fn simulated_redis_replies_like_real_redis() {
             let real = connection.req_packed_command(&packed).unwrap();
             let simulated = redis::parse_redis_value(&model.execute(&args, now)).unwrap();
             let sort = args.iter().any(|arg| arg == "HGETALL");
-            prop_assert_eq!(normalize(simulated, sort), normalize(real, sort), "{:?}", args);
+            prop_assert_eq!(
+                normalize(simulated, sort),
+                normalize(real, sort),
+                "{:?}",
+                args
+            );
         }
         Ok(())
     });
@@ -67,8 +76,14 @@ fn key_command(now: Duration) -> impl Strategy<Value = Vec<String>> {
             "A" => (now.as_millis() as i64 + [-1, 1, 2][draw as usize % 3] * DAY_MS).to_string(),
             literal => literal.to_owned(),
         };
-        let prefix = LUA_WRAPPERS.get(wrapper).into_iter().flat_map(|script| ["EVAL", script, "0"]);
-        prefix.map(String::from).chain(template.split(' ').zip(draws).map(token)).collect()
+        let prefix = LUA_WRAPPERS
+            .get(wrapper)
+            .into_iter()
+            .flat_map(|script| ["EVAL", script, "0"]);
+        prefix
+            .map(String::from)
+            .chain(template.split(' ').zip(draws).map(token))
+            .collect()
     })
 }
 
@@ -83,12 +98,23 @@ fn key_type(template: &str) -> &'static str {
 
 fn lock_script() -> impl Strategy<Value = Vec<String>> {
     (0..8, 1..4_u64, 0..2_u32).prop_map(|(operation, number, days)| {
-        let keys = Space::new("").unwrap().keys(&ResourceName::new("lock").unwrap());
+        let keys = Space::new("")
+            .unwrap()
+            .keys(&ResourceName::new("lock").unwrap());
         let id = ClaimId::new(number, number);
         let day = Duration::from_millis(DAY_MS as u64);
-        let terms =
-            LeaseTerms { ttl: day, lock_delay: day * days, place_life: day * 2, place_margin: day };
-        let options = ClaimOptions { no: ReqNo(1), first: false, wait: operation > 0, spare: days };
+        let terms = LeaseTerms {
+            ttl: day,
+            lock_delay: day * days,
+            place_life: day * 2,
+            place_margin: day,
+        };
+        let options = ClaimOptions {
+            no: ReqNo(1),
+            first: false,
+            wait: operation > 0,
+            spare: days,
+        };
         let call = match operation {
             0..3 => claim(keys, id, terms, options),
             3 => renew(keys, id, terms, days),
@@ -96,8 +122,11 @@ fn lock_script() -> impl Strategy<Value = Vec<String>> {
             5 => release(keys, id, ReleaseMode::RevokeNow),
             _ => release(keys, id, ReleaseMode::Own { keep: day * days }),
         };
-        let head =
-            ["EVAL".to_owned(), call.script.source.to_owned(), call.keys().len().to_string()];
+        let head = [
+            "EVAL".to_owned(),
+            call.script.source.to_owned(),
+            call.keys().len().to_string(),
+        ];
         [&head, call.keys(), call.args()].concat()
     })
 }
@@ -108,7 +137,10 @@ fn normalize(reply: Value, sort: bool) -> String {
         Value::Int(ms) if ms > DAY_MS / 2 => format!("{} days", (ms + DAY_MS / 2) / DAY_MS),
         Value::ServerError(error) => error.code().to_owned(),
         Value::Array(items) => {
-            let mut items: Vec<_> = items.into_iter().map(|item| normalize(item, false)).collect();
+            let mut items: Vec<_> = items
+                .into_iter()
+                .map(|item| normalize(item, false))
+                .collect();
             if sort {
                 items.sort();
             }

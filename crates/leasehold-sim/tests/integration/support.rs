@@ -5,16 +5,25 @@ use leasehold_sim::{
 };
 use std::time::Duration;
 
-pub const CAMPAIGN: Campaign = Campaign { size: Size::Small, control: None };
+pub const CAMPAIGN: Campaign = Campaign {
+    size: Size::Small,
+    control: None,
+};
 pub const SECOND: Duration = Duration::from_secs(1);
 pub const MS: Duration = Duration::from_millis(1);
 
 pub fn one_shot() -> Host {
-    Host { is_one_shot: true, ..Host::default() }
+    Host {
+        is_one_shot: true,
+        ..Host::default()
+    }
 }
 
 pub fn non_blocking(kind: LockKind, at: Duration) -> Job {
-    Job { timeout: Some(Duration::ZERO), ..Job::new(kind, at, MS * 10) }
+    Job {
+        timeout: Some(Duration::ZERO),
+        ..Job::new(kind, at, MS * 10)
+    }
 }
 
 pub fn mutex(at_s: u32, work_s: u32) -> Job {
@@ -23,7 +32,11 @@ pub fn mutex(at_s: u32, work_s: u32) -> Job {
 
 pub fn run_checked(scene: &Scene) -> History {
     let history = run(scene);
-    assert!(history.violations.is_empty(), "{}", Timeline(scene, &history));
+    assert!(
+        history.violations.is_empty(),
+        "{}",
+        Timeline(scene, &history)
+    );
     history
 }
 

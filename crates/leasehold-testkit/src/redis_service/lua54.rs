@@ -16,12 +16,17 @@ impl Interpreter {
     pub fn start() -> Interpreter {
         Tool::Lua.require();
         let mut lua = Command::new("lua5.4");
-        lua.arg("-e").arg(format!("\n{}", include_str!("interpreter.lua")));
+        lua.arg("-e")
+            .arg(format!("\n{}", include_str!("interpreter.lua")));
         let spawned = lua.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut process = spawned.unwrap_or_else(|error| panic!("cannot run lua5.4: {error}"));
         let input = process.stdin.take().unwrap();
         let output = process.stdout.take().unwrap();
-        Interpreter { process, input, output: BufReader::new(output) }
+        Interpreter {
+            process,
+            input,
+            output: BufReader::new(output),
+        }
     }
 
     /// Executes an `EVAL` command, and returns its encoded reply.

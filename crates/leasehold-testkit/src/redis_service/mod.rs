@@ -37,8 +37,17 @@ pub enum Restriction {
 /// The error of [`Restriction::NotInScripts`].
 pub const REJECTION: &str = "ERR Script attempted to access keys that do not hash to the same slot";
 
-const KEYLESS_COMMANDS: [&str; 9] =
-    ["ACL", "CLIENT", "COMMAND", "CONFIG", "HELLO", "INFO", "SCRIPT", "SELECT", "SUBSCRIBE"];
+const KEYLESS_COMMANDS: [&str; 9] = [
+    "ACL",
+    "CLIENT",
+    "COMMAND",
+    "CONFIG",
+    "HELLO",
+    "INFO",
+    "SCRIPT",
+    "SELECT",
+    "SUBSCRIBE",
+];
 
 /// The mock service. Its servers are killed on drop.
 pub struct RedisService {
@@ -61,18 +70,27 @@ struct State {
 impl RedisService {
     /// Starts the servers and the endpoint.
     pub fn start(restriction: Restriction) -> RedisService {
-        let count = if matches!(restriction, Restriction::FirstKeyRouting { .. }) { 2 } else { 1 };
+        let count = if matches!(restriction, Restriction::FirstKeyRouting { .. }) {
+            2
+        } else {
+            1
+        };
         let start = |_| RedisServer::start_with(&["--appendonly", "yes"]);
         let shards: Vec<RedisServer> = (0..count).map(start).collect();
         let ports: Vec<u16> = shards.iter().map(RedisServer::port).collect();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let lua = (restriction == Restriction::Lua54).then(lua54::Interpreter::start);
-        let state = Arc::new(Mutex::new(State { lua, ..State::default() }));
+        let state = Arc::new(Mutex::new(State {
+            lua,
+            ..State::default()
+        }));
         let shared = Arc::downgrade(&state);
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let (Some(state), ports) = (shared.upgrade(), ports.clone()) else { return };
+                let (Some(state), ports) = (shared.upgrade(), ports.clone()) else {
+                    return;
+                };
                 thread::spawn(move || {
                     // An error closes the connection, which the client notices.
                     let _ = serve(&client, restriction, &ports, &state);
@@ -80,7 +98,11 @@ impl RedisService {
                 });
             }
         });
-        RedisService { shards, port, state }
+        RedisService {
+            shards,
+            port,
+            state,
+        }
     }
 
     /// The endpoint's port.
@@ -95,7 +117,11 @@ impl RedisService {
 
     /// True if this script has run without an error.
     pub fn has_executed(&self, source: &str) -> bool {
-        self.state.lock().unwrap().executed.contains(source.as_bytes())
+        self.state
+            .lock()
+            .unwrap()
+            .executed
+            .contains(source.as_bytes())
     }
 }
 
@@ -120,7 +146,10 @@ fn serve(
         while pipeline.is_empty() || !requests.buffer().is_empty() {
             pipeline.push(bulk_strings(&read_value(&mut requests)?)?);
         }
-        let replies = state.lock().unwrap().execute(pipeline, restriction, &backends)?;
+        let replies = state
+            .lock()
+            .unwrap()
+            .execute(pipeline, restriction, &backends)?;
         client.write_all(&replies)?;
     }
 }
@@ -229,7 +258,9 @@ fn keys_of<'a>(name: &str, args: &'a [Vec<u8>]) -> &'a [Vec<u8>] {
 
 fn hash_tag(key: &[u8]) -> &[u8] {
     let after_brace = key.split(|byte| *byte == b'{').nth(1);
-    after_brace.and_then(|rest| rest.split(|byte| *byte == b'}').next()).unwrap_or(key)
+    after_brace
+        .and_then(|rest| rest.split(|byte| *byte == b'}').next())
+        .unwrap_or(key)
 }
 
 /// Returns Lua code that makes a command fail in the script to which it is prepended.

@@ -72,7 +72,9 @@ pub fn read_value(reader: &mut impl BufRead) -> io::Result<Vec<u8>> {
     let mut value = Vec::new();
     reader.read_until(b'\n', &mut value)?;
     let (&kind, rest) = value.split_first().ok_or(io::ErrorKind::UnexpectedEof)?;
-    let Ok(count) = String::from_utf8_lossy(rest).trim().parse::<usize>() else { return Ok(value) };
+    let Ok(count) = String::from_utf8_lossy(rest).trim().parse::<usize>() else {
+        return Ok(value);
+    };
     match kind {
         b'$' | b'=' => {
             let start = value.len();

@@ -32,9 +32,14 @@ impl Lock {
     }
 
     fn held_on(server: Server) -> Lock {
-        let keys =
-            Space::new(Space::DEFAULT_PREFIX).unwrap().keys(&ResourceName::new("r").unwrap());
-        let mut lock = Lock { connection: server.connect(), keys, server };
+        let keys = Space::new(Space::DEFAULT_PREFIX)
+            .unwrap()
+            .keys(&ResourceName::new("r").unwrap());
+        let mut lock = Lock {
+            connection: server.connect(),
+            keys,
+            server,
+        };
         lock.set("foreign");
         lock
     }
@@ -47,7 +52,8 @@ impl Lock {
     }
 
     fn set(&mut self, value: &str) {
-        self.connection.send(&["SET", &self.keys.lock, value, "PX", "60000"]);
+        self.connection
+            .send(&["SET", &self.keys.lock, value, "PX", "60000"]);
     }
 
     /// Sends a request that must be queued.
@@ -56,10 +62,18 @@ impl Lock {
     }
 
     fn enqueue_with_spare(&mut self, serial: u64, request_no: u32, spare: u32) {
-        let options =
-            ClaimOptions { no: ReqNo(request_no), first: request_no == 1, wait: true, spare };
-        let reply =
-            self.connection.call(&claim(self.keys.clone(), claim_id(serial), LONG_TERMS, options));
+        let options = ClaimOptions {
+            no: ReqNo(request_no),
+            first: request_no == 1,
+            wait: true,
+            spare,
+        };
+        let reply = self.connection.call(&claim(
+            self.keys.clone(),
+            claim_id(serial),
+            LONG_TERMS,
+            options,
+        ));
         assert!(
             matches!(ClaimOutcome::read(&reply), Ok(ClaimOutcome::Queued(_))),
             "{serial}: {reply:?}"
@@ -67,8 +81,13 @@ impl Lock {
     }
 
     fn release(&mut self, serial: u64) -> ReleaseOutcome {
-        let call =
-            release(self.keys.clone(), claim_id(serial), ReleaseMode::Own { keep: Duration::ZERO });
+        let call = release(
+            self.keys.clone(),
+            claim_id(serial),
+            ReleaseMode::Own {
+                keep: Duration::ZERO,
+            },
+        );
         ReleaseOutcome::read(&self.connection.call(&call)).unwrap()
     }
 
@@ -76,17 +95,25 @@ impl Lock {
     /// All times are in µs.
     fn insert_entry(&mut self, serial: u64, (remaining, margin): (i64, i64)) -> u64 {
         let expiry = self.now_us().checked_add_signed(remaining).unwrap();
-        self.connection.send(&["RPUSH", &self.keys.queue, &claim_id(serial).to_string()]);
+        self.connection
+            .send(&["RPUSH", &self.keys.queue, &claim_id(serial).to_string()]);
         self.set_entry(serial, &format!("1 {expiry} {margin} 0 0"));
         expiry
     }
 
     fn set_entry(&mut self, serial: u64, entry: &str) {
-        self.connection.send(&["HSET", &self.keys.places, &claim_id(serial).to_string(), entry]);
+        self.connection.send(&[
+            "HSET",
+            &self.keys.places,
+            &claim_id(serial).to_string(),
+            entry,
+        ]);
     }
 
     fn now_us(&mut self) -> u64 {
-        let Reply::List(time) = self.connection.send(&["TIME"]) else { panic!("TIME is a list") };
+        let Reply::List(time) = self.connection.send(&["TIME"]) else {
+            panic!("TIME is a list")
+        };
         let [seconds, micros] =
             [&time[0], &time[1]].map(|number| text(number).parse::<u64>().unwrap());
         seconds * 1_000_000 + micros
@@ -94,11 +121,16 @@ impl Lock {
 
     /// The claims in the queue, in order.
     fn queue(&mut self) -> Vec<u64> {
-        let Reply::List(claims) = self.connection.send(&["LRANGE", &self.keys.queue, "0", "-1"])
+        let Reply::List(claims) = self
+            .connection
+            .send(&["LRANGE", &self.keys.queue, "0", "-1"])
         else {
             panic!("a list")
         };
-        claims.iter().map(|claim| text(claim).parse::<ClaimId>().unwrap().serial()).collect()
+        claims
+            .iter()
+            .map(|claim| text(claim).parse::<ClaimId>().unwrap().serial())
+            .collect()
     }
 
     fn value(&mut self) -> String {
@@ -106,7 +138,9 @@ impl Lock {
     }
 
     fn has_no_queue(&mut self) -> bool {
-        self.connection.send(&["EXISTS", &self.keys.queue, &self.keys.places]) == Reply::Int(0)
+        self.connection
+            .send(&["EXISTS", &self.keys.queue, &self.keys.places])
+            == Reply::Int(0)
     }
 
     /// Runs `work` and returns how often it called each command.
@@ -114,8 +148,10 @@ impl Lock {
         self.connection.send(&["CONFIG", "RESETSTAT"]);
         work(self);
         let stats = text(&self.connection.send(&["INFO", "commandstats"]));
-        let mut calls: Vec<String> =
-            stats.lines().filter_map(|line| Some(line.split_once(",usec")?.0.to_owned())).collect();
+        let mut calls: Vec<String> = stats
+            .lines()
+            .filter_map(|line| Some(line.split_once(",usec")?.0.to_owned()))
+            .collect();
         calls.sort();
         calls
     }
@@ -192,7 +228,11 @@ fn expired_entry_keeps_position_until_grant_skips_it() {
     lock.enqueue(9, 2);
     assert_eq!(lock.queue(), [8, 9, 2]);
     lock.release(1);
-    assert_eq!(lock.value(), held_by(9), "an expired entry is never granted");
+    assert_eq!(
+        lock.value(),
+        held_by(9),
+        "an expired entry is never granted"
+    );
     lock.enqueue(8, 2);
     assert_eq!(lock.queue(), [2, 8]);
 }
@@ -202,7 +242,10 @@ fn waiter_is_listed_until_its_entry_expires() {
     let mut lock = Lock::held();
     lock.insert_entry(1, (-SECOND_US, 0));
     let waiter_count = |lock: &mut Lock| {
-        LockView::read(&lock.connection.call(&inspect(lock.keys.clone(), 9))).unwrap().waiters.len()
+        LockView::read(&lock.connection.call(&inspect(lock.keys.clone(), 9)))
+            .unwrap()
+            .waiters
+            .len()
     };
     assert_eq!(waiter_count(&mut lock), 0);
     lock.enqueue(1, 2);
@@ -220,14 +263,25 @@ fn entry_expiry_and_request_number_never_decrease() {
         let min_expiry = lock.now_us() + 60 * SECOND_US as u64;
         lock.enqueue_with_spare(1, 2, 16);
         let entry =
-            text(&lock.connection.send(&["HGET", &lock.keys.places, &claim_id(1).to_string()]));
+            text(
+                &lock
+                    .connection
+                    .send(&["HGET", &lock.keys.places, &claim_id(1).to_string()]),
+            );
         let [request_no, new_expiry, rest] = entry.splitn(3, ' ').collect::<Vec<_>>()[..] else {
             panic!("{entry}")
         };
-        assert_eq!((request_no, rest), (&*number.max(2).to_string(), "1000000 0 16"));
+        assert_eq!(
+            (request_no, rest),
+            (&*number.max(2).to_string(), "1000000 0 16")
+        );
         let new_expiry: u64 = new_expiry.parse().unwrap();
         assert!(
-            if remaining == long { new_expiry == expiry } else { new_expiry >= min_expiry },
+            if remaining == long {
+                new_expiry == expiry
+            } else {
+                new_expiry >= min_expiry
+            },
             "{new_expiry} after {expiry}"
         );
     }
@@ -254,7 +308,9 @@ fn granted_waiter_holds_until_its_entry_would_expire() {
     assert_eq!(lock.value(), held_by(2));
     // Redis 6.2 has no PEXPIRETIME.
     let script = "local t = redis.call('TIME') return t[1] * 1000 + math.floor(t[2] / 1000) + redis.call('PTTL', KEYS[1])";
-    let Reply::Int(lease_end_ms) = lock.connection.send(&["EVAL", script, "1", &lock.keys.lock])
+    let Reply::Int(lease_end_ms) = lock
+        .connection
+        .send(&["EVAL", script, "1", &lock.keys.lock])
     else {
         panic!("a number")
     };
@@ -269,14 +325,20 @@ fn granted_waiter_holds_until_its_entry_would_expire() {
 #[test]
 fn grant_skips_entries_that_expire_within_margin() {
     // The first entry's remaining time and margin in seconds, and the expected holder and waiters.
-    for (ttl, margin, holder, waiters) in
-        [(-5, 0, 3, vec![]), (9, 10, 3, vec![2]), (11, 10, 2, vec![3])]
-    {
+    for (ttl, margin, holder, waiters) in [
+        (-5, 0, 3, vec![]),
+        (9, 10, 3, vec![2]),
+        (11, 10, 2, vec![3]),
+    ] {
         let mut lock = Lock::held_by_first_claim();
         lock.insert_entry(2, (ttl * SECOND_US, margin * SECOND_US));
         lock.insert_entry(3, (50 * SECOND_US, SECOND_US));
         assert_eq!(lock.release(1), ReleaseOutcome::Released);
-        assert_eq!((lock.value(), lock.queue()), (held_by(holder), waiters), "{ttl}");
+        assert_eq!(
+            (lock.value(), lock.queue()),
+            (held_by(holder), waiters),
+            "{ttl}"
+        );
     }
 }
 
@@ -284,8 +346,13 @@ fn grant_skips_entries_that_expire_within_margin() {
 fn unfinished_release_keeps_lock_held() {
     for first in [(-1, 0), (5 * SECOND_US, 10 * SECOND_US)] {
         let mut lock = Lock::held_by_first_claim();
-        let entries = [first].into_iter().chain([(-1, 0); 100]).chain([(60 * SECOND_US, 0)]);
-        (2..).zip(entries).for_each(|(serial, entry)| _ = lock.insert_entry(serial, entry));
+        let entries = [first]
+            .into_iter()
+            .chain([(-1, 0); 100])
+            .chain([(60 * SECOND_US, 0)]);
+        (2..)
+            .zip(entries)
+            .for_each(|(serial, entry)| _ = lock.insert_entry(serial, entry));
         assert_eq!(lock.release(1), ReleaseOutcome::Again);
         assert_eq!(lock.value(), held_by(1));
         assert_eq!(lock.release(1), ReleaseOutcome::Released);
@@ -298,26 +365,53 @@ fn free_lock_is_granted_despite_many_late_waiters() {
     let mut lock = Lock::held();
     (2..=150).for_each(|serial| _ = lock.insert_entry(serial, (5 * SECOND_US, 10 * SECOND_US)));
     lock.connection.send(&["DEL", &lock.keys.lock]);
-    let options = ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 };
-    let reply = lock.connection.call(&claim(lock.keys.clone(), claim_id(1), LONG_TERMS, options));
-    assert!(matches!(ClaimOutcome::read(&reply), Ok(ClaimOutcome::Granted { .. })), "{reply:?}");
-    assert_eq!(lock.queue(), (2..=150).collect::<Vec<_>>(), "they keep their positions");
+    let options = ClaimOptions {
+        no: ReqNo(1),
+        first: true,
+        wait: true,
+        spare: 0,
+    };
+    let reply = lock
+        .connection
+        .call(&claim(lock.keys.clone(), claim_id(1), LONG_TERMS, options));
+    assert!(
+        matches!(ClaimOutcome::read(&reply), Ok(ClaimOutcome::Granted { .. })),
+        "{reply:?}"
+    );
+    assert_eq!(
+        lock.queue(),
+        (2..=150).collect::<Vec<_>>(),
+        "they keep their positions"
+    );
 }
 
 #[test]
 fn grant_message_has_exact_counter_and_spare_tokens() {
-    for counter in [0, 9_999_998, 9_999_999, 1_699_999_999_999_999, (1 << 53) - 3] {
+    for counter in [
+        0,
+        9_999_998,
+        9_999_999,
+        1_699_999_999_999_999,
+        (1 << 53) - 3,
+    ] {
         let mut lock = Lock::held_by_first_claim();
-        lock.connection.send(&["SET", &lock.keys.counter, &counter.to_string()]);
+        lock.connection
+            .send(&["SET", &lock.keys.counter, &counter.to_string()]);
         let mut messages = lock.server.connect();
         messages.send(&["SUBSCRIBE", &format!("{}{:016x}", lock.keys.channels, 1)]);
         lock.enqueue_with_spare(2, 1, 16);
         // No spare tokens if the counter would overtake the clock.
         let spare = if counter < lock.now_us() { 16 } else { 0 };
         assert_eq!(lock.release(1), ReleaseOutcome::Released);
-        let Reply::List(message) = messages.receive() else { panic!("a message") };
-        let granted =
-            Push::Granted { claim: claim_id(2), ask: ReqNo(1), counter: counter + 1, spare };
+        let Reply::List(message) = messages.receive() else {
+            panic!("a message")
+        };
+        let granted = Push::Granted {
+            claim: claim_id(2),
+            ask: ReqNo(1),
+            counter: counter + 1,
+            spare,
+        };
         assert_eq!(Push::read(text(&message[2]).as_bytes()), Some(granted));
         let last = text(&lock.connection.send(&["GET", &lock.keys.counter]));
         assert_eq!(last, (counter + 1 + u64::from(spare)).to_string());
@@ -330,7 +424,14 @@ fn releasing_claim_is_not_granted_by_its_stale_entry() {
         let mut lock = Lock::held_by_first_claim();
         (1..=1 + others).for_each(|serial| _ = lock.insert_entry(serial, (60 * SECOND_US, 0)));
         assert_eq!(lock.release(1), ReleaseOutcome::Released);
-        assert_eq!(lock.value(), if others > 0 { held_by(2) } else { String::new() });
+        assert_eq!(
+            lock.value(),
+            if others > 0 {
+                held_by(2)
+            } else {
+                String::new()
+            }
+        );
         assert!(lock.has_no_queue());
     }
 }
@@ -343,17 +444,31 @@ fn out_of_memory_rejects_only_new_claims() {
     lock.connection.send(&["SET", &lock.keys.counter, "1"]);
     lock.connection.send(&["CONFIG", "SET", "maxmemory", "1"]);
 
-    let renewal = lock.connection.call(&renew(lock.keys.clone(), claim_id(1), LONG_TERMS, 16));
+    let renewal = lock
+        .connection
+        .call(&renew(lock.keys.clone(), claim_id(1), LONG_TERMS, 16));
     assert_eq!(
         RenewOutcome::read(&renewal),
-        Ok(RenewOutcome::Renewed { others_wait: true, tokens: (17, 16) })
+        Ok(RenewOutcome::Renewed {
+            others_wait: true,
+            tokens: (17, 16)
+        })
     );
     assert_eq!(lock.release(1), ReleaseOutcome::Released);
     assert_eq!(lock.value(), held_by(2));
     assert_eq!(lock.release(2), ReleaseOutcome::Released);
-    let options = ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 };
+    let options = ClaimOptions {
+        no: ReqNo(1),
+        first: true,
+        wait: true,
+        spare: 0,
+    };
     let rejected =
-        lock.connection.try_call(&claim(lock.keys.clone(), claim_id(3), LONG_TERMS, options));
-    assert!(matches!(&rejected, Reply::Error(code, _) if code == "OOM"), "{rejected:?}");
+        lock.connection
+            .try_call(&claim(lock.keys.clone(), claim_id(3), LONG_TERMS, options));
+    assert!(
+        matches!(&rejected, Reply::Error(code, _) if code == "OOM"),
+        "{rejected:?}"
+    );
     assert!(lock.value().is_empty() && lock.has_no_queue());
 }

@@ -11,7 +11,9 @@ use leasehold_wire::{Reply, Space};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-const PLAIN_RELEASE: ReleaseMode = ReleaseMode::Own { keep: Duration::ZERO };
+const PLAIN_RELEASE: ReleaseMode = ReleaseMode::Own {
+    keep: Duration::ZERO,
+};
 const YES: VoteReply = VoteReply::Vote(Vote::Yes);
 
 /// A node that votes.
@@ -45,10 +47,18 @@ impl Node {
     }
 
     fn vote(&mut self, claim: u64, ballot: u64) -> VoteReply {
-        let request =
-            VoteRequest { claim: ClaimId::new(claim, claim), terms: terms(), ballot, spare: 0 };
-        VoteReply::read(&self.connection.call(&vote(&self.keys, request, &self.membership)))
-            .unwrap()
+        let request = VoteRequest {
+            claim: ClaimId::new(claim, claim),
+            terms: terms(),
+            ballot,
+            spare: 0,
+        };
+        VoteReply::read(
+            &self
+                .connection
+                .call(&vote(&self.keys, request, &self.membership)),
+        )
+        .unwrap()
     }
 
     fn release(&mut self, claim: u64, ballot: u64) -> Reply {
@@ -65,7 +75,12 @@ impl Node {
     }
 
     fn renew_ballot(&mut self, claim: u64, ballot: Option<u64>) -> Reply {
-        self.connection.call(&quorum_renew(&self.keys, ClaimId::new(claim, claim), ballot, terms()))
+        self.connection.call(&quorum_renew(
+            &self.keys,
+            ClaimId::new(claim, claim),
+            ballot,
+            terms(),
+        ))
     }
 }
 
@@ -86,12 +101,19 @@ fn node_votes_for_one_claim_and_each_ballot_once() {
     assert!(
         matches!(node.vote(2, 20), VoteReply::Vote(Vote::Held(blocker)) if blocker.by == Some(ClaimId::new(1, 1)))
     );
-    assert_eq!(node.vote(1, 10), VoteReply::TooLow(10), "also not for the claim that it voted for");
+    assert_eq!(
+        node.vote(1, 10),
+        VoteReply::TooLow(10),
+        "also not for the claim that it voted for"
+    );
     assert_eq!(node.vote(1, 11), YES);
     assert_eq!(node.release(1, 11), Reply::Int(1));
     assert_eq!(node.vote(2, 11), VoteReply::TooLow(11));
     assert_eq!(node.vote(2, 12), YES);
-    assert_eq!((node.renew(1), node.renew(2)), (Reply::Int(0), Reply::Int(1)));
+    assert_eq!(
+        (node.renew(1), node.renew(2)),
+        (Reply::Int(0), Reply::Int(1))
+    );
 }
 
 #[test]
@@ -151,7 +173,13 @@ fn out_of_memory_rejects_only_votes() {
     let mut node = Node::new();
     node.vote(1, 10);
     node.connection.send(&["CONFIG", "SET", "maxmemory", "1"]);
-    assert!(catch_unwind(AssertUnwindSafe(|| node.vote(1, 20))).is_err(), "the server rejects it");
-    assert_eq!((node.renew(1), node.release(1, 20)), (Reply::Int(1), Reply::Int(1)));
+    assert!(
+        catch_unwind(AssertUnwindSafe(|| node.vote(1, 20))).is_err(),
+        "the server rejects it"
+    );
+    assert_eq!(
+        (node.renew(1), node.release(1, 20)),
+        (Reply::Int(1), Reply::Int(1))
+    );
     assert_eq!(node.release(1, 30), Reply::Int(2));
 }

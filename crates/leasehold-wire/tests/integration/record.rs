@@ -21,14 +21,25 @@ struct Lock {
 impl Lock {
     fn new() -> Lock {
         let server = Server::start();
-        let keys = Space::new("p:").unwrap().keys(&ResourceName::new("a").unwrap());
+        let keys = Space::new("p:")
+            .unwrap()
+            .keys(&ResourceName::new("a").unwrap());
         let mut connection = server.connect();
         connection.call(&raise(&keys.counter));
-        Lock { connection, keys, server }
+        Lock {
+            connection,
+            keys,
+            server,
+        }
     }
 
     fn create(&mut self, text: &str, place: &str) -> RecordOutcome {
-        let new = NewRecord { text, life: TTL, place, place_life: TTL };
+        let new = NewRecord {
+            text,
+            life: TTL,
+            place,
+            place_life: TTL,
+        };
         RecordOutcome::read(&self.connection.call(&create(self.keys.clone(), new))).unwrap()
     }
 
@@ -38,7 +49,13 @@ impl Lock {
         text: &str,
         message: Option<RecordMessage<'_>>,
     ) -> RecordOutcome {
-        let change = RecordSwap { write, base_us: None, valid_for: TTL, text, life: TTL };
+        let change = RecordSwap {
+            write,
+            base_us: None,
+            valid_for: TTL,
+            text,
+            life: TTL,
+        };
         let call = swap(self.keys.clone(), change, message.into_iter());
         RecordOutcome::read(&self.connection.call(&call)).unwrap()
     }
@@ -51,14 +68,21 @@ impl Lock {
             place_life: TTL,
             place_margin: Duration::ZERO,
         };
-        let options = ClaimOptions { no: ReqNo(1), first: false, wait, spare: 0 };
+        let options = ClaimOptions {
+            no: ReqNo(1),
+            first: false,
+            wait,
+            spare: 0,
+        };
         let call = claim(self.keys.clone(), ClaimId::new(1, 1), terms, options);
         ClaimOutcome::read(&self.connection.call(&call)).unwrap()
     }
 }
 
 fn expect_done(outcome: RecordOutcome) -> u64 {
-    let RecordOutcome::Done(write) = outcome else { panic!("{outcome:?}") };
+    let RecordOutcome::Done(write) = outcome else {
+        panic!("{outcome:?}")
+    };
     write
 }
 
@@ -69,23 +93,39 @@ fn record_text(found: &FoundRecord) -> &str {
 #[test]
 fn record_is_created_appended_to_and_swapped() {
     let mut lock = Lock::new();
-    assert_eq!(lock.create("", ""), RecordOutcome::Done(0), "a read of a free lock");
+    assert_eq!(
+        lock.create("", ""),
+        RecordOutcome::Done(0),
+        "a read of a free lock"
+    );
     let first = expect_done(lock.create("one\n", "place\n"));
-    let RecordOutcome::Appended(found) = lock.create("two\n", "place\n") else { panic!("taken") };
+    let RecordOutcome::Appended(found) = lock.create("two\n", "place\n") else {
+        panic!("taken")
+    };
     let value = RecordValue::read(&found.value).unwrap();
     assert_eq!((value.token_base, value.write > first + 15), (first, true));
-    assert!(value.text.starts_with("one\n+") && value.text.ends_with(" place\n"), "{value:?}");
+    assert!(
+        value.text.starts_with("one\n+") && value.text.ends_with(" place\n"),
+        "{value:?}"
+    );
 
-    let RecordOutcome::Found(late) = lock.swap(first, "late\n", None) else { panic!("too late") };
+    let RecordOutcome::Found(late) = lock.swap(first, "late\n", None) else {
+        panic!("too late")
+    };
     assert_eq!(record_text(&late), value.text);
     let second = expect_done(lock.swap(value.write, "three\n", None));
-    let RecordOutcome::Found(found) = lock.create("", "") else { panic!("a read") };
+    let RecordOutcome::Found(found) = lock.create("", "") else {
+        panic!("a read")
+    };
     assert_eq!(record_text(&found), "three\n");
     // The expiry is rounded up.
     assert!(found.left.unwrap() <= TTL + Duration::from_millis(2));
 
     expect_done(lock.swap(second, "", None));
-    assert_eq!(lock.connection.send(&["EXISTS", &lock.keys.lock]), Reply::Int(0));
+    assert_eq!(
+        lock.connection.send(&["EXISTS", &lock.keys.lock]),
+        Reply::Int(0)
+    );
 }
 
 #[test]
@@ -96,10 +136,16 @@ fn message_carries_token_of_its_write() {
     let channel = Space::new("p:").unwrap().channel(7);
     messages.send(&["SUBSCRIBE", &channel]);
 
-    let message = RecordMessage { client: 7, text: "g x ", token: 3 };
+    let message = RecordMessage {
+        client: 7,
+        text: "g x ",
+        token: 3,
+    };
     let write = expect_done(lock.swap(first, "two\n", Some(message)));
 
-    let Reply::List(items) = messages.receive() else { panic!("a message") };
+    let Reply::List(items) = messages.receive() else {
+        panic!("a message")
+    };
     let expected = format!("g x {}", write + 3);
     assert_eq!(items.last(), Some(&Reply::Bytes(expected.into_bytes())));
 }
@@ -109,12 +155,21 @@ fn mutex_claim_is_not_queued_behind_record() {
     let mut lock = Lock::new();
     expect_done(lock.create("one\n", ""));
     for wait in [false, true] {
-        let ClaimOutcome::Busy(state) = lock.claim(wait) else { panic!("it must be busy") };
-        let Record::Foreign(value) = state.record else { panic!("{state:?}") };
+        let ClaimOutcome::Busy(state) = lock.claim(wait) else {
+            panic!("it must be busy")
+        };
+        let Record::Foreign(value) = state.record else {
+            panic!("{state:?}")
+        };
         assert_eq!(RecordValue::read(&value).unwrap().text, "one\n");
     }
-    assert_eq!(lock.connection.send(&["EXISTS", &lock.keys.queue]), Reply::Int(0));
-    let mode = ReleaseMode::Own { keep: Duration::ZERO };
+    assert_eq!(
+        lock.connection.send(&["EXISTS", &lock.keys.queue]),
+        Reply::Int(0)
+    );
+    let mode = ReleaseMode::Own {
+        keep: Duration::ZERO,
+    };
     let call = release(lock.keys.clone(), ClaimId::new(1, 1), mode);
     let released = ReleaseOutcome::read(&lock.connection.call(&call)).unwrap();
     assert!(matches!(released, ReleaseOutcome::Taken(_)), "{released:?}");
@@ -125,9 +180,14 @@ fn record_does_not_replace_mutex_or_foreign_lock() {
     let mut lock = Lock::new();
     assert!(matches!(lock.claim(false), ClaimOutcome::Granted { .. }));
     for _ in 0..2 {
-        let RecordOutcome::Found(found) = lock.create("one\n", "place\n") else { panic!("held") };
+        let RecordOutcome::Found(found) = lock.create("one\n", "place\n") else {
+            panic!("held")
+        };
         assert_eq!(RecordValue::read(&found.value), None);
-        assert!(matches!(lock.swap(0, "one\n", None), RecordOutcome::Found(_)));
+        assert!(matches!(
+            lock.swap(0, "one\n", None),
+            RecordOutcome::Found(_)
+        ));
         lock.connection.send(&["SET", &lock.keys.lock, "mine"]);
     }
 }
@@ -139,14 +199,23 @@ fn mutex_holder_writes_record_and_notifies_waiters() {
     let waiter = ClaimId::new(7, 1);
     let mut messages = lock.server.connect();
     messages.send(&["SUBSCRIBE", &Space::new("p:").unwrap().channel(7)]);
-    lock.connection.send(&["RPUSH", &lock.keys.queue, &waiter.to_string()]);
+    lock.connection
+        .send(&["RPUSH", &lock.keys.queue, &waiter.to_string()]);
     let held_by = |claim: ClaimId| format!("1 4\nh {claim} 1\n");
 
-    assert!(matches!(lock.create(&held_by(ClaimId::new(1, 2)), ""), RecordOutcome::Found(_)));
+    assert!(matches!(
+        lock.create(&held_by(ClaimId::new(1, 2)), ""),
+        RecordOutcome::Found(_)
+    ));
     expect_done(lock.create(&held_by(ClaimId::new(1, 1)), ""));
 
-    let Reply::List(items) = messages.receive() else { panic!("a message") };
-    assert_eq!(items.last(), Some(&Reply::Bytes(format!("again {waiter}").into_bytes())));
+    let Reply::List(items) = messages.receive() else {
+        panic!("a message")
+    };
+    assert_eq!(
+        items.last(),
+        Some(&Reply::Bytes(format!("again {waiter}").into_bytes()))
+    );
 }
 
 #[test]
@@ -167,22 +236,32 @@ fn each_write_restores_lost_counter() {
 
     lock.connection.send(&["DEL", &counter]);
     let first = expect_done(lock.create("one\n", ""));
-    assert_eq!(lock.connection.text(&["GET", &counter]), (first + 15).to_string());
+    assert_eq!(
+        lock.connection.text(&["GET", &counter]),
+        (first + 15).to_string()
+    );
 
     lock.connection.send(&["DEL", &counter]);
     let second = expect_done(lock.swap(first, "two\n", None));
-    assert_eq!(lock.connection.text(&["GET", &counter]), (second + 15).to_string());
+    assert_eq!(
+        lock.connection.text(&["GET", &counter]),
+        (second + 15).to_string()
+    );
 }
 
 #[test]
 fn tokens_follow_counter_that_is_ahead_of_clock() {
     let mut lock = Lock::new();
-    lock.connection.send(&["SET", &lock.keys.counter, "9000000000000000"]);
+    lock.connection
+        .send(&["SET", &lock.keys.counter, "9000000000000000"]);
 
     let first = expect_done(lock.create("one\n", ""));
     let second = expect_done(lock.swap(first, "two\n", None));
 
-    assert_eq!([first, second], [9_000_000_000_000_001, 9_000_000_000_000_017]);
+    assert_eq!(
+        [first, second],
+        [9_000_000_000_000_001, 9_000_000_000_000_017]
+    );
 }
 
 #[test]

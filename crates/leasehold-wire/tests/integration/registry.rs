@@ -20,12 +20,20 @@ struct Registry {
 impl Registry {
     fn new() -> Registry {
         let server = Server::start();
-        Registry { connection: server.connect(), space: Space::new("p:").unwrap(), _server: server }
+        Registry {
+            connection: server.connect(),
+            space: Space::new("p:").unwrap(),
+            _server: server,
+        }
     }
 
     /// Each added hold is an hour old, and has the token 7.
     fn update(&mut self, hours: u32, removed: &[u64], added: &[u64]) {
-        let client = ClientRegistry { client: CLIENT, life: HOUR * hours, about: "{}" };
+        let client = ClientRegistry {
+            client: CLIENT,
+            life: HOUR * hours,
+            about: "{}",
+        };
         let removed: Vec<_> = removed.iter().map(claim).collect();
         let change = |serial| Change {
             claim: claim(serial),
@@ -36,22 +44,36 @@ impl Registry {
         };
 
         let changes: Vec<_> = added.iter().map(change).collect();
-        self.connection.call(&registry(&self.space, client, &removed, &changes));
+        self.connection
+            .call(&registry(&self.space, client, &removed, &changes));
     }
 
     fn detach(&mut self, hours: u32, serial: u64, token: Option<Token>) {
         let resource = ResourceName::new("a").unwrap();
-        let hold = Detach { claim: claim(&serial), life: HOUR * hours, token, resource };
+        let hold = Detach {
+            claim: claim(&serial),
+            life: HOUR * hours,
+            token,
+            resource,
+        };
         self.connection.call(&detach(&self.space, &hold));
     }
 
     /// Returns the number of entries that are left.
     fn forget(&mut self, serial: Option<u64>) -> String {
-        to_text(&self.connection.call(&forget(&self.space, CLIENT, serial.as_ref().map(claim))))
+        to_text(
+            &self
+                .connection
+                .call(&forget(&self.space, CLIENT, serial.as_ref().map(claim))),
+        )
     }
 
     fn entry(&mut self, serial: u64) -> String {
-        self.connection.text(&["HGET", &self.space.client(CLIENT), &registry_field(claim(&serial))])
+        self.connection.text(&[
+            "HGET",
+            &self.space.client(CLIENT),
+            &registry_field(claim(&serial)),
+        ])
     }
 
     /// For the client's list, and for the list of clients. Zero if it does not exist.
@@ -76,13 +98,18 @@ fn update_changes_entries_and_drops_expired_clients() {
 
     assert_eq!(list.entry(1), "");
     assert!(list.entry(2).ends_with(" h 7 a"));
-    assert_eq!(list.connection.text(&["ZRANGE", &clients, "0", "-1"]), "0000000000000001");
+    assert_eq!(
+        list.connection.text(&["ZRANGE", &clients, "0", "-1"]),
+        "0000000000000001"
+    );
 }
 
 #[test]
 fn lists_live_as_long_as_their_longest_entry() {
-    let writes: [fn(&mut Registry, u32); 2] =
-        [|list, hours| list.update(hours, &[], &[1]), |list, hours| list.detach(hours, 1, None)];
+    let writes: [fn(&mut Registry, u32); 2] = [
+        |list, hours| list.update(hours, &[], &[1]),
+        |list, hours| list.detach(hours, 1, None),
+    ];
 
     for write in writes {
         let mut list = Registry::new();

@@ -17,7 +17,9 @@ use std::time::Duration;
 const HOUR: Duration = Duration::from_secs(3600);
 const A: ClaimId = ClaimId::new(1, 1);
 const B: ClaimId = ClaimId::new(2, 2);
-const PLAIN: ReleaseMode = ReleaseMode::Own { keep: Duration::ZERO };
+const PLAIN: ReleaseMode = ReleaseMode::Own {
+    keep: Duration::ZERO,
+};
 const KEEP: ReleaseMode = ReleaseMode::Own { keep: HOUR };
 
 const TERMS: LeaseTerms = LeaseTerms {
@@ -59,8 +61,9 @@ impl Lock {
         self.connection.send(&["FLUSHALL"]);
 
         for (key, text) in [(&self.keys.lock, value), (&self.quorum.gate.lock, gate)] {
-            let text =
-                abbreviations().fold(text.to_owned(), |it, (short, long)| it.replace(short, &long));
+            let text = abbreviations().fold(text.to_owned(), |it, (short, long)| {
+                it.replace(short, &long)
+            });
             if !text.is_empty() {
                 self.connection.send(&["SET", key, &text, "EX", "10800"]);
             }
@@ -72,7 +75,12 @@ impl Lock {
             self.keys.clone(),
             id,
             TERMS,
-            ClaimOptions { no: ReqNo(1), first: true, wait, spare: 0 },
+            ClaimOptions {
+                no: ReqNo(1),
+                first: true,
+                wait,
+                spare: 0,
+            },
         )
     }
 
@@ -97,7 +105,9 @@ impl Lock {
             parts.push(format!("'{}'", to_text(text)));
             message = self.subscriber.receive();
         }
-        abbreviations().fold(parts.join(", "), |text, (short, long)| text.replace(&long, short))
+        abbreviations().fold(parts.join(", "), |text, (short, long)| {
+            text.replace(&long, short)
+        })
     }
 }
 
@@ -128,7 +138,11 @@ fn claim_in_each_state() {
     ] {
         lock.reset(value, "");
 
-        assert_eq!(lock.outcome(&lock.claim(A, wait)), expected, "{value} {wait}");
+        assert_eq!(
+            lock.outcome(&lock.claim(A, wait)),
+            expected,
+            "{value} {wait}"
+        );
     }
 }
 
@@ -151,7 +165,15 @@ fn batch_releases_only_a_plain_hold() {
 #[test]
 fn renewal_in_each_state() {
     let mut lock = Lock::new();
-    let renewal = renew(lock.keys.clone(), A, LeaseTerms { lock_delay: HOUR, ..TERMS }, 0);
+    let renewal = renew(
+        lock.keys.clone(),
+        A,
+        LeaseTerms {
+            lock_delay: HOUR,
+            ..TERMS
+        },
+        0,
+    );
 
     for (value, expected) in [
         ("", "1, free"),
@@ -202,7 +224,12 @@ fn release_in_each_state() {
 fn redlock_vote_in_each_state() {
     let mut lock = Lock::new();
     let membership = Membership::read(b"q 3 1 r votes 0").unwrap();
-    let request = VoteRequest { claim: A, terms: TERMS, ballot: 5, spare: 2 };
+    let request = VoteRequest {
+        claim: A,
+        terms: TERMS,
+        ballot: 5,
+        spare: 2,
+    };
     let ballots = ballots_key(&lock.space);
 
     for (value, largest, expected, new_largest) in [
@@ -214,10 +241,19 @@ fn redlock_vote_in_each_state() {
     ] {
         lock.reset(value, "");
         lock.connection.call(&join(&lock.space, None, &membership));
-        lock.connection.send(&["HSET", &ballots, "largest", largest]);
+        lock.connection
+            .send(&["HSET", &ballots, "largest", largest]);
 
-        assert_eq!(lock.outcome(&vote(&lock.quorum, request, &membership)), expected, "{value}");
-        assert_eq!(lock.connection.text(&["HGET", &ballots, "largest"]), new_largest, "{value}");
+        assert_eq!(
+            lock.outcome(&vote(&lock.quorum, request, &membership)),
+            expected,
+            "{value}"
+        );
+        assert_eq!(
+            lock.connection.text(&["HGET", &ballots, "largest"]),
+            new_largest,
+            "{value}"
+        );
     }
 }
 
@@ -271,14 +307,27 @@ fn holder_that_cannot_be_notified_is_not_removed_at_once() {
     let probe = probe::publish(lock.keys.clone());
     assert_eq!(lock.outcome(&probe), "1, free, ''");
 
-    lock.connection.send(&["ACL", "SETUSER", "default", "-publish"]);
+    lock.connection
+        .send(&["ACL", "SETUSER", "default", "-publish"]);
     assert!(matches!(lock.connection.call(&probe), Reply::Bytes(_)));
 
     for (value, call, expected) in [
-        ("A+0", release(lock.keys.clone(), A, RevokeNow), "NOPUBLISH, A+0 3h"),
+        (
+            "A+0",
+            release(lock.keys.clone(), A, RevokeNow),
+            "NOPUBLISH, A+0 3h",
+        ),
         ("A+0", release(lock.keys.clone(), A, Revoke), "1, !A+0 3h"),
-        ("A+0@5", quorum_release(&lock.quorum, A, None, RevokeNow), "NOPUBLISH, A+0@5 3h"),
-        ("A+0@5", quorum_release(&lock.quorum, A, None, Revoke), "1, !A+0@5 3h"),
+        (
+            "A+0@5",
+            quorum_release(&lock.quorum, A, None, RevokeNow),
+            "NOPUBLISH, A+0@5 3h",
+        ),
+        (
+            "A+0@5",
+            quorum_release(&lock.quorum, A, None, Revoke),
+            "1, !A+0@5 3h",
+        ),
     ] {
         lock.reset(value, "");
 
@@ -297,8 +346,14 @@ fn queue_expires_by_itself_and_is_rebuilt_if_half_of_it_is_lost() {
         lock.connection.send(&["DEL", lost]);
         lock.enqueue(A);
 
-        assert_eq!(lock.connection.text(&["LRANGE", &queue, "0", "-1"]), A.to_string());
-        assert_eq!([&queue, &places].map(|key| lock.connection.hours_left(key)), [7, 7]);
+        assert_eq!(
+            lock.connection.text(&["LRANGE", &queue, "0", "-1"]),
+            A.to_string()
+        );
+        assert_eq!(
+            [&queue, &places].map(|key| lock.connection.hours_left(key)),
+            [7, 7]
+        );
     }
 }
 
@@ -310,12 +365,18 @@ fn claim_that_stops_waiting_leaves_queue() {
 
     lock.connection.call(&lock.claim(A, false));
 
-    assert_eq!(lock.connection.text(&["EXISTS", &lock.keys.queue, &lock.keys.places]), "0");
+    assert_eq!(
+        lock.connection
+            .text(&["EXISTS", &lock.keys.queue, &lock.keys.places]),
+        "0"
+    );
 }
 
 #[test]
 fn counter_that_is_ahead_of_clock_is_kept_for_good() {
-    let Lock { connection, keys, .. } = &mut Lock::new();
+    let Lock {
+        connection, keys, ..
+    } = &mut Lock::new();
     let ahead = "9000000000000000";
     connection.send(&["SET", &keys.counter, ahead, "EX", "3600"]);
 

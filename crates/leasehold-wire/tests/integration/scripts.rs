@@ -57,7 +57,12 @@ fn lease_is_renewed_during_cluster_slot_migration() {
             keys.clone(),
             id,
             terms,
-            ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 },
+            ClaimOptions {
+                no: ReqNo(1),
+                first: true,
+                wait: true,
+                spare: 0,
+            },
         ));
     }
     let slot = slot(&keys.lock).to_string();
@@ -79,7 +84,13 @@ fn lease_is_renewed_during_cluster_slot_migration() {
     let renewal = renew(keys.clone(), holder, terms, 16);
     let before = RenewOutcome::read(&source_conn.call(&renewal)).unwrap();
     assert!(
-        matches!(before, RenewOutcome::Renewed { others_wait: true, tokens: (1.., 16) }),
+        matches!(
+            before,
+            RenewOutcome::Renewed {
+                others_wait: true,
+                tokens: (1.., 16)
+            }
+        ),
         "{before:?}"
     );
     let port = target.port.to_string();
@@ -89,7 +100,10 @@ fn lease_is_renewed_during_cluster_slot_migration() {
     );
     target_conn.send(&["ASKING"]);
     let during = RenewOutcome::read(&target_conn.call(&renewal)).unwrap();
-    assert!(matches!(during, RenewOutcome::Renewed { tokens: (0, 0), .. }), "{during:?}");
+    assert!(
+        matches!(during, RenewOutcome::Renewed { tokens: (0, 0), .. }),
+        "{during:?}"
+    );
     assert_eq!(
         target_conn.send(&["CLUSTER", "COUNTKEYSINSLOT", &slot]),
         Reply::Int(1),
@@ -113,7 +127,9 @@ fn run_random_walk(server: &Server, layout: fn(Space) -> Space) {
 }
 
 fn now() -> Duration {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap()
+    SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap()
 }
 
 fn to_instant(time: Duration) -> Instant {
@@ -147,16 +163,29 @@ impl RandomWalk {
         }
         let resource = |name: &str| {
             let name = ResourceName::new(&format!("{name}{seed}")).unwrap();
-            Resource { keys: space.keys(&name), name, claims: Vec::new(), last_token: 0 }
+            Resource {
+                keys: space.keys(&name),
+                name,
+                claims: Vec::new(),
+                last_token: 0,
+            }
         };
         let resources = Vec::from(["order:123:pay", "{a}b", "b}"].map(resource));
-        let slots: BTreeSet<u16> =
-            resources.iter().map(|resource| slot(&resource.keys.lock)).collect();
+        let slots: BTreeSet<u16> = resources
+            .iter()
+            .map(|resource| slot(&resource.keys.lock))
+            .collect();
         assert!(slots.len() > 1, "the names must be in different slots");
         for resource in &resources {
             connection.call(&raise(&resource.keys.counter));
         }
-        RandomWalk { connection, messages, table: Table::new(0), resources, rng_state: seed }
+        RandomWalk {
+            connection,
+            messages,
+            table: Table::new(0),
+            resources,
+            rng_state: seed,
+        }
     }
 
     /// Returns false if the machine was too slow to know which replies are correct.
@@ -187,7 +216,13 @@ impl RandomWalk {
         match self.random(20) {
             0..10 => self.claim(now, index),
             10..13 => self.renew(now, index),
-            13..17 => self.release(now, index, ReleaseMode::Own { keep: Duration::ZERO }),
+            13..17 => self.release(
+                now,
+                index,
+                ReleaseMode::Own {
+                    keep: Duration::ZERO,
+                },
+            ),
             17 => {
                 let keep = self.random_duration();
                 self.release(now, index, ReleaseMode::Own { keep });
@@ -202,7 +237,11 @@ impl RandomWalk {
         let terms = self.terms();
         let wait = self.random(4) > 0;
         let overtaken = self.random(4) == 0;
-        let claim_index = if self.random(2) == 0 { self.pick_claim(now, index) } else { None };
+        let claim_index = if self.random(2) == 0 {
+            self.pick_claim(now, index)
+        } else {
+            None
+        };
         let claim_index = claim_index.unwrap_or_else(|| {
             let client = 1 + self.random(CLIENTS as usize) as u64;
             let claims = &mut self.resources[index].claims;
@@ -213,21 +252,39 @@ impl RandomWalk {
         let (id, number) = &mut resource.claims[claim_index];
         *number += 1;
         // As if this request had been sent before the last two.
-        let no = ReqNo(if overtaken { number.saturating_sub(2) } else { *number });
+        let no = ReqNo(if overtaken {
+            number.saturating_sub(2)
+        } else {
+            *number
+        });
         let id = *id;
-        let options = ClaimOptions { no, first: false, wait, spare: 0 };
+        let options = ClaimOptions {
+            no,
+            first: false,
+            wait,
+            spare: 0,
+        };
 
         // Only on Redis does an expired entry regain its position, which `queue.rs` tests. The
         // reference has dropped the entry, so the server must drop it too.
         let waiters = self.table.inspect(now, &resource.name).waiters;
         if waiters.iter().all(|waiter| waiter.claim != id) {
-            self.connection.send(&["LREM", &resource.keys.queue, "1", &id.to_string()]);
-            self.connection.send(&["HDEL", &resource.keys.places, &id.to_string()]);
+            self.connection
+                .send(&["LREM", &resource.keys.queue, "1", &id.to_string()]);
+            self.connection
+                .send(&["HDEL", &resource.keys.places, &id.to_string()]);
         }
 
-        let request = ClaimRequest { claim: id, want: PermitRequest::MUTEX, terms, ask: options };
+        let request = ClaimRequest {
+            claim: id,
+            want: PermitRequest::MUTEX,
+            terms,
+            ask: options,
+        };
         let expected = self.table.claim(now, &resource.name, &request).unwrap();
-        let reply = self.connection.call(&claim(resource.keys.clone(), id, terms, options));
+        let reply = self
+            .connection
+            .call(&claim(resource.keys.clone(), id, terms, options));
         match (ClaimOutcome::read(&reply).unwrap(), expected.reply) {
             (ClaimOutcome::Granted { counter, .. }, ClaimReply::Granted(_)) => {
                 assert!(counter > resource.last_token, "tokens rise");
@@ -252,10 +309,17 @@ impl RandomWalk {
         let tokens = if self.random(2) == 0 { 0 } else { 16 };
         let resource = &mut self.resources[index];
         let id = resource.claims[claim_index].0;
-        let renewal =
-            RenewRequest { claim: id, want: PermitRequest::MUTEX, terms, detached: false, tokens };
+        let renewal = RenewRequest {
+            claim: id,
+            want: PermitRequest::MUTEX,
+            terms,
+            detached: false,
+            tokens,
+        };
         let expected = self.table.renew(now, &resource.name, &renewal);
-        let reply = self.connection.call(&renew(resource.keys.clone(), id, terms, tokens));
+        let reply = self
+            .connection
+            .call(&renew(resource.keys.clone(), id, terms, tokens));
         match (RenewOutcome::read(&reply).unwrap(), expected.reply) {
             (RenewOutcome::Lost, RenewReply::Lost) => {}
             (RenewOutcome::Free, RenewReply::Lost) => {
@@ -264,14 +328,22 @@ impl RandomWalk {
                 self.connection.call(&release(
                     resource.keys.clone(),
                     ClaimId::new(9, 9),
-                    ReleaseMode::Own { keep: Duration::ZERO },
+                    ReleaseMode::Own {
+                        keep: Duration::ZERO,
+                    },
                 ));
             }
             (
-                RenewOutcome::Renewed { others_wait, tokens: (last, count) },
+                RenewOutcome::Renewed {
+                    others_wait,
+                    tokens: (last, count),
+                },
                 RenewReply::Renewed(expected),
             ) => {
-                assert!(others_wait >= expected.others_wait, "an expired entry may still count");
+                assert!(
+                    others_wait >= expected.others_wait,
+                    "an expired entry may still count"
+                );
                 assert_eq!(count, tokens);
                 assert!(
                     count == 0 || last >= resource.last_token + u64::from(count),
@@ -287,19 +359,27 @@ impl RandomWalk {
     }
 
     fn release(&mut self, now: Instant, index: usize, mode: ReleaseMode) {
-        let Some(claim_index) = self.pick_claim(now, index) else { return };
+        let Some(claim_index) = self.pick_claim(now, index) else {
+            return;
+        };
         let resource = &self.resources[index];
         let id = resource.claims[claim_index].0;
-        let has_entry = self.connection.send(&["HEXISTS", &resource.keys.places, &id.to_string()])
+        let has_entry = self
+            .connection
+            .send(&["HEXISTS", &resource.keys.places, &id.to_string()])
             == Reply::Int(1);
         let mut expected = self.table.release(now, &resource.name, id, mode);
-        let reply = self.connection.call(&release(resource.keys.clone(), id, mode));
+        let reply = self
+            .connection
+            .call(&release(resource.keys.clone(), id, mode));
         match (ReleaseOutcome::read(&reply).unwrap(), expected.reply) {
             (ReleaseOutcome::Released, ReleaseReply::Released)
             | (ReleaseOutcome::Absent, ReleaseReply::Absent) => {}
             // The queue entry has expired, but no request has removed it yet.
             (ReleaseOutcome::Released, _) if has_entry => {
-                expected.revoked.extend((!matches!(mode, ReleaseMode::Own { .. })).then_some(id));
+                expected
+                    .revoked
+                    .extend((!matches!(mode, ReleaseMode::Own { .. })).then_some(id));
             }
             (ReleaseOutcome::Taken(holder), ReleaseReply::Taken(blocker)) => {
                 assert_eq!(holder.record.claim(), blocker.by)
@@ -322,7 +402,12 @@ impl RandomWalk {
                 Some(Push::Revoked(claim)) => {
                     assert!(expected.revoked.contains(&claim), "{claim} was not revoked")
                 }
-                Some(Push::Granted { claim, ask: request_no, counter, .. }) => {
+                Some(Push::Granted {
+                    claim,
+                    ask: request_no,
+                    counter,
+                    ..
+                }) => {
                     let is_match = |grant: &&Grant| {
                         (grant.claim, grant.bound) == (claim, LeaseSpan::FromClaim(request_no))
                     };
@@ -343,7 +428,10 @@ impl RandomWalk {
         let expected = self.table.inspect(now, &resource.name);
         let actual =
             LockView::read(&self.connection.call(&inspect(resource.keys.clone(), 1_000))).unwrap();
-        let holder = expected.holders.first().map(|holder| (holder.claim, holder.state()));
+        let holder = expected
+            .holders
+            .first()
+            .map(|holder| (holder.claim, holder.state()));
         let LockState { record, left } = actual.holder;
         let actual_holder = match record {
             Record::Free => None,
@@ -353,20 +441,33 @@ impl RandomWalk {
             Record::Revoked(claim) => Some((claim, HoldState::Revoked)),
             Record::Foreign(value) => panic!("{value:?}"),
         };
-        assert_eq!(actual_holder, holder, "the holder, by the server and by the reference");
+        assert_eq!(
+            actual_holder, holder,
+            "the holder, by the server and by the reference"
+        );
         let waiters: Vec<ClaimId> = expected.waiters.iter().map(|waiter| waiter.claim).collect();
         let actual: Vec<ClaimId> = actual.waiters.iter().map(|waiter| waiter.claim).collect();
-        assert_eq!(actual, waiters, "the waiters, by the server and by the reference");
+        assert_eq!(
+            actual, waiters,
+            "the waiters, by the server and by the reference"
+        );
     }
 
     /// Usually picks a current holder or waiter, and otherwise one of the latest claims.
     fn pick_claim(&mut self, now: Instant, index: usize) -> Option<usize> {
         let view = self.table.inspect(now, &self.resources[index].name);
-        let present: Vec<ClaimId> =
-            view.holders.iter().chain(&view.waiters).map(|seen| seen.claim).collect();
+        let present: Vec<ClaimId> = view
+            .holders
+            .iter()
+            .chain(&view.waiters)
+            .map(|seen| seen.claim)
+            .collect();
         if !present.is_empty() && self.random(4) > 0 {
             let claim = present[self.random(present.len())];
-            return self.resources[index].claims.iter().position(|(id, _)| *id == claim);
+            return self.resources[index]
+                .claims
+                .iter()
+                .position(|(id, _)| *id == claim);
         }
         let count = self.resources[index].claims.len();
         (count > 0).then(|| count - 1 - self.random(count.min(10)))
@@ -401,7 +502,9 @@ impl RandomWalk {
 /// The next message that is not empty.
 fn next_push(messages: &mut Connection) -> Push {
     loop {
-        let Reply::List(items) = messages.receive() else { panic!("only messages come here") };
+        let Reply::List(items) = messages.receive() else {
+            panic!("only messages come here")
+        };
         if let Some(Reply::Bytes(text)) = items.last()
             && !text.is_empty()
         {

@@ -16,12 +16,16 @@ pub struct RwLock {
 impl RwLock {
     /// See [`crate::RwLock::read`].
     pub fn read(&self) -> Lock {
-        Lock { inner: self.inner.read() }
+        Lock {
+            inner: self.inner.read(),
+        }
     }
 
     /// See [`crate::RwLock::write`].
     pub fn write(&self) -> Lock {
-        Lock { inner: self.inner.write() }
+        Lock {
+            inner: self.inner.write(),
+        }
     }
 }
 
@@ -42,7 +46,9 @@ pub struct GuardSet {
 impl LockSet {
     /// See [`crate::LockSet::with`].
     pub fn with(self, mut configure: impl FnMut(Lock) -> Lock) -> LockSet {
-        LockSet { inner: self.inner.with(|inner| configure(Lock { inner }).inner) }
+        LockSet {
+            inner: self.inner.with(|inner| configure(Lock { inner }).inner),
+        }
     }
 
     /// See [`crate::LockSet::try_acquire`].
@@ -58,7 +64,9 @@ impl LockSet {
     /// # Errors
     /// Same as [`crate::LockSet::acquire`].
     pub fn acquire(&self) -> Result<GuardSet, Error> {
-        Ok(GuardSet { inner: block_on(self.inner.acquire())? })
+        Ok(GuardSet {
+            inner: block_on(self.inner.acquire())?,
+        })
     }
 
     /// See [`crate::LockSet::acquire_timeout`].
@@ -73,7 +81,12 @@ impl LockSet {
 impl GuardSet {
     /// Returns clones of the guards, sorted by lock name; see [`crate::GuardSet::guards`].
     pub fn guards(&self) -> Vec<Guard> {
-        self.inner.guards().iter().cloned().map(Guard::from_async).collect()
+        self.inner
+            .guards()
+            .iter()
+            .cloned()
+            .map(Guard::from_async)
+            .collect()
     }
 
     /// See [`crate::GuardSet::fences`].
@@ -111,7 +124,9 @@ pub struct Election {
 impl Election {
     /// See [`crate::Election::with`].
     pub fn with(self, configure: impl FnOnce(Lock) -> Lock) -> Election {
-        Election { inner: self.inner.with(|inner| configure(Lock { inner }).inner) }
+        Election {
+            inner: self.inner.with(|inner| configure(Lock { inner }).inner),
+        }
     }
 
     /// Blocks until this client is the leader, which it remains until the guard is released; see
@@ -133,7 +148,9 @@ impl Election {
 
     /// Returns an endless iterator over the leaders; see [`crate::Election::changes`].
     pub fn changes(&self) -> LeaderChanges {
-        LeaderChanges { inner: self.inner.changes() }
+        LeaderChanges {
+            inner: self.inner.changes(),
+        }
     }
 }
 

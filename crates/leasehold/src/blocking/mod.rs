@@ -94,7 +94,9 @@ impl Client {
     /// # Errors
     /// Same as [`crate::Client::connect`].
     pub fn from_builder(builder: ClientBuilder, url: &str) -> Result<Client, Error> {
-        Ok(Client { inner: block_on(builder.connect(url))? })
+        Ok(Client {
+            inner: block_on(builder.connect(url))?,
+        })
     }
 
     /// Returns a lock on `name` with one holder at a time; see [`crate::Client::mutex`].
@@ -102,7 +104,9 @@ impl Client {
     /// # Errors
     /// Same as [`crate::Client::mutex`].
     pub fn mutex(&self, name: impl AsRef<str>) -> Result<Lock, Error> {
-        Ok(Lock { inner: self.inner.mutex(name)? })
+        Ok(Lock {
+            inner: self.inner.mutex(name)?,
+        })
     }
 
     /// Returns a lock on `name` with up to `permits` holders; see [`crate::Client::semaphore`].
@@ -110,7 +114,9 @@ impl Client {
     /// # Errors
     /// Same as [`crate::Client::semaphore`].
     pub fn semaphore(&self, name: impl AsRef<str>, permits: u32) -> Result<Lock, Error> {
-        Ok(Lock { inner: self.inner.semaphore(name, permits)? })
+        Ok(Lock {
+            inner: self.inner.semaphore(name, permits)?,
+        })
     }
 
     /// Returns a lock on `name` with one writer or many readers; see [`crate::Client::rw_lock`].
@@ -118,7 +124,9 @@ impl Client {
     /// # Errors
     /// Same as [`crate::Client::rw_lock`].
     pub fn rw_lock(&self, name: impl AsRef<str>) -> Result<RwLock, Error> {
-        Ok(RwLock { inner: self.inner.rw_lock(name)? })
+        Ok(RwLock {
+            inner: self.inner.rw_lock(name)?,
+        })
     }
 
     /// Returns a set of mutexes that are held together; see [`crate::Client::lock_all`].
@@ -129,7 +137,9 @@ impl Client {
         &self,
         names: impl IntoIterator<Item = N>,
     ) -> Result<LockSet, Error> {
-        Ok(LockSet { inner: self.inner.lock_all(names)? })
+        Ok(LockSet {
+            inner: self.inner.lock_all(names)?,
+        })
     }
 
     /// Returns a leader election; see [`crate::Client::election`].
@@ -137,7 +147,9 @@ impl Client {
     /// # Errors
     /// Same as [`crate::Client::election`].
     pub fn election(&self, name: impl AsRef<str>) -> Result<Election, Error> {
-        Ok(Election { inner: self.inner.election(name)? })
+        Ok(Election {
+            inner: self.inner.election(name)?,
+        })
     }
 
     /// Changes how many permits `name` has; see [`crate::Client::resize`].
@@ -157,7 +169,9 @@ impl Client {
         name: impl AsRef<str>,
         claim: ClaimId,
     ) -> Result<DetachedHold, Error> {
-        Ok(DetachedHold { inner: self.inner.detached_hold(name, claim)? })
+        Ok(DetachedHold {
+            inner: self.inner.detached_hold(name, claim)?,
+        })
     }
 
     /// Returns the holders and waiters of `name`; see [`crate::Client::inspect`].
@@ -236,62 +250,86 @@ impl Lock {
 
     /// See [`crate::Lock::permits`].
     pub fn permits(self, permits: u32) -> Lock {
-        Lock { inner: self.inner.permits(permits) }
+        Lock {
+            inner: self.inner.permits(permits),
+        }
     }
 
     /// See [`crate::Lock::ttl`].
     pub fn ttl(self, ttl: Duration) -> Lock {
-        Lock { inner: self.inner.ttl(ttl) }
+        Lock {
+            inner: self.inner.ttl(ttl),
+        }
     }
 
     /// See [`crate::Lock::renew`].
     pub fn renew(self, renew: Renewal) -> Lock {
-        Lock { inner: self.inner.renew(renew) }
+        Lock {
+            inner: self.inner.renew(renew),
+        }
     }
 
     /// See [`crate::Lock::max_hold`].
     pub fn max_hold(self, max_hold: Duration) -> Lock {
-        Lock { inner: self.inner.max_hold(max_hold) }
+        Lock {
+            inner: self.inner.max_hold(max_hold),
+        }
     }
 
     /// See [`crate::Lock::min_hold`].
     pub fn min_hold(self, min_hold: Duration) -> Lock {
-        Lock { inner: self.inner.min_hold(min_hold) }
+        Lock {
+            inner: self.inner.min_hold(min_hold),
+        }
     }
 
     /// See [`crate::Lock::durable`].
     pub fn durable(self, durability: Durability) -> Lock {
-        Lock { inner: self.inner.durable(durability) }
+        Lock {
+            inner: self.inner.durable(durability),
+        }
     }
 
     /// See [`crate::Lock::lock_delay`].
     pub fn lock_delay(self, lock_delay: Duration) -> Lock {
-        Lock { inner: self.inner.lock_delay(lock_delay) }
+        Lock {
+            inner: self.inner.lock_delay(lock_delay),
+        }
     }
 
     /// See [`crate::Lock::label`].
     pub fn label(self, label: impl AsRef<str>) -> Lock {
-        Lock { inner: self.inner.label(label) }
+        Lock {
+            inner: self.inner.label(label),
+        }
     }
 
     /// See [`crate::Lock::policy`].
     pub fn policy(self, policy: HoldPolicy) -> Lock {
-        Lock { inner: self.inner.policy(policy) }
+        Lock {
+            inner: self.inner.policy(policy),
+        }
     }
 
     /// See [`crate::Lock::full_ttl`].
     pub fn full_ttl(self, full_ttl: bool) -> Lock {
-        Lock { inner: self.inner.full_ttl(full_ttl) }
+        Lock {
+            inner: self.inner.full_ttl(full_ttl),
+        }
     }
 
     /// See [`crate::Lock::local_queue`].
     pub fn local_queue(self, shared: bool) -> Lock {
-        Lock { inner: self.inner.local_queue(shared) }
+        Lock {
+            inner: self.inner.local_queue(shared),
+        }
     }
 
     /// See [`crate::Lock::owner`]; [`Owner::current_thread`] makes the lock re-entrant by thread.
     pub fn owner(self, owner: Owner) -> Lock {
-        Lock { inner: self.inner.owner(owner) }
+        Lock {
+            inner: self.inner.owner(owner),
+        }
     }
 
     /// Acquires the lock if it is free; see [`crate::Lock::try_acquire`].
@@ -323,7 +361,9 @@ impl Lock {
     /// # Errors
     /// Same as [`crate::Lock::acquire_many`].
     pub fn acquire_many(&self, permits: u32) -> Result<Guard, Error> {
-        Ok(Guard::from_async(block_on(self.inner.acquire_many(permits))?))
+        Ok(Guard::from_async(block_on(
+            self.inner.acquire_many(permits),
+        )?))
     }
 }
 

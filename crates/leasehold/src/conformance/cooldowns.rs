@@ -19,13 +19,24 @@ pub async fn a_release_that_keeps_others_out_is_final_for_its_owner(store: &dyn 
     let mut job = first.acquire(&resource).await;
     let keep = ReleaseMode::Own { keep: LONG_DELAY };
     assert_eq!(job.release(keep).await, ReleaseReply::Released);
-    assert_eq!(job.release(keep).await, ReleaseReply::Released, "a repeat gets the same reply");
+    assert_eq!(
+        job.release(keep).await,
+        ReleaseReply::Released,
+        "a repeat gets the same reply"
+    );
     job.expect_lost().await;
-    assert_eq!(job.send_claim(true).await, ClaimReply::Stale, "a released claim must be stale");
+    assert_eq!(
+        job.send_claim(true).await,
+        ClaimReply::Stale,
+        "a released claim must be stale"
+    );
     second.attempt(&resource).expect_busy().await;
     first.attempt(&resource).expect_busy().await;
     let inspection = second.inspect(&resource).await;
-    assert_eq!(states(&inspection.holders), [(Some(job.claim), ClaimState::Cooldown)]);
+    assert_eq!(
+        states(&inspection.holders),
+        [(Some(job.claim), ClaimState::Cooldown)]
+    );
     assert_eq!(
         job.via(&second).release(ReleaseMode::RevokeNow).await,
         ReleaseReply::Released,
@@ -40,7 +51,10 @@ pub async fn a_cooldown_ends_by_itself(store: &dyn Store) {
     let resource = unique_name(store);
     let job = client.acquire(&resource).await;
     let sent = store.world().now();
-    assert_eq!(job.release(ReleaseMode::Own { keep: SHORT_TTL }).await, ReleaseReply::Released);
+    assert_eq!(
+        job.release(ReleaseMode::Own { keep: SHORT_TTL }).await,
+        ReleaseReply::Released
+    );
     let mut next = client.attempt(&resource);
     next.poll_until_granted().await;
     assert_elapsed(store, sent, SHORT_TTL);
@@ -50,13 +64,18 @@ pub async fn a_cooldown_ends_by_itself(store: &dyn Store) {
 
 /// A release that starts a cooldown does not hand the lock off.
 pub async fn a_cooldown_is_not_handed_off(store: &dyn Store) {
-    let Some(client) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let Some(client) = TestClient::new_if(store, |caps| caps.queue).await else {
+        return;
+    };
     let resource = unique_name(store);
     let mut job = client.attempt(&resource);
     let mut waiter = client.attempt(&resource);
     job.expect_granted().await;
     waiter.expect_queued().await;
-    assert_eq!(job.release(ReleaseMode::Own { keep: LONG_DELAY }).await, ReleaseReply::Released);
+    assert_eq!(
+        job.release(ReleaseMode::Own { keep: LONG_DELAY }).await,
+        ReleaseReply::Released
+    );
     waiter.expect_lost().await;
     waiter.expect_queued().await;
     job.revoke_by(&client, ReleaseMode::RevokeNow).await;
@@ -70,13 +89,19 @@ pub async fn a_lost_hold_keeps_others_out_for_its_lock_delay(store: &dyn Store) 
     let first = TestClient::new(store).await;
     let second = TestClient::new(store).await;
     let resource = unique_name(store);
-    let terms = LeaseTerms { lock_delay: LONG_DELAY, ..short_terms() };
+    let terms = LeaseTerms {
+        lock_delay: LONG_DELAY,
+        ..short_terms()
+    };
     let mut dead = first.attempt(&resource).with(terms).acquire().await;
     store.world().sleep(SHORT_TTL * 2).await;
     dead.expect_lost().await;
     second.attempt(&resource).expect_busy().await;
     let reply = dead.send_claim(false).await;
-    assert!(matches!(reply, ClaimReply::Busy(_)), "the delay must apply to the owner: {reply:?}");
+    assert!(
+        matches!(reply, ClaimReply::Busy(_)),
+        "the delay must apply to the owner: {reply:?}"
+    );
     dead.expect_lost().await;
     dead.expect_released().await;
     second.acquire(&resource).await.expect_released().await;
@@ -87,7 +112,10 @@ pub async fn a_lost_hold_keeps_others_out_for_its_lock_delay(store: &dyn Store) 
 pub async fn a_lock_delay_ends_by_itself(store: &dyn Store) {
     let client = TestClient::new(store).await;
     let resource = unique_name(store);
-    let terms = LeaseTerms { lock_delay: SHORT_TTL * 2, ..short_terms() };
+    let terms = LeaseTerms {
+        lock_delay: SHORT_TTL * 2,
+        ..short_terms()
+    };
     let mut dead = client.attempt(&resource).with(terms);
     let sent = store.world().now();
     dead.expect_granted().await;
@@ -102,7 +130,10 @@ pub async fn a_lock_delay_ends_by_itself(store: &dyn Store) {
 pub async fn a_release_has_no_lock_delay(store: &dyn Store) {
     let client = TestClient::new(store).await;
     let resource = unique_name(store);
-    let terms = LeaseTerms { lock_delay: LONG_DELAY, ..long_terms() };
+    let terms = LeaseTerms {
+        lock_delay: LONG_DELAY,
+        ..long_terms()
+    };
     let holder = client.attempt(&resource).with(terms).acquire().await;
     holder.expect_renewed().await;
     holder.expect_released().await;
@@ -112,10 +143,14 @@ pub async fn a_release_has_no_lock_delay(store: &dyn Store) {
 
 /// A hold that was granted by hand-off has the waiter's lock delay.
 pub async fn a_hand_off_carries_the_waiters_lock_delay(store: &dyn Store) {
-    let Some(client) = TestClient::new_if(store, |caps| caps.hand_off).await else { return };
+    let Some(client) = TestClient::new_if(store, |caps| caps.hand_off).await else {
+        return;
+    };
     let resource = unique_name(store);
-    let mut dead =
-        client.attempt(&resource).with(LeaseTerms { lock_delay: LONG_DELAY, ..short_terms() });
+    let mut dead = client.attempt(&resource).with(LeaseTerms {
+        lock_delay: LONG_DELAY,
+        ..short_terms()
+    });
     // Retry if a slow machine lets the queue entry expire before the release hands it the lock.
     for _ in 0..20 {
         let mut holder = client.attempt(&resource);
@@ -133,7 +168,12 @@ pub async fn a_hand_off_carries_the_waiters_lock_delay(store: &dyn Store) {
         states(&client.inspect(&resource).await.holders)
             == [(Some(dead.claim), ClaimState::Cooldown)]
     };
-    eventually(store, "an unrenewed hand-off becomes a cooldown", in_cooldown).await;
+    eventually(
+        store,
+        "an unrenewed hand-off becomes a cooldown",
+        in_cooldown,
+    )
+    .await;
     client.attempt(&resource).expect_busy().await;
     dead.expect_released().await;
     assert_clean(store, &client, &resource).await;
@@ -144,7 +184,10 @@ pub async fn a_late_release_keeps_nobody_out(store: &dyn Store) {
     let client = TestClient::new(store).await;
     let resource = unique_name(store);
     for lock_delay in [Duration::ZERO, LONG_DELAY] {
-        let terms = LeaseTerms { lock_delay, ..short_terms() };
+        let terms = LeaseTerms {
+            lock_delay,
+            ..short_terms()
+        };
         let dead = client.attempt(&resource).with(terms).acquire().await;
         store.world().sleep(SHORT_TTL * 2).await;
         dead.release(ReleaseMode::Own { keep: LONG_DELAY }).await;

@@ -15,7 +15,9 @@ use std::time::Duration;
 /// Three random walks of 300 commands. The environment variable `LEASEHOLD_SEED` sets the first
 /// one's seed.
 pub async fn random_commands_are_answered_as_by_the_reference(store: &dyn Store) {
-    let from_env = std::env::var("LEASEHOLD_SEED").ok().map(|seed| parse_seed(&seed));
+    let from_env = std::env::var("LEASEHOLD_SEED")
+        .ok()
+        .map(|seed| parse_seed(&seed));
     let first = from_env.unwrap_or_else(|| store.world().random());
     for round in 0..3 {
         differential(store, first.wrapping_add(round), 300).await;
@@ -73,11 +75,19 @@ impl Harness {
             clients.push(TestClient::new(store).await);
         }
         let permits = clients[0].capabilities().permits;
-        let resources =
-            vec![(unique_name(store), 1), (unique_name(store), if permits { 4 } else { 1 })];
+        let resources = vec![
+            (unique_name(store), 1),
+            (unique_name(store), if permits { 4 } else { 1 }),
+        ];
         let rng = SplitMix(seed);
         let table = Table::new(0);
-        Harness { rng, clients, resources, table, ..Harness::default() }
+        Harness {
+            rng,
+            clients,
+            resources,
+            table,
+            ..Harness::default()
+        }
     }
 
     async fn step(&mut self) {
@@ -86,7 +96,12 @@ impl Harness {
             0..30 => self.new_claim().await,
             30..45 => self.repeat_claim().await,
             45..55 => self.renew().await,
-            55..80 => self.release(ReleaseMode::Own { keep: Duration::ZERO }).await,
+            55..80 => {
+                self.release(ReleaseMode::Own {
+                    keep: Duration::ZERO,
+                })
+                .await
+            }
             80..83 => self.release(ReleaseMode::Own { keep: terms().ttl }).await,
             83..87 => self.release(ReleaseMode::Revoke).await,
             87..92 => self.release(ReleaseMode::RevokeNow).await,
@@ -98,9 +113,15 @@ impl Harness {
         let client = self.rng.below(self.clients.len());
         let (resource, capacity) = &self.resources[self.rng.below(self.resources.len())];
         let permits = 1 + self.rng.below(*capacity as usize) as u32;
-        let attempt =
-            self.clients[client].attempt(resource).with(terms()).permits(permits, *capacity);
-        self.attempts.push(AttemptState { attempt, client, is_done: false });
+        let attempt = self.clients[client]
+            .attempt(resource)
+            .with(terms())
+            .permits(permits, *capacity);
+        self.attempts.push(AttemptState {
+            attempt,
+            client,
+            is_done: false,
+        });
         self.claim(self.attempts.len() - 1).await;
     }
 
@@ -139,13 +160,21 @@ impl Harness {
             wait,
             spare: 0,
         };
-        let request =
-            ClaimRequest { claim: attempt.claim, want: attempt.want, terms: attempt.terms, ask };
-        self.table.claim(now, &attempt.resource, &request).expect("the reference rejects no claim")
+        let request = ClaimRequest {
+            claim: attempt.claim,
+            want: attempt.want,
+            terms: attempt.terms,
+            ask,
+        };
+        self.table
+            .claim(now, &attempt.resource, &request)
+            .expect("the reference rejects no claim")
     }
 
     async fn renew(&mut self) {
-        let Some(idx) = self.pick_attempt() else { return };
+        let Some(idx) = self.pick_attempt() else {
+            return;
+        };
         let now = self.now();
         let attempt = &self.attempts[idx].attempt;
         let request = RenewRequest {
@@ -177,8 +206,11 @@ impl Harness {
     async fn release_at(&mut self, idx: usize, mode: ReleaseMode) {
         let now = self.now();
         let by_owner = matches!(mode, ReleaseMode::Own { .. });
-        let sender =
-            if by_owner { self.attempts[idx].client } else { self.rng.below(self.clients.len()) };
+        let sender = if by_owner {
+            self.attempts[idx].client
+        } else {
+            self.rng.below(self.clients.len())
+        };
         let attempt = self.attempts[idx].attempt.via(&self.clients[sender]);
         let before = self.table.inspect(now, &attempt.resource);
         let waited = before.waiters.iter().any(|it| it.claim == attempt.claim);
@@ -187,7 +219,9 @@ impl Harness {
             .iter()
             .any(|it| it.claim == attempt.claim && it.state() == HoldState::Live);
         let reply = attempt.release(mode).await;
-        let outcome = self.table.release(now, &attempt.resource, attempt.claim, mode);
+        let outcome = self
+            .table
+            .release(now, &attempt.resource, attempt.claim, mode);
         match (reply, outcome.reply) {
             (ReleaseReply::Taken(blocker), ReleaseReply::Taken(reference)) => {
                 self.check_blocker(idx, blocker, reference)
@@ -236,11 +270,16 @@ impl Harness {
         );
         for holder in &actual.holders {
             let last = holder.claim.and_then(|claim| self.tokens.get(&claim));
-            let is_last = holder.token.zip(last).is_none_or(|(shown, last)| shown == *last);
+            let is_last = holder
+                .token
+                .zip(last)
+                .is_none_or(|(shown, last)| shown == *last);
             // Redis keeps the token in its client's registry, which is written a little later.
             let lags = matches!(self.clients[0].capabilities().name, "redis" | "redlock");
-            let is_own =
-                holder.claim.zip(holder.token).is_some_and(|it| self.granted.contains(&it));
+            let is_own = holder
+                .claim
+                .zip(holder.token)
+                .is_some_and(|it| self.granted.contains(&it));
             assert!(
                 is_last || lags && is_own,
                 "step {step}: the token shown must be the last one, {last:?}: {holder:?}"
@@ -272,7 +311,9 @@ impl Harness {
     /// it, and one to fetch it. On ZooKeeper the next one would overwrite it, and the client would
     /// get [`Event::AskAgain`] for both.
     async fn let_owner_catch_up(&self, idx: usize) {
-        let AttemptState { attempt, client, .. } = &self.attempts[idx];
+        let AttemptState {
+            attempt, client, ..
+        } = &self.attempts[idx];
         for _ in 0..2 {
             self.clients[*client].inspect(&attempt.resource).await;
         }
@@ -280,7 +321,10 @@ impl Harness {
 
     fn check_grant(&mut self, grant: Grant, reference: Grant) {
         let step = self.step;
-        assert_eq!(grant.claim, reference.claim, "step {step}: the granted claim");
+        assert_eq!(
+            grant.claim, reference.claim,
+            "step {step}: the granted claim"
+        );
         assert_eq!(
             grant.bound, reference.bound,
             "step {step}: how long the grant to {:?} lasts",
@@ -288,7 +332,9 @@ impl Harness {
         );
         let resource = self.state_of(grant.claim).attempt.resource.clone();
         let is_global = self.clients[0].capabilities().one_token_order;
-        let last = self.last_token.insert((!is_global).then_some(resource), grant.token);
+        let last = self
+            .last_token
+            .insert((!is_global).then_some(resource), grant.token);
         assert!(
             Some(grant.token) > last,
             "step {step}: token {} is not larger than {last:?}",
@@ -307,7 +353,9 @@ impl Harness {
     }
 
     fn mismatch(&self, idx: usize, label: &str, engine: &dyn Debug, reference: &dyn Debug) -> ! {
-        let Attempt { claim, resource, .. } = &self.attempts[idx].attempt;
+        let Attempt {
+            claim, resource, ..
+        } = &self.attempts[idx].attempt;
         let step = self.step;
         panic!(
             "step {step}: the {label} of {claim} on {resource:?} is {engine:?} by the engine, {reference:?} by the reference"
@@ -315,21 +363,29 @@ impl Harness {
     }
 
     fn state_of(&self, claim: ClaimId) -> &AttemptState {
-        let state = self.attempts.iter().find(|state| state.attempt.claim == claim);
+        let state = self
+            .attempts
+            .iter()
+            .find(|state| state.attempt.claim == claim);
         state.expect("only attempts of the walk are granted")
     }
 
     /// Usually picks an attempt that holds or waits, otherwise one of the latest.
     fn pick_attempt(&mut self) -> Option<usize> {
-        let views =
-            self.resources.iter().map(|(resource, _)| self.table.inspect(self.now(), resource));
+        let views = self
+            .resources
+            .iter()
+            .map(|(resource, _)| self.table.inspect(self.now(), resource));
         let present: Vec<ClaimId> = views
             .flat_map(|view| view.holders.into_iter().chain(view.waiters))
             .map(|it| it.claim)
             .collect();
         if !present.is_empty() && self.rng.below(4) > 0 {
             let claim = present[self.rng.below(present.len())];
-            return self.attempts.iter().position(|state| state.attempt.claim == claim);
+            return self
+                .attempts
+                .iter()
+                .position(|state| state.attempt.claim == claim);
         }
         let recent = self.attempts.len().min(10);
         (recent > 0).then(|| self.attempts.len() - 1 - self.rng.below(recent))
@@ -384,7 +440,10 @@ fn view_states(views: &[ClaimView]) -> Vec<(Option<ClaimId>, ClaimState)> {
         HoldState::Cooldown => ClaimState::Cooldown,
         HoldState::Revoked => ClaimState::Revoked,
     };
-    views.iter().map(|it| (Some(it.claim), state(it.state()))).collect()
+    views
+        .iter()
+        .map(|it| (Some(it.claim), state(it.state())))
+        .collect()
 }
 
 /// SplitMix64: the same numbers for the same seed, on every platform and in every version.

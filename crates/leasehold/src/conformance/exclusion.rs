@@ -31,10 +31,16 @@ pub async fn a_held_resource_is_busy_to_those_who_do_not_wait(store: &dyn Store)
             blocker.by
         );
         let lease = blocker.lease_left.unwrap_or_default();
-        assert!(lease <= holder.terms.ttl, "the lease must not exceed its TTL: {lease:?}");
+        assert!(
+            lease <= holder.terms.ttl,
+            "the lease must not exceed its TTL: {lease:?}"
+        );
     }
     let inspection = first.inspect(&resource).await;
-    assert!(inspection.waiters.is_empty(), "a busy claim must not be queued: {inspection:?}");
+    assert!(
+        inspection.waiters.is_empty(),
+        "a busy claim must not be queued: {inspection:?}"
+    );
     holder.expect_released().await;
     assert_clean(store, &first, &resource).await;
     contender.expect_granted().await;
@@ -43,7 +49,9 @@ pub async fn a_held_resource_is_busy_to_those_who_do_not_wait(store: &dyn Store)
 
 /// A claim with `wait: true` on a held resource is queued, and granted after the release.
 pub async fn a_held_resource_queues_those_who_wait(store: &dyn Store) {
-    let Some(first) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let Some(first) = TestClient::new_if(store, |caps| caps.queue).await else {
+        return;
+    };
     let second = TestClient::new(store).await;
     let resource = unique_name(store);
     let holder = first.acquire(&resource).await;
@@ -101,7 +109,10 @@ pub async fn never_two_hold_at_once_under_contention(store: &dyn Store) {
         for _ in 0..40 {
             let mut attempt = client.attempt(resource);
             let grant = attempt.poll_until_granted().await;
-            assert!(!is_held.swap(true, Ordering::SeqCst), "two claims hold at once");
+            assert!(
+                !is_held.swap(true, Ordering::SeqCst),
+                "two claims hold at once"
+            );
             store.world().sleep(Duration::from_millis(1)).await;
             is_held.store(false, Ordering::SeqCst);
             attempt.expect_released().await;

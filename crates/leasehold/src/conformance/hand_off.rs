@@ -10,7 +10,9 @@ use std::time::Duration;
 
 /// A release itself grants the lock to the waiter. The push names the waiter's last request.
 pub async fn a_release_grants_the_waiter_and_names_its_last_ask(store: &dyn Store) {
-    let Some(first) = TestClient::new_if(store, |caps| caps.hand_off).await else { return };
+    let Some(first) = TestClient::new_if(store, |caps| caps.hand_off).await else {
+        return;
+    };
     let mut second = TestClient::new(store).await;
     let resource = unique_name(store);
     let mut holder = first.attempt(&resource);
@@ -27,7 +29,10 @@ pub async fn a_release_grants_the_waiter_and_names_its_last_ask(store: &dyn Stor
         "the release itself must grant the lock"
     );
     let grant = second.await_hand_off(&mut waiter).await;
-    assert!(grant.token > token, "a later grant must have a larger token");
+    assert!(
+        grant.token > token,
+        "a later grant must have a larger token"
+    );
     waiter.expect_renewed().await;
     waiter.expect_released().await;
     assert_clean(store, &first, &resource).await;
@@ -35,7 +40,9 @@ pub async fn a_release_grants_the_waiter_and_names_its_last_ask(store: &dyn Stor
 
 /// Eight waiters are served in order of arrival, even if they repeat their claims in another order.
 pub async fn waiters_are_served_in_order_of_arrival(store: &dyn Store) {
-    let Some(first) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let Some(first) = TestClient::new_if(store, |caps| caps.queue).await else {
+        return;
+    };
     let resource = unique_name(store);
     let mut holder = first.attempt(&resource);
     let mut last = holder.expect_granted().await;
@@ -50,7 +57,10 @@ pub async fn waiters_are_served_in_order_of_arrival(store: &dyn Store) {
         if matches!(reply, ClaimReply::Busy(_)) && is_slow && queue.len() >= 2 {
             break;
         }
-        assert!(matches!(reply, ClaimReply::Queued(_)), "a waiter must be queued, got {reply:?}");
+        assert!(
+            matches!(reply, ClaimReply::Queued(_)),
+            "a waiter must be queued, got {reply:?}"
+        );
         queue.push((client, waiter));
     }
     for (_, waiter) in queue.iter_mut().rev() {
@@ -69,11 +79,15 @@ pub async fn waiters_are_served_in_order_of_arrival(store: &dyn Store) {
 
 /// An unrenewed hand-off expires when the queue entry would have, however long the waiter's TTL is.
 pub async fn a_hand_off_ends_with_the_place(store: &dyn Store) {
-    let Some(client) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let Some(client) = TestClient::new_if(store, |caps| caps.queue).await else {
+        return;
+    };
     let resource = unique_name(store);
     let holder = client.acquire(&resource).await;
-    let mut absent =
-        client.attempt(&resource).with(LeaseTerms { ttl: long_terms().ttl, ..short_terms() });
+    let mut absent = client.attempt(&resource).with(LeaseTerms {
+        ttl: long_terms().ttl,
+        ..short_terms()
+    });
     let mut next = client.attempt(&resource);
     absent.expect_queued().await;
     next.expect_queued().await;
@@ -86,7 +100,9 @@ pub async fn a_hand_off_ends_with_the_place(store: &dyn Store) {
 
 /// Once renewed, a hand-off is a hold like any other: it lasts the full TTL from the renewal.
 pub async fn a_hand_off_lasts_the_full_ttl_once_renewed(store: &dyn Store) {
-    let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else {
+        return;
+    };
     let resource = unique_name(store);
     let mut holder = client.attempt(&resource);
     let mut waiter = client.attempt(&resource);
@@ -104,7 +120,9 @@ pub async fn a_hand_off_lasts_the_full_ttl_once_renewed(store: &dyn Store) {
 
 /// A withdrawn waiter is skipped at any position. Its renewal fails, since it never held the lock.
 pub async fn a_withdrawn_waiter_is_passed_over(store: &dyn Store) {
-    let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else {
+        return;
+    };
     let resource = unique_name(store);
     let mut holder = client.acquire(&resource).await;
     let mut queue: Vec<_> = (0..5).map(|_| client.attempt(&resource)).collect();
@@ -126,7 +144,9 @@ pub async fn a_withdrawn_waiter_is_passed_over(store: &dyn Store) {
 
 /// A dead waiter is skipped once its queue entry has expired, and is queued last if it returns.
 pub async fn a_dead_waiter_is_passed_over(store: &dyn Store) {
-    let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else {
+        return;
+    };
     let resource = unique_name(store);
     let holder = client.acquire(&resource).await;
     let mut dead = client.attempt(&resource).with(short_terms());
@@ -139,8 +159,14 @@ pub async fn a_dead_waiter_is_passed_over(store: &dyn Store) {
     dead.terms = long_terms();
     dead.expect_queued().await;
     let inspection = client.inspect(&resource).await;
-    assert_eq!(states(&inspection.holders), [(Some(next.claim), ClaimState::Live)]);
-    assert_eq!(states(&inspection.waiters), [(Some(dead.claim), ClaimState::Live)]);
+    assert_eq!(
+        states(&inspection.holders),
+        [(Some(next.claim), ClaimState::Live)]
+    );
+    assert_eq!(
+        states(&inspection.waiters),
+        [(Some(dead.claim), ClaimState::Live)]
+    );
     next.expect_released().await;
     client.await_hand_off(&mut dead).await;
     dead.expect_released().await;
@@ -149,12 +175,16 @@ pub async fn a_dead_waiter_is_passed_over(store: &dyn Store) {
 
 /// A waiter whose queue entry has less than its margin left is skipped, but keeps its position.
 pub async fn a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank(store: &dyn Store) {
-    let Some(mut client) = TestClient::new_if(store, |caps| caps.hand_off).await else { return };
+    let Some(mut client) = TestClient::new_if(store, |caps| caps.hand_off).await else {
+        return;
+    };
     let resource = unique_name(store);
     let holder = client.acquire(&resource).await;
     let margin = long_terms().place_life - Duration::from_millis(200);
-    let mut late =
-        client.attempt(&resource).with(LeaseTerms { place_margin: margin, ..long_terms() });
+    let mut late = client.attempt(&resource).with(LeaseTerms {
+        place_margin: margin,
+        ..long_terms()
+    });
     let mut second = client.attempt(&resource);
     let mut third = client.attempt(&resource);
     late.expect_queued().await;
@@ -182,12 +212,16 @@ pub async fn a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank(stor
 
 /// A sole waiter that a release skipped for lack of margin is granted by its next request.
 pub async fn a_waiter_that_was_passed_over_is_granted_by_its_next_ask(store: &dyn Store) {
-    let Some(client) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let Some(client) = TestClient::new_if(store, |caps| caps.queue).await else {
+        return;
+    };
     let resource = unique_name(store);
     let holder = client.acquire(&resource).await;
     let margin = long_terms().place_life - Duration::from_millis(200);
-    let mut late =
-        client.attempt(&resource).with(LeaseTerms { place_margin: margin, ..long_terms() });
+    let mut late = client.attempt(&resource).with(LeaseTerms {
+        place_margin: margin,
+        ..long_terms()
+    });
     late.expect_queued().await;
     store.world().sleep(Duration::from_millis(400)).await;
     holder.expect_released().await;
@@ -206,11 +240,20 @@ pub async fn a_renewal_says_whether_others_wait(store: &dyn Store) {
     }
     let resource = unique_name(store);
     let holder = clients[0].acquire(&resource).await;
-    assert!(!holder.renew_with_tokens(0).await.others_wait, "no claim waits");
+    assert!(
+        !holder.renew_with_tokens(0).await.others_wait,
+        "no claim waits"
+    );
     let mut waiter = clients[1].attempt(&resource);
     waiter.expect_queued().await;
-    assert!(holder.renew_with_tokens(16).await.others_wait, "a claim waits");
+    assert!(
+        holder.renew_with_tokens(16).await.others_wait,
+        "a claim waits"
+    );
     waiter.expect_released().await;
-    assert!(!holder.renew_with_tokens(16).await.others_wait, "the waiter has withdrawn");
+    assert!(
+        !holder.renew_with_tokens(16).await.others_wait,
+        "the waiter has withdrawn"
+    );
     holder.expect_released().await;
 }

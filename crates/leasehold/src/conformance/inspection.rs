@@ -15,7 +15,10 @@ use std::time::Duration;
 pub async fn a_resource_that_nobody_uses_is_shown_free(store: &dyn Store) {
     let client = TestClient::new(store).await;
     let resource = unique_name(store);
-    assert_eq!(client.inspect(&resource).await, Inspection::free(resource.clone()));
+    assert_eq!(
+        client.inspect(&resource).await,
+        Inspection::free(resource.clone())
+    );
     assert_clean(store, &client, &resource).await;
 }
 
@@ -38,27 +41,43 @@ pub async fn holders_and_waiters_are_shown_with_their_clients(store: &dyn Store)
         let live = |claim| (Some(claim), ClaimState::Live);
         assert_eq!(states(&inspection.holders), [live(holder.claim)]);
         if first.capabilities().queue {
-            assert_eq!(states(&inspection.waiters), [live(one.claim), live(other.claim)]);
+            assert_eq!(
+                states(&inspection.waiters),
+                [live(one.claim), live(other.claim)]
+            );
         }
         inspection
     };
     // An engine may write the client info in the background.
     let is_complete = async || {
         let inspection = inspect().await;
-        inspection.holders.iter().chain(&inspection.waiters).all(|info| {
-            let claim = info.claim.expect("checked with the claims");
-            info.about == Some(client_info(claim.client()))
-                && info.since >= Some(Duration::from_millis(50))
-        })
+        inspection
+            .holders
+            .iter()
+            .chain(&inspection.waiters)
+            .all(|info| {
+                let claim = info.claim.expect("checked with the claims");
+                info.about == Some(client_info(claim.client()))
+                    && info.since >= Some(Duration::from_millis(50))
+            })
     };
-    eventually(store, "every claim is shown with its client and age", is_complete).await;
+    eventually(
+        store,
+        "every claim is shown with its client and age",
+        is_complete,
+    )
+    .await;
     let inspection = inspect().await;
     let elapsed = store.world().now().since(start);
     for info in inspection.holders.iter().chain(&inspection.waiters) {
         assert_plausible(info, elapsed);
     }
     for attempt in [other, one, holder] {
-        attempt.release(leasehold_core::ReleaseMode::Own { keep: Duration::ZERO }).await;
+        attempt
+            .release(leasehold_core::ReleaseMode::Own {
+                keep: Duration::ZERO,
+            })
+            .await;
     }
     assert_clean(store, &first, &resource).await;
 }
@@ -95,7 +114,11 @@ pub async fn a_watch_reports_each_change_of_holder(store: &dyn Store) {
         holder.expect_released().await
     })
     .await;
-    let dead = client.attempt(&resource).with(short_terms()).acquire().await;
+    let dead = client
+        .attempt(&resource)
+        .with(short_terms())
+        .acquire()
+        .await;
     await_change(Some(dead.claim)).await;
 }
 
@@ -105,8 +128,13 @@ fn assert_plausible(info: &ClaimInfo, elapsed: Duration) {
         since <= elapsed + Duration::from_secs(1),
         "no claim can be older than the suite ({elapsed:?}), got {since:?}"
     );
-    let left = info.lease_left.expect("every hold and queue entry here has an expiry");
-    assert!(left <= long_terms().ttl, "no claim may outlast the TTL, got {left:?}");
+    let left = info
+        .lease_left
+        .expect("every hold and queue entry here has an expiry");
+    assert!(
+        left <= long_terms().ttl,
+        "no claim may outlast the TTL, got {left:?}"
+    );
     assert!(
         left + elapsed + Duration::from_secs(1) >= long_terms().place_life,
         "no claim may expire sooner than a queue entry, got {left:?}"
@@ -124,8 +152,10 @@ pub async fn the_list_shows_what_is_in_use_sorted_by_name(store: &dyn Store) {
         attempt.expect_granted().await;
         held.push(attempt);
     }
-    let mut expected: Vec<ResourceName> =
-        held.iter().map(|attempt| attempt.resource.clone()).collect();
+    let mut expected: Vec<ResourceName> = held
+        .iter()
+        .map(|attempt| attempt.resource.clone())
+        .collect();
     expected.sort();
     let list_ours = async || {
         let list = second.list().await;
@@ -138,7 +168,11 @@ pub async fn the_list_shows_what_is_in_use_sorted_by_name(store: &dyn Store) {
             .collect::<Vec<_>>()
     };
     let is_complete = async || {
-        list_ours().await.iter().map(|inspection| inspection.resource.clone()).collect::<Vec<_>>()
+        list_ours()
+            .await
+            .iter()
+            .map(|inspection| inspection.resource.clone())
+            .collect::<Vec<_>>()
             == expected
     };
     eventually(store, "everything in use is listed", is_complete).await;
@@ -147,17 +181,25 @@ pub async fn the_list_shows_what_is_in_use_sorted_by_name(store: &dyn Store) {
             .iter()
             .find(|attempt| attempt.resource == inspection.resource)
             .expect("the suite holds every listed resource");
-        assert_eq!(states(&inspection.holders), [(Some(holder.claim), ClaimState::Live)]);
+        assert_eq!(
+            states(&inspection.holders),
+            [(Some(holder.claim), ClaimState::Live)]
+        );
     }
     for attempt in &held {
         attempt.expect_released().await;
     }
-    eventually(store, "released locks are unlisted", async || list_ours().await.is_empty()).await;
+    eventually(store, "released locks are unlisted", async || {
+        list_ours().await.is_empty()
+    })
+    .await;
 }
 
 /// A resource with waiters is listed with them.
 pub async fn the_list_shows_waiters(store: &dyn Store) {
-    let Some(first) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let Some(first) = TestClient::new_if(store, |caps| caps.queue).await else {
+        return;
+    };
     let second = TestClient::new(store).await;
     let resource = unique_name(store);
     let mut holder = first.attempt(&resource);
@@ -166,7 +208,9 @@ pub async fn the_list_shows_waiters(store: &dyn Store) {
     waiter.expect_queued().await;
     let is_listed = async || {
         let list = first.list().await;
-        let found = list.iter().find(|inspection| inspection.resource == resource);
+        let found = list
+            .iter()
+            .find(|inspection| inspection.resource == resource);
         found.is_some_and(|inspection| {
             states(&inspection.waiters) == [(Some(waiter.claim), ClaimState::Live)]
         })
@@ -186,7 +230,10 @@ pub async fn a_detached_hold_outlives_its_client(store: &dyn Store) {
     }
     let resource = unique_name(store);
     let holder = first.acquire(&resource).await;
-    assert!(matches!(holder.renew_as(true).await, leasehold_core::RenewReply::Renewed(_)));
+    assert!(matches!(
+        holder.renew_as(true).await,
+        leasehold_core::RenewReply::Renewed(_)
+    ));
     let detached = [(Some(holder.claim), ClaimState::Detached)];
     assert_eq!(states(&second.inspect(&resource).await.holders), detached);
     let by_claim = holder.via(&second);
@@ -194,7 +241,10 @@ pub async fn a_detached_hold_outlives_its_client(store: &dyn Store) {
     drop((holder, first));
     assert_eq!(states(&second.inspect(&resource).await.holders), detached);
     second.attempt(&resource).expect_busy().await;
-    assert!(matches!(by_claim.renew_as(true).await, leasehold_core::RenewReply::Renewed(_)));
+    assert!(matches!(
+        by_claim.renew_as(true).await,
+        leasehold_core::RenewReply::Renewed(_)
+    ));
     by_claim.expect_released().await;
     assert_clean(store, &second, &resource).await;
 }

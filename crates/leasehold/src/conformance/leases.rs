@@ -16,7 +16,10 @@ pub async fn an_expired_hold_goes_to_the_waiter(store: &dyn Store) {
     let mut waiter = client.attempt(&resource);
     let grant = waiter.poll_until_granted().await;
     assert_elapsed(store, sent, SHORT_TTL);
-    assert!(grant.token > token, "a later grant must have a larger token");
+    assert!(
+        grant.token > token,
+        "a later grant must have a larger token"
+    );
     dead.expect_lost().await;
     waiter.expect_renewed().await;
     waiter.expect_released().await;
@@ -27,7 +30,11 @@ pub async fn an_expired_hold_goes_to_the_waiter(store: &dyn Store) {
 pub async fn a_renewed_hold_outlives_its_ttl(store: &dyn Store) {
     let client = TestClient::new(store).await;
     let resource = unique_name(store);
-    let mut holder = client.attempt(&resource).with(short_terms()).acquire().await;
+    let mut holder = client
+        .attempt(&resource)
+        .with(short_terms())
+        .acquire()
+        .await;
     holder.terms = long_terms();
     // Retry if a slow machine lets the lease expire before the renewal.
     while holder.renew().await == RenewReply::Lost {
@@ -49,7 +56,11 @@ pub async fn a_renewed_hold_outlives_its_ttl(store: &dyn Store) {
 pub async fn a_late_renewal_is_lost_and_revives_nothing(store: &dyn Store) {
     let client = TestClient::new(store).await;
     let resource = unique_name(store);
-    let mut dead = client.attempt(&resource).with(short_terms()).acquire().await;
+    let mut dead = client
+        .attempt(&resource)
+        .with(short_terms())
+        .acquire()
+        .await;
     store.world().sleep(SHORT_TTL * 2).await;
     dead.terms = long_terms();
     dead.expect_lost().await;
@@ -95,7 +106,10 @@ pub async fn a_claim_after_its_own_expiry_is_a_new_grant_in_queue_order(store: &
     let first = dead.expect_granted().await;
     if !client.capabilities().queue {
         store.world().sleep(SHORT_TTL * 2).await;
-        assert!(dead.expect_granted().await > first, "the new grant must have a larger token");
+        assert!(
+            dead.expect_granted().await > first,
+            "the new grant must have a larger token"
+        );
         return;
     }
     let mut waiter = client.attempt(&resource);
@@ -103,11 +117,17 @@ pub async fn a_claim_after_its_own_expiry_is_a_new_grant_in_queue_order(store: &
     store.world().sleep(SHORT_TTL * 2).await;
     dead.terms = long_terms();
     let reply = dead.send_claim(true).await;
-    assert!(matches!(reply, ClaimReply::Queued(_)), "an expired claim must queue: {reply:?}");
+    assert!(
+        matches!(reply, ClaimReply::Queued(_)),
+        "an expired claim must queue: {reply:?}"
+    );
     let second = waiter.poll_until_granted().await.token;
     waiter.expect_released().await;
     let third = dead.poll_until_granted().await.token;
-    assert!(first < second && second < third, "tokens must increase: {first}, {second}, {third}");
+    assert!(
+        first < second && second < third,
+        "tokens must increase: {first}, {second}, {third}"
+    );
     dead.expect_released().await;
     assert_clean(store, &client, &resource).await;
 }
@@ -116,7 +136,11 @@ pub async fn a_claim_after_its_own_expiry_is_a_new_grant_in_queue_order(store: &
 pub async fn a_late_release_takes_nothing(store: &dyn Store) {
     let client = TestClient::new(store).await;
     let resource = unique_name(store);
-    let dead = client.attempt(&resource).with(short_terms()).acquire().await;
+    let dead = client
+        .attempt(&resource)
+        .with(short_terms())
+        .acquire()
+        .await;
     let mut next = client.attempt(&resource);
     next.poll_until_granted().await;
     // With several servers, the old lease may only just have expired on the slowest one.

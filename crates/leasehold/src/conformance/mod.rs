@@ -244,13 +244,24 @@ mod tests {
         let files =
             std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/conformance")).unwrap();
         // The other three files are this one, the test client and the requester.
-        assert_eq!(files.count(), TOPICS.len() + 3, "every topic must be in TOPICS");
+        assert_eq!(
+            files.count(),
+            TOPICS.len() + 3,
+            "every topic must be in TOPICS"
+        );
         for (topic, source) in TOPICS {
             for line in source.lines() {
-                let Some(rest) = line.strip_prefix("pub async fn ") else { continue };
-                let Some((suite, _)) = rest.split_once("(store: &dyn Store) {") else { continue };
+                let Some(rest) = line.strip_prefix("pub async fn ") else {
+                    continue;
+                };
+                let Some((suite, _)) = rest.split_once("(store: &dyn Store) {") else {
+                    continue;
+                };
                 let name = format!("{topic}::{suite}");
-                assert!(SUITES.iter().any(|(listed, _)| *listed == name), "{name} is not listed");
+                assert!(
+                    SUITES.iter().any(|(listed, _)| *listed == name),
+                    "{name} is not listed"
+                );
             }
         }
     }
@@ -259,8 +270,9 @@ mod tests {
     fn every_engine_module_is_listed() {
         let source = include_str!("../engines/mod.rs");
         for line in source.lines() {
-            let Some(module) =
-                line.strip_prefix("pub mod ").and_then(|rest| rest.strip_suffix(';'))
+            let Some(module) = line
+                .strip_prefix("pub mod ")
+                .and_then(|rest| rest.strip_suffix(';'))
             else {
                 continue;
             };

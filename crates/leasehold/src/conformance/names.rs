@@ -71,7 +71,12 @@ pub async fn strange_names_are_resources_of_their_own(store: &dyn Store) {
     let run_id = format!("{:016x}", store.world().random());
     let names: Vec<ResourceName> = UNUSUAL_NAMES
         .iter()
-        .flat_map(|part| [name(&format!("{part}{run_id}")), name(&format!("{run_id}{part}"))])
+        .flat_map(|part| {
+            [
+                name(&format!("{part}{run_id}")),
+                name(&format!("{run_id}{part}")),
+            ]
+        })
         .collect();
     let mut held = Vec::new();
     for resource in &names {
@@ -81,14 +86,23 @@ pub async fn strange_names_are_resources_of_their_own(store: &dyn Store) {
         second.attempt(&attempt.resource).expect_busy().await;
         let inspection = second.inspect(&attempt.resource).await;
         assert_eq!(inspection.resource, attempt.resource);
-        assert_eq!(states(&inspection.holders), [(Some(attempt.claim), ClaimState::Live)]);
+        assert_eq!(
+            states(&inspection.holders),
+            [(Some(attempt.claim), ClaimState::Live)]
+        );
         attempt.expect_renewed().await;
     }
     let mut expected = names.clone();
     expected.sort();
     let is_listed = async || {
-        let all = second.list().await.into_iter().map(|inspection| inspection.resource);
-        all.filter(|resource| resource.as_str().contains(&run_id)).collect::<Vec<_>>() == expected
+        let all = second
+            .list()
+            .await
+            .into_iter()
+            .map(|inspection| inspection.resource);
+        all.filter(|resource| resource.as_str().contains(&run_id))
+            .collect::<Vec<_>>()
+            == expected
     };
     eventually(store, "unusual names are listed unchanged", is_listed).await;
     // A search for residue can be slow, and the other leases would expire meanwhile.
@@ -123,14 +137,19 @@ pub async fn the_longest_names_are_told_apart(store: &dyn Store) {
 
 /// Unusual names also have separate queues, cooldowns and lock delays.
 pub async fn strange_names_have_queues_of_their_own(store: &dyn Store) {
-    let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else {
+        return;
+    };
     let run_id = format!("{:016x}", store.world().random());
     let mut waiting = Vec::new();
     for part in ["", "{a}", "a", ":queue", "*", "'", "☃"] {
         let resource = name(&format!("{run_id}{part}"));
         let mut holder = client.attempt(&resource);
         let mut waiter = client.attempt(&resource);
-        waiter.terms = LeaseTerms { lock_delay: waiter.terms.ttl, ..waiter.terms };
+        waiter.terms = LeaseTerms {
+            lock_delay: waiter.terms.ttl,
+            ..waiter.terms
+        };
         holder.expect_granted().await;
         waiter.expect_queued().await;
         waiting.push((holder, waiter));

@@ -9,7 +9,9 @@ use leasehold_core::{LeaseSpan, PermitRequest, RenewReply};
 
 /// Claims are granted while their permits fit, and the next one is busy.
 pub async fn as_many_hold_as_fit(store: &dyn Store) {
-    let Some(client) = TestClient::new_if(store, |caps| caps.permits).await else { return };
+    let Some(client) = TestClient::new_if(store, |caps| caps.permits).await else {
+        return;
+    };
     let resource = unique_name(store);
     let mut two = client.attempt(&resource).permits(2, 3);
     let mut one = client.attempt(&resource).permits(1, 3);
@@ -22,7 +24,11 @@ pub async fn as_many_hold_as_fit(store: &dyn Store) {
     client.attempt(&resource).permits(3, 3).expect_busy().await;
     let next = client.attempt(&resource).permits(2, 3).acquire().await;
     let inspection = client.inspect(&resource).await;
-    assert_eq!(inspection.holders.len(), 2, "both holders must be shown: {inspection:?}");
+    assert_eq!(
+        inspection.holders.len(),
+        2,
+        "both holders must be shown: {inspection:?}"
+    );
     next.expect_released().await;
     one.expect_released().await;
     assert_clean(store, &client, &resource).await;
@@ -30,7 +36,9 @@ pub async fn as_many_hold_as_fit(store: &dyn Store) {
 
 /// Readers queue behind a waiting writer, so it cannot starve. Its release grants them all.
 pub async fn readers_wait_behind_a_waiting_writer(store: &dyn Store) {
-    let Some(mut client) = TestClient::new_if(store, permits_and_queue).await else { return };
+    let Some(mut client) = TestClient::new_if(store, permits_and_queue).await else {
+        return;
+    };
     let resource = unique_name(store);
     let reader = |client: &TestClient| client.attempt(&resource).permits(1, 8);
     let mut early = [reader(&client), reader(&client)];
@@ -67,7 +75,9 @@ pub async fn readers_wait_behind_a_waiting_writer(store: &dyn Store) {
 
 /// When a waiting writer withdraws, the readers behind it are granted.
 pub async fn a_withdrawn_writer_lets_readers_in(store: &dyn Store) {
-    let Some(mut client) = TestClient::new_if(store, permits_and_queue).await else { return };
+    let Some(mut client) = TestClient::new_if(store, permits_and_queue).await else {
+        return;
+    };
     let resource = unique_name(store);
     let mut early = client.attempt(&resource).permits(1, 8);
     let mut writer = client.attempt(&resource).permits(8, 8);
@@ -84,14 +94,19 @@ pub async fn a_withdrawn_writer_lets_readers_in(store: &dyn Store) {
 
 /// A renewal for fewer permits passes the rest to the waiters. One for more permits gains none.
 pub async fn a_renewal_for_fewer_permits_is_a_downgrade(store: &dyn Store) {
-    let Some(mut client) = TestClient::new_if(store, permits_and_queue).await else { return };
+    let Some(mut client) = TestClient::new_if(store, permits_and_queue).await else {
+        return;
+    };
     let resource = unique_name(store);
     let mut writer = client.attempt(&resource).permits(8, 8);
     let mut reader = client.attempt(&resource).permits(1, 8);
     writer.expect_granted().await;
     reader.expect_queued().await;
     writer.want = PermitRequest::new(1, 8).expect("one of eight");
-    assert_eq!(writer.renew().await.bound(), Some(LeaseSpan::FromSend(writer.terms.ttl)));
+    assert_eq!(
+        writer.renew().await.bound(),
+        Some(LeaseSpan::FromSend(writer.terms.ttl))
+    );
     client.await_hand_off(&mut reader).await;
     let inspection = client.inspect(&resource).await;
     let live = |claim| (Some(claim), ClaimState::Live);
@@ -106,7 +121,9 @@ pub async fn a_renewal_for_fewer_permits_is_a_downgrade(store: &dyn Store) {
 /// If clients disagree about the capacity, the one in use applies. The engine reports it to claims
 /// that request a part of a different capacity.
 pub async fn claims_follow_the_number_in_use(store: &dyn Store) {
-    let Some(client) = TestClient::new_if(store, |caps| caps.permits).await else { return };
+    let Some(client) = TestClient::new_if(store, |caps| caps.permits).await else {
+        return;
+    };
     let resource = unique_name(store);
     let mut first = client.attempt(&resource).permits(1, 3);
     let mut second = client.attempt(&resource).permits(2, 9);
@@ -119,7 +136,11 @@ pub async fn claims_follow_the_number_in_use(store: &dyn Store) {
     second.expect_released().await;
     exclusive.expect_busy().await;
     first.expect_released().await;
-    assert_eq!(client.engine.capacity_in_use(exclusive.claim), None, "it fits any capacity");
+    assert_eq!(
+        client.engine.capacity_in_use(exclusive.claim),
+        None,
+        "it fits any capacity"
+    );
     assert_clean(store, &client, &resource).await;
 
     // The first claim for a free lock sets the capacity.
@@ -132,7 +153,9 @@ pub async fn claims_follow_the_number_in_use(store: &dyn Store) {
 
 /// Adding permits grants waiters at once, and removing permits ends no hold.
 pub async fn a_resize_lets_waiters_in_and_ends_no_hold(store: &dyn Store) {
-    let Some(mut client) = TestClient::new_if(store, permits_and_queue).await else { return };
+    let Some(mut client) = TestClient::new_if(store, permits_and_queue).await else {
+        return;
+    };
     let resource = unique_name(store);
     let new = |client: &TestClient| client.attempt(&resource).permits(1, 2);
     let mut first = new(&client);
@@ -159,7 +182,9 @@ pub async fn a_resize_lets_waiters_in_and_ends_no_hold(store: &dyn Store) {
 
 /// A free lock has no capacity to resize, and a mutex always has one permit.
 pub async fn only_permits_in_use_are_resized(store: &dyn Store) {
-    let Some(client) = TestClient::new_if(store, |caps| caps.permits).await else { return };
+    let Some(client) = TestClient::new_if(store, |caps| caps.permits).await else {
+        return;
+    };
     let resource = unique_name(store);
     assert_eq!(client.resize(&resource, 3).await, None);
     let mutex = client.acquire(&resource).await;
@@ -186,7 +211,10 @@ pub async fn detached_permits_outlive_their_client(store: &dyn Store) {
     by_claim.want = PermitRequest::AS_HELD;
     by_claim.expect_renewed().await;
     let inspection = second.inspect(&resource).await;
-    assert_eq!(states(&inspection.holders), [(Some(by_claim.claim), ClaimState::Detached)]);
+    assert_eq!(
+        states(&inspection.holders),
+        [(Some(by_claim.claim), ClaimState::Detached)]
+    );
     assert_eq!(inspection.holders[0].permits, Some(2));
     second.attempt(&resource).permits(2, 3).expect_busy().await;
     by_claim.expect_released().await;

@@ -16,7 +16,9 @@ fn reader(client: &TestClient, resource: &ResourceName) -> Attempt {
 
 /// A mutex waits for all current readers, and later readers wait for it, also after its renewals.
 pub async fn a_mutex_among_readers_is_the_writer(store: &dyn Store) {
-    let Some(mut client) = TestClient::new_if(store, permits_and_queue).await else { return };
+    let Some(mut client) = TestClient::new_if(store, permits_and_queue).await else {
+        return;
+    };
     let resource = unique_name(store);
     let mut early = [reader(&client, &resource), reader(&client, &resource)];
     for reader in &mut early {
@@ -41,7 +43,9 @@ pub async fn a_mutex_among_readers_is_the_writer(store: &dyn Store) {
 
 /// Readers wait until a mutex is released, and then share the lock.
 pub async fn readers_share_the_lock_after_a_mutex(store: &dyn Store) {
-    let Some(client) = TestClient::new_if(store, |caps| caps.permits).await else { return };
+    let Some(client) = TestClient::new_if(store, |caps| caps.permits).await else {
+        return;
+    };
     let resource = unique_name(store);
     let mutex = client.acquire(&resource).await;
     let mut readers = [reader(&client, &resource), reader(&client, &resource)];
@@ -100,10 +104,18 @@ pub async fn nobody_holds_beside_a_writer_or_a_mutex(store: &dyn Store) {
 /// Whichever kind holds first, three readers behind it hold together, and then exactly two of three
 /// waiters for a semaphore of two.
 pub async fn each_kind_keeps_its_limit_after_any_other(store: &dyn Store) {
-    let Some(client) = TestClient::new_if(store, permits_and_queue).await else { return };
+    let Some(client) = TestClient::new_if(store, permits_and_queue).await else {
+        return;
+    };
     let reader = (1, PermitRequest::READERS);
     let writer = (PermitRequest::READERS, PermitRequest::READERS);
-    for (first, readers) in [(reader, 0), (writer, 0), (writer, 3), ((1, 1), 3), ((2, 2), 0)] {
+    for (first, readers) in [
+        (reader, 0),
+        (writer, 0),
+        (writer, 3),
+        ((1, 1), 3),
+        ((2, 2), 0),
+    ] {
         let resource = unique_name(store);
         let attempt = |(permits, capacity)| client.attempt(&resource).permits(permits, capacity);
         let mut first_holder = attempt(first);
@@ -147,7 +159,11 @@ pub async fn a_detached_writer_stays_one(store: &dyn Store) {
         return;
     }
     let resource = unique_name(store);
-    let writer = first.attempt(&resource).permits(PERMITS, PERMITS).acquire().await;
+    let writer = first
+        .attempt(&resource)
+        .permits(PERMITS, PERMITS)
+        .acquire()
+        .await;
     assert_ne!(writer.renew_as(true).await, RenewReply::Lost);
     let mut by_claim = writer.via(&second);
     first.engine.close().await.expect("the engine must close");

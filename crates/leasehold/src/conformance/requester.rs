@@ -34,7 +34,11 @@ impl Requester {
         let (sender, receiver) = unbounded_channel();
         let pending = Arc::clone(&replies);
         let events = EventSender::new(move |event| match event {
-            Event::Reply { claim, number, reply } => pending.deliver(claim, number, reply),
+            Event::Reply {
+                claim,
+                number,
+                reply,
+            } => pending.deliver(claim, number, reply),
             // The test may have ended.
             event => drop(sender.send(event)),
         });
@@ -43,8 +47,21 @@ impl Requester {
         let events = events.with_capacity_handler(move |claim, in_use| {
             reported.locked().insert(claim, in_use);
         });
-        let engine = open(Context { world: runtime.clone(), client, about, events }).await?;
-        Ok((Requester { engine, replies, capacities }, receiver))
+        let engine = open(Context {
+            world: runtime.clone(),
+            client,
+            about,
+            events,
+        })
+        .await?;
+        Ok((
+            Requester {
+                engine,
+                replies,
+                capacities,
+            },
+            receiver,
+        ))
     }
 
     /// Returns the capacity that the engine reported for a claim with [`EventSender::on_capacity`].

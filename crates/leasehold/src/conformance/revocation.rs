@@ -15,7 +15,10 @@ pub async fn a_revoked_hold_ends_with_its_release(store: &dyn Store) {
     let resource = unique_name(store);
     let mut holder = first.acquire(&resource).await;
     let revoker = holder.via(&operator);
-    assert_eq!(revoker.release(ReleaseMode::Revoke).await, ReleaseReply::Released);
+    assert_eq!(
+        revoker.release(ReleaseMode::Revoke).await,
+        ReleaseReply::Released
+    );
     if first.capabilities().push {
         first.recv_revoked(holder.claim).await;
     }
@@ -25,9 +28,16 @@ pub async fn a_revoked_hold_ends_with_its_release(store: &dyn Store) {
         "a repeat gets the same reply"
     );
     holder.expect_lost().await;
-    assert_eq!(holder.send_claim(true).await, ClaimReply::Stale, "a revoked claim must be stale");
+    assert_eq!(
+        holder.send_claim(true).await,
+        ClaimReply::Stale,
+        "a revoked claim must be stale"
+    );
     let inspection = operator.inspect(&resource).await;
-    assert_eq!(states(&inspection.holders), [(Some(holder.claim), ClaimState::Revoked)]);
+    assert_eq!(
+        states(&inspection.holders),
+        [(Some(holder.claim), ClaimState::Revoked)]
+    );
     let mut next = second.attempt(&resource);
     next.expect_busy().await;
     if !first.capabilities().queue {
@@ -48,7 +58,10 @@ pub async fn a_revoked_hold_ends_with_its_old_lease(store: &dyn Store) {
     let operator = TestClient::new(store).await;
     let resource = unique_name(store);
     let ttl = SHORT_TTL * 3;
-    let mut holder = first.attempt(&resource).with(LeaseTerms { ttl, ..short_terms() });
+    let mut holder = first.attempt(&resource).with(LeaseTerms {
+        ttl,
+        ..short_terms()
+    });
     let sent = store.world().now();
     holder.expect_granted().await;
     holder.via(&operator).release(ReleaseMode::Revoke).await;
@@ -90,20 +103,28 @@ pub async fn revoking_now_lets_the_next_in_at_once(store: &dyn Store) {
 
 /// Revoking a waiter withdraws it in either mode. The others keep their order.
 pub async fn a_revoked_waiter_is_withdrawn(store: &dyn Store) {
-    let Some(first) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let Some(first) = TestClient::new_if(store, |caps| caps.queue).await else {
+        return;
+    };
     let mut second = TestClient::new(store).await;
     let operator = TestClient::new(store).await;
     let resource = unique_name(store);
     let holder = first.acquire(&resource).await;
-    let mut queue =
-        [second.attempt(&resource), second.attempt(&resource), second.attempt(&resource)];
+    let mut queue = [
+        second.attempt(&resource),
+        second.attempt(&resource),
+        second.attempt(&resource),
+    ];
     for waiter in &mut queue {
         waiter.expect_queued().await;
     }
     queue[0].revoke_by(&operator, ReleaseMode::Revoke).await;
     queue[1].revoke_by(&operator, ReleaseMode::RevokeNow).await;
     let inspection = operator.inspect(&resource).await;
-    assert_eq!(states(&inspection.waiters), [(Some(queue[2].claim), ClaimState::Live)]);
+    assert_eq!(
+        states(&inspection.waiters),
+        [(Some(queue[2].claim), ClaimState::Live)]
+    );
     holder.expect_renewed().await;
     holder.expect_released().await;
     second.await_hand_off(&mut queue[2]).await;
@@ -118,12 +139,19 @@ pub async fn revoking_a_stranger_takes_nothing(store: &dyn Store) {
     let unknown = client.attempt(&resource);
     let mut holder = client.attempt(&resource);
     for mode in [ReleaseMode::Revoke, ReleaseMode::RevokeNow] {
-        assert_eq!(unknown.release(mode).await, ReleaseReply::Absent, "the lock is free");
+        assert_eq!(
+            unknown.release(mode).await,
+            ReleaseReply::Absent,
+            "the lock is free"
+        );
     }
     holder.expect_granted().await;
     for mode in [ReleaseMode::Revoke, ReleaseMode::RevokeNow] {
         let reply = unknown.release(mode).await;
-        assert!(matches!(reply, ReleaseReply::Taken(_)), "another claim holds the lock: {reply:?}");
+        assert!(
+            matches!(reply, ReleaseReply::Taken(_)),
+            "another claim holds the lock: {reply:?}"
+        );
     }
     holder.expect_renewed().await;
     holder.expect_released().await;

@@ -55,12 +55,21 @@ pub(super) struct TestClient {
 
 impl TestClient {
     pub(super) async fn new(store: &dyn Store) -> TestClient {
-        let timer = Timer { runtime: store.world().clone(), timeout: store.timeout() };
+        let timer = Timer {
+            runtime: store.world().clone(),
+            timeout: store.timeout(),
+        };
         let id = timer.runtime.random();
         let open = |context| async { Ok(store.connect(context).await) };
         let opened = Requester::open((&timer.runtime, id, client_info(id)), open).await;
         let (engine, inbox) = opened.expect("the fixture connects or panics");
-        TestClient { id, engine, timer, inbox, pending: Vec::new() }
+        TestClient {
+            id,
+            engine,
+            timer,
+            inbox,
+            pending: Vec::new(),
+        }
     }
 
     /// Returns a new client, or `None` if the engine lacks what the suite `needs`.
@@ -102,7 +111,9 @@ impl TestClient {
         resource: &ResourceName,
         seen: Inspection,
     ) -> Result<Inspection, Error> {
-        self.timer.run(self.engine.watch(resource.clone(), seen)).await
+        self.timer
+            .run(self.engine.watch(resource.clone(), seen))
+            .await
     }
 
     pub(super) async fn list(&self) -> Vec<Inspection> {
@@ -112,7 +123,9 @@ impl TestClient {
 
     /// Changes the number of permits. Returns the previous number.
     pub(super) async fn resize(&self, resource: &ResourceName, permits: u32) -> Option<u32> {
-        let reply = self.engine.resize(resource.clone(), permits, self.timer.deadline());
+        let reply = self
+            .engine
+            .resize(resource.clone(), permits, self.timer.deadline());
         expect_ok(self.timer.run(reply).await)
     }
 
@@ -159,10 +172,18 @@ impl TestClient {
             if let Some(at) = self.pending.iter().position(|event| pick(event).is_some()) {
                 return pick(&self.pending.remove(at)).expect("the event has just matched");
             }
-            match self.timer.runtime.timeout_at(deadline, self.inbox.recv()).await {
+            match self
+                .timer
+                .runtime
+                .timeout_at(deadline, self.inbox.recv())
+                .await
+            {
                 Some(Some(event)) => self.pending.push(event),
                 Some(None) => panic!("the event stream closed before {label}"),
-                None => panic!("{label} did not arrive within {timeout:?}; got {:?}", self.pending),
+                None => panic!(
+                    "{label} did not arrive within {timeout:?}; got {:?}",
+                    self.pending
+                ),
             }
         }
     }
@@ -181,7 +202,10 @@ impl Timer {
 
     async fn run<T>(&self, reply: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let limit = self.timeout * 2;
-        let reply = self.runtime.timeout_at(self.runtime.now() + limit, reply).await;
+        let reply = self
+            .runtime
+            .timeout_at(self.runtime.now() + limit, reply)
+            .await;
         reply.unwrap_or_else(|| panic!("a request did not complete within {limit:?}"))
     }
 }
@@ -224,7 +248,11 @@ impl Attempt {
 
     fn new_request(&self, operation: Operation) -> Request {
         let request = Request::new(self.resource.clone(), self.claim, self.terms, operation);
-        Request { want: self.want, deadline: self.timer.deadline(), ..request }
+        Request {
+            want: self.want,
+            deadline: self.timer.deadline(),
+            ..request
+        }
     }
 
     pub(super) async fn send_claim(&mut self, wait: bool) -> ClaimReply {
@@ -234,9 +262,16 @@ impl Attempt {
     pub(super) async fn try_send_claim(&mut self, wait: bool) -> Result<ClaimReply, Error> {
         let first = self.req_no == 0;
         self.req_no += 1;
-        let claim =
-            Operation::Claim(ClaimOptions { no: ReqNo(self.req_no), first, wait, spare: 0 });
-        let req = Request { awaited: first, ..self.new_request(claim) };
+        let claim = Operation::Claim(ClaimOptions {
+            no: ReqNo(self.req_no),
+            first,
+            wait,
+            spare: 0,
+        });
+        let req = Request {
+            awaited: first,
+            ..self.new_request(claim)
+        };
         self.timer.run(self.engine.claim(req)).await
     }
 
@@ -244,7 +279,10 @@ impl Attempt {
         match self.send_claim(true).await {
             ClaimReply::Granted(grant) => self.check_grant(grant),
             other => {
-                panic!("{:?} of {:?} must be granted, got {other:?}", self.claim, self.resource)
+                panic!(
+                    "{:?} of {:?} must be granted, got {other:?}",
+                    self.claim, self.resource
+                )
             }
         }
     }
@@ -258,7 +296,10 @@ impl Attempt {
         match self.expect_queued_or_granted().await {
             ClaimReply::Queued(blocker) => blocker,
             other => {
-                panic!("{:?} of {:?} must be queued, got {other:?}", self.claim, self.resource)
+                panic!(
+                    "{:?} of {:?} must be queued, got {other:?}",
+                    self.claim, self.resource
+                )
             }
         }
     }
@@ -278,7 +319,10 @@ impl Attempt {
     pub(super) async fn expect_busy(&mut self) -> Blocker {
         match self.send_claim(false).await {
             ClaimReply::Busy(blocker) => blocker,
-            other => panic!("{:?} of {:?} must be busy, got {other:?}", self.claim, self.resource),
+            other => panic!(
+                "{:?} of {:?} must be busy, got {other:?}",
+                self.claim, self.resource
+            ),
         }
     }
 
@@ -305,7 +349,10 @@ impl Attempt {
     }
 
     fn check_grant(&self, grant: Grant) -> Token {
-        assert_eq!(grant.claim, self.claim, "the grant must be for the requesting claim");
+        assert_eq!(
+            grant.claim, self.claim,
+            "the grant must be for the requesting claim"
+        );
         assert_eq!(
             grant.bound,
             LeaseSpan::FromSend(self.terms.ttl),
@@ -355,26 +402,45 @@ impl Attempt {
 
     pub(super) async fn release(&self, mode: ReleaseMode) -> ReleaseReply {
         // All earlier requests have their replies, so the release may take either path.
-        let req =
-            Request { awaited: self.req_no <= 2, ..self.new_request(Operation::Release(mode)) };
+        let req = Request {
+            awaited: self.req_no <= 2,
+            ..self.new_request(Operation::Release(mode))
+        };
         expect_ok(self.timer.run(self.engine.release(req)).await)
     }
 
     /// Releases the hold or the queue entry, which must exist.
     pub(super) async fn expect_released(&self) {
-        let reply = self.release(ReleaseMode::Own { keep: Duration::ZERO }).await;
-        let Attempt { claim, resource, .. } = self;
-        assert_eq!(reply, ReleaseReply::Released, "release of {claim:?} on {resource:?}");
+        let reply = self
+            .release(ReleaseMode::Own {
+                keep: Duration::ZERO,
+            })
+            .await;
+        let Attempt {
+            claim, resource, ..
+        } = self;
+        assert_eq!(
+            reply,
+            ReleaseReply::Released,
+            "release of {claim:?} on {resource:?}"
+        );
     }
 
     /// Revokes this claim as `operator`, which must find it.
     pub(super) async fn revoke_by(&self, operator: &TestClient, mode: ReleaseMode) {
-        assert_eq!(self.via(operator).release(mode).await, ReleaseReply::Released);
+        assert_eq!(
+            self.via(operator).release(mode).await,
+            ReleaseReply::Released
+        );
     }
 
     /// Sends a release, which must report that another claim holds the lock.
     pub(super) async fn expect_taken(&self) {
-        let reply = self.release(ReleaseMode::Own { keep: Duration::ZERO }).await;
+        let reply = self
+            .release(ReleaseMode::Own {
+                keep: Duration::ZERO,
+            })
+            .await;
         assert!(
             matches!(reply, ReleaseReply::Taken(_)),
             "another claim must hold {:?}, got {reply:?}",
@@ -410,18 +476,29 @@ pub(super) async fn assert_clean(store: &dyn Store, client: &TestClient, resourc
         "{resource:?} must have no holders or waiters: {inspection:?}"
     );
     // An engine may write the entries for `list` in the background.
-    let is_unlisted =
-        async || !client.list().await.iter().any(|inspection| inspection.resource == *resource);
+    let is_unlisted = async || {
+        !client
+            .list()
+            .await
+            .iter()
+            .any(|inspection| inspection.resource == *resource)
+    };
     eventually(store, "an unused resource leaves the list", is_unlisted).await;
     let residue = store.residue(resource).await;
-    assert!(residue.is_empty(), "the store must keep nothing of an unused resource: {residue:?}");
+    assert!(
+        residue.is_empty(),
+        "the store must keep nothing of an unused resource: {residue:?}"
+    );
 }
 
 pub(super) async fn eventually(store: &dyn Store, label: &str, condition: impl AsyncFn() -> bool) {
     let timeout = store.timeout();
     let deadline = store.world().now() + store.timeout();
     while !condition().await {
-        assert!(store.world().now() < deadline, "{label}: not within {timeout:?}");
+        assert!(
+            store.world().now() < deadline,
+            "{label}: not within {timeout:?}"
+        );
         store.world().sleep(POLL_INTERVAL).await;
     }
 }

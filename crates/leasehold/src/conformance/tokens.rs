@@ -6,8 +6,11 @@ use leasehold_core::Token;
 
 /// Tokens increase across clients, resources, releases and repeated claims.
 pub async fn tokens_rise_across_clients_and_resources(store: &dyn Store) {
-    let clients =
-        [TestClient::new(store).await, TestClient::new(store).await, TestClient::new(store).await];
+    let clients = [
+        TestClient::new(store).await,
+        TestClient::new(store).await,
+        TestClient::new(store).await,
+    ];
     let mut resources = [unique_name(store), unique_name(store)];
     if !clients[0].capabilities().one_token_order {
         resources[1] = resources[0].clone();
@@ -41,7 +44,9 @@ pub async fn a_new_client_starts_above_all_earlier_tokens(store: &dyn Store) {
 
 /// A hand-off gets its own token, in the order of grants.
 pub async fn a_hand_offs_token_is_between_those_around_it(store: &dyn Store) {
-    let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else { return };
+    let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else {
+        return;
+    };
     let resource = unique_name(store);
     let mut last = LastToken::default();
     let mut holder = client.attempt(&resource);
@@ -65,7 +70,13 @@ pub async fn tokens_rise_after_an_expiry(store: &dyn Store) {
     let client = TestClient::new(store).await;
     let resource = unique_name(store);
     let mut last = LastToken::default();
-    last.expect_larger(client.attempt(&resource).with(short_terms()).expect_granted().await);
+    last.expect_larger(
+        client
+            .attempt(&resource)
+            .with(short_terms())
+            .expect_granted()
+            .await,
+    );
     store.world().sleep(SHORT_TTL * 2).await;
     let mut next = client.attempt(&resource);
     last.expect_larger(next.expect_granted().await);
@@ -98,7 +109,11 @@ pub async fn tokens_set_aside_are_between_the_grants_around_them(store: &dyn Sto
         }
         other_lock.expect_released().await;
     }
-    assert_eq!(holder.renew_with_tokens(0).await.block, None, "no spare tokens were requested");
+    assert_eq!(
+        holder.renew_with_tokens(0).await.block,
+        None,
+        "no spare tokens were requested"
+    );
     holder.expect_released().await;
 }
 
@@ -110,7 +125,9 @@ pub async fn an_inspection_shows_the_last_token(store: &dyn Store) {
     let token = holder.expect_granted().await;
     let inspection = client.inspect(&resource).await;
     assert!(
-        inspection.holders[0].token.is_none_or(|shown| shown == token),
+        inspection.holders[0]
+            .token
+            .is_none_or(|shown| shown == token),
         "the token shown must be the last one, {token}: {inspection:?}"
     );
     holder.expect_released().await;
@@ -127,7 +144,11 @@ impl LastToken {
     }
 
     fn expect_larger(&mut self, token: Token) {
-        assert!(self.0 < Some(token), "{token} must be larger than {:?}", self.0);
+        assert!(
+            self.0 < Some(token),
+            "{token} must be larger than {:?}",
+            self.0
+        );
         self.0 = Some(token);
     }
 }

@@ -12,8 +12,12 @@ const MAX_SWITCHES: u16 = 1021;
 /// Returns the only finding about a first store that cannot be reached.
 pub(super) fn first_store_unreachable(error: &Error) -> Finding {
     let detail = format!("{error:?}");
-    Finding::warning("fallback.first", "the first store cannot be reached from here", detail)
-        .means("Locks are in the database, once no other process uses the first store.")
+    Finding::warning(
+        "fallback.first",
+        "the first store cannot be reached from here",
+        detail,
+    )
+    .means("Locks are in the database, once no other process uses the first store.")
 }
 
 /// Checks that a lock can be acquired, and that every client uses the fallback.
@@ -21,11 +25,15 @@ pub(super) fn first_store_unreachable(error: &Error) -> Finding {
 /// # Errors
 /// The database cannot be reached, or the other clients name another first store.
 pub(super) async fn run_checks(url: &str, database: &str) -> Result<Vec<Finding>, Error> {
-    let builder = Client::builder().label("doctor".to_owned()).fallback(database);
+    let builder = Client::builder()
+        .label("doctor".to_owned())
+        .fallback(database);
     let client = builder.connect(url).await?;
     let name = unique_name();
     let acquire_and_release = async {
-        let Some(guard) = client.mutex(&name)?.try_acquire().await? else { return Ok(None) };
+        let Some(guard) = client.mutex(&name)?.try_acquire().await? else {
+            return Ok(None);
+        };
         let epoch = guard.token().epoch();
         guard.release().await?;
         Ok::<_, Error>(Some(epoch))
@@ -37,9 +45,11 @@ pub(super) async fn run_checks(url: &str, database: &str) -> Result<Vec<Finding>
             "the fallback was not tried",
             "another process holds the lock of this check",
         ),
-        Err(error) => {
-            Finding::warning("fallback.lock", "this host cannot get a lock", error.to_string())
-        }
+        Err(error) => Finding::warning(
+            "fallback.lock",
+            "this host cannot get a lock",
+            error.to_string(),
+        ),
     }];
     findings.extend(check_clients(&client, url).await);
     let _ = clean_up(client, &name).await;
@@ -69,7 +79,10 @@ async fn check_clients(client: &Client, url: &str) -> Option<Finding> {
     let with_fallback = client.list().await.ok()?;
     let without = direct.list().await.ok()?;
     direct.shutdown().await;
-    let names: BTreeSet<&str> = with_fallback.iter().map(|lock| lock.resource.as_str()).collect();
+    let names: BTreeSet<&str> = with_fallback
+        .iter()
+        .map(|lock| lock.resource.as_str())
+        .collect();
     let shared: Vec<&str> = without
         .iter()
         .map(|lock| lock.resource.as_str())

@@ -57,12 +57,25 @@ pub(super) async fn run_checks(url: &str, runtime: &Runtime) -> Result<Vec<Findi
     let name = unique_name();
     let result = async {
         let mut findings = Vec::new();
-        for id in [MUTEX].into_iter().chain(capabilities.permits.then_some(SEMAPHORE)) {
+        for id in [MUTEX]
+            .into_iter()
+            .chain(capabilities.permits.then_some(SEMAPHORE))
+        {
             let clients = [&first, &second];
-            let mut lock =
-                TestLock { id, name: &name, clients, runtime, step: "acquire", token: None };
+            let mut lock = TestLock {
+                id,
+                name: &name,
+                clients,
+                runtime,
+                step: "acquire",
+                token: None,
+            };
             let notified_after = lock.run().await;
-            let failed = |error| FailedStep { id, step: lock.step, error };
+            let failed = |error| FailedStep {
+                id,
+                step: lock.step,
+                error,
+            };
             findings.push(report_success(
                 id,
                 url,
@@ -103,14 +116,20 @@ impl TestLock<'_> {
         match select(waiter.as_mut(), pin!(self.wait_until_queued())).await {
             Either::Right((queued, _)) => queued?,
             Either::Left((acquired, _)) => {
-                require(acquired?.is_none(), "a second client got the lock while it was held")?;
+                require(
+                    acquired?.is_none(),
+                    "a second client got the lock while it was held",
+                )?;
                 require(false, "the waiter never appeared in the queue")?;
             }
         }
 
         self.step = "renew";
         // The guard's own renewal would come later, and hide the store's error.
-        let renewed = self.clients[1].detached_hold(self.name, holder.claim())?.renew(TTL).await?;
+        let renewed = self.clients[1]
+            .detached_hold(self.name, holder.claim())?
+            .renew(TTL)
+            .await?;
         require(renewed.is_some(), "the store has lost the lease")?;
 
         self.step = "release";
@@ -122,7 +141,10 @@ impl TestLock<'_> {
         let notified_after = runtime::boottime().since(released_at);
 
         self.step = "force-release";
-        require(self.clients[0].revoke(self.name, false).await? == 1, "the holder was not found")?;
+        require(
+            self.clients[0].revoke(self.name, false).await? == 1,
+            "the holder was not found",
+        )?;
         let holders = self.clients[0].inspect(self.name).await?.holders;
         require(
             holders.iter().all(|claim| claim.state != ClaimState::Live),
@@ -134,7 +156,10 @@ impl TestLock<'_> {
         self.step = "release";
         release(holder).await?;
         let state = self.clients[1].inspect(self.name).await?;
-        require(state.holders.is_empty() && state.waiters.is_empty(), "the lock is still in use")?;
+        require(
+            state.holders.is_empty() && state.waiters.is_empty(),
+            "the lock is still in use",
+        )?;
         Ok(notified_after)
     }
 
@@ -154,9 +179,9 @@ impl TestLock<'_> {
         let guard = guard.ok_or_else(|| Error::unsupported("the free lock was not granted"))?;
         let token = guard.token();
         match self.token.replace(token) {
-            Some(last) if token <= last => {
-                Err(Error::unsupported(format!("the fencing token fell from {last} to {token}")))
-            }
+            Some(last) if token <= last => Err(Error::unsupported(format!(
+                "the fencing token fell from {last} to {token}"
+            ))),
             _ => Ok(guard),
         }
     }
@@ -170,11 +195,18 @@ impl TestLock<'_> {
 }
 
 async fn release(holder: Guard) -> Result<(), Error> {
-    require(holder.release().await? == Released::Released, "the store has lost the lease")
+    require(
+        holder.release().await? == Released::Released,
+        "the store has lost the lease",
+    )
 }
 
 fn require(condition: bool, message: &str) -> Result<(), Error> {
-    if condition { Ok(()) } else { Err(Error::unsupported(message)) }
+    if condition {
+        Ok(())
+    } else {
+        Err(Error::unsupported(message))
+    }
 }
 
 fn lock_kind(id: &str) -> &str {
@@ -203,7 +235,11 @@ fn report_success(
 
 impl FailedStep {
     pub(super) fn at_connect(error: Error) -> FailedStep {
-        FailedStep { id: MUTEX, step: "connect", error }
+        FailedStep {
+            id: MUTEX,
+            step: "connect",
+            error,
+        }
     }
 
     /// Returns true if this failure suggests that the credentials cannot write at all.
@@ -216,8 +252,13 @@ impl FailedStep {
     }
 
     pub(super) fn into_danger(self) -> Finding {
-        let title = format!("a {} fails at the step \"{}\"", lock_kind(self.id), self.step);
-        self.into_finding(Severity::Danger, title).means("locks do not work on this store")
+        let title = format!(
+            "a {} fails at the step \"{}\"",
+            lock_kind(self.id),
+            self.step
+        );
+        self.into_finding(Severity::Danger, title)
+            .means("locks do not work on this store")
     }
 
     pub(super) fn into_skipped(self) -> Finding {
@@ -244,8 +285,11 @@ impl FailedStep {
 /// Reports that `cause` prevents the test lock. At least one of the two findings is a warning, so
 /// that a store never passes without the test lock.
 pub(super) fn report_skipped(cause: &Finding) -> Finding {
-    let severity =
-        if cause.severity == Severity::Note { Severity::Warning } else { Severity::Note };
+    let severity = if cause.severity == Severity::Note {
+        Severity::Warning
+    } else {
+        Severity::Note
+    };
     let detail = format!("{} ({})", cause.title, cause.id);
     Finding::found(MUTEX, severity, "the test lock was skipped", detail)
 }

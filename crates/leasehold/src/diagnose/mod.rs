@@ -62,7 +62,9 @@ async fn run_on_thread(
     let findings = runtime.spawn_with_output(async move {
         check_all(&url, fallback.as_deref(), &thread.0, read_only).await
     });
-    findings.await.unwrap_or_else(|| Err(Error::unavailable("the checks ended early")))
+    findings
+        .await
+        .unwrap_or_else(|| Err(Error::unavailable("the checks ended early")))
 }
 
 struct RuntimeGuard(Runtime);
@@ -105,7 +107,9 @@ async fn check_stores(
     runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
-    let Some(database) = fallback else { return check_store(url, runtime, read_only).await };
+    let Some(database) = fallback else {
+        return check_store(url, runtime, read_only).await;
+    };
     // The database must be up, unlike the first store.
     let second = check_store(database, runtime, read_only).await?;
     let first = check_store(url, runtime, read_only).await;
@@ -132,7 +136,11 @@ async fn check_store(url: &str, runtime: &Runtime, read_only: bool) -> Result<Ve
         }
         result => result.map_err(|error| with_comment_hint(error, url))?,
     };
-    if read_only || Url::parse(url).scheme().is_none_or(|scheme| scheme == Scheme::Memory) {
+    if read_only
+        || Url::parse(url)
+            .scheme()
+            .is_none_or(|scheme| scheme == Scheme::Memory)
+    {
         return Ok(findings);
     }
     if let Some(cause) = findings.iter().find(|finding| forbids_locks(finding)) {
@@ -164,7 +172,9 @@ async fn explain_failure(
     url: &str,
     others: &[Finding],
 ) -> Result<Finding, Error> {
-    let is_explained = others.iter().any(|finding| finding.severity == Severity::Danger);
+    let is_explained = others
+        .iter()
+        .any(|finding| finding.severity == Severity::Danger);
     let is_outage = |error: &Error| error.kind() == ErrorKind::Unavailable;
     match can_read(url).await {
         Ok(true) if failed.is_denied() => Ok(failed.into_skipped()),
@@ -210,13 +220,15 @@ async fn engine_checks(
         // All their checks write, or need write permission.
         Some(Scheme::Objects | Scheme::Kubernetes) if read_only => (Vec::new(), None),
         #[cfg(feature = "sqlite")]
-        Some(Scheme::Sqlite) => {
-            (crate::engines::sqlite::diagnose::diagnose(url, runtime).await?, None)
-        }
+        Some(Scheme::Sqlite) => (
+            crate::engines::sqlite::diagnose::diagnose(url, runtime).await?,
+            None,
+        ),
         #[cfg(feature = "redis")]
-        Some(Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster) => {
-            (crate::engines::redis::diagnose::diagnose(url, runtime, read_only).await?, None)
-        }
+        Some(Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster) => (
+            crate::engines::redis::diagnose::diagnose(url, runtime, read_only).await?,
+            None,
+        ),
         #[cfg(feature = "redis")]
         Some(Scheme::Redlock) => (
             crate::engines::redis::redlock::diagnose::diagnose(url, runtime, read_only).await?,
@@ -228,9 +240,10 @@ async fn engine_checks(
             Some("postgres.latency"),
         ),
         #[cfg(feature = "mysql")]
-        Some(Scheme::MySql) => {
-            (crate::engines::mysql::diagnose::diagnose(url, runtime).await?, Some("mysql.latency"))
-        }
+        Some(Scheme::MySql) => (
+            crate::engines::mysql::diagnose::diagnose(url, runtime).await?,
+            Some("mysql.latency"),
+        ),
         Some(Scheme::Etcd) => (Vec::new(), Some("etcd.latency")),
         Some(Scheme::ZooKeeper) => (Vec::new(), Some("zookeeper.latency")),
         #[cfg(feature = "objects")]
@@ -304,7 +317,10 @@ async fn check_latency(url: &str, id: &'static str) -> Result<Finding, Error> {
 }
 
 async fn connect(url: &str) -> Result<Client, Error> {
-    Client::builder().label("doctor".to_owned()).connect(url).await
+    Client::builder()
+        .label("doctor".to_owned())
+        .connect(url)
+        .await
 }
 
 /// Deletes the record of a client's test lock, and disconnects.

@@ -39,7 +39,11 @@ pub(crate) struct PreparedLock {
 
 impl PreparedLock {
     pub(crate) fn new(spec: LockSpec) -> PreparedLock {
-        PreparedLock { spec, queue: OnceLock::new(), policy_checked: OnceLock::new() }
+        PreparedLock {
+            spec,
+            queue: OnceLock::new(),
+            policy_checked: OnceLock::new(),
+        }
     }
 
     pub(crate) fn modify(mut self, change: impl FnOnce(&mut LockSpec)) -> PreparedLock {
@@ -105,10 +109,10 @@ impl Driver {
             Ok(hold) => Ok(Some(hold)),
             Err(Failed::Held(_)) => Ok(None),
             Err(Failed::Error(error)) => Err(error.with_resource(&lock.resource)),
-            Err(Failed::GrantTooLate) => {
-                Err(Error::unavailable("the store's grant arrived too late to be used")
-                    .with_resource(&lock.resource))
-            }
+            Err(Failed::GrantTooLate) => Err(Error::unavailable(
+                "the store's grant arrived too late to be used",
+            )
+            .with_resource(&lock.resource)),
         }
     }
 
@@ -163,7 +167,12 @@ impl PendingAcquire<'_> {
     fn join(driver: &Arc<Driver>, queue: Arc<LockQueue>, deadline: Instant) -> PendingAcquire<'_> {
         let (sender, receiver) = oneshot::channel();
         let ticket = driver.step(&queue, |step| step.join(sender, deadline));
-        PendingAcquire { driver, queue, ticket, receiver }
+        PendingAcquire {
+            driver,
+            queue,
+            ticket,
+            receiver,
+        }
     }
 
     async fn wait(mut self) -> AcquireResult {

@@ -29,7 +29,9 @@ pub(super) fn run_later(callback: Callback) {
     }
     let queue = QUEUE.locked();
     let queue = queue.as_ref().expect("the client has started the thread");
-    queue.send(callback).expect("the callback thread never exits");
+    queue
+        .send(callback)
+        .expect("the callback thread never exits");
 }
 
 fn run(callbacks: Receiver<Callback>) {

@@ -29,10 +29,15 @@ struct DeadlineThread {
 
 /// Schedules a tick of `queue` on the deadline thread.
 pub(super) fn schedule(at: Instant, driver: &Arc<Driver>, queue: &Arc<LockQueue>) -> TimerKey {
-    let watched = WatchedQueue { driver: Arc::downgrade(driver), queue: Arc::downgrade(queue) };
+    let watched = WatchedQueue {
+        driver: Arc::downgrade(driver),
+        queue: Arc::downgrade(queue),
+    };
     #[cfg(feature = "_simulation")]
     if let Some(task) = &driver.deadline_task {
-        return task.timers.insert(at, watched, |_| task.changed.notify_one());
+        return task
+            .timers
+            .insert(at, watched, |_| task.changed.notify_one());
     }
     let thread = thread();
     thread.timers.insert(at, watched, |at| thread.alarm.set(at))
@@ -53,7 +58,10 @@ pub(super) fn start() -> io::Result<()> {
     let mut started = STARTED.locked();
     if !*started {
         let alarm = Alarm::new()?;
-        let thread = THREAD.get_or_init(|| DeadlineThread { timers: Timers::new(), alarm });
+        let thread = THREAD.get_or_init(|| DeadlineThread {
+            timers: Timers::new(),
+            alarm,
+        });
         Runtime::thread("leasehold-watch", || run(thread))?;
         *started = true;
     }
@@ -63,7 +71,9 @@ pub(super) fn start() -> io::Result<()> {
 static THREAD: OnceLock<DeadlineThread> = OnceLock::new();
 
 fn thread() -> &'static DeadlineThread {
-    THREAD.get().expect("the client has started the deadline thread")
+    THREAD
+        .get()
+        .expect("the client has started the deadline thread")
 }
 
 fn run(thread: &DeadlineThread) {
@@ -88,11 +98,17 @@ impl DeadlineTask {
     /// `None` outside of a simulation.
     pub(super) fn start(runtime: &Runtime) -> Option<Arc<DeadlineTask>> {
         runtime::simulation::current()?;
-        let task = Arc::new(DeadlineTask { timers: Timers::new(), changed: Default::default() });
+        let task = Arc::new(DeadlineTask {
+            timers: Timers::new(),
+            changed: Default::default(),
+        });
         let spawned = Arc::clone(&task);
         let clock = runtime.clone();
         runtime.spawn(async move {
-            spawned.timers.run(&clock, &spawned.changed, |watched| watched.tick()).await;
+            spawned
+                .timers
+                .run(&clock, &spawned.changed, |watched| watched.tick())
+                .await;
         });
         Some(task)
     }

@@ -117,7 +117,8 @@ impl ActiveHold {
         if let Some(deadline) = deadline {
             state.last_deadline = deadline;
         }
-        self.deadline.store(deadline.map_or(0, Instant::as_nanos), Ordering::Release);
+        self.deadline
+            .store(deadline.map_or(0, Instant::as_nanos), Ordering::Release);
         state.version += 1;
     }
 

@@ -102,11 +102,13 @@ impl EventRouter {
             }
         });
         let events = events.with_monitoring(Arc::clone(&self.monitoring));
-        events.with_labels(self.labels.clone()).with_capacity_handler(move |claim, in_use| {
-            if let Some(driver) = capacity_router.driver() {
-                driver.report_capacity(claim, in_use);
-            }
-        })
+        events
+            .with_labels(self.labels.clone())
+            .with_capacity_handler(move |claim, in_use| {
+                if let Some(driver) = capacity_router.driver() {
+                    driver.report_capacity(claim, in_use);
+                }
+            })
     }
 
     fn driver(&self) -> Option<Arc<Driver>> {
@@ -165,7 +167,9 @@ impl Driver {
 
     fn handle_input(self: &Arc<Driver>, claim: ClaimId, handle_input: Input<Error>) {
         if let Some(queue) = self.queue_of(claim) {
-            self.step(&queue, |step| step.state.machine.handle(step.now, claim, handle_input));
+            self.step(&queue, |step| {
+                step.state.machine.handle(step.now, claim, handle_input)
+            });
         }
     }
 
@@ -182,7 +186,9 @@ impl Driver {
     /// Replaces the minimum hold time of a hold, counted from now.
     pub(crate) fn set_min_hold(self: &Arc<Driver>, hold: &ActiveHold, min_hold: Duration) {
         self.step(&hold.queue, |step| {
-            step.state.machine.keep_until(hold.claim, step.now + min_hold)
+            step.state
+                .machine
+                .keep_until(hold.claim, step.now + min_hold)
         });
     }
 
@@ -197,19 +203,31 @@ impl Driver {
 
     async fn run_timers(self: Arc<Driver>) {
         let tick = |due: Weak<LockQueue>| due.upgrade().iter().for_each(|queue| self.tick(queue));
-        self.timers.run(&self.runtime, &self.timers_changed, tick).await;
+        self.timers
+            .run(&self.runtime, &self.timers_changed, tick)
+            .await;
     }
 
     fn deliver(self: &Arc<Driver>, event: Event) {
         match event {
-            Event::Reply { claim, number, reply } if PendingReplies::owns_number(number) => {
-                self.replies.deliver(claim, number, reply)
-            }
-            Event::Reply { claim, number, reply } => {
-                let Some(queue) = self.queue_of(claim) else { return };
+            Event::Reply {
+                claim,
+                number,
+                reply,
+            } if PendingReplies::owns_number(number) => self.replies.deliver(claim, number, reply),
+            Event::Reply {
+                claim,
+                number,
+                reply,
+            } => {
+                let Some(queue) = self.queue_of(claim) else {
+                    return;
+                };
                 let reply = map_error(reply, |error| error.with_resource(&queue.spec.resource));
                 let input = Input::Reply(number, reply);
-                self.step(&queue, |step| step.state.machine.handle(step.now, claim, input));
+                self.step(&queue, |step| {
+                    step.state.machine.handle(step.now, claim, input)
+                });
             }
             Event::Granted(grant) => self.handle_input(grant.claim, Input::Granted(grant)),
             Event::AskAgain(claim) => self.handle_input(claim, Input::AskAgain),
@@ -237,8 +255,13 @@ impl Driver {
             let elapsed = Duration::ZERO;
             let release_latency = None;
             let kind = EventKind::Capacity { in_use, wanted };
-            let event =
-                LockEvent { resource, claim, after: elapsed, took: release_latency, what: kind };
+            let event = LockEvent {
+                resource,
+                claim,
+                after: elapsed,
+                took: release_latency,
+                what: kind,
+            };
             self.observers.report_capacity(event, self.runtime.now());
         }
     }
@@ -276,7 +299,10 @@ impl Driver {
         let reply = call(deadline);
         let runtime = self.runtime.clone();
         let reply = self.runtime.spawn_with_output(async move {
-            runtime.timeout_at(deadline, reply).await.unwrap_or_else(|| Err(Error::unanswered()))
+            runtime
+                .timeout_at(deadline, reply)
+                .await
+                .unwrap_or_else(|| Err(Error::unanswered()))
         });
         reply.await.unwrap_or_else(|| Err(shutdown_error()))
     }
@@ -288,7 +314,11 @@ impl Driver {
         self.on_shutdown.notify_waiters();
         // Not sorted by address: the order must be reproducible in a simulation.
         let mut seen = FxHashSet::default();
-        live_claims.values().filter(|queue| seen.insert(Arc::as_ptr(queue))).cloned().collect()
+        live_claims
+            .values()
+            .filter(|queue| seen.insert(Arc::as_ptr(queue)))
+            .cloned()
+            .collect()
     }
 
     /// Rejects new claims, releases existing ones even if tasks use them, and awaits the replies.
@@ -297,7 +327,9 @@ impl Driver {
         // Cancel the waits first. Otherwise releasing one claim would grant the lock to another.
         for queue in &queues {
             self.step(queue, |step| {
-                step.state.machine.end_waits(step.now, &Failed::Error(shutdown_error()))
+                step.state
+                    .machine
+                    .end_waits(step.now, &Failed::Error(shutdown_error()))
             });
         }
         for queue in &queues {
@@ -328,7 +360,9 @@ impl Driver {
 
 impl fmt::Debug for Driver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Driver").field("engine", &self.engine).finish_non_exhaustive()
+        f.debug_struct("Driver")
+            .field("engine", &self.engine)
+            .finish_non_exhaustive()
     }
 }
 

@@ -23,11 +23,15 @@ pub(crate) struct Observers {
 
 impl Observers {
     pub(crate) fn new(observers: Vec<Arc<dyn Observer>>) -> Observers {
-        let (inline, queued): (Vec<_>, Vec<_>) =
-            observers.into_iter().partition(|observer| observer.is_inline());
+        let (inline, queued): (Vec<_>, Vec<_>) = observers
+            .into_iter()
+            .partition(|observer| observer.is_inline());
         Observers {
             #[cfg(feature = "tracing")]
-            want_spans: inline.iter().chain(&queued).any(|observer| observer.wants_spans()),
+            want_spans: inline
+                .iter()
+                .chain(&queued)
+                .any(|observer| observer.wants_spans()),
             inline,
             queued: queued.into(),
             last_capacity_reports: Mutex::default(),
@@ -53,11 +57,15 @@ impl Observers {
     }
 
     pub(super) fn report(&self, event: LockEvent) {
-        self.inline.iter().for_each(|observer| call_observer(&**observer, &event));
+        self.inline
+            .iter()
+            .for_each(|observer| call_observer(&**observer, &event));
         if !self.queued.is_empty() {
             let queued = Arc::clone(&self.queued);
             run_later(Box::new(move || {
-                queued.iter().for_each(|observer| call_observer(&**observer, &event))
+                queued
+                    .iter()
+                    .for_each(|observer| call_observer(&**observer, &event))
             }));
         }
     }

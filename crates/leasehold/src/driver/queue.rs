@@ -96,7 +96,11 @@ impl LockQueue {
             driver_timer: None,
             deadline_timer: None,
         };
-        Arc::new(LockQueue { spec, waits, state: Mutex::new(state) })
+        Arc::new(LockQueue {
+            spec,
+            waits,
+            state: Mutex::new(state),
+        })
     }
 }
 
@@ -132,7 +136,9 @@ impl Driver {
 impl DeferredEffects {
     fn apply(self, driver: &Arc<Driver>) {
         drop(self.callbacks_to_drop);
-        self.tokens_to_cancel.iter().for_each(CancellationToken::cancel);
+        self.tokens_to_cancel
+            .iter()
+            .for_each(CancellationToken::cancel);
         self.changed_holds.iter().for_each(|hold| hold.wake_all());
         for (task, result) in self.results {
             if let Err(Ok(hold)) = task.sender.send(result) {
@@ -151,7 +157,14 @@ impl QueueStep<'_> {
         deadline: Instant,
     ) -> Option<Ticket> {
         let now = self.now;
-        let ticket = self.state.machine.join(now, WaitingTask { sender, joined_at: now }, deadline);
+        let ticket = self.state.machine.join(
+            now,
+            WaitingTask {
+                sender,
+                joined_at: now,
+            },
+            deadline,
+        );
         self.awaited = self.state.machine.needs_claim();
         if self.awaited && !self.start_claim() {
             self.state.machine.leave(now, ticket);
@@ -176,12 +189,19 @@ impl QueueStep<'_> {
         let waited = state.waited;
         let held = state.ended_at.unwrap_or(self.now).since(state.granted_at);
         drop(state);
-        let LockSpec { resource, resumed, .. } = &self.queue.spec;
+        let LockSpec {
+            resource, resumed, ..
+        } = &self.queue.spec;
         if used && resumed.is_none() {
-            self.driver.monitoring.usage.record_hold(resource, held, waited, self.now);
+            self.driver
+                .monitoring
+                .usage
+                .record_hold(resource, held, waited, self.now);
         }
         if !may_hand_off {
-            self.state.machine.handle(self.now, hold.claim, Input::Release);
+            self.state
+                .machine
+                .handle(self.now, hold.claim, Input::Release);
             return false;
         }
         self.state.machine.release(self.now, hold.claim, used)
@@ -190,7 +210,12 @@ impl QueueStep<'_> {
     /// Releases every claim, for a shutdown.
     pub(super) fn release_all(&mut self) {
         let claims: Vec<ClaimId> = self.state.claims.iter().map(|claim| claim.id).collect();
-        for hold in self.state.claims.iter().filter_map(|claim| claim.hold.as_ref()) {
+        for hold in self
+            .state
+            .claims
+            .iter()
+            .filter_map(|claim| claim.hold.as_ref())
+        {
             hold.lock().mark_ended(self.now);
             self.effects.changed_holds.push(Arc::clone(hold));
         }
@@ -201,8 +226,13 @@ impl QueueStep<'_> {
 
     /// Returns the latest time at which a pending release can still start its cooldown.
     pub(super) fn cooldown_due(&self) -> Option<Instant> {
-        let QueueState { machine, claims, .. } = &*self.state;
-        claims.iter().filter_map(|claim| machine.claim(claim.id)?.cooldown_due()).max()
+        let QueueState {
+            machine, claims, ..
+        } = &*self.state;
+        claims
+            .iter()
+            .filter_map(|claim| machine.claim(claim.id)?.cooldown_due())
+            .max()
     }
 
     /// Executes the machine's requests and events until there are none left.
@@ -210,7 +240,9 @@ impl QueueStep<'_> {
         loop {
             if self.state.machine.needs_claim() {
                 if !self.start_claim() {
-                    self.state.machine.end_waits(self.now, &Failed::Error(shutdown_error()));
+                    self.state
+                        .machine
+                        .end_waits(self.now, &Failed::Error(shutdown_error()));
                 }
             } else if let Some((claim, request)) = self.state.machine.poll_request(self.now) {
                 self.send(claim, request);
@@ -233,7 +265,9 @@ impl QueueStep<'_> {
             return false;
         }
         if let Some(label) = &self.queue.spec.label {
-            self.driver.labels.insert(&self.queue.spec.resource, id, Arc::clone(label));
+            self.driver
+                .labels
+                .insert(&self.queue.spec.resource, id, Arc::clone(label));
         }
         self.state.claims.push(ClaimEntry {
             id,
@@ -243,15 +277,28 @@ impl QueueStep<'_> {
             is_ending: false,
         });
         self.state.last_claim = Some(id);
-        self.state.machine.start_claim(now, id, self.driver.runtime.random());
+        self.state
+            .machine
+            .start_claim(now, id, self.driver.runtime.random());
         true
     }
 
     fn send(&mut self, claim: ClaimId, request: leasehold_core::Request) {
-        let Some(terms) = self.state.machine.claim(claim).map(Holder::terms) else { return };
-        let LockSpec { resource, permits, policy, resumed, .. } = &self.queue.spec;
+        let Some(terms) = self.state.machine.claim(claim).map(Holder::terms) else {
+            return;
+        };
+        let LockSpec {
+            resource,
+            permits,
+            policy,
+            resumed,
+            ..
+        } = &self.queue.spec;
         if let Some(reply) = resumed.and_then(|it| it.local_reply(request.verb, self.now)) {
-            return self.state.machine.handle(self.now, claim, Input::Reply(request.no, reply));
+            return self
+                .state
+                .machine
+                .handle(self.now, claim, Input::Reply(request.no, reply));
         }
 
         #[cfg(feature = "_simulation")]
@@ -261,9 +308,10 @@ impl QueueStep<'_> {
 
         let operation = match request.verb {
             Verb::Claim(ask) => Operation::Claim(ask),
-            Verb::Renew { detached, tokens } => {
-                Operation::Renew { detached: resumed.map_or(detached, |it| it.is_detached), tokens }
-            }
+            Verb::Renew { detached, tokens } => Operation::Renew {
+                detached: resumed.map_or(detached, |it| it.is_detached),
+                tokens,
+            },
             Verb::Release { keep } => Operation::Release(ReleaseMode::Own { keep }),
         };
         let is_renewal = matches!(operation, Operation::Renew { .. });
@@ -290,7 +338,10 @@ impl QueueStep<'_> {
             self.state.machine.handle(
                 self.now,
                 claim,
-                Input::Reply(request.no, map_error(reply, |error| error.with_resource(resource))),
+                Input::Reply(
+                    request.no,
+                    map_error(reply, |error| error.with_resource(resource)),
+                ),
             );
         }
     }
@@ -320,7 +371,9 @@ impl QueueStep<'_> {
                 self.report_claim(claim, EventKind::Released(Ok(Released::Released)));
                 if let Some(hold) = self.set_hold(claim, None) {
                     hold.set_deadline(None);
-                    self.effects.callbacks_to_drop.append(&mut hold.lock().on_lost);
+                    self.effects
+                        .callbacks_to_drop
+                        .append(&mut hold.lock().on_lost);
                 }
             }
             QueueEvent::Claim(claim, Event::Done) => self.finish_claim(claim),
@@ -334,7 +387,11 @@ impl QueueStep<'_> {
         claim: ClaimId,
         hold: Option<Arc<ActiveHold>>,
     ) -> Option<Arc<ActiveHold>> {
-        let entry = self.state.claims.iter_mut().find(|entry| entry.id == claim)?;
+        let entry = self
+            .state
+            .claims
+            .iter_mut()
+            .find(|entry| entry.id == claim)?;
         let max_hold = self.queue.spec.policy.max_hold.filter(|_| hold.is_some());
         entry.near_max_hold = max_hold.map(|max_hold| self.now + (max_hold - max_hold / 5));
         std::mem::replace(&mut entry.hold, hold)
@@ -354,7 +411,9 @@ impl QueueStep<'_> {
             let mut state = hold.lock();
             state.apply_event(event, self.now);
             if let Event::Lost(reason) = *event {
-                self.effects.tokens_to_cancel.extend(state.cancellation.clone());
+                self.effects
+                    .tokens_to_cancel
+                    .extend(state.cancellation.clone());
                 for on_lost in state.on_lost.drain(..) {
                     callbacks::run_later(Box::new(move || on_lost(reason)));
                 }
@@ -368,7 +427,9 @@ impl QueueStep<'_> {
     }
 
     fn finish_claim(&mut self, id: ClaimId) {
-        let Some(index) = self.state.claims.iter().position(|claim| claim.id == id) else { return };
+        let Some(index) = self.state.claims.iter().position(|claim| claim.id == id) else {
+            return;
+        };
         let claim = self.state.claims.remove(index);
         if let Some(hold) = claim.hold {
             hold.set_deadline(None);
@@ -385,7 +446,9 @@ impl QueueStep<'_> {
     }
 
     pub(super) fn report_claim(&self, id: ClaimId, kind: EventKind) {
-        let Some(claim) = self.state.claims.iter().find(|claim| claim.id == id) else { return };
+        let Some(claim) = self.state.claims.iter().find(|claim| claim.id == id) else {
+            return;
+        };
         match &claim.hold {
             Some(hold) => self.report_hold(hold, kind),
             None => self.report(id, self.now.since(claim.started_at), None, kind),
@@ -429,11 +492,15 @@ impl QueueStep<'_> {
 
     /// Updates the deadline of each hold, and counts the claims that are ending.
     fn publish_deadlines(&mut self) {
-        let QueueState { machine, claims, .. } = &mut *self.state;
+        let QueueState {
+            machine, claims, ..
+        } = &mut *self.state;
         let mut near_max_hold = None;
         // Skip released claims: they do not change, and an outage can leave thousands of them.
         for claim in claims.iter_mut().filter(|claim| !claim.is_ending) {
-            let Some(holder) = machine.claim(claim.id) else { continue };
+            let Some(holder) = machine.claim(claim.id) else {
+                continue;
+            };
             if holder.is_ending() {
                 claim.is_ending = true;
                 self.driver.ending_claims.fetch_add(1, Ordering::Relaxed);
@@ -457,21 +524,35 @@ impl QueueStep<'_> {
         let now = self.now;
         let state = &mut *self.state;
         let near_max_hold = state.claims.iter().filter_map(|claim| claim.near_max_hold);
-        let wake_at = state.machine.poll_wake().into_iter().chain(near_max_hold).min();
+        let wake_at = state
+            .machine
+            .poll_wake()
+            .into_iter()
+            .chain(near_max_hold)
+            .min();
         // Keep a timer that is too early: one extra tick is cheaper than moving it at every step.
         if state.driver_timer.is_some_and(|timer| {
             timer.at <= now || wake_at.is_none_or(|wake_at| wake_at < timer.at)
         }) {
-            state.driver_timer.take().into_iter().for_each(|timer| driver.timers.cancel(timer));
+            state
+                .driver_timer
+                .take()
+                .into_iter()
+                .for_each(|timer| driver.timers.cancel(timer));
         }
         if let (Some(wake_at), None) = (wake_at, state.driver_timer) {
             let weak_queue = Arc::downgrade(self.queue);
             state.driver_timer = Some(
-                driver.timers.insert(wake_at, weak_queue, |_| driver.timers_changed.notify_one()),
+                driver
+                    .timers
+                    .insert(wake_at, weak_queue, |_| driver.timers_changed.notify_one()),
             );
         }
-        let deadline =
-            state.claims.iter().filter_map(|claim| claim.hold.as_ref()?.deadline()).min();
+        let deadline = state
+            .claims
+            .iter()
+            .filter_map(|claim| claim.hold.as_ref()?.deadline())
+            .min();
         // Move this timer at each renewal: waking the deadline thread costs ten times as much.
         let is_settled = deadline.is_some() || state.claims.is_empty();
         if is_settled && state.deadline_timer.map(|timer| timer.at) != deadline {

@@ -23,7 +23,13 @@ impl Driver {
     pub(crate) async fn renew(&self, request: Request) -> Result<RenewReply, Error> {
         let resource = request.resource.clone();
         let reply = self.call(RENEW_TIMEOUT, |deadline| {
-            self.replies.renew(&*self.engine, Request { deadline, ..request })
+            self.replies.renew(
+                &*self.engine,
+                Request {
+                    deadline,
+                    ..request
+                },
+            )
         });
         reply.await.map_err(|error| error.with_resource(&resource))
     }
@@ -37,10 +43,23 @@ impl Driver {
             let message = "a mutex cannot be downgraded: use a read-write lock or a semaphore";
             return Err(Error::config(message).with_resource(&spec.resource));
         };
-        let renewal = Operation::Renew { detached: false, tokens: 0 };
-        let request =
-            Request::new(spec.resource.clone(), hold.claim, lease_terms(&spec.policy), renewal);
-        match self.renew(Request { want: one_permit, ..request }).await? {
+        let renewal = Operation::Renew {
+            detached: false,
+            tokens: 0,
+        };
+        let request = Request::new(
+            spec.resource.clone(),
+            hold.claim,
+            lease_terms(&spec.policy),
+            renewal,
+        );
+        match self
+            .renew(Request {
+                want: one_permit,
+                ..request
+            })
+            .await?
+        {
             RenewReply::Renewed(_) => {
                 hold.lock().permits = one_permit;
                 Ok(())

@@ -20,9 +20,18 @@ impl ResumedHold {
     /// Replies without the store: grants a claim with the current lease, and confirms a release
     /// without executing it.
     pub(super) fn local_reply(self, verb: Verb, now: Instant) -> Option<Reply<Error>> {
-        let ResumedHold { claim, token, deadline, .. } = self;
-        let grant =
-            Grant { claim, token, spare: 0, bound: LeaseSpan::FromSend(deadline.since(now)) };
+        let ResumedHold {
+            claim,
+            token,
+            deadline,
+            ..
+        } = self;
+        let grant = Grant {
+            claim,
+            token,
+            spare: 0,
+            bound: LeaseSpan::FromSend(deadline.since(now)),
+        };
         match verb {
             Verb::Claim(_) => Some(Reply::Claim(Ok(ClaimReply::Granted(grant)))),
             Verb::Release { .. } => Some(Reply::Release(Ok(ReleaseReply::Released))),

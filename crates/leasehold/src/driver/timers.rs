@@ -43,7 +43,10 @@ impl<T> Timers<T> {
     pub(crate) fn insert(&self, at: Instant, item: T, wake: impl FnOnce(Instant)) -> TimerKey {
         let mut schedule = self.schedule.locked();
         schedule.last_id += 1;
-        let timer = TimerKey { at, id: schedule.last_id };
+        let timer = TimerKey {
+            at,
+            id: schedule.last_id,
+        };
         schedule.entries.insert(timer, item);
         if at < schedule.armed_at {
             schedule.armed_at = at;
@@ -61,15 +64,20 @@ impl<T> Timers<T> {
 
     pub(crate) fn pop_due(&self, now: Instant) -> Option<T> {
         let mut schedule = self.schedule.locked();
-        let first = schedule.entries.first_entry().filter(|first| first.key().at <= now)?;
+        let first = schedule
+            .entries
+            .first_entry()
+            .filter(|first| first.key().at <= now)?;
         Some(first.remove())
     }
 
     /// Calls `set` with the earliest due time, at which the waiting thread must wake.
     pub(crate) fn arm(&self, set: impl FnOnce(Instant)) {
         let mut schedule = self.schedule.locked();
-        schedule.armed_at =
-            schedule.entries.first_key_value().map_or(Instant::FAR, |(timer, _)| timer.at);
+        schedule.armed_at = schedule
+            .entries
+            .first_key_value()
+            .map_or(Instant::FAR, |(timer, _)| timer.at);
         set(schedule.armed_at);
     }
 
@@ -161,8 +169,11 @@ mod tests {
             match random_below(8) {
                 0..=3 => {
                     // Usually in the near future or past, occasionally at the maximum.
-                    let delay =
-                        if random_below(50) == 0 { u64::MAX - now } else { random_below(1 << 29) };
+                    let delay = if random_below(50) == 0 {
+                        u64::MAX - now
+                    } else {
+                        random_below(1 << 29)
+                    };
                     let timer =
                         timers.insert(at((now + delay).saturating_sub(1 << 27)), number, |_| {});
                     model.insert((timer.at, number), timer);
@@ -175,7 +186,9 @@ mod tests {
                         .for_each(|timer| timers.cancel(timer));
                 }
                 6 => timers.arm(|first| {
-                    let expected = model.first_key_value().map_or(Instant::FAR, |((at, _), _)| *at);
+                    let expected = model
+                        .first_key_value()
+                        .map_or(Instant::FAR, |((at, _), _)| *at);
                     assert_eq!(first, expected);
                 }),
                 _ => {
@@ -185,7 +198,11 @@ mod tests {
                         assert!(due_at <= at(now));
                         assert_eq!(due, number);
                     }
-                    assert!(model.first_key_value().is_none_or(|((first, _), _)| *first > at(now)));
+                    assert!(
+                        model
+                            .first_key_value()
+                            .is_none_or(|((first, _), _)| *first > at(now))
+                    );
                 }
             }
             assert_eq!(timers.schedule.locked().entries.len(), model.len());

@@ -30,7 +30,10 @@ impl Driver {
     pub(crate) async fn inspect(&self, resource: &ResourceName) -> Result<Inspection, Error> {
         let engine = Arc::clone(&self.engine);
         let resource = resource.clone();
-        self.call(READ_TIMEOUT, |io_deadline| engine.inspect(resource, io_deadline)).await
+        self.call(READ_TIMEOUT, |io_deadline| {
+            engine.inspect(resource, io_deadline)
+        })
+        .await
     }
 
     /// Waits until the holders differ from those in `previous`, even while the store is down.
@@ -46,7 +49,10 @@ impl Driver {
             }
             Err(shutdown_error())
         });
-        select(shutdown, pin!(self.wait_for_change(resource, previous))).await.factor_first().0
+        select(shutdown, pin!(self.wait_for_change(resource, previous)))
+            .await
+            .factor_first()
+            .0
     }
 
     async fn wait_for_change(
@@ -60,8 +66,9 @@ impl Driver {
             if let Some(previous) = previous {
                 let engine = Arc::clone(&self.engine);
                 let name = resource.clone();
-                let changed =
-                    self.call(NOTIFICATION_TIMEOUT, |_| engine.watch(name, previous.clone()));
+                let changed = self.call(NOTIFICATION_TIMEOUT, |_| {
+                    engine.watch(name, previous.clone())
+                });
                 // An error means that the store has no notifications, or that the wait timed out.
                 if let Ok(current) = changed.await {
                     return Ok(current);

@@ -33,10 +33,17 @@ where
             return Ok(lock);
         }
         // A lease expires without a notification.
-        let remaining = lock.holders.iter().filter_map(|holder| holder.lease_left).min();
+        let remaining = lock
+            .holders
+            .iter()
+            .filter_map(|holder| holder.lease_left)
+            .min();
         let now = runtime.now();
         runtime
-            .timeout_at(remaining.map_or(Instant::FAR, |remaining| now + remaining), change)
+            .timeout_at(
+                remaining.map_or(Instant::FAR, |remaining| now + remaining),
+                change,
+            )
             .await;
         runtime.sleep_until(now + MIN_READ_INTERVAL).await;
     }

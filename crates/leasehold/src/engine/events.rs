@@ -78,7 +78,10 @@ impl EventSender {
         self,
         handler: impl Fn(ClaimId, u32) + Send + Sync + 'static,
     ) -> EventSender {
-        EventSender { on_capacity: Some(Arc::new(handler)), ..self }
+        EventSender {
+            on_capacity: Some(Arc::new(handler)),
+            ..self
+        }
     }
 
     pub(crate) fn with_labels(self, labels: Labels) -> EventSender {
@@ -97,7 +100,10 @@ impl EventSender {
     /// For an engine that wraps another: forwards [`EventSender::capacity`] reports to `outer`, and
     /// uses the labels of its claims.
     pub fn and_capacity_to(self, outer: &EventSender) -> EventSender {
-        EventSender { deliver: self.deliver, ..outer.clone() }
+        EventSender {
+            deliver: self.deliver,
+            ..outer.clone()
+        }
     }
 
     pub(crate) fn with_read_only(self, read_only: bool) -> EventSender {
@@ -168,7 +174,9 @@ impl DeferEvents {
             deferred.get_or_insert_default();
             outermost
         });
-        DeferEvents { outermost: outermost.unwrap_or(false) }
+        DeferEvents {
+            outermost: outermost.unwrap_or(false),
+        }
     }
 }
 
@@ -202,7 +210,10 @@ mod tests {
 
     fn event_channel() -> (EventSender, Receiver<Event>) {
         let (sender, receiver) = channel();
-        (EventSender::new(move |event| sender.send(event).unwrap()), receiver)
+        (
+            EventSender::new(move |event| sender.send(event).unwrap()),
+            receiver,
+        )
     }
 
     #[test]
@@ -215,7 +226,10 @@ mod tests {
         drop(outer);
         assert!(receiver.try_recv().is_ok());
         events.send(Event::AskAgain(CLAIM));
-        assert!(receiver.try_recv().is_ok(), "delivery is immediate when nothing is locked");
+        assert!(
+            receiver.try_recv().is_ok(),
+            "delivery is immediate when nothing is locked"
+        );
     }
 
     #[test]

@@ -21,12 +21,18 @@ type LabelsByResource = BTreeMap<Box<str>, BTreeMap<u64, Arc<str>>>;
 
 impl Labels {
     pub(crate) fn insert(&self, resource: &ResourceName, claim: ClaimId, label: Arc<str>) {
-        self.0.locked().entry(resource.as_str().into()).or_default().insert(claim.serial(), label);
+        self.0
+            .locked()
+            .entry(resource.as_str().into())
+            .or_default()
+            .insert(claim.serial(), label);
     }
 
     pub(crate) fn remove(&self, resource: &ResourceName, claim: ClaimId) {
         let mut all = self.0.locked();
-        let Some(labels) = all.get_mut(resource.as_str()) else { return };
+        let Some(labels) = all.get_mut(resource.as_str()) else {
+            return;
+        };
         labels.remove(&claim.serial());
         if labels.is_empty() {
             all.remove(resource.as_str());
@@ -34,7 +40,11 @@ impl Labels {
     }
 
     pub(crate) fn get(&self, resource: &ResourceName, claim: ClaimId) -> Option<Arc<str>> {
-        self.0.locked().get(resource.as_str())?.get(&claim.serial()).cloned()
+        self.0
+            .locked()
+            .get(resource.as_str())?
+            .get(&claim.serial())
+            .cloned()
     }
 
     /// Adds the labels of all claims to `client_json`, a string that ends with a client's JSON.
@@ -50,7 +60,12 @@ impl Labels {
         client_json: &str,
     ) -> Option<String> {
         let all = self.0.locked();
-        append_labels(client_json, all.get(resource)?.get_key_value(&claim.serial()).into_iter())
+        append_labels(
+            client_json,
+            all.get(resource)?
+                .get_key_value(&claim.serial())
+                .into_iter(),
+        )
     }
 
     /// Adds the labels of the claims on one resource to `client_json`. `None` if there are none.
@@ -108,7 +123,10 @@ pub(crate) struct StoredClient {
     #[serde(default)]
     labels: HashMap<String, String>,
     /// `None` for a client of an earlier version.
-    #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only Redis has reports"))]
+    #[cfg_attr(
+        not(feature = "redis"),
+        allow(dead_code, reason = "only Redis has reports")
+    )]
     pub(crate) usage: Option<ClientUsage>,
 }
 
@@ -145,8 +163,14 @@ mod tests {
         assert_eq!(parse_as_old(&stored), parse_as_old(CLIENT_JSON));
         assert_eq!(stored.lines().count(), 1);
         let client = StoredClient::from_json(stored.as_bytes()).unwrap();
-        assert_eq!(client.info_for_claim(ClaimId::new(1, 2)).label.unwrap(), "a \"}\n label");
-        assert_eq!(client.info_for_claim(ClaimId::new(1, 3)).label.unwrap(), "client");
+        assert_eq!(
+            client.info_for_claim(ClaimId::new(1, 2)).label.unwrap(),
+            "a \"}\n label"
+        );
+        assert_eq!(
+            client.info_for_claim(ClaimId::new(1, 3)).label.unwrap(),
+            "client"
+        );
     }
 
     #[test]
@@ -157,7 +181,10 @@ mod tests {
 
         claims().for_each(|claim| labels.insert(&name, claim, "x".repeat(200).into()));
         assert!(
-            labels.append_for_resource(&name, CLIENT_JSON).unwrap().len()
+            labels
+                .append_for_resource(&name, CLIENT_JSON)
+                .unwrap()
+                .len()
                 < MAX_TOTAL_LABEL_BYTES + 100
         );
         claims().for_each(|claim| labels.remove(&name, claim));

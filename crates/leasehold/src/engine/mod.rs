@@ -114,7 +114,10 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// notifications, so that the library need not poll. Dropping the future cancels the wait.
     fn watch(&self, resource: ResourceName, previous: Inspection) -> EngineFuture<Inspection> {
         let _ = (resource, previous);
-        unsupported(self.capabilities().name, "this store does not notify its clients of changes")
+        unsupported(
+            self.capabilities().name,
+            "this store does not notify its clients of changes",
+        )
     }
 
     /// Changes the number of permits of a resource in use, and returns the previous number. Returns
@@ -126,7 +129,10 @@ pub trait Engine: Send + Sync + fmt::Debug {
         deadline: Instant,
     ) -> EngineFuture<Option<u32>> {
         let _ = (resource, permits, deadline);
-        unsupported(self.capabilities().name, "this store grants a lock to one holder at a time")
+        unsupported(
+            self.capabilities().name,
+            "this store grants a lock to one holder at a time",
+        )
     }
 
     /// Deletes the stored data of a free lock. Call it only for a name that is never used again,
@@ -182,13 +188,17 @@ pub(crate) fn map_error(reply: Reply, map: impl FnOnce(Error) -> Error) -> Reply
 }
 
 fn unsupported<T: Send + 'static>(engine: &'static str, message: &str) -> EngineFuture<T> {
-    Box::pin(std::future::ready(Err(Error::unsupported(message).with_engine(engine))))
+    Box::pin(std::future::ready(Err(
+        Error::unsupported(message).with_engine(engine)
+    )))
 }
 
 /// The result of [`Engine::access`] on a store that cannot arbitrate a fallback.
 pub(crate) fn cannot_arbitrate(engine: &'static str) -> EngineFuture<AccessReply> {
     let message = "this store cannot decide which of two stores is in use: the fallback must be PostgreSQL or MySQL";
-    Box::pin(std::future::ready(Err(Error::config(message).with_engine(engine))))
+    Box::pin(std::future::ready(Err(
+        Error::config(message).with_engine(engine)
+    )))
 }
 
 /// The features and limits of an engine. `docs/internals/store-internals.md` lists them by store.
@@ -315,7 +325,11 @@ impl Request {
         terms: LeaseTerms,
         operation: Operation,
     ) -> Request {
-        let number = if let Operation::Claim(ask) = operation { ask.no } else { ReqNo(0) };
+        let number = if let Operation::Claim(ask) = operation {
+            ask.no
+        } else {
+            ReqNo(0)
+        };
         Request {
             resource,
             claim,
@@ -339,7 +353,11 @@ impl Request {
     }
 
     pub(crate) fn reply_event(&self, reply: Reply) -> Event {
-        Event::Reply { claim: self.claim, number: self.number, reply }
+        Event::Reply {
+            claim: self.claim,
+            number: self.number,
+            reply,
+        }
     }
 }
 
@@ -362,7 +380,10 @@ impl ClientInfo {
     pub fn this_process(label: Option<String>) -> ClientInfo {
         let host = crate::runtime::system::host_name();
         let path = std::env::current_exe().ok();
-        let program = path.as_deref().and_then(|path| path.file_name()).unwrap_or_default();
+        let program = path
+            .as_deref()
+            .and_then(|path| path.file_name())
+            .unwrap_or_default();
         ClientInfo {
             host,
             pid: std::process::id(),
@@ -414,7 +435,12 @@ pub struct Inspection {
 impl Inspection {
     /// Returns the inspection of a resource without holders or waiters.
     pub fn free(resource: ResourceName) -> Inspection {
-        Inspection { resource, holders: Vec::new(), waiters: Vec::new(), permits: None }
+        Inspection {
+            resource,
+            holders: Vec::new(),
+            waiters: Vec::new(),
+            permits: None,
+        }
     }
 
     /// True if both have the same holders in the same states, and agree on whether each holder's
@@ -426,7 +452,10 @@ impl Inspection {
             let known = [holder.client_info().is_some(), holder.token.is_some()];
             (holder.claim, holder.foreign.as_deref(), holder.state, known)
         }
-        self.holders.iter().map(comparison_key).eq(other.holders.iter().map(comparison_key))
+        self.holders
+            .iter()
+            .map(comparison_key)
+            .eq(other.holders.iter().map(comparison_key))
     }
 }
 
@@ -460,7 +489,10 @@ impl ClaimInfo {
 
     /// Sets its client.
     pub fn with_client_info(self, client_info: ClientInfo) -> ClaimInfo {
-        ClaimInfo { about: Some(client_info), ..self }
+        ClaimInfo {
+            about: Some(client_info),
+            ..self
+        }
     }
 
     /// Describes a holder or waiter of a [`Record`](leasehold_core::table::Record).

@@ -35,7 +35,11 @@ impl PendingReplies {
     ) -> impl Future<Output = Result<ClaimReply, Error>> + Send + use<> {
         let reply = self.send(engine, request);
         async {
-            if let Reply::Claim(reply) = reply.await { reply } else { Err(mismatched_reply()) }
+            if let Reply::Claim(reply) = reply.await {
+                reply
+            } else {
+                Err(mismatched_reply())
+            }
         }
     }
 
@@ -47,7 +51,11 @@ impl PendingReplies {
     ) -> impl Future<Output = Result<RenewReply, Error>> + Send + use<> {
         let reply = self.send(engine, self.assign_number(request));
         async {
-            if let Reply::Renew(reply) = reply.await { reply } else { Err(mismatched_reply()) }
+            if let Reply::Renew(reply) = reply.await {
+                reply
+            } else {
+                Err(mismatched_reply())
+            }
         }
     }
 
@@ -59,7 +67,11 @@ impl PendingReplies {
     ) -> impl Future<Output = Result<ReleaseReply, Error>> + Send + use<> {
         let reply = self.send(engine, self.assign_number(request));
         async {
-            if let Reply::Release(reply) = reply.await { reply } else { Err(mismatched_reply()) }
+            if let Reply::Release(reply) = reply.await {
+                reply
+            } else {
+                Err(mismatched_reply())
+            }
         }
     }
 
@@ -83,7 +95,11 @@ impl PendingReplies {
         let number = request.number;
         let timeout_reply = request.refuse(Error::unanswered());
         // Register first: the reply may arrive on another thread before `send` returns.
-        self.entries.locked().push(PendingReply { claim, number, sender });
+        self.entries.locked().push(PendingReply {
+            claim,
+            number,
+            sender,
+        });
         if let Some(reply) = engine.send(request) {
             self.deliver(claim, number, reply);
         }
@@ -99,7 +115,9 @@ impl PendingReplies {
     pub(crate) fn deliver(&self, claim: ClaimId, number: ReqNo, reply: Reply) {
         let mut entries = self.entries.locked();
         entries.retain(|entry| !entry.sender.is_closed());
-        let index = entries.iter().position(|entry| (entry.claim, entry.number) == (claim, number));
+        let index = entries
+            .iter()
+            .position(|entry| (entry.claim, entry.number) == (claim, number));
         let found = index.map(|index| entries.remove(index));
         drop(entries);
         if let Some(found) = found {

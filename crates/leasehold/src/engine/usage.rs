@@ -2,7 +2,10 @@
 //!
 //! The report is an extra JSON field, `"usage":{…}`, which older versions ignore. All counts are
 //! cumulative, so a monitor may miss reports.
-#![cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only Redis has reports"))]
+#![cfg_attr(
+    not(feature = "redis"),
+    allow(dead_code, reason = "only Redis has reports")
+)]
 
 use crate::runtime::Unpoisoned;
 use leasehold_core::{Instant, ResourceName};
@@ -108,7 +111,10 @@ impl UsageCounter {
         if let Some((lock, _)) = state.locks.get_mut(name) {
             add(lock);
         } else if state.locks.len() < MAX_COUNTED_LOCKS {
-            let mut lock = LockUsage { since_ms: state.report.at_ms, ..LockUsage::default() };
+            let mut lock = LockUsage {
+                since_ms: state.report.at_ms,
+                ..LockUsage::default()
+            };
             add(&mut lock);
             state.locks.insert(name.clone(), (lock, 0));
         }
@@ -126,18 +132,32 @@ impl UsageCounter {
     /// Builds the next report and returns true, if one is due. Locks that do not fit are dropped.
     pub(crate) fn update_report(&self, now: Instant) -> bool {
         let state = &mut *self.state.locked();
-        if state.report_due.take_if(|report_due| *report_due <= now).is_none() {
+        if state
+            .report_due
+            .take_if(|report_due| *report_due <= now)
+            .is_none()
+        {
             return false;
         }
         let mut locks: Vec<_> = state.locks.drain().collect();
         locks.sort_unstable_by_key(|(_, (lock, reported_holds))| {
-            (Reverse(lock.holds - reported_holds), Reverse(*reported_holds))
+            (
+                Reverse(lock.holds - reported_holds),
+                Reverse(*reported_holds),
+            )
         });
         locks.truncate(MAX_REPORTED_LOCKS);
         let at_ms = now.since(state.first_hold.unwrap_or(now)).as_millis() as u64;
-        let mut report = ClientUsage { at_ms, holds: state.holds, locks: Vec::new() };
+        let mut report = ClientUsage {
+            at_ms,
+            holds: state.holds,
+            locks: Vec::new(),
+        };
         for (name, (lock, _)) in locks {
-            report.locks.push(LockUsage { name: name.to_string(), ..lock.clone() });
+            report.locks.push(LockUsage {
+                name: name.to_string(),
+                ..lock.clone()
+            });
             let reported = lock.holds;
             state.locks.insert(name, (lock, reported));
         }
@@ -148,7 +168,10 @@ impl UsageCounter {
     pub(crate) fn append_report(&self, client_json: &str) -> Option<String> {
         let report = self.state.locked().report.clone();
         let report = serde_json::to_string(&report).ok()?;
-        Some(format!("{},\"usage\":{report}}}", client_json.strip_suffix('}')?))
+        Some(format!(
+            "{},\"usage\":{report}}}",
+            client_json.strip_suffix('}')?
+        ))
     }
 }
 
@@ -180,10 +203,22 @@ mod tests {
         }
 
         let stored = counter.append_report(CLIENT_JSON).unwrap();
-        let report = StoredClient::from_json(stored.as_bytes()).unwrap().usage.unwrap();
+        let report = StoredClient::from_json(stored.as_bytes())
+            .unwrap()
+            .usage
+            .unwrap();
         assert_eq!((report.at_ms, report.holds), (3_000, 30_000));
-        let LockUsage { name, holds, held_us, waited_us, .. } = &report.locks[0];
-        assert_eq!((&**name, *holds, *held_us, *waited_us), ("hot", 15_000, 45_000, 75_000));
+        let LockUsage {
+            name,
+            holds,
+            held_us,
+            waited_us,
+            ..
+        } = &report.locks[0];
+        assert_eq!(
+            (&**name, *holds, *held_us, *waited_us),
+            ("hot", 15_000, 45_000, 75_000)
+        );
         assert_eq!(report.locks.len(), MAX_REPORTED_LOCKS);
         let parse_as_old = |json| serde_json::from_str::<ClientInfo>(json).unwrap();
         assert_eq!(parse_as_old(&stored), parse_as_old(CLIENT_JSON));

@@ -19,7 +19,11 @@ const NAME: &str = "memory";
 
 /// Opens `memory:NAME`. Clients with the same name share a store; an empty name gets a new one.
 pub(crate) fn open(name: &str, context: Context) -> Arc<dyn Engine> {
-    let store = if name.is_empty() { MemoryStore::new() } else { MemoryStore::named(name) };
+    let store = if name.is_empty() {
+        MemoryStore::new()
+    } else {
+        MemoryStore::named(name)
+    };
     store.engine(context)
 }
 
@@ -62,7 +66,10 @@ impl MemoryStore {
     /// Creates a store that is not shared yet.
     pub fn new() -> MemoryStore {
         MemoryStore {
-            shared: Arc::new(Shared { state: Mutex::default(), frozen: watch::Sender::new(false) }),
+            shared: Arc::new(Shared {
+                state: Mutex::default(),
+                frozen: watch::Sender::new(false),
+            }),
         }
     }
 
@@ -75,13 +82,29 @@ impl MemoryStore {
 
     /// Creates a client of this store.
     pub fn engine(&self, context: Context) -> Arc<dyn Engine> {
-        let Context { world: runtime, client, about: info, events } = context;
+        let Context {
+            world: runtime,
+            client,
+            about: info,
+            events,
+        } = context;
         let mut state = self.state();
         state.table.raise(runtime.wall_micros());
         state.prune_clients(runtime.now());
-        state.clients.insert(client, StoreClient { info, events: Some(events.clone()) });
+        state.clients.insert(
+            client,
+            StoreClient {
+                info,
+                events: Some(events.clone()),
+            },
+        );
         drop(state);
-        Arc::new(MemoryEngine { store: self.clone(), runtime, client, events })
+        Arc::new(MemoryEngine {
+            store: self.clone(),
+            runtime,
+            client,
+            events,
+        })
     }
 
     /// Expires the leases of all holders of `resource`. Their next renewals report a loss, and the
@@ -109,7 +132,14 @@ impl MemoryStore {
             let claim = request.claim;
             let number = request.number;
             let reply = state.execute(crate::runtime::boottime(), request);
-            state.outbox.push((events, Event::Reply { claim, number, reply }));
+            state.outbox.push((
+                events,
+                Event::Reply {
+                    claim,
+                    number,
+                    reply,
+                },
+            ));
         }
         deliver_outbox(state);
         self.shared.frozen.send_replace(false);
@@ -157,7 +187,11 @@ struct MemoryEngine {
 
 impl Engine for MemoryEngine {
     fn capabilities(&self) -> Capabilities {
-        Capabilities { permits: true, push: true, ..Capabilities::with_queue(NAME, Reach::Process) }
+        Capabilities {
+            permits: true,
+            push: true,
+            ..Capabilities::with_queue(NAME, Reach::Process)
+        }
     }
 
     fn send(&self, request: Request) -> Option<Reply> {
@@ -198,7 +232,10 @@ impl Engine for MemoryEngine {
     fn list(&self, _deadline: Instant) -> EngineFuture<Vec<Inspection>> {
         self.with_state(move |state, now| {
             let views = state.table.list(now);
-            views.into_iter().map(|(resource, view)| state.inspection(resource, view)).collect()
+            views
+                .into_iter()
+                .map(|(resource, view)| state.inspection(resource, view))
+                .collect()
         })
     }
 
@@ -250,7 +287,9 @@ impl Drop for MemoryEngine {
 
 impl fmt::Debug for MemoryEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Memory").field("client", &self.client).finish_non_exhaustive()
+        f.debug_struct("Memory")
+            .field("client", &self.client)
+            .finish_non_exhaustive()
     }
 }
 
@@ -259,7 +298,9 @@ impl fmt::Debug for MemoryEngine {
 fn deliver_outbox(mut state: MutexGuard<'_, State>) {
     let outbox = std::mem::take(&mut state.outbox);
     drop(state);
-    outbox.into_iter().for_each(|(events, event)| events.send(event));
+    outbox
+        .into_iter()
+        .for_each(|(events, event)| events.send(event));
 }
 
 impl State {
@@ -267,14 +308,28 @@ impl State {
         if let Some(error) = self.failure.clone() {
             return request.refuse(error);
         }
-        let Request { resource, claim, want, terms, operation, .. } = request;
-        let request = RecordRequest { claim, want, terms, operation };
+        let Request {
+            resource,
+            claim,
+            want,
+            terms,
+            operation,
+            ..
+        } = request;
+        let request = RecordRequest {
+            claim,
+            want,
+            terms,
+            operation,
+        };
         let outcome = self.table.execute(now, &resource, &request);
         self.subscribers.notify(resource.as_str());
         if matches!(operation, Operation::Claim(options) if options.first)
             && let Some(capacity) = self.table.other_capacity(&resource, want)
-            && let Some(StoreClient { events: Some(events), .. }) =
-                self.clients.get(&claim.client())
+            && let Some(StoreClient {
+                events: Some(events),
+                ..
+            }) = self.clients.get(&claim.client())
         {
             events.capacity(claim, capacity);
         }
@@ -308,7 +363,11 @@ impl State {
     }
 
     fn notify(&mut self, claim: ClaimId, event: Event) {
-        if let Some(StoreClient { events: Some(events), .. }) = self.clients.get(&claim.client()) {
+        if let Some(StoreClient {
+            events: Some(events),
+            ..
+        }) = self.clients.get(&claim.client())
+        {
             self.outbox.push((events.clone(), event));
         }
     }
@@ -327,7 +386,9 @@ impl State {
             return;
         }
         let views = table.list(now);
-        let claims = views.iter().flat_map(|(_, view)| view.holders.iter().chain(&view.waiters));
+        let claims = views
+            .iter()
+            .flat_map(|(_, view)| view.holders.iter().chain(&view.waiters));
         let present: BTreeSet<u64> = claims.map(|view| view.claim.client()).collect();
         clients.retain(|id, client| client.events.is_some() || present.contains(id));
     }
@@ -343,12 +404,21 @@ impl State {
     }
 
     fn describe(&self, resource: &ResourceName, view: &ClaimView) -> ClaimInfo {
-        let info = self.clients.get(&view.claim.client()).map(|StoreClient { info, events }| {
-            let custom =
-                events.as_ref().and_then(|events| events.labels().get(resource, view.claim));
-            let label = custom.map(|label| label.to_string()).or_else(|| info.label.clone());
-            ClientInfo { label, ..info.clone() }
-        });
+        let info = self
+            .clients
+            .get(&view.claim.client())
+            .map(|StoreClient { info, events }| {
+                let custom = events
+                    .as_ref()
+                    .and_then(|events| events.labels().get(resource, view.claim));
+                let label = custom
+                    .map(|label| label.to_string())
+                    .or_else(|| info.label.clone());
+                ClientInfo {
+                    label,
+                    ..info.clone()
+                }
+            });
         ClaimInfo::new(view, info)
     }
 }
@@ -371,7 +441,12 @@ mod tests {
     const CLIENT: u64 = 7;
 
     fn client_info(pid: u32) -> ClientInfo {
-        ClientInfo { host: "h".into(), pid, program: "p".into(), label: None }
+        ClientInfo {
+            host: "h".into(),
+            pid,
+            program: "p".into(),
+            label: None,
+        }
     }
 
     fn open(store: &MemoryStore, client: u64, pid: u32) -> (Requester, UnboundedReceiver<Event>) {
@@ -379,7 +454,10 @@ mod tests {
         let opened = Requester::open((&runtime, client, client_info(pid)), async |context| {
             Ok(store.engine(context))
         });
-        opened.now_or_never().expect("opening does not wait").unwrap()
+        opened
+            .now_or_never()
+            .expect("opening does not wait")
+            .unwrap()
     }
 
     fn engine(store: &MemoryStore) -> Requester {
@@ -394,7 +472,12 @@ mod tests {
         let policy = HoldPolicy::default();
         let place_life = policy.place_life();
         let place_margin = policy.heartbeat_interval();
-        LeaseTerms { ttl: policy.ttl, lock_delay: Duration::ZERO, place_life, place_margin }
+        LeaseTerms {
+            ttl: policy.ttl,
+            lock_delay: Duration::ZERO,
+            place_life,
+            place_margin,
+        }
     }
 
     fn request(serial: u64, operation: Operation) -> Request {
@@ -405,23 +488,38 @@ mod tests {
         engine: &Requester,
         serial: u64,
     ) -> impl Future<Output = Result<ClaimReply, Error>> + use<> {
-        let options = ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 };
+        let options = ClaimOptions {
+            no: ReqNo(1),
+            first: true,
+            wait: true,
+            spare: 0,
+        };
         engine.claim(request(serial, Operation::Claim(options)))
     }
 
     fn renew(engine: &Requester, serial: u64) -> Result<RenewReply, Error> {
-        poll_once(engine.renew(request(serial, Operation::Renew { detached: false, tokens: 0 })))
+        poll_once(engine.renew(request(
+            serial,
+            Operation::Renew {
+                detached: false,
+                tokens: 0,
+            },
+        )))
     }
 
     fn release(engine: &Requester, serial: u64) -> Result<ReleaseReply, Error> {
         poll_once(engine.release(request(
             serial,
-            Operation::Release(ReleaseMode::Own { keep: Duration::ZERO }),
+            Operation::Release(ReleaseMode::Own {
+                keep: Duration::ZERO,
+            }),
         )))
     }
 
     fn poll_once<T>(future: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        future.now_or_never().expect("a store that is not frozen replies at once")
+        future
+            .now_or_never()
+            .expect("a store that is not frozen replies at once")
     }
 
     fn is_granted(reply: Result<ClaimReply, Error>) -> bool {
@@ -458,14 +556,29 @@ mod tests {
             let clone = store.clone();
             let events = EventSender::new(move |_| clone.fail(None));
             let runtime = Runtime::with_thread("memory").unwrap();
-            let context = Context { world: runtime, client: CLIENT, about: client_info(1), events };
+            let context = Context {
+                world: runtime,
+                client: CLIENT,
+                about: client_info(1),
+                events,
+            };
             let engine = store.engine(context);
-            let options = ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 };
+            let options = ClaimOptions {
+                no: ReqNo(1),
+                first: true,
+                wait: true,
+                spare: 0,
+            };
             for serial in [1, 2] {
                 engine.send(request(serial, Operation::Claim(options)));
             }
             store.expire(&name());
-            engine.send(request(2, Operation::Release(ReleaseMode::Own { keep: Duration::ZERO })));
+            engine.send(request(
+                2,
+                Operation::Release(ReleaseMode::Own {
+                    keep: Duration::ZERO,
+                }),
+            ));
             sender.send(()).unwrap();
         });
         done.recv_timeout(Duration::from_secs(20))
@@ -479,10 +592,21 @@ mod tests {
         store.freeze();
         let mut future = Box::pin(claim(&engine, 1));
         assert!((&mut future).now_or_never().is_none());
-        assert!(engine.inspect(name(), Instant::FAR).now_or_never().is_none());
+        assert!(
+            engine
+                .inspect(name(), Instant::FAR)
+                .now_or_never()
+                .is_none()
+        );
         store.thaw();
         assert!(is_granted(poll_once(future)));
-        assert_eq!(poll_once(engine.inspect(name(), Instant::FAR)).unwrap().holders.len(), 1);
+        assert_eq!(
+            poll_once(engine.inspect(name(), Instant::FAR))
+                .unwrap()
+                .holders
+                .len(),
+            1
+        );
     }
 
     #[test]
@@ -490,19 +614,32 @@ mod tests {
         let store = MemoryStore::new();
         let engine = engine(&store);
         store.fail(Some(Error::unavailable("on demand")));
-        assert_eq!(poll_once(claim(&engine, 1)).unwrap_err().kind(), ErrorKind::Unavailable);
+        assert_eq!(
+            poll_once(claim(&engine, 1)).unwrap_err().kind(),
+            ErrorKind::Unavailable
+        );
         store.fail(None);
-        assert!(is_granted(poll_once(claim(&engine, 2))), "the failed claim must have no effect");
+        assert!(
+            is_granted(poll_once(claim(&engine, 2))),
+            "the failed claim must have no effect"
+        );
     }
 
     #[test]
     fn only_stores_with_same_name_share_locks() {
         let one = engine(&MemoryStore::named("tests: a"));
         let same_name = engine(&MemoryStore::named("tests: a"));
-        let others = [engine(&MemoryStore::named("tests: b")), engine(&MemoryStore::new())];
+        let others = [
+            engine(&MemoryStore::named("tests: b")),
+            engine(&MemoryStore::new()),
+        ];
         assert!(is_granted(poll_once(claim(&one, 1))));
         assert!(!is_granted(poll_once(claim(&same_name, 2))));
-        assert!(others.iter().all(|other| is_granted(poll_once(claim(other, 2)))));
+        assert!(
+            others
+                .iter()
+                .all(|other| is_granted(poll_once(claim(other, 2))))
+        );
     }
 
     #[test]
@@ -513,7 +650,9 @@ mod tests {
         drop(dropped);
         let (other, _events) = open(&store, 8, 2);
         assert_eq!(
-            poll_once(other.inspect(name(), Instant::FAR)).unwrap().holders[0]
+            poll_once(other.inspect(name(), Instant::FAR))
+                .unwrap()
+                .holders[0]
                 .about
                 .as_ref()
                 .unwrap()
@@ -522,7 +661,10 @@ mod tests {
         );
         store.expire(&name());
         let _third = open(&store, 9, 2);
-        assert_eq!(store.state().clients.keys().copied().collect::<Vec<_>>(), [8, 9]);
+        assert_eq!(
+            store.state().clients.keys().copied().collect::<Vec<_>>(),
+            [8, 9]
+        );
     }
 
     #[test]
@@ -530,12 +672,25 @@ mod tests {
         let store = MemoryStore::new();
         let engine = engine(&store);
         for serial in 0..1000 {
-            let mut terms = LeaseTerms { ttl: Duration::from_nanos(1), ..terms() };
+            let mut terms = LeaseTerms {
+                ttl: Duration::from_nanos(1),
+                ..terms()
+            };
             terms.place_life = terms.ttl;
-            let options = ClaimOptions { no: ReqNo(1), first: true, wait: false, spare: 0 };
+            let options = ClaimOptions {
+                no: ReqNo(1),
+                first: true,
+                wait: false,
+                spare: 0,
+            };
             let request = request(serial, Operation::Claim(options));
             let resource = ResourceName::new(&format!("r{serial}")).unwrap();
-            poll_once(engine.claim(Request { resource, terms, ..request })).unwrap();
+            poll_once(engine.claim(Request {
+                resource,
+                terms,
+                ..request
+            }))
+            .unwrap();
         }
         assert!(store.state().table.len() < 100);
     }

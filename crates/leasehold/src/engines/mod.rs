@@ -75,7 +75,9 @@ pub(crate) async fn open_with_credentials(
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
     let url = &clean_url(url)?;
-    open_scheme(url, credentials, context).await.map_err(|error| with_comment_hint(error, url))
+    open_scheme(url, credentials, context)
+        .await
+        .map_err(|error| with_comment_hint(error, url))
 }
 
 #[allow(unused_variables, reason = "a build may have no store with a password")]
@@ -135,7 +137,16 @@ pub async fn open_with_fallback(
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
     let credentials = CredentialSource::default();
-    open_both(url, FallbackOptions { fallback, timing, credentials }, context).await
+    open_both(
+        url,
+        FallbackOptions {
+            fallback,
+            timing,
+            credentials,
+        },
+        context,
+    )
+    .await
 }
 
 pub(crate) struct FallbackOptions {
@@ -148,21 +159,38 @@ pub(crate) struct FallbackOptions {
 /// Like [`open_with_fallback`], with credentials for the first store.
 pub(crate) async fn open_both(
     url: &str,
-    FallbackOptions { fallback, timing, credentials }: FallbackOptions,
+    FallbackOptions {
+        fallback,
+        timing,
+        credentials,
+    }: FallbackOptions,
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
     let fallback = match fallback {
         Fallback::Store(url) => Fallback::Store(clean_url(&url)?),
         other => other,
     };
-    let Config { first, first_name, second, timeouts, reach, local_unsafe } =
-        Config::parse(&clean_url(url)?, fallback)?;
+    let Config {
+        first,
+        first_name,
+        second,
+        timeouts,
+        reach,
+        local_unsafe,
+    } = Config::parse(&clean_url(url)?, fallback)?;
     let open_first = Box::new(move |context| -> EngineFuture<Arc<dyn Engine>> {
         let first = first.clone();
         let credentials = credentials.clone();
         Box::pin(async move { open_with_credentials(&first, credentials, context).await })
     });
-    let params = FallbackParams { first_name, open_first, timing, timeouts, reach, local_unsafe };
+    let params = FallbackParams {
+        first_name,
+        open_first,
+        timing,
+        timeouts,
+        reach,
+        local_unsafe,
+    };
     FallbackEngine::connect(params, context, |context| {
         Box::pin(async move { open(&second, context).await })
     })
@@ -192,7 +220,9 @@ pub(crate) fn unknown_scheme(scheme: &str) -> Error {
     // Do not echo an invalid scheme: it may be part of a password.
     let is_valid = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
     if scheme.is_empty() || !scheme.chars().all(is_valid) {
-        return Error::config(format!("the URL must start with a scheme and a colon; {expected}"));
+        return Error::config(format!(
+            "the URL must start with a scheme and a colon; {expected}"
+        ));
     }
     Error::config(format!("unknown URL scheme {scheme:?}; {hint}{expected}"))
 }

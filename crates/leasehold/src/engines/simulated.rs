@@ -75,12 +75,25 @@ pub struct Row {
 /// Connects to `simulated://NAME`.
 pub(crate) async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     let claims = Claims::new(context.events.clone());
-    let opener =
-        |listener| Arc::new(SimulatedOpener { url: url.into(), listener, claims: claims.clone() });
-    let batcher =
-        Batcher::new(opener(Some(context.client)), opener(None), context.runtime(), &claims);
+    let opener = |listener| {
+        Arc::new(SimulatedOpener {
+            url: url.into(),
+            listener,
+            claims: claims.clone(),
+        })
+    };
+    let batcher = Batcher::new(
+        opener(Some(context.client)),
+        opener(None),
+        context.runtime(),
+        &claims,
+    );
     batcher.link().session().await?;
-    Ok(RecordEngine::start(SimulatedDatabase { batcher }, &context, claims))
+    Ok(RecordEngine::start(
+        SimulatedDatabase { batcher },
+        &context,
+        claims,
+    ))
 }
 
 struct SimulatedOpener {
@@ -95,10 +108,18 @@ impl Opener for SimulatedOpener {
 
     async fn open(self: &Arc<Self>) -> Result<(SimulatedPool, IoTask), Error> {
         let pool = SimulatedPool::new().ok_or_else(|| Error::config("no simulator is running"))?;
-        let first = self.listener.map_or(Statement::Connect, |client| Statement::Listen { client });
-        let response = self.send(pool, &first).await.ok().filter(|it| it.status == 200);
+        let first = self
+            .listener
+            .map_or(Statement::Connect, |client| Statement::Listen { client });
+        let response = self
+            .send(pool, &first)
+            .await
+            .ok()
+            .filter(|it| it.status == 200);
         let response = response.ok_or_else(|| Error::unavailable("the connection was refused"))?;
-        let Some(mut stream) = response.stream else { return Ok((pool, Box::pin(pending()))) };
+        let Some(mut stream) = response.stream else {
+            return Ok((pool, Box::pin(pending())));
+        };
         let claims = self.claims.clone();
         let io_task = Box::pin(async move {
             while let Some(message) = stream.recv().await {
@@ -128,7 +149,9 @@ impl SimulatedOpener {
         statement: Statement,
     ) -> Result<Vec<Row>, Error> {
         let response = self.send(*link.session().await?, &statement).await;
-        let rows = response.ok().and_then(|response| serde_json::from_slice(&response.body).ok());
+        let rows = response
+            .ok()
+            .and_then(|response| serde_json::from_slice(&response.body).ok());
         rows.ok_or_else(|| Error::unavailable("the connection was lost").with_unknown_outcome())
     }
 }
@@ -149,7 +172,12 @@ impl BatchDatabase for SimulatedOpener {
         statements: &[&batch::Statement],
     ) -> Result<Vec<Option<Write>>, BatchError> {
         let batch = Statement::Batch(statements.iter().copied().map(to_serializable).collect());
-        Ok(self.query(link, batch).await?.into_iter().map(to_write).collect())
+        Ok(self
+            .query(link, batch)
+            .await?
+            .into_iter()
+            .map(to_write)
+            .collect())
     }
 }
 
@@ -161,10 +189,19 @@ fn to_serializable(statement: &batch::Statement) -> Statement {
     let notifications = statement.notifications.iter();
     match statement.kind {
         StatementKind::Load => Statement::Load { name },
-        StatementKind::Create => Statement::Create { name, text, place: statement.entry.clone() },
+        StatementKind::Create => Statement::Create {
+            name,
+            text,
+            place: statement.entry.clone(),
+        },
         StatementKind::Swap => Statement::Swap {
             name,
-            row: Row { version, time_base, text, ..Row::default() },
+            row: Row {
+                version,
+                time_base,
+                text,
+                ..Row::default()
+            },
             valid_for: statement.valid_for_micros(),
             notifications: notifications
                 .map(|it| (it.client, it.message.clone(), it.token_offset))
@@ -184,9 +221,25 @@ fn to_write(row: Row) -> Option<Write> {
 
 fn to_stored(row: Row) -> Stored {
     let instant = |micros: u64| Instant::from_nanos(micros * 1000);
-    let Row { version, token_base, text, time_base, now, .. } = row;
-    let Some(time_base) = time_base.map(instant) else { return Stored::absent() };
-    Stored { version, token_base, time_base, now: instant(now), text, blocker: None }
+    let Row {
+        version,
+        token_base,
+        text,
+        time_base,
+        now,
+        ..
+    } = row;
+    let Some(time_base) = time_base.map(instant) else {
+        return Stored::absent();
+    };
+    Stored {
+        version,
+        token_base,
+        time_base,
+        now: instant(now),
+        text,
+        blocker: None,
+    }
 }
 
 struct SimulatedDatabase {
@@ -195,7 +248,10 @@ struct SimulatedDatabase {
 
 impl SimulatedDatabase {
     async fn query(&self, statement: Statement) -> Result<Vec<Row>, Error> {
-        self.batcher.database.query(self.batcher.link(), statement).await
+        self.batcher
+            .database
+            .query(self.batcher.link(), statement)
+            .await
     }
 }
 
@@ -212,11 +268,15 @@ impl RecordStore for SimulatedDatabase {
     }
 
     async fn create(&self, name: &ResourceName, text: &str, entry: &str) -> Result<Write, Error> {
-        self.batcher.execute(batch::Statement::create(name, text, entry)).await
+        self.batcher
+            .execute(batch::Statement::create(name, text, entry))
+            .await
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
-        self.batcher.execute(batch::Statement::swap(name, change)).await
+        self.batcher
+            .execute(batch::Statement::swap(name, change))
+            .await
     }
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
@@ -224,12 +284,22 @@ impl RecordStore for SimulatedDatabase {
     }
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
-        let rows = self.query(Statement::List { after: after.into() }).await?;
-        Ok(rows.into_iter().map(|row| (row.name.clone(), to_stored(row))).collect())
+        let rows = self
+            .query(Statement::List {
+                after: after.into(),
+            })
+            .await?;
+        Ok(rows
+            .into_iter()
+            .map(|row| (row.name.clone(), to_stored(row)))
+            .collect())
     }
 
     async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {
-        let records = records.iter().map(|&(name, version)| (name.into(), version)).collect();
+        let records = records
+            .iter()
+            .map(|&(name, version)| (name.into(), version))
+            .collect();
         self.query(Statement::Remove { records }).await.map(drop)
     }
 

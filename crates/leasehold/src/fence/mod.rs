@@ -123,7 +123,13 @@ impl Fence {
     ) -> SqlFence {
         let token = self.token.as_i64();
         let claim = self.claim.to_string();
-        SqlFence { create_table, sql, resource, token, claim }
+        SqlFence {
+            create_table,
+            sql,
+            resource,
+            token,
+            claim,
+        }
     }
 
     /// Returns the scripts that get and set the value at `key` in Redis. Both fail with the error
@@ -186,7 +192,10 @@ impl FromStr for Fence {
             let number: u64 = token.parse().ok()?;
             let epoch = u16::try_from(number >> 53).ok()?;
             let token = Token::new(epoch, number & Token::MAX_COUNTER)?;
-            Some(Fence { token, claim: claim.parse().ok()? })
+            Some(Fence {
+                token,
+                claim: claim.parse().ok()?,
+            })
         };
         try_parse().ok_or_else(|| Error::config(format!("{text:?} is not the fence of a lock")))
     }
@@ -245,7 +254,9 @@ impl Checker {
     pub async fn enter(&self, resource: &str, fence: Fence) -> Result<FencedWrite, Error> {
         let mut newest = self.writer(resource).lock_owned().await;
         if newest.is_some_and(|newest| !fence.may_write_after(newest)) {
-            return Err(Error::lost(format!("a newer holder has written to {resource:?}")));
+            return Err(Error::lost(format!(
+                "a newer holder has written to {resource:?}"
+            )));
         }
         *newest = Some(fence);
         Ok(FencedWrite { _newest: newest })
@@ -268,7 +279,10 @@ mod tests {
     fn fence_round_trips_and_rejects_invalid_text() {
         for (epoch, counter) in [(0, 1), (0, Token::MAX_COUNTER), (1023, 7)] {
             let token = Token::new(epoch, counter).unwrap();
-            let fence = Fence { token, claim: ClaimId::new(1, 2) };
+            let fence = Fence {
+                token,
+                claim: ClaimId::new(1, 2),
+            };
             assert_eq!(fence.to_string().parse::<Fence>().unwrap(), fence);
         }
         for text in ["", "7", "0-00000000000000010000000000000002", "7-x", "-1-2"] {

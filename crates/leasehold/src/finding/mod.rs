@@ -57,7 +57,11 @@ impl Finding {
         title: impl Into<String>,
         observed: impl Into<String>,
     ) -> Finding {
-        Finding { severity, title: title.into(), ..Finding::ok(id, "", observed) }
+        Finding {
+            severity,
+            title: title.into(),
+            ..Finding::ok(id, "", observed)
+        }
     }
 
     /// Creates a finding with [`Severity::Note`].

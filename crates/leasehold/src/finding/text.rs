@@ -45,7 +45,11 @@ fn escape_for_printf(character: char) -> String {
 
 /// Quotes and joins words into a shell command line.
 pub fn command_line<S: AsRef<str>>(words: impl IntoIterator<Item = S>) -> String {
-    words.into_iter().map(|word| quoted(word.as_ref())).collect::<Vec<_>>().join(" ")
+    words
+        .into_iter()
+        .map(|word| quoted(word.as_ref()))
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 /// Returns a `leasehold` command line for the store at `url`. Omits a URL that has secrets.
@@ -60,7 +64,12 @@ pub fn leasehold<S: AsRef<str>>(
         args.extend(["--url".to_owned(), url.to_owned()]);
     }
     args.extend(words.into_iter().map(|word| word.as_ref().to_owned()));
-    command_line(args) + if is_secret { "    # with the store's URL in LEASEHOLD_URL" } else { "" }
+    command_line(args)
+        + if is_secret {
+            "    # with the store's URL in LEASEHOLD_URL"
+        } else {
+            ""
+        }
 }
 
 /// True if the URL contains a user or a password.
@@ -95,8 +104,11 @@ mod tests {
 
     #[test]
     fn redacted_url_has_no_password() {
-        for url in ["redis://u:secret@h/0", "redis://:sec/ret@h", "postgres://u:secret@x@h/db?a=b"]
-        {
+        for url in [
+            "redis://u:secret@h/0",
+            "redis://:sec/ret@h",
+            "postgres://u:secret@x@h/db?a=b",
+        ] {
             let shown = redacted(url);
             assert!(!shown.contains("sec"), "{shown}");
             assert!(shown.contains('h'), "{shown}");
@@ -117,19 +129,41 @@ mod tests {
             "leasehold inspect --url 'redis://h/1?prefix=x' -- 'a b'"
         );
         let secret = leasehold("redis://u:pw@h/1", "inspect", ["--", "a"]);
-        assert_eq!(secret, "leasehold inspect -- a    # with the store's URL in LEASEHOLD_URL");
+        assert_eq!(
+            secret,
+            "leasehold inspect -- a    # with the store's URL in LEASEHOLD_URL"
+        );
     }
 
     #[cfg(unix)]
     #[test]
     fn quoted_words_round_trip_through_shell() {
         assert_eq!(
-            command_line(["redis-cli", "-p", "6379", "+client|setname", "~leasehold:*", ""]),
+            command_line([
+                "redis-cli",
+                "-p",
+                "6379",
+                "+client|setname",
+                "~leasehold:*",
+                ""
+            ]),
             "redis-cli -p 6379 '+client|setname' '~leasehold:*' ''"
         );
-        let special_words = ["it's", "$HOME `x` \"y\" \\", "a b", "&x;|", "\u{1}it's 5 % \\n"];
+        let special_words = [
+            "it's",
+            "$HOME `x` \"y\" \\",
+            "a b",
+            "&x;|",
+            "\u{1}it's 5 % \\n",
+        ];
         let script = format!("printf '%s\\n' {}", command_line(special_words));
-        let printed = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
-        assert_eq!(String::from_utf8_lossy(&printed.stdout), special_words.join("\n") + "\n");
+        let printed = std::process::Command::new("sh")
+            .args(["-c", &script])
+            .output()
+            .unwrap();
+        assert_eq!(
+            String::from_utf8_lossy(&printed.stdout),
+            special_words.join("\n") + "\n"
+        );
     }
 }

@@ -37,7 +37,11 @@ impl DetachedHold {
         resource: ResourceName,
         claim: ClaimId,
     ) -> DetachedHold {
-        DetachedHold { session, resource, claim }
+        DetachedHold {
+            session,
+            resource,
+            claim,
+        }
     }
 
     /// Extends the lease to `ttl` from now, and never shortens it. Returns the deadline, or `None`
@@ -50,7 +54,10 @@ impl DetachedHold {
     /// # Cancel safety
     /// The store may still execute the renewal.
     pub async fn renew(&self, ttl: Duration) -> Result<Option<Instant>, Error> {
-        Ok(self.renew_once(&HoldPolicy::with_ttl(ttl)).await?.map(|resumed| resumed.deadline))
+        Ok(self
+            .renew_once(&HoldPolicy::with_ttl(ttl))
+            .await?
+            .map(|resumed| resumed.deadline))
     }
 
     /// Renews the hold, and returns a guard that keeps renewing it with `ttl`, at least every 5 s.
@@ -70,7 +77,9 @@ impl DetachedHold {
         let Some(resumed) = self.renew_once(&HoldPolicy::with_ttl(ttl)).await? else {
             return Ok(None);
         };
-        let mut spec = self.session.default_spec(self.resource.clone(), PermitRequest::MUTEX);
+        let mut spec = self
+            .session
+            .default_spec(self.resource.clone(), PermitRequest::MUTEX);
         spec.policy.ttl = ttl;
         self.make_guard(spec, resumed).await
     }
@@ -87,7 +96,10 @@ impl DetachedHold {
         }
         spec.resumed = Some(resumed);
         spec.policy.longest_renewal_interval = MAX_RENEWAL_INTERVAL;
-        let hold = self.session.acquire(&PreparedLock::new(spec), None, WaitLimit::Once).await?;
+        let hold = self
+            .session
+            .acquire(&PreparedLock::new(spec), None, WaitLimit::Once)
+            .await?;
         Ok(hold.map(Guard::from_hold))
     }
 
@@ -104,17 +116,36 @@ impl DetachedHold {
         // holder still works.
         let detached = holder.state != ClaimState::Live;
         let sent_at = driver.runtime().now();
-        let renewal = Operation::Renew { detached, tokens: 0 };
-        let request = Request::new(self.resource.clone(), self.claim, lease_terms(policy), renewal);
+        let renewal = Operation::Renew {
+            detached,
+            tokens: 0,
+        };
+        let request = Request::new(
+            self.resource.clone(),
+            self.claim,
+            lease_terms(policy),
+            renewal,
+        );
         let permits = driver.all_held_permits();
         let durability = policy.durability;
-        let reply = driver.renew(Request { want: permits, durability, ..request }).await?;
-        Ok(matches!(reply, RenewReply::Renewed(_)).then(|| ResumedHold {
-            claim: self.claim,
-            token: holder.token.or(Token::new(0, 1)).expect("1 is a valid token"),
-            deadline: driver.timing().deadline(sent_at, policy.ttl),
-            is_detached: detached,
-        }))
+        let reply = driver
+            .renew(Request {
+                want: permits,
+                durability,
+                ..request
+            })
+            .await?;
+        Ok(
+            matches!(reply, RenewReply::Renewed(_)).then(|| ResumedHold {
+                claim: self.claim,
+                token: holder
+                    .token
+                    .or(Token::new(0, 1))
+                    .expect("1 is a valid token"),
+                deadline: driver.timing().deadline(sent_at, policy.ttl),
+                is_detached: detached,
+            }),
+        )
     }
 
     /// Releases the hold. A hold that was not detached is revoked instead: its holder is notified,
@@ -130,7 +161,9 @@ impl DetachedHold {
         self.send_release(if is_live {
             ReleaseMode::Revoke
         } else {
-            ReleaseMode::Own { keep: Duration::ZERO }
+            ReleaseMode::Own {
+                keep: Duration::ZERO,
+            }
         })
         .await
     }
@@ -184,7 +217,10 @@ impl DetachedHold {
 
     /// Reads the claim from the store. A claim that is missing there counts as detached.
     async fn read_holder(&self) -> Result<ClaimInfo, Error> {
-        let missing = ClaimInfo { state: ClaimState::Detached, ..ClaimInfo::default() };
+        let missing = ClaimInfo {
+            state: ClaimState::Detached,
+            ..ClaimInfo::default()
+        };
         Ok(self.inspect().await?.unwrap_or(missing))
     }
 
@@ -200,7 +236,10 @@ impl DetachedHold {
         let inspection = self.session.driver().inspect(&self.resource).await;
         let inspection = inspection.map_err(|error| error.with_resource(&self.resource))?;
 
-        Ok(inspection.holders.into_iter().rfind(|holder| holder.claim == Some(self.claim)))
+        Ok(inspection
+            .holders
+            .into_iter()
+            .rfind(|holder| holder.claim == Some(self.claim)))
     }
 
     pub(crate) async fn send_release(&self, mode: ReleaseMode) -> Result<Released, Error> {
@@ -208,11 +247,24 @@ impl DetachedHold {
         let driver = self.session.driver();
         // An operator's release needs no terms.
         let terms = lease_terms(&HoldPolicy::default());
-        let request =
-            Request::new(self.resource.clone(), self.claim, terms, Operation::Release(mode));
+        let request = Request::new(
+            self.resource.clone(),
+            self.claim,
+            terms,
+            Operation::Release(mode),
+        );
         let reply = driver.call(RELEASE_TIMEOUT, |deadline| {
-            driver.replies().release(&**driver.engine(), Request { deadline, ..request })
+            driver.replies().release(
+                &**driver.engine(),
+                Request {
+                    deadline,
+                    ..request
+                },
+            )
         });
-        reply.await.map(reply_to_released).map_err(|error| error.with_resource(&self.resource))
+        reply
+            .await
+            .map(reply_to_released)
+            .map_err(|error| error.with_resource(&self.resource))
     }
 }

@@ -110,7 +110,10 @@ impl Guard {
             tracing::warn!(target: "leasehold", resource = self.resource().as_str(), "{error}");
         }
 
-        Fence { token: self.token(), claim: self.claim() }
+        Fence {
+            token: self.token(),
+            claim: self.claim(),
+        }
     }
 
     pub(crate) fn require_exclusive(&self) -> Result<(), Error> {
@@ -135,7 +138,10 @@ impl Guard {
     /// Returns when the lease expires unless renewed, on a clock of this host that counts suspend.
     /// After the hold has ended, returns its last deadline.
     pub fn deadline(&self) -> Instant {
-        self.hold.active.deadline().unwrap_or_else(|| self.hold.active.lock().last_deadline)
+        self.hold
+            .active
+            .deadline()
+            .unwrap_or_else(|| self.hold.active.lock().last_deadline)
     }
 
     /// Returns the deadline on the clock of `std`, for a timeout of your own. It is never later
@@ -228,7 +234,10 @@ impl Guard {
     pub fn changed(&self) -> impl Future<Output = GuardState> + Send + '_ {
         let version = self.hold.active.lock().version;
         async move {
-            self.hold.active.wait_for(|state| (state.version != version).then_some(())).await;
+            self.hold
+                .active
+                .wait_for(|state| (state.version != version).then_some(()))
+                .await;
             self.state()
         }
     }
@@ -244,7 +253,10 @@ impl Guard {
     pub fn cancellation_token(&self) -> CancellationToken {
         let mut state = self.hold.active.lock();
         let lost = state.lost.is_some();
-        let token = state.cancellation.get_or_insert_with(CancellationToken::new).clone();
+        let token = state
+            .cancellation
+            .get_or_insert_with(CancellationToken::new)
+            .clone();
         drop(state);
         if lost {
             token.cancel();
@@ -309,7 +321,9 @@ impl Guard {
     pub fn set_min_hold(&self, min_hold: Duration) -> Result<(), Error> {
         let mut policy = HoldPolicy::default();
         policy.min_hold = min_hold;
-        policy.check().map_err(|error| Error::from(error).with_resource(self.resource()))?;
+        policy
+            .check()
+            .map_err(|error| Error::from(error).with_resource(self.resource()))?;
         self.hold.driver().set_min_hold(&self.hold.active, min_hold);
         Ok(())
     }
@@ -367,10 +381,14 @@ impl Guard {
             return Err(Error::unsupported(message).with_resource(hold.active.resource()));
         }
         hold.driver().detach(&hold.active);
-        let deadline = hold.active.wait_for(detach_result).await.map_err(|reason| {
-            Error::lost(format!("the lease was lost: {reason}"))
-                .with_resource(hold.active.resource())
-        })?;
+        let deadline = hold
+            .active
+            .wait_for(detach_result)
+            .await
+            .map_err(|reason| {
+                Error::lost(format!("the lease was lost: {reason}"))
+                    .with_resource(hold.active.resource())
+            })?;
         let active = &hold.active;
         Ok(Detached {
             resource: active.resource().clone(),

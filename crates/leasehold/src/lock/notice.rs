@@ -75,11 +75,17 @@ impl StoreSnapshot {
     pub(crate) fn from_locks(mut locks: Vec<Inspection>) -> StoreSnapshot {
         let mut notices = Vec::new();
         locks.retain_mut(|lock| {
-            let Some(name) = lock.resource.as_str().strip_prefix(PREFIX) else { return true };
+            let Some(name) = lock.resource.as_str().strip_prefix(PREFIX) else {
+                return true;
+            };
             notices.extend(Notice::parse(name).zip(lock.holders.pop()));
             false
         });
-        StoreSnapshot { locks, notices, ..StoreSnapshot::default() }
+        StoreSnapshot {
+            locks,
+            notices,
+            ..StoreSnapshot::default()
+        }
     }
 }
 
@@ -90,8 +96,13 @@ mod tests {
     #[test]
     fn snapshot_separates_notices_and_skips_unknown_ones() {
         let claim = ClaimId::new(1, 2);
-        let kinds: [fn(ClaimId) -> Notice; 5] =
-            [Notice::Revoked, Notice::Abandoned, Notice::Lost, Notice::Inside, |_| Notice::Blocked];
+        let kinds: [fn(ClaimId) -> Notice; 5] = [
+            Notice::Revoked,
+            Notice::Abandoned,
+            Notice::Lost,
+            Notice::Inside,
+            |_| Notice::Blocked,
+        ];
         let notices = kinds.map(|kind| kind(claim));
         let others = [format!("{PREFIX}later:{claim}:7"), "order:1".into()];
         let held = |name: String| Inspection {
@@ -99,10 +110,16 @@ mod tests {
             ..Inspection::free(ResourceName::stored(&name).unwrap())
         };
 
-        let names = notices.iter().map(|notice| notice.lock_name(7)).chain(others);
+        let names = notices
+            .iter()
+            .map(|notice| notice.lock_name(7))
+            .chain(others);
         let snapshot = StoreSnapshot::from_locks(names.map(held).collect());
 
-        assert_eq!(snapshot.notices, notices.map(|notice| (notice, ClaimInfo::default())));
+        assert_eq!(
+            snapshot.notices,
+            notices.map(|notice| (notice, ClaimInfo::default()))
+        );
         assert_eq!(snapshot.locks, [held("order:1".into())]);
     }
 }

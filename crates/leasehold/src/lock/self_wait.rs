@@ -19,12 +19,16 @@ impl HeldByTask {
     /// Records a hold of the calling task, and returns the key for [`HeldByTask::remove`].
     pub(crate) fn add(&self, active: &Arc<ActiveHold>) -> TaskKey {
         let task = Runtime::current_task();
-        self.holds_by_task.locked().insert((task, active.resource().clone()), Arc::clone(active));
+        self.holds_by_task
+            .locked()
+            .insert((task, active.resource().clone()), Arc::clone(active));
         task
     }
 
     pub(crate) fn remove(&self, task: TaskKey, active: &ActiveHold) {
-        self.holds_by_task.locked().remove(&(task, active.resource().clone()));
+        self.holds_by_task
+            .locked()
+            .remove(&(task, active.resource().clone()));
     }
 
     /// Awaits `acquire`, and warns if the calling task still holds `resource` after `delay`.
@@ -54,7 +58,11 @@ impl HeldByTask {
     }
 
     fn is_held(&self, key: &(TaskKey, ResourceName), runtime: &Runtime) -> bool {
-        let deadline = self.holds_by_task.locked().get(key).and_then(|active| active.deadline());
+        let deadline = self
+            .holds_by_task
+            .locked()
+            .get(key)
+            .and_then(|active| active.deadline());
         deadline.is_some_and(|deadline| deadline > runtime.now())
     }
 }

@@ -49,7 +49,10 @@ enum OwnerId {
 
 impl Owner {
     /// Creates a unique owner.
-    #[allow(clippy::new_without_default, reason = "two defaults would not be equal")]
+    #[allow(
+        clippy::new_without_default,
+        reason = "two defaults would not be equal"
+    )]
     pub fn new() -> Owner {
         Owner(OwnerId::Value(crate::runtime::Runtime::unique_id()))
     }
@@ -95,7 +98,11 @@ impl ClientSession {
     }
 
     pub(crate) fn check_writable(&self) -> Result<(), Error> {
-        if self.read_only { Err(Error::config("this client is read-only")) } else { Ok(()) }
+        if self.read_only {
+            Err(Error::config("this client is read-only"))
+        } else {
+            Ok(())
+        }
     }
 
     pub(crate) fn cooldown_warning(&self, cooldown: Duration) -> Option<&'static str> {
@@ -118,7 +125,10 @@ impl ClientSession {
             return Ok(Some(hold));
         }
         #[cfg(feature = "tracing")]
-        let span = self.driver.spans_enabled().then(|| AcquireSpan::start(lock));
+        let span = self
+            .driver
+            .spans_enabled()
+            .then(|| AcquireSpan::start(lock));
         let acquire = self.driver.acquire(lock, limit);
         #[cfg(feature = "tracing")]
         let acquire = self.held_by_task.warn_on_self_wait(
@@ -182,7 +192,9 @@ impl ClientSession {
         let holds_by_owner = self.holds_by_owner.locked();
         let hold = holds_by_owner.get(&(owner, spec.resource.clone()));
         drop(holds_by_owner);
-        let Some(hold) = hold.filter(|hold| !hold.remaining().is_zero()) else { return Ok(None) };
+        let Some(hold) = hold.filter(|hold| !hold.remaining().is_zero()) else {
+            return Ok(None);
+        };
         let held = hold.active.lock().permits;
         if covers(held, spec.permits) {
             return Ok(Some(hold));
@@ -213,7 +225,10 @@ impl ClientSession {
         if release_all(SHUTDOWN_TIMEOUT).await
             || release_all(self.driver.cooldown_time_left()).await
         {
-            let _ = self.driver.call(FLUSH_TIMEOUT, |_| self.driver.engine().close()).await;
+            let _ = self
+                .driver
+                .call(FLUSH_TIMEOUT, |_| self.driver.engine().close())
+                .await;
         }
     }
 }
@@ -239,7 +254,9 @@ impl Drop for ClientSession {
 
 impl fmt::Debug for ClientSession {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClientSession").field("driver", &self.driver).finish_non_exhaustive()
+        f.debug_struct("ClientSession")
+            .field("driver", &self.driver)
+            .finish_non_exhaustive()
     }
 }
 
@@ -273,7 +290,9 @@ impl SharedHold {
     }
 
     pub(crate) fn remaining(&self) -> Duration {
-        let Some(deadline) = self.active.deadline() else { return Duration::ZERO };
+        let Some(deadline) = self.active.deadline() else {
+            return Duration::ZERO;
+        };
         let remaining = deadline.since(self.driver().runtime().now());
         if remaining.is_zero() {
             // Make the expiry final now: no renewal may revive a hold that was reported as expired.
@@ -325,7 +344,9 @@ impl SharedHold {
         }
         let session = Arc::clone(&self.session);
         let resource = self.active.resource().clone();
-        DetachedHold::new(session, resource, self.active.claim).release().await
+        DetachedHold::new(session, resource, self.active.claim)
+            .release()
+            .await
     }
 }
 
@@ -337,6 +358,8 @@ impl Drop for SharedHold {
             self.driver().start_release(&self.active, true);
         }
         #[cfg(feature = "tracing")]
-        self.span.iter().for_each(|span| record_hold_outcome(span, &self.active));
+        self.span
+            .iter()
+            .for_each(|span| record_hold_outcome(span, &self.active));
     }
 }

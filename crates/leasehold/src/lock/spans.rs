@@ -35,7 +35,10 @@ pub(crate) struct AcquireSpan {
 
 impl AcquireSpan {
     pub(crate) fn start(spec: &LockSpec) -> AcquireSpan {
-        AcquireSpan { span: lock_span!("leasehold.acquire", spec), outcome: "cancelled" }
+        AcquireSpan {
+            span: lock_span!("leasehold.acquire", spec),
+            outcome: "cancelled",
+        }
     }
 
     /// Ends the span. After a grant, returns the span of the hold.
@@ -79,7 +82,11 @@ pub(crate) fn record_hold_outcome(span: &Span, hold: &ActiveHold) {
         (None, Some(Released::Gone | Released::Taken(_))) => Some("store"),
         (None, _) => None,
     };
-    let outcome = if state.detached { "detached" } else { "released" };
+    let outcome = if state.detached {
+        "detached"
+    } else {
+        "released"
+    };
     // The subscriber is user code.
     drop(state);
     span.record("leasehold.outcome", loss.map_or(outcome, |_| "lost"));
@@ -91,7 +98,8 @@ pub(crate) fn record_hold_outcome(span: &Span, hold: &ActiveHold) {
 
 /// Records no error message, since that may contain a host name.
 fn mark_failed(span: &Span, cause: &'static str) {
-    span.record("otel.status_code", "ERROR").record("error.type", cause);
+    span.record("otel.status_code", "ERROR")
+        .record("error.type", cause);
 }
 
 fn lock_kind(request: PermitRequest) -> &'static str {

@@ -42,10 +42,15 @@ pub(crate) const RETRANSMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     // In an empty directory tree, musl would wait for a name server.
     if host.eq_ignore_ascii_case("localhost") && !Path::new("/etc/hosts").exists() {
-        return Ok(vec![(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()]);
+        return Ok(vec![
+            (Ipv4Addr::LOCALHOST, port).into(),
+            (Ipv6Addr::LOCALHOST, port).into(),
+        ]);
     }
     let found = lookup_host((host, port)).await;
-    Ok(found.map_err(|error| io::Error::new(io::ErrorKind::NotFound, error))?.collect())
+    Ok(found
+        .map_err(|error| io::Error::new(io::ErrorKind::NotFound, error))?
+        .collect())
 }
 
 /// Connects to one address.
@@ -103,7 +108,10 @@ pub(crate) fn root_cause(error: &(dyn StdError + 'static)) -> io::Error {
         return io::Error::from_raw_os_error(errno);
     }
     let kind = io_errors().next().map(io::Error::kind);
-    let text = causes().last().map(|cause| cause.to_string()).unwrap_or_default();
+    let text = causes()
+        .last()
+        .map(|cause| cause.to_string())
+        .unwrap_or_default();
     io::Error::new(kind.unwrap_or(io::ErrorKind::Other), text)
 }
 
@@ -112,7 +120,9 @@ pub(crate) fn causes<'a>(
     error: &'a (dyn StdError + 'static),
 ) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
     successors(Some(error), |&cause| {
-        let wrapped = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        let wrapped = cause
+            .downcast_ref::<io::Error>()
+            .and_then(io::Error::get_ref);
         wrapped.map(|inner| inner as _).or_else(|| cause.source())
     })
 }
@@ -228,8 +238,16 @@ mod tests {
             }
         };
 
-        assert!(with_stall_timeout(&runtime, second * 2, handshake(&[1; 20])).await.is_some());
-        assert!(with_stall_timeout(&runtime, second * 2, handshake(&[1, 3, 1])).await.is_none());
+        assert!(
+            with_stall_timeout(&runtime, second * 2, handshake(&[1; 20]))
+                .await
+                .is_some()
+        );
+        assert!(
+            with_stall_timeout(&runtime, second * 2, handshake(&[1, 3, 1]))
+                .await
+                .is_none()
+        );
     }
 
     #[tokio::test]
@@ -238,9 +256,15 @@ mod tests {
         let (silent, _queue) = silent_listener().await;
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addresses = [&silent, &server].map(|listener| listener.local_addr().unwrap());
-        let connected = first_success(&runtime, addresses.map(connect)).await.unwrap().unwrap();
+        let connected = first_success(&runtime, addresses.map(connect))
+            .await
+            .unwrap()
+            .unwrap();
         assert_eq!(connected.peer_addr().unwrap(), addresses[1]);
-        assert!(sockopt::socket_keepalive(&connected).unwrap(), "idle connections are dropped");
+        assert!(
+            sockopt::socket_keepalive(&connected).unwrap(),
+            "idle connections are dropped"
+        );
         #[cfg(target_os = "linux")]
         assert_eq!(sockopt::tcp_user_timeout(&connected), Ok(3000));
     }
@@ -251,8 +275,17 @@ mod tests {
         // Its timers never fire, so the attempt delay never elapses.
         runtime.stop();
         let attempts = [Err("first"), Err("last")].map(ready);
-        assert_eq!(first_success::<(), _, _>(&runtime, attempts).await, Some(Err("last")));
-        assert_eq!(first_success(&runtime, [Err("first"), Ok(7)].map(ready)).await, Some(Ok(7)));
-        assert_eq!(first_success(&runtime, Vec::<Ready<Result<(), ()>>>::new()).await, None);
+        assert_eq!(
+            first_success::<(), _, _>(&runtime, attempts).await,
+            Some(Err("last"))
+        );
+        assert_eq!(
+            first_success(&runtime, [Err("first"), Ok(7)].map(ready)).await,
+            Some(Ok(7))
+        );
+        assert_eq!(
+            first_success(&runtime, Vec::<Ready<Result<(), ()>>>::new()).await,
+            None
+        );
     }
 }

@@ -20,7 +20,11 @@ pub fn open_text(path: &Path, max_mib: u64) -> io::Result<Box<dyn BufRead>> {
         [0xff, 0xfe, ..] | [1..=0x7f, 0, 1..=0x7f, 0, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] | [0, 1..=0x7f, 0, 1..=0x7f, ..] => u16::from_be_bytes,
         start => {
-            let bom_len = if start.starts_with("\u{feff}".as_bytes()) { 3 } else { 0 };
+            let bom_len = if start.starts_with("\u{feff}".as_bytes()) {
+                3
+            } else {
+                0
+            };
             reader.consume(bom_len);
             return Ok(Box::new(reader));
         }
@@ -31,7 +35,9 @@ pub fn open_text(path: &Path, max_mib: u64) -> io::Result<Box<dyn BufRead>> {
     let units: Vec<u16> = pairs.iter().copied().map(decode_unit).collect();
     let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
     let text = text.ok_or_else(|| io::Error::other("it is not UTF-8 or UTF-16"))?;
-    Ok(Box::new(Cursor::new(text.trim_start_matches('\u{feff}').to_owned())))
+    Ok(Box::new(Cursor::new(
+        text.trim_start_matches('\u{feff}').to_owned(),
+    )))
 }
 
 /// A file that fails once it has exceeded its limit.
@@ -44,7 +50,10 @@ impl Read for LimitedReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.file.read(buffer)?;
         if self.file.limit() == 0 {
-            return Err(io::Error::other(format!("it is larger than {} MiB", self.max_mib)));
+            return Err(io::Error::other(format!(
+                "it is larger than {} MiB",
+                self.max_mib
+            )));
         }
         Ok(count)
     }

@@ -58,7 +58,12 @@ impl Observer for Tracing {
             }
             EventKind::InDoubt => log_event!(warn, event, "in doubt: no renewal has succeeded"),
             EventKind::LetGo(result) => {
-                log_event!(debug, event, "released after a loss", cause = release_label(result))
+                log_event!(
+                    debug,
+                    event,
+                    "released after a loss",
+                    cause = release_label(result)
+                )
             }
             EventKind::Lost(reason) => {
                 log_event!(error, event, "lost", cause = loss_label(*reason))
@@ -107,7 +112,12 @@ fn log_release(event: &LockEvent, result: &Result<Released, Error>) {
             log_event!(debug, event, "released", took_ms = millis(latency))
         }
         (Ok(_), _) => {
-            log_event!(warn, event, "already lost when released", cause = release_label(result))
+            log_event!(
+                warn,
+                event,
+                "already lost when released",
+                cause = release_label(result)
+            )
         }
         (Err(error), _) => {
             log_event!(warn, event, "not released, retrying", cause = release_label(result), error = %error)

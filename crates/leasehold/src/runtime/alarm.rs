@@ -19,7 +19,10 @@ pub(crate) struct Alarm {
 impl Alarm {
     /// Creates an unset alarm. Never fails, but has the signature of the Linux alarm.
     pub(crate) fn new() -> io::Result<Alarm> {
-        Ok(Alarm { deadline: Mutex::new(Instant::FAR), changed: Condvar::new() })
+        Ok(Alarm {
+            deadline: Mutex::new(Instant::FAR),
+            changed: Condvar::new(),
+        })
     }
 
     /// Sets the alarm, replacing any previous time.
@@ -33,7 +36,9 @@ impl Alarm {
         let mut at = self.deadline.lock().unwrap_or_else(PoisonError::into_inner);
         while *at > boottime() {
             at = if *at == Instant::FAR {
-                self.changed.wait(at).unwrap_or_else(PoisonError::into_inner)
+                self.changed
+                    .wait(at)
+                    .unwrap_or_else(PoisonError::into_inner)
             } else {
                 let remaining = at.since(boottime());
                 self.changed

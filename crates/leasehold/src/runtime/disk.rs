@@ -2,7 +2,10 @@
 
 /// The kind of a file system, as far as it matters to a lock database.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(dead_code, reason = "not every system has every kind, and only checks show the text")]
+#[allow(
+    dead_code,
+    reason = "not every system has every kind, and only checks show the text"
+)]
 pub(crate) enum FileSystem {
     /// All processes of the host share its locks and memory maps. Contains a description.
     Local(String),

@@ -81,17 +81,25 @@ impl Runtime {
         #[cfg(feature = "_simulation")]
         if let Some(simulator) = simulation::current() {
             let driver = DriverThread::Simulated(simulator.new_id());
-            return Ok(Runtime { driver, driver_thread_id: thread::current().id() });
+            return Ok(Runtime {
+                driver,
+                driver_thread_id: thread::current().id(),
+            });
         }
         Runtime::check_files()?;
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let stopped = Arc::new(Notify::new());
-        let driver =
-            DriverThread::Real { runtime: runtime.handle().clone(), stop: Arc::clone(&stopped) };
+        let driver = DriverThread::Real {
+            runtime: runtime.handle().clone(),
+            stop: Arc::clone(&stopped),
+        };
         let builder = thread::Builder::new().name(name.into());
         let join_handle =
             builder.spawn(move || runtime.block_on(async move { stopped.notified().await }))?;
-        Ok(Runtime { driver, driver_thread_id: join_handle.thread().id() })
+        Ok(Runtime {
+            driver,
+            driver_thread_id: join_handle.thread().id(),
+        })
     }
 
     /// Checks that there are enough file descriptors for another tokio runtime, which would panic.
@@ -154,7 +162,9 @@ impl Runtime {
         if let Some(simulator) = simulation::current() {
             return simulator.wall_micros();
         }
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
+        let since_epoch = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or(Duration::ZERO);
         u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX)
     }
 
@@ -205,7 +215,8 @@ impl Runtime {
     /// Sleeps on the driver thread, so that the caller's runtime needs no timers.
     pub(crate) async fn sleep_anywhere(&self, duration: Duration) {
         let runtime = self.clone();
-        self.spawn_with_output(async move { runtime.sleep(duration).await }).await;
+        self.spawn_with_output(async move { runtime.sleep(duration).await })
+            .await;
     }
 
     /// Spawns `future` on the calling task's runtime.
@@ -289,7 +300,10 @@ impl Runtime {
     /// # Errors
     /// Fails if the operating system cannot create a thread.
     pub fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-        thread::Builder::new().name(name.into()).spawn(work).map(|_| ())
+        thread::Builder::new()
+            .name(name.into())
+            .spawn(work)
+            .map(|_| ())
     }
 
     /// Blocks the calling thread. Only for threads from [`Runtime::thread`], never in async code.
@@ -341,7 +355,9 @@ thread_local! {
 
 /// Runs `future` to completion on the calling thread. Works inside or outside of a tokio runtime.
 pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
-    let _guard = BlockOnGuard { previous: IN_BLOCK_ON.replace(true) };
+    let _guard = BlockOnGuard {
+        previous: IN_BLOCK_ON.replace(true),
+    };
     let waker = Waker::from(Arc::new(ThreadWaker(thread::current())));
     let mut context = Context::from_waker(&waker);
     // Only the scheduler refills a task's coop budget, and it cannot run while this thread parks.

@@ -90,7 +90,10 @@ pub(crate) struct SimulatedPool {
 impl SimulatedPool {
     /// `None` outside of a simulation.
     pub(crate) fn new() -> Option<SimulatedPool> {
-        current().map(|simulator| SimulatedPool { simulator, id: simulator.new_id() })
+        current().map(|simulator| SimulatedPool {
+            simulator,
+            id: simulator.new_id(),
+        })
     }
 
     pub(crate) fn send(self, request: NetworkRequest) -> Boxed<io::Result<NetworkResponse>> {
@@ -101,6 +104,11 @@ impl SimulatedPool {
     pub(crate) fn call(self, target: &str, body: Vec<u8>) -> Boxed<io::Result<NetworkResponse>> {
         let method = "POST".to_owned();
         let target = target.to_owned();
-        self.send(NetworkRequest { method, target, headers: Vec::new(), body })
+        self.send(NetworkRequest {
+            method,
+            target,
+            headers: Vec::new(),
+            body,
+        })
     }
 }

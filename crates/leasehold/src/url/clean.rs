@@ -49,7 +49,9 @@ pub fn clean_url(url: &str) -> Result<String, Error> {
 #[doc(hidden)]
 pub fn url_warnings(url: &str) -> Vec<String> {
     let mut warnings = Vec::new();
-    let Ok(cleaned) = clean(url, &mut warnings) else { return Vec::new() };
+    let Ok(cleaned) = clean(url, &mut warnings) else {
+        return Vec::new();
+    };
 
     let url = Url::parse(&cleaned);
     warnings.extend(url.tls_warning());
@@ -104,16 +106,27 @@ fn normalize(url: &str, warnings: &mut Vec<String>) -> Result<String, Error> {
 /// Rejects a password that would be mistaken for a host, database or unknown option, and shown.
 fn reject_misplaced_password(text: &str) -> Result<(), Error> {
     let url = Url::parse(text);
-    let name = |option: &str| option.split('=').next().unwrap_or_default().to_ascii_lowercase();
+    let name = |option: &str| {
+        option
+            .split('=')
+            .next()
+            .unwrap_or_default()
+            .to_ascii_lowercase()
+    };
     let address = format!("{}{}", url.head, url.address).to_ascii_lowercase();
     // A password that ends with such a word has no separator before it.
     let login = url.login.unwrap_or_default().to_ascii_lowercase();
     let has_keyword = |name: &&str| {
         address.contains(name)
-            || login.split([',', ';', '(', ' ']).skip(1).any(|it| it.starts_with(name))
+            || login
+                .split([',', ';', '(', ' '])
+                .skip(1)
+                .any(|it| it.starts_with(name))
     };
     let is_misplaced = ["password=", "pwd="].iter().any(has_keyword)
-        || url.options().any(|option| ["pass", "passwd", "pwd"].contains(&&*name(option)));
+        || url
+            .options()
+            .any(|option| ["pass", "passwd", "pwd"].contains(&&*name(option)));
     if is_misplaced && !url.is_local() {
         return Err(Error::config(
             "the URL has its password in an unknown place: write SCHEME://USER:PASSWORD@HOST, or ?password=PASSWORD",
@@ -127,7 +140,13 @@ fn reject_misplaced_password(text: &str) -> Result<(), Error> {
 fn advice_for_non_url(text: &str) -> Option<&'static str> {
     let first = text.split([' ', '=']).next().unwrap_or_default();
     let is_variable = |name: &str| name.chars().all(|c| c.is_ascii_uppercase() || c == '_');
-    let has_port = || text.split(':').nth(1)?.chars().next().map(|c| c.is_ascii_digit());
+    let has_port = || {
+        text.split(':')
+            .nth(1)?
+            .chars()
+            .next()
+            .map(|c| c.is_ascii_digit())
+    };
     match &*first.to_ascii_lowercase() {
         "psql" | "redis-cli" | "valkey-cli" if first.len() < text.len() => {
             Some("the URL of the store is a command: write only the URL, from its scheme on")
@@ -183,26 +202,39 @@ fn canonical_scheme(scheme: &str) -> String {
 /// This is unambiguous: a Redis database is a number, and no SQL database name has `@` before `/`.
 fn escape_login(scheme: &str, rest: &str) -> String {
     let address = rest.split('?').next().unwrap_or_default();
-    let parts = address.strip_prefix("//").and_then(|address| address.rsplit_once('@'));
-    let Some((login, host)) = parts else { return rest.to_owned() };
+    let parts = address
+        .strip_prefix("//")
+        .and_then(|address| address.rsplit_once('@'));
+    let Some((login, host)) = parts else {
+        return rest.to_owned();
+    };
     let may_be_path = match scheme {
         "redis+unix" => true,
         _ if scheme.starts_with("red") => false,
-        _ if ["postgres", "mysql", "mariadb"].iter().any(|sql| scheme.starts_with(sql)) => {
+        _ if ["postgres", "mysql", "mariadb"]
+            .iter()
+            .any(|sql| scheme.starts_with(sql)) =>
+        {
             !host.contains('/')
         }
         _ => true,
     };
     // After a database number, `#` begins the fragment.
-    let is_complete =
-        address.split_once('#').and_then(|(url, _)| url.rsplit_once('@')?.1.split_once('/'));
+    let is_complete = address
+        .split_once('#')
+        .and_then(|(url, _)| url.rsplit_once('@')?.1.split_once('/'));
     let is_complete =
         is_complete.is_some_and(|(_, number)| number.bytes().all(|c| c.is_ascii_digit()));
-    let starts_with_user = login.find([':', '/']).is_some_and(|at| login[at..].starts_with(':'));
+    let starts_with_user = login
+        .find([':', '/'])
+        .is_some_and(|at| login[at..].starts_with(':'));
     if may_be_path || is_complete || !starts_with_user {
         return rest.to_owned();
     }
-    let login = login.replace('@', "%40").replace('/', "%2F").replace('#', "%23");
+    let login = login
+        .replace('@', "%40")
+        .replace('/', "%2F")
+        .replace('#', "%23");
     format!("//{login}@{host}{}", &rest[address.len()..])
 }
 
@@ -215,9 +247,16 @@ fn strip_foreign_options(
         return Ok(rest.to_owned());
     };
     let name = |option: &str| option.split('=').next().unwrap_or_default().to_owned();
-    let is_login = |option| LOGIN_OPTIONS.iter().any(|it| is_same_option(it, &name(option)));
+    let is_login = |option| {
+        LOGIN_OPTIONS
+            .iter()
+            .any(|it| is_same_option(it, &name(option)))
+    };
     // An option with an `@` may be the rest of a password that contains `?`.
-    if options.split('&').any(|option| option.contains('@') && !is_login(option)) {
+    if options
+        .split('&')
+        .any(|option| option.contains('@') && !is_login(option))
+    {
         return Ok(rest.to_owned());
     }
 
@@ -228,10 +267,14 @@ fn strip_foreign_options(
 
     let is_insecure = is_redis_with_tls(scheme) && has_insecure_mark(options);
     let may_have_tls = is_redis_with_tls(scheme)
-        || !["red", "sqlite", "memory"].iter().any(|plain| scheme.starts_with(plain));
+        || !["red", "sqlite", "memory"]
+            .iter()
+            .any(|plain| scheme.starts_with(plain));
     let has_opt_out = has_insecure_mark(address)
         || is_insecure
-        || options.split('&').any(|option| parse_opt_out(option).is_some());
+        || options
+            .split('&')
+            .any(|option| parse_opt_out(option).is_some());
     let is_foreign = |option: &&str| {
         let is_supported = scheme.starts_with("postgres") && name(option) == "connect_timeout"
             || may_have_tls
@@ -242,9 +285,14 @@ fn strip_foreign_options(
         });
         is_writable
             || !is_supported
-                && FOREIGN_OPTIONS.iter().any(|other| is_same_option(other, &name(option)))
+                && FOREIGN_OPTIONS
+                    .iter()
+                    .any(|other| is_same_option(other, &name(option)))
     };
-    let mut kept: Vec<&str> = options.split('&').filter(|option| !is_foreign(option)).collect();
+    let mut kept: Vec<&str> = options
+        .split('&')
+        .filter(|option| !is_foreign(option))
+        .collect();
     // Earlier releases dropped a fragment with these options. It would swallow a fallback's prefix.
     for option in kept.iter_mut().filter(|option| is_legacy_dropped(option)) {
         *option = option.split('#').next().unwrap_or_default();
@@ -265,7 +313,9 @@ fn is_invisible(c: char) -> bool {
 
 /// Removes white space from the list of hosts: `//a, b` names the same servers as `//a,b`.
 fn join_hosts(rest: &str) -> String {
-    let Some(address) = rest.strip_prefix("//") else { return rest.to_owned() };
+    let Some(address) = rest.strip_prefix("//") else {
+        return rest.to_owned();
+    };
     let (authority, path) =
         address.split_at(address.find(['/', '?', '#']).unwrap_or(address.len()));
     let (user, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
@@ -294,7 +344,10 @@ mod tests {
     fn urls_of_other_clients_are_normalized() {
         for (url, expected) in [
             ("valkey://h", "redis://h"),
-            ("valkeys+cluster://a,b?prefix=x", "rediss+cluster://a,b?prefix=x"),
+            (
+                "valkeys+cluster://a,b?prefix=x",
+                "rediss+cluster://a,b?prefix=x",
+            ),
             ("zk://u:p@a,b/app", "zookeeper://u:p@a,b/app"),
             ("postgresql+asyncpg://h/app", "postgresql://h/app"),
             ("postgresql+tls://h/app", "postgres+tls://h/app"),
@@ -307,8 +360,14 @@ mod tests {
             ("redis+tls://h", "rediss://h"),
             ("redis+socket:///run/r.sock", "redis+unix:///run/r.sock"),
             ("postgis://h/app", "postgres://h/app"),
-            ("mysql://h/app?connectTimeout=9&cache_prep_stmts=1", "mysql://h/app"),
-            ("postgres://h/app?connect_timeout=9", "postgres://h/app?connect_timeout=9"),
+            (
+                "mysql://h/app?connectTimeout=9&cache_prep_stmts=1",
+                "mysql://h/app",
+            ),
+            (
+                "postgres://h/app?connect_timeout=9",
+                "postgres://h/app?connect_timeout=9",
+            ),
         ] {
             assert_eq!(clean_url(url).unwrap(), expected);
         }
@@ -317,11 +376,20 @@ mod tests {
     #[test]
     fn at_and_slash_in_password_do_not_change_host() {
         for (url, clean) in [
-            ("redis://:p@s/s@h:1/2?prefix=x", "redis://:p%40s%2Fs@h:1/2?prefix=x"),
+            (
+                "redis://:p@s/s@h:1/2?prefix=x",
+                "redis://:p%40s%2Fs@h:1/2?prefix=x",
+            ),
             ("redis://u:a/b+c=@h", "redis://u:a%2Fb+c=@h"),
             ("redis://:p@a/0#x@b", "redis://:p@a/0#x@b"),
-            ("rediss+cluster://u:p/w#@a,b", "rediss+cluster://u:p%2Fw%23@a,b"),
-            ("postgres://u:p@s/s@h/app?a=b@c", "postgres://u:p%40s%2Fs@h/app?a=b@c"),
+            (
+                "rediss+cluster://u:p/w#@a,b",
+                "rediss+cluster://u:p%2Fw%23@a,b",
+            ),
+            (
+                "postgres://u:p@s/s@h/app?a=b@c",
+                "postgres://u:p%40s%2Fs@h/app?a=b@c",
+            ),
             ("mysql://u:p@s/s@h/app", "mysql://u:p%40s%2Fs@h/app"),
             ("postgres://u:p@h/my@app", "postgres://u:p@h/my@app"),
             ("redis+unix:///run/a:b/c@d", "redis+unix:///run/a:b/c@d"),
@@ -336,7 +404,12 @@ mod tests {
     fn significant_characters_are_kept() {
         let password = "postgres://u:a?pool&b@h/app";
         assert_eq!(clean_url(password).unwrap(), password);
-        for url in ["sqlite:/My Files, a/L.db?fs=any", "redis://U:P@h/0?prefix=A%0A", "h", ""] {
+        for url in [
+            "sqlite:/My Files, a/L.db?fs=any",
+            "redis://U:P@h/0?prefix=A%0A",
+            "h",
+            "",
+        ] {
             assert_eq!(clean_url(url).unwrap(), url);
         }
     }
@@ -351,7 +424,10 @@ mod tests {
             "\"\"",
         ] {
             let error = clean_url(url).unwrap_err().to_string();
-            assert!(error.contains("quotes") && !error.contains("hunter2"), "{error}");
+            assert!(
+                error.contains("quotes") && !error.contains("hunter2"),
+                "{error}"
+            );
         }
     }
 }

@@ -31,15 +31,24 @@ const TEXT_OPTIONS: [&str; 13] = [
 
 /// Removes a comment after a last option whose value is a number or a keyword, and selects no locks.
 pub(super) fn without_harmless_comment(raw: &str) -> &str {
-    let Some(last) = Url::parse(raw).options().last().filter(|last| raw.ends_with(last)) else {
+    let Some(last) = Url::parse(raw)
+        .options()
+        .last()
+        .filter(|last| raw.ends_with(last))
+    else {
         return raw;
     };
     let mut marks = last.match_indices(COMMENT_MARKS).map(|(at, _)| at);
-    let Some(at) = marks.find(|&at| last[..at].ends_with(char::is_whitespace)) else { return raw };
+    let Some(at) = marks.find(|&at| last[..at].ends_with(char::is_whitespace)) else {
+        return raw;
+    };
 
     let name = last.split('=').next().unwrap_or_default();
     let is_known = is_known_option(name) || is_driver_option(name) || name == "fs";
-    let mut kept = ADDRESS_OPTIONS.iter().chain(&TEXT_OPTIONS).chain(&LOGIN_OPTIONS);
+    let mut kept = ADDRESS_OPTIONS
+        .iter()
+        .chain(&TEXT_OPTIONS)
+        .chain(&LOGIN_OPTIONS);
     // Text before an `@` may be a password.
     let may_matter = last.contains('@') || has_insecure_mark(last);
     if !is_known || may_matter || kept.any(|kept| has_name(name, kept)) {
@@ -75,7 +84,9 @@ pub(super) fn reject_comment(raw: &str, cleaned: Option<&str>) -> Result<(), Err
         // Connection strings with other marks have messages of their own.
         None => comment.is_shell_style(),
     };
-    let Some(Comment { mark, .. }) = find_comments(raw).find(is_harmful) else { return Ok(()) };
+    let Some(Comment { mark, .. }) = find_comments(raw).find(is_harmful) else {
+        return Ok(());
+    };
     Err(Error::config(format!(
         "the URL of the store ends with a {mark} comment, which is read as a part of it: remove the comment, or write a {mark} that belongs to the URL as %{:02X}; the URL without the comment may select other locks, so first stop all clients that have used it",
         u32::from(mark)
@@ -97,12 +108,16 @@ fn has_comment_in_password(url: &str) -> bool {
     let url = Url::parse(url);
     let in_options = url.options().filter_map(|option| {
         let (name, value) = option.split_once('=')?;
-        name.to_ascii_lowercase().ends_with("password").then_some(value)
+        name.to_ascii_lowercase()
+            .ends_with("password")
+            .then_some(value)
     });
     let in_login = url.user_and_password().and_then(|(_, password)| password);
 
     in_options.chain(in_login).any(|password| {
-        find_comments(&percent_decode_str(password).decode_utf8_lossy()).next().is_some()
+        find_comments(&percent_decode_str(password).decode_utf8_lossy())
+            .next()
+            .is_some()
     })
 }
 
@@ -124,9 +139,12 @@ fn find_comments(text: &str) -> impl Iterator<Item = Comment<'_>> {
                 after: &text[at + 1..],
             })
         };
-        [splits().find(Comment::follows_space), splits().find(Comment::precedes_space)]
-            .into_iter()
-            .flatten()
+        [
+            splits().find(Comment::follows_space),
+            splits().find(Comment::precedes_space),
+        ]
+        .into_iter()
+        .flatten()
     })
 }
 
@@ -146,8 +164,15 @@ impl Comment<'_> {
     /// True for names such as `Team # 2/locks.db` and `C# tools/locks.db`.
     fn is_in_file_name(&self) -> bool {
         let has_extension = |text: &str| {
-            let name = text.split('?').next().unwrap_or_default().trim_end().to_ascii_lowercase();
-            FILE_EXTENSIONS.iter().any(|extension| name.ends_with(extension))
+            let name = text
+                .split('?')
+                .next()
+                .unwrap_or_default()
+                .trim_end()
+                .to_ascii_lowercase();
+            FILE_EXTENSIONS
+                .iter()
+                .any(|extension| name.ends_with(extension))
         };
         let continues = self.after.contains(['/', '\\']) || has_extension(self.after);
         continues && !has_extension(self.before)
@@ -156,8 +181,15 @@ impl Comment<'_> {
     /// False if the mark is in a password, or in an option that selects no locks.
     fn changes_address(&self, url: Url<'_>) -> bool {
         // An address such as `ops@example.com` in the comment looks like the end of a login.
-        let separators: &[char] = if self.is_shell_style() { &['/', '?'] } else { &['?'] };
-        if url.login.is_some_and(|login| login.contains(self.mark) && login.contains(separators)) {
+        let separators: &[char] = if self.is_shell_style() {
+            &['/', '?']
+        } else {
+            &['?']
+        };
+        if url
+            .login
+            .is_some_and(|login| login.contains(self.mark) && login.contains(separators))
+        {
             return true;
         }
         // Redis ignores a fragment, but not the white space between it and a path or an option.
@@ -172,7 +204,10 @@ impl Comment<'_> {
         let options: Vec<&str> = query.split('&').filter(|option| !is_text(option)).collect();
         let address = with_options(base, &options);
 
-        let end = address.find('#').filter(|_| ignores_fragment).unwrap_or(address.len());
+        let end = address
+            .find('#')
+            .filter(|_| ignores_fragment)
+            .unwrap_or(address.len());
         address[..end].contains(self.mark)
     }
 }
@@ -198,10 +233,21 @@ mod tests {
             "host=h port=1 dbname=app",
             "u:hunter2@tcp(h)/app",
         ] {
-            for comment in [" # prod", "\t#prod", "  # see docs/locks.md", " #", "\u{a0}# prod"] {
-                let error = clean_url(&format!("{url}{comment}")).expect_err(url).to_string();
+            for comment in [
+                " # prod",
+                "\t#prod",
+                "  # see docs/locks.md",
+                " #",
+                "\u{a0}# prod",
+            ] {
+                let error = clean_url(&format!("{url}{comment}"))
+                    .expect_err(url)
+                    .to_string();
 
-                assert!(error.contains("# comment") && error.contains("other locks"), "{error}");
+                assert!(
+                    error.contains("# comment") && error.contains("other locks"),
+                    "{error}"
+                );
                 assert!(!error.contains("hunter2"), "{error}");
             }
         }

@@ -26,19 +26,30 @@ pub struct Credentials {
 impl Credentials {
     /// A password or token, without percent-encoding, for the user that the URL names.
     pub fn password(password: impl Into<String>) -> Credentials {
-        Credentials { user: None, password: Some(password.into().into()), sentinel: None }
+        Credentials {
+            user: None,
+            password: Some(password.into().into()),
+            sentinel: None,
+        }
     }
 
     /// Also replaces the user.
     #[must_use]
     pub fn user(self, user: impl Into<String>) -> Credentials {
-        Credentials { user: Some(user.into()), ..self }
+        Credentials {
+            user: Some(user.into()),
+            ..self
+        }
     }
 
     /// Returns the user and the password as text. `user` applies unless these credentials replace
     /// it.
     pub(crate) fn with_default_user(&self, user: Option<&str>) -> (Option<String>, Option<String>) {
-        let user = self.user.as_deref().or(user).filter(|user| !user.is_empty());
+        let user = self
+            .user
+            .as_deref()
+            .or(user)
+            .filter(|user| !user.is_empty());
         let password = self.password.as_deref().map(String::from_utf8_lossy);
         (user.map(str::to_owned), password.map(Into::into))
     }
@@ -71,7 +82,11 @@ impl Url<'_> {
     /// Returns everything but the credentials, in canonical form.
     fn settings(&self) -> (String, Vec<String>) {
         let public = self.without_secrets();
-        let url = Url { tail: &public, ..*self }.split_at(None);
+        let url = Url {
+            tail: &public,
+            ..*self
+        }
+        .split_at(None);
         // The identity would cut the text at an `@`.
         let bare = format!("{}{}", self.head, url.address.replace('@', "%40"));
         let mut options: Vec<String> = url.options().map(str::to_owned).collect();
@@ -84,7 +99,11 @@ impl Url<'_> {
             let mut pairs = self.options().filter_map(|option| option.split_once('='));
             let (_, value) = pairs.find(|(key, _)| is_same_option(key, name))?;
             // Only the options of a Redis socket URL are form-encoded.
-            let space = if self.scheme_name() == "redis+unix" { " " } else { "+" };
+            let space = if self.scheme_name() == "redis+unix" {
+                " "
+            } else {
+                "+"
+            };
             Some(decode(&value.replace('+', space)))
         };
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
@@ -151,8 +170,11 @@ impl CredentialSource {
     /// # Errors
     /// Unavailable, if it fails or takes too long.
     pub(crate) async fn start(provider: Provider, runtime: &Runtime) -> Result<Self, Error> {
-        let calls =
-            Arc::new(ProviderCalls { provider, runtime: runtime.clone(), state: Mutex::default() });
+        let calls = Arc::new(ProviderCalls {
+            provider,
+            runtime: runtime.clone(),
+            state: Mutex::default(),
+        });
         if calls.refresh(FIRST_CALL_TIMEOUT).await.is_some() {
             return Ok(CredentialSource(Some(calls)));
         }
@@ -162,7 +184,9 @@ impl CredentialSource {
     }
 
     pub(crate) fn mark_connected(&self) {
-        self.0.iter().for_each(|calls| calls.state.locked().has_connected = true);
+        self.0
+            .iter()
+            .for_each(|calls| calls.state.locked().has_connected = true);
     }
 
     /// True if there is a provider.
@@ -184,7 +208,11 @@ impl CredentialSource {
             Err(error) if error.kind() == ErrorKind::Permission && state.has_connected => {
                 let in_grace =
                     now.since(*state.rejected_since.get_or_insert(now)) < ROTATION_TIMEOUT;
-                let kind = if in_grace { ErrorKind::Unavailable } else { ErrorKind::Permission };
+                let kind = if in_grace {
+                    ErrorKind::Unavailable
+                } else {
+                    ErrorKind::Permission
+                };
                 Err(match &state.failure {
                     Some(failure) => Error::new(kind, format!("{error}, and {failure:?}")),
                     None => Error::new(kind, format!("{error}: supply new credentials")),
@@ -220,10 +248,17 @@ impl ProviderCalls {
     /// Returns the running call, or starts one. `None` if the last result is fresh.
     fn start_call(self: &Arc<Self>) -> Option<watch::Receiver<()>> {
         let mut state = self.state.locked();
-        if state.returned_at.is_some_and(|at| self.runtime.now().since(at) < CACHE_TTL) {
+        if state
+            .returned_at
+            .is_some_and(|at| self.runtime.now().since(at) < CACHE_TTL)
+        {
             return None;
         }
-        if state.call.as_ref().is_none_or(|call| call.has_changed().is_err()) {
+        if state
+            .call
+            .as_ref()
+            .is_none_or(|call| call.has_changed().is_err())
+        {
             let (running, call) = watch::channel(());
             let calls = Arc::clone(self);
             state.call = Some(call);
@@ -268,9 +303,21 @@ mod tests {
         };
         for (old, new, expected) in [
             ("redis://u:a@h", "redis://v:b%40@h:6379/0", "b@"),
-            ("rediss://:a@h?ca=x&prefix=y", "rediss://:b@h?prefix=y&ca=x", "b"),
-            ("postgres://h/d?password=a@b", "postgres://h/d?password=c@d+", "c@d+"),
-            ("redis+unix:///s?password=a", "redis+unix:///s?password=b+c", "b c"),
+            (
+                "rediss://:a@h?ca=x&prefix=y",
+                "rediss://:b@h?prefix=y&ca=x",
+                "b",
+            ),
+            (
+                "postgres://h/d?password=a@b",
+                "postgres://h/d?password=c@d+",
+                "c@d+",
+            ),
+            (
+                "redis+unix:///s?password=a",
+                "redis+unix:///s?password=b+c",
+                "b c",
+            ),
         ] {
             assert_eq!(password(old, new).as_deref(), Some(expected), "{new}");
         }
@@ -282,7 +329,10 @@ mod tests {
             ("rediss://:a@h", "rediss://:b@h?ssl_cert_reqs=none"),
             ("rediss://:a@h", "rediss://:b@h#insecure"),
             ("postgres://h/d?sslmode=require", "postgres://h/d"),
-            ("postgres://one/d?password=a@b", "postgres://two/d?password=a@b"),
+            (
+                "postgres://one/d?password=a@b",
+                "postgres://two/d?password=a@b",
+            ),
             ("postgres://one:a@h", "postgres://two:b@h"),
             ("redis://u:a@h", "redis://u:truncated"),
         ] {
@@ -299,7 +349,11 @@ mod tests {
         let runtime = Runtime::with_thread("credentials").unwrap();
         sender.send(Ok("one")).unwrap();
         let source = CredentialSource::start(provider, &runtime).await.unwrap();
-        let rejection = || source.on_login::<()>(Err(Error::permission("refused"))).unwrap_err();
+        let rejection = || {
+            source
+                .on_login::<()>(Err(Error::permission("refused")))
+                .unwrap_err()
+        };
         assert_eq!(rejection().kind(), ErrorKind::Permission);
         source.mark_connected();
 

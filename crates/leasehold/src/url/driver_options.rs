@@ -31,25 +31,42 @@ pub(super) fn translate_options<'a>(
     prefers_tls: bool,
     warnings: &mut Vec<String>,
 ) -> Vec<&'a str> {
-    let options: Vec<&str> = query.split('&').filter(|option| !option.is_empty()).collect();
-    warnings.extend(options.iter().filter_map(|option| odd_switch_warning(query, option)));
+    let options: Vec<&str> = query
+        .split('&')
+        .filter(|option| !option.is_empty())
+        .collect();
+    warnings.extend(
+        options
+            .iter()
+            .filter_map(|option| odd_switch_warning(query, option)),
+    );
 
     let tls = tls_option(&options, prefers_tls);
     if tls.is_none() && has_legacy_demand(&options) {
         warnings.push("useSSL and requireSSL are ignored, since sslMode overrides them".to_owned());
     }
 
-    let kept = options.into_iter().filter(|option| !is_dropped(option)).map(|option| {
-        let is_cleartext =
-            has_name(option, "allowCleartextPasswords") && parse_switch(option) == Some(true);
-        if is_cleartext { "enable_cleartext_plugin=true" } else { option }
-    });
+    let kept = options
+        .into_iter()
+        .filter(|option| !is_dropped(option))
+        .map(|option| {
+            let is_cleartext =
+                has_name(option, "allowCleartextPasswords") && parse_switch(option) == Some(true);
+            if is_cleartext {
+                "enable_cleartext_plugin=true"
+            } else {
+                option
+            }
+        });
     tls.into_iter().chain(kept).collect()
 }
 
 /// True for the name of an option that only drivers have.
 pub(super) fn is_driver_option(option: &str) -> bool {
-    DRIVER_OPTIONS.iter().chain(&LEGACY_SWITCHES).any(|name| has_name(option, name))
+    DRIVER_OPTIONS
+        .iter()
+        .chain(&LEGACY_SWITCHES)
+        .any(|name| has_name(option, name))
 }
 
 /// Returns the option that replaces the driver's switches, if any.
@@ -78,19 +95,29 @@ fn tls_option(options: &[&str], prefers_tls: bool) -> Option<&'static str> {
         // As in Connector/J, the certificate is verified only if another option asks for it.
         let has_ca = ["ca", "ssl-ca", "sslrootcert"].into_iter().any(has);
         let verifies = wants_verification || has_ca || ["ssl", "tls"].into_iter().any(has);
-        return Some(if verifies { VERIFIED_TLS } else { UNVERIFIED_TLS });
+        return Some(if verifies {
+            VERIFIED_TLS
+        } else {
+            UNVERIFIED_TLS
+        });
     }
     if has("ssl") || has("tls") || is_off("useSSL") {
         return None;
     }
 
     // Connector/J treats this option on its own as `sslMode=VERIFY_CA`.
-    if wants_verification { Some(VERIFIED_TLS) } else { prefers_tls.then_some(PREFER_TLS) }
+    if wants_verification {
+        Some(VERIFIED_TLS)
+    } else {
+        prefers_tls.then_some(PREFER_TLS)
+    }
 }
 
 /// An unknown value counts as a demand, so that a typo never ends in plain text.
 fn has_legacy_demand(options: &[&str]) -> bool {
-    options.iter().any(|option| is_legacy_switch(option) && parse_switch(option) != Some(false))
+    options
+        .iter()
+        .any(|option| is_legacy_switch(option) && parse_switch(option) != Some(false))
 }
 
 fn odd_switch_warning(query: &str, option: &str) -> Option<String> {
@@ -100,7 +127,10 @@ fn odd_switch_warning(query: &str, option: &str) -> Option<String> {
     }
 
     let (name, value) = option.split_once('=')?;
-    Some(format!("{}; it counts as yes", invalid_option(query, name, value, "true or false")))
+    Some(format!(
+        "{}; it counts as yes",
+        invalid_option(query, name, value, "true or false")
+    ))
 }
 
 fn is_dropped(option: &str) -> bool {
@@ -129,16 +159,32 @@ mod tests {
     fn switches_select_tls_mode_and_warn_if_it_is_weak() {
         for (options, translated, warnings) in [
             ("useSSL=true", "ssl=true", &[][..]),
-            ("useSSL=true&sslMode=DISABLED", "ssl=true&sslMode=DISABLED", &[]),
+            (
+                "useSSL=true&sslMode=DISABLED",
+                "ssl=true&sslMode=DISABLED",
+                &[],
+            ),
             ("useSSL=no&sslMode=REQUIRED", "sslMode=REQUIRED", &[]),
             ("useSSL=yes", "useSSL=no-verify", &["is not verified"]),
             ("useSsl", "useSSL=no-verify", &["is not verified"]),
             ("requireSSL=1", "useSSL=no-verify", &["is not verified"]),
             ("useSSL=yes&verifyServerCertificate=true", "ssl=true", &[]),
             ("useSSL=yes&ssl-ca=ca.pem", "ssl=true&ssl-ca=ca.pem", &[]),
-            ("useSSL=yes&sslMode=DISABLED", "sslMode=DISABLED", &["sslMode overrides"]),
-            ("useSSL=ture", "useSSL=no-verify", &["invalid useSSL \"ture\"", "is not verified"]),
-            ("useSSL=true&verifyServerCertificate=None", "ssl=true", &["it counts as yes"]),
+            (
+                "useSSL=yes&sslMode=DISABLED",
+                "sslMode=DISABLED",
+                &["sslMode overrides"],
+            ),
+            (
+                "useSSL=ture",
+                "useSSL=no-verify",
+                &["invalid useSSL \"ture\"", "is not verified"],
+            ),
+            (
+                "useSSL=true&verifyServerCertificate=None",
+                "ssl=true",
+                &["it counts as yes"],
+            ),
         ] {
             let text = format!("jdbc:mysql://h/d?{options}");
 
@@ -148,7 +194,10 @@ mod tests {
             assert_eq!(url, format!("mysql://h/d?{translated}"));
             assert_eq!(clean_url(&url).unwrap(), url);
             assert_eq!(actual.len(), warnings.len(), "{options}: {actual:?}");
-            assert!(actual.iter().zip(warnings).all(|(a, b)| a.contains(b)), "{actual:?}");
+            assert!(
+                actual.iter().zip(warnings).all(|(a, b)| a.contains(b)),
+                "{actual:?}"
+            );
         }
     }
 
@@ -163,6 +212,9 @@ mod tests {
     fn odd_value_after_password_is_not_shown() {
         let warnings = url_warnings("jdbc:mysql://h/d?password=a&useSSL=QQ");
 
-        assert!(warnings[0].starts_with("invalid useSSL \"…\""), "{warnings:?}");
+        assert!(
+            warnings[0].starts_with("invalid useSSL \"…\""),
+            "{warnings:?}"
+        );
     }
 }

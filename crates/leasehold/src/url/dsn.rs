@@ -12,7 +12,11 @@ use super::scheme::Scheme;
 use crate::error::Error;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
-const LOGIN_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const LOGIN_SET: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 const OPTION_SET: &AsciiSet = &LOGIN_SET.remove(b'/').remove(b',').remove(b':');
 
 /// Converts a connection string to a URL. Returns `None` if the text is not a connection string.
@@ -36,21 +40,38 @@ pub(super) fn normalize_login(text: &str) -> String {
     let is_redis = url.scheme().is_some_and(Scheme::is_redis);
     let reads_options = url.scheme_name() == "redis+unix"
         || !is_redis
-            && !matches!(url.scheme(), Some(Scheme::MySql | Scheme::Etcd | Scheme::ZooKeeper));
+            && !matches!(
+                url.scheme(),
+                Some(Scheme::MySql | Scheme::Etcd | Scheme::ZooKeeper)
+            );
     // Redis clients treat options as form-encoded.
-    if reads_options { text.to_owned() } else { move_login(text, is_redis) }
+    if reads_options {
+        text.to_owned()
+    } else {
+        move_login(text, is_redis)
+    }
 }
 
 fn move_login(text: &str, plus_is_space: bool) -> String {
-    let (bare, fragment) =
-        text.strip_suffix("#insecure").map_or((text, ""), |it| (it, "#insecure"));
+    let (bare, fragment) = text
+        .strip_suffix("#insecure")
+        .map_or((text, ""), |it| (it, "#insecure"));
     let url = Url::parse(bare);
     let mut options: Vec<&str> = url.options().collect();
     let mut take = |names: &[&str]| {
         let is_match = |option: &&str| names.iter().any(|name| has_name(option, name));
-        let (_, value) = options.remove(options.iter().position(is_match)?).split_once('=')?;
-        let value = if plus_is_space { value.replace('+', " ") } else { value.to_owned() };
-        Some(encode(&percent_decode_str(&value).collect::<Vec<u8>>(), LOGIN_SET))
+        let (_, value) = options
+            .remove(options.iter().position(is_match)?)
+            .split_once('=')?;
+        let value = if plus_is_space {
+            value.replace('+', " ")
+        } else {
+            value.to_owned()
+        };
+        Some(encode(
+            &percent_decode_str(&value).collect::<Vec<u8>>(),
+            LOGIN_SET,
+        ))
     };
     let user = take(&["user", "username"]);
     let password = take(&["password"]);
@@ -58,9 +79,18 @@ fn move_login(text: &str, plus_is_space: bool) -> String {
         return text.to_owned();
     }
     let (url_user, url_password) = url.user_and_password().unwrap_or_default();
-    let user = Some(url_user).filter(|user| !user.is_empty()).or(user.as_deref());
-    let login = format_login(user.unwrap_or_default(), url_password.or(password.as_deref()));
-    format!("{}{login}{}{fragment}", url.head, with_options(url.address, &options))
+    let user = Some(url_user)
+        .filter(|user| !user.is_empty())
+        .or(user.as_deref());
+    let login = format_login(
+        user.unwrap_or_default(),
+        url_password.or(password.as_deref()),
+    );
+    format!(
+        "{}{login}{}{fragment}",
+        url.head,
+        with_options(url.address, &options)
+    )
 }
 
 /// Reads what follows `jdbc:`.
@@ -93,7 +123,11 @@ fn from_jdbc(text: &str, warnings: &mut Vec<String>) -> Result<String, Error> {
 pub(super) fn reject_split_password(url: &str) -> Result<(), Error> {
     let options: Vec<&str> = Url::parse(url).options().collect();
     for pair in options.windows(2) {
-        let name = pair[0].split('=').next().unwrap_or_default().to_ascii_lowercase();
+        let name = pair[0]
+            .split('=')
+            .next()
+            .unwrap_or_default()
+            .to_ascii_lowercase();
         let problem = match pair[1].split_once('=') {
             _ if !name.ends_with("password") => continue,
             None if pair[1] != "prefix" => "an option without a name",
@@ -110,7 +144,9 @@ pub(super) fn reject_split_password(url: &str) -> Result<(), Error> {
 /// Converts `USER:PASSWORD@tcp(HOST:PORT)/DATABASE?OPTIONS`. The password is percent-encoded only
 /// if the string begins with `mysql://`, as migration tools write it.
 fn from_go_dsn(text: &str, warnings: &mut Vec<String>) -> Option<String> {
-    let (is_encoded, dsn) = text.strip_prefix("mysql://").map_or((false, text), |dsn| (true, dsn));
+    let (is_encoded, dsn) = text
+        .strip_prefix("mysql://")
+        .map_or((false, text), |dsn| (true, dsn));
     let lower = dsn.to_ascii_lowercase();
     let url = Url::parse(&lower);
     let is_url = url.has_slashes() || url.scheme().is_some() && url.tail.starts_with('/');
@@ -118,10 +154,15 @@ fn from_go_dsn(text: &str, warnings: &mut Vec<String>) -> Option<String> {
     let (start, (network, address, rest)) = starts.find_map(|start| {
         let is_default = start > 0 && !is_encoded && url.scheme().is_none() && !url.has_slashes();
         let default = dsn[start..].strip_prefix('/').filter(|_| is_default);
-        Some((start, split_go_address(&dsn[start..]).or(default.map(|rest| ("tcp", "", rest)))?))
+        Some((
+            start,
+            split_go_address(&dsn[start..]).or(default.map(|rest| ("tcp", "", rest)))?,
+        ))
     })?;
     let userinfo = &dsn[..start.saturating_sub(1)];
-    let (user, password) = userinfo.split_once(':').map_or((userinfo, None), |(a, b)| (a, Some(b)));
+    let (user, password) = userinfo
+        .split_once(':')
+        .map_or((userinfo, None), |(a, b)| (a, Some(b)));
     // A command or a variable assignment is not a user name.
     if is_url || user.contains([' ', '=', '"', '\'']) {
         return None;
@@ -133,18 +174,29 @@ fn from_go_dsn(text: &str, warnings: &mut Vec<String>) -> Option<String> {
     let login = format_login(&encode_part(user), password.map(encode_part).as_deref());
     let (database, options) = rest.split_once('?').unwrap_or((rest, ""));
     let socket = format!("socket={}", encode(address.as_bytes(), OPTION_SET));
-    let host = if network == "unix" || address.is_empty() { "localhost" } else { address };
+    let host = if network == "unix" || address.is_empty() {
+        "localhost"
+    } else {
+        address
+    };
 
     let mut options = translate_options(options, false, warnings);
     options.extend((network == "unix").then_some(&*socket));
-    Some(with_options(&format!("mysql://{login}{host}/{database}"), &options))
+    Some(with_options(
+        &format!("mysql://{login}{host}/{database}"),
+        &options,
+    ))
 }
 
 /// Splits `NETWORK(ADDRESS)/REST`.
 fn split_go_address(text: &str) -> Option<(&str, &str, &str)> {
     let (network, rest) = text.split_once('(')?;
     let (address, rest) = rest.split_once(')')?;
-    let rest = if rest.is_empty() { rest } else { rest.strip_prefix('/')? };
+    let rest = if rest.is_empty() {
+        rest
+    } else {
+        rest.strip_prefix('/')?
+    };
     let is_network = ["tcp", "tcp4", "tcp6", "unix"].contains(&network);
     (is_network && !address.contains('@')).then_some((network, address, rest))
 }
@@ -152,7 +204,9 @@ fn split_go_address(text: &str) -> Option<(&str, &str, &str)> {
 /// True for `KEYWORD=VALUE KEYWORD=VALUE`. Other platforms separate such pairs by semicolons.
 fn is_libpq(text: &str) -> bool {
     const KEYWORDS: &str = "application_name connect_timeout dbname host hostaddr options passfile password port sslcert sslkey sslmode sslrootcert target_session_attrs user";
-    let Some((keyword, rest)) = text.split_once('=') else { return false };
+    let Some((keyword, rest)) = text.split_once('=') else {
+        return false;
+    };
     let value = rest.split_whitespace().next().unwrap_or_default();
     KEYWORDS.split(' ').any(|known| known == keyword.trim_end())
         && (keyword.trim_end() == "password" || !value.contains(';'))
@@ -167,20 +221,27 @@ fn from_libpq(text: &str, env: impl Fn(&str) -> Option<String>) -> Result<String
     reject_misplaced_secret(&pairs)?;
     reject_address_from_env(&pairs, &env)?;
     let has_mode = |(name, value): &(&str, String)| {
-        ["ssl", "sslmode", "tls"].iter().any(|it| is_same_option(it, name)) && !value.is_empty()
+        ["ssl", "sslmode", "tls"]
+            .iter()
+            .any(|it| is_same_option(it, name))
+            && !value.is_empty()
     };
     if !pairs.iter().any(has_mode) && !has_tls_variable(env) {
         pairs.push(("sslmode", "prefer".to_owned()));
     }
     let mut take = |keyword: &str| {
         let last = pairs.extract_if(.., |(name, _)| *name == keyword).last();
-        last.map(|(_, value)| value).filter(|value| !value.is_empty())
+        last.map(|(_, value)| value)
+            .filter(|value| !value.is_empty())
     };
     let [user, password, database] = ["user", "password", "dbname"]
         .map(|keyword| take(keyword).map(|value| encode(value.as_bytes(), LOGIN_SET)));
     let host = take("host");
     let port = take("port");
-    let is_plain = |text: &&str| text.chars().all(|c| c.is_alphanumeric() || "-._".contains(c));
+    let is_plain = |text: &&str| {
+        text.chars()
+            .all(|c| c.is_alphanumeric() || "-._".contains(c))
+    };
     let address = match (host.as_deref().filter(is_plain), port.as_deref()) {
         (Some(host), None) => host.to_owned(),
         (Some(host), Some(port)) if port.parse::<u16>().is_ok() => format!("{host}:{port}"),
@@ -193,11 +254,18 @@ fn from_libpq(text: &str, env: impl Fn(&str) -> Option<String>) -> Result<String
     };
     let option =
         |(name, value): &(&str, String)| format!("{name}={}", encode(value.as_bytes(), OPTION_SET));
-    let options: Vec<String> = pairs.iter().filter(|it| !it.1.is_empty()).map(option).collect();
+    let options: Vec<String> = pairs
+        .iter()
+        .filter(|it| !it.1.is_empty())
+        .map(option)
+        .collect();
     let options: Vec<&str> = options.iter().map(String::as_str).collect();
     let login = format_login(&user.unwrap_or_default(), password.as_deref());
     let database = database.unwrap_or_default();
-    Ok(with_options(&format!("postgres://{login}{address}/{database}"), &options))
+    Ok(with_options(
+        &format!("postgres://{login}{address}/{database}"),
+        &options,
+    ))
 }
 
 /// Rejects a password that would be shown as a database or as an unknown option.
@@ -210,7 +278,10 @@ fn reject_misplaced_secret(pairs: &[(&str, String)]) -> Result<(), Error> {
             "dbname of the connection string holds a URL or another connection string: write only that one, or dbname=DATABASE",
         ));
     }
-    if pairs.windows(2).any(|it| it[0].0.ends_with("password") && !is_known_option(it[1].0)) {
+    if pairs
+        .windows(2)
+        .any(|it| it[0].0.ends_with("password") && !is_known_option(it[1].0))
+    {
         return Err(Error::config(
             "the connection string has an unknown keyword after its password: write a password with a space in single quotes",
         ));
@@ -224,10 +295,19 @@ fn reject_address_from_env(
     pairs: &[(&str, String)],
     env: impl Fn(&str) -> Option<String>,
 ) -> Result<(), Error> {
-    let has = |keyword| pairs.iter().any(|(name, value)| *name == keyword && !value.is_empty());
+    let has = |keyword| {
+        pairs
+            .iter()
+            .any(|(name, value)| *name == keyword && !value.is_empty())
+    };
     for (name, keyword, is_given, default) in [
         ("PGDATABASE", "dbname", has("dbname"), ""),
-        ("PGHOST", "host", has("host") || has("hostaddr"), "localhost"),
+        (
+            "PGHOST",
+            "host",
+            has("host") || has("hostaddr"),
+            "localhost",
+        ),
         ("PGPORT", "port", has("port"), "5432"),
     ] {
         if !is_given && env(name).is_some_and(|it| !it.is_empty() && it != default) {
@@ -295,14 +375,23 @@ mod tests {
                 "jdbc:postgresql://h/d?currentSchema=x&password=a+b&user=u@v",
                 "postgresql://u%40v:a%20b@h/d?sslmode=prefer",
             ),
-            ("jdbc:postgresql:d", "postgresql://localhost/d?sslmode=prefer"),
+            (
+                "jdbc:postgresql:d",
+                "postgresql://localhost/d?sslmode=prefer",
+            ),
             (
                 "JDBC:mysql://h:1/d?user=u&password=a@b&useSSL=false&serverTimezone=UTC",
                 "mysql://u:a%40b@h:1/d",
             ),
-            ("jdbc:mariadb://u:p@h/d?useSSL=true&requireSSL=true", "mariadb://u:p@h/d?ssl=true"),
+            (
+                "jdbc:mariadb://u:p@h/d?useSSL=true&requireSSL=true",
+                "mariadb://u:p@h/d?ssl=true",
+            ),
             ("mysql://h/d?user=u&password=a+b", "mysql://u:a%2Bb@h/d"),
-            ("redis://h:1/2?password=a@b&protocol=3", "redis://:a%40b@h:1/2"),
+            (
+                "redis://h:1/2?password=a@b&protocol=3",
+                "redis://:a%40b@h:1/2",
+            ),
             (
                 "rediss+cluster://a,b?username=u&password=p#insecure",
                 "rediss+cluster://u:p@a,b#insecure",
@@ -361,7 +450,9 @@ mod tests {
             "mysql://u:PW@tcp(h:1)/d",
         ];
         for form in forms {
-            for inner in ["", "@", "/", "?", "#", ":", "&", " ", "'", ";", "@tcp(", "://", ")/"] {
+            for inner in [
+                "", "@", "/", "?", "#", ":", "&", " ", "'", ";", "@tcp(", "://", ")/",
+            ] {
                 let text = form.replace("PW", &format!("QQ{inner}QQ"));
                 let shown = match clean_url(&text) {
                     Ok(url) => Url::parse(&url).redacted() + &Url::parse(&url).title(),
@@ -383,20 +474,34 @@ mod tests {
             "host=h port=1 dbname=d password=SEK RET=x",
         ] {
             let error = clean_url(text).unwrap_err().to_string();
-            assert!(error.contains("after its password") && !error.contains("RET"), "{error}");
+            assert!(
+                error.contains("after its password") && !error.contains("RET"),
+                "{error}"
+            );
         }
     }
 
     #[test]
     fn libpq_string_must_not_rely_on_environment() {
         let whole = "host=h port=1 dbname=d user=u";
-        for (name, pair) in [("PGDATABASE", "dbname=d"), ("PGHOST", "host=h"), ("PGPORT", "port=1")]
-        {
+        for (name, pair) in [
+            ("PGDATABASE", "dbname=d"),
+            ("PGHOST", "host=h"),
+            ("PGPORT", "port=1"),
+        ] {
             let env = |key: &str| (key == name).then(|| "2".to_owned());
             let partial = whole.replace(&format!("{pair} "), "");
-            assert!(super::from_libpq(&partial, env).unwrap_err().to_string().contains(name));
+            assert!(
+                super::from_libpq(&partial, env)
+                    .unwrap_err()
+                    .to_string()
+                    .contains(name)
+            );
             assert!(super::from_libpq(&partial, |_| Some(String::new())).is_ok());
-            assert_eq!(super::from_libpq(whole, env).unwrap(), "postgres://u@h:1/d?sslmode=prefer");
+            assert_eq!(
+                super::from_libpq(whole, env).unwrap(),
+                "postgres://u@h:1/d?sslmode=prefer"
+            );
         }
     }
 }

@@ -21,13 +21,21 @@ impl Url<'_> {
             "zookeeper" => ("zookeeper", 2181),
             _ => return literal,
         };
-        let url = Url { tail: &literal[self.head.len()..], ..*self }.split_at(None);
+        let url = Url {
+            tail: &literal[self.head.len()..],
+            ..*self
+        }
+        .split_at(None);
         let host = url.hosts();
         let mut path = url.path().to_owned();
         // An IPv6 address has colons inside its brackets.
         let has_port = host.rsplit(']').next().is_some_and(|end| end.contains(':'));
         let is_single = !host.is_empty() && !host.contains(',');
-        let port = if is_single && !has_port { format!(":{port}") } else { String::new() };
+        let port = if is_single && !has_port {
+            format!(":{port}")
+        } else {
+            String::new()
+        };
         let mut options: Vec<&str> = url.options().collect();
         if self.scheme() == Some(Scheme::Redis) {
             // The option overrides the path.
@@ -56,10 +64,16 @@ impl Url<'_> {
         let url = without_tls_options(&format!("{}{}", self.head, self.tail));
         let is_kept = |option: &&str| {
             let name = option.split('=').next().unwrap_or_default();
-            !["user", "password", "ca", "cert", "key"].iter().any(|it| is_same_option(it, name))
+            !["user", "password", "ca", "cert", "key"]
+                .iter()
+                .any(|it| is_same_option(it, name))
         };
         let url = filter_options(&url, is_kept);
-        let (head, rest) = url.split_at(if self.has_slashes() { self.head.len() } else { 0 });
+        let (head, rest) = url.split_at(if self.has_slashes() {
+            self.head.len()
+        } else {
+            0
+        });
         let address = rest.rsplit('@').next().unwrap_or_default();
         format!("{head}{address}").replace(char::is_whitespace, "%20")
     }
@@ -68,7 +82,9 @@ impl Url<'_> {
     #[doc(hidden)]
     pub fn database_of_user(&self) -> Option<&str> {
         let has_database = self.path().len() > 1 || self.option("dbname").is_some();
-        let user = self.option("user").or_else(|| self.login?.split([':', '@']).next());
+        let user = self
+            .option("user")
+            .or_else(|| self.login?.split([':', '@']).next());
         user.filter(|_| self.scheme() == Some(Scheme::Postgres) && !has_database)
     }
 }
@@ -81,8 +97,13 @@ fn without_tls_options(url: &str) -> String {
 }
 
 fn filter_options(url: &str, is_kept: impl Fn(&&str) -> bool) -> String {
-    let Some((address, options)) = url.split_once('?') else { return url.to_owned() };
-    with_options(address, &options.split('&').filter(is_kept).collect::<Vec<_>>())
+    let Some((address, options)) = url.split_once('?') else {
+        return url.to_owned();
+    };
+    with_options(
+        address,
+        &options.split('&').filter(is_kept).collect::<Vec<_>>(),
+    )
 }
 
 #[cfg(test)]
@@ -98,15 +119,26 @@ mod tests {
                 "rediss://[::1]/1?db=2&ca=x",
                 "rediss://[::1]:6379/2?ca=x",
             ),
-            ("postgresql://h/d?password=p", "postgresql://h/d", "postgres://h:5432/d"),
+            (
+                "postgresql://h/d?password=p",
+                "postgresql://h/d",
+                "postgres://h:5432/d",
+            ),
             ("mariadb://u@h:1/d", "mariadb://h:1/d", "mysql://h:1/d"),
-            ("etcd://a,b?prefix=x", "etcd://a,b?prefix=x", "etcd://a,b?prefix=x"),
+            (
+                "etcd://a,b?prefix=x",
+                "etcd://a,b?prefix=x",
+                "etcd://a,b?prefix=x",
+            ),
             ("etcd://h?prefix=a@b", "etcd://b", "etcd://b:2379"),
             ("redlock://:p@a,b,c", "redlock://a,b,c", "redlock://a,b,c"),
             ("sqlite:/a@b.db?", "sqlite:/a@b.db?", "sqlite:/a@b.db?"),
         ] {
             let url = Url::parse(url);
-            assert_eq!((&*url.literal_identity(), &*url.identity()), (literal, identity));
+            assert_eq!(
+                (&*url.literal_identity(), &*url.identity()),
+                (literal, identity)
+            );
         }
     }
 

@@ -6,7 +6,10 @@ use super::parse::{LOGIN_OPTIONS, is_same_option};
 /// True if some store that takes a password reads or ignores an option of this name. Any other name
 /// after a password may be the rest of that password.
 pub(crate) fn is_known_option(name: &str) -> bool {
-    let mut known = STORE_OPTIONS.iter().chain(FOREIGN_OPTIONS).chain(&LOGIN_OPTIONS);
+    let mut known = STORE_OPTIONS
+        .iter()
+        .chain(FOREIGN_OPTIONS)
+        .chain(&LOGIN_OPTIONS);
     known.any(|known| is_same_option(known, name)) || is_verify_option(name)
 }
 

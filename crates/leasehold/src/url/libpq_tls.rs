@@ -49,7 +49,9 @@ impl LibpqTls {
 
         let parsed = StoreUrl::parse(&format!("{}{}", url.head, url.tail), OPTIONS);
         let env = |name: &str| std::env::var(name).ok();
-        parsed.and_then(|mut parsed| LibpqTls::apply(&mut parsed, env)).unwrap_or_default()
+        parsed
+            .and_then(|mut parsed| LibpqTls::apply(&mut parsed, env))
+            .unwrap_or_default()
     }
 
     /// Completes the options of `url` from the environment. Those that it has take precedence.
@@ -194,13 +196,18 @@ impl LibpqTls {
 
     /// As in libpq, a missing certificate is no error: the server may not ask for one.
     fn apply_client_cert(&mut self, url: &StoreUrl, uses_default: bool, env: Env<'_>) {
-        let is_in_url = ["cert", "sslcert", "key", "sslkey"].iter().any(|it| url.get(it).is_some());
+        let is_in_url = ["cert", "sslcert", "key", "sslkey"]
+            .iter()
+            .any(|it| url.get(it).is_some());
         if is_in_url || env("PGSSLCERTMODE").is_some_and(|mode| mode == "disable") {
             return;
         }
 
         let default = || default_file("postgresql.crt", env).filter(|_| uses_default);
-        let Some(cert) = env("PGSSLCERT").or_else(default).filter(|file| exists(file)) else {
+        let Some(cert) = env("PGSSLCERT")
+            .or_else(default)
+            .filter(|file| exists(file))
+        else {
             return;
         };
         let key = env("PGSSLKEY").or_else(|| default_file("postgresql.key", env));
@@ -218,11 +225,15 @@ impl LibpqTls {
         let min_version = env("PGSSLMINPROTOCOLVERSION");
         if let Some(version) = min_version.filter(|it| it.eq_ignore_ascii_case("TLSv1.3")) {
             self.requires_tls13 = true;
-            self.requirements.push(format!("PGSSLMINPROTOCOLVERSION={version}"));
+            self.requirements
+                .push(format!("PGSSLMINPROTOCOLVERSION={version}"));
         }
 
         let mut lists = ["PGSSLCRL", "PGSSLCRLDIR"].into_iter().filter_map(env);
-        if let Some(list) = lists.find(|it| exists(it)).or_else(|| default_file("root.crl", env)) {
+        if let Some(list) = lists
+            .find(|it| exists(it))
+            .or_else(|| default_file("root.crl", env))
+        {
             self.warnings.push(format!(
                 "the revocation list {list} is not checked, so a revoked certificate is accepted"
             ));
@@ -273,13 +284,17 @@ fn demands_gssapi(env: Env<'_>) -> bool {
 
 /// True if the options so far rule out plain text. The engine rejects an unknown `sslmode`.
 fn requires_tls(url: &StoreUrl) -> Result<bool, Error> {
-    let has_mode = url.get("sslmode").is_some_and(|mode| !mode.eq_ignore_ascii_case("disable"));
+    let has_mode = url
+        .get("sslmode")
+        .is_some_and(|mode| !mode.eq_ignore_ascii_case("disable"));
     Ok(url.turns_tls_on()? || has_mode)
 }
 
 fn has_only_sockets(url: &StoreUrl) -> bool {
     let hosts = url.get("host").unwrap_or(&url.hosts).to_ascii_lowercase();
-    hosts.split(',').all(|host| host.starts_with('/') || host.starts_with("%2f"))
+    hosts
+        .split(',')
+        .all(|host| host.starts_with('/') || host.starts_with("%2f"))
 }
 
 /// Returns the path of a file in `~/.postgresql`, if it exists.

@@ -15,7 +15,11 @@ type Setting = (&'static str, &'static [&'static str], Verify);
 
 /// The opt-outs of other clients. None of them is a default of its client.
 const OPT_OUTS: &[Setting] = &[
-    ("ssl_cert_reqs", &["none", "cert_none", "ssl.cert_none", "0"], Verify::Nothing),
+    (
+        "ssl_cert_reqs",
+        &["none", "cert_none", "ssl.cert_none", "0"],
+        Verify::Nothing,
+    ),
     ("ssl_check_hostname", FALSY, Verify::Chain),
     ("skip_verify", TRUTHY, Verify::Nothing),
     ("insecure_skip_verify", TRUTHY, Verify::Nothing),
@@ -26,16 +30,28 @@ const OPT_OUTS: &[Setting] = &[
     ("verifyServerCertificate", FALSY, Verify::Nothing),
     ("trustServerCertificate", TRUTHY, Verify::Nothing),
     ("sslaccept", &["accept_invalid_certs"], Verify::Nothing),
-    ("sslfactory", &["org.postgresql.ssl.nonvalidatingfactory"], Verify::Nothing),
+    (
+        "sslfactory",
+        &["org.postgresql.ssl.nonvalidatingfactory"],
+        Verify::Nothing,
+    ),
     ("sslmode", &["no-verify", "trust"], Verify::Nothing),
-    ("ssl", &["no-verify", "{\"rejectunauthorized\":false}"], Verify::Nothing),
+    (
+        "ssl",
+        &["no-verify", "{\"rejectunauthorized\":false}"],
+        Verify::Nothing,
+    ),
     ("tls", &["skip-verify"], Verify::Nothing),
     ("useSSL", &["no-verify"], Verify::Nothing),
 ];
 
 /// Explicit demands to verify. Each cancels the opt-outs that would verify less.
 const DEMANDS: &[Setting] = &[
-    ("ssl_cert_reqs", &["required", "cert_required", "ssl.cert_required", "2"], Verify::Chain),
+    (
+        "ssl_cert_reqs",
+        &["required", "cert_required", "ssl.cert_required", "2"],
+        Verify::Chain,
+    ),
     ("ssl_check_hostname", TRUTHY, Verify::All),
     ("skip_verify", FALSY, Verify::Chain),
     ("insecure_skip_verify", FALSY, Verify::Chain),
@@ -46,8 +62,16 @@ const DEMANDS: &[Setting] = &[
     ("trustServerCertificate", FALSY, Verify::Chain),
     ("sslaccept", &["strict"], Verify::All),
     ("sslmode", &["verify-ca", "verify_ca"], Verify::Chain),
-    ("sslmode", &["verify-full", "verify_identity", "verify-identity"], Verify::All),
-    ("ssl", &["verify-full", "{\"rejectunauthorized\":true}"], Verify::All),
+    (
+        "sslmode",
+        &["verify-full", "verify_identity", "verify-identity"],
+        Verify::All,
+    ),
+    (
+        "ssl",
+        &["verify-full", "{\"rejectunauthorized\":true}"],
+        Verify::All,
+    ),
     ("tls", &["verify-full"], Verify::All),
 ];
 
@@ -72,13 +96,21 @@ pub(crate) fn is_prefer_tls(option: &str) -> bool {
 
 pub(super) fn parse_bool(value: &str) -> Option<bool> {
     let value = value.to_ascii_lowercase();
-    if TRUTHY.contains(&&*value) { Some(true) } else { FALSY.contains(&&*value).then_some(false) }
+    if TRUTHY.contains(&&*value) {
+        Some(true)
+    } else {
+        FALSY.contains(&&*value).then_some(false)
+    }
 }
 
 /// Rejects a `gssencmode` that may demand encryption, since the option is dropped.
 pub(super) fn reject_gssapi_demand(query: &str, option: &str) -> Result<(), Error> {
     let (name, given) = option.split_once('=').unwrap_or((option, ""));
-    let value = given.split('#').next().unwrap_or_default().to_ascii_lowercase();
+    let value = given
+        .split('#')
+        .next()
+        .unwrap_or_default()
+        .to_ascii_lowercase();
     if !is_same_option(name, "gssencmode") || ["", "disable", "prefer", "allow"].contains(&&*value)
     {
         return Ok(());
@@ -97,13 +129,20 @@ pub(super) fn odd_value_warning(query: &str, option: &str) -> Option<String> {
     }
 
     let (name, given) = option.split_once('=').unwrap_or((option, ""));
-    let value = given.split('#').next().unwrap_or_default().to_ascii_lowercase();
+    let value = given
+        .split('#')
+        .next()
+        .unwrap_or_default()
+        .to_ascii_lowercase();
     let expected = match is_same_option(name, "ssl_cert_reqs") {
         true if value.ends_with("optional") || value == "1" => return None,
         true => "required, optional or none",
         false => "true or false",
     };
-    Some(format!("{}; the option is ignored", invalid_option(query, name, given, expected)))
+    Some(format!(
+        "{}; the option is ignored",
+        invalid_option(query, name, given, expected)
+    ))
 }
 
 /// Returns what is still verified if `NAME=VALUE` is an opt-out.
@@ -118,7 +157,9 @@ pub(crate) fn parse_demand(option: &str) -> Option<Verify> {
 
 /// True for the name of an option that can turn verification off.
 pub(super) fn is_verify_option(name: &str) -> bool {
-    OPT_OUTS.iter().any(|(known, ..)| is_same_option(known, name))
+    OPT_OUTS
+        .iter()
+        .any(|(known, ..)| is_same_option(known, name))
 }
 
 fn look_up(settings: &[Setting], option: &str) -> Option<Verify> {
@@ -133,7 +174,9 @@ fn look_up(settings: &[Setting], option: &str) -> Option<Verify> {
 /// True for an option that earlier releases dropped.
 pub(super) fn is_legacy_dropped(option: &str) -> bool {
     let name = option.split('=').next().unwrap_or_default();
-    LEGACY_DROPPED.iter().any(|dropped| is_same_option(dropped, name))
+    LEGACY_DROPPED
+        .iter()
+        .any(|dropped| is_same_option(dropped, name))
 }
 
 /// True if a text has the fragment `#insecure`. A fallback appends its prefix to it.
@@ -151,11 +194,21 @@ impl<'a> Url<'a> {
     /// Returns the opt-out that verifies least, as written, unless a demand cancels it.
     pub(crate) fn opt_out(&self) -> Option<(Verify, &'a str)> {
         let is_insecure = is_redis_with_tls(self.scheme_name())
-            && [self.address].into_iter().chain(self.query).any(has_insecure_mark);
-        let options = self.options().filter_map(|option| Some((parse_opt_out(option)?, option)));
+            && [self.address]
+                .into_iter()
+                .chain(self.query)
+                .any(has_insecure_mark);
+        let options = self
+            .options()
+            .filter_map(|option| Some((parse_opt_out(option)?, option)));
         let all = options.chain(is_insecure.then_some((Verify::Nothing, "#insecure")));
-        let required = self.options().filter_map(parse_demand).max().unwrap_or(Verify::Nothing);
-        all.filter(|(verify, _)| !self.is_local() && *verify >= required).min()
+        let required = self
+            .options()
+            .filter_map(parse_demand)
+            .max()
+            .unwrap_or(Verify::Nothing);
+        all.filter(|(verify, _)| !self.is_local() && *verify >= required)
+            .min()
     }
 
     /// Returns how to turn TLS on, if the URL leaves it off.
@@ -227,28 +280,53 @@ mod tests {
         for (url, expected) in [
             ("rediss://h?ssl_cert_reqs=CERT_NONE", Some(Verify::Nothing)),
             ("rediss://h?ssl_check_hostname=False", Some(Verify::Chain)),
-            ("rediss://h?ssl_check_hostname=false&skip_verify=true", Some(Verify::Nothing)),
+            (
+                "rediss://h?ssl_check_hostname=false&skip_verify=true",
+                Some(Verify::Nothing),
+            ),
             ("rediss://:p@h:1/#insecure", Some(Verify::Nothing)),
             ("rediss://h/0#insecure?prefix=x", Some(Verify::Nothing)),
             ("rediss://h?protocol=3#insecure", Some(Verify::Nothing)),
             ("rediss://h?password=p#insecure", Some(Verify::Nothing)),
             ("mysql://h/d?tls=skip-verify", Some(Verify::Nothing)),
-            ("rediss://h?ssl_cert_reqs=required&ssl_check_hostname=true", None),
+            (
+                "rediss://h?ssl_cert_reqs=required&ssl_check_hostname=true",
+                None,
+            ),
             ("rediss://h?ssl_cert_reqs=optional&skip_verify=false", None),
             ("rediss://:p#insecure@h", None),
             ("rediss://h#insecure=false", None),
             ("redis://h?ssl_cert_reqs=none#insecure", None),
             ("postgres://h/d?sslmode=require", None),
-            ("mysql://h/d?sslMode=VERIFY_IDENTITY&verifyServerCertificate=false", None),
-            ("postgres://h/d?sslmode=verify-full&sslaccept=accept_invalid_certs", None),
-            ("postgres://h/d?sslmode=verify-full&ssl_check_hostname=false", None),
-            ("postgres://h/d?sslmode=verify-ca&ssl_check_hostname=false", Some(Verify::Chain)),
+            (
+                "mysql://h/d?sslMode=VERIFY_IDENTITY&verifyServerCertificate=false",
+                None,
+            ),
+            (
+                "postgres://h/d?sslmode=verify-full&sslaccept=accept_invalid_certs",
+                None,
+            ),
+            (
+                "postgres://h/d?sslmode=verify-full&ssl_check_hostname=false",
+                None,
+            ),
+            (
+                "postgres://h/d?sslmode=verify-ca&ssl_check_hostname=false",
+                Some(Verify::Chain),
+            ),
             ("rediss://h?ssl_cert_reqs=none&ssl_cert_reqs=required", None),
             ("rediss://h?ssl_cert_reqs=required#insecure", None),
-            ("rediss://h?ssl_cert_reqs=required&ssl_check_hostname=false", Some(Verify::Chain)),
+            (
+                "rediss://h?ssl_cert_reqs=required&ssl_check_hostname=false",
+                Some(Verify::Chain),
+            ),
         ] {
             let clean = clean_url(url).unwrap();
-            assert_eq!(Url::parse(&clean).opt_out().map(|(verify, _)| verify), expected, "{url}");
+            assert_eq!(
+                Url::parse(&clean).opt_out().map(|(verify, _)| verify),
+                expected,
+                "{url}"
+            );
         }
     }
 
@@ -265,7 +343,10 @@ mod tests {
             let warnings = url_warnings(&url);
 
             assert_eq!(clean_url(&url).unwrap(), text);
-            assert!(warnings.len() == 1 && warnings[0].ends_with("is ignored"), "{warnings:?}");
+            assert!(
+                warnings.len() == 1 && warnings[0].ends_with("is ignored"),
+                "{warnings:?}"
+            );
         }
     }
 
@@ -286,9 +367,15 @@ mod tests {
     fn opt_out_keeps_identity_of_released_versions() {
         for (url, identity) in [
             ("rediss://:p@h?ssl_cert_reqs=none", "rediss://h:6379/0"),
-            ("rediss://h/1?skip_verify=true&prefix=x", "rediss://h:6379/1?prefix=x"),
+            (
+                "rediss://h/1?skip_verify=true&prefix=x",
+                "rediss://h:6379/1?prefix=x",
+            ),
             ("rediss://h/1?protocol=3#insecure", "rediss://h:6379/1"),
-            ("rediss://h?ssl_cert_reqs=none&ssl_cert_reqs=required", "rediss://h:6379/0"),
+            (
+                "rediss://h?ssl_cert_reqs=none&ssl_cert_reqs=required",
+                "rediss://h:6379/0",
+            ),
             ("rediss://h/1#insecure", "rediss://h:6379/1#insecure"),
         ] {
             assert_eq!(Url::parse(&clean_url(url).unwrap()).identity(), identity);
@@ -298,15 +385,33 @@ mod tests {
     #[test]
     fn opt_out_without_tls_warns_of_no_encryption() {
         for (url, expected) in [
-            ("postgresql://h/d?ssl_check_hostname=false", "write postgres+tls://"),
-            ("postgres://h/d?sslaccept=accept_invalid_certs", "write postgres+tls://"),
-            ("postgres://h/d?sslmode=disable&skip_verify=true", "write postgres+tls://"),
-            ("mysql://h/d?verifyServerCertificate=false", "write mysql+tls://"),
+            (
+                "postgresql://h/d?ssl_check_hostname=false",
+                "write postgres+tls://",
+            ),
+            (
+                "postgres://h/d?sslaccept=accept_invalid_certs",
+                "write postgres+tls://",
+            ),
+            (
+                "postgres://h/d?sslmode=disable&skip_verify=true",
+                "write postgres+tls://",
+            ),
+            (
+                "mysql://h/d?verifyServerCertificate=false",
+                "write mysql+tls://",
+            ),
             ("etcd://h?ssl_cert_reqs=none", "write etcd+tls://"),
             ("s3://b?endpoint=http://h&skip_verify=true", "https://"),
             ("s3://b?skip_verify=true", "is not verified"),
-            ("mysql://h/d?sslaccept=accept_invalid_certs", "is not verified"),
-            ("jdbc:mysql://h/d?useSSL=true&trustServerCertificate=true", "is not verified"),
+            (
+                "mysql://h/d?sslaccept=accept_invalid_certs",
+                "is not verified",
+            ),
+            (
+                "jdbc:mysql://h/d?useSSL=true&trustServerCertificate=true",
+                "is not verified",
+            ),
             ("postgres://h/d?sslmode=no-verify", "is not verified"),
             ("postgres+tls://h/d?ssl_cert_reqs=none", "is not verified"),
             ("rediss://h#insecure", "is not verified"),

@@ -53,15 +53,26 @@ impl<'a> Url<'a> {
         let colon = url.find(':').map_or(0, |at| at + 1);
         let slashes = if url[colon..].starts_with("//") { 2 } else { 0 };
         let (head, tail) = url.split_at(colon + slashes);
-        let url = Url { head, tail, ..Url::default() };
+        let url = Url {
+            head,
+            tail,
+            ..Url::default()
+        };
         url.split_at(login_end(tail, known).filter(|_| !url.is_local()))
     }
 
     /// Splits the tail, with the login ending at the `@` at this index.
     pub(super) fn split_at(self, at: Option<usize>) -> Url<'a> {
         let rest = &self.tail[at.map_or(0, |at| at + 1)..];
-        let (address, query) = rest.split_once('?').map_or((rest, None), |(a, b)| (a, Some(b)));
-        Url { login: at.map(|at| &self.tail[..at]), address, query, ..self }
+        let (address, query) = rest
+            .split_once('?')
+            .map_or((rest, None), |(a, b)| (a, Some(b)));
+        Url {
+            login: at.map(|at| &self.tail[..at]),
+            address,
+            query,
+            ..self
+        }
     }
 
     /// Returns the kind of store, or `None` for an unknown scheme.
@@ -87,18 +98,28 @@ impl<'a> Url<'a> {
     /// Returns the user and the password that precede the hosts.
     pub(crate) fn user_and_password(&self) -> Option<(&'a str, Option<&'a str>)> {
         let login = self.login?;
-        Some(login.split_once(':').map_or((login, None), |(user, password)| (user, Some(password))))
+        Some(
+            login
+                .split_once(':')
+                .map_or((login, None), |(user, password)| (user, Some(password))),
+        )
     }
 
     /// Returns `HOST:PORT,HOST:PORT`, a bucket or a namespace. It may be empty.
     pub fn hosts(&self) -> &'a str {
-        self.address.split('/').next().filter(|_| !self.is_local()).unwrap_or_default()
+        self.address
+            .split('/')
+            .next()
+            .filter(|_| !self.is_local())
+            .unwrap_or_default()
     }
 
     /// Returns the path with its leading slash, or the file of a `sqlite:` URL. It may be empty.
     pub fn path(&self) -> &'a str {
         let path = &self.address[self.hosts().len()..];
-        from_drive(path).filter(|_| user_paths::HAS_DRIVES && self.is_local()).unwrap_or(path)
+        from_drive(path)
+            .filter(|_| user_paths::HAS_DRIVES && self.is_local())
+            .unwrap_or(path)
     }
 
     /// Returns everything after the `?`.
@@ -108,12 +129,16 @@ impl<'a> Url<'a> {
 
     /// Returns each option as `NAME=VALUE`.
     pub(crate) fn options(&self) -> impl Iterator<Item = &'a str> + use<'a> {
-        self.query.unwrap_or_default().split('&').filter(|option| !option.is_empty())
+        self.query
+            .unwrap_or_default()
+            .split('&')
+            .filter(|option| !option.is_empty())
     }
 
     /// Returns the value of the first option with exactly this name.
     pub(super) fn option(&self, name: &str) -> Option<&'a str> {
-        self.options().find_map(|option| option.strip_prefix(name)?.strip_prefix('='))
+        self.options()
+            .find_map(|option| option.strip_prefix(name)?.strip_prefix('='))
     }
 }
 
@@ -126,7 +151,9 @@ fn login_end(tail: &str, known: &[&str]) -> Option<usize> {
     let query = tail.find('?').unwrap_or(tail.len());
     let at = tail[..query].rfind('@').or_else(|| tail.find('@'))?;
     let is_value_of = |names: &[&str], separators: &[char]| {
-        let option = tail.get(query + 1..at).and_then(|options| options.rsplit(separators).next());
+        let option = tail
+            .get(query + 1..at)
+            .and_then(|options| options.rsplit(separators).next());
         let name = option.and_then(|option| Some(option.split_once('=')?.0));
         name.is_some_and(|name| names.iter().any(|known| is_same_option(known, name)))
     };
@@ -138,7 +165,9 @@ fn login_end(tail: &str, known: &[&str]) -> Option<usize> {
 /// do.
 pub(crate) fn is_same_option(left: &str, right: &str) -> bool {
     fn letters(name: &str) -> impl Iterator<Item = char> {
-        name.chars().filter(|c| !matches!(c, '-' | '_')).map(|c| c.to_ascii_lowercase())
+        name.chars()
+            .filter(|c| !matches!(c, '-' | '_'))
+            .map(|c| c.to_ascii_lowercase())
     }
     letters(left).eq(letters(right))
 }
@@ -151,5 +180,9 @@ pub(super) fn has_name(option: &str, name: &str) -> bool {
 /// Returns the path from its drive letter on, if it has one: `/C:/a` is how URLs write `C:/a`.
 pub(crate) fn from_drive(path: &str) -> Option<&str> {
     let path = path.strip_prefix('/').unwrap_or(path);
-    matches!(path.as_bytes(), [b'A'..=b'Z' | b'a'..=b'z', b':', b'/' | b'\\', ..]).then_some(path)
+    matches!(
+        path.as_bytes(),
+        [b'A'..=b'Z' | b'a'..=b'z', b':', b'/' | b'\\', ..]
+    )
+    .then_some(path)
 }

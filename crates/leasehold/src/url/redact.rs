@@ -24,7 +24,11 @@ impl Url<'_> {
     #[doc(hidden)]
     pub fn title(&self) -> String {
         let (_, rest) = self.public_part();
-        let url = Url { tail: &rest, ..*self }.split_at(None);
+        let url = Url {
+            tail: &rest,
+            ..*self
+        }
+        .split_at(None);
         let host = Some(url.hosts()).filter(|host| !host.is_empty());
         let kind = match self.scheme() {
             Some(Scheme::Objects) => return format!("the bucket {}", url.hosts()),
@@ -41,7 +45,10 @@ impl Url<'_> {
             _ => "the store",
         };
         // A PostgreSQL URL may have its host in an option.
-        format!("{kind} at {}", host.or(url.option("host")).unwrap_or(url.address))
+        format!(
+            "{kind} at {}",
+            host.or(url.option("host")).unwrap_or(url.address)
+        )
     }
 
     /// Returns whether there is a login, and the text after it that is safe to show.
@@ -66,26 +73,46 @@ impl Url<'_> {
             let name = option.split('=').next().unwrap_or_default();
             // The stores also accept `Password` and `PASS_WORD`.
             let name = name.replace(['-', '_'], "").to_ascii_lowercase();
-            !["user", "password"].iter().any(|secret| name.ends_with(secret))
+            !["user", "password"]
+                .iter()
+                .any(|secret| name.ends_with(secret))
         };
         let options = self.query.iter().flat_map(|query| query.split('&'));
-        with_options(self.address, &options.filter(is_harmless).collect::<Vec<_>>())
+        with_options(
+            self.address,
+            &options.filter(is_harmless).collect::<Vec<_>>(),
+        )
     }
 }
 
 /// Appends options to a URL that has none.
 pub(crate) fn with_options(base: &str, options: &[&str]) -> String {
-    if options.is_empty() { base.to_owned() } else { format!("{base}?{}", options.join("&")) }
+    if options.is_empty() {
+        base.to_owned()
+    } else {
+        format!("{base}?{}", options.join("&"))
+    }
 }
 
 /// Returns the error for an invalid option value. `url` is the URL, or its query. The value is
 /// replaced by `…` if it may contain a secret, or be the rest of an unescaped password.
 pub(crate) fn invalid_option(url: &str, name: &str, value: &str, expected: &str) -> Error {
-    let tail = url.split_once("://").map_or(url, |(_, tail)| tail).to_ascii_lowercase();
+    let tail = url
+        .split_once("://")
+        .map_or(url, |(_, tail)| tail)
+        .to_ascii_lowercase();
     let may_be_secret = value.replace("://", "").contains(['@', '=', ':'])
-        || tail.rsplit_once('@').is_some_and(|(login, _)| login.contains(['/', '?', '#', '&']))
-        || tail.split_once("password=").is_some_and(|(_, rest)| rest.contains('&'));
-    let length = if may_be_secret { 0 } else { MAX_SHOWN_VALUE_CHARS };
+        || tail
+            .rsplit_once('@')
+            .is_some_and(|(login, _)| login.contains(['/', '?', '#', '&']))
+        || tail
+            .split_once("password=")
+            .is_some_and(|(_, rest)| rest.contains('&'));
+    let length = if may_be_secret {
+        0
+    } else {
+        MAX_SHOWN_VALUE_CHARS
+    };
     let mut shown: String = value.chars().take(length).collect();
     shown.extend((shown.len() < value.len()).then_some('…'));
     Error::config(format!("invalid {name} {shown:?}: expected {expected}"))
@@ -95,12 +122,18 @@ pub(crate) fn invalid_option(url: &str, name: &str, value: &str, expected: &str)
 /// password, and is not shown.
 pub(crate) fn unknown_option(option: &str, known: &str) -> Error {
     let name = option.split('=').next().unwrap_or_default();
-    if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)) {
+    if name.is_empty()
+        || !name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c))
+    {
         return Error::config(
             "the URL has an invalid option name: remove any spaces, and write @ ? & of a password as %40 %3F %26",
         );
     }
-    Error::config(format!("the option {name:?} of the URL is unknown; valid ones are {known}"))
+    Error::config(format!(
+        "the option {name:?} of the URL is unknown; valid ones are {known}"
+    ))
 }
 
 impl fmt::Debug for Url<'_> {
@@ -128,7 +161,15 @@ mod tests {
             "redis:u:PW@h",
         ];
         for form in forms {
-            for password in ["QQ", "QQ@QQ", "QQ/QQ", "QQ?QQ", "QQ#QQ", "QQ:QQ", "QQ?QQ=QQ@QQ"] {
+            for password in [
+                "QQ",
+                "QQ@QQ",
+                "QQ/QQ",
+                "QQ?QQ",
+                "QQ#QQ",
+                "QQ:QQ",
+                "QQ?QQ=QQ@QQ",
+            ] {
                 let text = clean_url(&form.replace("PW", password)).unwrap();
                 let url = Url::parse(&text);
                 for shown in [url.redacted(), url.without_login(), url.title()] {
@@ -142,13 +183,33 @@ mod tests {
     fn only_login_is_redacted() {
         for (url, redacted, title) in [
             ("redis://h:1/0", "redis://h:1/0", "Redis at h:1"),
-            ("redis://u:p@h?prefix=a@b", "redis://…@h?prefix=a@b", "Redis at h"),
-            ("redis+unix:///s?db=1&user=u", "redis+unix:///s?db=1", "Redis at /s"),
-            ("postgres:///d?host=h&user=a@b", "postgres:///d?host=h", "PostgreSQL at h"),
+            (
+                "redis://u:p@h?prefix=a@b",
+                "redis://…@h?prefix=a@b",
+                "Redis at h",
+            ),
+            (
+                "redis+unix:///s?db=1&user=u",
+                "redis+unix:///s?db=1",
+                "Redis at /s",
+            ),
+            (
+                "postgres:///d?host=h&user=a@b",
+                "postgres:///d?host=h",
+                "PostgreSQL at h",
+            ),
             ("mariadb://u@h/d", "mariadb://…@h/d", "MariaDB at h"),
-            ("sqlite:///a@b/c.db", "sqlite:///a@b/c.db", "the lock file at /a@b/c.db"),
+            (
+                "sqlite:///a@b/c.db",
+                "sqlite:///a@b/c.db",
+                "the lock file at /a@b/c.db",
+            ),
             ("s3://b/locks", "s3://b/locks", "the bucket b"),
-            ("kubernetes://", "kubernetes://", "Kubernetes, namespace of this user"),
+            (
+                "kubernetes://",
+                "kubernetes://",
+                "Kubernetes, namespace of this user",
+            ),
         ] {
             let url = Url::parse(url);
             assert_eq!((&*url.redacted(), &*url.title()), (redacted, title));

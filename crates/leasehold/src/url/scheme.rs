@@ -70,7 +70,10 @@ impl Scheme {
 
     /// Returns true for the stores that take a user and a password.
     pub fn has_password(self) -> bool {
-        !matches!(self, Scheme::Memory | Scheme::Sqlite | Scheme::Objects | Scheme::Kubernetes)
+        !matches!(
+            self,
+            Scheme::Memory | Scheme::Sqlite | Scheme::Objects | Scheme::Kubernetes
+        )
     }
 
     /// Returns true for one Redis server, Sentinel, Cluster and Redlock.

@@ -37,8 +37,17 @@ pub(crate) struct StoreUrl {
 }
 
 /// The options that name certificate and key files.
-const CERT_OPTIONS: [&str; 9] =
-    ["ca", "cert", "key", "ssl-ca", "ssl-cert", "ssl-key", "sslrootcert", "sslcert", "sslkey"];
+const CERT_OPTIONS: [&str; 9] = [
+    "ca",
+    "cert",
+    "key",
+    "ssl-ca",
+    "ssl-cert",
+    "ssl-key",
+    "sslrootcert",
+    "sslcert",
+    "sslkey",
+];
 
 impl StoreUrl {
     /// Parses the URL of a store with `supported` options. Errors never repeat a possible password.
@@ -51,7 +60,9 @@ impl StoreUrl {
         let mut parsed = StoreUrl {
             text: text.clone(),
             scheme: url.scheme_name().to_owned(),
-            login: url.user_and_password().map(|(user, it)| (user.into(), it.map(Into::into))),
+            login: url
+                .user_and_password()
+                .map(|(user, it)| (user.into(), it.map(Into::into))),
             verify: url.opt_out().map_or(Verify::All, |(verify, _)| verify),
             hosts: url.hosts().to_owned(),
             path: url.path().to_owned(),
@@ -66,8 +77,10 @@ impl StoreUrl {
                     || is_name("sslaccept") && url.scheme() == Some(super::Scheme::MySql);
                 continue;
             }
-            let is_sql =
-                matches!(url.scheme(), Some(super::Scheme::MySql | super::Scheme::Postgres));
+            let is_sql = matches!(
+                url.scheme(),
+                Some(super::Scheme::MySql | super::Scheme::Postgres)
+            );
             // The second spelling is that of Go's MySQL driver.
             if is_sql && (is_prefer_tls(option) || option.eq_ignore_ascii_case("tls=preferred")) {
                 parsed.prefers_tls = true;
@@ -76,7 +89,10 @@ impl StoreUrl {
             if is_legacy_dropped(option) && parse_demand(option).is_some() {
                 continue;
             }
-            let Some(name) = supported.iter().copied().find(|known| is_same_option(known, name))
+            let Some(name) = supported
+                .iter()
+                .copied()
+                .find(|known| is_same_option(known, name))
             else {
                 parsed.unknown.push(option.to_owned());
                 continue;
@@ -96,7 +112,9 @@ impl StoreUrl {
 
     /// The user's name and password, still encoded.
     pub(crate) fn login(&self) -> Option<(&str, Option<&str>)> {
-        self.login.as_ref().map(|(user, password)| (&**user, password.as_deref()))
+        self.login
+            .as_ref()
+            .map(|(user, password)| (&**user, password.as_deref()))
     }
 
     /// Rejects an unknown option, which may be a typo that selects other locks. `known` lists the
@@ -114,7 +132,9 @@ impl StoreUrl {
     /// Config, for certificates that would not be used.
     pub(crate) fn wants_tls(&self, requested: bool) -> Result<bool, Error> {
         let encrypted = self.turns_tls_on()? || requested;
-        if let Some(name) = CERT_OPTIONS.iter().find(|name| !encrypted && self.get(name).is_some())
+        if let Some(name) = CERT_OPTIONS
+            .iter()
+            .find(|name| !encrypted && self.get(name).is_some())
         {
             let scheme = self.scheme.replace("postgresql", "postgres");
             return Err(Error::config(format!(
@@ -126,7 +146,9 @@ impl StoreUrl {
                 .iter()
                 .any(|name| self.get(name).is_some())
         {
-            return Err(Error::config("a client certificate needs both options, cert and key"));
+            return Err(Error::config(
+                "a client certificate needs both options, cert and key",
+            ));
         }
         Ok(encrypted)
     }
@@ -138,7 +160,9 @@ impl StoreUrl {
     }
 
     fn is_on(&self, name: &str) -> Result<bool, Error> {
-        let value = self.get(name).map(|value| value.to_ascii_lowercase().replace(' ', ""));
+        let value = self
+            .get(name)
+            .map(|value| value.to_ascii_lowercase().replace(' ', ""));
         match value.as_deref() {
             None | Some("off" | "false" | "0" | "disable") => Ok(false),
             // PlanetScale suggests the last one for Node.js drivers.
@@ -151,12 +175,19 @@ impl StoreUrl {
 
     /// Returns the error for an invalid value of the option `name`.
     pub(crate) fn invalid(&self, name: &str, expected: &str) -> Error {
-        invalid_option(&self.text, name, self.get(name).unwrap_or_default(), expected)
+        invalid_option(
+            &self.text,
+            name,
+            self.get(name).unwrap_or_default(),
+            expected,
+        )
     }
 
     /// True if the scheme or an option says whether to use TLS.
     pub(crate) fn specifies_tls(&self) -> bool {
-        let has_option = ["tls", "ssl", "sslmode"].iter().any(|name| self.get(name).is_some());
+        let has_option = ["tls", "ssl", "sslmode"]
+            .iter()
+            .any(|name| self.get(name).is_some());
         has_option || self.prefers_tls || self.implies_tls || self.scheme.ends_with("+tls")
     }
 
@@ -173,7 +204,9 @@ impl StoreUrl {
     /// Returns the path of the CA file, if any. PostgreSQL and MySQL clients use other option
     /// names.
     pub(crate) fn ca_file(&self) -> Option<&str> {
-        ["ca", "sslrootcert", "ssl-ca"].iter().find_map(|name| self.get(name))
+        ["ca", "sslrootcert", "ssl-ca"]
+            .iter()
+            .find_map(|name| self.get(name))
     }
 
     /// The files of the client's certificate and of its key.
@@ -204,13 +237,19 @@ pub(crate) fn host_and_port(text: &str) -> Option<(&str, Option<u16>)> {
         Some("") => None,
         Some(port) => Some(port.parse().ok()?),
     };
-    let is_name = name.chars().all(|c| c.is_alphanumeric() || "-._%:".contains(c));
+    let is_name = name
+        .chars()
+        .all(|c| c.is_alphanumeric() || "-._%:".contains(c));
     is_name.then_some((name, port))
 }
 
 /// Formats `HOST:PORT`, with brackets around an IPv6 address.
 pub(crate) fn format_address(name: &str, port: u16) -> String {
-    if name.contains(':') { format!("[{name}]:{port}") } else { format!("{name}:{port}") }
+    if name.contains(':') {
+        format!("[{name}]:{port}")
+    } else {
+        format!("{name}:{port}")
+    }
 }
 
 #[cfg(test)]
@@ -224,14 +263,20 @@ mod tests {
             &["schema", "ca", "key"],
         )
         .unwrap();
-        assert_eq!((&*url.scheme, &*url.hosts, &*url.path), ("postgres", "h1,h2", "/db"));
+        assert_eq!(
+            (&*url.scheme, &*url.hosts, &*url.path),
+            ("postgres", "h1,h2", "/db")
+        );
         assert_eq!(url.login(), Some(("u", Some("p"))));
         assert_eq!(
             (url.get("schema"), url.get("ca"), url.get("key")),
             (Some("a b"), Some("x"), None)
         );
         let message = unknown_option(&url.unknown[0], "schema").to_string();
-        assert_eq!(message, "the option \"nope\" of the URL is unknown; valid ones are schema");
+        assert_eq!(
+            message,
+            "the option \"nope\" of the URL is unknown; valid ones are schema"
+        );
         assert!(StoreUrl::parse("postgres://h?ca=1&ca=2", &["ca"]).is_err());
     }
 
@@ -253,28 +298,49 @@ mod tests {
             let url = StoreUrl::parse(&format!("mysql://h/app?{option}"), &["tls", "ssl"]);
             url.unwrap().wants_tls(false)
         };
-        for option in ["tls=on", "tls=true", "ssl=require", "ssl={\"rejectUnauthorized\": true}"] {
+        for option in [
+            "tls=on",
+            "tls=true",
+            "ssl=require",
+            "ssl={\"rejectUnauthorized\": true}",
+        ] {
             assert!(wants(option).unwrap(), "{option}");
         }
         assert!(!wants("ssl=false").unwrap() && !wants("tls=off").unwrap());
         assert!(wants("tls=skip-verify").unwrap());
         assert!(wants("ssl={\"rejectUnauthorized\":false}").unwrap());
-        assert!(wants("ssl=prefer").unwrap_err().to_string().contains("expected on or off"));
+        assert!(
+            wants("ssl=prefer")
+                .unwrap_err()
+                .to_string()
+                .contains("expected on or off")
+        );
     }
 
     #[test]
     fn password_may_contain_unescaped_characters() {
         for password in ["p@ss", "p/ss", "p?ss", "p/s@s", "p%40ss", "p#ss", "p:ss"] {
-            let url =
-                StoreUrl::parse(&format!("etcd://app:{password}@h:1/x?prefix=a"), &["prefix"]);
+            let url = StoreUrl::parse(
+                &format!("etcd://app:{password}@h:1/x?prefix=a"),
+                &["prefix"],
+            );
             let url = url.unwrap();
             assert_eq!(url.login(), Some(("app", Some(password))));
-            assert_eq!((&*url.hosts, &*url.path, url.get("prefix")), ("h:1", "/x", Some("a")));
+            assert_eq!(
+                (&*url.hosts, &*url.path, url.get("prefix")),
+                ("h:1", "/x", Some("a"))
+            );
         }
         let url = StoreUrl::parse("etcd://h:1?prefix=a@b", &["prefix"]).unwrap();
-        assert_eq!((url.login(), &*url.hosts, url.get("prefix")), (None, "h:1", Some("a@b")));
+        assert_eq!(
+            (url.login(), &*url.hosts, url.get("prefix")),
+            (None, "h:1", Some("a@b"))
+        );
         let url = StoreUrl::parse("etcd://h:1/?x=1&Prefix=a@b", &["x", "prefix"]).unwrap();
-        assert_eq!((url.login(), &*url.hosts, url.get("prefix")), (None, "h:1", Some("a@b")));
+        assert_eq!(
+            (url.login(), &*url.hosts, url.get("prefix")),
+            (None, "h:1", Some("a@b"))
+        );
     }
 
     #[test]

@@ -162,7 +162,10 @@ fn suite_fails(flaw: Flaw, name: &str) -> bool {
         .find(|(suite, _)| *suite == name)
         .unwrap_or_else(|| panic!("there is no suite {name}"));
     let store = broken::open(flaw);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     let run = || match name {
         // This suite is random, so use a seed that is known to catch the flaw.
         DIFFERENTIAL => runtime.block_on(differential(&store, 1, 900)),

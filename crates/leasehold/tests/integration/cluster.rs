@@ -13,7 +13,13 @@ use std::time::{Duration, Instant};
 const TTL: Duration = Duration::from_secs(30);
 
 async fn acquire(client: &Client, name: &str) -> Guard {
-    client.mutex(name).unwrap().ttl(TTL).acquire().await.unwrap()
+    client
+        .mutex(name)
+        .unwrap()
+        .ttl(TTL)
+        .acquire()
+        .await
+        .unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -36,7 +42,13 @@ async fn locks_on_every_shard_are_handed_off_and_listed() {
         println!("handed off after {:?}", released_at.elapsed());
         assert!(guard.token() > token);
         // The registry is written in the background.
-        while !one.list().await.unwrap().iter().any(|info| info.resource.as_str() == name) {
+        while !one
+            .list()
+            .await
+            .unwrap()
+            .iter()
+            .any(|info| info.resource.as_str() == name)
+        {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         guard.release().await.unwrap();
@@ -51,11 +63,14 @@ async fn holders_and_waiters_survive_slot_migration() {
     let names: Vec<String> = (0..60).map(|n| format!("r{n}")).collect();
     // Short, so that the locks are renewed many times while the slots move.
     let ttl = Duration::from_secs(4);
-    let held = join_all(
-        names
-            .iter()
-            .map(|name| async { one.mutex(&**name).unwrap().ttl(ttl).acquire().await.unwrap() }),
-    );
+    let held = join_all(names.iter().map(|name| async {
+        one.mutex(&**name)
+            .unwrap()
+            .ttl(ttl)
+            .acquire()
+            .await
+            .unwrap()
+    }));
     let held = held.await;
     let waiters: Vec<_> = names[..20]
         .iter()
@@ -64,7 +79,10 @@ async fn holders_and_waiters_survive_slot_migration() {
             tokio::spawn(async move { lock.acquire().await.unwrap() })
         })
         .collect();
-    let slots: Vec<u16> = names.iter().map(|name| slot(&format!("leasehold:{name}"))).collect();
+    let slots: Vec<u16> = names
+        .iter()
+        .map(|name| slot(&format!("leasehold:{name}")))
+        .collect();
     let cluster = tokio::task::spawn_blocking(move || {
         let deadline = Instant::now() + ttl * 2;
         // Move all slots to one shard, then all to the next, and so on.
@@ -92,7 +110,12 @@ async fn holders_and_waiters_survive_slot_migration() {
     }
     for (index, waiter) in waiters.into_iter().enumerate() {
         let guard = waiter.await.unwrap();
-        assert!(guard.token() > tokens[index], "{} after {}", guard.token(), tokens[index]);
+        assert!(
+            guard.token() > tokens[index],
+            "{} after {}",
+            guard.token(),
+            tokens[index]
+        );
         guard.release().await.unwrap();
     }
     for name in &names {
@@ -109,7 +132,13 @@ async fn migrating_slot_renews_holds_and_delays_new_locks() {
     let moving_slot = slot("x");
     let from = usize::from(slot("x")) * SHARDS / leasehold_wire::SLOTS;
     let to = (from + 1) % SHARDS;
-    let held = client.mutex("{x}held").unwrap().ttl(ttl).acquire().await.unwrap();
+    let held = client
+        .mutex("{x}held")
+        .unwrap()
+        .ttl(ttl)
+        .acquire()
+        .await
+        .unwrap();
     cluster.start_migration(moving_slot, from, to);
     let lock = client.mutex("{x}free").unwrap().ttl(ttl);
     let waiter = tokio::spawn(async move { lock.acquire().await.unwrap() });
@@ -157,15 +186,21 @@ async fn dead_shard_does_not_affect_locks_on_other_shards() {
     assert!(!min_remaining.is_zero());
     let listed = client.list().await.unwrap();
     let is_unreachable = |info: &&leasehold::engine::Inspection| {
-        info.holders.iter().any(|holder| holder.state == ClaimState::Unreachable)
+        info.holders
+            .iter()
+            .any(|holder| holder.state == ClaimState::Unreachable)
     };
     assert!(
         listed.iter().filter(|info| !is_unreachable(info)).count()
             >= held.iter().filter(|guard| !is_dead(guard)).count()
     );
     let name = cluster.name_on_shard(dead, 1);
-    let error =
-        client.mutex(name).unwrap().acquire_timeout(Duration::from_secs(1)).await.unwrap_err();
+    let error = client
+        .mutex(name)
+        .unwrap()
+        .acquire_timeout(Duration::from_secs(1))
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
 }
 
@@ -184,7 +219,10 @@ async fn waiter_is_granted_by_promoted_replica_after_failover() {
     assert_eq!(cluster.nodes[0].query::<u32>(&["WAIT", "1", "5000"]), 1);
     cluster.nodes[0].kill();
     let replica = &cluster.nodes[SHARDS];
-    while !replica.query::<String>(&["INFO", "replication"]).contains("role:master") {
+    while !replica
+        .query::<String>(&["INFO", "replication"])
+        .contains("role:master")
+    {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let promoted_at = Instant::now();
@@ -213,7 +251,10 @@ async fn each_slot_has_its_own_tokens() {
     let client = Client::connect(&cluster.url()).await.unwrap();
     assert!(acquire(&client, &name).await.token().counter() > token + 86_400_000_000);
     assert!(
-        acquire(&client, &cluster.name_on_shard(1, 1)).await.token().counter()
+        acquire(&client, &cluster.name_on_shard(1, 1))
+            .await
+            .token()
+            .counter()
             < token + 86_400_000_000
     );
 }
@@ -222,26 +263,41 @@ async fn each_slot_has_its_own_tokens() {
 async fn cluster_and_url_errors_name_the_remedy() {
     let cluster = RedisCluster::start(0);
     let rejection = async |url: String| {
-        let error = Client::connect(&url).await.expect_err("the URL must be rejected");
+        let error = Client::connect(&url)
+            .await
+            .expect_err("the URL must be rejected");
         (error.kind(), error.to_string())
     };
     let (kind, text) = rejection(format!("redis://127.0.0.1:{}", cluster.nodes[0].port())).await;
     assert!(text.contains("write redis+cluster://"), "{kind:?} {text}");
     let single = RedisServer::start();
     let (kind, text) = rejection(format!("redis+cluster://127.0.0.1:{}", single.port())).await;
-    assert!(kind == ErrorKind::Config && text.contains("write redis://"), "{text}");
+    assert!(
+        kind == ErrorKind::Config && text.contains("write redis://"),
+        "{text}"
+    );
     let (kind, text) = rejection(format!("{}/3", cluster.url())).await;
-    assert!(kind == ErrorKind::Config && text.contains("no databases"), "{text}");
+    assert!(
+        kind == ErrorKind::Config && text.contains("no databases"),
+        "{text}"
+    );
     let client = Client::connect(&cluster.url()).await.unwrap();
     let name = cluster.name_on_shard(1, 1);
     let missing_slot = slot(&format!("leasehold:{name}")).to_string();
     for node in &cluster.nodes {
         node.query::<()>(&["CLUSTER", "DELSLOTS", &missing_slot]);
     }
-    let error =
-        client.mutex(name).unwrap().acquire_timeout(Duration::from_secs(3)).await.unwrap_err();
+    let error = client
+        .mutex(name)
+        .unwrap()
+        .acquire_timeout(Duration::from_secs(3))
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
-    assert!(error.to_string().contains("redis-cli --cluster check"), "{error}");
+    assert!(
+        error.to_string().contains("redis-cli --cluster check"),
+        "{error}"
+    );
 }
 
 /// One of several stores on the same Cluster.
@@ -274,7 +330,10 @@ impl leasehold::conformance::Store for Fixture<'_> {
         &'a self,
         resource: &'a leasehold::ResourceName,
     ) -> leasehold::conformance::Pending<'a, Vec<String>> {
-        let keys = leasehold_wire::Space::new(&self.prefix).unwrap().on_cluster().keys(resource);
+        let keys = leasehold_wire::Space::new(&self.prefix)
+            .unwrap()
+            .on_cluster()
+            .keys(resource);
         let lock_keys = [keys.lock, keys.queue, keys.places];
         let all_keys = self.cluster.nodes.iter().flat_map(|node| node.keys());
         let leftover = all_keys.filter(|key| lock_keys.contains(key)).collect();
@@ -294,8 +353,10 @@ fn cluster_passes_every_suite() {
                 runtime: leasehold::runtime::Runtime::with_thread("cluster").unwrap(),
             };
             scope.spawn(move || {
-                let runtime =
-                    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+                let runtime = tokio::runtime::Builder::new_current_thread()
+                    .enable_all()
+                    .build()
+                    .unwrap();
                 println!("{name}");
                 runtime.block_on(suite(&store));
             });
@@ -310,17 +371,31 @@ async fn diagnosis_checks_slots_and_each_node() {
     let cluster = RedisCluster::start(0);
     let findings = diagnose(&cluster.url(), None).await.unwrap();
     // These servers keep nothing on disk.
-    let dangers = findings.iter().filter(|finding| finding.severity == Severity::Danger);
-    let dangers: Vec<_> = dangers.filter(|finding| finding.id != "redis.persistence").collect();
+    let dangers = findings
+        .iter()
+        .filter(|finding| finding.severity == Severity::Danger);
+    let dangers: Vec<_> = dangers
+        .filter(|finding| finding.id != "redis.persistence")
+        .collect();
     assert!(dangers.is_empty(), "{dangers:?}");
     let titles = |id: &'static str| {
-        findings.iter().filter(move |finding| finding.id == id).map(|finding| &*finding.title)
+        findings
+            .iter()
+            .filter(move |finding| finding.id == id)
+            .map(|finding| &*finding.title)
     };
     assert_eq!(titles("cluster.slots").count(), 1);
     for node in &cluster.nodes {
         let prefix = format!("127.0.0.1:{}: ", node.port());
-        assert!(titles("redis.cluster").any(|title| title.starts_with(&prefix)), "{findings:?}");
-        assert!(node.keys().iter().all(|key| !key.contains("doctor")), "{:?}", node.keys());
+        assert!(
+            titles("redis.cluster").any(|title| title.starts_with(&prefix)),
+            "{findings:?}"
+        );
+        assert!(
+            node.keys().iter().all(|key| !key.contains("doctor")),
+            "{:?}",
+            node.keys()
+        );
     }
 }
 
@@ -346,7 +421,11 @@ async fn tokens_rise_if_promoted_replica_first_rejects_writes() {
     node.query::<()>(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
     disconnect_clients(node);
     let lock = client.mutex(&*name).unwrap();
-    while !lock.try_acquire().await.is_err_and(|error| error.to_string().contains("replicas")) {
+    while !lock
+        .try_acquire()
+        .await
+        .is_err_and(|error| error.to_string().contains("replicas"))
+    {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     node.query::<()>(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
@@ -358,11 +437,20 @@ async fn tokens_rise_if_promoted_replica_first_rejects_writes() {
 async fn nodes_without_their_preferred_hostname_are_found() {
     let cluster = RedisCluster::start(0);
     for node in &cluster.nodes {
-        node.query::<()>(&["CONFIG", "SET", "cluster-preferred-endpoint-type", "hostname"]);
+        node.query::<()>(&[
+            "CONFIG",
+            "SET",
+            "cluster-preferred-endpoint-type",
+            "hostname",
+        ]);
     }
     let client = Client::connect(&cluster.url()).await.unwrap();
     for shard in 0..SHARDS {
-        acquire(&client, &cluster.name_on_shard(shard, 1)).await.release().await.unwrap();
+        acquire(&client, &cluster.name_on_shard(shard, 1))
+            .await
+            .release()
+            .await
+            .unwrap();
     }
 
     let name = cluster.name_on_shard(0, 1);
@@ -394,7 +482,12 @@ async fn seed_node_without_cluster_state_is_ignored() {
     let cluster = RedisCluster::start(0);
     let lone_node = RedisCluster::start_node();
     for node in &cluster.nodes {
-        node.query::<()>(&["CONFIG", "SET", "cluster-preferred-endpoint-type", "unknown-endpoint"]);
+        node.query::<()>(&[
+            "CONFIG",
+            "SET",
+            "cluster-preferred-endpoint-type",
+            "unknown-endpoint",
+        ]);
     }
     let url = format!("{},127.0.0.1:{}", cluster.url(), lone_node.port());
     for _ in 0..10 {
@@ -415,7 +508,11 @@ async fn migrating_durable_lock_does_not_block_others() {
         lock.durable(Durability::Replicas(1))
     };
     // Short, so that it is renewed during the loop below.
-    let _held = durable("{x}held".to_owned()).ttl(Duration::from_secs(3)).acquire().await.unwrap();
+    let _held = durable("{x}held".to_owned())
+        .ttl(Duration::from_secs(3))
+        .acquire()
+        .await
+        .unwrap();
     cluster.start_migration(moving_slot, from, (from + 1) % SHARDS);
     let port = cluster.nodes[(from + 1) % SHARDS].port().to_string();
     let key = "leasehold:{x}held";
@@ -428,7 +525,13 @@ async fn migrating_durable_lock_does_not_block_others() {
         }
         let lock = durable(name);
         let timeout = Duration::from_secs(10);
-        lock.acquire_timeout(timeout).await.unwrap().unwrap().release().await.unwrap();
+        lock.acquire_timeout(timeout)
+            .await
+            .unwrap()
+            .unwrap()
+            .release()
+            .await
+            .unwrap();
         if Instant::now() > deadline {
             break;
         }

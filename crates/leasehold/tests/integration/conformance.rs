@@ -133,7 +133,10 @@ fn every_engine_runs_exactly_the_suites_that_apply() {
             if capabilities::applies(*suite, engine) {
                 assert!(has_test, "{engine} does not run {name}");
             } else {
-                assert!(!has_test, "{name} checks nothing on {engine}: list it after `except`");
+                assert!(
+                    !has_test,
+                    "{name} checks nothing on {engine}: list it after `except`"
+                );
             }
         }
     }
@@ -141,6 +144,9 @@ fn every_engine_runs_exactly_the_suites_that_apply() {
 }
 
 fn run(suite: Suite, store: &dyn Store) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(suite(store));
 }

@@ -40,8 +40,14 @@ async fn refused_connection_names_address_and_cause() {
         format!("redis: no connection to {address}: no server listens there")
     );
     assert_eq!(error.kind(), ErrorKind::Unavailable);
-    let cause = error.source().and_then(|cause| cause.downcast_ref::<std::io::Error>());
-    assert_eq!(cause.unwrap().kind(), std::io::ErrorKind::ConnectionRefused, "{error:?}");
+    let cause = error
+        .source()
+        .and_then(|cause| cause.downcast_ref::<std::io::Error>());
+    assert_eq!(
+        cause.unwrap().kind(),
+        std::io::ErrorKind::ConnectionRefused,
+        "{error:?}"
+    );
 }
 
 #[tokio::test]
@@ -75,14 +81,22 @@ async fn non_redis_server_is_config_error() {
         let error = connect_error(&url).await;
 
         assert_eq!(error.kind(), ErrorKind::Config, "{error:?}");
-        assert!(error.to_string().contains("does not speak the protocol of Redis"), "{error:?}");
+        assert!(
+            error
+                .to_string()
+                .contains("does not speak the protocol of Redis"),
+            "{error:?}"
+        );
     }
 }
 
 /// Faked, since Redis in protected mode only sends this to clients on other hosts.
 #[tokio::test]
 async fn protected_mode_error_names_the_remedy() {
-    let url = fake_server("-DENIED Redis is running in protected mode because ...\r\n", false);
+    let url = fake_server(
+        "-DENIED Redis is running in protected mode because ...\r\n",
+        false,
+    );
 
     let error = connect_error(&url).await;
 
@@ -90,8 +104,13 @@ async fn protected_mode_error_names_the_remedy() {
     let hint = "is in protected mode and takes only clients on its own host: set requirepass there, and the password in the URL";
     assert_eq!(error.to_string(), format!("redis: {address} {hint}"));
     assert_eq!(error.kind(), ErrorKind::Permission);
-    let via_sentinel = connect_error(&format!("redis+sentinel://{address}/main")).await.to_string();
-    assert!(via_sentinel.contains(hint) && !via_sentinel.contains("asks for"), "{via_sentinel}");
+    let via_sentinel = connect_error(&format!("redis+sentinel://{address}/main"))
+        .await
+        .to_string();
+    assert!(
+        via_sentinel.contains(hint) && !via_sentinel.contains("asks for"),
+        "{via_sentinel}"
+    );
 }
 
 #[tokio::test]

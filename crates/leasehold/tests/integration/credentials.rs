@@ -16,7 +16,11 @@ async fn assert_survives_rotation(url: &str, rotate: impl FnOnce()) {
     let connect = async || {
         let password = Arc::clone(&password);
         let provider = move || Ok(Credentials::password(*password.lock().unwrap()));
-        Client::builder().credentials(provider).connect(url).await.unwrap()
+        Client::builder()
+            .credentials(provider)
+            .connect(url)
+            .await
+            .unwrap()
     };
     let holder = connect().await;
     let waiter = connect().await;
@@ -35,7 +39,10 @@ async fn assert_survives_rotation(url: &str, rotate: impl FnOnce()) {
     *password.lock().unwrap() = NEW_PASSWORD;
 
     until("the holder reconnects", async || waiters().await.is_ok()).await;
-    until("the waiter reconnects", async || waiter.inspect("a").await.is_ok()).await;
+    until("the waiter reconnects", async || {
+        waiter.inspect("a").await.is_ok()
+    })
+    .await;
     assert_eq!(guard.release().await.unwrap(), Released::Released);
     waiting.await.unwrap().unwrap().release().await.unwrap();
 }
@@ -52,7 +59,13 @@ mod redis {
     }
 
     fn rotate(server: &RedisServer) {
-        server.query::<()>(&["ACL", "SETUSER", "app", "resetpass", &format!(">{NEW_PASSWORD}")]);
+        server.query::<()>(&[
+            "ACL",
+            "SETUSER",
+            "app",
+            "resetpass",
+            &format!(">{NEW_PASSWORD}"),
+        ]);
         server.query::<()>(&["CLIENT", "KILL", "USER", "app"]);
     }
 
@@ -66,7 +79,10 @@ mod redis {
     #[tokio::test]
     async fn redlock_locks_survive_rotation() {
         let servers = [start_server(), start_server(), start_server()];
-        let hosts = servers.each_ref().map(|it| format!("127.0.0.1:{}", it.port())).join(",");
+        let hosts = servers
+            .each_ref()
+            .map(|it| format!("127.0.0.1:{}", it.port()))
+            .join(",");
         let url = format!("redlock://app@{hosts}");
         assert_survives_rotation(&url, || servers.iter().for_each(rotate)).await;
     }
@@ -78,9 +94,15 @@ mod redis {
 
         let failing = Client::builder().credentials(|| Err("the vault is sealed".into()));
         let error = failing.connect(&url).await.unwrap_err();
-        assert!(format!("{error:?}").ends_with("the vault is sealed"), "{error:?}");
+        assert!(
+            format!("{error:?}").ends_with("the vault is sealed"),
+            "{error:?}"
+        );
         let wrong = Client::builder().credentials(|| Ok(Credentials::password("x").user("app")));
-        assert_eq!(wrong.connect(&url).await.unwrap_err().kind(), ErrorKind::Permission);
+        assert_eq!(
+            wrong.connect(&url).await.unwrap_err().kind(),
+            ErrorKind::Permission
+        );
     }
 }
 
@@ -107,10 +129,13 @@ async fn mysql_locks_survive_rotation() {
     server.query("CREATE DATABASE app; CREATE USER app IDENTIFIED BY 'right'");
     server.query("GRANT ALL ON app.* TO app");
     let proxy = Proxy::for_port(server.port());
-    assert_survives_rotation(&format!("mysql://app@127.0.0.1:{}/app", proxy.port()), || {
-        server.query(&format!("ALTER USER app IDENTIFIED BY '{NEW_PASSWORD}'"));
-        proxy.reset_connections();
-    })
+    assert_survives_rotation(
+        &format!("mysql://app@127.0.0.1:{}/app", proxy.port()),
+        || {
+            server.query(&format!("ALTER USER app IDENTIFIED BY '{NEW_PASSWORD}'"));
+            proxy.reset_connections();
+        },
+    )
     .await;
 }
 
@@ -147,7 +172,9 @@ async fn zookeeper_holder_keeps_node_access_after_rotation() {
         supplied.lock().unwrap().push(password);
         Ok(Credentials::password(password))
     });
-    let client = builder.connect(&format!("zookeeper://app@127.0.0.1:{}", proxy.port())).await;
+    let client = builder
+        .connect(&format!("zookeeper://app@127.0.0.1:{}", proxy.port()))
+        .await;
     let client = client.unwrap();
     let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(60));
     let guard = lock.acquire().await.unwrap();
@@ -159,6 +186,9 @@ async fn zookeeper_holder_keeps_node_access_after_rotation() {
     })
     .await;
 
-    until("the holder reconnects", async || client.inspect("a").await.is_ok()).await;
+    until("the holder reconnects", async || {
+        client.inspect("a").await.is_ok()
+    })
+    .await;
     assert_eq!(guard.release().await.unwrap(), Released::Released);
 }

@@ -24,7 +24,9 @@ struct Hold {
 
 /// How long the processes contend. `cargo xtask test --long` sets a longer time.
 fn test_duration() -> Duration {
-    let seconds = env::var("LEASEHOLD_CONTENTION_SECONDS").ok().and_then(|text| text.parse().ok());
+    let seconds = env::var("LEASEHOLD_CONTENTION_SECONDS")
+        .ok()
+        .and_then(|text| text.parse().ok());
     Duration::from_secs(seconds.unwrap_or(5))
 }
 
@@ -32,7 +34,10 @@ fn test_duration() -> Duration {
 #[test]
 fn processes_take_turns_on_sqlite() {
     let directory = tempfile::tempdir().unwrap();
-    take_turns(&format!("sqlite:{}", directory.path().join("locks.db").display()));
+    take_turns(&format!(
+        "sqlite:{}",
+        directory.path().join("locks.db").display()
+    ));
 }
 
 #[cfg(feature = "redis")]
@@ -83,17 +88,32 @@ fn processes_take_turns_on_kubernetes() {
 
 fn take_turns(url: &str) {
     let workers: Vec<Child> = (0..PROCESSES).map(|_| spawn_worker(url)).collect();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     let queues = runtime.block_on(sample_queue(url));
     let mut holds = Vec::new();
     for worker in workers {
         let output = worker.wait_with_output().unwrap();
-        assert!(output.status.success(), "a worker failed: {}", output.status);
-        holds.extend(String::from_utf8(output.stdout).unwrap().lines().filter_map(parse_hold));
+        assert!(
+            output.status.success(),
+            "a worker failed: {}",
+            output.status
+        );
+        holds.extend(
+            String::from_utf8(output.stdout)
+                .unwrap()
+                .lines()
+                .filter_map(parse_hold),
+        );
     }
     holds.sort_by_key(|hold: &Hold| hold.start);
     println!("{} grants, {} queue snapshots", holds.len(), queues.len());
-    assert!(holds.len() > PROCESSES * TASKS_PER_PROCESS, "every task had its turn");
+    assert!(
+        holds.len() > PROCESSES * TASKS_PER_PROCESS,
+        "every task had its turn"
+    );
     check_no_overlap(&holds);
     check_order(&holds, &queues);
     runtime.block_on(check_store_is_empty(url));
@@ -112,9 +132,14 @@ fn spawn_worker(url: &str) -> Child {
 #[test]
 #[ignore = "the entry point of a child process"]
 fn worker() {
-    let Ok(url) = env::var(WORKER_URL_VAR) else { return };
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let Ok(url) = env::var(WORKER_URL_VAR) else {
+        return;
+    };
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap();
     let holds = runtime.block_on(async {
         let client = Client::connect(&url).await.unwrap();
         let deadline = clock::now() + test_duration().as_nanos() as u64;
@@ -130,13 +155,21 @@ fn worker() {
     });
     let mut out = std::io::stdout().lock();
     for hold in holds {
-        writeln!(out, "held {} {} {} {}", hold.claim, hold.token, hold.start, hold.end).unwrap();
+        writeln!(
+            out,
+            "held {} {} {} {}",
+            hold.claim, hold.token, hold.start, hold.end
+        )
+        .unwrap();
     }
 }
 
 /// Half of the tasks share a local queue. Each of the others has an entry in the store's queue.
 async fn contend(client: Client, local_queue: bool, deadline: u64) -> Vec<Hold> {
-    let lock = client.mutex("contended:by:all").unwrap().local_queue(local_queue);
+    let lock = client
+        .mutex("contended:by:all")
+        .unwrap()
+        .local_queue(local_queue);
     let mut holds = Vec::new();
     while clock::now() < deadline {
         let guard = lock.acquire().await.unwrap();
@@ -150,7 +183,12 @@ async fn contend(client: Client, local_queue: bool, deadline: u64) -> Vec<Hold> 
         if let Err(error) = guard.release().await {
             assert_eq!(error.kind(), leasehold::ErrorKind::Unavailable, "{error}");
         }
-        holds.push(Hold { claim, token, start, end });
+        holds.push(Hold {
+            claim,
+            token,
+            start,
+            end,
+        });
     }
     holds
 }
@@ -159,7 +197,12 @@ fn parse_hold(line: &str) -> Option<Hold> {
     // The test harness writes to the same stream, sometimes on the same line.
     let fields: Vec<&str> = line.split("held ").nth(1)?.split(' ').collect();
     let number = |n: usize| fields[n].parse().unwrap();
-    Some(Hold { claim: fields[0].into(), token: number(1), start: number(2), end: number(3) })
+    Some(Hold {
+        claim: fields[0].into(),
+        token: number(1),
+        start: number(2),
+        end: number(3),
+    })
 }
 
 async fn sample_queue(url: &str) -> Vec<Vec<String>> {
@@ -178,34 +221,60 @@ async fn sample_queue(url: &str) -> Vec<Vec<String>> {
 
 fn claim_ids(inspection: &Inspection) -> Vec<String> {
     let parties = inspection.holders.iter().chain(&inspection.waiters);
-    parties.filter_map(|info| info.claim).map(|claim| claim.to_string()).collect()
+    parties
+        .filter_map(|info| info.claim)
+        .map(|claim| claim.to_string())
+        .collect()
 }
 
 fn check_no_overlap(holds: &[Hold]) {
     for pair in holds.windows(2) {
-        assert!(pair[0].end <= pair[1].start, "two holders at once: {pair:?}");
-        assert!(pair[0].token < pair[1].token, "a later grant has a smaller token: {pair:?}");
+        assert!(
+            pair[0].end <= pair[1].start,
+            "two holders at once: {pair:?}"
+        );
+        assert!(
+            pair[0].token < pair[1].token,
+            "a later grant has a smaller token: {pair:?}"
+        );
     }
 }
 
 /// Checks that the claims in each snapshot were granted in queue order.
 fn check_order(holds: &[Hold], queues: &[Vec<String>]) {
-    let token_by_claim: HashMap<&str, u64> =
-        holds.iter().map(|hold| (hold.claim.as_str(), hold.token)).collect();
+    let token_by_claim: HashMap<&str, u64> = holds
+        .iter()
+        .map(|hold| (hold.claim.as_str(), hold.token))
+        .collect();
     let mut compared = 0;
     for queue in queues {
-        let tokens: Vec<u64> =
-            queue.iter().filter_map(|claim| token_by_claim.get(claim.as_str()).copied()).collect();
+        let tokens: Vec<u64> = queue
+            .iter()
+            .filter_map(|claim| token_by_claim.get(claim.as_str()).copied())
+            .collect();
         compared += tokens.len().saturating_sub(1);
-        assert!(tokens.is_sorted(), "served out of order: {queue:?} had tokens {tokens:?}");
+        assert!(
+            tokens.is_sorted(),
+            "served out of order: {queue:?} had tokens {tokens:?}"
+        );
     }
-    assert!(compared > 100, "too few pairs of claims were compared: {compared}");
+    assert!(
+        compared > 100,
+        "too few pairs of claims were compared: {compared}"
+    );
 }
 
 async fn check_store_is_empty(url: &str) {
     let client = Client::connect(url).await.unwrap();
     let leftover = client.list().await.unwrap();
     assert!(leftover.is_empty(), "left behind: {leftover:?}");
-    assert!(client.inspect("contended:by:all").await.unwrap().waiters.is_empty());
+    assert!(
+        client
+            .inspect("contended:by:all")
+            .await
+            .unwrap()
+            .waiters
+            .is_empty()
+    );
     client.shutdown().await;
 }

@@ -10,7 +10,9 @@ use std::time::Duration;
 /// Returns the error with which waiting for a lock must fail.
 async fn wait_error(lock: Lock) -> Error {
     let result = tokio::time::timeout(Duration::from_secs(20), lock.acquire()).await;
-    result.expect("the error is treated as an outage").expect_err("the lock must not be granted")
+    result
+        .expect("the error is treated as an outage")
+        .expect_err("the lock must not be granted")
 }
 
 #[tokio::test]
@@ -22,7 +24,11 @@ async fn postgres_text_outside_encoding_fails_only_its_lock() {
     let mutex = |name: &str| client.mutex(name).unwrap();
 
     // These requests share a batch.
-    let valid = [mutex("a"), mutex("café"), mutex("labelled").label("Łódź 🔒")];
+    let valid = [
+        mutex("a"),
+        mutex("café"),
+        mutex("labelled").label("Łódź 🔒"),
+    ];
     let invalid = [mutex("łódź"), mutex("锁")];
     let (guards, errors) = tokio::join!(
         join_all(valid.iter().map(Lock::acquire)),
@@ -31,7 +37,10 @@ async fn postgres_text_outside_encoding_fails_only_its_lock() {
 
     assert!(guards.iter().all(Result::is_ok), "{guards:?}");
     let holders = client.inspect("labelled").await.unwrap().holders;
-    assert_eq!(holders[0].client_info().unwrap().label.as_deref(), Some("Łódź 🔒"));
+    assert_eq!(
+        holders[0].client_info().unwrap().label.as_deref(),
+        Some("Łódź 🔒")
+    );
     for error in errors {
         assert_eq!(error.kind(), ErrorKind::Config, "{error:?}");
         assert!(error.to_string().contains("encoding"), "{error}");
@@ -74,9 +83,10 @@ async fn pooled_login_errors_are_permanent() {
 async fn mysql_locked_or_expired_account_is_permanent() {
     let database = Database::mysql();
 
-    for (user, state, reason) in
-        [("locked", "ACCOUNT LOCK", "locked"), ("expired", "PASSWORD EXPIRE", "expired")]
-    {
+    for (user, state, reason) in [
+        ("locked", "ACCOUNT LOCK", "locked"),
+        ("expired", "PASSWORD EXPIRE", "expired"),
+    ] {
         database.query(&format!(
             "CREATE USER {user} IDENTIFIED BY 'right' {state}; GRANT ALL ON app.* TO {user}"
         ));
@@ -84,7 +94,10 @@ async fn mysql_locked_or_expired_account_is_permanent() {
         let url = database.url().replace("root@", &format!("{user}:right@"));
         let (kind, message) = open_error(&url).await;
 
-        assert!(kind == ErrorKind::Permission && message.contains(reason), "{kind:?}: {message}");
+        assert!(
+            kind == ErrorKind::Permission && message.contains(reason),
+            "{kind:?}: {message}"
+        );
     }
 }
 

@@ -30,8 +30,14 @@ async fn assert_renewed(guards: &[Guard]) {
     let deadlines: Vec<_> = guards.iter().map(Guard::deadline).collect();
 
     until("a lock is not renewed", async || {
-        assert!(guards.iter().all(|guard| guard.state() != GuardState::Lost), "a lock was lost");
-        guards.iter().zip(&deadlines).all(|(guard, before)| guard.deadline() > *before)
+        assert!(
+            guards.iter().all(|guard| guard.state() != GuardState::Lost),
+            "a lock was lost"
+        );
+        guards
+            .iter()
+            .zip(&deadlines)
+            .all(|(guard, before)| guard.deadline() > *before)
     })
     .await;
 }
@@ -42,7 +48,12 @@ async fn check_forever(url: String, check: TransactionCheck, duration: Duration)
     loop {
         let mut transaction = connection.begin().await.unwrap();
         let query = sqlx::query(AssertSqlSafe(check.sql.clone()));
-        query.bind(&check.resource).bind(&check.claim).execute(&mut *transaction).await.unwrap();
+        query
+            .bind(&check.resource)
+            .bind(&check.claim)
+            .execute(&mut *transaction)
+            .await
+            .unwrap();
         tokio::time::sleep(duration).await;
         transaction.commit().await.unwrap();
     }
@@ -55,12 +66,23 @@ async fn assert_checks_starve_no_write(database: Database, other_locks: usize) {
     };
     let client = Client::connect(&database.url()).await.unwrap();
     let _others = acquire_all(&mutexes(&client, "other", other_locks, LONG_TTL)).await;
-    let guard = client.rw_lock("prices").unwrap().read().ttl(TTL).acquire().await.unwrap();
+    let guard = client
+        .rw_lock("prices")
+        .unwrap()
+        .read()
+        .ttl(TTL)
+        .acquire()
+        .await
+        .unwrap();
 
     let mut transactions = JoinSet::new();
     for millis in [53, 67, 79, 97, 113, 131] {
         let check = guard.transaction_check().unwrap();
-        transactions.spawn(check_forever(server.url(), check, Duration::from_millis(millis)));
+        transactions.spawn(check_forever(
+            server.url(),
+            check,
+            Duration::from_millis(millis),
+        ));
     }
 
     assert_renewed(from_ref(&guard)).await;
@@ -94,7 +116,10 @@ async fn postgres_checks_of_one_lock_can_overlap() {
 
     let second = tokio::time::timeout(Duration::from_secs(20), database.lock_rows(&guards)).await;
 
-    assert!(second.is_ok(), "the second check waits for the first transaction");
+    assert!(
+        second.is_ok(),
+        "the second check waits for the first transaction"
+    );
 }
 
 /// The renewal waits for the outer transaction, and that waits for the inner check.
@@ -102,14 +127,22 @@ async fn postgres_checks_of_one_lock_can_overlap() {
 async fn postgres_nested_checks_do_not_starve_a_lock() {
     let database = Database::postgres();
     let client = Client::connect(&database.url()).await.unwrap();
-    let guard = client.mutex("order").unwrap().ttl(TTL * 2).acquire().await.unwrap();
+    let guard = client
+        .mutex("order")
+        .unwrap()
+        .ttl(TTL * 2)
+        .acquire()
+        .await
+        .unwrap();
     let check = guard.transaction_check().unwrap();
     let mut outer = PgConnection::connect(&database.url()).await.unwrap();
     let mut inner = PgConnection::connect(&database.url()).await.unwrap();
 
     let transactions = async {
         let query = || {
-            sqlx::query(AssertSqlSafe(check.sql.clone())).bind(&check.resource).bind(&check.claim)
+            sqlx::query(AssertSqlSafe(check.sql.clone()))
+                .bind(&check.resource)
+                .bind(&check.claim)
         };
         loop {
             let mut transaction = outer.begin().await.unwrap();
@@ -148,9 +181,17 @@ async fn mysql_batches_fit_max_allowed_packet() {
         }
     }
 
-    assert_eq!(database.query("SELECT COUNT(*) FROM {table} WHERE body <> ''"), ["0"]);
-    let Database::Mysql(server) = &database else { unreachable!() };
-    assert!(!server.log().contains("Got a packet bigger"), "the server has closed a connection");
+    assert_eq!(
+        database.query("SELECT COUNT(*) FROM {table} WHERE body <> ''"),
+        ["0"]
+    );
+    let Database::Mysql(server) = &database else {
+        unreachable!()
+    };
+    assert!(
+        !server.log().contains("Got a packet bigger"),
+        "the server has closed a connection"
+    );
 }
 
 /// Its hex literal exceeds the limit, whereas a parameter does not.
@@ -159,7 +200,11 @@ async fn mysql_renews_record_too_large_for_a_batch() {
     let database = Database::mysql_with(&["--max-allowed-packet=16K"]);
     let client = Client::connect(&database.url()).await.unwrap();
     let _other = acquire_all(&mutexes(&client, "other", 1, LONG_TTL)).await;
-    let permit = client.semaphore("pool", 1000).unwrap().ttl(TTL).local_queue(false);
+    let permit = client
+        .semaphore("pool", 1000)
+        .unwrap()
+        .ttl(TTL)
+        .local_queue(false);
 
     let mut guards = Vec::new();
     let record_size = || database.query("SELECT MAX(LENGTH(body)) FROM {table}")[0].parse::<u32>();
@@ -201,12 +246,18 @@ async fn mysql_autoinc_mode_0_is_reported() {
         let server = MysqlServer::start_with(&[&format!("--innodb-autoinc-lock-mode={mode}")]);
         server.query("CREATE DATABASE leasehold");
 
-        let warnings = Client::connect(&server.url("leasehold")).await.unwrap().warnings();
+        let warnings = Client::connect(&server.url("leasehold"))
+            .await
+            .unwrap()
+            .warnings();
         let findings = diagnose(&server.url("leasehold"), None).await.unwrap();
 
         let names_setting = warnings.concat().contains("innodb_autoinc_lock_mode");
         assert_eq!(names_setting, mode == 0, "{warnings:?}");
-        let finding = findings.iter().find(|finding| finding.id == "mysql.autoinc").unwrap();
+        let finding = findings
+            .iter()
+            .find(|finding| finding.id == "mysql.autoinc")
+            .unwrap();
         assert_eq!(finding.severity, expected);
     }
 }
@@ -243,17 +294,26 @@ async fn mysql_polls_are_small_and_avoid_the_renewals() {
     let polls = "FROM mysql.general_log WHERE argument LIKE 'SELECT%version + 0 NOT IN%' \
                  AND argument NOT LIKE '%general_log%' OR argument LIKE '-- Reads%version + 0 NOT IN%'";
     let count = |sql: &str| database.query(sql)[0].parse::<usize>().unwrap();
-    until("no polls", async || count(&format!("SELECT COUNT(*) {polls}")) >= 10).await;
+    until("no polls", async || {
+        count(&format!("SELECT COUNT(*) {polls}")) >= 10
+    })
+    .await;
     // A waiter's heartbeat is a swap, which uses the connection of the renewals.
     let swaps = "FROM mysql.general_log WHERE argument LIKE '%INSERT INTO%' AND argument NOT LIKE '%general_log%'";
-    until("no heartbeats", async || count(&format!("SELECT COUNT(*) {swaps}")) > 0).await;
+    until("no heartbeats", async || {
+        count(&format!("SELECT COUNT(*) {swaps}")) > 0
+    })
+    .await;
     database.query("SET GLOBAL general_log = 0");
 
     let name_count = "(LENGTH(argument) - LENGTH(REPLACE(argument, 'X''', ''))) DIV 2";
     assert!((1..=256).contains(&count(&format!("SELECT MAX({name_count}) {polls}"))));
     let polling = database.query(&format!("SELECT DISTINCT thread_id {polls}"));
     let renewing = database.query(&format!("SELECT DISTINCT thread_id {swaps}"));
-    assert!(polling.iter().all(|id| !renewing.contains(id)), "{polling:?} {renewing:?}");
+    assert!(
+        polling.iter().all(|id| !renewing.contains(id)),
+        "{polling:?} {renewing:?}"
+    );
 
     drop(guards);
     assert_eq!(waiting.join_all().await.len(), AWAITED_LOCKS);
@@ -267,7 +327,10 @@ async fn pooled_client_polls_many_locks_in_one_statement() {
 
     // A pooler's connections belong to no client, so the statement is all that can be seen.
     let polls = "SELECT pid FROM pg_stat_activity WHERE query LIKE '-- Reads records%'";
-    until("no poll reads several records", async || !database.query(polls).is_empty()).await;
+    until("no poll reads several records", async || {
+        !database.query(polls).is_empty()
+    })
+    .await;
 
     drop(guards);
     assert_eq!(waiting.join_all().await.len(), AWAITED_LOCKS);
@@ -283,8 +346,17 @@ async fn check_after_renewal(url: &str, guard: &Guard, isolation: &str) -> sqlx:
     transaction.execute("SELECT * FROM orders").await?;
     assert_renewed(from_ref(guard)).await;
 
-    let TransactionCheck { sql, resource, claim, .. } = guard.transaction_check().unwrap();
-    sqlx::query(AssertSqlSafe(sql)).bind(resource).bind(claim).execute(&mut *transaction).await?;
+    let TransactionCheck {
+        sql,
+        resource,
+        claim,
+        ..
+    } = guard.transaction_check().unwrap();
+    sqlx::query(AssertSqlSafe(sql))
+        .bind(resource)
+        .bind(claim)
+        .execute(&mut *transaction)
+        .await?;
     transaction.commit().await
 }
 
@@ -294,7 +366,13 @@ async fn mariadb_snapshot_isolation_needs_read_committed() {
     let database = Database::mysql_with(&["--innodb-snapshot-isolation=ON"]);
     database.query("CREATE TABLE app.orders (id int PRIMARY KEY)");
     let client = Client::connect(&database.url()).await.unwrap();
-    let guard = client.mutex("order").unwrap().ttl(TTL).acquire().await.unwrap();
+    let guard = client
+        .mutex("order")
+        .unwrap()
+        .ttl(TTL)
+        .acquire()
+        .await
+        .unwrap();
 
     let strict = check_after_renewal(&database.url(), &guard, "REPEATABLE READ").await;
     let remedied = check_after_renewal(&database.url(), &guard, "READ COMMITTED").await;

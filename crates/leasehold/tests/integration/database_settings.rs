@@ -46,8 +46,10 @@ const REPEATABLE_READ: PostgresSetup = PostgresSetup {
     ],
 };
 
-const SERIALIZABLE: PostgresSetup =
-    PostgresSetup { encoding: "UTF8", settings: &["default_transaction_isolation=serializable"] };
+const SERIALIZABLE: PostgresSetup = PostgresSetup {
+    encoding: "UTF8",
+    settings: &["default_transaction_isolation=serializable"],
+};
 
 /// `SQL_ASCII` is the other encoding that can store all names of the suites.
 const SHORT_TIMEOUTS: PostgresSetup = PostgresSetup {
@@ -60,8 +62,10 @@ const SHORT_TIMEOUTS: PostgresSetup = PostgresSetup {
     ],
 };
 
-const LATIN1: PostgresSetup =
-    PostgresSetup { encoding: "LATIN1", settings: &["timezone=America/St_Johns"] };
+const LATIN1: PostgresSetup = PostgresSetup {
+    encoding: "LATIN1",
+    settings: &["timezone=America/St_Johns"],
+};
 
 fn start_server(setup: &PostgresSetup) -> PostgresServer {
     PostgresServer::start_with_encoding(setup.encoding, setup.settings)
@@ -149,11 +153,17 @@ async fn assert_suites_pass(database: &Database) {
         Database::Mysql(_) => true,
         _ => database.query("SHOW server_encoding") != ["LATIN1"],
     };
-    let suites =
-        SUITES.iter().filter(|(name, _)| has_all_characters || !name.starts_with("names::"));
+    let suites = SUITES
+        .iter()
+        .filter(|(name, _)| has_all_characters || !name.starts_with("names::"));
 
-    let store = &Fixture { url: database.url(), runtime: Runtime::with_thread("suites").unwrap() };
-    stream::iter(suites).for_each_concurrent(CONCURRENT_SUITES, |(_, suite)| suite(store)).await;
+    let store = &Fixture {
+        url: database.url(),
+        runtime: Runtime::with_thread("suites").unwrap(),
+    };
+    stream::iter(suites)
+        .for_each_concurrent(CONCURRENT_SUITES, |(_, suite)| suite(store))
+        .await;
 }
 
 struct Fixture {
@@ -182,7 +192,13 @@ const LONG_TTL: Duration = Duration::from_secs(600);
 
 async fn assert_check_passes(database: &Database) {
     let client = Client::connect(&database.url()).await.unwrap();
-    let guard = client.mutex("it's checked").unwrap().ttl(LONG_TTL).acquire().await.unwrap();
+    let guard = client
+        .mutex("it's checked")
+        .unwrap()
+        .ttl(LONG_TTL)
+        .acquire()
+        .await
+        .unwrap();
 
     // This panics if the check fails.
     drop(database.lock_rows(from_ref(&guard)).await);
@@ -199,7 +215,12 @@ async fn assert_crowd_takes_turns(url: &str) {
         for task in 0..8 {
             let own_name = format!("own:{client_number}:{task}");
             let shared_name = format!("shared:{}", task % 4);
-            tasks.spawn(take_turns(client.clone(), own_name, shared_name, Arc::clone(&grants)));
+            tasks.spawn(take_turns(
+                client.clone(),
+                own_name,
+                shared_name,
+                Arc::clone(&grants),
+            ));
         }
     }
 
@@ -235,9 +256,15 @@ struct Grant {
 
 impl Grants {
     fn begin(&self, guard: &Guard) {
-        let Some(previous) = self.replace(guard, true) else { return };
+        let Some(previous) = self.replace(guard, true) else {
+            return;
+        };
         assert!(!previous.is_held, "{} has two holders", guard.resource());
-        assert!(previous.token < guard.token(), "the token of {} fell", guard.resource());
+        assert!(
+            previous.token < guard.token(),
+            "the token of {} fell",
+            guard.resource()
+        );
     }
 
     fn end(&self, guard: &Guard) {
@@ -245,7 +272,13 @@ impl Grants {
     }
 
     fn replace(&self, guard: &Guard, is_held: bool) -> Option<Grant> {
-        let grant = Grant { token: guard.token(), is_held };
-        self.0.lock().unwrap().insert(guard.resource().to_string(), grant)
+        let grant = Grant {
+            token: guard.token(),
+            is_held,
+        };
+        self.0
+            .lock()
+            .unwrap()
+            .insert(guard.resource().to_string(), grant)
     }
 }

@@ -33,7 +33,11 @@ async fn assert_holders_lose_deleted_locks(
     delete: impl Fn(&[&str]),
 ) {
     let connect = async || match fallback {
-        Some(fallback) => Client::builder().fallback(fallback).connect(url).await.unwrap(),
+        Some(fallback) => Client::builder()
+            .fallback(fallback)
+            .connect(url)
+            .await
+            .unwrap(),
         None => Client::connect(url).await.unwrap(),
     };
     let with_one = connect().await;
@@ -49,11 +53,17 @@ async fn assert_holders_lose_deleted_locks(
     let acquire = async |lock: Lock| lock.ttl(TTL).acquire().await.unwrap();
     let guards = join_all(locks.into_iter().map(acquire)).await;
 
-    let names: Vec<&str> = guards.iter().map(|guard| guard.resource().as_str()).collect();
+    let names: Vec<&str> = guards
+        .iter()
+        .map(|guard| guard.resource().as_str())
+        .collect();
     delete(&names);
 
     let is_lost = |guard: &Guard| guard.state() == GuardState::Lost;
-    until("a holder of a deleted lock keeps it", async || guards.iter().all(is_lost)).await;
+    until("a holder of a deleted lock keeps it", async || {
+        guards.iter().all(is_lost)
+    })
+    .await;
     for name in names {
         assert_eq!(with_one.inspect(name).await.unwrap().holders, [], "{name}");
     }
@@ -86,7 +96,13 @@ async fn mysql_batch_creates_no_record_after_its_check() {
     let database = Database::mysql();
     let client = Client::connect(&database.url()).await.unwrap();
     let acquire = async |number: usize| {
-        client.mutex(format!("mutex-{number}")).unwrap().ttl(TTL).acquire().await.unwrap()
+        client
+            .mutex(format!("mutex-{number}"))
+            .unwrap()
+            .ttl(TTL)
+            .acquire()
+            .await
+            .unwrap()
     };
     let guards = join_all((0..MANY).map(acquire)).await;
 
@@ -96,7 +112,10 @@ async fn mysql_batch_creates_no_record_after_its_check() {
 
     let moved = || database.query("SELECT LENGTH(body) FROM {table} WHERE name LIKE 'moved:%'");
     until("no renewal is sent", async || moved().len() >= guards.len()).await;
-    assert!(moved().iter().all(|length| length == "0"), "a renewal has inserted its record");
+    assert!(
+        moved().iter().all(|length| length == "0"),
+        "a renewal has inserted its record"
+    );
 }
 
 fn delete_keys(server: &RedisServer, names: &[&str]) {
@@ -117,7 +136,12 @@ async fn redis_renewal_creates_no_record() {
 async fn cluster_renewal_creates_no_record() {
     let cluster = RedisCluster::start(0);
 
-    let delete = |names: &[&str]| cluster.nodes.iter().for_each(|node| delete_keys(node, names));
+    let delete = |names: &[&str]| {
+        cluster
+            .nodes
+            .iter()
+            .for_each(|node| delete_keys(node, names))
+    };
     assert_renewals_create_nothing(&cluster.url(), delete).await;
 }
 
@@ -135,7 +159,9 @@ async fn memory_renewal_creates_no_record() {
     let store = MemoryStore::named("deleted-records");
 
     let delete = |names: &[&str]| {
-        names.iter().for_each(|name| store.expire(&ResourceName::new(name).unwrap()));
+        names
+            .iter()
+            .for_each(|name| store.expire(&ResourceName::new(name).unwrap()));
     };
     assert_renewals_create_nothing("memory:deleted-records", delete).await;
 }
@@ -144,7 +170,12 @@ async fn memory_renewal_creates_no_record() {
 async fn redlock_renewal_creates_no_record() {
     let servers = Servers::start(3);
 
-    let delete = |names: &[&str]| servers.0.iter().for_each(|server| delete_keys(server, names));
+    let delete = |names: &[&str]| {
+        servers
+            .0
+            .iter()
+            .for_each(|server| delete_keys(server, names))
+    };
     assert_renewals_create_nothing(&servers.url(""), delete).await;
 }
 
@@ -152,8 +183,12 @@ async fn redlock_renewal_creates_no_record() {
 async fn sqlite_renewal_creates_no_record() {
     let database = sqlite::Database::new();
 
-    let delete =
-        |_: &[&str]| database.raw_connection().execute_batch("DELETE FROM holder").unwrap();
+    let delete = |_: &[&str]| {
+        database
+            .raw_connection()
+            .execute_batch("DELETE FROM holder")
+            .unwrap()
+    };
     assert_renewals_create_nothing(&database.url(), delete).await;
 }
 
@@ -170,7 +205,9 @@ async fn zookeeper_renewal_creates_no_record() {
     let server = ZookeeperServer::start();
 
     let delete = |names: &[&str]| {
-        names.iter().for_each(|name| server.delete(&format!("/leasehold/{name}")));
+        names
+            .iter()
+            .for_each(|name| server.delete(&format!("/leasehold/{name}")));
     };
     assert_renewals_create_nothing(&server.url(), delete).await;
 }
@@ -180,7 +217,9 @@ async fn objects_renewal_creates_no_record() {
     let server = MinioServer::start();
 
     let delete = |names: &[&str]| {
-        names.iter().for_each(|name| server.delete(&format!("leasehold/{name}")));
+        names
+            .iter()
+            .for_each(|name| server.delete(&format!("leasehold/{name}")));
     };
     assert_renewals_create_nothing(&server.url(), delete).await;
 }

@@ -37,7 +37,10 @@ async fn grant_waits_for_replication() {
         let durable = lock(&client, &format!("r{n}"), Durability::Replicas(1));
         let guard = durable.ttl(TTL * 10).acquire().await.unwrap();
         let replicated: String = replica.query(&["GET", &format!("leasehold:r{n}")]);
-        assert!(replicated.starts_with(&guard.claim().to_string()), "{replicated}");
+        assert!(
+            replicated.starts_with(&guard.claim().to_string()),
+            "{replicated}"
+        );
         guard.release().await.unwrap();
     }
 }
@@ -69,8 +72,17 @@ async fn new_primary_does_not_confirm_renewal_of_old_one() {
     wait_until_linked(&replica);
     let proxy = Proxy::for_port(old.port());
     let writer = async |url: String| {
-        let lock = Client::connect(&url).await.unwrap().rw_lock("a").unwrap().write();
-        lock.ttl(TTL).durable(Durability::Replicas(1)).acquire().await.unwrap()
+        let lock = Client::connect(&url)
+            .await
+            .unwrap()
+            .rw_lock("a")
+            .unwrap()
+            .write();
+        lock.ttl(TTL)
+            .durable(Durability::Replicas(1))
+            .acquire()
+            .await
+            .unwrap()
     };
     let guard = writer(proxy.url()).await;
 
@@ -87,21 +99,39 @@ async fn new_primary_does_not_confirm_renewal_of_old_one() {
 async fn frozen_replica_fails_only_durable_locks() {
     let (primary, replica) = start_with_replica();
     let client = Client::connect(&primary.url()).await.unwrap();
-    let other = lock(&client, "other", Durability::Server).acquire().await.unwrap();
+    let other = lock(&client, "other", Durability::Server)
+        .acquire()
+        .await
+        .unwrap();
     replica.freeze();
-    let error = lock(&client, "a", Durability::Replicas(1)).try_acquire().await.unwrap_err();
+    let error = lock(&client, "a", Durability::Replicas(1))
+        .try_acquire()
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
-    assert!(error.to_string().contains("0 of 1 replicas had the lock"), "{error}");
+    assert!(
+        error.to_string().contains("0 of 1 replicas had the lock"),
+        "{error}"
+    );
     let start = Instant::now();
     let durable = lock(&client, "a", Durability::Replicas(1));
-    assert_eq!(durable.acquire_timeout(TTL).await.unwrap_err().kind(), ErrorKind::Unavailable);
+    assert_eq!(
+        durable.acquire_timeout(TTL).await.unwrap_err().kind(),
+        ErrorKind::Unavailable
+    );
     assert!(start.elapsed() < TTL * 3);
     // More than a lease of the other lock has passed.
     assert!(!other.remaining().is_zero());
     other.release().await.unwrap();
     await_empty(&primary).await;
     replica.thaw();
-    lock(&client, "a", Durability::Replicas(1)).acquire().await.unwrap().release().await.unwrap();
+    lock(&client, "a", Durability::Replicas(1))
+        .acquire()
+        .await
+        .unwrap()
+        .release()
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -115,8 +145,15 @@ async fn unconfirmed_grant_does_not_block_other_clients() {
     let durable = long_lock(&one).durable(Durability::Replicas(1));
     let waiter = tokio::spawn(async move { durable.acquire().await.unwrap() });
     for _ in 0..10 {
-        let guard = long_lock(&other).acquire_timeout(Duration::from_secs(20)).await.unwrap();
-        guard.expect("the unconfirmed grant is released").release().await.unwrap();
+        let guard = long_lock(&other)
+            .acquire_timeout(Duration::from_secs(20))
+            .await
+            .unwrap();
+        guard
+            .expect("the unconfirmed grant is released")
+            .release()
+            .await
+            .unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(!waiter.is_finished());
@@ -158,7 +195,10 @@ async fn unconfirmed_grant_shows_client_info() {
                 return;
             }
         }
-        assert!(claiming.await.unwrap() && Instant::now() < deadline, "no client info");
+        assert!(
+            claiming.await.unwrap() && Instant::now() < deadline,
+            "no client info"
+        );
     }
 }
 
@@ -186,10 +226,18 @@ async fn reader_and_waiting_mutex_are_durable() {
     let (primary, replica) = start_with_replica();
     let one = Client::connect(&primary.url()).await.unwrap();
     let other = Client::connect(&primary.url()).await.unwrap();
-    let read = one.rw_lock("a").unwrap().read().ttl(TTL).durable(Durability::Replicas(1));
+    let read = one
+        .rw_lock("a")
+        .unwrap()
+        .read()
+        .ttl(TTL)
+        .durable(Durability::Replicas(1));
     let reader = read.acquire().await.unwrap();
     let replicated: String = replica.query(&["GET", "leasehold:a"]);
-    assert!(replicated.contains(&reader.claim().to_string()), "{replicated}");
+    assert!(
+        replicated.contains(&reader.claim().to_string()),
+        "{replicated}"
+    );
     let durable = lock(&other, "a", Durability::Replicas(1));
     let waiter = tokio::spawn(async move { durable.acquire().await.unwrap() });
     while one.inspect("a").await.unwrap().waiters.is_empty() {
@@ -209,7 +257,10 @@ async fn reader_and_waiting_mutex_are_durable() {
 async fn unreplicated_renewal_does_not_extend_lease() {
     let (primary, replica) = start_with_replica();
     let client = Client::connect(&primary.url()).await.unwrap();
-    let guard = lock(&client, "a", Durability::Replicas(1)).acquire().await.unwrap();
+    let guard = lock(&client, "a", Durability::Replicas(1))
+        .acquire()
+        .await
+        .unwrap();
     replica.freeze();
     assert_eq!(guard.lost().await, LossReason::Expired);
 }
@@ -219,27 +270,44 @@ async fn unattainable_durability_is_rejected_with_remedy() {
     let (primary, _replica) = start_with_replica();
     let client = Client::connect(&primary.url()).await.unwrap();
     let acquire_error = async |durability| {
-        let error = lock(&client, "a", durability).try_acquire().await.unwrap_err();
+        let error = lock(&client, "a", durability)
+            .try_acquire()
+            .await
+            .unwrap_err();
         (error.kind(), error.to_string())
     };
     let (kind, text) = acquire_error(Durability::Replicas(2)).await;
     assert_eq!(kind, ErrorKind::Unavailable);
-    let expected = format!("must be on 2 replicas, and 127.0.0.1:{} has 1", primary.port());
+    let expected = format!(
+        "must be on 2 replicas, and 127.0.0.1:{} has 1",
+        primary.port()
+    );
     assert!(text.contains(&expected), "{text}");
     let (kind, text) = acquire_error(Durability::Fsync).await;
     if supports_waitaof(&primary) {
-        assert!(kind == ErrorKind::Config && text.contains("set appendonly yes"), "{text}");
+        assert!(
+            kind == ErrorKind::Config && text.contains("set appendonly yes"),
+            "{text}"
+        );
     } else {
-        assert!(kind == ErrorKind::Unsupported && text.contains("Redis 7.2"), "{text}");
+        assert!(
+            kind == ErrorKind::Unsupported && text.contains("Redis 7.2"),
+            "{text}"
+        );
     }
     await_empty(&primary).await;
     let client = Client::connect("memory:").await.unwrap();
-    let error = lock(&client, "a", Durability::Replicas(1)).acquire().await.unwrap_err();
+    let error = lock(&client, "a", Durability::Replicas(1))
+        .acquire()
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unsupported);
 }
 
 fn supports_waitaof(server: &RedisServer) -> bool {
-    !server.query::<Vec<redis::Value>>(&["COMMAND", "INFO", "WAITAOF"]).contains(&redis::Value::Nil)
+    !server
+        .query::<Vec<redis::Value>>(&["COMMAND", "INFO", "WAITAOF"])
+        .contains(&redis::Value::Nil)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -261,14 +329,20 @@ async fn fsync_lock_needs_ttl_that_fits_appendfsync() {
     assert!(config_error().await.contains("a TTL of at least 9s"));
     // The confirmation of each lock has to wait for the earlier ones.
     let holds = (0..8).map(|number| {
-        let lock = client.mutex(format!("held:{number}")).unwrap().ttl(Duration::from_secs(9));
+        let lock = client
+            .mutex(format!("held:{number}"))
+            .unwrap()
+            .ttl(Duration::from_secs(9));
         async move {
             tokio::time::sleep(Duration::from_millis(150) * number).await;
             let guard = lock.durable(Durability::Fsync).acquire().await.unwrap();
             let expires_at = || Instant::now() + guard.remaining();
             let renewed_twice = expires_at() + Duration::from_secs(4);
             while expires_at() < renewed_twice {
-                assert!(!guard.remaining().is_zero(), "a lock was lost on a healthy server");
+                assert!(
+                    !guard.remaining().is_zero(),
+                    "a lock was lost on a healthy server"
+                );
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             guard.release().await.unwrap();
@@ -276,7 +350,11 @@ async fn fsync_lock_needs_ttl_that_fits_appendfsync() {
     });
     futures_util::future::join_all(holds).await;
     server.query::<()>(&["CONFIG", "SET", "appendfsync", "no"]);
-    assert!(config_error().await.contains("set appendfsync to always or everysec"));
+    assert!(
+        config_error()
+            .await
+            .contains("set appendfsync to always or everysec")
+    );
     server.query::<()>(&["CONFIG", "SET", "appendfsync", "always"]);
     lock(5).acquire().await.unwrap().release().await.unwrap();
 }
@@ -289,7 +367,11 @@ async fn fsync_lock_survives_server_crash() {
     }
     let client = Client::connect(&server.url()).await.unwrap();
     let long_lock = client.mutex("a").unwrap().ttl(Duration::from_secs(600));
-    let guard = long_lock.durable(Durability::Fsync).acquire().await.unwrap();
+    let guard = long_lock
+        .durable(Durability::Fsync)
+        .acquire()
+        .await
+        .unwrap();
     server.kill();
     server.restart();
     server.wait_until_loaded();

@@ -32,16 +32,25 @@ async fn connect_errors_name_the_remedy() {
     let server = EtcdServer::start();
     server.enable_auth("leasehold/");
 
-    let error =
-        |text: &str| (ErrorKind::Permission, format!("etcd: 127.0.0.1:{} {text}", server.port()));
+    let error = |text: &str| {
+        (
+            ErrorKind::Permission,
+            format!("etcd: 127.0.0.1:{} {text}", server.port()),
+        )
+    };
     let wrong_password = open_error(&url_with_user(&server, "app:wrong")).await;
     assert_eq!(wrong_password, error("refuses this user or password"));
     let no_user = open_error(&server.url()).await;
     assert_eq!(no_user, error("asks for a user, and the URL has none"));
-    let client = Client::connect(&url_with_user(&server, "app:right")).await.unwrap();
+    let client = Client::connect(&url_with_user(&server, "app:right"))
+        .await
+        .unwrap();
     acquire(&client, "a").await.release().await.unwrap();
-    let (kind, message) =
-        open_error(&format!("{}?prefix=other/", url_with_user(&server, "app:right"))).await;
+    let (kind, message) = open_error(&format!(
+        "{}?prefix=other/",
+        url_with_user(&server, "app:right")
+    ))
+    .await;
     assert!(
         kind == ErrorKind::Permission && message.contains("permission to read and write the keys"),
         "{message}"
@@ -63,7 +72,10 @@ async fn wrong_port_error_names_address_without_debug_output() {
     });
     let (kind, message) = open_error(&format!("etcd://{address}")).await;
     assert_eq!(kind, ErrorKind::Unavailable);
-    assert!(message.contains(&address) && !message.contains(['{', '(']), "{message}");
+    assert!(
+        message.contains(&address) && !message.contains(['{', '(']),
+        "{message}"
+    );
 }
 
 /// An etcd lease lasts as long as the longest lock that its client ever had.
@@ -71,7 +83,10 @@ async fn wrong_port_error_names_address_without_debug_output() {
 async fn shutdown_leaves_no_etcd_lease_behind() {
     let server = EtcdServer::start();
     let client = connect(&server).await;
-    let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(24 * 3600));
+    let lock = client
+        .mutex("a")
+        .unwrap()
+        .ttl(Duration::from_secs(24 * 3600));
     lock.acquire().await.unwrap().release().await.unwrap();
     assert_ne!(server.ctl(&["lease", "list"]), ["found 0 leases"]);
 
@@ -98,7 +113,9 @@ async fn options_that_would_expose_password_are_rejected() {
 async fn expired_auth_token_is_renewed_silently() {
     let server = EtcdServer::start_with(&["--auth-token-ttl", "1"]);
     server.enable_auth("leasehold/");
-    let client = Client::connect(&url_with_user(&server, "app:right")).await.unwrap();
+    let client = Client::connect(&url_with_user(&server, "app:right"))
+        .await
+        .unwrap();
     tokio::time::sleep(Duration::from_secs(3)).await;
     acquire(&client, "a").await.release().await.unwrap();
 }
@@ -114,7 +131,11 @@ async fn waiter_never_expires_lease_of_renewing_holder() {
     let start = Instant::now();
     while start.elapsed() < TTL * 2 {
         assert_eq!(guard.state(), GuardState::Held);
-        assert!(!waiting.is_finished(), "two holders after {:?}", start.elapsed());
+        assert!(
+            !waiting.is_finished(),
+            "two holders after {:?}",
+            start.elapsed()
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let token = guard.token();
@@ -146,7 +167,12 @@ async fn dead_holder_expires_for_short_lived_waiters() {
 async fn cooldown_expires_in_time_for_non_blocking_acquires() {
     let server = EtcdServer::start();
     let min_hold = Duration::from_secs(9);
-    let lock = connect(&server).await.mutex("nightly").unwrap().ttl(TTL).min_hold(min_hold);
+    let lock = connect(&server)
+        .await
+        .mutex("nightly")
+        .unwrap()
+        .ttl(TTL)
+        .min_hold(min_hold);
     let start = Instant::now();
     lock.acquire().await.unwrap().release().await.unwrap();
     // A client that reads the record for the first time still gets the remaining time.
@@ -157,11 +183,26 @@ async fn cooldown_expires_in_time_for_non_blocking_acquires() {
     .await;
     assert!(start.elapsed() >= min_hold / 2);
 
-    while connect(&server).await.mutex("nightly").unwrap().try_acquire().await.unwrap().is_none() {
+    while connect(&server)
+        .await
+        .mutex("nightly")
+        .unwrap()
+        .try_acquire()
+        .await
+        .unwrap()
+        .is_none()
+    {
         tokio::time::sleep(Duration::from_millis(200)).await;
-        assert!(start.elapsed() < min_hold + Duration::from_secs(5), "the cooldown is too long");
+        assert!(
+            start.elapsed() < min_hold + Duration::from_secs(5),
+            "the cooldown is too long"
+        );
     }
-    assert!(start.elapsed() >= min_hold, "the cooldown lasted only {:?}", start.elapsed());
+    assert!(
+        start.elapsed() >= min_hold,
+        "the cooldown lasted only {:?}",
+        start.elapsed()
+    );
 }
 
 #[tokio::test]
@@ -218,8 +259,12 @@ async fn record_of_newer_version_is_not_modified() {
     let server = EtcdServer::start();
     let key = "leasehold/r/a\n";
     let read = || server.ctl(&["get", "--print-value-only", key]).join("\n");
-    scenarios::keep_newer_record(&server.url(), |text| drop(server.ctl(&["put", key, text])), read)
-        .await;
+    scenarios::keep_newer_record(
+        &server.url(),
+        |text| drop(server.ctl(&["put", key, text])),
+        read,
+    )
+    .await;
 }
 
 #[test]
@@ -235,15 +280,23 @@ fn cut_connections_keep_exclusion_and_leak_no_lock() {
 fn partitioned_holder_detects_loss_before_next_grant() {
     let server = EtcdServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenarios::isolate_holder(&server.url(), &format!("etcd://127.0.0.1:{}", proxy.port()), &proxy);
+    scenarios::isolate_holder(
+        &server.url(),
+        &format!("etcd://127.0.0.1:{}", proxy.port()),
+        &proxy,
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_survives_lost_renewal_reply() {
     let server = EtcdServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenarios::lose_reply(&server.url(), &format!("etcd://127.0.0.1:{}", proxy.port()), &proxy)
-        .await;
+    scenarios::lose_reply(
+        &server.url(),
+        &format!("etcd://127.0.0.1:{}", proxy.port()),
+        &proxy,
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -264,17 +317,24 @@ async fn unresponsive_server_is_skipped() {
     let server = EtcdServer::start();
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = silent.local_addr().unwrap();
-    let client =
-        Client::connect(&server.url().replace("//", &format!("//{silent},"))).await.unwrap();
+    let client = Client::connect(&server.url().replace("//", &format!("//{silent},")))
+        .await
+        .unwrap();
     acquire(&client, "a").await.release().await.unwrap();
 }
 
 #[test]
 fn leader_change_keeps_exclusion_and_leaks_no_lock() {
-    let servers =
-        EtcdServer::cluster(3, &["--heartbeat-interval", "50", "--election-timeout", "500"]);
-    let url =
-        servers.iter().map(EtcdServer::url).collect::<Vec<_>>().join(",").replace(",etcd://", ",");
+    let servers = EtcdServer::cluster(
+        3,
+        &["--heartbeat-interval", "50", "--election-timeout", "500"],
+    );
+    let url = servers
+        .iter()
+        .map(EtcdServer::url)
+        .collect::<Vec<_>>()
+        .join(",")
+        .replace(",etcd://", ",");
     // ENDPOINT, ID, VERSION, DB SIZE, IS LEADER, …
     let is_leader = |server: &EtcdServer| {
         server.ctl(&["endpoint", "status"])[0].split(", ").nth(4) == Some("true")

@@ -49,9 +49,15 @@ use tower::ServiceExt;
 /// Runs an example on a store of each kind.
 fn on_each_store<F: Future<Output = ()>>(example: impl Fn(String) -> F) {
     static STORES: AtomicU32 = AtomicU32::new(0);
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    runtime.block_on(example(format!("memory:example{}", STORES.fetch_add(1, Ordering::Relaxed))));
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap();
+    runtime.block_on(example(format!(
+        "memory:example{}",
+        STORES.fetch_add(1, Ordering::Relaxed)
+    )));
     let file = crate::support::sqlite::open();
     runtime.block_on(example(file.url()));
     let server = crate::support::redis::RedisServer::start();
@@ -75,7 +81,10 @@ fn striped_stock_sells_exactly_and_faster() {
             if striped < unstriped {
                 return;
             }
-            assert!(tries_left > 0, "{url}: {striped:?} with 16 locks, {unstriped:?} with one");
+            assert!(
+                tries_left > 0,
+                "{url}: {striped:?} with 16 locks, {unstriped:?} with one"
+            );
         }
     });
 }
@@ -96,7 +105,11 @@ fn cron_job_runs_on_one_host() {
 fn database_rejects_write_of_expired_holder() {
     on_each_store(async |url| {
         let (late_wrote, early_wrote, owner) = fenced_write::run(&url).await.unwrap();
-        assert_eq!((late_wrote, early_wrote, owner.as_str()), (true, false, "late"), "{url}");
+        assert_eq!(
+            (late_wrote, early_wrote, owner.as_str()),
+            (true, false, "late"),
+            "{url}"
+        );
     });
 }
 
@@ -127,7 +140,11 @@ fn followers_see_each_new_leader() {
     on_each_store(async |url| {
         let mut leaders = leader::run(&url).await.unwrap();
         leaders.sort();
-        assert_eq!(leaders, [1, 2, 3].map(|n| format!("http://10.0.0.{n}")), "{url}");
+        assert_eq!(
+            leaders,
+            [1, 2, 3].map(|n| format!("http://10.0.0.{n}")),
+            "{url}"
+        );
     });
 }
 
@@ -162,7 +179,11 @@ fn two_clients_lose_no_increment_of_shared_file() {
         let first = count();
         let second = count();
         let total = first.await.unwrap() + second.await.unwrap();
-        assert_eq!(std::fs::read_to_string(&file).unwrap(), format!("{total}\n"), "{url}");
+        assert_eq!(
+            std::fs::read_to_string(&file).unwrap(),
+            format!("{total}\n"),
+            "{url}"
+        );
     });
 }
 
@@ -179,8 +200,9 @@ fn order_is_paid_once_despite_repeated_requests() {
     on_each_store(async |url| {
         let service = web_orders::service(Client::connect(&url).await.unwrap());
         let pay = |order: u64| {
-            let request =
-                Request::post(format!("/orders/{order}/pay")).body(Body::empty()).unwrap();
+            let request = Request::post(format!("/orders/{order}/pay"))
+                .body(Body::empty())
+                .unwrap();
             let response = service.clone().oneshot(request);
             async move {
                 let response = response.await.unwrap();
@@ -189,8 +211,19 @@ fn order_is_paid_once_despite_repeated_requests() {
             }
         };
         let bodies = futures_util::future::join_all((0..20).map(|n| pay(n % 2))).await;
-        assert_eq!(bodies.iter().filter(|body| ***body == *b"paid\n").count(), 2, "{url}");
-        assert_eq!(bodies.iter().filter(|body| ***body == *b"paid before\n").count(), 18, "{url}");
+        assert_eq!(
+            bodies.iter().filter(|body| ***body == *b"paid\n").count(),
+            2,
+            "{url}"
+        );
+        assert_eq!(
+            bodies
+                .iter()
+                .filter(|body| ***body == *b"paid before\n")
+                .count(),
+            18,
+            "{url}"
+        );
     });
 }
 
@@ -200,8 +233,13 @@ const SERVICE_URL_VAR: &str = "LEASEHOLD_TEST_SERVICE";
 #[test]
 #[ignore = "the entry point of a child process"]
 fn service_process() {
-    let Ok(url) = env::var(SERVICE_URL_VAR) else { return };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let Ok(url) = env::var(SERVICE_URL_VAR) else {
+        return;
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(async {
         let locks = Client::connect(&url).await.unwrap();
         let job = locks.mutex("job").unwrap().ttl(Duration::from_secs(3600));
@@ -226,7 +264,10 @@ fn start_service(url: &str) -> (Child, BufReader<ChildStdout>) {
     let mut line = String::new();
     while !line.contains("http://") {
         line.clear();
-        assert!(output.read_line(&mut line).unwrap() > 0, "the service exited");
+        assert!(
+            output.read_line(&mut line).unwrap() > 0,
+            "the service exited"
+        );
     }
     let mut socket = TcpStream::connect(line.trim().rsplit('/').next().unwrap()).unwrap();
     let request = b"POST /orders/1/pay HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n";
@@ -260,8 +301,10 @@ fn service_releases_its_locks_on_sigterm() {
 #[test]
 fn examples_are_shorter_than_60_lines() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
-    let files: Vec<_> =
-        std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
+    let files: Vec<_> = std::fs::read_dir(folder)
+        .unwrap()
+        .map(|file| file.unwrap().path())
+        .collect();
     assert_eq!(files.len(), 14, "each example needs a test above");
     for file in files {
         let lines = std::fs::read_to_string(&file).unwrap().lines().count();

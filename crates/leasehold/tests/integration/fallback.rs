@@ -36,22 +36,36 @@ const LONG_ACCESS_TTL: Duration = Duration::from_secs(120);
 
 /// `first_store` names the first store, since these tests reach it at several addresses.
 fn fallback_url(access_ttl: Duration, database: &str, first_store: &str) -> String {
-    format!("{database}?access_lease_ms={}&first_store={first_store}", access_ttl.as_millis())
+    format!(
+        "{database}?access_lease_ms={}&first_store={first_store}",
+        access_ttl.as_millis()
+    )
 }
 
 async fn connect(first: &str, database: &str) -> Client {
     let fallback = fallback_url(ACCESS_TTL, database, "redis");
-    Client::builder().fallback(fallback).connect(first).await.unwrap()
+    Client::builder()
+        .fallback(fallback)
+        .connect(first)
+        .await
+        .unwrap()
 }
 
 async fn connect_long_ttl(first: &str, database: &str) -> Client {
     let fallback = fallback_url(LONG_ACCESS_TTL, database, "redis");
-    Client::builder().fallback(fallback).connect(first).await.unwrap()
+    Client::builder()
+        .fallback(fallback)
+        .connect(first)
+        .await
+        .unwrap()
 }
 
 async fn acquire(client: &Client, name: &str) -> Guard {
     let lock = client.mutex(name).unwrap().ttl(TTL);
-    lock.acquire_timeout(Duration::from_secs(30)).await.unwrap().expect("it is free in time")
+    lock.acquire_timeout(Duration::from_secs(30))
+        .await
+        .unwrap()
+        .expect("it is free in time")
 }
 
 async fn next_token(client: &Client) -> Token {
@@ -84,9 +98,14 @@ impl MemoryPair {
     fn new() -> MemoryPair {
         let urls =
             ["first", "second"].map(|name| format!("memory:{name} {:x}", Runtime::unique_id()));
-        let [first, second] =
-            urls.each_ref().map(|url| MemoryStore::named(&url["memory:".len()..]));
-        MemoryPair { first, second, urls }
+        let [first, second] = urls
+            .each_ref()
+            .map(|url| MemoryStore::named(&url["memory:".len()..]));
+        MemoryPair {
+            first,
+            second,
+            urls,
+        }
     }
 
     async fn connect(&self) -> Client {
@@ -121,12 +140,18 @@ async fn check_fallback_and_return(database: &str) {
     redis.kill();
     let second = acquire(&client, "b").await;
     assert!(!is_from_first(second.token()) && second.token() > first.token());
-    assert_eq!(first.state(), GuardState::Lost, "holds must be lost before the store switches");
+    assert_eq!(
+        first.state(),
+        GuardState::Lost,
+        "holds must be lost before the store switches"
+    );
     let listed = client.list().await.unwrap();
     assert_eq!(listed[0].holders[0].token, Some(second.token()));
     second.release().await.unwrap();
     // A client that starts now does not need the first store.
-    assert!(!is_from_first(next_token(&connect(&redis.url(), database).await).await));
+    assert!(!is_from_first(
+        next_token(&connect(&redis.url(), database).await).await
+    ));
 
     redis.restart();
     let mut last = next_token(&client).await;
@@ -166,9 +191,15 @@ async fn redis_out_of_memory_counts_as_down() {
     redis.query::<String>(&["CONFIG", "SET", "maxmemory", "1"]);
     assert!(!is_from_first(next_token(&client).await));
     tokio::time::sleep(ACCESS_TTL * 2).await;
-    assert!(!is_from_first(next_token(&client).await), "locks moved back to a full server");
+    assert!(
+        !is_from_first(next_token(&client).await),
+        "locks moved back to a full server"
+    );
     redis.query::<String>(&["CONFIG", "SET", "maxmemory", "0"]);
-    wait_until("locks do not move back", async || is_from_first(next_token(&client).await)).await;
+    wait_until("locks do not move back", async || {
+        is_from_first(next_token(&client).await)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -184,7 +215,12 @@ async fn shutdown_during_redis_outage_does_not_delay_fallback() {
     let lock = waiter.mutex("a").unwrap().ttl(ttl);
     let next = tokio::spawn(async move { lock.acquire_timeout(Duration::from_secs(60)).await });
     wait_until("no waiter appears", async || {
-        holder.list().await.unwrap().iter().any(|lock| !lock.waiters.is_empty())
+        holder
+            .list()
+            .await
+            .unwrap()
+            .iter()
+            .any(|lock| !lock.waiters.is_empty())
     })
     .await;
 
@@ -192,7 +228,11 @@ async fn shutdown_during_redis_outage_does_not_delay_fallback() {
     guard.release().await.unwrap_err();
     holder.shutdown().await;
 
-    let next = next.await.unwrap().unwrap().expect("the others need not wait for an access lease");
+    let next = next
+        .await
+        .unwrap()
+        .unwrap()
+        .expect("the others need not wait for an access lease");
     assert!(!is_from_first(next.token()));
 }
 
@@ -235,7 +275,11 @@ async fn short_lived_clients_do_not_flap_between_stores() {
     proxy.reject_connections(true);
     let epoch = async |first: &str, first_store: &str| {
         let fallback = fallback_url(LONG_ACCESS_TTL, &database.url(), first_store);
-        let client = Client::builder().fallback(fallback).connect(first).await.unwrap();
+        let client = Client::builder()
+            .fallback(fallback)
+            .connect(first)
+            .await
+            .unwrap();
         let epoch = next_token(&client).await.epoch();
         client.shutdown().await;
         epoch
@@ -260,7 +304,11 @@ async fn locks_need_no_wait_after_last_possible_switch() {
         // Tried more than once, since a busy machine may need too long.
         wait_until("a new client gets no lock at once", async || {
             let fallback = fallback_url(LONG_ACCESS_TTL, &pair.urls[1], first_store);
-            let client = Client::builder().fallback(fallback).connect(&pair.urls[0]).await.unwrap();
+            let client = Client::builder()
+                .fallback(fallback)
+                .connect(&pair.urls[0])
+                .await
+                .unwrap();
             let guard = client.mutex("a").unwrap().ttl(TTL).try_acquire().await;
             guard.is_ok_and(|guard| guard.is_some_and(|guard| !is_from_first(guard.token())))
         })
@@ -273,20 +321,46 @@ async fn exhaust_switches(database: &MemoryStore) {
     let runtime = Runtime::with_thread("changes").unwrap();
     let info = ClientInfo::this_process(None);
     let events = EventSender::new(|_| {});
-    let engine =
-        database.engine(Context { world: runtime.clone(), client: 1, about: info, events });
+    let engine = database.engine(Context {
+        world: runtime.clone(),
+        client: 1,
+        about: info,
+        events,
+    });
     let send = async |number: u64, operation: AccessOperation| {
         let first = "redis".into();
         let history = "".into();
-        let request =
-            AccessRequest { client: 1, number, first, wish: operation, span: TTL, history };
-        engine.access(request, leasehold::Instant::FAR).await.unwrap()
+        let request = AccessRequest {
+            client: 1,
+            number,
+            first,
+            wish: operation,
+            span: TTL,
+            history,
+        };
+        engine
+            .access(request, leasehold::Instant::FAR)
+            .await
+            .unwrap()
     };
     let mut number = 0;
     let mut store = WhichStore::Second;
-    while send(number + 1, AccessOperation::Join { store, either: false }).await.granted {
+    while send(
+        number + 1,
+        AccessOperation::Join {
+            store,
+            either: false,
+        },
+    )
+    .await
+    .granted
+    {
         number += 1;
-        store = if number % 2 == 0 { WhichStore::Second } else { WhichStore::First };
+        store = if number % 2 == 0 {
+            WhichStore::Second
+        } else {
+            WhichStore::First
+        };
     }
     assert_eq!(number, 1021);
     runtime.stop();
@@ -310,7 +384,9 @@ async fn partitioned_client_fails_without_affecting_others() {
         assert!(is_from_first(next_token(&connected).await));
         result.is_err_and(|error| {
             let expected = "memory: redis cannot be reached from here, and 1 other clients use it";
-            error.to_string().contains(expected.trim_start_matches("memory: "))
+            error
+                .to_string()
+                .contains(expected.trim_start_matches("memory: "))
         })
     })
     .await;
@@ -326,12 +402,19 @@ async fn database_outage_loses_holds_before_access_lease_expires() {
     let guard = acquire(&client, "a").await;
     pair.second.fail(outage());
     tokio::time::sleep(ACCESS_TTL / 3).await;
-    assert_eq!(guard.state(), GuardState::Held, "the access lease is still valid");
+    assert_eq!(
+        guard.state(),
+        GuardState::Held,
+        "the access lease is still valid"
+    );
     tokio::time::sleep(ACCESS_TTL * 2 / 3).await;
     assert_eq!(guard.state(), GuardState::Lost);
     let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
-    assert!(error.to_string().contains("the active store is unknown"), "{error}");
+    assert!(
+        error.to_string().contains("the active store is unknown"),
+        "{error}"
+    );
     pair.second.fail(None);
     assert!(next_token(&client).await > guard.token());
 }
@@ -348,22 +431,39 @@ async fn database_failover_waits_for_old_access_leases() {
     database.fail_over();
     let start = Instant::now();
     let error = loop {
-        let error = other.mutex("b").unwrap().ttl(TTL).try_acquire().await.unwrap_err();
+        let error = other
+            .mutex("b")
+            .unwrap()
+            .ttl(TTL)
+            .try_acquire()
+            .await
+            .unwrap_err();
         if !error.to_string().contains("does not respond") {
             break error;
         }
     };
-    assert!(error.to_string().contains("postgres has failed over"), "{error}");
+    assert!(
+        error.to_string().contains("postgres has failed over"),
+        "{error}"
+    );
     acquire(&other, "b").await.release().await.unwrap();
     assert!(start.elapsed() >= ACCESS_TTL);
-    assert_eq!(guard.state(), GuardState::Held, "an access lease that was not lost is renewed");
+    assert_eq!(
+        guard.state(),
+        GuardState::Held,
+        "an access lease that was not lost is renewed"
+    );
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn incompatible_stores_are_rejected() {
     let rejection = async |first: &str, fallback: &str| {
-        let error = Client::builder().fallback(fallback).connect(first).await.unwrap_err();
+        let error = Client::builder()
+            .fallback(fallback)
+            .connect(first)
+            .await
+            .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Config, "{error}");
         error.to_string()
     };
@@ -372,22 +472,39 @@ async fn incompatible_stores_are_rejected() {
     let client = pair.connect().await;
     next_token(&client).await;
     let msg = rejection("memory:another", &pair.urls[1]).await;
-    assert_eq!(msg, "1 other clients use redis with memory: all clients must name the same stores");
+    assert_eq!(
+        msg,
+        "1 other clients use redis with memory: all clients must name the same stores"
+    );
     let msg = rejection(&redis.url(), "memory:").await;
-    assert_eq!(msg, "memory cannot stand in for redis: other hosts do not share it");
+    assert_eq!(
+        msg,
+        "memory cannot stand in for redis: other hosts do not share it"
+    );
     assert!(
         rejection("postgres://h/db", "postgres://h/db")
             .await
             .contains("only Redis supports a fallback")
     );
-    assert!(rejection(&redis.url(), "redis://127.0.0.1:1").await.ends_with("not Redis"));
+    assert!(
+        rejection(&redis.url(), "redis://127.0.0.1:1")
+            .await
+            .ends_with("not Redis")
+    );
     let directory = tempfile::tempdir().unwrap();
-    let msg =
-        rejection(&redis.url(), &format!("sqlite:{}/locks.db", directory.path().display())).await;
-    assert_eq!(msg, "sqlite cannot stand in for redis: other hosts do not share it");
-    for (store, url) in
-        [("etcd", EtcdServer::start().url()), ("zookeeper", ZookeeperServer::start().url())]
-    {
+    let msg = rejection(
+        &redis.url(),
+        &format!("sqlite:{}/locks.db", directory.path().display()),
+    )
+    .await;
+    assert_eq!(
+        msg,
+        "sqlite cannot stand in for redis: other hosts do not share it"
+    );
+    for (store, url) in [
+        ("etcd", EtcdServer::start().url()),
+        ("zookeeper", ZookeeperServer::start().url()),
+    ] {
         let msg = rejection(&redis.url(), &url).await;
         assert!(
             msg.starts_with(&format!(
@@ -402,7 +519,10 @@ async fn incompatible_stores_are_rejected() {
 async fn lock_with_fallback_cannot_be_detached() {
     let client = MemoryPair::new().connect().await;
     let error = acquire(&client, "a").await.detach().await.unwrap_err();
-    assert!(error.to_string().contains("cannot outlive its process"), "{error}");
+    assert!(
+        error.to_string().contains("cannot outlive its process"),
+        "{error}"
+    );
 }
 
 /// Counts the locks that exclude no other process.
@@ -422,7 +542,9 @@ impl Observer for UnprotectedCount {
 async fn unsafe_mode_locks_locally_and_warns_at_each_use() {
     let pair = MemoryPair::new();
     let count = Arc::new(UnprotectedCount::default());
-    let builder = Client::builder().fallback(Fallback::LocalUnsafe).observer(count.clone());
+    let builder = Client::builder()
+        .fallback(Fallback::LocalUnsafe)
+        .observer(count.clone());
     let client = builder.connect(&pair.urls[0]).await.unwrap();
     next_token(&client).await;
     assert_eq!(count.0.load(Ordering::Relaxed), 0);
@@ -430,7 +552,10 @@ async fn unsafe_mode_locks_locally_and_warns_at_each_use() {
     for _ in 0..3 {
         next_token(&client).await;
     }
-    wait_until("not every use is reported", async || count.0.load(Ordering::Relaxed) == 3).await;
+    wait_until("not every use is reported", async || {
+        count.0.load(Ordering::Relaxed) == 3
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -438,9 +563,10 @@ async fn unsafe_mode_locks_locally_and_warns_at_each_use() {
 async fn sentinel_and_cluster_locks_move_to_database() {
     let mut deployment = Deployment::start(0);
     let mut cluster = RedisCluster::start(0);
-    for (url, servers) in
-        [(deployment.url(), &mut deployment.servers), (cluster.url(), &mut cluster.nodes)]
-    {
+    for (url, servers) in [
+        (deployment.url(), &mut deployment.servers),
+        (cluster.url(), &mut cluster.nodes),
+    ] {
         let database = PostgresServer::start();
         let client = connect(&url, &database.url()).await;
         assert!(is_from_first(next_token(&client).await));

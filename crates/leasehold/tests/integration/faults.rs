@@ -38,15 +38,24 @@ impl Fixture {
     /// `user` is `name:password@`, or empty.
     fn with_server(server: RedisServer, user: &str) -> Fixture {
         let proxy = Proxy::for_port(server.port());
-        let holder_runtime =
-            Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+        let holder_runtime = Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .unwrap();
         let contender_runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let url = format!("redis://{user}127.0.0.1:{}", proxy.port());
         let guard = holder_runtime.block_on(async {
             let client = Client::connect(&url).await.unwrap();
             client.mutex("a").unwrap().ttl(TTL).acquire().await.unwrap()
         });
-        Fixture { server, proxy, holder_runtime, contender_runtime, guard }
+        Fixture {
+            server,
+            proxy,
+            holder_runtime,
+            contender_runtime,
+            guard,
+        }
     }
 
     fn contender_lock(&self) -> leasehold::Mutex {
@@ -61,7 +70,8 @@ impl Fixture {
         let lock = self.contender_lock();
         let old_guard = self.guard.clone();
         let (lost_tx, lost_rx) = channel();
-        self.guard.on_lost(move |reason| lost_tx.send((reason, clock::now())).unwrap());
+        self.guard
+            .on_lost(move |reason| lost_tx.send((reason, clock::now())).unwrap());
         let (grant_tx, grant_rx) = channel();
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let contender = thread::spawn(move || {
@@ -75,13 +85,24 @@ impl Fixture {
             grant_tx.send(grant).unwrap();
         });
         self.await_waiter();
-        assert_ne!(self.guard.state(), GuardState::Lost, "nothing is broken yet");
+        assert_ne!(
+            self.guard.state(),
+            GuardState::Lost,
+            "nothing is broken yet"
+        );
         inject_fault(&mut self);
-        let (reason, lost_at) = lost_rx.recv_timeout(TTL * 20).expect("the loss is reported");
-        let grant = grant_rx.recv_timeout(TTL * 40).expect("the contender is granted");
+        let (reason, lost_at) = lost_rx
+            .recv_timeout(TTL * 20)
+            .expect("the loss is reported");
+        let grant = grant_rx
+            .recv_timeout(TTL * 40)
+            .expect("the contender is granted");
         contender.join().unwrap();
         assert_eq!(grant.old_state, GuardState::Lost);
-        assert!(grant.old_deadline <= grant.granted_at, "the old deadline must have passed");
+        assert!(
+            grant.old_deadline <= grant.granted_at,
+            "the old deadline must have passed"
+        );
         // The callback has run by then, unless a busy machine delays its thread.
         assert!(
             lost_at <= grant.granted_at + 1_000_000_000,
@@ -107,9 +128,13 @@ impl Fixture {
 #[test]
 fn loss_precedes_next_grant_when_renewals_fail() {
     let server = RedisServer::start();
-    server.query::<()>(&["ACL", "SETUSER", "holder", "on", ">secret", "~*", "&*", "+@all"]);
+    server.query::<()>(&[
+        "ACL", "SETUSER", "holder", "on", ">secret", "~*", "&*", "+@all",
+    ]);
     let deny_scripts = |fixture: &mut Fixture| {
-        fixture.server.query::<()>(&["ACL", "SETUSER", "holder", "-evalsha", "-eval"])
+        fixture
+            .server
+            .query::<()>(&["ACL", "SETUSER", "holder", "-evalsha", "-eval"])
     };
     Fixture::with_server(server, "holder:secret@").assert_loss_precedes_grant(deny_scripts);
 }
@@ -129,7 +154,10 @@ fn lock_stays_held_while_runtime_threads_are_blocked() {
     let fixture = Fixture::new();
     let lock = fixture.contender_lock();
     let _blocked = block_every_thread(&fixture.holder_runtime);
-    let acquired = fixture.contender_runtime.block_on(lock.acquire_timeout(TTL * 2)).unwrap();
+    let acquired = fixture
+        .contender_runtime
+        .block_on(lock.acquire_timeout(TTL * 2))
+        .unwrap();
     assert!(acquired.is_none(), "the lock must still be held");
     assert_ne!(fixture.guard.state(), GuardState::Lost);
     fixture.holder_runtime.shutdown_background();

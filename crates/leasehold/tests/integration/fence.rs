@@ -1,5 +1,10 @@
 //! Fencing: databases, Redis and services reject the writes of a stale holder.
-#![cfg(all(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite"))]
+#![cfg(all(
+    feature = "mysql",
+    feature = "postgres",
+    feature = "redis",
+    feature = "sqlite"
+))]
 
 use crate::support::redis::RedisServer;
 use leasehold::fence::{Checker, Fence, SqlFence};
@@ -10,7 +15,10 @@ use sqlx::{MySqlPool, PgPool};
 use std::time::Duration;
 
 fn fence(token: u64, claim: u64) -> Fence {
-    Fence { token: Token::new(0, token).unwrap(), claim: ClaimId::new(7, claim) }
+    Fence {
+        token: Token::new(0, token).unwrap(),
+        claim: ClaimId::new(7, claim),
+    }
 }
 
 /// Writers in order of arrival, and whether each may write. The largest tokens differ by less than
@@ -34,15 +42,27 @@ fn writers() -> [(Fence, bool); 9] {
 macro_rules! assert_fencing {
     ($pool:expr, $call:ident) => {
         let pool = $pool;
-        sqlx::query(fence(1, 1).$call("stock").create_table).execute(&pool).await.unwrap();
+        sqlx::query(fence(1, 1).$call("stock").create_table)
+            .execute(&pool)
+            .await
+            .unwrap();
         for (fence, may_write) in writers() {
-            let SqlFence { sql, resource, token, claim, .. } = fence.$call("stock");
+            let SqlFence {
+                sql,
+                resource,
+                token,
+                claim,
+                ..
+            } = fence.$call("stock");
             let mut transaction = pool.begin().await.unwrap();
             let checked = sqlx::query(sql).bind(resource).bind(token).bind(claim);
             let checked = checked.execute(&mut *transaction).await;
             assert_eq!(checked.is_ok(), may_write, "{fence}: {checked:?}");
             if let Err(error) = checked {
-                assert!(error.to_string().contains("a_newer_holder_has_written"), "{error}");
+                assert!(
+                    error.to_string().contains("a_newer_holder_has_written"),
+                    "{error}"
+                );
                 continue;
             }
             transaction.commit().await.unwrap();
@@ -69,9 +89,17 @@ async fn mysql_rejects_stale_holder() {
 #[test]
 fn sqlite_rejects_stale_holder() {
     let database = rusqlite::Connection::open_in_memory().unwrap();
-    database.execute(fence(1, 1).sql("stock").create_table, []).unwrap();
+    database
+        .execute(fence(1, 1).sql("stock").create_table, [])
+        .unwrap();
     for (fence, may_write) in writers() {
-        let SqlFence { sql, resource, token, claim, .. } = fence.sql("stock");
+        let SqlFence {
+            sql,
+            resource,
+            token,
+            claim,
+            ..
+        } = fence.sql("stock");
         let result = database.execute(sql, (resource, token, claim));
         assert_eq!(result.is_ok(), may_write, "{fence}: {result:?}");
     }
@@ -85,8 +113,14 @@ fn redis_rejects_stale_holder() {
     for (fence, may_write) in writers() {
         let script = fence.redis("stock");
         let mut set = redis::cmd("EVAL");
-        set.arg(script.script).arg(2).arg(script.value_key).arg(script.fence_key);
-        let set = set.arg(script.token).arg(script.claim).arg(fence.to_string());
+        set.arg(script.script)
+            .arg(2)
+            .arg(script.value_key)
+            .arg(script.fence_key);
+        let set = set
+            .arg(script.token)
+            .arg(script.claim)
+            .arg(fence.to_string());
         let reply = set.exec(&mut connection);
         assert_eq!(reply.is_ok(), may_write, "{fence}: {reply:?}");
         if let Err(error) = reply {
@@ -107,11 +141,25 @@ fn redis_read_shuts_out_older_holders() {
     for (fence, is_newest) in writers() {
         let call = fence.redis("stock");
         let mut get = redis::cmd("EVAL");
-        get.arg(call.read_script).arg(2).arg(call.value_key).arg(call.fence_key);
-        let stock = get.arg(call.token).arg(call.claim).query::<u32>(&mut connection);
+        get.arg(call.read_script)
+            .arg(2)
+            .arg(call.value_key)
+            .arg(call.fence_key);
+        let stock = get
+            .arg(call.token)
+            .arg(call.claim)
+            .query::<u32>(&mut connection);
 
-        let expected = if is_newest { Ok(&1) } else { Err(Some("STALE")) };
-        assert_eq!(stock.as_ref().map_err(redis::RedisError::code), expected, "{fence}");
+        let expected = if is_newest {
+            Ok(&1)
+        } else {
+            Err(Some("STALE"))
+        };
+        assert_eq!(
+            stock.as_ref().map_err(redis::RedisError::code),
+            expected,
+            "{fence}"
+        );
     }
 }
 
@@ -119,8 +167,14 @@ fn redis_read_shuts_out_older_holders() {
 async fn only_exclusive_holders_of_a_set_can_fence() {
     let client = Client::connect("memory:").await.unwrap();
     let writer = client.rw_lock("b").unwrap().write();
-    let set = LockSet::new([writer, client.mutex("a").unwrap()]).unwrap().acquire().await.unwrap();
-    let [a, b] = set.guards() else { panic!("{set:?}") };
+    let set = LockSet::new([writer, client.mutex("a").unwrap()])
+        .unwrap()
+        .acquire()
+        .await
+        .unwrap();
+    let [a, b] = set.guards() else {
+        panic!("{set:?}")
+    };
 
     assert_eq!(set.fences().unwrap(), [("a", a.fence()), ("b", b.fence())]);
 
@@ -147,7 +201,11 @@ async fn newer_holder_waits_for_write_in_progress() {
     let writing = checker.enter("stock", fence(1, 1)).await.unwrap();
 
     let newer = checker.enter("stock", fence(2, 2));
-    assert!(tokio::time::timeout(Duration::from_millis(10), newer).await.is_err());
+    assert!(
+        tokio::time::timeout(Duration::from_millis(10), newer)
+            .await
+            .is_err()
+    );
     drop(writing);
 
     assert!(checker.enter("stock", fence(2, 2)).await.is_ok());

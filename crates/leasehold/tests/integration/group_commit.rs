@@ -36,7 +36,12 @@ on_each_database!(
 );
 
 fn mutexes(client: &Client, prefix: &str, count: usize) -> Vec<Lock> {
-    let mutex = |number| client.mutex(format!("{prefix}:{number}")).unwrap().ttl(LONG_TTL);
+    let mutex = |number| {
+        client
+            .mutex(format!("{prefix}:{number}"))
+            .unwrap()
+            .ttl(LONG_TTL)
+    };
     (0..count).map(mutex).collect()
 }
 
@@ -61,7 +66,11 @@ async fn concurrent_requests_share_commits(database: &Database) {
     let mut tokens = BTreeSet::new();
     for _ in 0..2 {
         let guards = acquire_all(&locks).await;
-        assert!(guards.iter().all(|guard| tokens.last() < Some(&guard.token())));
+        assert!(
+            guards
+                .iter()
+                .all(|guard| tokens.last() < Some(&guard.token()))
+        );
         tokens.extend(guards.iter().map(Guard::token));
         release_all(guards).await;
     }
@@ -78,7 +87,9 @@ async fn each_lock_in_batch_gets_its_own_result(database: &Database) {
     let _held = acquire_all(&mutexes(&contender, "held", 10)).await;
     release_all(acquire_all(&mutexes(&contender, "used", 10)).await).await;
     database.query("ALTER TABLE {table} ADD CONSTRAINT rejects CHECK (name NOT LIKE 'bad:%')");
-    let locks = ["new", "used", "held", "bad"].map(|prefix| mutexes(&client, prefix, 10)).concat();
+    let locks = ["new", "used", "held", "bad"]
+        .map(|prefix| mutexes(&client, prefix, 10))
+        .concat();
 
     let results = join_all(locks.iter().map(Lock::try_acquire)).await;
 
@@ -111,7 +122,10 @@ async fn overlapping_batches_exclude_each_other(database: &Database) {
                 for round in 0..12 {
                     let name = format!("{}:{number}", round / 3);
                     let guard = client.mutex(&name).unwrap().acquire().await.unwrap();
-                    let last = grants.lock().unwrap().insert(name.clone(), (true, guard.token()));
+                    let last = grants
+                        .lock()
+                        .unwrap()
+                        .insert(name.clone(), (true, guard.token()));
                     assert!(last.is_none_or(|(is_held, token)| !is_held && token < guard.token()));
                     tokio::task::yield_now().await;
                     grants.lock().unwrap().insert(name, (false, guard.token()));
@@ -131,7 +145,9 @@ async fn blocked_rows_delay_no_other_renewal(database: &Database) {
     let client = Client::connect(&database.url()).await.unwrap();
     let with_ttl = |prefix, seconds| -> Vec<Lock> {
         let locks = mutexes(&client, prefix, 30).into_iter();
-        locks.map(|lock| lock.ttl(Duration::from_secs(seconds))).collect()
+        locks
+            .map(|lock| lock.ttl(Duration::from_secs(seconds)))
+            .collect()
     };
     let healthy = acquire_all(&with_ttl("healthy", 8)).await;
     let blocked = acquire_all(&with_ttl("blocked", 6)).await;
@@ -157,7 +173,11 @@ async fn blocked_rows_delay_no_other_renewal(database: &Database) {
 async fn lost_batch_reply_leaves_no_lock_behind(database: &Database) {
     let (proxy, url) = database.proxy();
     let client = Client::connect(&url).await.unwrap();
-    let row_count = || database.query("SELECT name FROM {table} WHERE body <> ''").len();
+    let row_count = || {
+        database
+            .query("SELECT name FROM {table} WHERE body <> ''")
+            .len()
+    };
     proxy.lose_replies(true);
     let mut waiting = JoinSet::new();
     for lock in mutexes(&client, "a", 50) {
@@ -169,8 +189,10 @@ async fn lost_batch_reply_leaves_no_lock_behind(database: &Database) {
     proxy.lose_replies(false);
     proxy.reset_connections();
 
-    until("the claims are withdrawn", async || client.list().await.is_ok_and(|it| it.is_empty()))
-        .await;
+    until("the claims are withdrawn", async || {
+        client.list().await.is_ok_and(|it| it.is_empty())
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -185,7 +207,10 @@ async fn mysql_insert_into_locked_gap_locks_no_other_row() {
     let claims = tokio::spawn(async move { join_all(locks.iter().map(Lock::try_acquire)).await });
 
     let waits_sql = "SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_current_waits'";
-    until("an insert waits", async || !database.query(waits_sql)[0].ends_with("\t0")).await;
+    until("an insert waits", async || {
+        !database.query(waits_sql)[0].ends_with("\t0")
+    })
+    .await;
     database.query("SELECT name FROM {table} WHERE name = 'a:5' FOR UPDATE NOWAIT");
     claims.abort();
 }
@@ -205,7 +230,10 @@ async fn row_lock_wait_times_out_behind_pooler() {
     assert!(claim.is_err() && release.is_err());
     contender.shutdown().await;
     let waits_sql = "SELECT pid FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
-    until("no backend waits", async || database.query(waits_sql).is_empty()).await;
+    until("no backend waits", async || {
+        database.query(waits_sql).is_empty()
+    })
+    .await;
 }
 
 /// The server sends rows before it commits, and a frozen client does not read them.
@@ -222,7 +250,10 @@ async fn postgres_batch_reads_large_records_after_commit() {
 
     until("a batch is followed by a read", async || {
         let results = join_all(locks.iter().map(Lock::try_acquire)).await;
-        assert!(results.iter().all(|result| matches!(result, Ok(None))), "{results:?}");
+        assert!(
+            results.iter().all(|result| matches!(result, Ok(None))),
+            "{results:?}"
+        );
         database.query(reads_sql) != ["0"]
     })
     .await;
@@ -236,11 +267,23 @@ async fn postgres_batch_notifies_each_waiter() {
     let guards = acquire_all(&mutexes(&holder, "a", 20)).await;
     let locks = mutexes(&waiter, "a", 20);
     let waiting = tokio::spawn(async move { acquire_all(&locks).await });
-    let waiters = async || holder.list().await.unwrap().into_iter().flat_map(|lock| lock.waiters);
+    let waiters = async || {
+        holder
+            .list()
+            .await
+            .unwrap()
+            .into_iter()
+            .flat_map(|lock| lock.waiters)
+    };
     until("all wait", async || waiters().await.count() == 20).await;
     let client = waiters().await.next().unwrap().claim.unwrap().client();
-    let mut listener = sqlx::postgres::PgListener::connect(&database.url()).await.unwrap();
-    listener.listen(&format!("leasehold_{client:016x}")).await.unwrap();
+    let mut listener = sqlx::postgres::PgListener::connect(&database.url())
+        .await
+        .unwrap();
+    listener
+        .listen(&format!("leasehold_{client:016x}"))
+        .await
+        .unwrap();
 
     release_all(guards).await;
 
@@ -251,5 +294,11 @@ async fn postgres_batch_notifies_each_waiter() {
         let message = next.unwrap().unwrap();
         notified.insert(message.payload().split(' ').nth(1).unwrap().to_owned());
     }
-    assert_eq!(notified, granted.iter().map(|guard| guard.claim().to_string()).collect());
+    assert_eq!(
+        notified,
+        granted
+            .iter()
+            .map(|guard| guard.claim().to_string())
+            .collect()
+    );
 }

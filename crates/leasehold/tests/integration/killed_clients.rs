@@ -22,11 +22,19 @@ const MAX_LOAD_DELAY: Duration = Duration::from_millis(1_500);
 #[ignore = "the entry point of a child process"]
 fn child_process() {
     let Ok(job) = env::var(JOB_VAR) else { return };
-    let [role, url, name] = job.split(' ').collect::<Vec<_>>()[..] else { panic!("{job}") };
+    let [role, url, name] = job.split(' ').collect::<Vec<_>>()[..] else {
+        panic!("{job}")
+    };
     runtime().block_on(async {
         let client = Client::connect(url).await.unwrap();
         if role == "hold" {
-            let _guard = client.mutex(name).unwrap().ttl(TTL).acquire().await.unwrap();
+            let _guard = client
+                .mutex(name)
+                .unwrap()
+                .ttl(TTL)
+                .acquire()
+                .await
+                .unwrap();
             print_line("held");
             std::future::pending::<()>().await;
         }
@@ -45,7 +53,10 @@ fn print_line(line: &str) {
 }
 
 fn runtime() -> Runtime {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap()
 }
 
 struct ChildProcess(Child);
@@ -60,7 +71,9 @@ impl ChildProcess {
             .env(JOB_VAR, format!("{role} {url} {name}"));
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let is_ready = lines.map_while(Result::ok).any(|line| line == "held" || line == "waiting");
+        let is_ready = lines
+            .map_while(Result::ok)
+            .any(|line| line == "held" || line == "waiting");
         assert!(is_ready, "the child process exited early");
         ChildProcess(child)
     }
@@ -125,8 +138,14 @@ fn check_holder_recovery(url: &str) {
     delays.sort_unstable();
     println!("recovery times: {delays:?}");
     let limit = TTL + HEARTBEAT_INTERVAL + MAX_WAKE_DELAY;
-    assert!(delays[delays.len() / 2] <= limit, "the median of {delays:?}");
-    assert!(delays.iter().all(|delay| *delay <= limit + MAX_LOAD_DELAY), "{delays:?}");
+    assert!(
+        delays[delays.len() / 2] <= limit,
+        "the median of {delays:?}"
+    );
+    assert!(
+        delays.iter().all(|delay| *delay <= limit + MAX_LOAD_DELAY),
+        "{delays:?}"
+    );
 }
 
 #[cfg(feature = "redis")]
@@ -179,7 +198,10 @@ fn check_waiter_recovery(url: &str, count_requests: impl Fn() -> u64) {
         let requests = count_requests() - before;
 
         println!("behind a dead waiter: {delay:?}, {requests} requests");
-        assert!(delay <= HEARTBEAT_INTERVAL * 3 + MAX_WAKE_DELAY + MAX_LOAD_DELAY, "{delay:?}");
+        assert!(
+            delay <= HEARTBEAT_INTERVAL * 3 + MAX_WAKE_DELAY + MAX_LOAD_DELAY,
+            "{delay:?}"
+        );
         // Heartbeats, registry writes, and requests while the dead waiter expires.
         assert!(requests <= 40, "{requests} requests in {delay:?}");
         guard.release().await.unwrap();
@@ -200,7 +222,10 @@ fn dead_waiter_costs_3_heartbeats_and_few_requests_on_redis() {
                 .find_map(|line| line.strip_prefix(&format!("cmdstat_{name}:calls=")))?;
             line.split(',').next()?.parse::<u64>().ok()
         };
-        ["incr", "evalsha", "eval"].into_iter().filter_map(calls).sum()
+        ["incr", "evalsha", "eval"]
+            .into_iter()
+            .filter_map(calls)
+            .sum()
     };
     check_waiter_recovery(&server.url(), count_requests);
 }
@@ -221,7 +246,9 @@ fn cancelled_acquires_leave_nothing_behind_on_sqlite() {
         let canceller = Client::connect(&database.url()).await.unwrap();
         let guard = holder.mutex("held").unwrap().acquire().await.unwrap();
         for n in 0..100u64 {
-            let lock = canceller.mutex(if n % 3 == 0 { "free" } else { "held" }).unwrap();
+            let lock = canceller
+                .mutex(if n % 3 == 0 { "free" } else { "held" })
+                .unwrap();
             let timeout = Duration::from_micros(n * n * 37 % 3_000);
             let _ = tokio::time::timeout(timeout, async move { lock.acquire().await }).await;
         }
@@ -235,13 +262,24 @@ fn cancelled_acquires_leave_nothing_behind_on_sqlite() {
             );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        assert!(holder.mutex("held").unwrap().try_acquire().await.unwrap().is_some());
+        assert!(
+            holder
+                .mutex("held")
+                .unwrap()
+                .try_acquire()
+                .await
+                .unwrap()
+                .is_some()
+        );
         holder.shutdown().await;
         canceller.shutdown().await;
     });
     let rows = |table: &str| {
         let sql = format!("SELECT count(*) FROM {table}");
-        database.raw_connection().query_row(&sql, [], |row| row.get::<_, u32>(0)).unwrap()
+        database
+            .raw_connection()
+            .query_row(&sql, [], |row| row.get::<_, u32>(0))
+            .unwrap()
     };
     assert_eq!((rows("holder"), rows("waiter")), (0, 0));
 }

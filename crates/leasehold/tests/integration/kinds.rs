@@ -21,7 +21,11 @@ const TTL: Duration = Duration::from_secs(8);
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
 fn runtime() -> Runtime {
-    Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
+    Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap()
 }
 
 /// One test for each store.
@@ -76,9 +80,22 @@ fn redlock_supports_only_exclusive_kinds() {
     runtime().block_on(async {
         let one = connect(&store).await;
         let two = connect(&store).await;
-        let errors = [one.semaphore("a", 2).unwrap_err(), one.rw_lock("a").unwrap_err()];
-        assert!(errors.iter().all(|error| error.kind() == ErrorKind::Unsupported), "{errors:?}");
-        let kinds = [Kind::Mutex, Kind::SemaphoreOfOne, Kind::SetOfOne, Kind::Leader];
+        let errors = [
+            one.semaphore("a", 2).unwrap_err(),
+            one.rw_lock("a").unwrap_err(),
+        ];
+        assert!(
+            errors
+                .iter()
+                .all(|error| error.kind() == ErrorKind::Unsupported),
+            "{errors:?}"
+        );
+        let kinds = [
+            Kind::Mutex,
+            Kind::SemaphoreOfOne,
+            Kind::SetOfOne,
+            Kind::Leader,
+        ];
         check_mutual_exclusion([&one, &two], &kinds).await;
         check_labels(&one, &two, one.mutex("labelled").unwrap()).await;
         check_set_min_hold(&one, &two).await;
@@ -103,7 +120,9 @@ async fn check_labels(owner: &Client, other: &Client, lock: Lock) {
                     sleep(Duration::from_millis(50)).await;
                 }
             };
-            timeout(MAX_WAIT, matched).await.unwrap_or_else(|_| panic!("{label:?} is not shown"));
+            timeout(MAX_WAIT, matched)
+                .await
+                .unwrap_or_else(|_| panic!("{label:?} is not shown"));
         }
     };
     let first = lock.clone().label("order \"1\"\n").acquire().await.unwrap();
@@ -119,15 +138,34 @@ async fn check_labels(owner: &Client, other: &Client, lock: Lock) {
 
 async fn check_set_min_hold(one: &Client, two: &Client) {
     let hour = Duration::from_secs(3600);
-    let guard = one.mutex("minimum").unwrap().min_hold(hour).acquire().await.unwrap();
+    let guard = one
+        .mutex("minimum")
+        .unwrap()
+        .min_hold(hour)
+        .acquire()
+        .await
+        .unwrap();
     guard.set_min_hold(Duration::ZERO).unwrap();
     drop(guard);
 
-    let guard = timeout(MAX_WAIT, two.mutex("minimum").unwrap().acquire()).await.unwrap().unwrap();
-    assert_eq!(guard.set_min_hold(hour * 25).unwrap_err().kind(), ErrorKind::Config);
+    let guard = timeout(MAX_WAIT, two.mutex("minimum").unwrap().acquire())
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(
+        guard.set_min_hold(hour * 25).unwrap_err().kind(),
+        ErrorKind::Config
+    );
     guard.set_min_hold(hour).unwrap();
     guard.release().await.unwrap();
-    assert!(one.mutex("minimum").unwrap().try_acquire().await.unwrap().is_none());
+    assert!(
+        one.mutex("minimum")
+            .unwrap()
+            .try_acquire()
+            .await
+            .unwrap()
+            .is_none()
+    );
 }
 
 async fn check_semaphore(one: &Client, two: &Client) {
@@ -139,10 +177,18 @@ async fn check_semaphore(one: &Client, two: &Client) {
     assert!(lock1.try_acquire().await.unwrap().is_none());
 
     assert_eq!(one.resize("s", 4).await.unwrap(), Some(3));
-    let fourth = lock2.try_acquire().await.unwrap().expect("the resize added a permit");
+    let fourth = lock2
+        .try_acquire()
+        .await
+        .unwrap()
+        .expect("the resize added a permit");
     assert!(lock1.try_acquire().await.unwrap().is_none());
     let held = one.inspect("s").await.unwrap().holders;
-    assert_eq!(held.iter().filter_map(|holder| holder.permits).sum::<u32>(), 4, "{held:?}");
+    assert_eq!(
+        held.iter().filter_map(|holder| holder.permits).sum::<u32>(),
+        4,
+        "{held:?}"
+    );
 
     // With a fallback, `detach` fails and the hold is released.
     if let Ok(detached) = last.detach().await {
@@ -153,32 +199,55 @@ async fn check_semaphore(one: &Client, two: &Client) {
         }
     }
     let reacquired = timeout(MAX_WAIT, lock1.acquire()).await.unwrap().unwrap();
-    assert!(lock2.try_acquire().await.unwrap().is_none(), "two releases free only one permit");
+    assert!(
+        lock2.try_acquire().await.unwrap().is_none(),
+        "two releases free only one permit"
+    );
     drop((two_permits, fourth, reacquired));
-    assert!(timeout(MAX_WAIT, lock2.acquire_many(3)).await.unwrap().is_ok());
+    assert!(
+        timeout(MAX_WAIT, lock2.acquire_many(3))
+            .await
+            .unwrap()
+            .is_ok()
+    );
 }
 
 async fn check_rw_lock(one: &Client, two: &Client) {
     let lock1 = one.rw_lock("l").unwrap();
     let lock2 = two.rw_lock("l").unwrap();
     let read = || lock1.read().ttl(TTL);
-    let readers = [read().acquire().await.unwrap(), lock2.read().ttl(TTL).acquire().await.unwrap()];
+    let readers = [
+        read().acquire().await.unwrap(),
+        lock2.read().ttl(TTL).acquire().await.unwrap(),
+    ];
     let write = lock2.write().ttl(TTL);
     let writing = tokio::spawn(async move { write.acquire().await.unwrap() });
     crate::support::scenarios::until("no writer waits", async || {
         !one.inspect("l").await.unwrap().waiters.is_empty()
     })
     .await;
-    assert!(read().try_acquire().await.unwrap().is_none(), "the writer came first");
+    assert!(
+        read().try_acquire().await.unwrap().is_none(),
+        "the writer came first"
+    );
     drop(readers);
 
     let writer = timeout(MAX_WAIT, writing).await.unwrap().unwrap();
     assert!(read().try_acquire().await.unwrap().is_none());
     writer.downgrade().await.unwrap();
-    let reader = read().try_acquire().await.unwrap().expect("the writer has downgraded");
+    let reader = read()
+        .try_acquire()
+        .await
+        .unwrap()
+        .expect("the writer has downgraded");
     assert!(lock2.write().try_acquire().await.unwrap().is_none());
     drop((writer, reader));
-    assert!(timeout(MAX_WAIT, lock1.write().acquire()).await.unwrap().is_ok());
+    assert!(
+        timeout(MAX_WAIT, lock1.write().acquire())
+            .await
+            .unwrap()
+            .is_ok()
+    );
 }
 
 /// With two permits, two jobs may start in each such period.
@@ -199,7 +268,10 @@ async fn check_rate_limit(one: &Client, two: &Client, max_duration: Duration) {
     let elapsed = start.elapsed();
     assert!(elapsed >= MIN_HOLD * 5, "{elapsed:?} for six pairs");
     // A waiter that missed a release would only retry after 2 s.
-    assert!(stopwatch.elapsed() < max_duration, "{elapsed:?} for six pairs");
+    assert!(
+        stopwatch.elapsed() < max_duration,
+        "{elapsed:?} for six pairs"
+    );
 }
 
 /// The kinds of lock that have one holder at a time.
@@ -236,7 +308,13 @@ impl Kind {
                 return set.acquire().await.unwrap().guards()[0].clone();
             }
             Kind::Leader => {
-                return client.election(name).unwrap().with(configure).campaign().await.unwrap();
+                return client
+                    .election(name)
+                    .unwrap()
+                    .with(configure)
+                    .campaign()
+                    .await
+                    .unwrap();
             }
         };
         configure(lock).acquire().await.unwrap()
@@ -252,7 +330,10 @@ async fn check_mutual_exclusion(clients: [&Client; 2], kinds: &[Kind]) {
         let held = Arc::clone(&is_held);
         let waiting = tokio::spawn(async move {
             let guard = kind.acquire(&client).await;
-            assert!(!held.swap(true, Ordering::SeqCst), "{kind:?} overlaps another holder");
+            assert!(
+                !held.swap(true, Ordering::SeqCst),
+                "{kind:?} overlaps another holder"
+            );
             guard
         });
         sleep(Duration::from_millis(50)).await;
@@ -289,10 +370,18 @@ fn reader_is_not_starved_by_mutexes_on_redis() {
                     }
                 }));
             }
-            let read = Client::connect(&server.url()).await.unwrap().rw_lock(&name).unwrap().read();
+            let read = Client::connect(&server.url())
+                .await
+                .unwrap()
+                .rw_lock(&name)
+                .unwrap()
+                .read();
 
             for _ in 0..5 {
-                let reader = timeout(MAX_WAIT, read.acquire()).await.expect("it starves").unwrap();
+                let reader = timeout(MAX_WAIT, read.acquire())
+                    .await
+                    .expect("it starves")
+                    .unwrap();
                 reader.release().await.unwrap();
             }
 
@@ -310,7 +399,11 @@ fn reader_is_not_starved_by_mutexes_on_redis() {
 fn follower_sees_new_leader_quickly_on_redis() {
     let server = crate::support::redis::RedisServer::start();
     runtime().block_on(async {
-        let leader = Client::connect(&server.url()).await.unwrap().election("e").unwrap();
+        let leader = Client::connect(&server.url())
+            .await
+            .unwrap()
+            .election("e")
+            .unwrap();
         let follower = Client::connect(&server.url()).await.unwrap();
         let mut leaders = follower.election("e").unwrap().changes();
         let mut latencies = Vec::new();
@@ -323,8 +416,14 @@ fn follower_sees_new_leader_quickly_on_redis() {
             term.release().await.unwrap();
         }
         latencies.sort_unstable();
-        println!("a new leader was seen after {:?}, at most {:?}", latencies[10], latencies[19]);
-        assert!(latencies[10] < Duration::from_secs(1), "the median of {latencies:?}");
+        println!(
+            "a new leader was seen after {:?}, at most {:?}",
+            latencies[10], latencies[19]
+        );
+        assert!(
+            latencies[10] < Duration::from_secs(1),
+            "the median of {latencies:?}"
+        );
     });
 }
 
@@ -334,8 +433,13 @@ fn follower_sees_new_leader_quickly_on_redis() {
 fn follower_sees_token_of_leader_that_waited_on_redis() {
     let server = crate::support::redis::RedisServer::start();
     runtime().block_on(async {
-        let election =
-            async || Client::connect(&server.url()).await.unwrap().election("e").unwrap();
+        let election = async || {
+            Client::connect(&server.url())
+                .await
+                .unwrap()
+                .election("e")
+                .unwrap()
+        };
         let one = election().await;
         let two = election().await;
         let follower = election().await;
@@ -348,11 +452,17 @@ fn follower_sees_token_of_leader_that_waited_on_redis() {
         let term = timeout(MAX_WAIT, waiting).await.unwrap().unwrap();
 
         let token_seen = async {
-            while leaders.next().await.unwrap().and_then(|leader| leader.token)
+            while leaders
+                .next()
+                .await
+                .unwrap()
+                .and_then(|leader| leader.token)
                 != Some(term.token())
             {}
         };
-        timeout(MAX_WAIT, token_seen).await.expect("no change reported the token");
+        timeout(MAX_WAIT, token_seen)
+            .await
+            .expect("no change reported the token");
     });
 }
 
@@ -362,14 +472,30 @@ const CYCLES: usize = 2_500;
 /// Two clients use one lock as readers and as a mutex, and another as a semaphore.
 fn run_cycles(url: &str) {
     runtime().block_on(async {
-        let clients = [Client::connect(url).await.unwrap(), Client::connect(url).await.unwrap()];
+        let clients = [
+            Client::connect(url).await.unwrap(),
+            Client::connect(url).await.unwrap(),
+        ];
         let read_write = clients.iter().flat_map(|client| {
             let read = client.rw_lock("l").unwrap().read();
-            [(read.clone(), 1), (read.clone(), 1), (read, 1), (client.mutex("l").unwrap(), WRITER)]
+            [
+                (read.clone(), 1),
+                (read.clone(), 1),
+                (read, 1),
+                (client.mutex("l").unwrap(), WRITER),
+            ]
         });
         cycle_locks(read_write.collect(), WRITER).await;
-        let permits = clients.iter().map(|client| (client.semaphore("s", 3).unwrap(), 1));
-        cycle_locks(permits.flat_map(|lock| [lock.clone(), lock.clone(), lock]).collect(), 3).await;
+        let permits = clients
+            .iter()
+            .map(|client| (client.semaphore("s", 3).unwrap(), 1));
+        cycle_locks(
+            permits
+                .flat_map(|lock| [lock.clone(), lock.clone(), lock])
+                .collect(),
+            3,
+        )
+        .await;
     });
 }
 
@@ -383,7 +509,10 @@ async fn cycle_locks(locks: Vec<(Lock, i64)>, max_permits: i64) {
             for _ in 0..turns {
                 let guard = lock.acquire().await.unwrap();
                 let sum = held.fetch_add(permits, Ordering::SeqCst) + permits;
-                assert!(sum <= max_permits, "{sum} permits are held, of {max_permits}");
+                assert!(
+                    sum <= max_permits,
+                    "{sum} permits are held, of {max_permits}"
+                );
                 tokio::task::yield_now().await;
                 held.fetch_sub(permits, Ordering::SeqCst);
                 guard.release().await.unwrap();
@@ -412,7 +541,9 @@ const JOB_VAR: &str = "LEASEHOLD_TEST_KINDS";
 
 /// How long the processes contend. `cargo xtask test --long` sets a longer time.
 fn test_duration() -> Duration {
-    let seconds = env::var("LEASEHOLD_CONTENTION_SECONDS").ok().and_then(|text| text.parse().ok());
+    let seconds = env::var("LEASEHOLD_CONTENTION_SECONDS")
+        .ok()
+        .and_then(|text| text.parse().ok());
     Duration::from_secs(seconds.unwrap_or(5))
 }
 
@@ -431,7 +562,9 @@ impl Hold {
     fn parse(line: &str) -> Option<Hold> {
         // The test harness writes to the same stream, sometimes on the same line.
         let fields: Vec<&str> = line.split("held ").nth(1)?.split(' ').collect();
-        let [claim, token, start, end, permits, "."] = fields[..] else { return None };
+        let [claim, token, start, end, permits, "."] = fields[..] else {
+            return None;
+        };
         Some(Hold {
             claim: claim.parse().ok()?,
             token: token.parse().ok()?,
@@ -456,13 +589,18 @@ fn worker() {
                 readers.chain([(lock.write(), WRITER)]).collect()
             }
             "permits" => {
-                let lock = client.semaphore("s", 3).unwrap().ttl(Duration::from_secs(1));
+                let lock = client
+                    .semaphore("s", 3)
+                    .unwrap()
+                    .ttl(Duration::from_secs(1));
                 vec![(lock, 1); 4]
             }
             _ => return hold_until_killed(&client).await,
         };
         let deadline = clock::now() + test_duration().as_nanos() as u64;
-        let tasks = locks.into_iter().map(|lock| tokio::spawn(contend(lock, deadline)));
+        let tasks = locks
+            .into_iter()
+            .map(|lock| tokio::spawn(contend(lock, deadline)));
         for task in tasks.collect::<Vec<_>>() {
             task.await.unwrap();
         }
@@ -497,7 +635,10 @@ fn print_line(line: &str) {
 }
 
 async fn hold_until_killed(client: &Client) {
-    let lock = client.semaphore("s", 40).unwrap().ttl(Duration::from_secs(1));
+    let lock = client
+        .semaphore("s", 40)
+        .unwrap()
+        .ttl(Duration::from_secs(1));
     let mut guards = Vec::new();
     for _ in 0..10 {
         guards.push(lock.acquire().await.unwrap());
@@ -522,15 +663,21 @@ fn collect_holds(worker: &mut Child) -> std::thread::JoinHandle<Vec<Hold>> {
     std::thread::spawn(move || {
         let mut text = Vec::new();
         output.read_to_end(&mut text).unwrap();
-        String::from_utf8_lossy(&text).lines().filter_map(Hold::parse).collect()
+        String::from_utf8_lossy(&text)
+            .lines()
+            .filter_map(Hold::parse)
+            .collect()
     })
 }
 
 /// Checks that no more than `max_permits` were held at any time.
 fn check_permits(holds: &[Hold], max_permits: i64) {
     let ends = holds.iter().map(|held| (held.end, -held.permits));
-    let mut changes: Vec<_> =
-        holds.iter().map(|held| (held.start, held.permits)).chain(ends).collect();
+    let mut changes: Vec<_> = holds
+        .iter()
+        .map(|held| (held.start, held.permits))
+        .chain(ends)
+        .collect();
     changes.sort_unstable();
     let mut sum = 0;
     for (time, change) in changes {
@@ -556,8 +703,15 @@ fn check_rw_fairness(url: &str) {
         }
         queues
     });
-    let holds: Vec<Hold> = outputs.into_iter().flat_map(|output| output.join().unwrap()).collect();
-    assert!(workers.iter_mut().all(|worker| worker.wait().unwrap().success()));
+    let holds: Vec<Hold> = outputs
+        .into_iter()
+        .flat_map(|output| output.join().unwrap())
+        .collect();
+    assert!(
+        workers
+            .iter_mut()
+            .all(|worker| worker.wait().unwrap().success())
+    );
 
     let writes = holds.iter().filter(|held| held.permits == WRITER).count();
     println!("{} reads, {writes} writes", holds.len() - writes);
@@ -568,14 +722,26 @@ fn check_rw_fairness(url: &str) {
     let mut overtaken = 0;
     let mut pairs = 0;
     for queue in queues {
-        let queue: Vec<&Hold> =
-            queue.iter().filter_map(|claim| by_claim.get(claim).copied()).collect();
-        for (pos, writer) in queue.iter().enumerate().filter(|(_, held)| held.permits == WRITER) {
+        let queue: Vec<&Hold> = queue
+            .iter()
+            .filter_map(|claim| by_claim.get(claim).copied())
+            .collect();
+        for (pos, writer) in queue
+            .iter()
+            .enumerate()
+            .filter(|(_, held)| held.permits == WRITER)
+        {
             pairs += queue.len() - pos - 1;
-            overtaken += queue[pos..].iter().filter(|later| later.token < writer.token).count();
+            overtaken += queue[pos..]
+                .iter()
+                .filter(|later| later.token < writer.token)
+                .count();
         }
     }
-    assert!(pairs > 0 && overtaken * 5 < pairs, "{overtaken} of {pairs} overtook a writer");
+    assert!(
+        pairs > 0 && overtaken * 5 < pairs,
+        "{overtaken} of {pairs} overtook a writer"
+    );
 }
 
 /// Eight processes share three permits while some of them are killed or paused for longer than a
@@ -608,7 +774,10 @@ fn share_permits_under_faults(url: &str) {
     for mut worker in workers {
         worker.wait().unwrap();
     }
-    let holds: Vec<Hold> = outputs.into_iter().flat_map(|output| output.join().unwrap()).collect();
+    let holds: Vec<Hold> = outputs
+        .into_iter()
+        .flat_map(|output| output.join().unwrap())
+        .collect();
     println!("{} grants under faults", holds.len());
     assert!(holds.len() > 100);
     check_permits(&holds, 3);
@@ -622,9 +791,18 @@ fn signal(worker: &Child, signal: rustix::process::Signal) {
 
 fn acquire_all_permits(url: &str, count: u32) {
     runtime().block_on(async {
-        let lock = Client::connect(url).await.unwrap().semaphore("s", count).unwrap();
+        let lock = Client::connect(url)
+            .await
+            .unwrap()
+            .semaphore("s", count)
+            .unwrap();
         let acquired = timeout(MAX_WAIT, lock.acquire_many(count)).await;
-        acquired.expect("permits were lost").unwrap().release().await.unwrap();
+        acquired
+            .expect("permits were lost")
+            .unwrap()
+            .release()
+            .await
+            .unwrap();
     });
 }
 
@@ -633,7 +811,10 @@ fn kill_holders(url: &str) {
     for _ in 0..leasehold_testkit::rounds::run_count() {
         let mut holder = spawn_worker("hold", url);
         let lines = BufReader::new(holder.stdout.take().unwrap()).lines();
-        assert!(lines.map_while(Result::ok).any(|line| line == "holds"), "the child exited early");
+        assert!(
+            lines.map_while(Result::ok).any(|line| line == "holds"),
+            "the child exited early"
+        );
         holder.kill().unwrap();
         holder.wait().unwrap();
     }

@@ -26,17 +26,28 @@ async fn connect_errors_name_the_remedy() {
     let expected = "kubernetes: there is no namespace \"nowhere\" in this cluster";
     assert_eq!(missing, (ErrorKind::Config, expected.to_owned()));
     let (kind, message) = open_error(&ns.url_as("stranger")).await;
-    assert!(kind == ErrorKind::Permission && message.contains("refuses the token"), "{message}");
+    assert!(
+        kind == ErrorKind::Permission && message.contains("refuses the token"),
+        "{message}"
+    );
     let (kind, message) = open_error(&ns.url_as("app")).await;
-    assert!(kind == ErrorKind::Permission && message.contains("it needs the verbs"), "{message}");
+    assert!(
+        kind == ErrorKind::Permission && message.contains("it needs the verbs"),
+        "{message}"
+    );
 }
 
 #[cfg(feature = "diagnose")]
 #[tokio::test]
 async fn diagnosis_gives_commands_for_missing_permissions() {
     let ns = Namespace::create();
-    let findings = leasehold::diagnose::diagnose(&ns.url_as("app"), None).await.unwrap();
-    let permissions = findings.iter().find(|finding| finding.id == "kubernetes.rights").unwrap();
+    let findings = leasehold::diagnose::diagnose(&ns.url_as("app"), None)
+        .await
+        .unwrap();
+    let permissions = findings
+        .iter()
+        .find(|finding| finding.id == "kubernetes.rights")
+        .unwrap();
     let remedy = permissions.remedy.as_deref().unwrap();
     assert!(remedy.ends_with("--role=leasehold --user=app"), "{remedy}");
 }
@@ -45,14 +56,23 @@ async fn diagnosis_gives_commands_for_missing_permissions() {
 #[tokio::test]
 async fn manifest_grants_required_permissions() {
     let ns = Namespace::create();
-    ns.server.apply(&ns.name, include_str!("../../../../docs/stores/kubernetes.yml"));
+    ns.server.apply(
+        &ns.name,
+        include_str!("../../../../docs/stores/kubernetes.yml"),
+    );
     let url = ns.url_as(&ns.server.token_of(&ns.name, "leasehold"));
-    scenarios::until("access is still denied", async || Client::connect(&url).await.is_ok()).await;
+    scenarios::until("access is still denied", async || {
+        Client::connect(&url).await.is_ok()
+    })
+    .await;
     let one = Client::connect(&url).await.unwrap();
     let two = Client::connect(&url).await.unwrap();
     let guard = acquire(&one, "a").await;
     let waiting = tokio::spawn(async move { acquire(&two, "a").await.release().await });
-    scenarios::until("no waiter", async || one.list().await.unwrap()[0].waiters.len() == 1).await;
+    scenarios::until("no waiter", async || {
+        one.list().await.unwrap()[0].waiters.len() == 1
+    })
+    .await;
     guard.release().await.unwrap();
     waiting.await.unwrap().unwrap();
     assert!(ns.leases("GET", "", "").contains("\"items\": []"));
@@ -65,8 +85,14 @@ async fn lease_shows_holder_and_is_deleted_on_release() {
     let guard = acquire_short(&client, "deploy").await;
     let spec = lease_spec(&ns, "deploy");
     let holder = spec["holderIdentity"].as_str().unwrap();
-    assert!(holder.ends_with(&format!("/{}", std::process::id())), "{spec}");
-    assert!((1..=5).contains(&spec["leaseDurationSeconds"].as_u64().unwrap()), "{spec}");
+    assert!(
+        holder.ends_with(&format!("/{}", std::process::id())),
+        "{spec}"
+    );
+    assert!(
+        (1..=5).contains(&spec["leaseDurationSeconds"].as_u64().unwrap()),
+        "{spec}"
+    );
     guard.release().await.unwrap();
     assert!(!ns.leases("GET", "", "").contains("\"deploy\""));
 }
@@ -91,13 +117,30 @@ async fn foreign_lease_is_respected_and_taken_over_on_expiry() {
     let guard = lock.acquire().await.unwrap();
 
     assert!(start.elapsed() >= TTL, "{:?}", start.elapsed());
-    assert_ne!(lease_spec(&ns, "controller")["holderIdentity"], "pod-7_uuid");
+    assert_ne!(
+        lease_spec(&ns, "controller")["holderIdentity"],
+        "pod-7_uuid"
+    );
     // The other program only considers the holder and the time.
-    ns.leases("PATCH", "/controller", r#"{"spec":{"holderIdentity":"pod-8_uuid"}}"#);
-    scenarios::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
-    ns.leases("PATCH", "/controller", r#"{"spec":{"holderIdentity":null}}"#);
+    ns.leases(
+        "PATCH",
+        "/controller",
+        r#"{"spec":{"holderIdentity":"pod-8_uuid"}}"#,
+    );
+    scenarios::until("no loss is reported", async || {
+        guard.state() == GuardState::Lost
+    })
+    .await;
+    ns.leases(
+        "PATCH",
+        "/controller",
+        r#"{"spec":{"holderIdentity":null}}"#,
+    );
     lock.acquire().await.unwrap().release().await.unwrap();
-    assert_eq!(lease_spec(&ns, "controller")["holderIdentity"], serde_json::Value::Null);
+    assert_eq!(
+        lease_spec(&ns, "controller")["holderIdentity"],
+        serde_json::Value::Null
+    );
 }
 
 #[tokio::test]
@@ -116,12 +159,42 @@ async fn hash_like_name_warns_unless_lease_names_is_set() {
 
     let _guard = default.mutex(name).unwrap().acquire().await.unwrap();
 
-    assert!(default.lock_warning(name).unwrap().contains("lease_names=literal"));
-    assert_eq!([default.lock_warning("a:b"), default.lock_warning("operator")], [None, None]);
-    assert_eq!([hashed.lock_warning(name), literal.lock_warning(name)], [None, None]);
-    assert!(hashed.inspect(name).await.unwrap().holders[0].claim.is_some());
-    assert!(literal.mutex(name).unwrap().try_acquire().await.unwrap().is_none());
-    ns.leases("PATCH", &format!("/{name}"), r#"{"spec":{"holderIdentity":null}}"#);
+    assert!(
+        default
+            .lock_warning(name)
+            .unwrap()
+            .contains("lease_names=literal")
+    );
+    assert_eq!(
+        [
+            default.lock_warning("a:b"),
+            default.lock_warning("operator")
+        ],
+        [None, None]
+    );
+    assert_eq!(
+        [hashed.lock_warning(name), literal.lock_warning(name)],
+        [None, None]
+    );
+    assert!(
+        hashed.inspect(name).await.unwrap().holders[0]
+            .claim
+            .is_some()
+    );
+    assert!(
+        literal
+            .mutex(name)
+            .unwrap()
+            .try_acquire()
+            .await
+            .unwrap()
+            .is_none()
+    );
+    ns.leases(
+        "PATCH",
+        &format!("/{name}"),
+        r#"{"spec":{"holderIdentity":null}}"#,
+    );
     let _guard = literal.mutex(name).unwrap().acquire().await.unwrap();
     assert!(lease_spec(&ns, name)["holderIdentity"].is_string());
 }
@@ -147,7 +220,10 @@ async fn waiter_on_foreign_lease_polls_rarely_and_is_notified() {
     let events = Arc::new(WaitingEvents::default());
     let builder = Client::builder().observer(Arc::clone(&events) as Arc<dyn Observer>);
     let client = builder.connect(&ns.url()).await.unwrap();
-    let lock = client.mutex("controller").unwrap().ttl(Duration::from_secs(600));
+    let lock = client
+        .mutex("controller")
+        .unwrap()
+        .ttl(Duration::from_secs(600));
     let waiting = tokio::spawn(async move { lock.acquire().await.unwrap() });
     scenarios::until("no request", async || events.0.load(Ordering::Relaxed) > 0).await;
 
@@ -156,7 +232,11 @@ async fn waiter_on_foreign_lease_polls_rarely_and_is_notified() {
     let requests = events.0.load(Ordering::Relaxed);
     assert!(requests < 5, "{requests} requests in two seconds");
     assert!(!waiting.is_finished());
-    ns.leases("PATCH", "/controller", r#"{"spec":{"holderIdentity":null}}"#);
+    ns.leases(
+        "PATCH",
+        "/controller",
+        r#"{"spec":{"holderIdentity":null}}"#,
+    );
     scenarios::until("no grant", async || waiting.is_finished()).await;
     waiting.await.unwrap().release().await.unwrap();
 }
@@ -194,8 +274,10 @@ async fn fastest_hand_off(one: &Client, two: &Client, ttl: Duration) -> Duration
         let guard = one.mutex("a").unwrap().ttl(ttl).acquire().await.unwrap();
         let lock = two.mutex("a").unwrap().ttl(ttl);
         let waiting = tokio::spawn(async move { (lock.acquire().await.unwrap(), Instant::now()) });
-        scenarios::until("no waiter", async || one.inspect("a").await.unwrap().waiters.len() == 1)
-            .await;
+        scenarios::until("no waiter", async || {
+            one.inspect("a").await.unwrap().waiters.len() == 1
+        })
+        .await;
         tokio::time::sleep(Duration::from_secs(1)).await;
         let start = Instant::now();
         guard.release().await.unwrap();
@@ -210,7 +292,11 @@ async fn fastest_hand_off(one: &Client, two: &Client, ttl: Duration) -> Duration
 #[tokio::test]
 async fn dead_holder_expires_for_non_blocking_acquire() {
     let ns = Namespace::create();
-    let dead = acquire_short(&connect(&ns).await, "a").await.detach().await.unwrap();
+    let dead = acquire_short(&connect(&ns).await, "a")
+        .await
+        .detach()
+        .await
+        .unwrap();
     let start = Instant::now();
     let next = loop {
         let lock = connect(&ns).await.mutex("a").unwrap();
@@ -243,18 +329,37 @@ async fn foreign_lease_without_managed_fields_expires_when_watched() {
 
     let _guard = acquire(&client, "a").await;
 
-    assert!(start.elapsed() >= Duration::from_secs(2), "{:?}", start.elapsed());
+    assert!(
+        start.elapsed() >= Duration::from_secs(2),
+        "{:?}",
+        start.elapsed()
+    );
 }
 
 #[tokio::test]
 async fn foreign_lease_without_duration_is_held_until_cleared() {
     let ns = Namespace::create();
-    ns.leases("POST", "", r#"{"metadata":{"name":"a"},"spec":{"holderIdentity":"pod-7"}}"#);
+    ns.leases(
+        "POST",
+        "",
+        r#"{"metadata":{"name":"a"},"spec":{"holderIdentity":"pod-7"}}"#,
+    );
     let client = connect(&ns).await;
 
-    assert!(client.mutex("a").unwrap().try_acquire().await.unwrap().is_none());
+    assert!(
+        client
+            .mutex("a")
+            .unwrap()
+            .try_acquire()
+            .await
+            .unwrap()
+            .is_none()
+    );
 
-    assert_eq!(client.inspect("a").await.unwrap().holders[0].lease_left, None);
+    assert_eq!(
+        client.inspect("a").await.unwrap().holders[0].lease_left,
+        None
+    );
     ns.leases("PATCH", "/a", r#"{"spec":{"holderIdentity":null}}"#);
     acquire(&client, "a").await.release().await.unwrap();
 }
@@ -267,7 +372,14 @@ async fn dead_foreign_holder_expires_for_non_blocking_acquire() {
     ns.leases("POST", "", lease);
 
     scenarios::until("the lease never expires", async || {
-        connect(&ns).await.mutex("a").unwrap().try_acquire().await.unwrap().is_some()
+        connect(&ns)
+            .await
+            .mutex("a")
+            .unwrap()
+            .try_acquire()
+            .await
+            .unwrap()
+            .is_some()
     })
     .await;
 }
@@ -276,9 +388,17 @@ async fn dead_foreign_holder_expires_for_non_blocking_acquire() {
 #[tokio::test]
 async fn lease_of_dead_holder_is_deleted() {
     let ns = Namespace::create();
-    acquire_short(&connect(&ns).await, "job-7").await.detach().await.unwrap();
+    acquire_short(&connect(&ns).await, "job-7")
+        .await
+        .detach()
+        .await
+        .unwrap();
     scenarios::until("the lease stays", async || {
-        acquire(&connect(&ns).await, "a").await.release().await.unwrap();
+        acquire(&connect(&ns).await, "a")
+            .await
+            .release()
+            .await
+            .unwrap();
         !ns.leases("GET", "", "").contains("job-7")
     })
     .await;
@@ -293,7 +413,10 @@ async fn deleted_lease_is_reported_as_loss_and_tokens_rise() {
     ns.leases("DELETE", "/a", "");
     let next = acquire(&late, "a").await;
     assert!(next.token() > guard.token());
-    scenarios::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
+    scenarios::until("no loss is reported", async || {
+        guard.state() == GuardState::Lost
+    })
+    .await;
     assert_eq!(next.state(), GuardState::Held);
 }
 
@@ -302,13 +425,25 @@ async fn names_invalid_in_kubernetes_are_distinct_locks() {
     let ns = Namespace::create();
     let client = connect(&ns).await;
     let long = "x".repeat(512);
-    let names = ["deploy", "Deploy", "deploy:prod", "deploy/prod", "锁", &long];
+    let names = [
+        "deploy",
+        "Deploy",
+        "deploy:prod",
+        "deploy/prod",
+        "锁",
+        &long,
+    ];
     let mut guards = Vec::new();
     for name in names {
         guards.push(acquire(&client, name).await);
     }
-    let mut listed: Vec<String> =
-        client.list().await.unwrap().iter().map(|lock| lock.resource.to_string()).collect();
+    let mut listed: Vec<String> = client
+        .list()
+        .await
+        .unwrap()
+        .iter()
+        .map(|lock| lock.resource.to_string())
+        .collect();
     let mut names = names.map(str::to_owned);
     listed.sort();
     names.sort();
@@ -319,7 +454,9 @@ async fn names_invalid_in_kubernetes_are_distinct_locks() {
 fn cut_connections_keep_exclusion_and_leak_no_lock() {
     let server = KubeServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenarios::take_turns(&server.url_at(proxy.port(), "admin"), || proxy.reset_connections());
+    scenarios::take_turns(&server.url_at(proxy.port(), "admin"), || {
+        proxy.reset_connections()
+    });
 }
 
 #[test]

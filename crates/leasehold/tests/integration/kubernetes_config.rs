@@ -31,7 +31,11 @@ impl Fixture {
     fn start() -> Fixture {
         let folder = TempFolder::new();
         let mut shell = Command::new("sh");
-        let output = shell.args(["-ec", CERT_SCRIPT]).current_dir(&*folder).output().unwrap();
+        let output = shell
+            .args(["-ec", CERT_SCRIPT])
+            .current_dir(&*folder)
+            .output()
+            .unwrap();
         assert!(output.status.success(), "{output:?}");
         let option = |name: &str, file: &str| format!("--{name}={}", folder.join(file).display());
         let server = KubeServer::start_with(vec![
@@ -51,7 +55,11 @@ impl Fixture {
             "current-context: c\ncontexts: [{{name: c, context: {{cluster: c, user: u}}}}]\nclusters: [{{name: c, cluster: {{{server}, {cluster}}}}}]\nusers: [{{name: u, user: {{{user}}}}}]"
         );
         fs::write(&second, text).unwrap();
-        format!("kubernetes:?kubeconfig={}:{}", first.display(), second.display())
+        format!(
+            "kubernetes:?kubeconfig={}:{}",
+            first.display(),
+            second.display()
+        )
     }
 
     /// Returns a user whose plugin runs `script`, and then prints `status`.
@@ -59,7 +67,10 @@ impl Fixture {
         let file = self.folder.join(name);
         let credential = serde_json::json!({ "status": status });
         fs::write(&file, format!("{script}\ncat <<'END'\n{credential}\nEND\n")).unwrap();
-        format!("exec: {{command: sh, args: [{}], provideClusterInfo: true}}", file.display())
+        format!(
+            "exec: {{command: sh, args: [{}], provideClusterInfo: true}}",
+            file.display()
+        )
     }
 }
 
@@ -94,9 +105,17 @@ async fn kubeconfig_works_like_kubectl_or_fails_with_remedy() {
     let via_proxy = format!("{TRUSTED}, proxy-url: 'http://127.0.0.1:{proxy}'");
 
     for (cluster, user, warnings) in [
-        (TRUSTED, "client-certificate: me.crt, client-key: me.key, token: ''", 0),
+        (
+            TRUSTED,
+            "client-certificate: me.crt, client-key: me.key, token: ''",
+            0,
+        ),
         (TRUSTED, &fixture.plugin("certificate", "", client_cert), 0),
-        (TRUSTED, &fixture.plugin("info", needs_info, serde_json::json!({ "token": "admin" })), 0),
+        (
+            TRUSTED,
+            &fixture.plugin("info", needs_info, serde_json::json!({ "token": "admin" })),
+            0,
+        ),
         (
             TRUSTED,
             "token: admin, as: someone, as-groups: ['system:masters'], as-user-extra: {a/b: [c]}",
@@ -110,34 +129,76 @@ async fn kubeconfig_works_like_kubectl_or_fails_with_remedy() {
         acquire(&client, "a").await.release().await.unwrap();
         assert_eq!(client.warnings().len(), warnings, "{cluster}");
     }
-    assert!(connects.try_recv().unwrap().starts_with("CONNECT 127.0.0.1:"));
+    assert!(
+        connects
+            .try_recv()
+            .unwrap()
+            .starts_with("CONNECT 127.0.0.1:")
+    );
 
     let untrusted = "certificate-authority: other.crt, tls-server-name: api.internal";
     for (cluster, user, kind, expected) in [
-        (TRUSTED, "token: admin, as: nobody", ErrorKind::Permission, "lacks permissions on leases"),
-        (untrusted, "token: admin", ErrorKind::Config, "set certificate-authority"),
-        ("certificate-authority: ca.crt", "token: admin", ErrorKind::Config, "set tls-server-name"),
+        (
+            TRUSTED,
+            "token: admin, as: nobody",
+            ErrorKind::Permission,
+            "lacks permissions on leases",
+        ),
+        (
+            untrusted,
+            "token: admin",
+            ErrorKind::Config,
+            "set certificate-authority",
+        ),
+        (
+            "certificate-authority: ca.crt",
+            "token: admin",
+            ErrorKind::Config,
+            "set tls-server-name",
+        ),
         (
             TRUSTED,
             "exec: {command: no-such-plugin, installHint: ask us}",
             ErrorKind::Config,
             "ask us",
         ),
-        (TRUSTED, "exec: {command: 'true'}", ErrorKind::Config, "printed no ExecCredential"),
-        (TRUSTED, "tokenFile: missing", ErrorKind::Config, "missing cannot be read"),
+        (
+            TRUSTED,
+            "exec: {command: 'true'}",
+            ErrorKind::Config,
+            "printed no ExecCredential",
+        ),
+        (
+            TRUSTED,
+            "tokenFile: missing",
+            ErrorKind::Config,
+            "missing cannot be read",
+        ),
     ] {
         let (actual_kind, message) = open_error(&fixture.url(cluster, user)).await;
-        assert!(actual_kind == kind && message.contains(expected), "{cluster}; {user}: {message}");
+        assert!(
+            actual_kind == kind && message.contains(expected),
+            "{cluster}; {user}: {message}"
+        );
     }
     let aws_file = fixture.folder.join("aws");
-    fs::write(&aws_file, "[default]\naws_access_key_id=k\naws_secret_access_key=s").unwrap();
+    fs::write(
+        &aws_file,
+        "[default]\naws_access_key_id=k\naws_secret_access_key=s",
+    )
+    .unwrap();
     if cfg!(feature = "objects") {
         let port = fixture.server.port();
         let aws_file = aws_file.display();
         let ca = fixture.folder.join("other.crt");
-        let url =
-            format!("s3://b?endpoint=127.0.0.1:{port}&credentials={aws_file}&ca={}", ca.display());
+        let url = format!(
+            "s3://b?endpoint=127.0.0.1:{port}&credentials={aws_file}&ca={}",
+            ca.display()
+        );
         let (kind, message) = open_error(&url).await;
-        assert!(kind == ErrorKind::Config && message.contains("is not trusted"), "{message}");
+        assert!(
+            kind == ErrorKind::Config && message.contains("is not trusted"),
+            "{message}"
+        );
     }
 }

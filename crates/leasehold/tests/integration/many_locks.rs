@@ -40,8 +40,19 @@ async fn assert_keeps_locks(database: &Database, url: &str, count: usize) {
     println!("{count} locks held during {cycles} cycles; the slowest took {slowest:.2?}");
     let is_lost = |guard: &&Guard| guard.state() == GuardState::Lost;
     assert_eq!(guards.iter().filter(is_lost).count(), 0);
-    assert!(*slowest < MAX_LOAD_TIME / 8, "a cycle waited {slowest:?} for the transaction");
-    client.mutex("blocked").unwrap().acquire().await.unwrap().release().await.unwrap();
+    assert!(
+        *slowest < MAX_LOAD_TIME / 8,
+        "a cycle waited {slowest:?} for the transaction"
+    );
+    client
+        .mutex("blocked")
+        .unwrap()
+        .acquire()
+        .await
+        .unwrap()
+        .release()
+        .await
+        .unwrap();
 }
 
 /// Acquires and releases a new lock each time. Returns the number of cycles, and the longest one.
@@ -75,8 +86,11 @@ async fn postgres_keeps_10000_locks_with_25_ms_commits() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by `cargo xtask test --long`"]
 async fn mariadb_keeps_10000_locks_with_25_ms_commits() {
-    let options =
-        ["--log-bin", "--binlog-commit-wait-count=1000", "--binlog-commit-wait-usec=25000"];
+    let options = [
+        "--log-bin",
+        "--binlog-commit-wait-count=1000",
+        "--binlog-commit-wait-usec=25000",
+    ];
     let database = Database::mysql_with(&options);
     assert_keeps_locks(&database, &database.url(), 10_000).await;
 }

@@ -26,7 +26,10 @@ async fn connect_errors_name_the_remedy() {
     let connect_error = async |url: &str| {
         let (kind, message) = open_error(url).await;
         let prefix = format!("mysql: 127.0.0.1:{} ", server.port());
-        (kind, message.strip_prefix(&prefix).unwrap_or(&message).to_owned())
+        (
+            kind,
+            message.strip_prefix(&prefix).unwrap_or(&message).to_owned(),
+        )
     };
     assert_eq!(
         connect_error(&as_user("app:wrong@")).await,
@@ -38,7 +41,10 @@ async fn connect_errors_name_the_remedy() {
     );
     assert_eq!(
         connect_error(&server.url("nowhere")).await,
-        (ErrorKind::Config, "has no database \"nowhere\": create it, or name another".to_owned())
+        (
+            ErrorKind::Config,
+            "has no database \"nowhere\": create it, or name another".to_owned()
+        )
     );
     // The server does not reveal to an ordinary user whether the database exists.
     assert_eq!(
@@ -51,7 +57,10 @@ async fn connect_errors_name_the_remedy() {
     server.query("SET GLOBAL read_only = 1");
     assert_eq!(
         connect_error(&server.url("app")).await,
-        (ErrorKind::Unavailable, "accepts no writes (read_only is on): use the primary".to_owned())
+        (
+            ErrorKind::Unavailable,
+            "accepts no writes (read_only is on): use the primary".to_owned()
+        )
     );
     server.query("SET GLOBAL read_only = 0");
 }
@@ -65,7 +74,10 @@ async fn statements_in_error_fix_missing_table() {
 
     let (kind, message) = open_error(&url).await;
 
-    assert!(kind == ErrorKind::Permission && message.lines().count() == 2, "{message}");
+    assert!(
+        kind == ErrorKind::Permission && message.lines().count() == 2,
+        "{message}"
+    );
     server.query(message.split_once("runs:\n").unwrap().1);
     let client = Client::connect(&url).await.unwrap();
     acquire(&client, "a").await.release().await.unwrap();
@@ -86,8 +98,10 @@ async fn statement_binlog_error_names_the_remedy() {
 
 #[tokio::test]
 async fn options_that_would_expose_password_are_rejected() {
-    for (options, reason) in [("tls=maybe", "expected on or off"), ("ca=/nowhere", "ca needs TLS")]
-    {
+    for (options, reason) in [
+        ("tls=maybe", "expected on or off"),
+        ("ca=/nowhere", "ca needs TLS"),
+    ] {
         let (kind, message) =
             open_error(&format!("mysql://u:hunter2@127.0.0.1:1/app?{options}")).await;
         assert!(
@@ -103,7 +117,10 @@ fn killed_connections_keep_exclusion_and_leak_no_lock() {
     let ids_sql = "SELECT id FROM information_schema.processlist WHERE db = 'app'";
     scenarios::take_turns(&server.url("app"), || {
         // A connection may have closed already.
-        server.query(ids_sql).iter().for_each(|id| drop(server.try_query(&format!("KILL {id}"))));
+        server
+            .query(ids_sql)
+            .iter()
+            .for_each(|id| drop(server.try_query(&format!("KILL {id}"))));
     });
 }
 
@@ -155,7 +172,9 @@ async fn stalled_commit_leaves_no_lock_behind() {
     let proxy = Proxy::for_port(server.port());
     Client::connect(&server.url("app")).await.unwrap();
     let stall = "FOR EACH ROW SET @stalled = IF(NEW.body <> '', SLEEP(1), 0)";
-    server.query(&format!("USE app; CREATE TRIGGER stall AFTER INSERT ON leasehold_lock {stall}"));
+    server.query(&format!(
+        "USE app; CREATE TRIGGER stall AFTER INSERT ON leasehold_lock {stall}"
+    ));
     let is_stalled = || {
         server
             .query("SELECT id FROM information_schema.processlist WHERE state = 'User sleep'")
@@ -170,8 +189,11 @@ async fn record_of_newer_version_is_not_modified() {
     let server = start_server();
     let write =
         |text: &str| drop(server.query(&format!("UPDATE app.leasehold_lock SET body = '{text}'")));
-    let read =
-        || server.query("SELECT TRIM(TRAILING '\n' FROM body) FROM app.leasehold_lock").join("\n");
+    let read = || {
+        server
+            .query("SELECT TRIM(TRAILING '\n' FROM body) FROM app.leasehold_lock")
+            .join("\n")
+    };
     scenarios::keep_newer_record(&server.url("app"), write, read).await;
 }
 
@@ -183,9 +205,14 @@ async fn client_disconnects_from_demoted_server() {
     server.query(
         "CREATE USER app; GRANT SELECT, INSERT, UPDATE, DELETE ON app.leasehold_lock TO app",
     );
-    let client = Client::connect(&server.url("app").replace("root@", "app@")).await.unwrap();
-    let connections =
-        || server.query("SELECT id FROM information_schema.processlist WHERE user = 'app'").len();
+    let client = Client::connect(&server.url("app").replace("root@", "app@"))
+        .await
+        .unwrap();
+    let connections = || {
+        server
+            .query("SELECT id FROM information_schema.processlist WHERE user = 'app'")
+            .len()
+    };
     assert_eq!(connections(), 1);
     server.query("SET GLOBAL read_only = 1");
     // This name uses the connection that is already open.
@@ -211,7 +238,10 @@ async fn administrator_loses_lock_on_demoted_server() {
         error.kind() == ErrorKind::Unavailable && error.to_string().contains("no writes"),
         "{error}"
     );
-    scenarios::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
+    scenarios::until("no loss is reported", async || {
+        guard.state() == GuardState::Lost
+    })
+    .await;
     let names = server.query("SELECT name FROM app.leasehold_lock");
     assert!(!names.contains(&"b".to_owned()), "{names:?}");
 }
@@ -256,8 +286,11 @@ async fn unused_records_are_swept() {
         insert_rows("upload:", "3600000000");
         insert_rows("in-use:", "0");
     };
-    let count =
-        || server.query("SELECT name FROM app.leasehold_lock WHERE name LIKE 'upload:%'").len();
+    let count = || {
+        server
+            .query("SELECT name FROM app.leasehold_lock WHERE name LIKE 'upload:%'")
+            .len()
+    };
     scenarios::sweep_old_names(&server.url("app"), add, count).await;
 }
 
@@ -274,7 +307,10 @@ async fn client_renews_more_locks_than_round_trips_fit_in_ttl() {
     let proxy = Proxy::for_port(server.port());
     let client = Client::connect(&proxy_url(&proxy)).await.unwrap();
     let names = (0..200).map(|number| format!("o'?;\\ é {number}"));
-    let locks = client.lock_all(names).unwrap().with(|lock| lock.ttl(Duration::from_secs(10)));
+    let locks = client
+        .lock_all(names)
+        .unwrap()
+        .with(|lock| lock.ttl(Duration::from_secs(10)));
     let guards = locks.acquire().await.unwrap();
     let last = guards.guards().iter().map(Guard::deadline).max().unwrap();
 

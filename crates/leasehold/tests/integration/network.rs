@@ -25,12 +25,16 @@ const MAX_WAIT: Duration = Duration::from_secs(90);
 
 /// Checks a store whose `url` points to the proxies.
 async fn check_store(url: &str, proxies: &[Proxy]) {
-    proxies.iter().for_each(|proxy| proxy.set_delay(ROUND_TRIP_DELAY / 2));
+    proxies
+        .iter()
+        .for_each(|proxy| proxy.set_delay(ROUND_TRIP_DELAY / 2));
     let client = connect(url).await;
     check_two_locks(&client).await;
     #[cfg(target_os = "linux")]
     assert_tcp_user_timeout(proxies);
-    proxies.iter().for_each(|proxy| proxy.set_delay(Duration::ZERO));
+    proxies
+        .iter()
+        .for_each(|proxy| proxy.set_delay(Duration::ZERO));
 
     let guard = acquire_as_waiter(&client, &connect(url).await).await;
     proxies.iter().for_each(|proxy| proxy.black_hole(true));
@@ -50,13 +54,19 @@ async fn connect(url: &str) -> Client {
             sleep(ROUND_TRIP_DELAY).await;
         }
     };
-    timeout(MAX_WAIT, attempts).await.expect("the client connects")
+    timeout(MAX_WAIT, attempts)
+        .await
+        .expect("the client connects")
 }
 
 /// On a database, the second lock opens another connection.
 async fn check_two_locks(client: &Client) {
     let locks = client.lock_all(["a", "b"]).unwrap();
-    let guards = locks.acquire_timeout(MAX_WAIT).await.unwrap().expect("they are free");
+    let guards = locks
+        .acquire_timeout(MAX_WAIT)
+        .await
+        .unwrap()
+        .expect("they are free");
     drop(guards);
 }
 
@@ -64,16 +74,18 @@ async fn check_two_locks(client: &Client) {
 #[cfg(target_os = "linux")]
 fn assert_tcp_user_timeout(proxies: &[Proxy]) {
     use rustix::net::{getpeername, sockopt};
-    let timeouts = std::fs::read_dir("/proc/self/fd").unwrap().filter_map(|entry| {
-        let fd = entry.ok()?.file_name().to_str()?.parse().ok()?;
-        // SAFETY: another test may close the descriptor, but it is only queried.
-        let socket = unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) };
-        let peer = || std::net::SocketAddr::try_from(getpeername(socket).ok()??).ok();
-        let address = peer()?;
-        let timeout = sockopt::tcp_user_timeout(socket).ok()?;
-        let is_to_proxy = proxies.iter().any(|proxy| proxy.port() == address.port());
-        (is_to_proxy && peer() == Some(address)).then_some(timeout)
-    });
+    let timeouts = std::fs::read_dir("/proc/self/fd")
+        .unwrap()
+        .filter_map(|entry| {
+            let fd = entry.ok()?.file_name().to_str()?.parse().ok()?;
+            // SAFETY: another test may close the descriptor, but it is only queried.
+            let socket = unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) };
+            let peer = || std::net::SocketAddr::try_from(getpeername(socket).ok()??).ok();
+            let address = peer()?;
+            let timeout = sockopt::tcp_user_timeout(socket).ok()?;
+            let is_to_proxy = proxies.iter().any(|proxy| proxy.port() == address.port());
+            (is_to_proxy && peer() == Some(address)).then_some(timeout)
+        });
     // A connection that is still in its handshake may lack the option.
     assert_eq!(timeouts.max(), Some(3000));
 }
@@ -82,7 +94,12 @@ async fn acquire_as_waiter(client: &Client, holder: &Client) -> Guard {
     let held = holder.mutex("waited").unwrap().acquire().await.unwrap();
     let lock = client.mutex("waited").unwrap();
     let waiter = tokio::spawn(async move { lock.acquire().await.unwrap() });
-    let is_queued = async || holder.inspect("waited").await.is_ok_and(|it| !it.waiters.is_empty());
+    let is_queued = async || {
+        holder
+            .inspect("waited")
+            .await
+            .is_ok_and(|it| !it.waiters.is_empty())
+    };
     until("the waiter is not queued", is_queued).await;
     drop(held);
     waiter.await.unwrap()
@@ -103,7 +120,12 @@ fn two_proxies(port: u16) -> ([Proxy; 2], String) {
 }
 
 fn hosts(proxies: &[Proxy]) -> String {
-    Vec::from_iter(proxies.iter().map(|proxy| format!("localhost:{}", proxy.port()))).join(",")
+    Vec::from_iter(
+        proxies
+            .iter()
+            .map(|proxy| format!("localhost:{}", proxy.port())),
+    )
+    .join(",")
 }
 
 #[tokio::test]
@@ -130,7 +152,11 @@ async fn postgres_survives_high_latency_and_outage() {
     let server = tls::start_postgres(&certificates);
     let ca = certificates.path("ca.crt");
     let (proxies, hosts) = two_proxies(server.port());
-    check_store(&format!("postgres+tls://postgres@{hosts}/postgres?ca={ca}"), &proxies).await;
+    check_store(
+        &format!("postgres+tls://postgres@{hosts}/postgres?ca={ca}"),
+        &proxies,
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -138,18 +164,28 @@ async fn mysql_survives_high_latency_and_outage() {
     let certificates = Certificates::new();
     let [key, certificate, ca] =
         ["server.key", "server.crt", "ca.crt"].map(|file| certificates.path(file));
-    let options = [format!("--ssl-key={key}"), format!("--ssl-cert={certificate}")];
+    let options = [
+        format!("--ssl-key={key}"),
+        format!("--ssl-cert={certificate}"),
+    ];
     let server = MysqlServer::start_with(&options.each_ref().map(String::as_str));
     server.query("CREATE DATABASE app");
     let proxies = [Proxy::for_port(server.port())];
-    check_store(&format!("mysql+tls://root@{}/app?ca={ca}", hosts(&proxies)), &proxies).await;
+    check_store(
+        &format!("mysql+tls://root@{}/app?ca={ca}", hosts(&proxies)),
+        &proxies,
+    )
+    .await;
 }
 
 #[tokio::test]
 async fn etcd_survives_high_latency_and_outage() {
     let certificates = Certificates::new();
     let mut server = EtcdServer::start();
-    let port = server.serve_tls(&certificates.path("server.key"), &certificates.path("server.crt"));
+    let port = server.serve_tls(
+        &certificates.path("server.key"),
+        &certificates.path("server.crt"),
+    );
     let (proxies, hosts) = two_proxies(port);
     let ca = certificates.path("ca.crt");
     check_store(&format!("etcd+tls://{hosts}?ca={ca}"), &proxies).await;

@@ -19,7 +19,10 @@ async fn connect_errors_name_the_remedy() {
     let server = MinioServer::start();
     let url = server.url();
     let no_bucket = open_error(&url.replace("//locks", "//nowhere")).await;
-    let expected = format!("objects: 127.0.0.1:{} has no bucket of this name", server.port());
+    let expected = format!(
+        "objects: 127.0.0.1:{} has no bucket of this name",
+        server.port()
+    );
     assert_eq!(no_bucket, (ErrorKind::Config, expected));
     let no_server = open_error(&server.url_at(1, "")).await;
     let expected = "objects: no connection to 127.0.0.1:1: no server listens there";
@@ -43,17 +46,32 @@ async fn connect_errors_name_the_remedy() {
 async fn lock_survives_refresh_of_expired_credentials() {
     let server = MinioServer::start();
     let client = connect(&server).await;
-    let guard = client.mutex("a").unwrap().ttl(TTL * 3 / 2).acquire().await.unwrap();
+    let guard = client
+        .mutex("a")
+        .unwrap()
+        .ttl(TTL * 3 / 2)
+        .acquire()
+        .await
+        .unwrap();
 
     server.write_credentials("wrong");
-    scenarios::until("no renewal failed", async || guard.state() == GuardState::InDoubt).await;
+    scenarios::until("no renewal failed", async || {
+        guard.state() == GuardState::InDoubt
+    })
+    .await;
     server.write_credentials("right");
-    scenarios::until("no renewal succeeds", async || guard.state() == GuardState::Held).await;
+    scenarios::until("no renewal succeeds", async || {
+        guard.state() == GuardState::Held
+    })
+    .await;
 
     tokio::time::sleep(TTL * 3 / 2).await;
     assert_eq!(guard.state(), GuardState::Held);
     server.write_credentials("wrong");
-    scenarios::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
+    scenarios::until("no loss is reported", async || {
+        guard.state() == GuardState::Lost
+    })
+    .await;
 }
 
 /// Such a store would allow two holders.
@@ -68,7 +86,10 @@ async fn store_without_conditional_writes_is_rejected() {
         "{message}"
     );
     let outdated_port = serve_fixed_responses("404 Not Found", "501 Not Implemented");
-    assert_eq!(open_error(&server.url_at(outdated_port, "")).await.0, ErrorKind::Unsupported);
+    assert_eq!(
+        open_error(&server.url_at(outdated_port, "")).await.0,
+        ErrorKind::Unsupported
+    );
 }
 
 /// Connects, then acquires, renews and releases a lock, and checks that it is free.
@@ -76,7 +97,12 @@ async fn run_lock_cycle(url: &str, name: &str) {
     let client = Client::connect(url).await.unwrap();
     let guard = client.mutex(name).unwrap().acquire().await.unwrap();
     let claim = guard.detach().await.unwrap().claim;
-    client.detached_hold(name, claim).unwrap().release().await.unwrap();
+    client
+        .detached_hold(name, claim)
+        .unwrap()
+        .release()
+        .await
+        .unwrap();
     assert!(client.inspect(name).await.unwrap().holders.is_empty());
 }
 
@@ -92,7 +118,13 @@ fn allow_one_write_per_second(contents: &mut BucketState, request: &WebRequest) 
 async fn throttled_waiters_stay_out_of_queue() {
     let bucket = FakeBucket::start();
     let holder = Client::connect(&bucket.url()).await.unwrap();
-    let _guard = holder.mutex("a").unwrap().ttl(Duration::from_secs(3600)).acquire().await.unwrap();
+    let _guard = holder
+        .mutex("a")
+        .unwrap()
+        .ttl(Duration::from_secs(3600))
+        .acquire()
+        .await
+        .unwrap();
     let mut tasks = Vec::new();
     for name in ["b", "c", "d"] {
         let client = Client::connect(&bucket.url()).await.unwrap();
@@ -102,9 +134,19 @@ async fn throttled_waiters_stay_out_of_queue() {
                 .take_if(|_| request.method == "PUT")
                 .unwrap_or_else(|| contents.execute(request))
         });
-        client.mutex(name).unwrap().acquire().await.unwrap().release().await.unwrap();
+        client
+            .mutex(name)
+            .unwrap()
+            .acquire()
+            .await
+            .unwrap()
+            .release()
+            .await
+            .unwrap();
 
-        tasks.push(tokio::spawn(async move { client.mutex("a").unwrap().acquire().await }));
+        tasks.push(tokio::spawn(async move {
+            client.mutex("a").unwrap().acquire().await
+        }));
     }
 
     let waiters = async || holder.inspect("a").await.unwrap().waiters.len();
@@ -124,8 +166,15 @@ async fn concurrent_first_connects_survive_write_rate_limit() {
 }
 
 fn reject_quoted_etags(contents: &mut BucketState, request: &WebRequest) -> WebResponse {
-    let is_quoted = request.headers.get("if-match").is_some_and(|tag| tag.starts_with('"'));
-    if is_quoted { status(412) } else { contents.execute(request) }
+    let is_quoted = request
+        .headers
+        .get("if-match")
+        .is_some_and(|tag| tag.starts_with('"'));
+    if is_quoted {
+        status(412)
+    } else {
+        contents.execute(request)
+    }
 }
 
 /// Some versions of Ceph reject them. An older Leasehold has already probed this bucket.
@@ -154,20 +203,28 @@ async fn unquoted_etags_are_not_used_if_store_ignores_them() {
 
     let (kind, message) = open_error(&bucket.url()).await;
 
-    assert!(kind == ErrorKind::Unsupported && message.contains("two processes"), "{message}");
+    assert!(
+        kind == ErrorKind::Unsupported && message.contains("two processes"),
+        "{message}"
+    );
 }
 
 #[tokio::test]
 async fn store_that_never_overwrites_is_rejected() {
     let bucket = FakeBucket::start();
-    bucket.set_quirk(|contents, request| match contents.objects.get(&request.path) {
-        Some(_) if request.method == "PUT" => status(409),
-        _ => contents.execute(request),
-    });
+    bucket.set_quirk(
+        |contents, request| match contents.objects.get(&request.path) {
+            Some(_) if request.method == "PUT" => status(409),
+            _ => contents.execute(request),
+        },
+    );
 
     let (kind, message) = open_error(&bucket.url()).await;
 
-    assert!(kind == ErrorKind::Unsupported && message.contains("never be renewed"), "{message}");
+    assert!(
+        kind == ErrorKind::Unsupported && message.contains("never be renewed"),
+        "{message}"
+    );
 }
 
 #[tokio::test]
@@ -207,14 +264,21 @@ async fn error_after_completed_write_leaks_no_lock() {
         let mut error = Some(status(code));
         bucket.set_quirk(move |contents, request| {
             let response = contents.execute(request);
-            error.take_if(|_| request.method == "PUT").unwrap_or(response)
+            error
+                .take_if(|_| request.method == "PUT")
+                .unwrap_or(response)
         });
 
         let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(3600));
-        assert!(lock.try_acquire().await.unwrap_err().outcome_unknown(), "{code}");
+        assert!(
+            lock.try_acquire().await.unwrap_err().outcome_unknown(),
+            "{code}"
+        );
 
-        scenarios::until("the lock stays held", async || client.list().await.unwrap().is_empty())
-            .await;
+        scenarios::until("the lock stays held", async || {
+            client.list().await.unwrap().is_empty()
+        })
+        .await;
     }
 }
 
@@ -226,10 +290,12 @@ async fn list_fails_if_lock_is_unreadable() {
     assert_eq!(client.list().await.unwrap().len(), 1);
 
     for code in [400, 403, 409, 429, 500, 503] {
-        bucket.set_quirk(move |contents, request| match request.path.ends_with("/a") {
-            true => status(code),
-            false => contents.execute(request),
-        });
+        bucket.set_quirk(
+            move |contents, request| match request.path.ends_with("/a") {
+                true => status(code),
+                false => contents.execute(request),
+            },
+        );
 
         assert!(client.list().await.is_err(), "{code}");
     }
@@ -240,8 +306,16 @@ async fn list_fails_if_lock_is_unreadable() {
 async fn lock_survives_throttling() {
     let server = MinioServer::start();
     let proxy = Proxy::for_port(server.port());
-    let client = Client::connect(&server.url_at(proxy.port(), "")).await.unwrap();
-    let guard = client.mutex("a").unwrap().ttl(TTL * 3 / 2).acquire().await.unwrap();
+    let client = Client::connect(&server.url_at(proxy.port(), ""))
+        .await
+        .unwrap();
+    let guard = client
+        .mutex("a")
+        .unwrap()
+        .ttl(TTL * 3 / 2)
+        .acquire()
+        .await
+        .unwrap();
 
     for rejection in ["503 Slow Down", "429 Too Many Requests\r\nRetry-After: 1"] {
         proxy.redirect_to(serve_fixed_responses(rejection, rejection));
@@ -257,7 +331,15 @@ async fn lock_survives_throttling() {
         tokio::time::sleep(TTL * 3 / 2).await;
         assert_eq!(guard.state(), GuardState::Held);
     }
-    client.mutex("b").unwrap().acquire().await.unwrap().release().await.unwrap();
+    client
+        .mutex("b")
+        .unwrap()
+        .acquire()
+        .await
+        .unwrap()
+        .release()
+        .await
+        .unwrap();
 }
 
 /// A non-blocking acquire can take over, since leases expire by the store's clock.
@@ -265,7 +347,11 @@ async fn lock_survives_throttling() {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn dead_holder_expires_for_non_blocking_acquire() {
     let server = MinioServer::start();
-    let dead = acquire_short(&connect(&server).await, "a").await.detach().await.unwrap();
+    let dead = acquire_short(&connect(&server).await, "a")
+        .await
+        .detach()
+        .await
+        .unwrap();
     let start = Instant::now();
     let next = loop {
         let lock = connect(&server).await.mutex("a").unwrap();
@@ -288,14 +374,28 @@ async fn dead_reader_expires_while_short_lived_clients_write() {
 
 #[tokio::test]
 async fn proxy_altering_timestamps_is_safe_and_diagnosed() {
-    for (from, to) in [("Date: Thu, 01", "Date: Fri, 02"), ("Last-Modified", "Removed")] {
+    for (from, to) in [
+        ("Date: Thu, 01", "Date: Fri, 02"),
+        ("Last-Modified", "Removed"),
+    ] {
         let bucket = FakeBucket::start();
         bucket.set_quirk(move |contents, request| {
             let (head, body) = contents.execute(request);
             (head.replace(from, to), body)
         });
-        let lock = async || Client::connect(&bucket.url()).await.unwrap().mutex("a").unwrap();
-        let _holder = lock().await.ttl(Duration::from_secs(600)).acquire().await.unwrap();
+        let lock = async || {
+            Client::connect(&bucket.url())
+                .await
+                .unwrap()
+                .mutex("a")
+                .unwrap()
+        };
+        let _holder = lock()
+            .await
+            .ttl(Duration::from_secs(600))
+            .acquire()
+            .await
+            .unwrap();
 
         assert!(lock().await.try_acquire().await.unwrap().is_none(), "{to}");
 
@@ -303,9 +403,18 @@ async fn proxy_altering_timestamps_is_safe_and_diagnosed() {
         assert_eq!(observer.list().await.unwrap().len(), 1, "{to}");
         #[cfg(feature = "diagnose")]
         {
-            let findings = leasehold::diagnose::diagnose(&bucket.url(), None).await.unwrap();
-            let clock = findings.iter().find(|it| it.id == "objects.proxy_clock").unwrap();
-            assert_eq!(clock.severity, leasehold::diagnose::Severity::Warning, "{clock:?}");
+            let findings = leasehold::diagnose::diagnose(&bucket.url(), None)
+                .await
+                .unwrap();
+            let clock = findings
+                .iter()
+                .find(|it| it.id == "objects.proxy_clock")
+                .unwrap();
+            assert_eq!(
+                clock.severity,
+                leasehold::diagnose::Severity::Warning,
+                "{clock:?}"
+            );
         }
     }
 }
@@ -321,7 +430,10 @@ async fn deleted_object_is_reported_as_loss_and_tokens_rise() {
     server.delete("leasehold/a");
     let next = acquire(&second, "a").await;
     assert!(next.token() > guard.token());
-    scenarios::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
+    scenarios::until("no loss is reported", async || {
+        guard.state() == GuardState::Lost
+    })
+    .await;
     assert_eq!(next.state(), GuardState::Held);
 }
 
@@ -330,10 +442,21 @@ async fn deleted_object_is_reported_as_loss_and_tokens_rise() {
 async fn foreign_object_is_not_modified() {
     let server = MinioServer::start();
     let client = connect(&server).await;
-    client.mutex("a").unwrap().acquire().await.unwrap().release().await.unwrap();
+    client
+        .mutex("a")
+        .unwrap()
+        .acquire()
+        .await
+        .unwrap()
+        .release()
+        .await
+        .unwrap();
     server.put("leasehold/b", "{\"version\": 4}");
     let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
-    assert!(error.to_string().contains("leasehold/b is not a lock"), "{error}");
+    assert!(
+        error.to_string().contains("leasehold/b is not a lock"),
+        "{error}"
+    );
     assert_eq!(server.get("leasehold/b"), "{\"version\": 4}");
     assert!(client.list().await.unwrap().is_empty());
 }
@@ -344,7 +467,9 @@ async fn foreign_object_is_not_modified() {
 async fn list_skips_nested_prefixes_and_copied_objects() {
     let server = MinioServer::start();
     let client = connect(&server).await;
-    let nested = Client::connect(&server.url_at(server.port(), "/leasehold")).await.unwrap();
+    let nested = Client::connect(&server.url_at(server.port(), "/leasehold"))
+        .await
+        .unwrap();
     let _guards = (acquire(&client, "a").await, acquire(&nested, "a").await);
     server.put("leasehold/a.copy", &server.get("leasehold/a"));
 
@@ -359,11 +484,17 @@ async fn list_skips_nested_prefixes_and_copied_objects() {
 async fn acquire_and_release_take_two_requests() {
     let server = MinioServer::start();
     let proxy = Proxy::for_port(server.port());
-    let client = Client::connect(&server.url_at(proxy.port(), "")).await.unwrap();
+    let client = Client::connect(&server.url_at(proxy.port(), ""))
+        .await
+        .unwrap();
     let lock = client.mutex("a").unwrap();
     let before = proxy.round_trips();
     lock.acquire().await.unwrap().release().await.unwrap();
-    assert_eq!(proxy.round_trips() - before, 3, "the first acquire also reads the lock");
+    assert_eq!(
+        proxy.round_trips() - before,
+        3,
+        "the first acquire also reads the lock"
+    );
     for _ in 0..10 {
         lock.acquire().await.unwrap().release().await.unwrap();
     }
@@ -375,7 +506,9 @@ async fn acquire_and_release_take_two_requests() {
 fn cut_connections_keep_exclusion_and_leak_no_lock() {
     let server = MinioServer::start();
     let proxy = Proxy::for_port(server.port());
-    scenarios::take_turns(&server.url_at(proxy.port(), ""), || proxy.reset_connections());
+    scenarios::take_turns(&server.url_at(proxy.port(), ""), || {
+        proxy.reset_connections()
+    });
 }
 
 #[test]

@@ -13,14 +13,21 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 
 fn runtime() -> Runtime {
-    Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
+    Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap()
 }
 
 /// How often each command was called by clients or by scripts since the last reset.
 fn calls(server: &RedisServer) -> HashMap<String, u64> {
     let stats: String = server.query(&["INFO", "commandstats"]);
     let parse_line = |parse_line: &str| {
-        let (name, rest) = parse_line.trim().strip_prefix("cmdstat_")?.split_once(":calls=")?;
+        let (name, rest) = parse_line
+            .trim()
+            .strip_prefix("cmdstat_")?
+            .split_once(":calls=")?;
         Some((name.to_owned(), rest.split(',').next()?.parse().ok()?))
     };
     stats.lines().filter_map(parse_line).collect()
@@ -30,7 +37,12 @@ fn calls(server: &RedisServer) -> HashMap<String, u64> {
 /// writes. It never undercounts.
 fn requests(server: &RedisServer) -> u64 {
     let calls = calls(server);
-    let sum = |names: &[&str]| names.iter().filter_map(|name| calls.get(*name)).sum::<u64>();
+    let sum = |names: &[&str]| {
+        names
+            .iter()
+            .filter_map(|name| calls.get(*name))
+            .sum::<u64>()
+    };
     // A native claim is counted by its `INCR`, which no script calls. Each registry write stores
     // its expiry in the set of clients with one `ZADD`; nothing else touches that set.
     sum(&["evalsha", "eval", "incr"]) - sum(&["zadd"])
@@ -51,7 +63,11 @@ fn uncontended_cycle_takes_two_requests() {
             lock.acquire().await.unwrap().release().await.unwrap();
         }
         // On a slow machine this takes seconds, so the sweep for dead clients adds requests.
-        assert!((1_000..1_010).contains(&requests(&server)), "in 500 cycles: {:?}", calls(&server));
+        assert!(
+            (1_000..1_010).contains(&requests(&server)),
+            "in 500 cycles: {:?}",
+            calls(&server)
+        );
     });
 }
 
@@ -72,10 +88,21 @@ fn uncontended_cycle_adds_one_command_to_textbook_lock() {
 
     // The client's registry adds a few commands per second, so the division rounds them away.
     let calls = calls(&server);
-    let per_cycle = calls.iter().map(|(name, count)| (name.as_str(), count / CYCLES));
+    let per_cycle = calls
+        .iter()
+        .map(|(name, count)| (name.as_str(), count / CYCLES));
     let mut per_cycle: Vec<_> = per_cycle.filter(|(_, count)| *count > 0).collect();
     per_cycle.sort_unstable();
-    assert_eq!(per_cycle, [("del", 1), ("evalsha", 1), ("get", 1), ("incr", 1), ("set", 1)]);
+    assert_eq!(
+        per_cycle,
+        [
+            ("del", 1),
+            ("evalsha", 1),
+            ("get", 1),
+            ("incr", 1),
+            ("set", 1)
+        ]
+    );
 }
 
 /// A claim, the renewal of its grant, and a release.
@@ -121,10 +148,16 @@ fn idle_waiters_send_only_heartbeats() {
     runtime().block_on(async {
         let holder = Client::connect(&server.url()).await.unwrap();
         let client = Client::connect(&server.url()).await.unwrap();
-        let guard =
-            holder.mutex("a").unwrap().ttl(Duration::from_secs(60)).acquire().await.unwrap();
-        let locks: Vec<_> =
-            (0..32).map(|_| client.mutex("a").unwrap().local_queue(false)).collect();
+        let guard = holder
+            .mutex("a")
+            .unwrap()
+            .ttl(Duration::from_secs(60))
+            .acquire()
+            .await
+            .unwrap();
+        let locks: Vec<_> = (0..32)
+            .map(|_| client.mutex("a").unwrap().local_queue(false))
+            .collect();
         let tasks: Vec<_> = locks
             .into_iter()
             .map(|lock| tokio::spawn(async move { lock.acquire().await }))
@@ -139,7 +172,10 @@ fn idle_waiters_send_only_heartbeats() {
         let seconds = (clock::now() - start) as f64 / 1e9;
         // One heartbeat per waiter every 2 s to 2.2 s. No renewal of the holder is due.
         let max = 32.0 * (seconds / 2.0).ceil();
-        assert!((heartbeats as f64) <= max, "{heartbeats} requests in {seconds} s, at most {max}");
+        assert!(
+            (heartbeats as f64) <= max,
+            "{heartbeats} requests in {seconds} s, at most {max}"
+        );
         drop(guard);
         tasks.iter().for_each(tokio::task::JoinHandle::abort);
     });
@@ -154,10 +190,17 @@ fn registry_entry_takes_at_most_130_bytes() {
     let mut connection = server.connection();
     for first in (0..LOCK_COUNT).step_by(1_000) {
         let changes: Vec<Change> = (first..first + 1_000).map(hold_entry).collect();
-        let client = ClientRegistry { client: 7, life: Duration::from_secs(60), about: "{}" };
+        let client = ClientRegistry {
+            client: 7,
+            life: Duration::from_secs(60),
+            about: "{}",
+        };
         let call = registry(&space, client, &[], &changes);
         let mut eval = cmd("EVAL");
-        eval.arg(call.script.source).arg(call.keys().len()).arg(call.keys()).arg(call.args());
+        eval.arg(call.script.source)
+            .arg(call.keys().len())
+            .arg(call.keys())
+            .arg(call.args());
         eval.exec(&mut connection).unwrap();
     }
     let bytes = server.query::<u64>(&["MEMORY", "USAGE", &space.client(7), "SAMPLES", "0"]) as f64
@@ -185,13 +228,23 @@ const RELEASE_DELAY: Duration = Duration::from_millis(20);
 async fn blpop_hand_offs(server: &RedisServer, count: usize) -> Vec<u64> {
     let client = redis::Client::open(server.url()).unwrap();
     let config = redis::AsyncConnectionConfig::new().set_response_timeout(None);
-    let mut sender = client.get_multiplexed_async_connection_with_config(&config).await.unwrap();
-    let mut receiver = client.get_multiplexed_async_connection_with_config(&config).await.unwrap();
+    let mut sender = client
+        .get_multiplexed_async_connection_with_config(&config)
+        .await
+        .unwrap();
+    let mut receiver = client
+        .get_multiplexed_async_connection_with_config(&config)
+        .await
+        .unwrap();
     let (times_tx, mut times_rx) = mpsc::unbounded_channel();
     let receiving = tokio::spawn(async move {
         for _ in 0..count {
-            let _: redis::Value =
-                redis::cmd("BLPOP").arg("baton").arg(0).query_async(&mut receiver).await.unwrap();
+            let _: redis::Value = redis::cmd("BLPOP")
+                .arg("baton")
+                .arg(0)
+                .query_async(&mut receiver)
+                .await
+                .unwrap();
             times_tx.send(clock::now()).unwrap();
         }
     });
@@ -199,8 +252,12 @@ async fn blpop_hand_offs(server: &RedisServer, count: usize) -> Vec<u64> {
     for _ in 0..count {
         tokio::time::sleep(RELEASE_DELAY).await;
         let start = clock::now();
-        let _: redis::Value =
-            redis::cmd("RPUSH").arg("baton").arg("x").query_async(&mut sender).await.unwrap();
+        let _: redis::Value = redis::cmd("RPUSH")
+            .arg("baton")
+            .arg("x")
+            .query_async(&mut sender)
+            .await
+            .unwrap();
         latencies.push(times_rx.recv().await.unwrap().saturating_sub(start));
     }
     receiving.await.unwrap();
@@ -253,7 +310,11 @@ fn hand_off_takes_at_most_10_times_as_long_as_blpop() {
         }
         let baseline = median(&mut baseline);
         let measured = median(&mut measured);
-        println!("release to grant: {} µs, BLPOP {} µs", measured / 1_000, baseline / 1_000);
+        println!(
+            "release to grant: {} µs, BLPOP {} µs",
+            measured / 1_000,
+            baseline / 1_000
+        );
         measured as f64 / baseline as f64 <= 10.0
     };
     assert!((0..4).any(|_| passes()), "see above");
@@ -272,7 +333,10 @@ fn sqlite_hand_off_takes_at_most_20_ms() {
 /// Returns the library's connections, which differ from the test's own by their name.
 fn connections(server: &RedisServer) -> Vec<String> {
     let list: String = server.query(&["CLIENT", "LIST"]);
-    list.lines().filter(|line| line.contains("name=leasehold")).map(str::to_owned).collect()
+    list.lines()
+        .filter(|line| line.contains("name=leasehold"))
+        .map(str::to_owned)
+        .collect()
 }
 
 #[test]
@@ -282,25 +346,49 @@ fn many_locks_and_reconnects_use_at_most_three_connections() {
         let client = Client::connect(&server.url()).await.unwrap();
         let mut guards = Vec::new();
         for n in 0..1_000 {
-            guards.push(client.mutex(format!("held:{n}")).unwrap().acquire().await.unwrap());
+            guards.push(
+                client
+                    .mutex(format!("held:{n}"))
+                    .unwrap()
+                    .acquire()
+                    .await
+                    .unwrap(),
+            );
         }
         let waiting: Vec<_> = (0..128)
             .map(|n| {
-                let lock = client.mutex(format!("held:{n}")).unwrap().local_queue(false);
+                let lock = client
+                    .mutex(format!("held:{n}"))
+                    .unwrap()
+                    .local_queue(false);
                 tokio::spawn(async move { lock.acquire().await })
             })
             .collect();
-        while client.list().await.unwrap().iter().filter(|info| !info.waiters.is_empty()).count()
+        while client
+            .list()
+            .await
+            .unwrap()
+            .iter()
+            .filter(|info| !info.waiters.is_empty())
+            .count()
             < 128
         {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        assert!(connections(&server).len() <= 3, "{:?}", connections(&server));
+        assert!(
+            connections(&server).len() <= 3,
+            "{:?}",
+            connections(&server)
+        );
         for _ in 0..100 {
             server.query::<()>(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]);
             server.query::<()>(&["CLIENT", "KILL", "TYPE", "pubsub"]);
             tokio::time::sleep(Duration::from_millis(20)).await;
-            assert!(connections(&server).len() <= 3, "{:?}", connections(&server));
+            assert!(
+                connections(&server).len() <= 3,
+                "{:?}",
+                connections(&server)
+            );
         }
         drop(guards);
         for task in waiting {
@@ -322,14 +410,17 @@ fn cancelled_acquires_leave_nothing_behind() {
         let guard = holder.mutex("held").unwrap().acquire().await.unwrap();
         for n in 0..100u64 {
             // Cancel acquires of a free and a held lock, after zero to a few round trips.
-            let lock = canceller.mutex(if n % 3 == 0 { "free" } else { "held" }).unwrap();
+            let lock = canceller
+                .mutex(if n % 3 == 0 { "free" } else { "held" })
+                .unwrap();
             let timeout = Duration::from_micros(n * n * 37 % 1_500);
             let acquire = async move { lock.acquire().await };
             let _ = tokio::time::timeout(timeout, acquire).await;
         }
         guard.release().await.unwrap();
         let has_no_locks = |keys: &[String]| {
-            keys.iter().all(|key| key.contains("\u{1}client") || key.ends_with("\u{1}token"))
+            keys.iter()
+                .all(|key| key.contains("\u{1}client") || key.ends_with("\u{1}token"))
         };
         for _ in 0..400 {
             if has_no_locks(&server.keys()) {

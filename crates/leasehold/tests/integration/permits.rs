@@ -32,7 +32,9 @@ async fn wait_until(mut condition: impl AsyncFnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    timeout(MAX_WAIT, wait).await.expect("the condition becomes true");
+    timeout(MAX_WAIT, wait)
+        .await
+        .expect("the condition becomes true");
 }
 
 async fn wait_for_waiters(client: &Client, name: &str, count: usize) {
@@ -55,7 +57,13 @@ async fn semaphore_limits_holders_within_and_across_clients() {
     let _second = timeout(MAX_WAIT, local.acquire()).await.unwrap().unwrap();
     let _third = timeout(MAX_WAIT, remote.acquire()).await.unwrap().unwrap();
     assert!(local.try_acquire().await.unwrap().is_none());
-    assert!(remote.acquire_timeout(Duration::from_millis(10)).await.unwrap().is_none());
+    assert!(
+        remote
+            .acquire_timeout(Duration::from_millis(10))
+            .await
+            .unwrap()
+            .is_none()
+    );
 
     assert_eq!(first.release().await.unwrap(), Released::Released);
     assert!(remote.try_acquire().await.unwrap().is_some());
@@ -69,16 +77,39 @@ async fn acquire_many_is_limited_by_capacity() {
     let guard = lock.acquire_many(3).await.unwrap();
     let inspection = client.inspect("s").await.unwrap();
     assert_eq!(inspection.holders[0].permits, Some(3));
-    assert!(lock.clone().permits(3).try_acquire().await.unwrap().is_none());
-    assert!(lock.clone().permits(2).try_acquire().await.unwrap().is_some());
+    assert!(
+        lock.clone()
+            .permits(3)
+            .try_acquire()
+            .await
+            .unwrap()
+            .is_none()
+    );
+    assert!(
+        lock.clone()
+            .permits(2)
+            .try_acquire()
+            .await
+            .unwrap()
+            .is_some()
+    );
     drop(guard);
 
     for permits in [0, 6] {
         let error = lock.acquire_many(permits).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Config);
     }
-    assert_eq!(client.semaphore("s", 0).unwrap_err().kind(), ErrorKind::Config);
-    assert!(timeout(MAX_WAIT, lock.acquire_many(5)).await.unwrap().is_ok(), "all were released");
+    assert_eq!(
+        client.semaphore("s", 0).unwrap_err().kind(),
+        ErrorKind::Config
+    );
+    assert!(
+        timeout(MAX_WAIT, lock.acquire_many(5))
+            .await
+            .unwrap()
+            .is_ok(),
+        "all were released"
+    );
 }
 
 #[tokio::test]
@@ -88,20 +119,33 @@ async fn readers_share_lock_and_queue_behind_writer() {
     let two = new_client(&store).await;
     let local = one.rw_lock("a").unwrap();
     let remote = two.rw_lock("a").unwrap();
-    let readers = [local.read().acquire().await.unwrap(), local.read().acquire().await.unwrap()];
+    let readers = [
+        local.read().acquire().await.unwrap(),
+        local.read().acquire().await.unwrap(),
+    ];
     let remote_reader = remote.read().acquire().await.unwrap();
 
     let write = remote.write();
     let writing = tokio::spawn(async move { write.acquire().await.unwrap() });
     wait_for_waiters(&one, "a", 1).await;
-    assert!(local.read().try_acquire().await.unwrap().is_none(), "the writer came first");
+    assert!(
+        local.read().try_acquire().await.unwrap().is_none(),
+        "the writer came first"
+    );
     let read = local.read();
     let reading = tokio::spawn(async move { read.acquire().await.unwrap() });
     wait_for_waiters(&one, "a", 2).await;
     drop((readers, remote_reader));
 
     let writer = timeout(MAX_WAIT, writing).await.unwrap().unwrap();
-    assert!(one.mutex("a").unwrap().try_acquire().await.unwrap().is_none());
+    assert!(
+        one.mutex("a")
+            .unwrap()
+            .try_acquire()
+            .await
+            .unwrap()
+            .is_none()
+    );
     assert!(!reading.is_finished());
     writer.release().await.unwrap();
     let _reader = timeout(MAX_WAIT, reading).await.unwrap().unwrap();
@@ -121,7 +165,16 @@ async fn mutex_acts_as_writer_among_readers() {
 
     // Its renewals keep all permits.
     tokio::time::sleep(TTL * 5 / 4).await;
-    assert!(client.rw_lock("a").unwrap().read().try_acquire().await.unwrap().is_none());
+    assert!(
+        client
+            .rw_lock("a")
+            .unwrap()
+            .read()
+            .try_acquire()
+            .await
+            .unwrap()
+            .is_none()
+    );
 }
 
 #[tokio::test]
@@ -138,7 +191,10 @@ async fn downgraded_writer_remains_reader() {
     guard.check(Duration::ZERO).unwrap();
     assert!(reader.is_some() && lock.write().try_acquire().await.unwrap().is_none());
     let mutex = client.mutex("b").unwrap().acquire().await.unwrap();
-    assert_eq!(mutex.downgrade().await.unwrap_err().kind(), ErrorKind::Config);
+    assert_eq!(
+        mutex.downgrade().await.unwrap_err().kind(),
+        ErrorKind::Config
+    );
 }
 
 #[tokio::test]
@@ -149,7 +205,10 @@ async fn upgrade_from_read_to_write_fails_immediately() {
     let reader = lock.read().owner(owner).acquire().await.unwrap();
 
     let write = lock.write().owner(owner);
-    let error = timeout(MAX_WAIT, write.acquire()).await.unwrap().unwrap_err();
+    let error = timeout(MAX_WAIT, write.acquire())
+        .await
+        .unwrap()
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Config);
     let reentered = lock.read().owner(owner).acquire().await.unwrap();
     assert_eq!(reentered.token(), reader.token());
@@ -157,10 +216,17 @@ async fn upgrade_from_read_to_write_fails_immediately() {
 
     let writer = timeout(MAX_WAIT, write.acquire()).await.unwrap().unwrap();
     let inner = lock.read().owner(owner).acquire().await.unwrap();
-    assert_eq!(inner.token(), writer.token(), "a write lock includes the read lock");
+    assert_eq!(
+        inner.token(),
+        writer.token(),
+        "a write lock includes the read lock"
+    );
     drop(inner);
     writer.downgrade().await.unwrap();
-    assert_eq!(write.try_acquire().await.unwrap_err().kind(), ErrorKind::Config);
+    assert_eq!(
+        write.try_acquire().await.unwrap_err().kind(),
+        ErrorKind::Config
+    );
 }
 
 #[tokio::test]
@@ -176,7 +242,10 @@ async fn detached_hold_keeps_its_permits() {
     let hold = two.detached_hold("a", writer.claim).unwrap();
     assert!(hold.renew(MAX_WAIT).await.unwrap().is_some());
 
-    assert!(lock.read().try_acquire().await.unwrap().is_none(), "it is still a writer");
+    assert!(
+        lock.read().try_acquire().await.unwrap().is_none(),
+        "it is still a writer"
+    );
     assert_eq!(hold.release().await.unwrap(), Released::Released);
     assert!(lock.read().try_acquire().await.unwrap().is_some());
 }
@@ -226,16 +295,26 @@ async fn capacity_in_use_wins_and_mismatch_is_reported_once() {
     drop((first, second));
     wait_until_empty(&newer).await;
 
-    assert!(lock.acquire_many(5).await.is_ok(), "the first claim sets the capacity");
+    assert!(
+        lock.acquire_many(5).await.is_ok(),
+        "the first claim sets the capacity"
+    );
     newer.shutdown().await;
-    assert!(capacities.try_recv().is_err(), "the mismatch is reported only once");
+    assert!(
+        capacities.try_recv().is_err(),
+        "the mismatch is reported only once"
+    );
 }
 
 #[tokio::test]
 async fn resize_admits_waiters_immediately() {
     let client = new_client(&MemoryStore::new()).await;
     let lock = client.semaphore("s", 2).unwrap();
-    assert_eq!(client.resize("s", 3).await.unwrap(), None, "no claim uses it");
+    assert_eq!(
+        client.resize("s", 3).await.unwrap(),
+        None,
+        "no claim uses it"
+    );
     let _held = [lock.acquire().await.unwrap(), lock.acquire().await.unwrap()];
     let waiting = tokio::spawn({
         let lock = lock.clone();
@@ -247,7 +326,10 @@ async fn resize_admits_waiters_immediately() {
 
     let _third = timeout(MAX_WAIT, waiting).await.unwrap().unwrap();
     assert!(lock.try_acquire().await.unwrap().is_none());
-    assert_eq!(client.resize("s", 1).await.unwrap_err().kind(), ErrorKind::Config);
+    assert_eq!(
+        client.resize("s", 1).await.unwrap_err().kind(),
+        ErrorKind::Config
+    );
 }
 
 #[tokio::test]
@@ -259,7 +341,10 @@ async fn partial_holder_admits_others_after_shrink_and_regrow() {
     assert_eq!(client.resize("s", 4).await.unwrap(), Some(8));
     assert_eq!(client.resize("s", 8).await.unwrap(), Some(4));
 
-    let _other = timeout(MAX_WAIT, lock.acquire_many(4)).await.unwrap().unwrap();
+    let _other = timeout(MAX_WAIT, lock.acquire_many(4))
+        .await
+        .unwrap()
+        .unwrap();
 }
 
 #[tokio::test]
@@ -267,17 +352,29 @@ async fn lock_set_is_all_or_nothing() {
     let store = MemoryStore::new();
     let one = new_client(&store).await;
     let two = new_client(&store).await;
-    let set = one.lock_all(["b", "a", "b"]).unwrap().with(|lock| lock.ttl(MAX_WAIT));
+    let set = one
+        .lock_all(["b", "a", "b"])
+        .unwrap()
+        .with(|lock| lock.ttl(MAX_WAIT));
     let guard_b = two.mutex("b").unwrap().acquire().await.unwrap();
 
     assert!(set.try_acquire().await.unwrap().is_none());
-    assert!(set.acquire_timeout(Duration::from_millis(20)).await.unwrap().is_none());
+    assert!(
+        set.acquire_timeout(Duration::from_millis(20))
+            .await
+            .unwrap()
+            .is_none()
+    );
     let lock_a = two.mutex("a").unwrap();
     drop(timeout(MAX_WAIT, lock_a.acquire()).await.unwrap().unwrap());
     drop(guard_b);
 
     let guards = timeout(MAX_WAIT, set.acquire()).await.unwrap().unwrap();
-    let names: Vec<_> = guards.guards().iter().map(|guard| guard.resource().as_str()).collect();
+    let names: Vec<_> = guards
+        .guards()
+        .iter()
+        .map(|guard| guard.resource().as_str())
+        .collect();
     assert_eq!(names, ["a", "b"]);
     assert!(lock_a.try_acquire().await.unwrap().is_none());
     assert_eq!(guards.run(async { 7 }).await.unwrap(), 7);
@@ -291,14 +388,26 @@ async fn failed_lock_set_causes_no_min_hold_cooldown() {
     let store = MemoryStore::new();
     let one = new_client(&store).await;
     let two = new_client(&store).await;
-    let set = one.lock_all(["a", "b"]).unwrap().with(|lock| lock.min_hold(MAX_WAIT * 10));
+    let set = one
+        .lock_all(["a", "b"])
+        .unwrap()
+        .with(|lock| lock.min_hold(MAX_WAIT * 10));
     let _guard_b = two.mutex("b").unwrap().acquire().await.unwrap();
     let lock_a = two.mutex("a").unwrap();
 
-    assert!(set.acquire_timeout(Duration::from_millis(20)).await.unwrap().is_none());
+    assert!(
+        set.acquire_timeout(Duration::from_millis(20))
+            .await
+            .unwrap()
+            .is_none()
+    );
     drop(timeout(MAX_WAIT, lock_a.acquire()).await.unwrap().unwrap());
 
-    assert!(timeout(Duration::from_millis(20), set.acquire()).await.is_err());
+    assert!(
+        timeout(Duration::from_millis(20), set.acquire())
+            .await
+            .is_err()
+    );
     drop(timeout(MAX_WAIT, lock_a.acquire()).await.unwrap().unwrap());
 }
 
@@ -316,8 +425,16 @@ async fn lock_set_cancels_work_and_releases_all_on_loss() {
     wait_for_waiters(&two, "b", 1).await;
     assert_eq!(two.revoke_now("a").await.unwrap(), 1);
 
-    let error = timeout(MAX_WAIT, waiting).await.unwrap().unwrap().unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Lost, "the wait for the other lock is cancelled");
+    let error = timeout(MAX_WAIT, waiting)
+        .await
+        .unwrap()
+        .unwrap()
+        .unwrap_err();
+    assert_eq!(
+        error.kind(),
+        ErrorKind::Lost,
+        "the wait for the other lock is cancelled"
+    );
     drop(guard_b);
     wait_until_empty(&two).await;
 
@@ -363,8 +480,14 @@ async fn next_label(leaders: &mut leasehold::LeaderChanges) -> String {
 async fn follower_sees_current_and_next_leader() {
     let store = MemoryStore::new();
     let labelled = |label: &str| Client::builder().label(label.to_owned());
-    let one = connect(&store, labelled("one")).await.election("e").unwrap();
-    let two = connect(&store, labelled("two")).await.election("e").unwrap();
+    let one = connect(&store, labelled("one"))
+        .await
+        .election("e")
+        .unwrap();
+    let two = connect(&store, labelled("two"))
+        .await
+        .election("e")
+        .unwrap();
     let follower = new_client(&store).await;
     let election = follower.election("e").unwrap();
     let mut leaders = election.changes();
@@ -386,7 +509,11 @@ async fn follower_sees_current_and_next_leader() {
     assert_eq!(next_label(&mut leaders).await, "two");
     follower.revoke("e", false).await.unwrap();
     let result = timeout(MAX_WAIT, second_run).await.unwrap().unwrap();
-    assert_eq!(result.unwrap_err().kind(), ErrorKind::Lost, "a loss cancels the work");
+    assert_eq!(
+        result.unwrap_err().kind(),
+        ErrorKind::Lost,
+        "a loss cancels the work"
+    );
 }
 
 #[tokio::test]
@@ -396,10 +523,16 @@ async fn leader_steps_down_when_work_completes() {
     let two = new_client(&store).await;
     let work = async |term: Guard| term.token();
     let first_token = one.election("e").unwrap().run(work).await.unwrap();
-    let term = timeout(MAX_WAIT, two.election("e").unwrap().campaign()).await.unwrap().unwrap();
+    let term = timeout(MAX_WAIT, two.election("e").unwrap().campaign())
+        .await
+        .unwrap()
+        .unwrap();
     assert!(term.token() > first_token);
     two.revoke("e", false).await.unwrap();
-    assert_eq!(timeout(MAX_WAIT, term.lost()).await.unwrap(), LossReason::Revoked);
+    assert_eq!(
+        timeout(MAX_WAIT, term.lost()).await.unwrap(),
+        LossReason::Revoked
+    );
 }
 
 #[tokio::test]
@@ -461,7 +594,10 @@ async fn follower_polls_rarely_if_requests_cost_money() {
     let store = MemoryStore::new();
     let polls = Arc::new(AtomicUsize::new(0));
     let costly = |context: Context| {
-        let engine = CostlyEngine { inner: store.engine(context), polls: Arc::clone(&polls) };
+        let engine = CostlyEngine {
+            inner: store.engine(context),
+            polls: Arc::clone(&polls),
+        };
         async move { Ok(Arc::new(engine) as Arc<dyn Engine>) }
     };
     let client = Client::builder().connect_with(costly).await.unwrap();
@@ -472,7 +608,10 @@ async fn follower_polls_rarely_if_requests_cost_money() {
     let following = tokio::spawn(async move { leaders.next().await });
     wait_until(async || polls.load(Ordering::Relaxed) >= 3).await;
 
-    assert!(start.elapsed() > Duration::from_secs(1), "the follower polls too often");
+    assert!(
+        start.elapsed() > Duration::from_secs(1),
+        "the follower polls too often"
+    );
     following.abort();
 }
 
@@ -491,7 +630,10 @@ fn blocking_api_has_same_lock_kinds() {
     writer.downgrade().unwrap();
     assert!(lock.read().try_acquire().unwrap().is_some());
 
-    let set = client.lock_all(["x", "y"]).unwrap().with(|lock| lock.ttl(MAX_WAIT));
+    let set = client
+        .lock_all(["x", "y"])
+        .unwrap()
+        .with(|lock| lock.ttl(MAX_WAIT));
     let guards = set.acquire().unwrap();
     assert!(set.try_acquire().unwrap().is_none());
     assert!(set.acquire_timeout(Duration::ZERO).unwrap().is_none());
@@ -499,9 +641,15 @@ fn blocking_api_has_same_lock_kinds() {
     assert_eq!(guards.guards().len(), 2);
     assert_eq!(guards.release().unwrap(), [Released::Released; 2]);
 
-    let election = client.election("e").unwrap().with(|lock| lock.ttl(MAX_WAIT));
+    let election = client
+        .election("e")
+        .unwrap()
+        .with(|lock| lock.ttl(MAX_WAIT));
     let term = election.campaign().unwrap();
-    assert_eq!(election.leader().unwrap().unwrap().claim, Some(term.claim()));
+    assert_eq!(
+        election.leader().unwrap().unwrap().claim,
+        Some(term.claim())
+    );
     assert!(election.changes().next().unwrap().unwrap().is_some());
     assert_eq!(term.fence().token, term.token());
 }

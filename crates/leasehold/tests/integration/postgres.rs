@@ -29,7 +29,11 @@ async fn connect_errors_name_the_remedy() {
     server.prepend_hba_rule("hostnossl all safe 127.0.0.1/32 reject");
 
     for (url, kind, reason) in [
-        (as_user("app:wrong@"), ErrorKind::Permission, "refuses this user or password"),
+        (
+            as_user("app:wrong@"),
+            ErrorKind::Permission,
+            "refuses this user or password",
+        ),
         (
             as_user("app@"),
             ErrorKind::Permission,
@@ -51,7 +55,10 @@ async fn connect_errors_name_the_remedy() {
             "accepts no writes, since default_transaction_read_only is on for this server, database or user: turn it off for this user with ALTER ROLE",
         ),
     ] {
-        let expected = (kind, format!("postgres: 127.0.0.1:{} {reason}", server.port()));
+        let expected = (
+            kind,
+            format!("postgres: 127.0.0.1:{} {reason}", server.port()),
+        );
         assert_eq!(open_error(&url).await, expected);
     }
 }
@@ -83,7 +90,10 @@ async fn statements_in_error_fix_missing_table() {
 
     let (kind, message) = open_error(&as_user("my-app@")).await;
 
-    assert!(kind == ErrorKind::Permission && message.lines().count() == 2, "{message}");
+    assert!(
+        kind == ErrorKind::Permission && message.lines().count() == 2,
+        "{message}"
+    );
     server.query(message.split_once("runs:\n").unwrap().1);
     let client = Client::connect(&as_user("my-app@")).await.unwrap();
     acquire(&client, "a").await.release().await.unwrap();
@@ -100,7 +110,10 @@ async fn unprivileged_user_keeps_locks_in_own_schema() {
     let server = PostgresServer::start();
     server.query("CREATE ROLE app LOGIN");
     server.query("CREATE SCHEMA app AUTHORIZATION app");
-    let url = format!("{}?lock_schema=app", server.url().replace("postgres@", "app@"));
+    let url = format!(
+        "{}?lock_schema=app",
+        server.url().replace("postgres@", "app@")
+    );
 
     let client = Client::connect(&url).await.unwrap();
 
@@ -123,7 +136,9 @@ fn proxy_without_options(server_port: u16) -> u16 {
             if startup.windows(8).any(|word| word == b"options\0") {
                 let rejection = b"SFATAL\0C0A000\0Mcommand-line options are not supported\0\0";
                 let length = (rejection.len() as u32 + 4).to_be_bytes();
-                client.write_all(&[&b"E"[..], &length, rejection].concat()).unwrap();
+                client
+                    .write_all(&[&b"E"[..], &length, rejection].concat())
+                    .unwrap();
                 continue;
             }
             let mut server = TcpStream::connect(("127.0.0.1", server_port)).unwrap();
@@ -142,9 +157,20 @@ async fn locks_work_through_proxy_that_rejects_options() {
     let server = PostgresServer::start();
     let port = proxy_without_options(server.port()).to_string();
     let url = server.url().replace(&server.port().to_string(), &port);
-    let clients = [Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap()];
+    let clients = [
+        Client::connect(&url).await.unwrap(),
+        Client::connect(&url).await.unwrap(),
+    ];
     let guard = acquire(&clients[0], "a").await;
-    assert!(clients[1].mutex("a").unwrap().try_acquire().await.unwrap().is_none());
+    assert!(
+        clients[1]
+            .mutex("a")
+            .unwrap()
+            .try_acquire()
+            .await
+            .unwrap()
+            .is_none()
+    );
     guard.release().await.unwrap();
     acquire(&clients[1], "a").await.release().await.unwrap();
 }
@@ -155,7 +181,10 @@ async fn unreachable_server_is_reported_immediately() {
     let (kind, message) = open_error("postgres://postgres@127.0.0.1:1/postgres").await;
     assert_eq!(
         (kind, &*message),
-        (ErrorKind::Unavailable, "postgres: no connection to 127.0.0.1:1: no server listens there")
+        (
+            ErrorKind::Unavailable,
+            "postgres: no connection to 127.0.0.1:1: no server listens there"
+        )
     );
     assert!(start.elapsed() < Duration::from_millis(1_500));
 }
@@ -164,11 +193,15 @@ async fn unreachable_server_is_reported_immediately() {
 async fn unresponsive_host_does_not_delay_others() {
     let server = PostgresServer::start();
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let hosts =
-        format!("127.0.0.1:{},127.0.0.1:{}", silent.local_addr().unwrap().port(), server.port());
+    let hosts = format!(
+        "127.0.0.1:{},127.0.0.1:{}",
+        silent.local_addr().unwrap().port(),
+        server.port()
+    );
     for _ in 0..5 {
-        let client =
-            Client::connect(&format!("postgres://postgres@{hosts}/postgres")).await.unwrap();
+        let client = Client::connect(&format!("postgres://postgres@{hosts}/postgres"))
+            .await
+            .unwrap();
         acquire(&client, "a").await.release().await.unwrap();
     }
 }
@@ -246,8 +279,12 @@ async fn stalled_commit_leaves_no_lock_behind() {
          CREATE CONSTRAINT TRIGGER stall AFTER INSERT ON leasehold.lock DEFERRABLE INITIALLY DEFERRED
          FOR EACH ROW WHEN (NEW.body <> '') EXECUTE FUNCTION stall()",
     );
-    let is_stalled =
-        || server.query("SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'").len() == 1;
+    let is_stalled = || {
+        server
+            .query("SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
+            .len()
+            == 1
+    };
     scenarios::stall_commit(&server.url(), &proxy_url(&proxy), &proxy, is_stalled).await;
 }
 
@@ -267,7 +304,11 @@ async fn failed_waiter_leaves_no_queue_entry() {
     })
     .await;
     let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(60));
-    assert!(lock.acquire_timeout(Duration::from_millis(300)).await.is_err());
+    assert!(
+        lock.acquire_timeout(Duration::from_millis(300))
+            .await
+            .is_err()
+    );
     scenarios::assert_no_locks(&server.url()).await;
 }
 
@@ -289,14 +330,20 @@ async fn queue_is_limited_to_1000_waiters() {
     let waiting = tokio::spawn(async move { lock.acquire().await });
     let waiters = async || client.inspect("a").await.unwrap().waiters.len();
     let was_written = || server.query("SELECT version FROM leasehold.lock") != version;
-    scenarios::until("the limit is not met", async || was_written() && waiters().await == 1000)
-        .await;
+    scenarios::until("the limit is not met", async || {
+        was_written() && waiters().await == 1000
+    })
+    .await;
     assert!(!waiting.is_finished());
     waiting.abort();
 }
 
 fn two_host_url(first: &PostgresServer, second: &PostgresServer) -> String {
-    format!("postgres://postgres@127.0.0.1:{},127.0.0.1:{}/postgres", first.port(), second.port())
+    format!(
+        "postgres://postgres@127.0.0.1:{},127.0.0.1:{}/postgres",
+        first.port(),
+        second.port()
+    )
 }
 
 /// True if a client has used this server.
@@ -312,11 +359,25 @@ async fn clients_use_most_recently_promoted_primary() {
     for _ in 0..5 {
         Client::connect(&url).await.unwrap();
     }
-    assert!(is_used(&old) && !is_used(&new), "the order in the URL breaks the tie");
+    assert!(
+        is_used(&old) && !is_used(&new),
+        "the order in the URL breaks the tie"
+    );
     new.fail_over();
-    let clients = [Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap()];
+    let clients = [
+        Client::connect(&url).await.unwrap(),
+        Client::connect(&url).await.unwrap(),
+    ];
     let _guard = acquire(&clients[0], "a").await;
-    assert!(clients[1].mutex("a").unwrap().try_acquire().await.unwrap().is_none());
+    assert!(
+        clients[1]
+            .mutex("a")
+            .unwrap()
+            .try_acquire()
+            .await
+            .unwrap()
+            .is_none()
+    );
     assert!(is_used(&new));
 }
 
@@ -324,7 +385,9 @@ async fn clients_use_most_recently_promoted_primary() {
 async fn client_disconnects_from_demoted_server() {
     let first = PostgresServer::start();
     let second = PostgresServer::start();
-    let client = Client::connect(&two_host_url(&first, &second)).await.unwrap();
+    let client = Client::connect(&two_host_url(&first, &second))
+        .await
+        .unwrap();
     acquire(&client, "a").await.release().await.unwrap();
     first.query("ALTER SYSTEM SET default_transaction_read_only = on");
     first.query("SELECT pg_reload_conf()");
@@ -382,7 +445,11 @@ async fn unused_records_are_swept() {
         // These are in use, and sort before the others.
         insert_rows("in-use:", "0");
     };
-    let count = || server.query("SELECT name FROM leasehold.lock WHERE name LIKE 'upload:%'").len();
+    let count = || {
+        server
+            .query("SELECT name FROM leasehold.lock WHERE name LIKE 'upload:%'")
+            .len()
+    };
     scenarios::sweep_old_names(&server.url(), add_rows, count).await;
 }
 
@@ -395,14 +462,27 @@ async fn diagnosis_via_pooler_is_harmless_and_finds_lost_setting() {
     let pooler = Pooler::start(&server);
     for _ in 0..4 {
         let findings = diagnose(&pooler.url(), None).await.unwrap();
-        let commit = findings.iter().find(|finding| finding.id == "postgres.commit").unwrap();
+        let commit = findings
+            .iter()
+            .find(|finding| finding.id == "postgres.commit")
+            .unwrap();
         assert_eq!(commit.severity, Severity::Danger);
         let remedy = commit.remedy.as_deref().unwrap();
-        assert!(remedy.contains("ALTER ROLE postgres SET synchronous_commit = on"), "{remedy}");
+        assert!(
+            remedy.contains("ALTER ROLE postgres SET synchronous_commit = on"),
+            "{remedy}"
+        );
     }
     let direct = diagnose(&server.url(), None).await.unwrap();
-    let commit = direct.iter().find(|finding| finding.id == "postgres.commit").unwrap();
-    assert_eq!(commit.severity, Severity::Ok, "a client without a pooler sets it itself");
+    let commit = direct
+        .iter()
+        .find(|finding| finding.id == "postgres.commit")
+        .unwrap();
+    assert_eq!(
+        commit.severity,
+        Severity::Ok,
+        "a client without a pooler sets it itself"
+    );
 }
 
 #[cfg(feature = "diagnose")]
@@ -411,12 +491,19 @@ async fn diagnosis_finds_second_lock_schema() {
     use leasehold::diagnose::{Finding, Severity, diagnose};
     let server = PostgresServer::start();
     let schema_finding = async |options: &str| -> Finding {
-        let findings = diagnose(&format!("{}{options}", server.url()), None).await.unwrap();
-        findings.into_iter().find(|finding| finding.id == "postgres.schema").unwrap()
+        let findings = diagnose(&format!("{}{options}", server.url()), None)
+            .await
+            .unwrap();
+        findings
+            .into_iter()
+            .find(|finding| finding.id == "postgres.schema")
+            .unwrap()
     };
     assert_eq!(schema_finding("").await.severity, Severity::Ok);
 
-    Client::connect(&format!("{}?schema=public", server.url())).await.unwrap();
+    Client::connect(&format!("{}?schema=public", server.url()))
+        .await
+        .unwrap();
 
     let finding = schema_finding("?schema=public&lock_schema=leasehold").await;
     assert_eq!(finding.severity, Severity::Warning);
@@ -437,8 +524,16 @@ async fn diagnosis_warns_of_missing_delete_permission() {
          GRANT SELECT, INSERT, UPDATE ON leasehold.lock TO app; GRANT ALL ON leasehold.version TO app",
     );
 
-    let findings = diagnose(&server.url().replace("postgres@", "app@"), None).await.unwrap();
+    let findings = diagnose(&server.url().replace("postgres@", "app@"), None)
+        .await
+        .unwrap();
 
-    let cleanup = findings.iter().find(|finding| finding.id == "table.cleanup");
-    assert_eq!(cleanup.map(|finding| finding.severity), Some(Severity::Warning), "{findings:?}");
+    let cleanup = findings
+        .iter()
+        .find(|finding| finding.id == "table.cleanup");
+    assert_eq!(
+        cleanup.map(|finding| finding.severity),
+        Some(Severity::Warning),
+        "{findings:?}"
+    );
 }

@@ -19,8 +19,18 @@ async fn spawn_waiters(client: &Client, name: &str, count: usize) -> JoinSet<Gua
     }
     // On a slow machine the queue is shorter, and the other claims wait outside it.
     let start = Instant::now();
-    let min_waiters = || if start.elapsed() < Duration::from_secs(20) { count } else { 2 };
-    while !client.inspect(name).await.is_ok_and(|seen| seen.waiters.len() >= min_waiters()) {
+    let min_waiters = || {
+        if start.elapsed() < Duration::from_secs(20) {
+            count
+        } else {
+            2
+        }
+    };
+    while !client
+        .inspect(name)
+        .await
+        .is_ok_and(|seen| seen.waiters.len() >= min_waiters())
+    {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     waiting
@@ -42,7 +52,11 @@ async fn check_connection_limit(url: &str, proxy: &Proxy) {
     let waiting = spawn_waiters(&client, "held:7", 128).await;
 
     // On a slow machine, the client replaces connections whose requests time out.
-    assert!(proxy.open_connections() <= 3, "{} connections", proxy.open_connections());
+    assert!(
+        proxy.open_connections() <= 3,
+        "{} connections",
+        proxy.open_connections()
+    );
 
     drop((guards, waiting));
     client.shutdown().await;
@@ -97,7 +111,13 @@ async fn check_round_trips(url: &str, trip_count: impl Fn() -> u64) {
 async fn idle_request_rate(url: &str, proxy_url: &str, trip_count: impl Fn() -> u64) -> f64 {
     let holder = Client::connect(url).await.unwrap();
     let client = Client::connect(proxy_url).await.unwrap();
-    let _guard = holder.mutex("a").unwrap().ttl(Duration::from_secs(60)).acquire().await.unwrap();
+    let _guard = holder
+        .mutex("a")
+        .unwrap()
+        .ttl(Duration::from_secs(60))
+        .acquire()
+        .await
+        .unwrap();
     let _waiting = spawn_waiters(&client, "a", 32).await;
     let start = clock::now();
     let before = trip_count();
@@ -127,7 +147,12 @@ async fn postgres_client_sends_few_requests() {
 async fn mysql_client_sends_few_requests() {
     let server = MysqlServer::start();
     server.query("CREATE DATABASE app");
-    check_request_load(&server.url("app"), server.port(), 100.0 + 2.0 * MAX_IDLE_RATE).await;
+    check_request_load(
+        &server.url("app"),
+        server.port(),
+        100.0 + 2.0 * MAX_IDLE_RATE,
+    )
+    .await;
 }
 
 /// The server does the counting, since a proxy cannot distinguish requests from HTTP/2 pings.
@@ -140,7 +165,10 @@ async fn etcd_client_sends_few_requests() {
     check_round_trips(&url, trip_count).await;
     let rate = idle_request_rate(&url, &url, trip_count).await;
 
-    assert!(rate > 0.0 && rate <= MAX_IDLE_RATE, "{rate} requests per second");
+    assert!(
+        rate > 0.0 && rate <= MAX_IDLE_RATE,
+        "{rate} requests per second"
+    );
 }
 
 /// The client reads before it writes, since ZooKeeper cannot append.

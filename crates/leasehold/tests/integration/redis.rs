@@ -28,13 +28,20 @@ async fn uncontended_cycle_takes_two_requests() {
     for index in 0..100 {
         let (claim, _) = client.hold(&format!("r{index}")).await;
         assert_eq!(
-            client.release_with(&format!("r{index}"), claim, true).await.unwrap(),
+            client
+                .release_with(&format!("r{index}"), claim, true)
+                .await
+                .unwrap(),
             ReleaseReply::Released
         );
     }
     let requests = call_counts(&server);
     // Both are in one write. No `GET` is needed, since a message would report a revocation.
-    assert_eq!((count(&requests, "set"), count(&requests, "incr")), (100, 100), "{requests:?}");
+    assert_eq!(
+        (count(&requests, "set"), count(&requests, "incr")),
+        (100, 100),
+        "{requests:?}"
+    );
     // Valkey 9 deletes the lock without a script.
     let deletes = count(&requests, "delifeq");
     // The release script calls `GET`. One more may come before the other connection subscribes.
@@ -43,7 +50,9 @@ async fn uncontended_cycle_takes_two_requests() {
     // The registry is also written once per second.
     let scripts = count(&requests, "evalsha");
     assert!((100..=130).contains(&(scripts + deletes)), "{requests:?}");
-    let is_valkey_9 = server.query::<String>(&["INFO", "server"]).contains("valkey_version:9");
+    let is_valkey_9 = server
+        .query::<String>(&["INFO", "server"])
+        .contains("valkey_version:9");
     assert_eq!(deletes == 100, is_valkey_9);
     assert_eq!(count(&requests, "eval"), 0);
     assert!(residue(&server).is_empty());
@@ -53,23 +62,44 @@ async fn uncontended_cycle_takes_two_requests() {
 async fn hand_off_works_with_any_name_and_prefix() {
     let server = RedisServer::start();
     for prefix in ["leasehold:", "", "app:", "{app}:"] {
-        let url =
-            format!("{}?prefix={}", server.url(), prefix.replace('{', "%7B").replace('}', "%7D"));
+        let url = format!(
+            "{}?prefix={}",
+            server.url(),
+            prefix.replace('{', "%7B").replace('}', "%7D")
+        );
         let one = Client::open(&url).await;
         let mut other = Client::open(&url).await;
-        for name in
-            ["order:123:pay", "{a}b", "b{a}", "a}", "1}", "{leasehold:a}", "a{}b{c}", "ключ"]
-        {
+        for name in [
+            "order:123:pay",
+            "{a}b",
+            "b{a}",
+            "a}",
+            "1}",
+            "{leasehold:a}",
+            "a{}b{c}",
+            "ключ",
+        ] {
             let (holder, _) = one.hold(name).await;
             let (waiter, _) = other.enqueue(name).await;
-            assert_eq!(one.release(name, holder).await.unwrap(), ReleaseReply::Released);
+            assert_eq!(
+                one.release(name, holder).await.unwrap(),
+                ReleaseReply::Released
+            );
             other.recv_grant(waiter).await;
-            assert_eq!(other.release(name, waiter).await.unwrap(), ReleaseReply::Released);
+            assert_eq!(
+                other.release(name, waiter).await.unwrap(),
+                ReleaseReply::Released
+            );
         }
         let keys: Vec<String> = server.query(&["KEYS", "*"]);
-        let leftover =
-            keys.iter().filter(|key| !key.contains("\u{1}token") && !key.contains("\u{1}client"));
-        assert_eq!(leftover.collect::<Vec<_>>(), Vec::<&String>::new(), "{prefix}");
+        let leftover = keys
+            .iter()
+            .filter(|key| !key.contains("\u{1}token") && !key.contains("\u{1}client"));
+        assert_eq!(
+            leftover.collect::<Vec<_>>(),
+            Vec::<&String>::new(),
+            "{prefix}"
+        );
     }
 }
 
@@ -89,7 +119,10 @@ async fn hand_off_takes_two_requests_after_first_contention() {
         other.recv_grant(waiter).await;
         holder = waiter;
         waiter = one.new_id();
-        assert!(matches!(one.claim("r", waiter, 1, true).await.unwrap(), ClaimReply::Queued(_)));
+        assert!(matches!(
+            one.claim("r", waiter, 1, true).await.unwrap(),
+            ClaimReply::Queued(_)
+        ));
         std::mem::swap(&mut one, &mut other);
     }
     let requests = call_counts(&server);
@@ -120,7 +153,10 @@ async fn pushed_grant_has_latest_request_number_and_higher_token() {
     ));
     first.release("r", holder).await.unwrap();
     let grant = second.recv_grant(waiter).await;
-    assert_eq!(grant.bound, LeaseSpan::FromClaim(leasehold_core::ReqNo(req_no.0 + 5)));
+    assert_eq!(
+        grant.bound,
+        LeaseSpan::FromClaim(leasehold_core::ReqNo(req_no.0 + 5))
+    );
     assert!(grant.token > token);
 }
 
@@ -131,14 +167,28 @@ async fn foreign_lock_without_expiry_excludes_claims() {
     server.query::<()>(&["SET", "leasehold:r", "somebody else"]);
     let claim = client.new_id();
     let reply = client.claim("r", claim, 1, false).await.unwrap();
-    let ClaimReply::Busy(contention) = reply else { panic!("{reply:?}") };
+    let ClaimReply::Busy(contention) = reply else {
+        panic!("{reply:?}")
+    };
     assert_eq!((contention.by, contention.lease_left), (None, None));
-    let inspection =
-        client.engine.inspect(name("r"), client.deadline(Duration::from_secs(10))).await.unwrap();
-    assert_eq!(inspection.holders[0].foreign.as_deref(), Some("somebody else"));
-    assert!(matches!(client.claim("r", claim, 2, true).await.unwrap(), ClaimReply::Queued(_)));
+    let inspection = client
+        .engine
+        .inspect(name("r"), client.deadline(Duration::from_secs(10)))
+        .await
+        .unwrap();
+    assert_eq!(
+        inspection.holders[0].foreign.as_deref(),
+        Some("somebody else")
+    );
+    assert!(matches!(
+        client.claim("r", claim, 2, true).await.unwrap(),
+        ClaimReply::Queued(_)
+    ));
     server.query::<()>(&["DEL", "leasehold:r"]);
-    assert!(matches!(client.claim("r", claim, 3, true).await.unwrap(), ClaimReply::Granted(_)));
+    assert!(matches!(
+        client.claim("r", claim, 3, true).await.unwrap(),
+        ClaimReply::Granted(_)
+    ));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -150,7 +200,9 @@ async fn waiter_polls_foreign_holder_between_heartbeats() {
     let script_calls = || {
         let stats: String = server.query(&["INFO", "commandstats"]);
         let calls = stats.split("cmdstat_evalsha:calls=").nth(1);
-        calls.map_or(0, |rest| rest.split(',').next().unwrap().parse::<u128>().unwrap())
+        calls.map_or(0, |rest| {
+            rest.split(',').next().unwrap().parse::<u128>().unwrap()
+        })
     };
 
     let started = std::time::Instant::now();
@@ -165,7 +217,10 @@ async fn waiter_polls_foreign_holder_between_heartbeats() {
 
     // Heartbeats alone would need more than 30 s for these calls.
     assert!(waited < Duration::from_secs(20), "{waited:?}");
-    assert!(calls <= waited.as_millis() / 100 + 6, "{calls} calls in {waited:?}");
+    assert!(
+        calls <= waited.as_millis() / 100 + 6,
+        "{calls} calls in {waited:?}"
+    );
     assert!(waiter.await.unwrap().unwrap().check(Duration::ZERO).is_ok());
 }
 
@@ -175,9 +230,18 @@ async fn redisson_lock_is_reported_with_migration_advice() {
     let client = leasehold::Client::connect(&server.url()).await.unwrap();
     server.query::<()>(&["HSET", "leasehold:r", "owner:1", "1"]);
 
-    let error = client.mutex("r").unwrap().acquire().await.unwrap_err().to_string();
+    let error = client
+        .mutex("r")
+        .unwrap()
+        .acquire()
+        .await
+        .unwrap_err()
+        .to_string();
 
-    assert!(error.contains("Redisson") && error.contains("take both locks"), "{error}");
+    assert!(
+        error.contains("Redisson") && error.contains("take both locks"),
+        "{error}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -193,12 +257,21 @@ async fn foreign_value_that_resembles_claim_id_is_not_modified() {
         foreign,
         "its owner must be able to release it"
     );
-    let inspection =
-        client.engine.inspect(name("r"), client.deadline(Duration::from_secs(10))).await.unwrap();
+    let inspection = client
+        .engine
+        .inspect(name("r"), client.deadline(Duration::from_secs(10)))
+        .await
+        .unwrap();
     assert_eq!(inspection.holders[0].foreign.as_deref(), Some(foreign));
     server.query::<()>(&["DEL", "leasehold:r"]);
-    assert!(matches!(client.claim("r", waiter, 3, true).await.unwrap(), ClaimReply::Granted(_)));
-    assert_eq!(client.release("r", waiter).await.unwrap(), ReleaseReply::Released);
+    assert!(matches!(
+        client.claim("r", waiter, 3, true).await.unwrap(),
+        ClaimReply::Granted(_)
+    ));
+    assert_eq!(
+        client.release("r", waiter).await.unwrap(),
+        ReleaseReply::Released
+    );
     assert!(residue(&server).is_empty());
 }
 
@@ -217,10 +290,19 @@ async fn claim_script_marks_leasehold_lock_but_not_foreign_lock() {
     other.hold("ours").await;
     let waiter = contended_claim("ours").await;
     let (holder, _) = other.hold("ours").await;
-    assert!(matches!(client.claim("ours", waiter, 1, true).await.unwrap(), ClaimReply::Queued(_)));
-    assert_eq!(other.release("ours", holder).await.unwrap(), ReleaseReply::Released);
+    assert!(matches!(
+        client.claim("ours", waiter, 1, true).await.unwrap(),
+        ClaimReply::Queued(_)
+    ));
+    assert_eq!(
+        other.release("ours", holder).await.unwrap(),
+        ReleaseReply::Released
+    );
     let renewal = client.renew("ours", waiter).await.unwrap();
-    assert!(matches!(renewal, RenewReply::Renewed(_)), "the lock was handed off");
+    assert!(
+        matches!(renewal, RenewReply::Renewed(_)),
+        "the lock was handed off"
+    );
     client.release("ours", waiter).await.unwrap();
 
     other.hold("theirs").await;
@@ -229,7 +311,10 @@ async fn claim_script_marks_leasehold_lock_but_not_foreign_lock() {
         server.query::<()>(&["SET", "leasehold:theirs", foreign]);
         let reply = client.claim("theirs", waiter, 1, true).await.unwrap();
         assert!(matches!(reply, ClaimReply::Queued(_)), "{reply:?}");
-        assert_eq!(server.query::<String>(&["GET", "leasehold:theirs"]), foreign);
+        assert_eq!(
+            server.query::<String>(&["GET", "leasehold:theirs"]),
+            foreign
+        );
     }
 }
 
@@ -241,11 +326,23 @@ async fn hold_without_plus_suffix_is_renewed_and_handed_off() {
     let (waiter, _) = client.enqueue("r").await;
     // The first schema version wrote the value like this.
     server.query::<()>(&["SET", "leasehold:r", &holder.to_string(), "KEEPTTL"]);
-    assert!(matches!(client.renew("r", holder).await.unwrap(), RenewReply::Renewed(_)));
-    assert_eq!(client.release("r", holder).await.unwrap(), ReleaseReply::Released);
+    assert!(matches!(
+        client.renew("r", holder).await.unwrap(),
+        RenewReply::Renewed(_)
+    ));
+    assert_eq!(
+        client.release("r", holder).await.unwrap(),
+        ReleaseReply::Released
+    );
     let renewal = client.renew("r", waiter).await.unwrap();
-    assert!(matches!(renewal, RenewReply::Renewed(_)), "the lock was handed off");
-    assert_eq!(client.release("r", waiter).await.unwrap(), ReleaseReply::Released);
+    assert!(
+        matches!(renewal, RenewReply::Renewed(_)),
+        "the lock was handed off"
+    );
+    assert_eq!(
+        client.release("r", waiter).await.unwrap(),
+        ReleaseReply::Released
+    );
     assert!(residue(&server).is_empty());
 }
 
@@ -256,8 +353,15 @@ async fn key_of_wrong_type_is_config_error() {
     server.query::<()>(&["HSET", "leasehold:r", "a", "b"]);
     // A waiter gets this error from its second request, which would queue and is sent at once.
     for (number, wait) in [(1, false), (2, true)] {
-        let error = client.claim("r", client.new_id(), number, wait).await.unwrap_err();
-        assert_eq!((error.kind(), error.outcome_unknown()), (ErrorKind::Config, false), "{error}");
+        let error = client
+            .claim("r", client.new_id(), number, wait)
+            .await
+            .unwrap_err();
+        assert_eq!(
+            (error.kind(), error.outcome_unknown()),
+            (ErrorKind::Config, false),
+            "{error}"
+        );
         assert_eq!(error.resource(), Some(&name("r")));
     }
     assert_eq!(server.query::<u32>(&["EXISTS", "leasehold:r"]), 1);
@@ -271,8 +375,16 @@ async fn acl_error_names_missing_permission() {
         ("~* &* +@all -evalsha -eval", 1, &["the command EVALSHA"]),
         ("~* &* +@all -incr", 1, &["the command INCR"]),
         // The second request uses a script. Only newer servers name the denied command.
-        ("~* &* +@all -incrby", 2, &["The user executing the script", "the command INCRBY"]),
-        ("~* &* +@all -set", 1, &["The user executing the script", "the command SET"]),
+        (
+            "~* &* +@all -incrby",
+            2,
+            &["The user executing the script", "the command INCRBY"],
+        ),
+        (
+            "~* &* +@all -set",
+            1,
+            &["The user executing the script", "the command SET"],
+        ),
     ];
     for (index, (rules, req_no, missing)) in cases.into_iter().enumerate() {
         let user = format!("u{index}");
@@ -280,12 +392,21 @@ async fn acl_error_names_missing_permission() {
         let url = format!("redis://{user}:secret@127.0.0.1:{}", server.port());
         let error = match Client::try_open(&url).await {
             Err(error) => error,
-            Ok(client) => client.claim("r", client.new_id(), req_no, false).await.unwrap_err(),
+            Ok(client) => client
+                .claim("r", client.new_id(), req_no, false)
+                .await
+                .unwrap_err(),
         };
         assert_eq!(error.kind(), ErrorKind::Permission, "{error}");
-        let is_named = missing.iter().any(|missing| error.to_string().contains(missing));
+        let is_named = missing
+            .iter()
+            .any(|missing| error.to_string().contains(missing));
         assert!(is_named, "{error} must name one of {missing:?}");
-        assert_eq!(server.query::<u32>(&["EXISTS", "leasehold:r"]), 0, "{missing:?}");
+        assert_eq!(
+            server.query::<u32>(&["EXISTS", "leasehold:r"]),
+            0,
+            "{missing:?}"
+        );
     }
 }
 
@@ -301,17 +422,26 @@ async fn acl_without_publish_prevents_immediate_revocation() {
         .release(revoker.request("r", claim, Operation::Release(ReleaseMode::RevokeNow)))
         .await
         .unwrap_err();
-    assert_eq!((error.kind(), error.outcome_unknown()), (ErrorKind::Permission, false), "{error}");
+    assert_eq!(
+        (error.kind(), error.outcome_unknown()),
+        (ErrorKind::Permission, false),
+        "{error}"
+    );
     assert_eq!(
         holder.renew("r", claim).await.unwrap().bound(),
         Some(LeaseSpan::FromSend(long_terms().ttl))
     );
-    assert_eq!(holder.release("r", claim).await.unwrap(), ReleaseReply::Released);
+    assert_eq!(
+        holder.release("r", claim).await.unwrap(),
+        ReleaseReply::Released
+    );
 }
 
 /// False on Redis 6.0, where every user has all channels.
 fn has_channel_permissions(server: &RedisServer) -> bool {
-    !server.query::<String>(&["INFO", "server"]).contains("redis_version:6.0.")
+    !server
+        .query::<String>(&["INFO", "server"])
+        .contains("redis_version:6.0.")
 }
 
 /// Adds a user with the password `secret`.
@@ -319,7 +449,11 @@ fn add_user(server: &RedisServer, name: &str, rules: &str) {
     let has_channels = has_channel_permissions(server);
     let is_known = |rule: &&str| has_channels || !rule.starts_with('&') && *rule != "resetchannels";
     let command = ["ACL", "SETUSER", name, "on", ">secret"].into_iter();
-    server.query::<()>(&command.chain(rules.split(' ').filter(is_known)).collect::<Vec<_>>());
+    server.query::<()>(
+        &command
+            .chain(rules.split(' ').filter(is_known))
+            .collect::<Vec<_>>(),
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -336,13 +470,25 @@ async fn documented_acl_is_sufficient() {
     let (waiter, _) = second.enqueue("r").await;
     first.release("r", holder).await.unwrap();
     second.recv_grant(waiter).await;
-    assert_eq!(first.engine.list(first.deadline(Duration::from_secs(10))).await.unwrap().len(), 1);
+    assert_eq!(
+        first
+            .engine
+            .list(first.deadline(Duration::from_secs(10)))
+            .await
+            .unwrap()
+            .len(),
+        1
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acl_without_pubsub_falls_back_to_polling() {
     let server = RedisServer::start();
-    let users = [("nosub", "-subscribe"), ("nochan", "resetchannels"), ("nopub", "-publish")];
+    let users = [
+        ("nosub", "-subscribe"),
+        ("nochan", "resetchannels"),
+        ("nopub", "-publish"),
+    ];
     for (user, rules) in users {
         if rules == "resetchannels" && !has_channel_permissions(&server) {
             continue;
@@ -354,7 +500,10 @@ async fn acl_without_pubsub_falls_back_to_polling() {
         assert_eq!(second.engine.capabilities().push, user == "nopub");
         let (holder, _) = first.hold("r").await;
         let (waiter, req_no) = second.enqueue("r").await;
-        assert_eq!(first.release("r", holder).await.unwrap(), ReleaseReply::Released);
+        assert_eq!(
+            first.release("r", holder).await.unwrap(),
+            ReleaseReply::Released
+        );
         let reply = second.claim("r", waiter, req_no.0 + 1, true).await.unwrap();
         assert!(matches!(reply, ClaimReply::Granted(_)), "{user}: {reply:?}");
         second.release("r", waiter).await.unwrap();
@@ -367,7 +516,9 @@ async fn scripts_are_required_but_resp3_and_subscribe_are_not() {
     let error = Client::try_open(&server.url()).await.err().unwrap();
     assert_eq!(error.kind(), ErrorKind::Unsupported);
     assert!(
-        error.to_string().ends_with(", or a proxy before it, does not know EVALSHA"),
+        error
+            .to_string()
+            .ends_with(", or a proxy before it, does not know EVALSHA"),
         "{error}"
     );
     for command in ["HELLO", "SUBSCRIBE"] {
@@ -375,7 +526,10 @@ async fn scripts_are_required_but_resp3_and_subscribe_are_not() {
         let client = Client::open(&server.url()).await;
         assert!(!client.engine.capabilities().push, "{command}");
         let (claim, _) = client.hold("r").await;
-        assert_eq!(client.release("r", claim).await.unwrap(), ReleaseReply::Released);
+        assert_eq!(
+            client.release("r", claim).await.unwrap(),
+            ReleaseReply::Released
+        );
     }
 }
 
@@ -431,7 +585,12 @@ async fn supplied_connection_is_not_written_by_caller_tasks() {
     let ids = Arc::clone(&writers);
     let connect = move || {
         let ids = Arc::clone(&ids);
-        async move { Ok(WriteSpy(tokio::net::TcpStream::connect(("127.0.0.1", port)).await?, ids)) }
+        async move {
+            Ok(WriteSpy(
+                tokio::net::TcpStream::connect(("127.0.0.1", port)).await?,
+                ids,
+            ))
+        }
     };
     let options = RedisOptions::new().existing_connections(connect);
     let client = Arc::new(Client::open_with("redis://ignored", options).await.unwrap());
@@ -448,7 +607,10 @@ async fn supplied_connection_is_not_written_by_caller_tasks() {
     }
     let tasks = tasks.lock().unwrap();
     let writers = writers.lock().unwrap();
-    assert!(!writers.is_empty() && tasks.is_disjoint(&writers), "{tasks:?} {writers:?}");
+    assert!(
+        !writers.is_empty() && tasks.is_disjoint(&writers),
+        "{tasks:?} {writers:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -460,7 +622,10 @@ async fn bad_password_is_permission_error_and_is_redacted() {
         format!("redis://:wr0ng@127.0.0.1:{port}"),
         format!("redis://u:wr0ng@127.0.0.1:{port}"),
     ] {
-        let error = Client::try_open(&url).await.err().expect("the server rejects it");
+        let error = Client::try_open(&url)
+            .await
+            .err()
+            .expect("the server rejects it");
         assert_eq!(error.kind(), ErrorKind::Permission, "{error}");
         assert!(!format!("{error} {error:?}").contains("wr0ng"));
     }
@@ -479,38 +644,60 @@ async fn old_server_is_rejected_with_its_version() {
         let hello = "%2\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n5.0.9\r\n";
         // Send this reply to every request.
         while let Ok(len @ 1..) = socket.read(&mut buffer) {
-            let requests = buffer[..len].windows(2).filter(|pair| pair == b"\n*").count() + 1;
+            let requests = buffer[..len]
+                .windows(2)
+                .filter(|pair| pair == b"\n*")
+                .count()
+                + 1;
             socket.write_all(hello.repeat(requests).as_bytes()).unwrap();
         }
     });
     let error = Client::try_open(&url).await.err().expect("it is too old");
     assert_eq!(error.kind(), ErrorKind::Unsupported);
-    assert_eq!(error.to_string(), "redis: redis 6.0 or newer is needed, this server is 5.0.9");
+    assert_eq!(
+        error.to_string(),
+        "redis: redis 6.0 or newer is needed, this server is 5.0.9"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_node_is_rejected_at_connect() {
     let server = RedisServer::start_with(&["--cluster-enabled", "yes"]);
-    let error = Client::try_open(&server.url()).await.err().expect("its scripts would fail");
+    let error = Client::try_open(&server.url())
+        .await
+        .err()
+        .expect("its scripts would fail");
     assert_eq!(error.kind(), ErrorKind::Unsupported);
     let expected = "is a node of a cluster: write redis+cluster://";
-    assert_eq!(error.to_string(), format!("redis: 127.0.0.1:{} {expected}", server.port()));
+    assert_eq!(
+        error.to_string(),
+        format!("redis: 127.0.0.1:{} {expected}", server.port())
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closed_port_and_wrong_database_fail_at_connect() {
     let port = free_port();
-    let error = Client::try_open(&format!("redis://127.0.0.1:{port}")).await.err().unwrap();
+    let error = Client::try_open(&format!("redis://127.0.0.1:{port}"))
+        .await
+        .err()
+        .unwrap();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert_eq!(
         error.to_string(),
         format!("redis: no connection to 127.0.0.1:{port}: no server listens there")
     );
     let server = RedisServer::start();
-    let error = Client::try_open(&format!("{}/99", server.url())).await.err().unwrap();
+    let error = Client::try_open(&format!("{}/99", server.url()))
+        .await
+        .err()
+        .unwrap();
     assert_eq!(
         (error.kind(), error.to_string()),
-        (ErrorKind::Config, format!("redis: 127.0.0.1:{} has no database 99", server.port()))
+        (
+            ErrorKind::Config,
+            format!("redis: 127.0.0.1:{} has no database 99", server.port())
+        )
     );
 }
 
@@ -521,7 +708,13 @@ async fn unsafe_eviction_policy_causes_warning() {
     let client = Client::open(&server.url()).await;
     assert!(client.redis.warnings()[0].contains("allkeys-lru"));
     let server = RedisServer::start();
-    assert!(Client::open(&server.url()).await.redis.warnings().is_empty());
+    assert!(
+        Client::open(&server.url())
+            .await
+            .redis
+            .warnings()
+            .is_empty()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -543,7 +736,11 @@ async fn only_detached_holds_stay_listed_after_close() {
     let first = Client::open(&server.url()).await;
     let second = Client::open(&server.url()).await;
     let names = async || {
-        let locks = second.engine.list(second.deadline(Duration::from_secs(10))).await.unwrap();
+        let locks = second
+            .engine
+            .list(second.deadline(Duration::from_secs(10)))
+            .await
+            .unwrap();
         locks
             .into_iter()
             .map(|lock| (lock.resource, lock.holders[0].state, lock.waiters.len()))
@@ -563,14 +760,25 @@ async fn only_detached_holds_stay_listed_after_close() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     first.engine.close().await.unwrap();
-    let resources: Vec<ResourceName> =
-        names().await.into_iter().map(|(resource, ..)| resource).collect();
+    let resources: Vec<ResourceName> = names()
+        .await
+        .into_iter()
+        .map(|(resource, ..)| resource)
+        .collect();
     assert_eq!(resources, [name("kept")]);
     assert_eq!(
-        first.engine.claim(first.claim_req("x", first.new_id(), 1, true)).await.unwrap_err().kind(),
+        first
+            .engine
+            .claim(first.claim_req("x", first.new_id(), 1, true))
+            .await
+            .unwrap_err()
+            .kind(),
         ErrorKind::Unavailable
     );
-    assert_eq!(second.release("kept", detached).await.unwrap(), ReleaseReply::Released);
+    assert_eq!(
+        second.release("kept", detached).await.unwrap(),
+        ReleaseReply::Released
+    );
     assert!(names().await.is_empty());
 }
 
@@ -580,8 +788,13 @@ async fn min_hold_cooldown_stays_listed_after_shutdown() {
     let connect = async || leasehold::Client::connect(&server.url()).await.unwrap();
     let first = connect().await;
     let second = connect().await;
-    let guard =
-        first.mutex("nightly").unwrap().min_hold(Duration::from_secs(300)).acquire().await.unwrap();
+    let guard = first
+        .mutex("nightly")
+        .unwrap()
+        .min_hold(Duration::from_secs(300))
+        .acquire()
+        .await
+        .unwrap();
 
     guard.release().await.unwrap();
     first.shutdown().await;
@@ -592,7 +805,10 @@ async fn min_hold_cooldown_stays_listed_after_shutdown() {
         (&listed[0].resource, listed[0].holders[0].state),
         (&name("nightly"), ClaimState::Cooldown)
     );
-    assert!(listed[0].holders[0].lease_left.unwrap() > Duration::from_secs(200), "{listed:?}");
+    assert!(
+        listed[0].holders[0].lease_left.unwrap() > Duration::from_secs(200),
+        "{listed:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -607,7 +823,10 @@ async fn dropped_claims_leave_no_keys_after_release() {
             let reply = client.claim(resource, claim, req_no, true);
             // Dropped before its first poll, after it, or while in flight.
             let _ = tokio::time::timeout(Duration::from_micros(index * 3), reply).await;
-            client.release_with(resource, claim, req_no == 1).await.unwrap();
+            client
+                .release_with(resource, claim, req_no == 1)
+                .await
+                .unwrap();
         }
     }
     client.release("held", holder).await.unwrap();
@@ -627,7 +846,10 @@ async fn shutdown_does_not_wait_for_dropped_claims() {
             let start = Stopwatch::start();
             client.shutdown().await;
             let elapsed = start.elapsed();
-            assert!(elapsed < Duration::from_millis(1_500), "{resource} {delays:?}: {elapsed:?}");
+            assert!(
+                elapsed < Duration::from_millis(1_500),
+                "{resource} {delays:?}: {elapsed:?}"
+            );
         }
     }
     guard.release().await.unwrap();
@@ -650,18 +872,30 @@ async fn drop_acquires(client: &leasehold::Client, resource: &str, delays: [u64;
 #[test]
 fn request_can_be_polled_without_runtime() {
     let server = RedisServer::start();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     let client = runtime.block_on(Client::open(&server.url()));
     // The runtime that connected is not running, so the engine must not use its connection.
     let claim = client.new_id();
     let reply = block_on(client.engine.claim(client.claim_req("r", claim, 1, true))).unwrap();
     assert!(matches!(reply, ClaimReply::Granted(_)));
-    let release =
-        Request { awaited: true, ..client.request("r", claim, Operation::Release(NO_COOLDOWN)) };
-    assert_eq!(block_on(client.engine.release(release)).unwrap(), ReleaseReply::Released);
+    let release = Request {
+        awaited: true,
+        ..client.request("r", claim, Operation::Release(NO_COOLDOWN))
+    };
+    assert_eq!(
+        block_on(client.engine.release(release)).unwrap(),
+        ReleaseReply::Released
+    );
     drop(runtime);
-    let reply =
-        block_on(client.engine.claim(client.claim_req("r", client.new_id(), 1, true))).unwrap();
+    let reply = block_on(
+        client
+            .engine
+            .claim(client.claim_req("r", client.new_id(), 1, true)),
+    )
+    .unwrap();
     assert!(matches!(reply, ClaimReply::Granted(_)));
     let connections = || {
         server
@@ -721,7 +955,10 @@ async fn client_uses_at_most_two_connections() {
     };
     eventually("no connection is leaked", is_bounded).await;
     drop(client);
-    eventually("the last client closes its connections", || connections() == 0).await;
+    eventually("the last client closes its connections", || {
+        connections() == 0
+    })
+    .await;
 }
 
 #[test]
@@ -730,7 +967,10 @@ fn blocking_api_works_inside_current_thread_runtime() {
     let url = server.url();
     let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
         runtime.block_on(async {
             let client = leasehold::blocking::Client::connect(&url).unwrap();
             let guard = client.mutex("r").unwrap().acquire().unwrap();

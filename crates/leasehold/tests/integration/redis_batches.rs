@@ -30,12 +30,19 @@ fn login(server: &RedisServer, url: &str, rules: &str) -> String {
 
 fn calls(server: &RedisServer, command: &str) -> u64 {
     let stats: String = server.query(&["INFO", "commandstats"]);
-    let rest = stats.split(&format!("cmdstat_{command}:calls=")).nth(1).unwrap_or("0");
+    let rest = stats
+        .split(&format!("cmdstat_{command}:calls="))
+        .nth(1)
+        .unwrap_or("0");
     rest.split(',').next().unwrap().parse().unwrap()
 }
 
 fn held_locks(server: &RedisServer) -> Vec<String> {
-    server.keys().into_iter().filter(|key| !key.contains('\u{1}')).collect()
+    server
+        .keys()
+        .into_iter()
+        .filter(|key| !key.contains('\u{1}'))
+        .collect()
 }
 
 fn tokens(holds: &[(ClaimId, Token)]) -> BTreeSet<Token> {
@@ -43,8 +50,11 @@ fn tokens(holds: &[(ClaimId, Token)]) -> BTreeSet<Token> {
 }
 
 async fn claim_together(client: &Client, count: usize) -> Vec<Result<ClaimReply, Error>> {
-    let claim =
-        async |lock: usize| client.claim(&lock.to_string(), client.new_id(), 1, false).await;
+    let claim = async |lock: usize| {
+        client
+            .claim(&lock.to_string(), client.new_id(), 1, false)
+            .await
+    };
     join_all((0..count).map(claim)).await
 }
 
@@ -69,10 +79,16 @@ async fn batch_needs_only_the_acl_of_earlier_versions() {
     let second = cycle(&client).await;
 
     assert!(first.last() < second.first());
-    assert_eq!(second.last().unwrap().counter(), server.query::<u64>(&["GET", COUNTER]));
+    assert_eq!(
+        second.last().unwrap().counter(),
+        server.query::<u64>(&["GET", COUNTER])
+    );
     assert_eq!(held_locks(&server), [""; 0]);
     assert!(calls(&server, "incr") + calls(&server, "incrby") <= 4);
-    assert!(calls(&server, "del") < 20, "40 releases share their commands");
+    assert!(
+        calls(&server, "del") < 20,
+        "40 releases share their commands"
+    );
 }
 
 #[tokio::test]
@@ -94,14 +110,28 @@ async fn batch_keeps_the_outcomes_of_its_locks_apart() {
     assert!(
         matches!(
             released[1..],
-            [Ok(Released), Ok(Released), Ok(Absent), Ok(Taken(_)), Err(_), Ok(Released)]
+            [
+                Ok(Released),
+                Ok(Released),
+                Ok(Absent),
+                Ok(Taken(_)),
+                Err(_),
+                Ok(Released)
+            ]
         ),
         "{released:?}"
     );
     assert!(
         matches!(
             claimed[1..],
-            [Ok(Granted(_)), Ok(Busy(_)), Ok(Granted(_)), Ok(Busy(_)), Err(_), Ok(Granted(_))]
+            [
+                Ok(Granted(_)),
+                Ok(Busy(_)),
+                Ok(Granted(_)),
+                Ok(Busy(_)),
+                Err(_),
+                Ok(Granted(_))
+            ]
         ),
         "{claimed:?}"
     );
@@ -131,7 +161,10 @@ async fn range_that_starts_below_the_floor_is_not_used() {
 
     let tokens = cycle(&client).await;
 
-    assert!(tokens.first().unwrap().counter() > start + 20, "{tokens:?} after {start}");
+    assert!(
+        tokens.first().unwrap().counter() > start + 20,
+        "{tokens:?} after {start}"
+    );
 }
 
 #[tokio::test]
@@ -156,7 +189,9 @@ async fn lost_reply_leaves_each_outcome_unknown() {
     let replies = claim_together(&client, 8).await;
 
     assert!(
-        replies[1..].iter().all(|it| it.as_ref().is_err_and(RequestError::outcome_unknown)),
+        replies[1..]
+            .iter()
+            .all(|it| it.as_ref().is_err_and(RequestError::outcome_unknown)),
         "{replies:?}"
     );
 }
@@ -168,7 +203,11 @@ async fn release_never_overtakes_its_own_claim() {
     let cancel = async |lock: usize| {
         let name = lock.to_string();
         let claim = client.new_id();
-        join(client.claim(&name, claim, 1, true), client.release_with(&name, claim, true)).await
+        join(
+            client.claim(&name, claim, 1, true),
+            client.release_with(&name, claim, true),
+        )
+        .await
     };
 
     join_all((0..8).map(cancel)).await;
@@ -196,5 +235,8 @@ async fn unsubscribed_client_sees_force_release_inside_batch() {
     let (replies, ()) = join(claim_together(&client, 4), take_over).await;
 
     use ClaimReply::{Busy, Granted};
-    assert!(matches!(replies[1..], [Ok(Granted(_)), Ok(Busy(_)), Ok(Granted(_))]), "{replies:?}");
+    assert!(
+        matches!(replies[1..], [Ok(Granted(_)), Ok(Busy(_)), Ok(Granted(_))]),
+        "{replies:?}"
+    );
 }

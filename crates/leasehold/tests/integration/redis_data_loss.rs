@@ -53,8 +53,13 @@ async fn lock_survives_restart_with_persistence() {
     server.wait_until_loaded();
 
     let contender = Client::connect(&server.url()).await.unwrap();
-    let acquired =
-        contender.mutex("a").unwrap().ttl(TTL).acquire_timeout(TTL * 7 / 6).await.unwrap();
+    let acquired = contender
+        .mutex("a")
+        .unwrap()
+        .ttl(TTL)
+        .acquire_timeout(TTL * 7 / 6)
+        .await
+        .unwrap();
     assert!(acquired.is_none(), "the lock must still be held");
     assert!(guard.check(Duration::ZERO).is_ok());
 }
@@ -65,9 +70,17 @@ async fn acquire(server: &RedisServer) -> Guard {
 }
 
 async fn assert_lost_and_reacquired(server: &RedisServer, guard: &Guard, reason: LossReason) {
-    assert_eq!(timeout(MAX_WAIT, guard.lost()).await.expect("the loss is reported"), reason);
+    assert_eq!(
+        timeout(MAX_WAIT, guard.lost())
+            .await
+            .expect("the loss is reported"),
+        reason
+    );
     let contender = Client::connect(&server.url()).await.unwrap();
     let lock = contender.mutex("a").unwrap().ttl(TTL);
-    let next = timeout(MAX_WAIT, lock.acquire()).await.expect("the lock is free").unwrap();
+    let next = timeout(MAX_WAIT, lock.acquire())
+        .await
+        .expect("the lock is free")
+        .unwrap();
     assert!(next.token() > guard.token());
 }

@@ -14,7 +14,9 @@ use std::time::Duration;
 const COUNTER_KEY: &str = "leasehold:\u{1}token";
 
 fn has_keys(server: &RedisServer, resource: &str) -> bool {
-    let keys = Space::new(Space::DEFAULT_PREFIX).unwrap().keys(&name(resource));
+    let keys = Space::new(Space::DEFAULT_PREFIX)
+        .unwrap()
+        .keys(&name(resource));
     server.query::<u32>(&["EXISTS", &keys.lock, &keys.queue, &keys.places]) > 0
 }
 
@@ -42,7 +44,10 @@ async fn abandoned_hold_release_is_retried_if_callback_agrees() {
     let owner = leasehold::Client::connect(&server.url()).await.unwrap();
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
     for retry in [true, false] {
-        let lock = owner.mutex(format!("r{retry}")).unwrap().ttl(Duration::from_secs(600));
+        let lock = owner
+            .mutex(format!("r{retry}"))
+            .unwrap()
+            .ttl(Duration::from_secs(600));
         let hold = lock.acquire().await.unwrap().detach().await.unwrap();
         let detached = client.detached_hold(&hold.resource, hold.claim).unwrap();
         proxy.lose_reply_to(hold.claim.to_string().as_bytes());
@@ -54,7 +59,11 @@ async fn abandoned_hold_release_is_retried_if_callback_agrees() {
         });
         let released = released.await.map_err(|error| error.kind());
 
-        let expected = if retry { Ok(Released::Released) } else { Err(ErrorKind::Unavailable) };
+        let expected = if retry {
+            Ok(Released::Released)
+        } else {
+            Err(ErrorKind::Unavailable)
+        };
         assert_eq!((released, errors > 0), (expected, true));
     }
     assert!(!has_keys(&server, "rtrue"));
@@ -67,9 +76,18 @@ async fn short_ttl_on_slow_network_causes_no_reconnect() {
     proxy.set_delay(Duration::from_millis(70));
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
     let connections = proxy.connection_count();
-    let held = client.mutex("long").unwrap().ttl(Duration::from_secs(30)).acquire().await.unwrap();
+    let held = client
+        .mutex("long")
+        .unwrap()
+        .ttl(Duration::from_secs(30))
+        .acquire()
+        .await
+        .unwrap();
     // A heartbeat of this lock is shorter than a round trip to the server.
-    let short = client.mutex("short").unwrap().ttl(Duration::from_millis(400));
+    let short = client
+        .mutex("short")
+        .unwrap()
+        .ttl(Duration::from_millis(400));
     let _ = short.acquire_timeout(Duration::from_secs(3)).await;
     assert_eq!(held.state(), leasehold::GuardState::Held);
     assert_eq!(proxy.connection_count(), connections);
@@ -90,7 +108,10 @@ async fn calls_fail_fast_during_outage_and_client_reconnects() {
         if !error.outcome_unknown() {
             break error;
         }
-        assert!(client.deadline(Duration::ZERO) < deadline, "the loss must be noticed: {error}");
+        assert!(
+            client.deadline(Duration::ZERO) < deadline,
+            "the loss must be noticed: {error}"
+        );
     };
     assert_eq!(
         (error.kind(), error.outcome_unknown()),
@@ -105,7 +126,10 @@ async fn calls_fail_fast_during_outage_and_client_reconnects() {
 #[test]
 fn driver_sends_release_while_caller_runtime_is_blocked() {
     let server = RedisServer::start();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(async {
         let client = Client::open(&server.url()).await;
         let (claim, _) = client.hold("r").await;
@@ -120,7 +144,10 @@ fn driver_sends_release_while_caller_runtime_is_blocked() {
         // This thread runs the caller's connection, which makes no progress during this wait.
         let give_up_at = std::time::Instant::now() + Duration::from_secs(20);
         while has_keys(&server, "r") {
-            assert!(std::time::Instant::now() < give_up_at, "the driver must send the release");
+            assert!(
+                std::time::Instant::now() < give_up_at,
+                "the driver must send the release"
+            );
             std::thread::sleep(Duration::from_millis(20));
         }
         assert_eq!(release.await.unwrap(), ReleaseReply::Released);
@@ -130,7 +157,10 @@ fn driver_sends_release_while_caller_runtime_is_blocked() {
 #[test]
 fn release_dropped_before_write_is_still_sent() {
     let server = RedisServer::start();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     let client = runtime.block_on(async {
         let client = Client::open(&server.url()).await;
         let (claim, _) = client.hold("r").await;
@@ -146,7 +176,10 @@ fn release_dropped_before_write_is_still_sent() {
     // The runtime has stopped, so it never writes the requests that are still in its buffer.
     let give_up_at = std::time::Instant::now() + Duration::from_secs(20);
     while has_keys(&server, "r") {
-        assert!(std::time::Instant::now() < give_up_at, "the release must be sent");
+        assert!(
+            std::time::Instant::now() < give_up_at,
+            "the release must be sent"
+        );
         std::thread::sleep(Duration::from_millis(20));
     }
     drop(client);
@@ -158,9 +191,15 @@ async fn flushed_scripts_are_resent() {
     let client = Client::open(&server.url()).await;
     let (claim, _) = client.hold("r").await;
     server.query::<()>(&["SCRIPT", "FLUSH"]);
-    assert_eq!(client.renew("r", claim).await.unwrap().bound(), FULL_LEASE());
+    assert_eq!(
+        client.renew("r", claim).await.unwrap().bound(),
+        FULL_LEASE()
+    );
     server.query::<()>(&["SCRIPT", "FLUSH"]);
-    assert_eq!(client.release("r", claim).await.unwrap(), ReleaseReply::Released);
+    assert_eq!(
+        client.release("r", claim).await.unwrap(),
+        ReleaseReply::Released
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -200,7 +239,12 @@ async fn nothing_is_granted_while_store_clock_is_behind_tokens() {
             (ErrorKind::Unavailable, false),
             "{error}"
         );
-        assert!(error.to_string().contains("the store's clock went back by 35"), "{error}");
+        assert!(
+            error
+                .to_string()
+                .contains("the store's clock went back by 35"),
+            "{error}"
+        );
         assert!(!has_keys(&server, "r"));
     }
 }
@@ -214,7 +258,10 @@ async fn full_memory_rejects_new_claims_but_serves_existing_ones() {
     let (waiter, _) = second.enqueue("r").await;
     server.query::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
     for req_no in 1..=2 {
-        let error = first.claim("s", first.new_id(), req_no, true).await.unwrap_err();
+        let error = first
+            .claim("s", first.new_id(), req_no, true)
+            .await
+            .unwrap_err();
         assert_eq!(
             (error.kind(), error.outcome_unknown()),
             (ErrorKind::Unavailable, false),
@@ -222,12 +269,24 @@ async fn full_memory_rejects_new_claims_but_serves_existing_ones() {
         );
     }
     assert!(!has_keys(&server, "s"));
-    assert_eq!(first.renew("r", holder).await.unwrap().bound(), FULL_LEASE());
-    assert_eq!(first.release("r", holder).await.unwrap(), ReleaseReply::Released);
+    assert_eq!(
+        first.renew("r", holder).await.unwrap().bound(),
+        FULL_LEASE()
+    );
+    assert_eq!(
+        first.release("r", holder).await.unwrap(),
+        ReleaseReply::Released
+    );
     let grant = second.recv_grant(waiter).await;
     assert!(grant.token > old_token);
-    assert_eq!(second.renew("r", waiter).await.unwrap().bound(), FULL_LEASE());
-    assert_eq!(second.release("r", waiter).await.unwrap(), ReleaseReply::Released);
+    assert_eq!(
+        second.renew("r", waiter).await.unwrap().bound(),
+        FULL_LEASE()
+    );
+    assert_eq!(
+        second.release("r", waiter).await.unwrap(),
+        ReleaseReply::Released
+    );
     assert!(!has_keys(&server, "r"));
     // New clients can still connect.
     Client::open(&server.url()).await;
@@ -241,10 +300,16 @@ async fn replica_is_unavailable_with_reason() {
     // This primary does not exist, so the server is a read-only replica from now on.
     server.query::<()>(&["REPLICAOF", "127.0.0.1", "1"]);
     // A rejected registry write also closes the connection, possibly during this renewal.
-    assert_eq!(client.renew("r", claim).await.unwrap_err().kind(), ErrorKind::Unavailable);
+    assert_eq!(
+        client.renew("r", claim).await.unwrap_err().kind(),
+        ErrorKind::Unavailable
+    );
     for error in [
         client.renew("r", claim).await.unwrap_err(),
-        client.claim("s", client.new_id(), 1, true).await.unwrap_err(),
+        client
+            .claim("s", client.new_id(), 1, true)
+            .await
+            .unwrap_err(),
     ] {
         assert_eq!(
             (error.kind(), error.outcome_unknown()),
@@ -257,7 +322,10 @@ async fn replica_is_unavailable_with_reason() {
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     server.query::<()>(&["REPLICAOF", "NO", "ONE"]);
     client.recv_reconnect().await;
-    assert_eq!(client.renew("r", claim).await.unwrap().bound(), FULL_LEASE());
+    assert_eq!(
+        client.renew("r", claim).await.unwrap().bound(),
+        FULL_LEASE()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -289,7 +357,10 @@ async fn host_name_is_resolved_again_after_failover() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_with_too_few_replicas_is_unavailable() {
     let server = RedisServer::start();
-    if server.query::<String>(&["INFO", "server"]).contains("redis_version:6.0.") {
+    if server
+        .query::<String>(&["INFO", "server"])
+        .contains("redis_version:6.0.")
+    {
         // It ignores `min-replicas-to-write` in scripts, which `doctor` reports.
         return;
     }
@@ -297,8 +368,14 @@ async fn server_with_too_few_replicas_is_unavailable() {
     let (claim, _) = client.hold("held").await;
     server.query::<()>(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
     for error in [
-        client.claim("r", client.new_id(), 1, true).await.unwrap_err(),
-        client.claim("r", client.new_id(), 2, true).await.unwrap_err(),
+        client
+            .claim("r", client.new_id(), 1, true)
+            .await
+            .unwrap_err(),
+        client
+            .claim("r", client.new_id(), 2, true)
+            .await
+            .unwrap_err(),
         client.renew("held", claim).await.unwrap_err(),
     ] {
         assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
@@ -312,7 +389,12 @@ async fn proxy_generated_reply_aborts_no_wait_or_hold() {
     let proxy = Proxy::for_port(server.port());
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
     let lock = client.mutex("r").unwrap().ttl(Duration::from_secs(6));
-    for reply in ["-upstream failure", "-ERR Connection timed out", "-UNBLOCKED force", "+hello"] {
+    for reply in [
+        "-upstream failure",
+        "-ERR Connection timed out",
+        "-UNBLOCKED force",
+        "+hello",
+    ] {
         proxy.fake_reply_to(b"SET", reply);
         let guard = lock.acquire().await.unwrap();
         assert!(proxy.has_faked_reply());
@@ -325,7 +407,10 @@ async fn proxy_generated_reply_aborts_no_wait_or_hold() {
         proxy.fake_reply_to(guard.claim().to_string().as_bytes(), reply);
         // The client's registry entry also names the claim, and may get the reply instead.
         let released = guard.release().await.map_err(|error| error.kind());
-        assert!(matches!(released, Ok(_) | Err(ErrorKind::Unavailable)), "{released:?}");
+        assert!(
+            matches!(released, Ok(_) | Err(ErrorKind::Unavailable)),
+            "{released:?}"
+        );
         eventually("the release is retried", || !has_keys(&server, "r")).await;
     }
 }
@@ -354,11 +439,17 @@ async fn silently_dropped_connections_time_out_only_once() {
     let lock = client.mutex("r").unwrap();
     lock.acquire().await.unwrap().release().await.unwrap();
     proxy.forget_connections();
-    assert_eq!(lock.try_acquire().await.unwrap_err().kind(), ErrorKind::Unavailable);
+    assert_eq!(
+        lock.try_acquire().await.unwrap_err().kind(),
+        ErrorKind::Unavailable
+    );
     // Until it has reconnected, the client fails fast. A second timeout would take 2 s.
     let mut attempt_start = Stopwatch::start();
     while let Err(error) = lock.try_acquire().await {
-        assert!(attempt_start.elapsed() < Duration::from_millis(1_500), "{error}");
+        assert!(
+            attempt_start.elapsed() < Duration::from_millis(1_500),
+            "{error}"
+        );
         attempt_start = Stopwatch::start();
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 
 fn hset_calls(server: &RedisServer) -> u64 {
     let stats: String = server.query(&["INFO", "commandstats"]);
-    let calls = stats.lines().find_map(|line| line.strip_prefix("cmdstat_hset:calls="));
+    let calls = stats
+        .lines()
+        .find_map(|line| line.strip_prefix("cmdstat_hset:calls="));
     calls.map_or(0, |rest| rest.split(',').next().unwrap().parse().unwrap())
 }
 
@@ -18,8 +20,12 @@ fn hset_calls(server: &RedisServer) -> u64 {
 async fn large_registry_is_extended_without_rewrite_and_repaired() {
     let server = RedisServer::start();
     let client = leasehold::Client::connect(&server.url()).await.unwrap();
-    let lock =
-        |n: usize| client.mutex(format!("held:{n:04}")).unwrap().ttl(Duration::from_secs(12));
+    let lock = |n: usize| {
+        client
+            .mutex(format!("held:{n:04}"))
+            .unwrap()
+            .ttl(Duration::from_secs(12))
+    };
     let mut held = Vec::new();
     for n in 0..1_200 {
         held.push(lock(n).acquire().await.unwrap());
@@ -28,16 +34,24 @@ async fn large_registry_is_extended_without_rewrite_and_repaired() {
     let reader = leasehold::Client::connect(&server.url()).await.unwrap();
     let count_listed = async || {
         let mut locks = Vec::new();
-        until("listing keeps failing", async || reader.list().await.map(|it| locks = it).is_ok())
-            .await;
-        locks.iter().filter(|lock| lock.holders[0].client_info().is_some()).count()
+        until("listing keeps failing", async || {
+            reader.list().await.map(|it| locks = it).is_ok()
+        })
+        .await;
+        locks
+            .iter()
+            .filter(|lock| lock.holders[0].client_info().is_some())
+            .count()
     };
     let wait_until_listed = async || {
         for _ in 0..120 {
             if count_listed().await == 1_200 {
                 return;
             }
-            assert!(held.iter().all(|guard| guard.check(Duration::ZERO).is_ok()), "a lock is lost");
+            assert!(
+                held.iter().all(|guard| guard.check(Duration::ZERO).is_ok()),
+                "a lock is lost"
+            );
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
         panic!("{} of 1200 locks are listed", count_listed().await);
@@ -48,7 +62,10 @@ async fn large_registry_is_extended_without_rewrite_and_repaired() {
     let mut previous = hset_calls(&server);
     let mut extensions = 0;
     while extensions < 3 {
-        assert!(start.elapsed() < Duration::from_secs(120), "no three small writes in a row");
+        assert!(
+            start.elapsed() < Duration::from_secs(120),
+            "no three small writes in a row"
+        );
         tokio::time::sleep(Duration::from_millis(100)).await;
         let current = hset_calls(&server);
         match current - std::mem::replace(&mut previous, current) {
@@ -71,7 +88,11 @@ async fn list_may_exceed_pubsub_output_buffer_limit() {
     let server = RedisServer::start_with(&limit);
     let space = Space::new(Space::DEFAULT_PREFIX).unwrap();
     let ttl = Duration::from_secs(600);
-    let client_entry = ClientRegistry { client: 7, life: ttl, about: "{}" };
+    let client_entry = ClientRegistry {
+        client: 7,
+        life: ttl,
+        about: "{}",
+    };
     let change = |serial| Change {
         claim: ClaimId::new(7, serial),
         age: Duration::ZERO,
@@ -81,8 +102,13 @@ async fn list_may_exceed_pubsub_output_buffer_limit() {
     };
     let changes: Vec<Change> = (0..LOCKS).map(change).collect();
     let mut locks = redis::pipe();
-    for Change { claim, resource, .. } in &changes {
-        locks.set(space.keys(resource).lock, format!("{claim}+")).ignore();
+    for Change {
+        claim, resource, ..
+    } in &changes
+    {
+        locks
+            .set(space.keys(resource).lock, format!("{claim}+"))
+            .ignore();
     }
     locks.query::<()>(&mut server.connection()).unwrap();
     for chunk in changes.chunks(1_000) {
@@ -109,7 +135,11 @@ fn registry_expires_with_its_longest_ttl() {
         resource: name("r"),
     };
     let write = |client| {
-        let client = ClientRegistry { client, life: short, about: "{}" };
+        let client = ClientRegistry {
+            client,
+            life: short,
+            about: "{}",
+        };
         call_script(&server, &registry(&space, client, &[], &[]));
     };
     let pttl = |key: &str| server.query::<i64>(&["PTTL", key]);
@@ -121,7 +151,10 @@ fn registry_expires_with_its_longest_ttl() {
     let remaining_ms = pttl(&space.clients());
     // After a stall, the key may have expired already.
     let has_expired = remaining_ms == -2 && start.elapsed() >= short;
-    assert!((0..=400).contains(&remaining_ms) || has_expired, "{remaining_ms}");
+    assert!(
+        (0..=400).contains(&remaining_ms) || has_expired,
+        "{remaining_ms}"
+    );
     let deadline = Instant::now() + Duration::from_secs(20);
     while !server.keys().is_empty() {
         assert!(Instant::now() < deadline, "{:?}", server.keys());
@@ -134,7 +167,11 @@ fn registry_expires_with_its_longest_ttl() {
     write(2);
     call_script(&server, &detach(&space, &hold(2, short)));
     for key in [space.clients(), space.client(1)] {
-        assert!((3_500_000..=3_600_000).contains(&pttl(&key)), "{key:?} {}", pttl(&key));
+        assert!(
+            (3_500_000..=3_600_000).contains(&pttl(&key)),
+            "{key:?} {}",
+            pttl(&key)
+        );
     }
     std::thread::sleep(short * 2);
     write(3);
@@ -150,23 +187,49 @@ async fn registry_drops_only_expired_cooldowns_and_detached_holds() {
     let other = leasehold::Client::connect(&server.url()).await.unwrap();
     let short = Duration::from_secs(2);
     let long = Duration::from_secs(600);
-    let held = client.mutex("held").unwrap().ttl(long).acquire().await.unwrap();
+    let held = client
+        .mutex("held")
+        .unwrap()
+        .ttl(long)
+        .acquire()
+        .await
+        .unwrap();
     for lock in [client.mutex("renewed:1"), client.semaphore("renewed:2", 2)] {
-        let detached = lock.unwrap().ttl(short).acquire().await.unwrap().detach().await.unwrap();
-        other.detached_hold(&detached.resource, detached.claim).unwrap().renew(long).await.unwrap();
+        let detached = lock
+            .unwrap()
+            .ttl(short)
+            .acquire()
+            .await
+            .unwrap()
+            .detach()
+            .await
+            .unwrap();
+        other
+            .detached_hold(&detached.resource, detached.claim)
+            .unwrap()
+            .renew(long)
+            .await
+            .unwrap();
     }
     for i in 0..20 {
-        let cooldown = client.mutex(format!("cooldown:{i}")).unwrap().min_hold(short);
+        let cooldown = client
+            .mutex(format!("cooldown:{i}"))
+            .unwrap()
+            .min_hold(short);
         cooldown.acquire().await.unwrap().release().await.unwrap();
-        let detached = client.semaphore(format!("detached:{i}"), 1 + i % 2).unwrap().ttl(short);
+        let detached = client
+            .semaphore(format!("detached:{i}"), 1 + i % 2)
+            .unwrap()
+            .ttl(short);
         detached.acquire().await.unwrap().detach().await.unwrap();
     }
     let registry = Space::new(Space::DEFAULT_PREFIX).unwrap();
     let registry = registry.client(held.claim().client());
 
-    until("more than the client info and three entries remain", async || {
-        server.query::<u64>(&["HLEN", &registry]) <= 4
-    })
+    until(
+        "more than the client info and three entries remain",
+        async || server.query::<u64>(&["HLEN", &registry]) <= 4,
+    )
     .await;
 
     let listed = other.list().await.unwrap();
@@ -201,11 +264,21 @@ async fn a_client_of_an_earlier_version_has_no_report() {
     let server = RedisServer::start();
     let space = Space::new(Space::DEFAULT_PREFIX).unwrap();
     let info = r#"{"host":"h","pid":1,"program":"earlier"}"#;
-    let old_client = ClientRegistry { client: 7, life: Duration::from_secs(600), about: info };
+    let old_client = ClientRegistry {
+        client: 7,
+        life: Duration::from_secs(600),
+        about: info,
+    };
     let claim = ClaimId::new(7, 1);
     let age = Duration::ZERO;
     let state = HoldState::Held;
-    let hold = Change { claim, age, state, token: None, resource: name("hot") };
+    let hold = Change {
+        claim,
+        age,
+        state,
+        token: None,
+        resource: name("hot"),
+    };
     call_script(&server, &registry(&space, old_client, &[], &[hold]));
     let client = leasehold::Client::connect(&server.url()).await.unwrap();
 
@@ -223,7 +296,11 @@ async fn count_follower_requests(server: &RedisServer) -> (u64, u64) {
     follower.list().await.unwrap();
     server.query::<()>(&["CONFIG", "RESETSTAT"]);
     let mut changed = std::pin::pin!(follower.changed("a", &inspection));
-    assert!(tokio::time::timeout(Duration::from_secs(3), &mut changed).await.is_err());
+    assert!(
+        tokio::time::timeout(Duration::from_secs(3), &mut changed)
+            .await
+            .is_err()
+    );
     let requests = call_counts(server);
 
     let _guard = follower.mutex("a").unwrap().acquire().await.unwrap();
@@ -246,5 +323,8 @@ async fn follower_polls_with_backoff_if_tracking_is_denied() {
 
     let (reads, subscriptions) = count_follower_requests(&server).await;
 
-    assert!(reads <= 25 && subscriptions <= 1, "{reads} reads, {subscriptions} subscriptions");
+    assert!(
+        reads <= 25 && subscriptions <= 1,
+        "{reads} reads, {subscriptions} subscriptions"
+    );
 }

@@ -33,14 +33,20 @@ fn lock(client: &Client) -> Mutex {
 async fn wait_for(description: &str, mut condition: impl AsyncFnMut() -> bool) {
     let start = Instant::now();
     while !condition().await {
-        assert!(start.elapsed() < MAX_WAIT, "timed out waiting for {description}");
+        assert!(
+            start.elapsed() < MAX_WAIT,
+            "timed out waiting for {description}"
+        );
         sleep(Duration::from_millis(10)).await;
     }
 }
 
 async fn wait_for_waiters(client: &Client, count: usize) {
     wait_for("the waiters to queue", async || {
-        client.inspect("a").await.is_ok_and(|seen| seen.waiters.len() == count)
+        client
+            .inspect("a")
+            .await
+            .is_ok_and(|seen| seen.waiters.len() == count)
     })
     .await;
 }
@@ -66,7 +72,10 @@ async fn spawn_waiter(client: &Client) -> tokio::task::JoinHandle<Guard> {
 }
 
 async fn await_grant(waiting: tokio::task::JoinHandle<Guard>) -> Guard {
-    timeout(MAX_WAIT, waiting).await.expect("the waiter is granted").unwrap()
+    timeout(MAX_WAIT, waiting)
+        .await
+        .expect("the waiter is granted")
+        .unwrap()
 }
 
 /// A named fault that breaks a server or the connection to it.
@@ -87,8 +96,10 @@ type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Runs `test` with all outages concurrently.
 async fn for_each_outage(test: impl Fn(&'static str, fn(&mut RedisServer, &Proxy)) -> Task) {
-    let tasks: Vec<_> =
-        OUTAGES.into_iter().map(|(fault, inject)| tokio::spawn(test(fault, inject))).collect();
+    let tasks: Vec<_> = OUTAGES
+        .into_iter()
+        .map(|(fault, inject)| tokio::spawn(test(fault, inject)))
+        .collect();
     for task in tasks {
         task.await.unwrap();
     }
@@ -104,23 +115,39 @@ async fn check_calls(fault: &'static str, inject: fn(&mut RedisServer, &Proxy)) 
     let proxy = Proxy::for_port(server.port());
     let client = connect(&proxy.url()).await;
     inject(&mut server, &proxy);
-    for timeout in [Duration::ZERO, Duration::from_millis(200), Duration::from_millis(1_200)] {
+    for timeout in [
+        Duration::ZERO,
+        Duration::from_millis(200),
+        Duration::from_millis(1_200),
+    ] {
         let start = Stopwatch::start();
-        let error = lock(&client).acquire_timeout(timeout).await.expect_err(fault);
+        let error = lock(&client)
+            .acquire_timeout(timeout)
+            .await
+            .expect_err(fault);
         assert_eq!(error.kind(), ErrorKind::Unavailable, "{fault}: {error}");
         let elapsed = start.elapsed();
-        assert!(elapsed < timeout + MAX_LAG, "{fault}: {timeout:?} took {elapsed:?}");
+        assert!(
+            elapsed < timeout + MAX_LAG,
+            "{fault}: {timeout:?} took {elapsed:?}"
+        );
     }
     let start = Stopwatch::start();
     let error = lock(&client).try_acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{fault}: {error}");
     let elapsed = start.elapsed();
-    assert!(elapsed < HEARTBEAT_INTERVAL + MAX_LAG, "{fault}: try_acquire took {elapsed:?}");
+    assert!(
+        elapsed < HEARTBEAT_INTERVAL + MAX_LAG,
+        "{fault}: try_acquire took {elapsed:?}"
+    );
     let start = Stopwatch::start();
     let error = client.inspect("a").await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{fault}: {error}");
     let elapsed = start.elapsed();
-    assert!(elapsed < Duration::from_secs(2) + MAX_LAG, "{fault}: inspect took {elapsed:?}");
+    assert!(
+        elapsed < Duration::from_secs(2) + MAX_LAG,
+        "{fault}: inspect took {elapsed:?}"
+    );
     server.thaw_if_frozen();
 }
 
@@ -134,8 +161,13 @@ async fn check_cleanup(fault: &'static str, inject: fn(&mut RedisServer, &Proxy)
     let proxy = Proxy::for_port(server.port());
     let hold = async |ttl: Duration| {
         let client = connect(&proxy.url()).await;
-        let guard =
-            client.mutex(format!("{}", ttl.as_secs())).unwrap().ttl(ttl).acquire().await.unwrap();
+        let guard = client
+            .mutex(format!("{}", ttl.as_secs()))
+            .unwrap()
+            .ttl(ttl)
+            .acquire()
+            .await
+            .unwrap();
         (client, guard)
     };
     let (_client, to_release) = hold(TTL).await;
@@ -152,11 +184,17 @@ async fn check_cleanup(fault: &'static str, inject: fn(&mut RedisServer, &Proxy)
     let start = Stopwatch::start();
     drop(to_drop);
     let elapsed = start.elapsed();
-    assert!(elapsed < Duration::from_millis(200) + MAX_LAG, "{fault}: drop took {elapsed:?}");
+    assert!(
+        elapsed < Duration::from_millis(200) + MAX_LAG,
+        "{fault}: drop took {elapsed:?}"
+    );
     let start = Stopwatch::start();
     to_shut_down.shutdown().await;
     let elapsed = start.elapsed();
-    assert!(elapsed < Duration::from_secs(2) + MAX_LAG, "{fault}: shutdown took {elapsed:?}");
+    assert!(
+        elapsed < Duration::from_secs(2) + MAX_LAG,
+        "{fault}: shutdown took {elapsed:?}"
+    );
     drop(held);
     server.thaw_if_frozen();
 }
@@ -184,11 +222,20 @@ async fn check_split_claim(
     };
     let acquiring = async {
         let guard = acquiring.await;
-        assert_eq!(releases.load(Ordering::SeqCst), 1, "{} overlaps another holder", guard.token());
+        assert_eq!(
+            releases.load(Ordering::SeqCst),
+            1,
+            "{} overlaps another holder",
+            guard.token()
+        );
         guard
     };
     let (first, second) = tokio::join!(acquiring, interference);
-    assert!(first.token() > second, "{} is not above {second}", first.token());
+    assert!(
+        first.token() > second,
+        "{} is not above {second}",
+        first.token()
+    );
     assert_ne!(first.state(), GuardState::Lost);
     first.release().await.unwrap();
     wait_for("all keys to be deleted", async || is_clean(server)).await;
@@ -206,7 +253,16 @@ async fn claim_revoked_before_incr_is_not_granted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn claim_revoked_before_incr_is_not_granted_without_pubsub() {
     let server = RedisServer::start();
-    server.query::<()>(&["ACL", "SETUSER", "app", "on", ">x", "~*", "+@all", "resetchannels"]);
+    server.query::<()>(&[
+        "ACL",
+        "SETUSER",
+        "app",
+        "on",
+        ">x",
+        "~*",
+        "+@all",
+        "resetchannels",
+    ]);
     let proxy = Proxy::for_port(server.port());
     let client = connect(&proxy.url().replace("//", "//app:x@")).await;
     let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(60));
@@ -223,9 +279,15 @@ async fn flush_is_reported_as_loss_and_stale_release_is_harmless() {
     server.query::<()>(&["FLUSHALL"]);
     let next = await_grant(waiting).await;
     assert!(next.token() > guard.token());
-    assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LossReason::Store);
+    assert_eq!(
+        timeout(MAX_WAIT, guard.lost()).await.unwrap(),
+        LossReason::Store
+    );
     let claim = next.claim();
-    assert_eq!(guard.release().await.unwrap(), Released::Taken { by: Some(claim) });
+    assert_eq!(
+        guard.release().await.unwrap(),
+        Released::Taken { by: Some(claim) }
+    );
     let value = server.query::<String>(&["GET", "leasehold:a"]);
     assert!(value.starts_with(&claim.to_string()), "{value}");
     next.check(Duration::ZERO).unwrap();
@@ -235,26 +297,48 @@ async fn flush_is_reported_as_loss_and_stale_release_is_harmless() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn loading_server_is_reported_and_waited_for() {
     // Ten milliseconds for each key.
-    let options = ["--key-load-delay", "10000", "--loading-process-events-interval-bytes", "1024"];
+    let options = [
+        "--key-load-delay",
+        "10000",
+        "--loading-process-events-interval-bytes",
+        "1024",
+    ];
     let mut server = RedisServer::start_with(&options);
     let mut pipe = redis::pipe();
     for index in 0..400 {
-        pipe.cmd("SET").arg(format!("filler:{index}")).arg("x".repeat(100));
+        pipe.cmd("SET")
+            .arg(format!("filler:{index}"))
+            .arg("x".repeat(100));
     }
     pipe.exec(&mut server.connection()).unwrap();
     let client = connect(&server.url()).await;
-    let guard = client.mutex("held").unwrap().ttl(Duration::from_secs(30)).acquire().await.unwrap();
+    let guard = client
+        .mutex("held")
+        .unwrap()
+        .ttl(Duration::from_secs(30))
+        .acquire()
+        .await
+        .unwrap();
     server.query::<()>(&["SAVE"]);
     server.kill();
     server.restart();
     let error = Client::connect(&server.url()).await.unwrap_err();
     assert_eq!(
         (error.kind(), error.to_string()),
-        (ErrorKind::Unavailable, format!("redis: 127.0.0.1:{} is loading its data", server.port()))
+        (
+            ErrorKind::Unavailable,
+            format!("redis: 127.0.0.1:{} is loading its data", server.port())
+        )
     );
-    let error = lock(&client).acquire_timeout(Duration::from_millis(500)).await.unwrap_err();
+    let error = lock(&client)
+        .acquire_timeout(Duration::from_millis(500))
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
-    let acquired = timeout(MAX_WAIT, lock(&client).acquire()).await.expect("loading ends").unwrap();
+    let acquired = timeout(MAX_WAIT, lock(&client).acquire())
+        .await
+        .expect("loading ends")
+        .unwrap();
     guard.check(Duration::ZERO).unwrap();
     assert_eq!(acquired.release().await.unwrap(), Released::Released);
     assert_eq!(guard.release().await.unwrap(), Released::Released);
@@ -267,11 +351,20 @@ async fn demoted_server_loses_hold_in_time_and_is_waited_for() {
     let guard = lock(&client).acquire().await.unwrap();
     // This primary does not exist, so the server is a read-only replica from now on.
     server.query::<()>(&["REPLICAOF", "127.0.0.1", "1"]);
-    let error = client.mutex("b").unwrap().ttl(TTL).try_acquire().await.unwrap_err();
+    let error = client
+        .mutex("b")
+        .unwrap()
+        .ttl(TTL)
+        .try_acquire()
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     assert!(error.to_string().contains("replica"), "{error}");
     let start = Stopwatch::start();
-    assert_eq!(timeout(MAX_WAIT, guard.lost()).await.unwrap(), LossReason::Expired);
+    assert_eq!(
+        timeout(MAX_WAIT, guard.lost()).await.unwrap(),
+        LossReason::Expired
+    );
     assert!(start.elapsed() < TTL + MAX_LAG, "{:?}", start.elapsed());
     let waiting = tokio::spawn({
         let lock = lock(&client);
@@ -291,7 +384,13 @@ async fn full_memory_keeps_holds_and_rejects_new_ones_until_freed() {
     let guard = lock(&one).acquire().await.unwrap();
     let waiting = spawn_waiter(&two).await;
     server.query::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
-    let error = one.mutex("b").unwrap().ttl(TTL).acquire_timeout(TTL / 2).await.unwrap_err();
+    let error = one
+        .mutex("b")
+        .unwrap()
+        .ttl(TTL)
+        .acquire_timeout(TTL / 2)
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     assert!(error.to_string().contains("memory"), "{error}");
     sleep(TTL * 5 / 4).await;
@@ -299,16 +398,30 @@ async fn full_memory_keeps_holds_and_rejects_new_ones_until_freed() {
     assert_eq!(guard.release().await.unwrap(), Released::Released);
     server.query::<()>(&["CONFIG", "SET", "maxmemory", "0"]);
     let next = await_grant(waiting).await;
-    assert!(one.mutex("b").unwrap().ttl(TTL).try_acquire().await.unwrap().is_some());
+    assert!(
+        one.mutex("b")
+            .unwrap()
+            .ttl(TTL)
+            .try_acquire()
+            .await
+            .unwrap()
+            .is_some()
+    );
     assert_eq!(next.release().await.unwrap(), Released::Released);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiter_without_pubsub_is_granted_at_its_heartbeat() {
     let server = RedisServer::start();
-    let users = [("nosub", "-subscribe"), ("nochan", "resetchannels"), ("nopub", "-publish")];
+    let users = [
+        ("nosub", "-subscribe"),
+        ("nochan", "resetchannels"),
+        ("nopub", "-publish"),
+    ];
     for (user, rule) in users {
-        server.query::<()>(&["ACL", "SETUSER", user, "on", ">secret", "~*", "&*", "+@all", rule]);
+        server.query::<()>(&[
+            "ACL", "SETUSER", user, "on", ">secret", "~*", "&*", "+@all", rule,
+        ]);
         let url = format!("redis://{user}:secret@127.0.0.1:{}", server.port());
         let one = connect(&url).await;
         let two = connect(&url).await;
@@ -317,7 +430,11 @@ async fn waiter_without_pubsub_is_granted_at_its_heartbeat() {
         guard.release().await.unwrap();
         let start = Stopwatch::start();
         let next = await_grant(waiting).await;
-        assert!(start.elapsed() < HEARTBEAT_INTERVAL + MAX_LAG, "{user}: {:?}", start.elapsed());
+        assert!(
+            start.elapsed() < HEARTBEAT_INTERVAL + MAX_LAG,
+            "{user}: {:?}",
+            start.elapsed()
+        );
         next.release().await.unwrap();
     }
 }
@@ -326,11 +443,15 @@ async fn waiter_without_pubsub_is_granted_at_its_heartbeat() {
 fn request_count(server: &RedisServer) -> u64 {
     let stats: String = server.query(&["INFO", "commandstats"]);
     let calls = |name: &str| {
-        let line =
-            stats.lines().find_map(|line| line.strip_prefix(&format!("cmdstat_{name}:calls=")))?;
+        let line = stats
+            .lines()
+            .find_map(|line| line.strip_prefix(&format!("cmdstat_{name}:calls=")))?;
         line.split(',').next()?.parse::<u64>().ok()
     };
-    ["exec", "evalsha", "eval"].into_iter().filter_map(calls).sum()
+    ["exec", "evalsha", "eval"]
+        .into_iter()
+        .filter_map(calls)
+        .sum()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -345,15 +466,26 @@ async fn foreign_key_without_expiry_is_polled_at_bounded_rate() {
     let sent = request_count(&server) - before;
     // A poll per 0.1 s, a heartbeat per 0.8 to 1 s, a registry write per second, and rounding.
     let max_sent = start.elapsed().as_secs_f64() * (1.0 / 0.1 + 1.0 / 0.8 + 1.0) + 3.0;
-    assert!(sent as f64 <= max_sent, "{sent} requests in {:?}", start.elapsed());
+    assert!(
+        sent as f64 <= max_sent,
+        "{sent} requests in {:?}",
+        start.elapsed()
+    );
     let inspection = client.inspect("a").await.unwrap();
-    assert_eq!(inspection.holders[0].foreign.as_deref(), Some("somebody else"));
+    assert_eq!(
+        inspection.holders[0].foreign.as_deref(),
+        Some("somebody else")
+    );
     assert_eq!(inspection.holders[0].lease_left, None);
     assert!(client.list().await.is_ok());
     server.query::<()>(&["DEL", "leasehold:a"]);
     let start = Stopwatch::start();
     let guard = await_grant(waiting).await;
-    assert!(start.elapsed() < HEARTBEAT_INTERVAL + MAX_LAG, "{:?}", start.elapsed());
+    assert!(
+        start.elapsed() < HEARTBEAT_INTERVAL + MAX_LAG,
+        "{:?}",
+        start.elapsed()
+    );
     assert_eq!(guard.release().await.unwrap(), Released::Released);
     assert_eq!(residue(&server), [""; 0]);
 }
@@ -376,7 +508,10 @@ async fn plain_set_nx_px_and_leasehold_exclude_each_other() {
     assert!(lock(&client).try_acquire().await.unwrap().is_none());
     let guard = lock(&client).acquire().await.unwrap();
     let elapsed = start.elapsed();
-    assert!(elapsed >= Duration::from_millis(2_990), "the foreign lease lasted only {elapsed:?}");
+    assert!(
+        elapsed >= Duration::from_millis(2_990),
+        "the foreign lease lasted only {elapsed:?}"
+    );
     assert!(
         stopwatch.elapsed() < Duration::from_secs(3) + HEARTBEAT_INTERVAL + MAX_LAG,
         "{elapsed:?}"
@@ -428,7 +563,10 @@ async fn any_hello_rejection_falls_back_to_polling() {
         "-ERR\r\n",
     ];
     for rejection in rejections {
-        let url = format!("redis://127.0.0.1:{}", proxy_without_hello(server.port(), rejection));
+        let url = format!(
+            "redis://127.0.0.1:{}",
+            proxy_without_hello(server.port(), rejection)
+        );
         let one = connect(&url).await;
         let two = connect(&url).await;
         let guard = lock(&one).acquire().await.unwrap();
@@ -437,7 +575,10 @@ async fn any_hello_rejection_falls_back_to_polling() {
         let start = Stopwatch::start();
         let next = await_grant(waiting).await;
         let elapsed = start.elapsed();
-        assert!(elapsed < HEARTBEAT_INTERVAL + MAX_LAG, "{rejection}: {elapsed:?}");
+        assert!(
+            elapsed < HEARTBEAT_INTERVAL + MAX_LAG,
+            "{rejection}: {elapsed:?}"
+        );
         next.release().await.unwrap();
     }
 }
@@ -445,14 +586,20 @@ async fn any_hello_rejection_falls_back_to_polling() {
 #[test]
 fn blocked_worker_thread_does_not_delay_other_requests() {
     let server = RedisServer::start();
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(async {
         let client = Client::connect(&server.url()).await.unwrap();
         let mut slowest = Duration::ZERO;
         for round in 0..5 {
-            slowest =
-                slowest.max(tokio::spawn(slowest_acquire(client.clone(), round)).await.unwrap());
+            slowest = slowest.max(
+                tokio::spawn(slowest_acquire(client.clone(), round))
+                    .await
+                    .unwrap(),
+            );
             sleep(UNBLOCK_DELAY).await;
         }
         assert!(slowest < UNBLOCK_DELAY / 5 * 4, "{slowest:?}");
@@ -494,7 +641,12 @@ async fn waiter_is_queued_once_after_server_pause_outlasts_entry() {
     server.freeze();
     sleep(HEARTBEAT_INTERVAL * 5).await;
     server.thaw();
-    let is_queued = async || client.inspect("a").await.is_ok_and(|seen| !seen.waiters.is_empty());
+    let is_queued = async || {
+        client
+            .inspect("a")
+            .await
+            .is_ok_and(|seen| !seen.waiters.is_empty())
+    };
     wait_for("a queue entry", is_queued).await;
     for _ in 0..20 {
         sleep(HEARTBEAT_INTERVAL / 5).await;
@@ -502,5 +654,8 @@ async fn waiter_is_queued_once_after_server_pause_outlasts_entry() {
         assert!(inspection.waiters.len() <= 1, "{:?}", inspection.waiters);
     }
     waiting.abort();
-    wait_for("the entry to be removed", async || residue(&server) == ["leasehold:a"]).await;
+    wait_for("the entry to be removed", async || {
+        residue(&server) == ["leasehold:a"]
+    })
+    .await;
 }

@@ -40,9 +40,15 @@ async fn dead_queue_entries_are_skipped_in_bounded_steps() {
             server.query::<u64>(&["HSET", &places_key(), &dead_claim, "1 1 0 0 0"]);
         }
     }
-    assert_eq!(client.release("r", holder).await.unwrap(), ReleaseReply::Released);
+    assert_eq!(
+        client.release("r", holder).await.unwrap(),
+        ReleaseReply::Released
+    );
     let renewal = client.renew("r", waiter).await.unwrap();
-    assert!(matches!(renewal, RenewReply::Renewed(_)), "the waiter behind them is granted");
+    assert!(
+        matches!(renewal, RenewReply::Renewed(_)),
+        "the waiter behind them is granted"
+    );
     client.release("r", waiter).await.unwrap();
     assert!(residue(&server).is_empty());
 }
@@ -59,9 +65,15 @@ async fn overtaking_holder_hands_off_after_waiter_heartbeat() {
     let (overtaker, _) = newcomer.hold("r").await;
     let heartbeat = client.claim("r", waiter, 2, true).await.unwrap();
     assert!(matches!(heartbeat, ClaimReply::Queued(_)), "{heartbeat:?}");
-    assert_eq!(newcomer.release("r", overtaker).await.unwrap(), ReleaseReply::Released);
+    assert_eq!(
+        newcomer.release("r", overtaker).await.unwrap(),
+        ReleaseReply::Released
+    );
     let renewal = client.renew("r", waiter).await.unwrap();
-    assert!(matches!(renewal, RenewReply::Renewed(_)), "the lock was handed off");
+    assert!(
+        matches!(renewal, RenewReply::Renewed(_)),
+        "the lock was handed off"
+    );
     client.release("r", waiter).await.unwrap();
     assert!(residue(&server).is_empty());
 }
@@ -73,9 +85,18 @@ async fn release_is_normal_after_last_waiter_withdraws() {
     let (holder, _) = client.hold("r").await;
     let (waiter, _) = client.enqueue("r").await;
     client.release("r", waiter).await.unwrap();
-    assert!(matches!(client.renew("r", holder).await.unwrap(), RenewReply::Renewed(_)));
-    assert_eq!(client.release("r", holder).await.unwrap(), ReleaseReply::Released);
-    assert_eq!(client.release("r", holder).await.unwrap(), ReleaseReply::Absent);
+    assert!(matches!(
+        client.renew("r", holder).await.unwrap(),
+        RenewReply::Renewed(_)
+    ));
+    assert_eq!(
+        client.release("r", holder).await.unwrap(),
+        ReleaseReply::Released
+    );
+    assert_eq!(
+        client.release("r", holder).await.unwrap(),
+        ReleaseReply::Absent
+    );
     assert!(residue(&server).is_empty());
 }
 
@@ -96,13 +117,23 @@ async fn late_waiters_are_skipped_in_bounded_steps_and_keep_order() {
         let entries = || server.query::<Vec<String>>(&["LRANGE", &queue_key(), "0", "-1"]);
         let before = entries();
         server.query::<()>(&["CONFIG", "RESETSTAT"]);
-        assert_eq!(client.release("r", holder).await.unwrap(), ReleaseReply::Released);
+        assert_eq!(
+            client.release("r", holder).await.unwrap(),
+            ReleaseReply::Released
+        );
         let examined = count(&call_counts(&server), "lindex");
         assert!((1..=101).contains(&examined), "{examined}");
         assert_eq!(entries(), before);
-        assert_eq!(server.query::<u32>(&["EXISTS", "leasehold:r"]), 0, "no waiter is granted");
+        assert_eq!(
+            server.query::<u32>(&["EXISTS", "leasehold:r"]),
+            0,
+            "no waiter is granted"
+        );
         for key in [queue_key(), places_key()] {
-            assert!(server.query::<i64>(&["PTTL", &key]) > 30_000, "{key:?} expires too early");
+            assert!(
+                server.query::<i64>(&["PTTL", &key]) > 30_000,
+                "{key:?} expires too early"
+            );
         }
     }
 }
@@ -130,8 +161,16 @@ async fn queue_outlives_latest_entry_by_ttl_but_expires() {
         } else {
             client.claim("r", waiter.unwrap(), 3, true).await.unwrap();
         }
-        assert!(expiry() >= before + entry_ttl + ttl, "{before} {}", expiry());
-        assert!(expiry() <= now_us(&server) + 2 * entry_ttl + ttl + 1_000_000, "{}", expiry());
+        assert!(
+            expiry() >= before + entry_ttl + ttl,
+            "{before} {}",
+            expiry()
+        );
+        assert!(
+            expiry() <= now_us(&server) + 2 * entry_ttl + ttl + 1_000_000,
+            "{}",
+            expiry()
+        );
         // Simulates the passing of time, so that the next entry expires later than these keys.
         for key in [queue_key(), places_key()] {
             server.query::<()>(&["PEXPIRE", &key, &(entry_ttl / 1_000 - 1_000).to_string()]);
@@ -149,7 +188,10 @@ async fn waiters_keep_order_after_pause_longer_than_entry_ttl() {
         let mut request = client.claim_req("r", claim, req_no, true);
         request.terms.place_life = entry_ttl;
         request.terms.place_margin = entry_ttl / 3;
-        assert!(matches!(client.engine.claim(request).await, Ok(ClaimReply::Queued(_))));
+        assert!(matches!(
+            client.engine.claim(request).await,
+            Ok(ClaimReply::Queued(_))
+        ));
     };
     let waiters = [(); 6].map(|()| client.new_id());
     for claim in waiters {
@@ -176,12 +218,18 @@ async fn withdrawals_leave_nothing_in_queue() {
     }
     let kept = waiters.remove(100);
     for waiter in waiters {
-        assert_eq!(client.release("r", waiter).await.unwrap(), ReleaseReply::Released);
+        assert_eq!(
+            client.release("r", waiter).await.unwrap(),
+            ReleaseReply::Released
+        );
     }
     assert_eq!(server.query::<u32>(&["LLEN", &queue_key()]), 1);
     assert_eq!(server.query::<u32>(&["HLEN", &places_key()]), 1);
     client.release("r", holder).await.unwrap();
-    assert_eq!(client.release("r", kept).await.unwrap(), ReleaseReply::Released);
+    assert_eq!(
+        client.release("r", kept).await.unwrap(),
+        ReleaseReply::Released
+    );
     assert!(residue(&server).is_empty());
 }
 
@@ -215,5 +263,10 @@ fn enqueue(server: &RedisServer, serial: u64, remaining: u64, margin: u64) {
     let id = ClaimId::new(1, serial).to_string();
     let expiry = now_us(server) + remaining;
     server.query::<u64>(&["RPUSH", &queue_key(), &id]);
-    server.query::<u64>(&["HSET", &places_key(), &id, &format!("1 {expiry} {margin} 0 0")]);
+    server.query::<u64>(&[
+        "HSET",
+        &places_key(),
+        &id,
+        &format!("1 {expiry} {margin} 0 0"),
+    ]);
 }

@@ -26,7 +26,11 @@ fn new_runtime() -> Runtime {
 fn assert_clean_within(server: &RedisServer, limit: Duration) {
     let start = Stopwatch::start();
     while !residue(server).is_empty() {
-        assert!(start.elapsed() < limit, "after {limit:?} there is still {:?}", residue(server));
+        assert!(
+            start.elapsed() < limit,
+            "after {limit:?} there is still {:?}",
+            residue(server)
+        );
         thread::sleep(Duration::from_millis(10));
     }
 }
@@ -35,10 +39,18 @@ fn assert_clean_within(server: &RedisServer, limit: Duration) {
 #[test]
 #[ignore = "the entry point of a child process"]
 fn child_drops_everything_and_exits() {
-    let Ok(url) = std::env::var(URL_VAR) else { return };
+    let Ok(url) = std::env::var(URL_VAR) else {
+        return;
+    };
     new_runtime().block_on(async {
         let client = Client::connect(&url).await.unwrap();
-        let guard = client.mutex("held").unwrap().ttl(LONG_TTL).acquire().await.unwrap();
+        let guard = client
+            .mutex("held")
+            .unwrap()
+            .ttl(LONG_TTL)
+            .acquire()
+            .await
+            .unwrap();
         let waiter_lock = client.mutex("wanted").unwrap().ttl(LONG_TTL);
         let _ = tokio::time::timeout(Duration::ZERO, waiter_lock.acquire()).await;
         drop(guard);
@@ -53,7 +65,10 @@ fn guard_dropped_just_before_exit_frees_lock() {
     for _ in 0..5 {
         let mut process = Command::new(std::env::current_exe().unwrap());
         process
-            .args(child::arguments(module_path!(), "child_drops_everything_and_exits"))
+            .args(child::arguments(
+                module_path!(),
+                "child_drops_everything_and_exits",
+            ))
             .env(URL_VAR, server.url());
         let output = process.output().unwrap();
         let has_run = String::from_utf8_lossy(&output.stdout).contains("running 1 test");
@@ -76,8 +91,10 @@ fn waiter_keeps_position_while_connecting_runtime_is_idle() {
     // The runtime that connected does not run from here on.
     let order = active.block_on(async {
         let first = tokio::spawn(async move { waiter_lock.acquire().await.unwrap() });
-        until("no waiter", async || !contender.inspect("a").await.unwrap().waiters.is_empty())
-            .await;
+        until("no waiter", async || {
+            !contender.inspect("a").await.unwrap().waiters.is_empty()
+        })
+        .await;
         let later_lock = lock(&contender).local_queue(false);
         let second = tokio::spawn(async move { later_lock.acquire().await.unwrap() });
         tokio::time::sleep(heartbeat * 4).await;
@@ -85,7 +102,10 @@ fn waiter_keeps_position_while_connecting_runtime_is_idle() {
         held.release().await.unwrap();
         let first = first.await.unwrap();
         assert!(!second.is_finished(), "the second waiter queued later");
-        let order = (waiters.first().and_then(|waiter| waiter.claim), first.claim());
+        let order = (
+            waiters.first().and_then(|waiter| waiter.claim),
+            first.claim(),
+        );
         first.release().await.unwrap();
         second.await.unwrap().release().await.unwrap();
         order
@@ -102,13 +122,19 @@ async fn dropped_acquires_leak_no_lock_during_script_flushes() {
     let flusher = thread::spawn(move || {
         let mut connection = redis::Client::open(url).unwrap().get_connection().unwrap();
         while stopped.try_recv().is_err() {
-            redis::cmd("SCRIPT").arg("FLUSH").exec(&mut connection).unwrap();
+            redis::cmd("SCRIPT")
+                .arg("FLUSH")
+                .exec(&mut connection)
+                .unwrap();
         }
     });
     let acquires = (0..200_u64).map(|i| {
         // Some tasks have their own claim, and others wait in the local queue.
-        let lock =
-            client.mutex(format!("r{}", i % 70)).unwrap().ttl(LONG_TTL).local_queue(i % 3 == 0);
+        let lock = client
+            .mutex(format!("r{}", i % 70))
+            .unwrap()
+            .ttl(LONG_TTL)
+            .local_queue(i % 3 == 0);
         let limit = Duration::from_micros(i.wrapping_mul(0x9e37_79b9) % 4_000);
         async move { drop(tokio::time::timeout(limit, lock.acquire()).await) }
     });

@@ -11,7 +11,9 @@ use leasehold_testkit::redis_service::{REJECTION, RedisService, Restriction};
 use std::time::Duration;
 
 const SHARDED: [Restriction; 3] = [
-    Restriction::FirstKeyRouting { has_hash_tags: true },
+    Restriction::FirstKeyRouting {
+        has_hash_tags: true,
+    },
     Restriction::OneSlot("CROSSSLOT Keys in request don't hash to the same slot"),
     Restriction::OneSlot("ERR 'EVALSHA' command keys must in same slot"),
 ];
@@ -19,7 +21,10 @@ const SHARDED: [Restriction; 3] = [
 /// Passes a mutex and a semaphore back and forth between two clients, and checks their tokens.
 /// The heartbeat is longer than the test waits, so only a message or a poll finds a grant in time.
 async fn assert_hand_offs(url: &str, name: &str) {
-    let clients = [Client::connect(url).await.unwrap(), Client::connect(url).await.unwrap()];
+    let clients = [
+        Client::connect(url).await.unwrap(),
+        Client::connect(url).await.unwrap(),
+    ];
     let mut policy = HoldPolicy::with_ttl(TIMEOUT * 30);
     policy.set_max_heartbeat_interval(TIMEOUT * 3);
     let kinds: [fn(&Client, &str) -> Lock; 2] = [
@@ -27,7 +32,9 @@ async fn assert_hand_offs(url: &str, name: &str) {
         |client, name| client.semaphore(name, 3).unwrap().permits(2),
     ];
     for kind in kinds {
-        let locks = clients.each_ref().map(|client| kind(client, name).policy(policy));
+        let locks = clients
+            .each_ref()
+            .map(|client| kind(client, name).policy(policy));
         let mut holder = locks[0].try_acquire().await.unwrap().unwrap();
         for next in [&locks[1], &locks[0]] {
             let next = next.clone();
@@ -40,8 +47,16 @@ async fn assert_hand_offs(url: &str, name: &str) {
             };
             tokio::time::timeout(TIMEOUT, queued).await.unwrap();
             assert_eq!(holder.release().await.unwrap(), Released::Released);
-            holder = tokio::time::timeout(TIMEOUT, waiter).await.unwrap().unwrap().unwrap();
-            assert!(holder.token() > token, "{url}: {} after {token}", holder.token());
+            holder = tokio::time::timeout(TIMEOUT, waiter)
+                .await
+                .unwrap()
+                .unwrap()
+                .unwrap();
+            assert!(
+                holder.token() > token,
+                "{url}: {} after {token}",
+                holder.token()
+            );
         }
         holder.release().await.unwrap();
     }
@@ -56,9 +71,18 @@ async fn sharded_endpoint_error_suggests_working_url() {
 
         let url = format!("{}?prefix={{leasehold}}:", service.url());
         assert_eq!(kind, ErrorKind::Unsupported, "{message}");
-        assert!(message.contains(&format!("use the URL '{url}'")), "{message}");
-        assert!(message.contains("selects other locks, so stop all clients"), "{message}");
-        assert!(message.contains("grant ~{leasehold}:* &{leasehold}:*"), "{message}");
+        assert!(
+            message.contains(&format!("use the URL '{url}'")),
+            "{message}"
+        );
+        assert!(
+            message.contains("selects other locks, so stop all clients"),
+            "{message}"
+        );
+        assert!(
+            message.contains("grant ~{leasehold}:* &{leasehold}:*"),
+            "{message}"
+        );
         for name in ["a", "b", "c"] {
             assert_hand_offs(&url, name).await;
         }
@@ -74,12 +98,17 @@ async fn stale_counter_does_not_hide_second_shard() {
 
     let (_, message) = open_error(&service.url()).await;
 
-    assert!(message.contains("fencing tokens would decrease"), "{message}");
+    assert!(
+        message.contains("fencing tokens would decrease"),
+        "{message}"
+    );
 }
 
 #[tokio::test]
 async fn proxy_that_ignores_hash_tags_is_rejected() {
-    let service = RedisService::start(Restriction::FirstKeyRouting { has_hash_tags: false });
+    let service = RedisService::start(Restriction::FirstKeyRouting {
+        has_hash_tags: false,
+    });
 
     let (_, message) = open_error(&format!("{}?prefix={{app}}:", service.url())).await;
 
@@ -95,9 +124,14 @@ async fn per_lock_acl_needs_no_probe_keys() {
         server.query::<()>(&["ACL", "SETUSER", "app", &format!("~leasehold:{key}")]);
     }
 
-    let client = Client::connect(&server.url().replace("//", "//app:pw@")).await.unwrap();
+    let client = Client::connect(&server.url().replace("//", "//app:pw@"))
+        .await
+        .unwrap();
 
-    assert_eq!(acquire(&client, "job").await.release().await.unwrap(), Released::Released);
+    assert_eq!(
+        acquire(&client, "job").await.release().await.unwrap(),
+        Released::Released
+    );
 }
 
 #[test]
@@ -127,11 +161,23 @@ async fn immediate_revocation_without_publish_has_no_effect() {
 
     let error = client.revoke_now("a").await.unwrap_err();
 
-    assert_eq!((error.kind(), error.outcome_unknown()), (ErrorKind::Unsupported, false));
+    assert_eq!(
+        (error.kind(), error.outcome_unknown()),
+        (ErrorKind::Unsupported, false)
+    );
     let message = error.to_string();
-    assert!(message.contains(REJECTION) && message.contains("without --now"), "{message}");
     assert!(
-        client.detached_hold("a", holder.claim()).unwrap().renew(TIMEOUT).await.unwrap().is_some()
+        message.contains(REJECTION) && message.contains("without --now"),
+        "{message}"
+    );
+    assert!(
+        client
+            .detached_hold("a", holder.claim())
+            .unwrap()
+            .renew(TIMEOUT)
+            .await
+            .unwrap()
+            .is_some()
     );
     assert_eq!(client.revoke("a", false).await.unwrap(), 1);
 }
@@ -152,7 +198,10 @@ async fn proxy_that_closes_on_hello_is_identified() {
     let (kind, message) = open_error(&service.url()).await;
 
     assert_eq!(kind, ErrorKind::Unsupported);
-    assert!(message.contains("twemproxy") && !message.contains("TLS"), "{message}");
+    assert!(
+        message.contains("twemproxy") && !message.contains("TLS"),
+        "{message}"
+    );
 }
 
 #[tokio::test]
@@ -161,7 +210,9 @@ async fn proxy_may_require_auth_before_hello() {
     let proxy = Proxy::for_port(server.port());
     proxy.fake_reply_to(b"HELLO", "-NOAUTH Authentication required.");
 
-    let client = Client::connect(&proxy.url().replace("//", "//:pw@")).await.unwrap();
+    let client = Client::connect(&proxy.url().replace("//", "//:pw@"))
+        .await
+        .unwrap();
 
     assert!(proxy.has_faked_reply());
     acquire(&client, "a").await.release().await.unwrap();
@@ -173,7 +224,9 @@ async fn commands_on(field: &'static str) -> String {
 
     assert_hand_offs(&service.url(), "a").await;
     let client = redis_client::Client::open(&service.url()).await;
-    client.release_together(&client.hold_together(8).await).await;
+    client
+        .release_together(&client.hold_together(8).await)
+        .await;
 
     let has_batched = service.has_executed(leasehold_wire::release_batch([]).script.source);
     assert_eq!(has_batched, field == "other_version");
@@ -190,8 +243,16 @@ async fn dragonfly_and_garnet_get_only_what_is_safe_there() {
     ] {
         let commands = commands_on(field).await;
 
-        assert_eq!(commands.contains("cmdstat_incr:"), claims_natively, "{field}");
-        assert_eq!(commands.contains("cmdstat_subscribe:"), subscribes, "{field}");
+        assert_eq!(
+            commands.contains("cmdstat_incr:"),
+            claims_natively,
+            "{field}"
+        );
+        assert_eq!(
+            commands.contains("cmdstat_subscribe:"),
+            subscribes,
+            "{field}"
+        );
     }
 }
 
@@ -201,32 +262,54 @@ async fn batches_work_behind_sharded_endpoint() {
         let service = RedisService::start(restriction);
         let client = redis_client::Client::open(&format!("{}?prefix={{a}}:", service.url())).await;
 
-        let replies = client.release_together(&client.hold_together(8).await).await;
+        let replies = client
+            .release_together(&client.hold_together(8).await)
+            .await;
 
-        assert!(replies.iter().all(|it| matches!(it, Ok(ReleaseReply::Released))), "{replies:?}");
+        assert!(
+            replies
+                .iter()
+                .all(|it| matches!(it, Ok(ReleaseReply::Released))),
+            "{replies:?}"
+        );
     }
 }
 
 #[tokio::test]
 async fn every_script_runs_on_lua_5_4() {
     let services = [Restriction::Lua54; 3].map(RedisService::start);
-    let hosts = services.each_ref().map(|it| format!("127.0.0.1:{}", it.port())).join(",");
+    let hosts = services
+        .each_ref()
+        .map(|it| format!("127.0.0.1:{}", it.port()))
+        .join(",");
 
     assert_hand_offs(&services[0].url(), "a").await;
-    for url in [services[0].url(), format!("redlock://{hosts}?prefix=quorum:")] {
+    for url in [
+        services[0].url(),
+        format!("redlock://{hosts}?prefix=quorum:"),
+    ] {
         let client = Client::connect(&url).await.unwrap();
-        let lock = client.mutex("b").unwrap().ttl(TIMEOUT).lock_delay(Duration::from_secs(1));
+        let lock = client
+            .mutex("b")
+            .unwrap()
+            .ttl(TIMEOUT)
+            .lock_delay(Duration::from_secs(1));
         let detached = lock.acquire().await.unwrap().detach().await.unwrap();
         let hold = client.detached_hold("b", detached.claim).unwrap();
         assert!(hold.renew(TIMEOUT).await.unwrap().is_some());
         assert_eq!(client.list().await.unwrap().len(), 1);
-        assert_eq!(hold.release_abandoned(TIMEOUT).await.unwrap(), Released::Released);
+        assert_eq!(
+            hold.release_abandoned(TIMEOUT).await.unwrap(),
+            Released::Released
+        );
         assert!(client.reopen("b").await.unwrap());
         client.shutdown().await;
     }
 
     let client = redis_client::Client::open(&services[0].url()).await;
-    client.release_together(&client.hold_together(8).await).await;
+    client
+        .release_together(&client.hold_together(8).await)
+        .await;
 
     for script in leasehold_wire::scripts() {
         assert!(services[0].has_executed(script.source), "{}", script.name);
@@ -244,11 +327,21 @@ async fn lua_5_4_compares_request_numbers_as_numbers() {
     for number in [9, 10] {
         second.claim("a", waiter, number, true).await.unwrap();
     }
-    let renewal = leasehold::engine::Operation::Renew { detached: false, tokens: 3 };
-    first.engine.renew(first.request("a", holder, renewal)).await.unwrap();
+    let renewal = leasehold::engine::Operation::Renew {
+        detached: false,
+        tokens: 3,
+    };
+    first
+        .engine
+        .renew(first.request("a", holder, renewal))
+        .await
+        .unwrap();
     first.release("a", holder).await.unwrap();
 
-    assert_eq!(second.recv_grant(waiter).await.bound, LeaseSpan::FromClaim(ReqNo(10)));
+    assert_eq!(
+        second.recv_grant(waiter).await.bound,
+        LeaseSpan::FromClaim(ReqNo(10))
+    );
     let reply = second.claim("a", waiter, 11, true).await.unwrap();
     assert!(matches!(reply, ClaimReply::Granted(_)), "{reply:?}");
 }

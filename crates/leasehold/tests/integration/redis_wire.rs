@@ -22,9 +22,13 @@ struct RawClient {
 
 impl RawClient {
     fn connect(server: &RedisServer, client: u64) -> RawClient {
-        let mut raw =
-            RawClient { stream: TcpStream::connect(("127.0.0.1", server.port())).unwrap(), client };
-        raw.stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        let mut raw = RawClient {
+            stream: TcpStream::connect(("127.0.0.1", server.port())).unwrap(),
+            client,
+        };
+        raw.stream
+            .set_read_timeout(Some(Duration::from_secs(20)))
+            .unwrap();
         raw.send(&["HELLO", "3"]);
         raw.read_until("modules");
         raw.send(&["SUBSCRIBE", &space().channel(client)]);
@@ -47,8 +51,10 @@ impl RawClient {
     fn call(&mut self, call: &Call) {
         let key_count = call.keys().len().to_string();
         let params = call.keys().iter().chain(call.args()).map(String::as_str);
-        let args: Vec<&str> =
-            ["EVAL", call.script.source, &key_count].into_iter().chain(params).collect();
+        let args: Vec<&str> = ["EVAL", call.script.source, &key_count]
+            .into_iter()
+            .chain(params)
+            .collect();
         self.send(&args);
     }
 
@@ -66,8 +72,15 @@ impl RawClient {
     }
 
     fn wait_readable(&self) {
-        let timeout = rustix::event::Timespec { tv_sec: 20, tv_nsec: 0 };
-        let ready = poll(&mut [PollFd::new(&self.stream, PollFlags::IN)], Some(&timeout)).unwrap();
+        let timeout = rustix::event::Timespec {
+            tv_sec: 20,
+            tv_nsec: 0,
+        };
+        let ready = poll(
+            &mut [PollFd::new(&self.stream, PollFlags::IN)],
+            Some(&timeout),
+        )
+        .unwrap();
         assert_eq!(ready, 1, "client {} received nothing", self.client);
     }
 }
@@ -77,7 +90,12 @@ fn space() -> Space {
 }
 
 fn claim_call(claim_id: ClaimId) -> Call {
-    let options = ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 };
+    let options = ClaimOptions {
+        no: ReqNo(1),
+        first: true,
+        wait: true,
+        spare: 0,
+    };
     claim(space().keys(&name("r")), claim_id, long_terms(), options)
 }
 
@@ -102,14 +120,23 @@ fn next_holder_is_notified_before_releaser_gets_reply() {
         )
         .unwrap();
     }
-    releaser.call(&release(space().keys(&name("r")), releaser.claim(1), NO_COOLDOWN));
+    releaser.call(&release(
+        space().keys(&name("r")),
+        releaser.claim(1),
+        NO_COOLDOWN,
+    ));
     releaser.wait_readable();
     next.wait_readable();
-    let mut events =
-        [epoll::Event { flags: epoll::EventFlags::IN, data: epoll::EventData::new_u64(0) }; 4];
+    let mut events = [epoll::Event {
+        flags: epoll::EventFlags::IN,
+        data: epoll::EventData::new_u64(0),
+    }; 4];
     assert_eq!(epoll::wait(&poller, &mut events[..], None).unwrap(), 2);
     assert_eq!(
-        events[..2].iter().map(|event| event.data.u64()).collect::<Vec<_>>(),
+        events[..2]
+            .iter()
+            .map(|event| event.data.u64())
+            .collect::<Vec<_>>(),
         [next.client, releaser.client]
     );
 
@@ -125,7 +152,14 @@ fn next_releaser(monitor: &mut impl BufRead, key: &str) -> String {
             && line.contains(&format!(" \"{key}\" "))
             && line.contains("+\" \"")
         {
-            return line.split(['[', ']']).nth(1).unwrap().split(' ').nth(1).unwrap().to_owned();
+            return line
+                .split(['[', ']'])
+                .nth(1)
+                .unwrap()
+                .split(' ')
+                .nth(1)
+                .unwrap()
+                .to_owned();
         }
     }
     panic!("the monitor connection closed")
@@ -139,7 +173,9 @@ async fn former_waiter_releases_on_subscribed_connection() {
     let one = leasehold::Client::connect(&url).await.unwrap();
     let other = leasehold::Client::connect(&url).await.unwrap();
     let mut monitor = TcpStream::connect(("127.0.0.1", server.port())).unwrap();
-    monitor.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    monitor
+        .set_read_timeout(Some(Duration::from_secs(20)))
+        .unwrap();
     monitor.write_all(b"MONITOR\r\n").unwrap();
     let mut monitor = BufReader::new(monitor);
 
@@ -177,24 +213,42 @@ async fn former_waiter_releases_on_subscribed_connection() {
 async fn renewal_finds_queue_and_counter_for_any_name_and_prefix() {
     let server = RedisServer::start();
     for prefix in ["leasehold:", "", "app:", "{app}:"] {
-        let url =
-            format!("{}?prefix={}", server.url(), prefix.replace('{', "%7B").replace('}', "%7D"));
+        let url = format!(
+            "{}?prefix={}",
+            server.url(),
+            prefix.replace('{', "%7B").replace('}', "%7D")
+        );
         let space = Space::new(prefix).unwrap();
         let one = Client::open(&url).await;
         let mut other = Client::open(&url).await;
-        for resource in ["order:123:pay", "{a}b", "b{a}", "a}", "{leasehold:a}", "a{}b{c}", "ключ"]
-        {
+        for resource in [
+            "order:123:pay",
+            "{a}b",
+            "b{a}",
+            "a}",
+            "{leasehold:a}",
+            "a{}b{c}",
+            "ключ",
+        ] {
             let case = format!("{prefix:?} and {resource:?}");
             let renew = async |claim, tokens| {
-                let renewal =
-                    one.request(resource, claim, Operation::Renew { detached: false, tokens });
+                let renewal = one.request(
+                    resource,
+                    claim,
+                    Operation::Renew {
+                        detached: false,
+                        tokens,
+                    },
+                );
                 one.engine.renew(renewal).await.unwrap()
             };
             let (holder, token) = one.hold(resource).await;
             let RenewReply::Renewed(solo) = renew(holder, 3).await else {
                 panic!("{case}: the lock must be held")
             };
-            let block = solo.block.unwrap_or_else(|| panic!("{case}: tokens must be reserved"));
+            let block = solo
+                .block
+                .unwrap_or_else(|| panic!("{case}: tokens must be reserved"));
             assert!(
                 block.first > token && block.count == 3 && !solo.others_wait,
                 "{case}: {solo:?}"
@@ -203,7 +257,10 @@ async fn renewal_finds_queue_and_counter_for_any_name_and_prefix() {
             let RenewReply::Renewed(contended) = renew(holder, 0).await else {
                 panic!("{case}: the lock must still be held")
             };
-            assert!(contended.block.is_none() && contended.others_wait, "{case}: {contended:?}");
+            assert!(
+                contended.block.is_none() && contended.others_wait,
+                "{case}: {contended:?}"
+            );
             // If a hold expires while others wait, the first waiter is granted.
             server.query::<()>(&["DEL", &space.lock(&name(resource))]);
             assert_eq!(renew(holder, 0).await, RenewReply::Lost, "{case}");

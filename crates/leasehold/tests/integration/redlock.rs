@@ -43,7 +43,11 @@ fn lock(client: &Client) -> Mutex {
 async fn connect_error(url: &str) -> Error {
     let start = Stopwatch::start();
     let error = Client::connect(url).await.unwrap_err();
-    assert!(start.elapsed() < Duration::from_secs(5), "{error} took {:?}", start.elapsed());
+    assert!(
+        start.elapsed() < Duration::from_secs(5),
+        "{error} took {:?}",
+        start.elapsed()
+    );
     error
 }
 
@@ -78,7 +82,10 @@ async fn exactly_one_concurrent_try_acquire_succeeds() {
             tokio::spawn(async move { lock.try_acquire().await.unwrap() })
         });
         let guards = futures_util::future::join_all(attempts.collect::<Vec<_>>()).await;
-        let held = guards.iter().filter(|guard| guard.as_ref().unwrap().is_some()).count();
+        let held = guards
+            .iter()
+            .filter(|guard| guard.as_ref().unwrap().is_some())
+            .count();
         assert_eq!(held, 1, "in round {round}");
     }
 }
@@ -95,12 +102,21 @@ async fn killed_or_frozen_minority_has_no_effect() {
     servers.0[3].kill();
     servers.0[4].freeze();
     tokio::time::sleep(ttl * 5 / 4).await;
-    assert_eq!(first.state(), GuardState::Held, "renewals succeed with two of five servers down");
+    assert_eq!(
+        first.state(),
+        GuardState::Held,
+        "renewals succeed with two of five servers down"
+    );
     assert_eq!(first.release().await.unwrap(), Released::Released);
 
     let late = connect_default(&servers).await;
-    let guard =
-        late.mutex("a").unwrap().try_acquire().await.unwrap().expect("the others are a majority");
+    let guard = late
+        .mutex("a")
+        .unwrap()
+        .try_acquire()
+        .await
+        .unwrap()
+        .expect("the others are a majority");
     assert!(lock.try_acquire().await.unwrap().is_none());
     assert_eq!(guard.release().await.unwrap(), Released::Released);
     servers.0.iter_mut().for_each(RedisServer::thaw_if_frozen);
@@ -118,7 +134,9 @@ async fn waiter_is_granted_if_any_one_server_cannot_write() {
         let waiting = tokio::spawn(async move { waiter.acquire().await.unwrap() });
         tokio::time::sleep(TTL / 4).await;
         holder.release().await.unwrap();
-        let next = tokio::time::timeout(TTL * 20, waiting).await.expect("the waiter is granted");
+        let next = tokio::time::timeout(TTL * 20, waiting)
+            .await
+            .expect("the waiter is granted");
         next.unwrap().release().await.unwrap();
     }
 }
@@ -126,7 +144,10 @@ async fn waiter_is_granted_if_any_one_server_cannot_write() {
 /// Returns the index of the server that has the lock's queue, if there are waiters.
 fn queue_server(servers: &Servers, name: &str) -> Option<usize> {
     let gate_key = format!("leasehold:\u{1}gate:{name}");
-    servers.0.iter().position(|server| server.query::<u32>(&["EXISTS", &gate_key]) == 1)
+    servers
+        .0
+        .iter()
+        .position(|server| server.query::<u32>(&["EXISTS", &gate_key]) == 1)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -153,13 +174,22 @@ async fn waiter_is_notified_if_queue_server_does_not_vote() {
         }
     }
     // A hand-off that relies on the waiter's timer takes 2 s.
-    assert!(hand_offs.iter().sum::<Duration>() < Duration::from_secs(5), "{hand_offs:?}");
+    assert!(
+        hand_offs.iter().sum::<Duration>() < Duration::from_secs(5),
+        "{hand_offs:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiter_does_not_spin_if_only_queue_server_is_free() {
     let servers = Servers::start(3);
-    let holder = connect_default(&servers).await.mutex("a").unwrap().acquire().await.unwrap();
+    let holder = connect_default(&servers)
+        .await
+        .mutex("a")
+        .unwrap()
+        .acquire()
+        .await
+        .unwrap();
     let waiter = connect_default(&servers).await.mutex("a").unwrap();
     let waiting = tokio::spawn(async move { waiter.acquire().await.unwrap() });
     eventually("it waits", || queue_server(&servers, "a").is_some()).await;
@@ -169,8 +199,14 @@ async fn waiter_does_not_spin_if_only_queue_server_is_free() {
     let before = count(&call_counts(other), "evalsha");
     tokio::time::sleep(Duration::from_secs(5)).await;
     let sent = count(&call_counts(other), "evalsha") - before;
-    assert!(sent < 50, "{sent} requests in 5 s, with a heartbeat every 2 s");
-    assert!(!waiting.is_finished() && holder.state() == GuardState::Held, "one is not a majority");
+    assert!(
+        sent < 50,
+        "{sent} requests in 5 s, with a heartbeat every 2 s"
+    );
+    assert!(
+        !waiting.is_finished() && holder.state() == GuardState::Held,
+        "one is not a majority"
+    );
     holder.release().await.unwrap();
     waiting.await.unwrap().release().await.unwrap();
 }
@@ -181,13 +217,26 @@ async fn lost_majority_error_names_servers_and_leaks_no_vote() {
     let client = connect(&servers).await;
     servers.0[0].kill();
     servers.0[1].kill();
-    let error = lock(&client).acquire_timeout(Duration::from_secs(2)).await.unwrap_err();
+    let error = lock(&client)
+        .acquire_timeout(Duration::from_secs(2))
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     for server in &servers.0[..2] {
-        assert!(error.to_string().contains(&format!("127.0.0.1:{}", server.port())), "{error}");
+        assert!(
+            error
+                .to_string()
+                .contains(&format!("127.0.0.1:{}", server.port())),
+            "{error}"
+        );
     }
     let error = connect_error(&servers.url(SHORT_MAX_TTL)).await;
-    assert!(error.to_string().contains(&format!("127.0.0.1:{}", servers.0[1].port())), "{error}");
+    assert!(
+        error
+            .to_string()
+            .contains(&format!("127.0.0.1:{}", servers.0[1].port())),
+        "{error}"
+    );
     let survivor = &servers.0[2];
     eventually("the third server keeps no vote", || {
         survivor.query::<u32>(&["EXISTS", "leasehold:a"]) == 0
@@ -213,22 +262,40 @@ async fn first_use_requires_all_servers() {
 #[tokio::test]
 async fn server_unfit_for_quorum_is_rejected() {
     let servers = Servers::start(3);
-    let hosts =
-        servers.0.iter().map(|server| format!("127.0.0.1:{}", server.port())).collect::<Vec<_>>();
+    let hosts = servers
+        .0
+        .iter()
+        .map(|server| format!("127.0.0.1:{}", server.port()))
+        .collect::<Vec<_>>();
     let url = |third: &RedisServer| {
-        format!("redlock://{},{},127.0.0.1:{}{SHORT_MAX_TTL}", hosts[0], hosts[1], third.port())
+        format!(
+            "redlock://{},{},127.0.0.1:{}{SHORT_MAX_TTL}",
+            hosts[0],
+            hosts[1],
+            third.port()
+        )
     };
 
-    let twins = format!("redlock://{},{},localhost:{}", hosts[0], hosts[1], servers.0[0].port());
+    let twins = format!(
+        "redlock://{},{},localhost:{}",
+        hosts[0],
+        hosts[1],
+        servers.0[0].port()
+    );
     let duplicate = connect_error(&twins).await;
     assert_eq!(duplicate.kind(), ErrorKind::Config);
-    assert!(duplicate.to_string().contains("are the same server"), "{duplicate}");
+    assert!(
+        duplicate.to_string().contains("are the same server"),
+        "{duplicate}"
+    );
 
     let replica =
         RedisServer::start_with(&["--replicaof", "127.0.0.1", &servers.0[0].port().to_string()]);
     let error = connect_error(&url(&replica)).await;
     assert!(
-        error.to_string().contains(&format!("127.0.0.1:{} is a replica", replica.port())),
+        error
+            .to_string()
+            .contains(&format!("127.0.0.1:{} is a replica", replica.port())),
         "{error}"
     );
 
@@ -250,7 +317,10 @@ async fn server_unfit_for_quorum_is_rejected() {
     drop((connect(&foreign).await, connect(&servers).await));
     let error = connect_error(&url(&foreign.0[2])).await;
     assert!(
-        error.to_string().contains(&format!("{} belongs to another quorum", foreign.0[2].port())),
+        error.to_string().contains(&format!(
+            "{} belongs to another quorum",
+            foreign.0[2].port()
+        )),
         "{error}"
     );
     let error = connect_error(&servers.url("?max_ttl=1m")).await;
@@ -260,7 +330,10 @@ async fn server_unfit_for_quorum_is_rejected() {
     let replacement = RedisServer::start();
     let error = connect_error(&url(&replacement)).await;
     assert_eq!(error.kind(), ErrorKind::Config);
-    assert!(error.to_string().contains("all clients must name the same"), "{error}");
+    assert!(
+        error.to_string().contains("all clients must name the same"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -276,7 +349,10 @@ async fn name_in_use_by_single_server_client_is_rejected() {
         }
     };
     assert_eq!(error.kind(), ErrorKind::Config);
-    assert!(error.to_string().contains("in use by a client of redis://"), "{error}");
+    assert!(
+        error.to_string().contains("in use by a client of redis://"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -295,7 +371,10 @@ async fn connect_does_not_wait_for_frozen_server() {
     let healthy = connect_time().await;
     servers.0[1].freeze();
     let frozen = connect_time().await;
-    assert!(frozen < healthy * 3 + Duration::from_millis(50), "{frozen:?}, and {healthy:?} before");
+    assert!(
+        frozen < healthy * 3 + Duration::from_millis(50),
+        "{frozen:?}, and {healthy:?} before"
+    );
 }
 
 /// The client that creates a quorum may use other host names than later clients.
@@ -308,11 +387,19 @@ async fn restarted_server_rejoins_under_any_host_name() {
     servers.0[1].restart();
     let client = connect(&servers).await;
     eventually("the server votes again", || {
-        servers.0[1].query::<String>(&["GET", "leasehold:\u{1}member"]).contains(" votes ")
+        servers.0[1]
+            .query::<String>(&["GET", "leasehold:\u{1}member"])
+            .contains(" votes ")
     })
     .await;
     servers.0[0].kill();
-    assert!(lock(&client).acquire_timeout(Duration::from_secs(20)).await.unwrap().is_some());
+    assert!(
+        lock(&client)
+            .acquire_timeout(Duration::from_secs(20))
+            .await
+            .unwrap()
+            .is_some()
+    );
 }
 
 #[tokio::test]
@@ -334,36 +421,66 @@ async fn quarantined_server_gets_lost_names_back() {
 
     let names: Option<String> = servers.0[0].query(&["GET", NAMES]);
     assert!(names.is_some());
-    eventually("the names are back", || flushed.query::<Option<String>>(&["GET", NAMES]) == names)
-        .await;
+    eventually("the names are back", || {
+        flushed.query::<Option<String>>(&["GET", NAMES]) == names
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn permits_are_rejected_with_reason() {
     let servers = Servers::start(3);
     let runtime = Runtime::with_thread("redlock").unwrap();
-    let info = ClientInfo { host: "here".into(), pid: 1, program: "test".into(), label: None };
+    let info = ClientInfo {
+        host: "here".into(),
+        pid: 1,
+        program: "test".into(),
+        label: None,
+    };
     let context = Context {
         client: runtime.random(),
         world: runtime,
         about: info,
         events: EventSender::new(|_| {}),
     };
-    let engine = RedlockEngine::connect(&servers.url(SHORT_MAX_TTL), context).await.unwrap();
-    let options = ClaimOptions { no: ReqNo(1), first: true, wait: false, spare: 0 };
-    let request =
-        Request::new(name("a"), ClaimId::new(1, 1), long_terms(), Operation::Claim(options));
-    let reply = engine.send(Request { want: PermitRequest::new(1, 4).unwrap(), ..request });
-    let Some(Reply::Claim(Err(error))) = reply else { panic!("{reply:?}") };
+    let engine = RedlockEngine::connect(&servers.url(SHORT_MAX_TTL), context)
+        .await
+        .unwrap();
+    let options = ClaimOptions {
+        no: ReqNo(1),
+        first: true,
+        wait: false,
+        spare: 0,
+    };
+    let request = Request::new(
+        name("a"),
+        ClaimId::new(1, 1),
+        long_terms(),
+        Operation::Claim(options),
+    );
+    let reply = engine.send(Request {
+        want: PermitRequest::new(1, 4).unwrap(),
+        ..request
+    });
+    let Some(Reply::Claim(Err(error))) = reply else {
+        panic!("{reply:?}")
+    };
     assert_eq!(error.kind(), ErrorKind::Unsupported);
-    assert!(error.to_string().contains("does not support semaphores"), "{error}");
+    assert!(
+        error.to_string().contains("does not support semaphores"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
 async fn ttl_longer_than_quarantine_is_rejected() {
     let servers = Servers::start(3);
     let client = connect(&servers).await;
-    let error = lock(&client).ttl(Duration::from_secs(5)).acquire().await.unwrap_err();
+    let error = lock(&client)
+        .ttl(Duration::from_secs(5))
+        .acquire()
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Config);
     assert!(error.to_string().contains("max_ttl"), "{error}");
 }
@@ -374,7 +491,11 @@ async fn uncontended_cycle_takes_two_requests_per_server() {
     let lock = connect_default(&servers).await.mutex("a").unwrap();
     drop(lock.acquire().await.unwrap().release().await);
     let script_calls = || {
-        servers.0.iter().map(|server| count(&call_counts(server), "evalsha")).collect::<Vec<u64>>()
+        servers
+            .0
+            .iter()
+            .map(|server| count(&call_counts(server), "evalsha"))
+            .collect::<Vec<u64>>()
     };
     // The client's registry is written in the background, at most once per second.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
@@ -401,13 +522,25 @@ async fn metrics_name_failing_server() {
     let recorder =
         std::sync::Arc::new(metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder());
     let metrics = std::sync::Arc::new(leasehold::observers::Metrics::on(recorder.clone()));
-    let client =
-        Client::builder().observer(metrics).connect(&servers.url(SHORT_MAX_TTL)).await.unwrap();
+    let client = Client::builder()
+        .observer(metrics)
+        .connect(&servers.url(SHORT_MAX_TTL))
+        .await
+        .unwrap();
     servers.0[1].kill();
     let address = format!("127.0.0.1:{}", servers.0[1].port());
     for _ in 0..5 {
-        lock(&client).acquire().await.unwrap().release().await.unwrap();
+        lock(&client)
+            .acquire()
+            .await
+            .unwrap()
+            .release()
+            .await
+            .unwrap();
     }
     let metric = format!("leasehold_server_failures_total{{server=\"{address}\"}}");
-    eventually("the failures are counted", || recorder.handle().render().contains(&metric)).await;
+    eventually("the failures are counted", || {
+        recorder.handle().render().contains(&metric)
+    })
+    .await;
 }

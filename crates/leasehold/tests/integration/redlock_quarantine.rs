@@ -13,12 +13,22 @@ const TTL: Duration = Duration::from_secs(300);
 async fn restart_without_quarantine_allows_two_holders() {
     let servers = Servers::start(3);
     let url = servers.url("");
-    let lock = async || Client::connect(&url).await.unwrap().mutex("a").unwrap().ttl(TTL);
+    let lock = async || {
+        Client::connect(&url)
+            .await
+            .unwrap()
+            .mutex("a")
+            .unwrap()
+            .ttl(TTL)
+    };
     let first = lock().await;
     let second = lock().await;
     let guard = first.acquire().await.unwrap();
     until("a server has not voted", async || {
-        servers.0.iter().all(|server| server.query::<bool>(&["EXISTS", "leasehold:a"]))
+        servers
+            .0
+            .iter()
+            .all(|server| server.query::<bool>(&["EXISTS", "leasehold:a"]))
     })
     .await;
 
@@ -28,5 +38,8 @@ async fn restart_without_quarantine_allows_two_holders() {
     }
 
     let contender = second.acquire().await.unwrap();
-    assert_eq!((guard.state(), contender.state()), (GuardState::Held, GuardState::Held));
+    assert_eq!(
+        (guard.state(), contender.state()),
+        (GuardState::Held, GuardState::Held)
+    );
 }

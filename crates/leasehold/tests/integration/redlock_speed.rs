@@ -21,14 +21,27 @@ struct RemoteServers {
 impl RemoteServers {
     async fn start(count: usize) -> RemoteServers {
         let servers = Servers::start(count);
-        let proxies: Vec<Proxy> =
-            servers.0.iter().map(|server| Proxy::for_port(server.port())).collect();
-        let hosts =
-            proxies.iter().map(|proxy| format!("127.0.0.1:{}", proxy.port())).collect::<Vec<_>>();
+        let proxies: Vec<Proxy> = servers
+            .0
+            .iter()
+            .map(|server| Proxy::for_port(server.port()))
+            .collect();
+        let hosts = proxies
+            .iter()
+            .map(|proxy| format!("127.0.0.1:{}", proxy.port()))
+            .collect::<Vec<_>>();
         let scheme = if count == 1 { "redis" } else { "redlock" };
-        let client = Client::connect(&format!("{scheme}://{}", hosts.join(","))).await.unwrap();
-        proxies.iter().for_each(|proxy| proxy.set_delay(ONE_WAY_DELAY));
-        RemoteServers { servers, client, _proxies: proxies }
+        let client = Client::connect(&format!("{scheme}://{}", hosts.join(",")))
+            .await
+            .unwrap();
+        proxies
+            .iter()
+            .for_each(|proxy| proxy.set_delay(ONE_WAY_DELAY));
+        RemoteServers {
+            servers,
+            client,
+            _proxies: proxies,
+        }
     }
 
     /// Returns the second fastest of 11 cycles, to exclude other load on the machine.
@@ -36,7 +49,15 @@ impl RemoteServers {
         let mut times = Vec::new();
         for _ in 0..11 {
             let start = Instant::now();
-            self.client.mutex("a").unwrap().acquire().await.unwrap().release().await.unwrap();
+            self.client
+                .mutex("a")
+                .unwrap()
+                .acquire()
+                .await
+                .unwrap()
+                .release()
+                .await
+                .unwrap();
             times.push(start.elapsed());
         }
         times.sort();
@@ -71,14 +92,18 @@ const MAX_RUN_TIME: Duration = Duration::from_secs(4);
 /// `cargo xtask bench` measures the wait times.
 #[test]
 fn waiter_is_overtaken_less_than_in_textbook_redlock() {
-    let clients =
-        std::env::var("LEASEHOLD_CLIENTS").ok().and_then(|text| text.parse().ok()).unwrap_or(8);
+    let clients = std::env::var("LEASEHOLD_CLIENTS")
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(8);
     let servers = Servers::start(3);
     let ports: Vec<u16> = servers.0.iter().map(RedisServer::port).collect();
     let url = servers.url("");
     // On a busy machine, a round may have too few grants to compare.
     let is_fairer = (0..4).any(|_| {
-        let baseline = contend(clients, MAX_RUN_TIME, |number| textbook_redlock(&ports, number));
+        let baseline = contend(clients, MAX_RUN_TIME, |number| {
+            textbook_redlock(&ports, number)
+        });
         let stats = contend(clients, MAX_RUN_TIME, |_| leasehold_client(&url));
         println!("{clients} clients: ours {stats:?}, textbook {baseline:?}");
         stats.p99_overtaken <= baseline.p99_overtaken / 2

@@ -38,16 +38,33 @@ impl Observer for Recorder {
 #[tokio::test]
 async fn observer_gets_events_with_their_accessors() {
     let recorder = Arc::new(Recorder::default());
-    let client = Client::builder().observer(recorder.clone()).connect("memory:").await.unwrap();
+    let client = Client::builder()
+        .observer(recorder.clone())
+        .connect("memory:")
+        .await
+        .unwrap();
 
-    let guard = client.mutex("a").unwrap().ttl(LONG_TTL).acquire().await.unwrap();
+    let guard = client
+        .mutex("a")
+        .unwrap()
+        .ttl(LONG_TTL)
+        .acquire()
+        .await
+        .unwrap();
     let token = guard.token();
     guard.release().await.unwrap();
     client.shutdown().await;
 
     let events = recorder.0.lock().unwrap();
-    assert!(events.iter().any(|it| matches!(it.kind(), EventKind::Granted(it) if *it == token)));
-    let release = events.iter().find(|it| matches!(it.kind(), EventKind::Released(Ok(_)))).unwrap();
+    assert!(
+        events
+            .iter()
+            .any(|it| matches!(it.kind(), EventKind::Granted(it) if *it == token))
+    );
+    let release = events
+        .iter()
+        .find(|it| matches!(it.kind(), EventKind::Released(Ok(_))))
+        .unwrap();
     assert!(release.elapsed() < LONG_TTL && release.release_latency().is_some());
 }
 
@@ -56,7 +73,14 @@ async fn holder_is_inspected_and_revoked_at_once() {
     let (_folder, url) = temp_sqlite_url();
     let client = Client::connect(&url).await.unwrap();
     let operator = Client::connect(&url).await.unwrap();
-    let guard = client.mutex("a").unwrap().ttl(LONG_TTL).label("import").acquire().await.unwrap();
+    let guard = client
+        .mutex("a")
+        .unwrap()
+        .ttl(LONG_TTL)
+        .label("import")
+        .acquire()
+        .await
+        .unwrap();
     assert!(guard.std_deadline() > Instant::now() + LONG_TTL / 2);
 
     let StoreSnapshot { locks, .. } = operator.snapshot().await.unwrap();
@@ -66,7 +90,15 @@ async fn holder_is_inspected_and_revoked_at_once() {
     assert_eq!(copy.client_info(), Some(info));
 
     assert_eq!(operator.revoke_now("a").await.unwrap(), 1);
-    assert!(operator.mutex("a").unwrap().try_acquire().await.unwrap().is_some());
+    assert!(
+        operator
+            .mutex("a")
+            .unwrap()
+            .try_acquire()
+            .await
+            .unwrap()
+            .is_some()
+    );
 }
 
 #[tokio::test]
@@ -74,7 +106,13 @@ async fn detached_hold_is_resumed_by_its_new_name() {
     let (_folder, url) = temp_sqlite_url();
     let first = Client::connect(&url).await.unwrap();
     let second = Client::connect(&url).await.unwrap();
-    let guard = first.mutex("a").unwrap().ttl(LONG_TTL).acquire().await.unwrap();
+    let guard = first
+        .mutex("a")
+        .unwrap()
+        .ttl(LONG_TTL)
+        .acquire()
+        .await
+        .unwrap();
     let detached = guard.detach().await.unwrap();
 
     let hold: DetachedHold = second.detached_hold("a", detached.claim).unwrap();
@@ -98,7 +136,9 @@ fn blocking_client_is_created_from_builder() {
 fn error_is_built_with_engine_resource_and_outcome() {
     let name = ResourceName::new("a").unwrap();
 
-    let error = Error::unavailable("down").with_engine("mine").with_resource(&name);
+    let error = Error::unavailable("down")
+        .with_engine("mine")
+        .with_resource(&name);
     let error = error.with_unknown_outcome();
 
     assert_eq!(error.engine(), Some("mine"));

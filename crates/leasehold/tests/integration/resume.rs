@@ -17,7 +17,14 @@ async fn hold_lock(store: &str) -> (Guard, Client, DetachedHold) {
 }
 
 async fn holder_states(client: &Client) -> Vec<ClaimState> {
-    client.inspect("a").await.unwrap().holders.iter().map(|holder| holder.state).collect()
+    client
+        .inspect("a")
+        .await
+        .unwrap()
+        .holders
+        .iter()
+        .map(|holder| holder.state)
+        .collect()
 }
 
 #[tokio::test]
@@ -26,8 +33,14 @@ async fn resumed_hold_outlives_dropped_guard_until_released() {
     let detached = guard.detach().await.unwrap();
 
     let guard = hold.resume(TTL).await.unwrap().unwrap();
-    assert_eq!((guard.claim(), guard.token()), (detached.claim, detached.token));
-    assert_eq!(hold.resume(TTL).await.unwrap_err().kind(), ErrorKind::Config);
+    assert_eq!(
+        (guard.claim(), guard.token()),
+        (detached.claim, detached.token)
+    );
+    assert_eq!(
+        hold.resume(TTL).await.unwrap_err().kind(),
+        ErrorKind::Config
+    );
     drop(guard);
     assert_eq!(holder_states(&client).await, [ClaimState::Detached]);
 
@@ -46,14 +59,23 @@ async fn resumed_guard_detects_revocation_before_third_of_ttl() {
     client.revoke("a", false).await.unwrap();
 
     until("no loss is reported", async || guard.remaining().is_zero()).await;
-    assert!(matches!(guard.lost().await, LossReason::Store | LossReason::Revoked));
+    assert!(matches!(
+        guard.lost().await,
+        LossReason::Store | LossReason::Revoked
+    ));
 }
 
 #[tokio::test]
 async fn resuming_live_hold_neither_detaches_nor_releases_it() {
     let (guard, client, hold) = hold_lock("resume-live").await;
 
-    hold.resume(TTL).await.unwrap().unwrap().detach().await.unwrap();
+    hold.resume(TTL)
+        .await
+        .unwrap()
+        .unwrap()
+        .detach()
+        .await
+        .unwrap();
     drop(hold.resume(TTL).await.unwrap().unwrap());
 
     assert_eq!(holder_states(&client).await, [ClaimState::Live]);

@@ -11,7 +11,9 @@ const TTL: Duration = Duration::from_secs(30);
 
 async fn connect_error(url: &str) -> (ErrorKind, String) {
     let start = Instant::now();
-    let error = Client::connect(url).await.expect_err("the client must not connect");
+    let error = Client::connect(url)
+        .await
+        .expect_err("the client must not connect");
     assert!(start.elapsed() < Duration::from_secs(10));
     (error.kind(), error.to_string())
 }
@@ -38,7 +40,12 @@ async fn holder_and_waiter_survive_sentinel_failover() {
     }
     let old_port = deployment.primary().unwrap();
     // The replicas have the lock.
-    assert_eq!(deployment.server(old_port).query::<u32>(&["WAIT", "2", "5000"]), 2);
+    assert_eq!(
+        deployment
+            .server(old_port)
+            .query::<u32>(&["WAIT", "2", "5000"]),
+        2
+    );
     deployment.server(old_port).kill();
     let deployment = await_failover(deployment, old_port).await;
     let switched_at = Instant::now();
@@ -60,18 +67,37 @@ async fn clients_leave_old_primary_that_resumes() {
     let client = Client::connect(&deployment.url()).await.unwrap();
     let old_port = deployment.primary().unwrap();
     // This hold never reaches the replica.
-    let replica = deployment.servers.iter().find(|server| server.port() != old_port).unwrap();
+    let replica = deployment
+        .servers
+        .iter()
+        .find(|server| server.port() != old_port)
+        .unwrap();
     replica.freeze();
-    deployment.server(old_port).query::<u32>(&["CLIENT", "KILL", "TYPE", "replica"]);
+    deployment
+        .server(old_port)
+        .query::<u32>(&["CLIENT", "KILL", "TYPE", "replica"]);
     let guard = client.mutex("a").unwrap().ttl(TTL).acquire().await.unwrap();
     deployment.server(old_port).freeze();
-    deployment.servers.iter().find(|server| server.port() != old_port).unwrap().thaw();
+    deployment
+        .servers
+        .iter()
+        .find(|server| server.port() != old_port)
+        .unwrap()
+        .thaw();
     let mut deployment = await_failover(deployment, old_port).await;
     deployment.server(old_port).thaw();
     let contender = Client::connect(&deployment.url()).await.unwrap();
     // The new primary lacks the hold. The holder finds out, though the old one would renew it.
     assert_eq!(guard.lost().await, LossReason::Store);
-    contender.mutex("a").unwrap().acquire().await.unwrap().release().await.unwrap();
+    contender
+        .mutex("a")
+        .unwrap()
+        .acquire()
+        .await
+        .unwrap()
+        .release()
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -79,15 +105,34 @@ async fn one_frozen_sentinel_is_tolerated_and_two_are_reported() {
     let deployment = Deployment::start(1);
     deployment.sentinels[1].freeze();
     let client = Client::connect(&deployment.url()).await.unwrap();
-    client.mutex("a").unwrap().acquire().await.unwrap().release().await.unwrap();
+    client
+        .mutex("a")
+        .unwrap()
+        .acquire()
+        .await
+        .unwrap()
+        .release()
+        .await
+        .unwrap();
     deployment.sentinels[2].freeze();
     let (kind, text) = connect_error(&deployment.url()).await;
     assert_eq!(kind, ErrorKind::Unavailable);
     for sentinel in &deployment.sentinels[1..] {
-        assert!(text.contains(&format!("127.0.0.1:{} did not answer", sentinel.port)), "{text}");
+        assert!(
+            text.contains(&format!("127.0.0.1:{} did not answer", sentinel.port)),
+            "{text}"
+        );
     }
     // This client is already connected to the primary.
-    client.mutex("a").unwrap().acquire().await.unwrap().release().await.unwrap();
+    client
+        .mutex("a")
+        .unwrap()
+        .acquire()
+        .await
+        .unwrap()
+        .release()
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -101,43 +146,76 @@ async fn wrong_url_is_rejected_with_remedy() {
         "{text}"
     );
     let (kind, text) = connect_error(&url_for("")).await;
-    assert!(kind == ErrorKind::Config && text.contains("must end with the name"), "{text}");
+    assert!(
+        kind == ErrorKind::Config && text.contains("must end with the name"),
+        "{text}"
+    );
     let (kind, text) = connect_error(&format!("redis://127.0.0.1:{}", sentinel.port)).await;
-    assert!(kind == ErrorKind::Config && text.contains("redis+sentinel://HOST/NAME"), "{text}");
-    let (kind, text) =
-        connect_error(&format!("redis+sentinel://127.0.0.1:{}/orders", server.port())).await;
-    assert!(kind == ErrorKind::Config && text.contains("is not a Sentinel"), "{text}");
+    assert!(
+        kind == ErrorKind::Config && text.contains("redis+sentinel://HOST/NAME"),
+        "{text}"
+    );
+    let (kind, text) = connect_error(&format!(
+        "redis+sentinel://127.0.0.1:{}/orders",
+        server.port()
+    ))
+    .await;
+    assert!(
+        kind == ErrorKind::Config && text.contains("is not a Sentinel"),
+        "{text}"
+    );
     let (kind, text) = connect_error(&url_for("orders?sentinel_user=a")).await;
-    assert!(kind == ErrorKind::Config && text.contains("no sentinel_password"), "{text}");
+    assert!(
+        kind == ErrorKind::Config && text.contains("no sentinel_password"),
+        "{text}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sentinel_password_error_names_its_option() {
     let server = RedisServer::start();
     let sentinel = Sentinel::start(server.port());
-    sentinel.query::<()>(&["ACL", "SETUSER", "default", ">right"]).unwrap();
+    sentinel
+        .query::<()>(&["ACL", "SETUSER", "default", ">right"])
+        .unwrap();
     let url = format!("redis+sentinel://127.0.0.1:{}/orders", sentinel.port);
     let (kind, text) = connect_error(&url).await;
     let expected = format!(
         "127.0.0.1:{} asks for a password of its own: add ?sentinel_password=PASSWORD",
         sentinel.port
     );
-    assert!(kind == ErrorKind::Permission && text.contains(&expected), "{text}");
+    assert!(
+        kind == ErrorKind::Permission && text.contains(&expected),
+        "{text}"
+    );
     let (kind, text) = connect_error(&format!("{url}?sentinel_password=wrong")).await;
-    assert!(kind == ErrorKind::Permission && text.contains("?sentinel_password="), "{text}");
-    Client::connect(&format!("{url}?sentinel_password=right")).await.unwrap();
+    assert!(
+        kind == ErrorKind::Permission && text.contains("?sentinel_password="),
+        "{text}"
+    );
+    Client::connect(&format!("{url}?sentinel_password=right"))
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn error_quotes_disagreeing_sentinels() {
     let servers = [RedisServer::start(), RedisServer::start()];
-    let sentinels = servers.each_ref().map(|server| Sentinel::start(server.port()));
+    let sentinels = servers
+        .each_ref()
+        .map(|server| Sentinel::start(server.port()));
     let [one, other] = sentinels.each_ref().map(|sentinel| sentinel.port);
-    let (kind, text) =
-        connect_error(&format!("redis+sentinel://127.0.0.1:{one},127.0.0.1:{other}/orders")).await;
+    let (kind, text) = connect_error(&format!(
+        "redis+sentinel://127.0.0.1:{one},127.0.0.1:{other}/orders"
+    ))
+    .await;
     assert_eq!(kind, ErrorKind::Unavailable);
     for (sentinel, server) in sentinels.iter().zip(&servers) {
-        let expected = format!("127.0.0.1:{} names 127.0.0.1:{}", sentinel.port, server.port());
+        let expected = format!(
+            "127.0.0.1:{} names 127.0.0.1:{}",
+            sentinel.port,
+            server.port()
+        );
         assert!(text.contains(&expected), "{text}");
     }
 }
@@ -156,7 +234,10 @@ async fn diagnosis_checks_sentinels_and_primary() {
             .map(|finding| finding.severity)
             .collect::<Vec<_>>()
     };
-    assert_eq!(severities("sentinel.answer"), [Severity::Ok, Severity::Ok, Severity::Warning]);
+    assert_eq!(
+        severities("sentinel.answer"),
+        [Severity::Ok, Severity::Ok, Severity::Warning]
+    );
     assert_eq!(severities("redis.role"), [Severity::Ok]);
     // A partitioned primary would keep granting locks.
     assert_eq!(severities("redis.min_replicas"), [Severity::Warning]);
@@ -165,23 +246,49 @@ async fn diagnosis_checks_sentinels_and_primary() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partition_with_old_primary_allows_two_holders() {
     let mut deployment = Deployment::start(1);
-    let proxies: Vec<Proxy> =
-        deployment.sentinels.iter().map(|sentinel| Proxy::for_port(sentinel.port)).collect();
-    let hosts: Vec<String> = proxies.iter().map(|it| format!("127.0.0.1:{}", it.port())).collect();
+    let proxies: Vec<Proxy> = deployment
+        .sentinels
+        .iter()
+        .map(|sentinel| Proxy::for_port(sentinel.port))
+        .collect();
+    let hosts: Vec<String> = proxies
+        .iter()
+        .map(|it| format!("127.0.0.1:{}", it.port()))
+        .collect();
     let url = format!("redis+sentinel://{}/{PRIMARY_NAME}", hosts.join(","));
     let partitioned = Client::connect(&url).await.unwrap();
     let old_port = deployment.primary().unwrap();
     // The replica misses the lock, and this client loses contact with all sentinels.
-    let replica = deployment.servers.iter().find(|server| server.port() != old_port).unwrap();
+    let replica = deployment
+        .servers
+        .iter()
+        .find(|server| server.port() != old_port)
+        .unwrap();
     replica.freeze();
-    deployment.server(old_port).query::<u32>(&["CLIENT", "KILL", "TYPE", "replica"]);
-    let guard = partitioned.mutex("a").unwrap().ttl(TTL).acquire().await.unwrap();
+    deployment
+        .server(old_port)
+        .query::<u32>(&["CLIENT", "KILL", "TYPE", "replica"]);
+    let guard = partitioned
+        .mutex("a")
+        .unwrap()
+        .ttl(TTL)
+        .acquire()
+        .await
+        .unwrap();
     proxies.iter().for_each(|proxy| proxy.black_hole(true));
     deployment.server(old_port).freeze();
-    deployment.servers.iter().find(|server| server.port() != old_port).unwrap().thaw();
+    deployment
+        .servers
+        .iter()
+        .find(|server| server.port() != old_port)
+        .unwrap()
+        .thaw();
     let mut deployment = await_failover(deployment, old_port).await;
     deployment.server(old_port).thaw();
     let contender = Client::connect(&deployment.url()).await.unwrap();
     let _held = contender.mutex("a").unwrap().acquire().await.unwrap();
-    assert!(!guard.remaining().is_zero(), "both hold until the first lease expires");
+    assert!(
+        !guard.remaining().is_zero(),
+        "both hold until the first lease expires"
+    );
 }

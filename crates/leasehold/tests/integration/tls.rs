@@ -34,7 +34,11 @@ impl Certificates {
             .current_dir(&*folder)
             .output()
             .expect("there is a shell");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         Certificates(folder)
     }
 
@@ -46,7 +50,9 @@ impl Certificates {
 /// Checks that a lock works at `url`, which names `localhost` and ends with the option `ca`, that
 /// an unverifiable server is rejected, and that each opt-out disables only its own check.
 async fn check_verification(url: &str) {
-    let client = Client::connect(url).await.unwrap_or_else(|error| panic!("{url}: {error:?}"));
+    let client = Client::connect(url)
+        .await
+        .unwrap_or_else(|error| panic!("{url}: {error:?}"));
     acquire(&client, "a").await.release().await.unwrap();
 
     let without_ca = url.split_once(['?', '&']).unwrap().0;
@@ -60,13 +66,18 @@ async fn check_verification(url: &str) {
     }
 
     let (kind, message) = open_error(&format!("{without_ca}?ssl_check_hostname=false")).await;
-    assert!(kind == ErrorKind::Config && message.contains("certificate"), "{message}");
+    assert!(
+        kind == ErrorKind::Config && message.contains("certificate"),
+        "{message}"
+    );
     let unverifiable = without_ca.replace("localhost", "127.0.0.1");
     for url in [
         format!("{wrong_host}&ssl_check_hostname=false"),
         format!("{unverifiable}?ssl_cert_reqs=none"),
     ] {
-        let client = Client::connect(&url).await.unwrap_or_else(|error| panic!("{url}: {error:?}"));
+        let client = Client::connect(&url)
+            .await
+            .unwrap_or_else(|error| panic!("{url}: {error:?}"));
         assert!(client.warnings()[0].contains("is not verified"), "{url}");
     }
 }
@@ -76,8 +87,14 @@ fn start_redis_with(certificates: &Certificates, extra_args: &[&str]) -> (RedisS
     let port = free_port();
     let [key, certificate, ca] =
         ["server.key", "server.crt", "ca.crt"].map(|file| certificates.path(file));
-    let options =
-        ["--tls-port", &port.to_string(), "--tls-key-file", &key, "--tls-cert-file", &certificate];
+    let options = [
+        "--tls-port",
+        &port.to_string(),
+        "--tls-key-file",
+        &key,
+        "--tls-cert-file",
+        &certificate,
+    ];
     let server =
         RedisServer::start_with(&[&options[..], &["--tls-ca-cert-file", &ca], extra_args].concat());
     (server, port)
@@ -91,8 +108,11 @@ pub fn start_redis(certificates: &Certificates) -> (RedisServer, u16) {
 async fn redis_verifies_tls_server() {
     let certificates = Certificates::new();
     let (_server, port) = start_redis(&certificates);
-    check_verification(&format!("rediss://localhost:{port}?ca={}", certificates.path("ca.crt")))
-        .await;
+    check_verification(&format!(
+        "rediss://localhost:{port}?ca={}",
+        certificates.path("ca.crt")
+    ))
+    .await;
 }
 
 #[tokio::test]
@@ -129,13 +149,26 @@ async fn redis_self_signed_cert_for_other_host_needs_opt_out() {
         let client = Client::connect(&format!("{url}{suffix}")).await.unwrap();
         acquire(&client, "a").await.release().await.unwrap();
     }
-    for suffix in ["?ssl_cert_reqs=required", "?ssl_check_hostname=false", &format!("?ca={ca}")] {
-        assert_eq!(open_error(&format!("{url}{suffix}")).await.0, ErrorKind::Config, "{suffix}");
+    for suffix in [
+        "?ssl_cert_reqs=required",
+        "?ssl_check_hostname=false",
+        &format!("?ca={ca}"),
+    ] {
+        assert_eq!(
+            open_error(&format!("{url}{suffix}")).await.0,
+            ErrorKind::Config,
+            "{suffix}"
+        );
     }
     #[cfg(feature = "diagnose")]
     {
         let findings = leasehold::diagnose::diagnose(&format!("{url}#insecure"), None).await;
-        assert!(findings.unwrap().iter().any(|finding| finding.id == "tls.verify"));
+        assert!(
+            findings
+                .unwrap()
+                .iter()
+                .any(|finding| finding.id == "tls.verify")
+        );
     }
 }
 
@@ -150,7 +183,9 @@ async fn redis_supports_client_certificates() {
     let (_, message) = open_error(&url).await;
 
     assert!(message.contains("add ?cert=FILE&key=FILE"), "{message}");
-    let client = Client::connect(&format!("{url}&cert={certificate}&key={key}")).await.unwrap();
+    let client = Client::connect(&format!("{url}&cert={certificate}&key={key}"))
+        .await
+        .unwrap();
     acquire(&client, "a").await.release().await.unwrap();
     let (_, message) = open_error(&format!("redis://localhost:{port}")).await;
     assert!(message.contains("write rediss://"), "{message}");
@@ -173,12 +208,21 @@ async fn pinned_non_ca_certificate_trusts_only_itself() {
             std::fs::copy(certificates.path(&from), certificates.path(&to)).unwrap();
         }
         let (server, port) = start_redis(&certificates);
-        (server, format!("rediss://localhost:{port}?ca={}", certificates.path("pin.crt")))
+        (
+            server,
+            format!(
+                "rediss://localhost:{port}?ca={}",
+                certificates.path("pin.crt")
+            ),
+        )
     };
 
     let (_forged, url) = serve("forged");
     let (kind, message) = open_error(&url).await;
-    assert!(kind == ErrorKind::Config && message.contains("is not trusted"), "{message}");
+    assert!(
+        kind == ErrorKind::Config && message.contains("is not trusted"),
+        "{message}"
+    );
     let (_pinned, url) = serve("pin");
     let client = Client::connect(&url).await.unwrap();
     acquire(&client, "a").await.release().await.unwrap();
@@ -211,14 +255,25 @@ async fn x509_v1_chain_works_for_server_and_client() {
 async fn redlock_verifies_tls_servers() {
     let certificates = Certificates::new();
     let servers = [(); 3].map(|()| start_redis(&certificates));
-    let hosts = servers.each_ref().map(|(_, port)| format!("localhost:{port}")).join(",");
-    check_verification(&format!("redlocks://{hosts}?ca={}", certificates.path("ca.crt"))).await;
+    let hosts = servers
+        .each_ref()
+        .map(|(_, port)| format!("localhost:{port}"))
+        .join(",");
+    check_verification(&format!(
+        "redlocks://{hosts}?ca={}",
+        certificates.path("ca.crt")
+    ))
+    .await;
 }
 
 pub fn start_postgres(certificates: &Certificates) -> PostgresServer {
     let [key, certificate] = ["server.key", "server.crt"].map(|file| certificates.path(file));
     // The server rejects a key that another user owns.
-    let is_chowned = Command::new("chown").args(["postgres", &key]).status().unwrap().success();
+    let is_chowned = Command::new("chown")
+        .args(["postgres", &key])
+        .status()
+        .unwrap()
+        .success();
     assert!(is_chowned || !rustix::process::geteuid().is_root());
     PostgresServer::start_with(&[
         "ssl=on",
@@ -232,15 +287,25 @@ async fn postgres_verifies_tls_server() {
     let certificates = Certificates::new();
     let server = start_postgres(&certificates);
     let ca = certificates.path("ca.crt");
-    let url = format!("postgres+tls://postgres@localhost:{}/postgres?ca={ca}", server.port());
+    let url = format!(
+        "postgres+tls://postgres@localhost:{}/postgres?ca={ca}",
+        server.port()
+    );
     check_verification(&url).await;
 
     // A connection string that prefers TLS works whether the server requires or rejects it.
     server.query("CREATE ROLE only_tls LOGIN SUPERUSER; CREATE ROLE no_tls LOGIN SUPERUSER");
     server.prepend_hba_rule("hostnossl all only_tls all reject\nhostssl all no_tls all reject");
     for user in ["only_tls", "no_tls"] {
-        let text = format!("host=127.0.0.1 port={} dbname=postgres user={user}", server.port());
-        acquire(&Client::connect(&text).await.unwrap(), "a").await.release().await.unwrap();
+        let text = format!(
+            "host=127.0.0.1 port={} dbname=postgres user={user}",
+            server.port()
+        );
+        acquire(&Client::connect(&text).await.unwrap(), "a")
+            .await
+            .release()
+            .await
+            .unwrap();
     }
 }
 
@@ -267,14 +332,19 @@ async fn postgres_supports_tls_modes_of_psql() {
         url("127.0.0.1", "sslmode=verify-ca"),
         url("localhost", "sslmode=require&channel_binding=require"),
     ] {
-        let client = Client::connect(&url).await.unwrap_or_else(|error| panic!("{url}: {error:?}"));
+        let client = Client::connect(&url)
+            .await
+            .unwrap_or_else(|error| panic!("{url}: {error:?}"));
         acquire(&client, "a").await.release().await.unwrap();
     }
 
     server.query(&format!("ALTER SYSTEM SET ssl_ca_file = '{ca}'"));
     server.prepend_hba_rule("hostssl all app 127.0.0.1/32 cert");
     let (_, message) = open_error(&url("localhost", "sslmode=verify-full")).await;
-    assert!(message.contains("add sslcert=FILE&sslkey=FILE"), "{message}");
+    assert!(
+        message.contains("add sslcert=FILE&sslkey=FILE"),
+        "{message}"
+    );
 }
 
 /// These certificates name their host only in the subject, and some versions of OpenSSL create the
@@ -306,13 +376,23 @@ async fn mysql_verifies_tls_server() {
         &format!("--ssl-ca={ca}"),
     ]);
     server.query("CREATE DATABASE app");
-    check_verification(&format!("mysql+tls://root@localhost:{}/app?ca={ca}", server.port())).await;
+    check_verification(&format!(
+        "mysql+tls://root@localhost:{}/app?ca={ca}",
+        server.port()
+    ))
+    .await;
 
     // As in Connector/J, this spelling encrypts without verification.
     let jdbc = format!("jdbc:mysql://127.0.0.1:{}/app?user=tls_only", server.port());
     server.query("CREATE USER tls_only REQUIRE SSL; GRANT ALL ON app.* TO tls_only");
-    let client = Client::connect(&format!("{jdbc}&useSSL=yes")).await.unwrap();
-    assert!(client.warnings()[0].contains("is not verified"), "{:?}", client.warnings());
+    let client = Client::connect(&format!("{jdbc}&useSSL=yes"))
+        .await
+        .unwrap();
+    assert!(
+        client.warnings()[0].contains("is not verified"),
+        "{:?}",
+        client.warnings()
+    );
     let (_, message) = open_error(&format!("{jdbc}&useSSL=true")).await;
     assert!(message.contains("certificate"), "{message}");
 
@@ -323,29 +403,48 @@ async fn mysql_verifies_tls_server() {
     let url = format!("mysql://safe@{addr}?ssl-mode=VERIFY_CA&ssl-ca={ca}");
     server.query("CREATE USER safe REQUIRE X509; GRANT ALL ON app.* TO safe");
     let (kind, message) = open_error(&url).await;
-    assert!(kind == ErrorKind::Permission && message.contains("refuses this user"), "{message}");
+    assert!(
+        kind == ErrorKind::Permission && message.contains("refuses this user"),
+        "{message}"
+    );
     let client = Client::connect(&format!("{url}&ssl-cert={certificate}&ssl-key={key}")).await;
-    acquire(&client.unwrap(), "a").await.release().await.unwrap();
+    acquire(&client.unwrap(), "a")
+        .await
+        .release()
+        .await
+        .unwrap();
 
     server.query("SET GLOBAL require_secure_transport = ON");
-    for url in [format!("jdbc:mysql://{addr}?"), format!("jdbc:mariadb://{addr}?sslMode=trust&")] {
+    for url in [
+        format!("jdbc:mysql://{addr}?"),
+        format!("jdbc:mariadb://{addr}?sslMode=trust&"),
+    ] {
         let client = Client::connect(&format!("{url}user=root")).await.unwrap();
         acquire(&client, "a").await.release().await.unwrap();
     }
     let (_, message) = open_error(&format!("mysql://root@{addr}")).await;
-    assert!(message.contains("over TLS only") && message.contains("mysql+tls://"), "{message}");
+    assert!(
+        message.contains("over TLS only") && message.contains("mysql+tls://"),
+        "{message}"
+    );
 }
 
 #[tokio::test]
 async fn etcd_verifies_tls_server() {
     let certificates = Certificates::new();
     let mut server = EtcdServer::start();
-    let port = server.serve_tls(&certificates.path("server.key"), &certificates.path("server.crt"));
+    let port = server.serve_tls(
+        &certificates.path("server.key"),
+        &certificates.path("server.crt"),
+    );
     let ca = certificates.path("ca.crt");
     check_verification(&format!("etcd+tls://localhost:{port}?ca={ca}")).await;
 
     let (_, message) = open_error(&format!("etcd+tls://127.0.0.1:{}?ca={ca}", server.port())).await;
-    assert!(message.contains("does not use TLS, write etcd://"), "{message}");
+    assert!(
+        message.contains("does not use TLS, write etcd://"),
+        "{message}"
+    );
 }
 
 #[tokio::test]
@@ -355,7 +454,11 @@ async fn zookeeper_verifies_tls_server() {
         ["server.key", "server.crt", "ca.crt", "both.pem"].map(|file| certificates.path(file));
     std::fs::write(
         &pem,
-        [std::fs::read(key).unwrap(), std::fs::read(certificate).unwrap()].concat(),
+        [
+            std::fs::read(key).unwrap(),
+            std::fs::read(certificate).unwrap(),
+        ]
+        .concat(),
     )
     .unwrap();
     let port = free_port();
@@ -368,7 +471,10 @@ async fn zookeeper_verifies_tls_server() {
 
     let plain = server.url().replace("zookeeper://", "zookeeper+tls://");
     let (_, message) = open_error(&format!("{plain}?ca={ca}")).await;
-    assert!(message.contains("does not use TLS, write zookeeper://"), "{message}");
+    assert!(
+        message.contains("does not use TLS, write zookeeper://"),
+        "{message}"
+    );
 }
 
 /// Returns how a client logs in to a MySQL or PostgreSQL server that offers TLS: `TLS`, `plain`, or
@@ -383,12 +489,21 @@ async fn login_transport(template: &str) -> String {
     let is_postgres = template.contains("postgres") || template.contains("dbname");
     let server = async {
         let (mut client, _) = listener.accept().await.unwrap();
-        client.write_all(if is_postgres { b"" } else { GREETING }).await.unwrap();
+        client
+            .write_all(if is_postgres { b"" } else { GREETING })
+            .await
+            .unwrap();
         let mut packet = [0; 8];
         client.read_exact(&mut packet).await.unwrap();
-        if is_postgres { packet[4..6] != [0, 3] } else { packet[5] & 0x08 != 0 }
+        if is_postgres {
+            packet[4..6] != [0, 3]
+        } else {
+            packet[5] & 0x08 != 0
+        }
     };
-    let url = template.replace("HOST", "127.0.0.1:PORT").replace("PORT", &port);
+    let url = template
+        .replace("HOST", "127.0.0.1:PORT")
+        .replace("PORT", &port);
     tokio::select! {
         biased;
         is_encrypted = server => if is_encrypted { "TLS" } else { "plain" }.to_owned(),
@@ -421,13 +536,22 @@ async fn requested_encryption_is_never_ignored() {
         ("jdbc:postgresql://HOST/d", "TLS"),
         ("jdbc:postgresql://HOST/d?gssEncMode=require", "GSSAPI"),
         ("host=127.0.0.1 port=PORT dbname=d", "TLS"),
-        ("host=127.0.0.1 port=PORT dbname=d sslmode=disable gssencmode=prefer", "plain"),
-        ("host=127.0.0.1 port=PORT dbname=d gssencmode=require", "GSSAPI"),
+        (
+            "host=127.0.0.1 port=PORT dbname=d sslmode=disable gssencmode=prefer",
+            "plain",
+        ),
+        (
+            "host=127.0.0.1 port=PORT dbname=d gssencmode=require",
+            "GSSAPI",
+        ),
     ] {
         let actual = login_transport(url).await;
 
         let is_error = !["TLS", "plain"].contains(&expected);
-        assert!(actual == expected || is_error && actual.contains(expected), "{url}: {actual}");
+        assert!(
+            actual == expected || is_error && actual.contains(expected),
+            "{url}: {actual}"
+        );
     }
 }
 
@@ -438,5 +562,8 @@ fn preferring_tls_names_the_same_store() {
     let identity = |text| Url::parse(&clean_url(text).unwrap()).literal_identity();
 
     assert_eq!(identity("jdbc:mysql://h/d?user=u"), "mysql://h/d");
-    assert_eq!(identity("host=h port=1 dbname=d lock_schema=x"), "postgres://h:1/d?lock_schema=x");
+    assert_eq!(
+        identity("host=h port=1 dbname=d lock_schema=x"),
+        "postgres://h:1/d?lock_schema=x"
+    );
 }

@@ -14,8 +14,15 @@ macro_rules! sell {
     ($pool:expr, $check:expr, $before_commit:expr) => {
         async {
             let mut transaction = $pool.begin().await?;
-            sqlx::query("UPDATE stock SET pieces = pieces - 1").execute(&mut *transaction).await?;
-            let TransactionCheck { sql, resource, claim, .. } = $check;
+            sqlx::query("UPDATE stock SET pieces = pieces - 1")
+                .execute(&mut *transaction)
+                .await?;
+            let TransactionCheck {
+                sql,
+                resource,
+                claim,
+                ..
+            } = $check;
             sqlx::query(AssertSqlSafe(sql))
                 .bind(resource)
                 .bind(claim)
@@ -31,25 +38,41 @@ macro_rules! sell {
 macro_rules! check_transactions {
     ($url:expr, $pool:expr) => {
         let (url, pool) = ($url, $pool);
-        sqlx::query("CREATE TABLE stock (pieces int)").execute(&pool).await.unwrap();
-        sqlx::query("INSERT INTO stock VALUES (10)").execute(&pool).await.unwrap();
-        let (client, other) =
-            (Client::connect(url).await.unwrap(), Client::connect(url).await.unwrap());
+        sqlx::query("CREATE TABLE stock (pieces int)")
+            .execute(&pool)
+            .await
+            .unwrap();
+        sqlx::query("INSERT INTO stock VALUES (10)")
+            .execute(&pool)
+            .await
+            .unwrap();
+        let (client, other) = (
+            Client::connect(url).await.unwrap(),
+            Client::connect(url).await.unwrap(),
+        );
         let guard = acquire(&client, "it's one").await;
 
-        sell!(pool, guard.transaction_check().unwrap(), async {}).await.unwrap();
+        sell!(pool, guard.transaction_check().unwrap(), async {})
+            .await
+            .unwrap();
 
         let revoke = assert_revoke_blocks(&other, &guard);
-        sell!(pool, guard.transaction_check().unwrap(), revoke).await.unwrap();
+        sell!(pool, guard.transaction_check().unwrap(), revoke)
+            .await
+            .unwrap();
 
         other.revoke_now("it's one").await.unwrap();
         let next = acquire(&other, "it's one").await;
         sell!(pool, guard.transaction_check().unwrap(), async {})
             .await
             .expect_err("the lock was lost");
-        sell!(pool, next.transaction_check().unwrap(), async {}).await.unwrap();
-        let stock: (i32,) =
-            sqlx::query_as("SELECT pieces FROM stock").fetch_one(&pool).await.unwrap();
+        sell!(pool, next.transaction_check().unwrap(), async {})
+            .await
+            .unwrap();
+        let stock: (i32,) = sqlx::query_as("SELECT pieces FROM stock")
+            .fetch_one(&pool)
+            .await
+            .unwrap();
         assert_eq!(stock, (7,));
     };
 }
@@ -58,7 +81,10 @@ macro_rules! check_transactions {
 async fn assert_revoke_blocks(other: &Client, guard: &Guard) {
     let revoke = other.revoke(guard.resource(), true);
     let result = tokio::time::timeout(Duration::from_millis(500), revoke).await;
-    assert!(!matches!(result, Ok(Ok(_))), "the lock was revoked during the transaction");
+    assert!(
+        !matches!(result, Ok(Ok(_))),
+        "the lock was revoked during the transaction"
+    );
 }
 
 #[tokio::test]
@@ -79,7 +105,12 @@ async fn long_transaction_is_safe_and_blocks_no_other_lock() {
     let guard = lock("a").acquire().await.unwrap();
     let pool = PgPool::connect(&server.url()).await.unwrap();
     let mut transaction = pool.begin().await.unwrap();
-    let TransactionCheck { sql, resource, claim, .. } = guard.transaction_check().unwrap();
+    let TransactionCheck {
+        sql,
+        resource,
+        claim,
+        ..
+    } = guard.transaction_check().unwrap();
     sqlx::query(AssertSqlSafe(sql))
         .bind(resource)
         .bind(claim)
@@ -103,7 +134,10 @@ async fn long_transaction_is_safe_and_blocks_no_other_lock() {
 async fn mysql_transaction_fails_if_lock_was_lost() {
     let server = MysqlServer::start();
     server.query("CREATE DATABASE app");
-    check_transactions!(&server.url("app"), MySqlPool::connect(&server.url("app")).await.unwrap());
+    check_transactions!(
+        &server.url("app"),
+        MySqlPool::connect(&server.url("app")).await.unwrap()
+    );
 }
 
 /// Bound parameters have the collation of the client's connection, and the record has none.
@@ -117,8 +151,16 @@ async fn mysql_check_works_with_any_client_collation() {
         let pool = MySqlPool::connect(&server.url("app")).await.unwrap();
         let mut connection = pool.acquire().await.unwrap();
         let set_names = format!("SET NAMES utf8mb4 COLLATE {collation}");
-        sqlx::query(AssertSqlSafe(set_names)).execute(&mut *connection).await.unwrap();
-        let TransactionCheck { sql, resource, claim, .. } = guard.transaction_check().unwrap();
+        sqlx::query(AssertSqlSafe(set_names))
+            .execute(&mut *connection)
+            .await
+            .unwrap();
+        let TransactionCheck {
+            sql,
+            resource,
+            claim,
+            ..
+        } = guard.transaction_check().unwrap();
         let check = sqlx::query(AssertSqlSafe(sql)).bind(resource).bind(claim);
         check
             .execute(&mut *connection)
@@ -136,8 +178,10 @@ async fn sqlite_transaction_fails_if_lock_was_lost() {
     let client = Client::connect(&url).await.unwrap();
     let other = Client::connect(&url).await.unwrap();
     let mut app = Connection::open(app).unwrap();
-    app.execute("ATTACH DATABASE ?1 AS leasehold", [locks.to_str()]).unwrap();
-    app.execute_batch("CREATE TABLE stock (pieces int); INSERT INTO stock VALUES (10)").unwrap();
+    app.execute("ATTACH DATABASE ?1 AS leasehold", [locks.to_str()])
+        .unwrap();
+    app.execute_batch("CREATE TABLE stock (pieces int); INSERT INTO stock VALUES (10)")
+        .unwrap();
     let mut sell = |guard: &Guard| -> rusqlite::Result<()> {
         let transaction = app.transaction()?;
         transaction.execute("UPDATE stock SET pieces = pieces - 1", [])?;
@@ -153,7 +197,10 @@ async fn sqlite_transaction_fails_if_lock_was_lost() {
     sell(&guard).expect_err("the lock was lost");
     sell(&next).unwrap();
 
-    assert_eq!(app.query_row("SELECT pieces FROM stock", [], |row| row.get(0)), Ok(8));
+    assert_eq!(
+        app.query_row("SELECT pieces FROM stock", [], |row| row.get(0)),
+        Ok(8)
+    );
 }
 
 #[tokio::test]
@@ -171,7 +218,9 @@ async fn released_hold_fails_check_beside_local_successor() {
         let (next, _) = tokio::join!(biased; lock.acquire(), guard.release());
         guard = next.unwrap();
 
-        sell!(pool, check, async {}).await.expect_err("the lock was released");
+        sell!(pool, check, async {})
+            .await
+            .expect_err("the lock was released");
     }
 }
 

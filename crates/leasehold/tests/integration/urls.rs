@@ -7,12 +7,20 @@ use leasehold::Client;
 async fn assert_same_lock(port: u16, urls: &[&str]) {
     let connect = async |url: &str| {
         let url = url.replace("PORT", &port.to_string());
-        Client::connect(&url).await.unwrap_or_else(|error| panic!("{url}: {error:?}"))
+        Client::connect(&url)
+            .await
+            .unwrap_or_else(|error| panic!("{url}: {error:?}"))
     };
     let holder = connect(urls[0]).await;
     let _guard = acquire(&holder, "a").await;
     for url in &urls[1..] {
-        let other = connect(url).await.mutex("a").unwrap().try_acquire().await.unwrap();
+        let other = connect(url)
+            .await
+            .mutex("a")
+            .unwrap()
+            .try_acquire()
+            .await
+            .unwrap();
         assert!(other.is_none(), "{url} reaches a different lock");
     }
 }
@@ -41,8 +49,10 @@ async fn postgres_url_forms_reach_same_lock() {
     server.require_password("app");
     let passwords = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(passwords.path(), "127.0.0.1:*:postgres:app:p/w?rd\n").unwrap();
-    let passfile_url =
-        format!("postgres://app@127.0.0.1:PORT/postgres?passfile={}", passwords.path().display());
+    let passfile_url = format!(
+        "postgres://app@127.0.0.1:PORT/postgres?passfile={}",
+        passwords.path().display()
+    );
     let urls = [
         "postgres://postgres@127.0.0.1:PORT/postgres",
         "postgresql://127.0.0.1/postgres?port=PORT&connect_timeout=3",
@@ -93,7 +103,9 @@ async fn etcd_url_forms_reach_same_lock() {
 #[tokio::test]
 async fn zookeeper_url_forms_reach_same_lock() {
     let server = leasehold_testkit::zookeeper::ZookeeperServer::start();
-    let urls =
-        ["zookeeper://127.0.0.1:PORT/apps/web", "zk://127.0.0.1:PORT,localhost:PORT/apps/web/"];
+    let urls = [
+        "zookeeper://127.0.0.1:PORT/apps/web",
+        "zk://127.0.0.1:PORT,localhost:PORT/apps/web/",
+    ];
     assert_same_lock(server.port(), &urls).await;
 }

@@ -47,10 +47,29 @@ async fn connect_errors_name_the_remedy() {
 #[tokio::test]
 async fn dead_holder_expires_after_ttl_for_non_blocking_acquire() {
     let server = ZookeeperServer::start();
-    let dead = acquire_short(&connect(&server).await, "a").await.detach().await.unwrap();
-    assert!(connect(&server).await.mutex("a").unwrap().try_acquire().await.unwrap().is_none());
+    let dead = acquire_short(&connect(&server).await, "a")
+        .await
+        .detach()
+        .await
+        .unwrap();
+    assert!(
+        connect(&server)
+            .await
+            .mutex("a")
+            .unwrap()
+            .try_acquire()
+            .await
+            .unwrap()
+            .is_none()
+    );
     tokio::time::sleep(TTL + Duration::from_millis(100)).await;
-    let next = connect(&server).await.mutex("a").unwrap().try_acquire().await.unwrap();
+    let next = connect(&server)
+        .await
+        .mutex("a")
+        .unwrap()
+        .try_acquire()
+        .await
+        .unwrap();
     assert!(next.unwrap().token() > dead.token);
 }
 
@@ -66,7 +85,13 @@ async fn deleted_node_never_admits_second_holder() {
         let guard = acquire_short(&second, "a").await;
         tokio::time::sleep(TTL / 3 * renewals + TTL / 10).await;
         assert!(
-            first.mutex("a").unwrap().try_acquire().await.unwrap().is_none(),
+            first
+                .mutex("a")
+                .unwrap()
+                .try_acquire()
+                .await
+                .unwrap()
+                .is_none(),
             "two holders after {renewals} renewals"
         );
         guard.release().await.unwrap();
@@ -141,8 +166,9 @@ async fn unresponsive_server_is_skipped() {
     let server = ZookeeperServer::start();
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = silent.local_addr().unwrap();
-    let client =
-        Client::connect(&server.url().replace("//", &format!("//{silent},"))).await.unwrap();
+    let client = Client::connect(&server.url().replace("//", &format!("//{silent},")))
+        .await
+        .unwrap();
     acquire(&client, "a").await.release().await.unwrap();
 }
 
@@ -155,8 +181,12 @@ fn leader_change_keeps_exclusion_and_leaks_no_lock() {
         .collect::<Vec<_>>()
         .join(",")
         .replace(",zookeeper://", ",");
-    let leader =
-        || servers.iter().position(|server| server.status().contains("Mode: leader")).unwrap();
+    let leader = || {
+        servers
+            .iter()
+            .position(|server| server.status().contains("Mode: leader"))
+            .unwrap()
+    };
     scenarios::take_turns(
         &url,
         scenarios::freeze_leader(leader, |server, signal| servers[server].signal(signal)),
@@ -171,9 +201,15 @@ async fn holder_reconnects_first_if_connections_are_limited() {
     let url = format!("zookeeper://127.0.0.1:{}", proxy.port());
     let holder = Client::connect(&url).await.unwrap();
     let guard = acquire_short(&holder, "a").await;
-    let others = [Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap()];
+    let others = [
+        Client::connect(&url).await.unwrap(),
+        Client::connect(&url).await.unwrap(),
+    ];
     let (kind, message) = open_error(&url).await;
-    assert!(kind == ErrorKind::Unavailable && message.contains("maxClientCnxns"), "{message}");
+    assert!(
+        kind == ErrorKind::Unavailable && message.contains("maxClientCnxns"),
+        "{message}"
+    );
 
     let newcomer = tokio::spawn(async move {
         while Client::connect(&url).await.is_err() {

@@ -38,25 +38,46 @@ pub fn check(root: &Path, temp_dir: &Path, methods: &[Method]) -> io::Result<Vec
     let target = tree::target(root);
     if methods.contains(&WHEEL) {
         let platform = format!("linux_{}", std::env::consts::ARCH);
-        python::pack(root, &tree::debug_cli(root), &platform, &home.join("wheels"))?;
+        python::pack(
+            root,
+            &tree::debug_cli(root),
+            &platform,
+            &home.join("wheels"),
+        )?;
     }
     let mut checks = Vec::new();
     for &(name, script) in methods {
         let folder = home.join(name.replace(' ', "-"));
         fs::create_dir_all(&folder)?;
         let mut command = Command::new("bash");
-        command.args(["-euc", script]).current_dir(&folder).envs(docs::toolchain_homes());
+        command
+            .args(["-euc", script])
+            .current_dir(&folder)
+            .envs(docs::toolchain_homes());
         command.env("HOME", &home).env("TMPDIR", &home);
         processes::isolate_build_output(&mut command, &target);
-        command.env("CHECKOUT", root).env("SOURCE", format!("file://{}", root.display()));
-        command.env_remove("LEASEHOLD_URL").env_remove("XDG_STATE_HOME");
+        command
+            .env("CHECKOUT", root)
+            .env("SOURCE", format!("file://{}", root.display()));
+        command
+            .env_remove("LEASEHOLD_URL")
+            .env_remove("XDG_STATE_HOME");
         let (outcome, leaked) = processes::run(&mut command, INSTALL_TIMEOUT, &home)?;
         let failure = if outcome.success() {
-            leaked.first().map(|process| format!("left {} running", process.command))
+            leaked
+                .first()
+                .map(|process| format!("left {} running", process.command))
         } else {
-            Some(format!("failed with {:?}{}", outcome.status, outcome.tail()))
+            Some(format!(
+                "failed with {:?}{}",
+                outcome.status,
+                outcome.tail()
+            ))
         };
-        checks.push(Check { name: name.into(), failure });
+        checks.push(Check {
+            name: name.into(),
+            failure,
+        });
     }
     Ok(checks)
 }

@@ -12,7 +12,10 @@ const MIN_PERIODS: u64 = 20;
 pub fn check() -> Finding {
     let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let cpus = std::thread::available_parallelism().map_or(0, usize::from);
-    evaluate(cpus, find_limit(Path::new("/sys/fs/cgroup"), &cgroups).as_ref())
+    evaluate(
+        cpus,
+        find_limit(Path::new("/sys/fs/cgroup"), &cgroups).as_ref(),
+    )
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -42,7 +45,9 @@ fn find_limit(root: &Path, cgroups: &str) -> Option<CpuLimit> {
         }
     }
     directories.push(root.to_owned());
-    directories.iter().find_map(|directory| read_limit(directory))
+    directories
+        .iter()
+        .find_map(|directory| read_limit(directory))
 }
 
 fn read_limit(directory: &Path) -> Option<CpuLimit> {
@@ -54,12 +59,21 @@ fn read_limit(directory: &Path) -> Option<CpuLimit> {
         .collect();
     let periods = *fields.get("nr_periods")?;
     let throttled = *fields.get("nr_throttled")?;
-    Some(CpuLimit { cpus: read_quota(directory), periods, throttled })
+    Some(CpuLimit {
+        cpus: read_quota(directory),
+        periods,
+        throttled,
+    })
 }
 
 fn read_quota(directory: &Path) -> Option<f64> {
-    let read_number =
-        |file: &str| fs::read_to_string(directory.join(file)).ok()?.trim().parse::<f64>().ok();
+    let read_number = |file: &str| {
+        fs::read_to_string(directory.join(file))
+            .ok()?
+            .trim()
+            .parse::<f64>()
+            .ok()
+    };
     if let Ok(text) = fs::read_to_string(directory.join("cpu.max")) {
         let (quota, period) = text.trim().split_once(' ')?;
         return Some(quota.parse::<f64>().ok()? / period.parse::<f64>().ok()?);
@@ -72,16 +86,24 @@ fn evaluate(cpus: usize, limit: Option<&CpuLimit>) -> Finding {
     let id = "host.cpu";
     let ok_title = "no CPU limit throttles this process";
     let Some(limit) = limit else {
-        return Finding::ok(id, ok_title, format!("{cpus} processors; no cgroup limit found"));
+        return Finding::ok(
+            id,
+            ok_title,
+            format!("{cpus} processors; no cgroup limit found"),
+        );
     };
-    let allowed =
-        limit.cpus.map_or("no limit".into(), |cpus| format!("limited to {cpus:.2} of them"));
+    let allowed = limit.cpus.map_or("no limit".into(), |cpus| {
+        format!("limited to {cpus:.2} of them")
+    });
     let observed = format!(
         "{cpus} processors, {allowed}; throttled in {} of {} periods",
         limit.throttled, limit.periods
     );
-    let percent =
-        if limit.periods < MIN_PERIODS { 0 } else { limit.throttled * 100 / limit.periods };
+    let percent = if limit.periods < MIN_PERIODS {
+        0
+    } else {
+        limit.throttled * 100 / limit.periods
+    };
     let finding = match percent {
         0..=4 => return Finding::ok(id, ok_title, observed),
         5..=24 => Finding::note(id, "a CPU limit throttles this process at times", observed),
@@ -111,8 +133,16 @@ mod tests {
         let dir = TempDir::new().unwrap();
         assert_eq!(find_limit(dir.path(), "0::/a/b\n"), None);
         let stat = "usage_usec 5\nnr_periods 100\nnr_throttled 40\nthrottled_usec 9\n";
-        write_cgroup(&dir, "a/b", &[("cpu.stat", stat), ("cpu.max", "50000 100000\n")]);
-        let expected = CpuLimit { cpus: Some(0.5), periods: 100, throttled: 40 };
+        write_cgroup(
+            &dir,
+            "a/b",
+            &[("cpu.stat", stat), ("cpu.max", "50000 100000\n")],
+        );
+        let expected = CpuLimit {
+            cpus: Some(0.5),
+            periods: 100,
+            throttled: 40,
+        };
         assert_eq!(find_limit(dir.path(), "0::/a/b\n"), Some(expected.clone()));
         let v1_files = [
             ("cpu.stat", stat),
@@ -120,7 +150,10 @@ mod tests {
             ("cpu.cfs_period_us", "100000\n"),
         ];
         write_cgroup(&dir, "cpu,cpuacct/c", &v1_files);
-        assert_eq!(find_limit(dir.path(), "4:memory:/c\n2:cpu,cpuacct:/c\n0::/\n"), Some(expected));
+        assert_eq!(
+            find_limit(dir.path(), "4:memory:/c\n2:cpu,cpuacct:/c\n0::/\n"),
+            Some(expected)
+        );
         write_cgroup(&dir, "a/b", &[("cpu.max", "max 100000\n")]);
         assert_eq!(find_limit(dir.path(), "0::/a/b\n").unwrap().cpus, None);
     }
@@ -128,12 +161,23 @@ mod tests {
     #[test]
     fn throttling_in_quarter_of_periods_is_warning() {
         let severity = |throttled, periods| {
-            evaluate(2, Some(&CpuLimit { cpus: Some(0.5), periods, throttled })).severity
+            evaluate(
+                2,
+                Some(&CpuLimit {
+                    cpus: Some(0.5),
+                    periods,
+                    throttled,
+                }),
+            )
+            .severity
         };
         assert_eq!(
             (severity(0, 100), severity(10, 100), severity(25, 100)),
             (Severity::Ok, Severity::Note, Severity::Warning)
         );
-        assert_eq!((severity(5, 10), evaluate(2, None).severity), (Severity::Ok, Severity::Ok));
+        assert_eq!(
+            (severity(5, 10), evaluate(2, None).severity),
+            (Severity::Ok, Severity::Ok)
+        );
     }
 }

@@ -44,7 +44,9 @@ fn check_clock() -> Finding {
     let elapsed = mono_end.saturating_sub(mono_start);
     // The boot clock's interval encloses the monotonic one, and a suspend only lengthens it.
     if advanced + Duration::from_millis(1) < elapsed {
-        return broken(format!("CLOCK_BOOTTIME moved by {advanced:?} in {elapsed:?}"));
+        return broken(format!(
+            "CLOCK_BOOTTIME moved by {advanced:?} in {elapsed:?}"
+        ));
     }
     if let Err(error) = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC) {
         return broken(format!("no timerfd of CLOCK_BOOTTIME: {error}"));
@@ -55,7 +57,9 @@ fn check_clock() -> Finding {
 }
 
 fn check_rate() -> Finding {
-    let Ok(correction) = os::clock_correction() else { return not_visible("host.clock_rate") };
+    let Ok(correction) = os::clock_correction() else {
+        return not_visible("host.clock_rate");
+    };
     evaluate_rate(correction.rate_ppm)
 }
 
@@ -66,7 +70,11 @@ fn evaluate_rate(ppm: i64) -> Finding {
     let finding = match ppm.unsigned_abs() {
         0..=1000 => return Finding::ok(id, "the clocks run at their natural rate", observed),
         1001..=9999 => Finding::warning(id, "the clock rate is strongly adjusted", observed),
-        _ => Finding::danger(id, "the clock rate is off by more than leases tolerate", observed),
+        _ => Finding::danger(
+            id,
+            "the clock rate is off by more than leases tolerate",
+            observed,
+        ),
     };
     finding
         .means("leases assume that the clock rates of holder and store differ by 1 % at most: with a slower clock here, a holder detects an expiry too late")
@@ -75,7 +83,9 @@ fn evaluate_rate(ppm: i64) -> Finding {
 
 fn check_sync() -> Finding {
     let id = "host.sync";
-    let Ok(correction) = os::clock_correction() else { return not_visible(id) };
+    let Ok(correction) = os::clock_correction() else {
+        return not_visible(id);
+    };
     if !correction.unsynchronised {
         let error = Duration::from_micros(correction.max_error_us.unsigned_abs());
         let observed = format!("synchronised, at most {error:?} off");
@@ -92,7 +102,11 @@ fn check_sync() -> Finding {
 
 fn not_visible(id: &'static str) -> Finding {
     let observed = "adjtimex is not allowed, as in some containers";
-    Finding::ok(id, "the kernel's clock adjustments cannot be read here", observed)
+    Finding::ok(
+        id,
+        "the kernel's clock adjustments cannot be read here",
+        observed,
+    )
 }
 
 fn check_namespace() -> Finding {
@@ -129,7 +143,11 @@ fn check_processes() -> Finding {
     }
     if missing.is_empty() {
         let observed = "subreaper, parent-death signal, /proc";
-        return Finding::ok(id, "leasehold run can terminate the whole process tree", observed);
+        return Finding::ok(
+            id,
+            "leasehold run can terminate the whole process tree",
+            observed,
+        );
     }
     Finding::warning(id, "leasehold run cannot terminate the whole process tree", missing.join(", "))
         .means("background processes of a command under `leasehold run` may outlive the lease, and overlap with the next holder")
@@ -146,14 +164,27 @@ mod tests {
         let severity = |ppm| evaluate_rate(ppm).severity;
         assert_eq!(
             (severity(0), severity(-500), severity(2000), severity(-9000)),
-            (Severity::Ok, Severity::Ok, Severity::Warning, Severity::Warning)
+            (
+                Severity::Ok,
+                Severity::Ok,
+                Severity::Warning,
+                Severity::Warning
+            )
         );
-        assert_eq!((severity(10_000), severity(-100_000)), (Severity::Danger, Severity::Danger));
+        assert_eq!(
+            (severity(10_000), severity(-100_000)),
+            (Severity::Danger, Severity::Danger)
+        );
     }
 
     #[test]
     fn ordinary_host_has_only_notes() {
-        for finding in [check_clock(), check_sync(), check_namespace(), check_processes()] {
+        for finding in [
+            check_clock(),
+            check_sync(),
+            check_namespace(),
+            check_processes(),
+        ] {
             assert!(finding.severity <= Severity::Note, "{finding:?}");
         }
     }

@@ -14,7 +14,10 @@ impl MismatchQueue {
     /// Adds an observer to `builder` that fills the returned queue.
     pub fn attach(builder: ClientBuilder) -> (ClientBuilder, MismatchQueue) {
         let (sender, receiver) = channel();
-        (builder.observer(Arc::new(MismatchObserver(sender))), MismatchQueue(receiver))
+        (
+            builder.observer(Arc::new(MismatchObserver(sender))),
+            MismatchQueue(receiver),
+        )
     }
 
     /// Takes the mismatches for the response to an `acquire`. They are not notifications, because
@@ -28,8 +31,11 @@ impl Observer for MismatchObserver {
     fn on_event(&self, event: &LockEvent) {
         if let EventKind::Capacity { in_use, wanted } = *event.kind() {
             // The client may be disconnecting.
-            let _ =
-                self.0.send(CapacityMismatch { name: event.resource.to_string(), in_use, wanted });
+            let _ = self.0.send(CapacityMismatch {
+                name: event.resource.to_string(),
+                in_use,
+                wanted,
+            });
         }
     }
 

@@ -61,13 +61,17 @@ impl SessionClaims {
     /// Removes the claim `id` only if it is a hold.
     pub fn remove_hold(&mut self, id: u64) -> Option<Box<AgentHold>> {
         self.with_hold(id, |_| ())?;
-        let Some(SessionClaim::Holding(hold)) = self.remove(id) else { return None };
+        let Some(SessionClaim::Holding(hold)) = self.remove(id) else {
+            return None;
+        };
         Some(hold)
     }
 
     /// Applies `update` to the hold `id`, and reindexes it. Returns `None` if `id` is not a hold.
     pub fn with_hold<T>(&mut self, id: u64, update: impl FnOnce(&mut AgentHold) -> T) -> Option<T> {
-        let Some(SessionClaim::Holding(hold)) = self.by_id.get_mut(&id) else { return None };
+        let Some(SessionClaim::Holding(hold)) = self.by_id.get_mut(&id) else {
+            return None;
+        };
         let before = deadline_key(id, hold);
         let result = update(hold);
         let after = deadline_key(id, hold);
@@ -80,12 +84,17 @@ impl SessionClaims {
 
     /// Returns the earliest time at which a hold reaches its `max_hold_ms`.
     pub fn next_deadline(&self) -> Instant {
-        self.by_deadline.first().map_or(Instant::FAR, |(deadline, _)| *deadline)
+        self.by_deadline
+            .first()
+            .map_or(Instant::FAR, |(deadline, _)| *deadline)
     }
 
     /// Returns the holds that have reached their `max_hold_ms`, without scanning the others.
     pub fn past_max_hold(&self, now: Instant) -> Vec<(u64, HoldLoss)> {
-        self.by_deadline.range(..=(now, u64::MAX)).map(|(_, id)| (*id, HoldLoss::MaxHold)).collect()
+        self.by_deadline
+            .range(..=(now, u64::MAX))
+            .map(|(_, id)| (*id, HoldLoss::MaxHold))
+            .collect()
     }
 
     /// Returns the holds that must be abandoned for any reason; see [`AgentHold::overdue_reason`].

@@ -32,7 +32,10 @@ pub struct ClientPool {
 impl ClientPool {
     /// Creates an empty pool.
     pub fn new(defaults: StoreOptions) -> ClientPool {
-        ClientPool { defaults, clients: RefCell::default() }
+        ClientPool {
+            defaults,
+            clients: RefCell::default(),
+        }
     }
 
     /// Returns the pool key for a `hello`. `pid` is the peer's process id as seen by the agent.
@@ -40,7 +43,10 @@ impl ClientPool {
     /// # Errors
     /// The URL is invalid.
     pub fn key(&self, hello: &HelloRequest, pid: Option<i32>) -> Result<ClientKey, Error> {
-        let mut store = StoreOptions { quiet: true, ..self.defaults.clone() };
+        let mut store = StoreOptions {
+            quiet: true,
+            ..self.defaults.clone()
+        };
         if let Some(url) = &hello.url {
             if is_relative(&clean_url(url)?) {
                 let msg = "the agent runs in another directory: write the whole path after sqlite:";
@@ -52,14 +58,30 @@ impl ClientPool {
         store.fallback = hello.fallback.clone().or(store.fallback);
         let store = Store::choose_any(&store).map_err(|fault| Error::config(fault.message))?;
         // All processes of one agent share one in-memory store, even if the URL is the agent's own.
-        let store = if store.url() == "memory:" { store.with_url("memory:agent") } else { store };
-        let store = if hello.no_fallback { store.without_fallback() } else { store };
+        let store = if store.url() == "memory:" {
+            store.with_url("memory:agent")
+        } else {
+            store
+        };
+        let store = if hello.no_fallback {
+            store.without_fallback()
+        } else {
+            store
+        };
         // Processes in some containers are invisible to the agent: use the id that they report.
-        let peer_pid = pid.and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0);
+        let peer_pid = pid
+            .and_then(|pid| u32::try_from(pid).ok())
+            .filter(|pid| *pid > 0);
         let program = hello.program.clone();
         let label = hello.label.clone();
         let credentials_id = hello.credentials.clone();
-        Ok(ClientKey { store, pid: peer_pid.or(hello.pid), program, label, credentials_id })
+        Ok(ClientKey {
+            store,
+            pid: peer_pid.or(hello.pid),
+            program,
+            label,
+            credentials_id,
+        })
     }
 
     /// Returns true if neither the client nor the agent's options or environment specify a store.
@@ -83,7 +105,9 @@ impl ClientPool {
     /// Ends one session. The client is disconnected if it is unused after [`IDLE_TIMEOUT`].
     pub fn check_in(self: &Rc<ClientPool>, key: &ClientKey) {
         let mut clients = self.clients.borrow_mut();
-        let Some(pooled) = clients.get_mut(key) else { return };
+        let Some(pooled) = clients.get_mut(key) else {
+            return;
+        };
         pooled.sessions -= 1;
         if pooled.sessions == 0 {
             let pool = Rc::clone(self);
@@ -99,7 +123,11 @@ impl ClientPool {
 
     fn take_unused(&self, key: &ClientKey) -> Option<PooledClient> {
         let mut clients = self.clients.borrow_mut();
-        if clients.get(key)?.sessions == 0 { clients.remove(key) } else { None }
+        if clients.get(key)?.sessions == 0 {
+            clients.remove(key)
+        } else {
+            None
+        }
     }
 
     /// Disconnects all clients, after the store has replied to their last releases.
@@ -125,12 +153,18 @@ mod tests {
 
     fn new_pool(url: &str) -> ClientPool {
         let cli = Cli::try_parse_from(["leasehold", "agent", "--url", url]).unwrap();
-        let Command::Agent(args) = cli.command else { panic!("{:?}", cli.command) };
+        let Command::Agent(args) = cli.command else {
+            panic!("{:?}", cli.command)
+        };
         ClientPool::new(args.store.to_options())
     }
 
     fn hello(url: Option<&str>) -> HelloRequest {
-        HelloRequest { url: url.map(String::from), pid: Some(7), ..HelloRequest::default() }
+        HelloRequest {
+            url: url.map(String::from),
+            pid: Some(7),
+            ..HelloRequest::default()
+        }
     }
 
     #[test]
@@ -148,21 +182,33 @@ mod tests {
         let pool = new_pool("memory:");
 
         for url in [None, Some("memory:")] {
-            assert_eq!(pool.key(&hello(url), None).unwrap().store.url(), "memory:agent");
+            assert_eq!(
+                pool.key(&hello(url), None).unwrap().store.url(),
+                "memory:agent"
+            );
         }
     }
 
     #[test]
     fn client_can_opt_out_of_agent_fallback() {
         let fallback = Some("postgres://h:3/a".to_owned());
-        let store = StoreOptions { fallback, ..new_pool("redis://h:1").defaults };
+        let store = StoreOptions {
+            fallback,
+            ..new_pool("redis://h:1").defaults
+        };
         let pool = ClientPool::new(store);
 
         let default = pool.key(&hello(None), None).unwrap();
         assert_eq!(default.store.fallback(), Some("postgres://h:3/a"));
-        let opted_out = HelloRequest { no_fallback: true, ..hello(None) };
+        let opted_out = HelloRequest {
+            no_fallback: true,
+            ..hello(None)
+        };
         let opted_out = pool.key(&opted_out, None).unwrap();
-        assert_eq!((opted_out.store.url(), opted_out.store.fallback()), ("redis://h:1", None));
+        assert_eq!(
+            (opted_out.store.url(), opted_out.store.fallback()),
+            ("redis://h:1", None)
+        );
     }
 
     #[test]

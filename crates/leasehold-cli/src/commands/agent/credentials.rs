@@ -36,7 +36,10 @@ impl SuppliedCredentials {
     /// Stores a client's credentials. `None` keeps the previous ones.
     pub fn supply(&self, credentials: Option<Credentials>) {
         let mut state = self.state();
-        *state = Supply { last: credentials.or(state.last.take()), updated: Some(Instant::now()) };
+        *state = Supply {
+            last: credentials.or(state.last.take()),
+            updated: Some(Instant::now()),
+        };
         self.changed.notify_all();
     }
 
@@ -56,10 +59,14 @@ impl SuppliedCredentials {
         let is_requested =
             before.is_none_or(|at| at.elapsed() > MAX_AGE) && self.refresh.send(()).is_ok();
         if is_requested || before.is_none() {
-            let result =
-                self.changed.wait_timeout_while(state, SUPPLY_TIMEOUT, |s| s.updated == before);
+            let result = self
+                .changed
+                .wait_timeout_while(state, SUPPLY_TIMEOUT, |s| s.updated == before);
             state = result.unwrap_or_else(PoisonError::into_inner).0;
         }
-        Ok(state.last.clone().ok_or("the agent's client has supplied no credentials")?)
+        Ok(state
+            .last
+            .clone()
+            .ok_or("the agent's client has supplied no credentials")?)
     }
 }

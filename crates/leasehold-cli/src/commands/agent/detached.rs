@@ -15,13 +15,18 @@ impl DetachedLocks {
     pub fn new(client: &Client, guards: &[Guard], min_hold_end: Instant) -> DetachedLocks {
         guards.iter().for_each(Guard::forbid_hand_off);
 
-        let claims = guards.iter().map(|guard| client.hold_of(guard.resource(), guard.claim()));
+        let claims = guards
+            .iter()
+            .map(|guard| client.hold_of(guard.resource(), guard.claim()));
         DetachedLocks::from_claims(claims.collect(), min_hold_end)
     }
 
     /// Creates the locks of another agent.
     pub fn from_claims(claims: Vec<DetachedHold>, min_hold_end: Instant) -> DetachedLocks {
-        DetachedLocks { claims, min_hold_end }
+        DetachedLocks {
+            claims,
+            min_hold_end,
+        }
     }
 
     /// Returns the claims, in the order of the guards.
@@ -37,7 +42,9 @@ impl DetachedLocks {
         let cooldown = self.min_hold_end.since(now());
         let results = join_all(self.claims.iter().map(|it| it.release_abandoned(cooldown))).await;
 
-        results.into_iter().try_fold(true, |all_ok, it| Ok(it? == Released::Released && all_ok))
+        results
+            .into_iter()
+            .try_fold(true, |all_ok, it| Ok(it? == Released::Released && all_ok))
     }
 
     /// Releases the locks. While the store is unavailable and `may_retry` returns true, retries
@@ -48,7 +55,11 @@ impl DetachedLocks {
         let retry_if = |error: &Error| {
             error.kind() == ErrorKind::Unavailable && now() < deadline && may_retry()
         };
-        join_all(self.claims.iter().map(|c| c.release_abandoned_retrying(cooldown, retry_if)))
-            .await;
+        join_all(
+            self.claims
+                .iter()
+                .map(|c| c.release_abandoned_retrying(cooldown, retry_if)),
+        )
+        .await;
     }
 }

@@ -102,7 +102,10 @@ impl AgentHold {
 
     /// Creates the hold for a reservation that `worker` has resumed just now.
     pub fn resumed(guards: GuardSet, request: Box<AcquireRequest>, worker: TicketWorker) -> Self {
-        AgentHold { worker: Some(Box::new(worker)), ..AgentHold::new(guards, request) }
+        AgentHold {
+            worker: Some(Box::new(worker)),
+            ..AgentHold::new(guards, request)
+        }
     }
 
     /// Returns the worker of a resumed hold.
@@ -112,7 +115,9 @@ impl AgentHold {
 
     /// Returns the guards and a worker's mutex. The loss of any of them is a loss of the hold.
     pub fn leases(&self) -> impl Iterator<Item = &Guard> {
-        self.guards().iter().chain(self.worker().and_then(TicketWorker::mutex))
+        self.guards()
+            .iter()
+            .chain(self.worker().and_then(TicketWorker::mutex))
     }
 
     /// Returns the request that acquired the locks.
@@ -149,7 +154,9 @@ impl AgentHold {
     /// # Errors
     /// `duration` exceeds the limit. Nothing is changed then.
     pub fn set_min_hold(&mut self, duration: Duration) -> Result<(), Error> {
-        self.guards().iter().try_for_each(|guard| guard.set_min_hold(duration))?;
+        self.guards()
+            .iter()
+            .try_for_each(|guard| guard.set_min_hold(duration))?;
         self.min_hold_end = now() + duration;
         Ok(())
     }
@@ -194,7 +201,10 @@ impl AgentHold {
         if now.since(last_running) > self.request.ttl() {
             return Some(HoldLoss::Stopped);
         }
-        let max_silence = self.request.silence_ms.map_or(Duration::MAX, Duration::from_millis);
+        let max_silence = self
+            .request
+            .silence_ms
+            .map_or(Duration::MAX, Duration::from_millis);
         (now.since(self.last_check) > max_silence).then_some(HoldLoss::Silence)
     }
 
@@ -205,14 +215,22 @@ impl AgentHold {
         let name = self.guards()[0].resource().clone();
         let is_kept = self.keeps_reservation(ending);
         let starts_cooldown = self.starts_cooldown() && !is_kept;
-        let lease = if self.worker.is_some() && !is_kept { "ticket" } else { "TTL" };
+        let lease = if self.worker.is_some() && !is_kept {
+            "ticket"
+        } else {
+            "TTL"
+        };
 
         let was_held = if self.worker.is_some() {
             Box::pin(self.end_attempt(client, ending, Duration::ZERO)).await
         } else {
             // A downgrade in progress keeps the lock, and releases it when it completes.
             let is_ok = |it: &Released| matches!(it, Released::Released | Released::StillHeld(_));
-            self.guards.release().await.ok().map(|all| all.iter().all(is_ok))
+            self.guards
+                .release()
+                .await
+                .ok()
+                .map(|all| all.iter().all(is_ok))
         };
 
         let warning = match was_held {
@@ -226,7 +244,10 @@ impl AgentHold {
             )),
             Some(_) => None,
         };
-        ReleaseResult { was_held: was_held.unwrap_or(true), warning }
+        ReleaseResult {
+            was_held: was_held.unwrap_or(true),
+            warning,
+        }
     }
 
     /// Ends a resumed hold, after which others wait for `delay`. Returns whether it was still held,
@@ -242,20 +263,30 @@ impl AgentHold {
 
         // No retry can resume a reservation of which the store has lost or revoked a part.
         let is_void = self.guards().iter().any(|guard| {
-            matches!(guard.lost().now_or_never(), Some(LossReason::Store | LossReason::Revoked))
+            matches!(
+                guard.lost().now_or_never(),
+                Some(LossReason::Store | LossReason::Revoked)
+            )
         });
         if self.keeps_reservation(ending) && !is_void {
             drop(self);
             return worker.leave(delay).await.ok();
         }
 
-        let min_hold_end = if remaining.is_zero() { now() } else { self.min_hold_end };
+        let min_hold_end = if remaining.is_zero() {
+            now()
+        } else {
+            self.min_hold_end
+        };
         let cooldown_end = min_hold_end.max(now() + delay);
         let reservation = DetachedLocks::new(client, self.guards(), cooldown_end);
         drop(self);
 
         // As for any hold, only a release with a cooldown waits through an outage.
-        worker.finish(reservation, ending, cooldown_end.min(now() + remaining)).await.ok()
+        worker
+            .finish(reservation, ending, cooldown_end.min(now() + remaining))
+            .await
+            .ok()
     }
 
     /// Returns a handle that can release the locks after this hold is gone.
@@ -279,18 +310,32 @@ impl AgentHold {
         store_fingerprint: &str,
     ) -> Result<Ticket, Error> {
         HoldPolicy::with_ttl(ttl).check()?;
-        let AgentHold { guards: set, request, min_hold_end, .. } = self;
+        let AgentHold {
+            guards: set,
+            request,
+            min_hold_end,
+            ..
+        } = self;
         let guards = set.guards().to_vec();
         drop(set);
-        let ticket = Ticket::new(&guards, &request, min_hold_end.since(now()), store_fingerprint)?;
+        let ticket = Ticket::new(
+            &guards,
+            &request,
+            min_hold_end.since(now()),
+            store_fingerprint,
+        )?;
         let detach = async |(guard, hold): (Guard, &DetachedHold)| {
             guard.detach().await?;
-            hold.renew(ttl).await?.ok_or_else(|| Error::lost(LossReason::Store.to_string()))
+            hold.renew(ttl)
+                .await?
+                .ok_or_else(|| Error::lost(LossReason::Store.to_string()))
         };
         let detached = try_join_all(guards.into_iter().zip(locks.claims()).map(detach));
         let unconfirmed =
             |_| Error::unavailable("the store did not confirm that the lock is detached");
-        timeout(DETACH_TIMEOUT, detached).await.map_err(unconfirmed)??;
+        timeout(DETACH_TIMEOUT, detached)
+            .await
+            .map_err(unconfirmed)??;
         Ok(ticket)
     }
 
@@ -303,7 +348,10 @@ impl AgentHold {
     }
 
     fn remaining(&self) -> Duration {
-        self.leases().map(Guard::remaining).min().unwrap_or_default()
+        self.leases()
+            .map(Guard::remaining)
+            .min()
+            .unwrap_or_default()
     }
 
     /// Releases the locks with `lock_delay`, because the client may have left work behind.
@@ -330,7 +378,9 @@ impl AgentHold {
             // The guard keeps the lock until the store replies.
             let is_held = || !guard.remaining().is_zero();
             if is_held() {
-                let _ = hold.release_abandoned_retrying(cooldown, |_| is_held()).await;
+                let _ = hold
+                    .release_abandoned_retrying(cooldown, |_| is_held())
+                    .await;
             }
         };
         join_all(self.guards().iter().map(release)).await;
@@ -340,9 +390,12 @@ impl AgentHold {
 /// Abandons the holds that a client did not release, and notifies monitors.
 pub async fn abandon_all(holds: Vec<AgentHold>, client: Client) {
     // A hold that reached its `max_hold_ms` was already reported as lost, and a kept one goes on.
-    let unexpired =
-        holds.iter().filter(|hold| now() < hold.max_hold_end && !hold.request.keep_on_failure);
-    let held = unexpired.flat_map(AgentHold::guards).filter(|guard| !guard.remaining().is_zero());
+    let unexpired = holds
+        .iter()
+        .filter(|hold| now() < hold.max_hold_end && !hold.request.keep_on_failure);
+    let held = unexpired
+        .flat_map(AgentHold::guards)
+        .filter(|guard| !guard.remaining().is_zero());
     let abandoned = held.map(|guard| Notice::Abandoned(guard.claim())).collect();
     // Concurrently, so that a lock that the store cannot release now does not delay the others.
     join_all(holds.into_iter().map(|hold| hold.abandon(&client))).await;

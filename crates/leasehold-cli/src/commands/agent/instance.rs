@@ -23,7 +23,9 @@ pub fn id() -> Option<&'static str> {
 /// Returns true if that agent has certainly exited. Returns false if it is running, if its process
 /// id was reused, or if it ran in another container or on another host.
 pub async fn has_exited(instance: &str) -> bool {
-    let Some(pid) = visible_pid(instance).filter(|_| id() != Some(instance)) else { return false };
+    let Some(pid) = visible_pid(instance).filter(|_| id() != Some(instance)) else {
+        return false;
+    };
     let exited = async {
         while process_state(pid) != ProcessState::Exited {
             sleep(POLL_INTERVAL).await;
@@ -35,7 +37,9 @@ pub async fn has_exited(instance: &str) -> bool {
 /// Returns an agent's process id, if it has the same scope as ours.
 fn visible_pid(instance: &str) -> Option<i32> {
     let (pid, scope) = instance.split_once(':')?;
-    pid.parse().ok().filter(|_| id().and_then(|ours| ours.split_once(':')).unzip().1 == Some(scope))
+    pid.parse()
+        .ok()
+        .filter(|_| id().and_then(|ours| ours.split_once(':')).unzip().1 == Some(scope))
 }
 
 /// Returns a string that differs between PID namespaces and between boots on Linux.

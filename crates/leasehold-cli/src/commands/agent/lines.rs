@@ -28,7 +28,11 @@ pub struct RequestReader<R> {
 impl<R: AsyncRead + Unpin> RequestReader<R> {
     /// Reads from `input`.
     pub fn new(input: R) -> RequestReader<R> {
-        RequestReader { input: BufReader::new(input), line: Vec::new(), is_skipping: false }
+        RequestReader {
+            input: BufReader::new(input),
+            line: Vec::new(),
+            is_skipping: false,
+        }
     }
 
     /// Returns the next request and its id, or `None` once the client has closed the connection.
@@ -42,14 +46,20 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
             if !is_complete && self.line.len() < MAX_LINE_BYTES {
                 return None;
             }
-            match (std::mem::replace(&mut self.is_skipping, !is_complete), is_complete) {
+            match (
+                std::mem::replace(&mut self.is_skipping, !is_complete),
+                is_complete,
+            ) {
                 (true, _) => {}
                 (false, true) => return Some(requests::parse(&self.line, version)),
                 (false, false) => {
                     let message = "the request is longer than 1 MiB (1048576 bytes): \
                                    use shorter names, or fewer at once";
                     let id = requests::parse_id(&self.line);
-                    return Some(Err(ParseError { id, message: message.into() }));
+                    return Some(Err(ParseError {
+                        id,
+                        message: message.into(),
+                    }));
                 }
             }
         }
@@ -86,7 +96,10 @@ impl Outbox {
 
     /// Sends the response to a line that is not a valid request.
     pub fn reject(&self, ParseError { id, message }: ParseError) {
-        self.send(&AgentResponse { id, body: ErrorResponse::invalid(message) });
+        self.send(&AgentResponse {
+            id,
+            body: ErrorResponse::invalid(message),
+        });
     }
 
     /// Sends a message as one line of JSON.

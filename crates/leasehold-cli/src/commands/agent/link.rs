@@ -60,13 +60,19 @@ impl ConnectedClient {
 
     /// Returns the warnings about the store, a lock name and a cooldown, each once per process.
     pub fn take_warnings(&self, guards: &[Guard], request: &AcquireRequest) -> Vec<String> {
-        let warning = guards.iter().find_map(|guard| self.client.lock_warning(guard.resource()));
+        let warning = guards
+            .iter()
+            .find_map(|guard| self.client.lock_warning(guard.resource()));
         let mut all = self.store_warnings.take();
         all.extend(warning.filter(|_| !self.warned_about_name.replace(true)));
 
         let cooldown = Duration::from_millis(request.min_hold_ms.max(request.lock_delay_ms));
         let warning = self.client.cooldown_warning(cooldown);
-        all.extend(warning.filter(|_| !self.warned_about_cooldown.replace(true)).map(String::from));
+        all.extend(
+            warning
+                .filter(|_| !self.warned_about_cooldown.replace(true))
+                .map(String::from),
+        );
         all
     }
 }
@@ -107,7 +113,11 @@ impl StoreLink {
     /// `Config` if the process's `hello` did not announce credentials.
     pub fn credentials(&self) -> Result<&SuppliedCredentials, Error> {
         let unannounced = || Error::config("this request needs the field credentials in hello");
-        self.key.credentials_id.as_ref().map(|_| &*self.credentials).ok_or_else(unannounced)
+        self.key
+            .credentials_id
+            .as_ref()
+            .map(|_| &*self.credentials)
+            .ok_or_else(unannounced)
     }
 
     /// Returns the client if it is connected.
@@ -139,13 +149,24 @@ impl StoreLink {
         let started = Instant::now();
         // Even a healthy store may take longer for its first reply than a short wait allows.
         let is_first = self.last_error.borrow().is_none();
-        let first_limit = if is_first { limit.max(self.reply_timeout()) } else { limit };
+        let first_limit = if is_first {
+            limit.max(self.reply_timeout())
+        } else {
+            limit
+        };
         // A zero wait means one attempt, as it does for a lock. The attempt has its own timeouts.
-        let first_limit = if limit.is_zero() { Duration::MAX } else { first_limit };
+        let first_limit = if limit.is_zero() {
+            Duration::MAX
+        } else {
+            first_limit
+        };
         let first = timeout(first_limit, self.try_connect()).await;
         let mut result = first.unwrap_or_else(|_| Err(self.error()));
         let retries = async {
-            while result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unavailable) {
+            while result
+                .as_ref()
+                .is_err_and(|error| error.kind() == ErrorKind::Unavailable)
+            {
                 sleep(self.retry_delay()).await;
                 result = self.try_connect().await;
             }
@@ -155,12 +176,23 @@ impl StoreLink {
     }
 
     async fn run_attempt(self: Rc<StoreLink>) {
-        let ClientKey { store, pid, program, label, credentials_id } = &self.key;
-        let builder = Client::builder().label(label.clone()).pid(*pid).program(program.clone());
+        let ClientKey {
+            store,
+            pid,
+            program,
+            label,
+            credentials_id,
+        } = &self.key;
+        let builder = Client::builder()
+            .label(label.clone())
+            .pid(*pid)
+            .program(program.clone());
         let (builder, mismatches) = MismatchQueue::attach(builder);
         let result = if credentials_id.is_some() {
             let supplied = Arc::clone(&self.credentials);
-            store.connect_ignoring_url_file(builder.credentials(move || supplied.current())).await
+            store
+                .connect_ignoring_url_file(builder.credentials(move || supplied.current()))
+                .await
         } else {
             store.connect_with(builder).await
         };
@@ -187,7 +219,10 @@ impl StoreLink {
 
     /// Returns how long this store may take for one reply, as in a non-blocking acquire.
     fn reply_timeout(&self) -> Duration {
-        let is_http = matches!(self.key.store.scheme(), Some(Scheme::Objects | Scheme::Kubernetes));
+        let is_http = matches!(
+            self.key.store.scheme(),
+            Some(Scheme::Objects | Scheme::Kubernetes)
+        );
         Duration::from_secs(if is_http { 10 } else { 2 })
     }
 

@@ -40,7 +40,9 @@ const URL_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Holds locks until the last client has disconnected.
 pub fn agent(args: Agent) -> Result<Code, Fault> {
     if args.detach && args.socket.is_none() && !listener::IS_INHERITED {
-        return Err(Fault::usage(r"on Windows, --detach needs --socket \\.\pipe\NAME"));
+        return Err(Fault::usage(
+            r"on Windows, --detach needs --socket \\.\pipe\NAME",
+        ));
     }
     if args.detach && listener::detach().map_err(os_fault)? {
         return Ok(exit::OK);
@@ -63,7 +65,11 @@ pub fn agent(args: Agent) -> Result<Code, Fault> {
 /// Python client reaps orphans by their name, so only an agent without a parent has the long one.
 fn name_process() {
     let is_daemon = std::env::var_os(DAEMON_VARIABLE).is_some();
-    let name = if is_daemon { "leasehold-agent" } else { "leasehold" };
+    let name = if is_daemon {
+        "leasehold-agent"
+    } else {
+        "leasehold"
+    };
     let _ = std::fs::write("/proc/self/comm", name);
 }
 
@@ -91,7 +97,9 @@ async fn serve(args: Agent) -> Result<Code, Fault> {
             serve_shared(&server, listener, args.store.quiet, shutdown).await;
         }
         Some(mut listener) => {
-            server.accept(&mut listener, true, server.wait_until_unused()).await;
+            server
+                .accept(&mut listener, true, server.wait_until_unused())
+                .await;
             listener.remove_private_dir();
         }
         None => serve_stdio(&server).await?,

@@ -222,7 +222,10 @@ impl CredentialsRequest {
             (None, None, password) => Ok(password.map(Credentials::password)),
             (Some(url), None, None) => {
                 let msg = "the URL differs from that of hello in more than its credentials";
-                store.credentials_in(&clean_url(&url)?).map(Some).ok_or_else(|| Error::config(msg))
+                store
+                    .credentials_in(&clean_url(&url)?)
+                    .map(Some)
+                    .ok_or_else(|| Error::config(msg))
             }
             _ => Err(Error::config(
                 "credentials must have either a password with an optional user, or a url",
@@ -259,7 +262,10 @@ pub fn parse(line: &[u8], version: u64) -> Result<(u64, AgentRequest), ParseErro
         let id = head.id.ok_or_else(|| de::Error::missing_field("id"))?;
         Ok((id, head.parse_body(line, version)?))
     });
-    result.map_err(|error| ParseError { id: head.id, message: error.to_string() })
+    result.map_err(|error| ParseError {
+        id: head.id,
+        message: error.to_string(),
+    })
 }
 
 /// Returns the id of a truncated request, if `prefix` contains it.
@@ -338,10 +344,16 @@ impl<'a> RequestHead<'a> {
     }
 
     fn parse_body(&self, line: &[u8], version: u64) -> serde_json::Result<AgentRequest> {
-        let JsonStr(verb) = self.verb.as_ref().ok_or_else(|| de::Error::missing_field("do"))?;
+        let JsonStr(verb) = self
+            .verb
+            .as_ref()
+            .ok_or_else(|| de::Error::missing_field("do"))?;
         let verb = AgentVerb::deserialize(StrDeserializer::new(verb))?;
         if let Some(allowed) = verb.allowed_fields(version)
-            && let Some(unknown) = self.fields.iter().find(|field| !allowed.contains(&&*field.0))
+            && let Some(unknown) = self
+                .fields
+                .iter()
+                .find(|field| !allowed.contains(&&*field.0))
         {
             return Err(de::Error::unknown_field(&unknown.0, allowed));
         }
@@ -350,7 +362,11 @@ impl<'a> RequestHead<'a> {
             AgentVerb::Acquire => AgentRequest::Acquire(serde_json::from_slice(line)?),
             AgentVerb::Check if version == 1 => {
                 let CheckRequestV1 { hold, max_hold_ms } = serde_json::from_slice(line)?;
-                AgentRequest::Check(CheckRequest { hold, max_hold_ms, min_hold_ms: None })
+                AgentRequest::Check(CheckRequest {
+                    hold,
+                    max_hold_ms,
+                    min_hold_ms: None,
+                })
             }
             AgentVerb::Check => AgentRequest::Check(serde_json::from_slice(line)?),
             AgentVerb::Downgrade => AgentRequest::Downgrade(serde_json::from_slice(line)?),
@@ -423,7 +439,10 @@ impl AcquireRequest {
             }
             _ if is_set && !self.name.is_empty() => "write name or names, not both".into(),
             _ if self.names.len() > MAX_NAMES => {
-                format!("an acquire can have at most {MAX_NAMES} names, got {}", self.names.len())
+                format!(
+                    "an acquire can have at most {MAX_NAMES} names, got {}",
+                    self.names.len()
+                )
             }
             _ => return Ok(()),
         };
@@ -482,10 +501,18 @@ mod tests {
     fn omitted_fields_have_defaults() {
         let line = br#"{"id":2,"do":"acquire","name":"a","ttl_ms":500}"#;
 
-        let (id, AgentRequest::Acquire(req)) = parse(line, 1).unwrap() else { panic!() };
+        let (id, AgentRequest::Acquire(req)) = parse(line, 1).unwrap() else {
+            panic!()
+        };
 
-        assert_eq!((id, req.name.as_str(), req.ttl()), (2, "a", Duration::from_millis(500)));
-        assert_eq!((req.wait_ms, req.permits, req.lock_delay_ms), (None, None, 0));
+        assert_eq!(
+            (id, req.name.as_str(), req.ttl()),
+            (2, "a", Duration::from_millis(500))
+        );
+        assert_eq!(
+            (req.wait_ms, req.permits, req.lock_delay_ms),
+            (None, None, 0)
+        );
     }
 
     #[test]
@@ -498,7 +525,11 @@ mod tests {
             r#"{"id":7,"do":"list"} and more"#,
             r#"{"id":7}"#,
         ] {
-            assert_eq!(parse(line.as_bytes(), VERSION).unwrap_err().id, Some(7), "{line}");
+            assert_eq!(
+                parse(line.as_bytes(), VERSION).unwrap_err().id,
+                Some(7),
+                "{line}"
+            );
         }
     }
 }

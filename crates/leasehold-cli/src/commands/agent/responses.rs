@@ -123,7 +123,10 @@ pub struct BusyResponse {
 impl BusyResponse {
     /// Creates a response that also reports these mismatches.
     pub fn new(capacities: Vec<CapacityMismatch>) -> BusyResponse {
-        BusyResponse { busy: true, capacities }
+        BusyResponse {
+            busy: true,
+            capacities,
+        }
     }
 }
 
@@ -166,13 +169,19 @@ pub struct LeaseResponse {
 impl LeaseResponse {
     /// Adds a warning for the client's log.
     pub fn with_warning(self, warning: Option<String>) -> LeaseResponse {
-        LeaseResponse { warnings: Vec::from_iter(warning), ..self }
+        LeaseResponse {
+            warnings: Vec::from_iter(warning),
+            ..self
+        }
     }
 }
 
 impl From<Duration> for LeaseResponse {
     fn from(remaining: Duration) -> LeaseResponse {
-        LeaseResponse { for_ms: millis(remaining), warnings: Vec::new() }
+        LeaseResponse {
+            for_ms: millis(remaining),
+            warnings: Vec::new(),
+        }
     }
 }
 
@@ -202,7 +211,10 @@ pub struct ErrorResponse {
 impl ErrorResponse {
     /// Returns the response to a line that is not a valid request.
     pub fn invalid(message: String) -> ErrorResponse {
-        ErrorResponse { error: "config", message }
+        ErrorResponse {
+            error: "config",
+            message,
+        }
     }
 }
 
@@ -216,7 +228,10 @@ impl From<Error> for ErrorResponse {
             _ => "unavailable",
         };
         // The `Debug` format includes the causes.
-        ErrorResponse { error: kind, message: format!("{error:?}") }
+        ErrorResponse {
+            error: kind,
+            message: format!("{error:?}"),
+        }
     }
 }
 

@@ -85,7 +85,10 @@ impl AgentServer {
 
     /// Returns the context of a new session.
     pub fn context(&self) -> SessionContext<'_> {
-        SessionContext { clients: &self.clients, closing: self.closing.subscribe() }
+        SessionContext {
+            clients: &self.clients,
+            closing: self.closing.subscribe(),
+        }
     }
 
     /// Waits until no connection is left.
@@ -97,7 +100,9 @@ impl AgentServer {
 
     /// Waits until the last connection has closed, or until the first one fails to arrive in time.
     pub async fn wait_until_unused(&self) {
-        let had_client = timeout(FIRST_CLIENT_TIMEOUT, self.session_ended.notified()).await.is_ok();
+        let had_client = timeout(FIRST_CLIENT_TIMEOUT, self.session_ended.notified())
+            .await
+            .is_ok();
         if had_client || self.sessions.get() > 0 {
             self.wait_until_empty().await;
         }

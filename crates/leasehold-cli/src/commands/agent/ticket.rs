@@ -68,14 +68,22 @@ impl Ticket {
         fingerprint: &str,
     ) -> Result<Ticket, Error> {
         if guards.len() > MAX_LOCKS {
-            let msg = format!("at most {MAX_LOCKS} locks can be detached, got {}", guards.len());
+            let msg = format!(
+                "at most {MAX_LOCKS} locks can be detached, got {}",
+                guards.len()
+            );
             return Err(Error::config(msg));
         }
 
         // `Guard::fence` would warn about a reader.
-        let identify = |guard: &Guard| Fence { token: guard.token(), claim: guard.claim() };
-        let mut locks: Vec<_> =
-            guards.iter().map(|guard| (guard.resource().to_string(), identify(guard))).collect();
+        let identify = |guard: &Guard| Fence {
+            token: guard.token(),
+            claim: guard.claim(),
+        };
+        let mut locks: Vec<_> = guards
+            .iter()
+            .map(|guard| (guard.resource().to_string(), identify(guard)))
+            .collect();
         locks.sort_by_key(|(name, _)| name != request.first_name());
         let options = TicketOptions {
             store: short_hash(fingerprint).into(),
@@ -132,10 +140,18 @@ impl Ticket {
         let parse_lock = |(name, claim, token): (String, String, u64)| {
             let epoch = u16::try_from(token >> Token::MAX_COUNTER.count_ones()).ok()?;
             let token = Token::new(epoch, token & Token::MAX_COUNTER)?;
-            Some((name, Fence { token, claim: claim.parse().ok()? }))
+            Some((
+                name,
+                Fence {
+                    token,
+                    claim: claim.parse().ok()?,
+                },
+            ))
         };
         let locks: Vec<_> = locks.into_iter().map(parse_lock).collect::<Option<_>>()?;
-        (1..=max_locks).contains(&locks.len()).then_some(Ticket { locks, options })
+        (1..=max_locks)
+            .contains(&locks.len())
+            .then_some(Ticket { locks, options })
     }
 
     /// Returns the `acquire` request that a `resume` of this ticket is equivalent to.
@@ -143,7 +159,11 @@ impl Ticket {
         let options = &self.options;
         let mut names = self.locks.iter().map(|(name, _)| name.clone());
         AcquireRequest {
-            name: if options.is_set { String::new() } else { names.next().unwrap_or_default() },
+            name: if options.is_set {
+                String::new()
+            } else {
+                names.next().unwrap_or_default()
+            },
             names: names.collect(),
             permits: options.permits,
             shared: options.shared,
@@ -169,7 +189,8 @@ impl Ticket {
     /// Returns the claim id and the token of one of the locks of [`Ticket::to_request`].
     pub fn fence_of(&self, name: &ResourceName) -> Fence {
         let lock = self.locks.iter().find(|(key, _)| key == name.as_str());
-        lock.expect("the request has only the names of its ticket").1
+        lock.expect("the request has only the names of its ticket")
+            .1
     }
 
     /// Returns true if the locks were detached in the store with this fingerprint.
@@ -191,14 +212,20 @@ mod tests {
     use super::*;
 
     fn ticket() -> Ticket {
-        let fence = Fence { token: Token::new(3, 17).unwrap(), claim: ClaimId::new(1, 2) };
+        let fence = Fence {
+            token: Token::new(3, 17).unwrap(),
+            claim: ClaimId::new(1, 2),
+        };
         let options = TicketOptions {
             store: "01234567".into(),
             permits: Some((2, 5)),
             ttl_ms: Some(4000),
             ..TicketOptions::default()
         };
-        Ticket { locks: vec![("größe 1".into(), fence)], options }
+        Ticket {
+            locks: vec![("größe 1".into(), fence)],
+            options,
+        }
     }
 
     fn with_checksum(json: &str) -> String {

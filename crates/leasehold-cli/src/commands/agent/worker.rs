@@ -137,7 +137,9 @@ impl TicketWorker {
             }
             Some(guard) => {
                 let is_held = |_: &Error| !guard.remaining().is_zero();
-                self.hold_of(&guard).release_abandoned_retrying(cooldown, is_held).await
+                self.hold_of(&guard)
+                    .release_abandoned_retrying(cooldown, is_held)
+                    .await
             }
         };
 
@@ -160,7 +162,10 @@ impl TicketWorker {
         while result.as_ref().is_err_and(is_outage) && now() < deadline {
             sleep(RETRY_DELAY).await;
             // An earlier attempt may have been executed.
-            result = self.release_reservation(&reservation).await.map(|it| it.map(|_| true));
+            result = self
+                .release_reservation(&reservation)
+                .await
+                .map(|it| it.map(|_| true));
         }
 
         match result {
@@ -233,7 +238,10 @@ pub fn is_outage(error: &Error) -> bool {
 }
 
 async fn is_live(hold: &DetachedHold) -> Result<bool, Error> {
-    Ok(hold.inspect().await?.is_some_and(|holder| holder.state == ClaimState::Live))
+    Ok(hold
+        .inspect()
+        .await?
+        .is_some_and(|holder| holder.state == ClaimState::Live))
 }
 
 /// The tickets whose mutex one process is releasing.
@@ -258,7 +266,10 @@ impl RecentExits {
     }
 
     fn grace(&self, ticket: ClaimId) -> Duration {
-        self.0.borrow().get(&ticket).map_or(Duration::ZERO, |deadline| deadline.since(now()))
+        self.0
+            .borrow()
+            .get(&ticket)
+            .map_or(Duration::ZERO, |deadline| deadline.since(now()))
     }
 }
 
@@ -277,7 +288,9 @@ impl WorkerId {
     /// A store error.
     pub async fn free(&self, client: &Client, reservation: &DetachedLocks) -> Result<bool, Error> {
         let lock = client.ticket_mutex(self.ticket)?;
-        let mutex = self.mutex.map(|claim| client.hold_of(lock.resource(), claim));
+        let mutex = self
+            .mutex
+            .map(|claim| client.hold_of(lock.resource(), claim));
 
         // The renewal proves that the mutex is still this worker's, and keeps it for the release.
         if let Some(mutex) = &mutex

@@ -40,7 +40,9 @@ pub fn main(args: &[OsString]) -> ExitCode {
 }
 
 fn parent_socket(args: &[OsString]) -> io::Result<StdStream> {
-    let [fd] = args else { return Err(ErrorKind::InvalidInput.into()) };
+    let [fd] = args else {
+        return Err(ErrorKind::InvalidInput.into());
+    };
     let socket = child_process::parent_link(fd)?;
     // The parent handles the signals that a terminal sends to the whole process group.
     signals::block(&signals::FORWARDED)?;
@@ -53,11 +55,16 @@ type MessageLines = Lines<BufReader<OwnedReadHalf>>;
 async fn serve(socket: StdStream) -> Result<(), Fault> {
     let (reader, writer) = UnixStream::from_std(socket).map_err(os_fault)?.into_split();
     let mut lines = BufReader::new(reader).lines();
-    let Some(setup) = read_message::<BuyerSetup>(&mut lines).await else { return Ok(()) };
+    let Some(setup) = read_message::<BuyerSetup>(&mut lines).await else {
+        return Ok(());
+    };
     let (to_parent, messages) = unbounded_channel();
     let write_task = tokio::task::spawn_local(write_messages(writer, messages));
     if let Err(fault) = run_buyers(&setup, &mut lines, &to_parent).await {
-        let _ = to_parent.send(BuyerMessage::Failed { code: fault.code, message: fault.message });
+        let _ = to_parent.send(BuyerMessage::Failed {
+            code: fault.code,
+            message: fault.message,
+        });
     }
     drop(to_parent);
     let _ = write_task.await;
@@ -81,7 +88,11 @@ async fn run_buyers(
         for buyer in 0..setup.buyers {
             let (inbox, replies) = unbounded_channel();
             inboxes.push(inbox);
-            let shop = ShopConnection { buyer, to_parent: to_parent.clone(), replies };
+            let shop = ShopConnection {
+                buyer,
+                to_parent: to_parent.clone(),
+                replies,
+            };
             buyers.spawn_local(run_buyer(lock.clone(), shop));
         }
         tokio::select! {
@@ -109,7 +120,10 @@ async fn run_buyer(lock: BenchLock, mut shop: ShopConnection) -> Result<(), Faul
             };
             in_stock = shop.try_buy(entry, &hold).await;
             let until_ns = os::now().min(hold.deadline()).as_nanos();
-            shop.send(BuyerMessage::Left { buyer: shop.buyer, until_ns });
+            shop.send(BuyerMessage::Left {
+                buyer: shop.buyer,
+                until_ns,
+            });
         }
         hold.release().await?;
         if !in_stock {
@@ -158,7 +172,11 @@ impl ShopConnection {
 
 async fn write_messages(mut writer: OwnedWriteHalf, mut messages: UnboundedReceiver<BuyerMessage>) {
     while let Some(message) = messages.recv().await {
-        if writer.write_all(&json_lines::encode(&message)).await.is_err() {
+        if writer
+            .write_all(&json_lines::encode(&message))
+            .await
+            .is_err()
+        {
             return;
         }
     }

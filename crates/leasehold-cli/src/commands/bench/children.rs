@@ -40,24 +40,36 @@ impl BuyerProcesses {
     /// The operating system cannot create a process or a socket.
     pub fn start(count: u32, setup: &BuyerSetup) -> io::Result<BuyerProcesses> {
         let (sender, messages) = unbounded_channel();
-        let mut children = BuyerProcesses { processes: Vec::new(), messages };
+        let mut children = BuyerProcesses {
+            processes: Vec::new(),
+            messages,
+        };
         for index in 0..count as usize {
             let (process, socket) = spawn(setup)?;
             let (reader, writer) = socket.into_split();
             tokio::task::spawn_local(read_messages(index, reader, sender.clone()));
-            children.processes.push(BuyerProcess { process, writer: Some(writer), exited: false });
+            children.processes.push(BuyerProcess {
+                process,
+                writer: Some(writer),
+                exited: false,
+            });
         }
         Ok(children)
     }
 
     /// Returns a process's index and its next message, or `None` once it has exited. Cancel safe.
     pub async fn next_message(&mut self) -> (usize, Option<BuyerMessage>) {
-        self.messages.recv().await.expect("each reader task sends `None` before it exits")
+        self.messages
+            .recv()
+            .await
+            .expect("each reader task sends `None` before it exits")
     }
 
     /// Notifies all processes that the shop is open.
     pub fn open_shop(&self) {
-        self.processes.iter().for_each(|child| child.send(ShopMessage::Open));
+        self.processes
+            .iter()
+            .for_each(|child| child.send(ShopMessage::Open));
     }
 
     /// Sends a reply to a buyer.

@@ -28,7 +28,11 @@ pub async fn measure(
     let check = SharedOverlapCheck::new(anomalies);
     let task_check = check.clone();
     let work = async move |worker: Worker| {
-        let task = ContendedTask { phase: worker.phase, check: task_check, waits: Rc::default() };
+        let task = ContendedTask {
+            phase: worker.phase,
+            check: task_check,
+            waits: Rc::default(),
+        };
         let mut running = JoinSet::new();
         for _ in (0..tasks).filter(|task| task % clients == worker.number) {
             running.spawn_local(task.clone().run(worker.client.mutex(&name)?.ttl(ttl)));
@@ -72,7 +76,9 @@ impl ContendedTask {
             // Tasks that are still waiting at the end get the lock too, but are not counted.
             let counted = u64::from(!self.phase.is_finished());
             if counted > 0 {
-                self.waits.borrow_mut().record(os::now().since(requested_at));
+                self.waits
+                    .borrow_mut()
+                    .record(os::now().since(requested_at));
             }
             if let Some(hold_id) = self.check.enter(&guard) {
                 grants += counted;

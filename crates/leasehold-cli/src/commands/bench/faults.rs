@@ -41,9 +41,15 @@ impl FaultPlan {
         let kinds = (0..kills)
             .map(|_| InjectedFault::Kill)
             .chain((0..pauses).map(|_| InjectedFault::Pause));
-        let pending =
-            kinds.zip(1..).map(|(fault, number)| (number * stock / (count + 1), fault)).collect();
-        FaultPlan { pending, paused: Vec::new(), ttl }
+        let pending = kinds
+            .zip(1..)
+            .map(|(fault, number)| (number * stock / (count + 1), fault))
+            .collect();
+        FaultPlan {
+            pending,
+            paused: Vec::new(),
+            ttl,
+        }
     }
 
     /// Returns the fault, if one is due, for the buyer that is about to make the next sale.
@@ -93,7 +99,11 @@ mod tests {
             let expected = (0..kills)
                 .map(|_| InjectedFault::Kill)
                 .chain((0..pauses).map(|_| InjectedFault::Pause));
-            assert_eq!(injected, expected.collect::<Vec<_>>(), "{kills} {pauses} {stock}");
+            assert_eq!(
+                injected,
+                expected.collect::<Vec<_>>(),
+                "{kills} {pauses} {stock}"
+            );
         }
     }
 
@@ -101,12 +111,20 @@ mod tests {
     fn pause_outlasts_ttl_and_another_sale() {
         let limit = Duration::from_secs(5);
         let mut plan = FaultPlan::new(0, 1, 10, TTL);
-        plan.pause(PausedProcess { buyer: (2, 3), since: at(0), sold: 4 });
+        plan.pause(PausedProcess {
+            buyer: (2, 3),
+            since: at(0),
+            sold: 4,
+        });
         assert_eq!(plan.next_to_resume(at(1_000), 9, limit), None);
         assert_eq!(plan.next_to_resume(at(3_000), 4, limit), None);
         assert_eq!(plan.next_to_resume(at(3_000), 5, limit), Some((2, 3)));
         assert_eq!(plan.next_to_resume(at(9_000), 5, limit), None);
-        plan.pause(PausedProcess { buyer: (1, 1), since: at(0), sold: 4 });
+        plan.pause(PausedProcess {
+            buyer: (1, 1),
+            since: at(0),
+            sold: 4,
+        });
         assert_eq!(plan.next_to_resume(at(5_001), 4, limit), Some((1, 1)));
     }
 }

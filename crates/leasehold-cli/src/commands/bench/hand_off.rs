@@ -35,7 +35,11 @@ pub async fn measure(
     let name = unique_name(":pass");
     let ttl = context.ttl;
     let shared = Arc::clone(&test);
-    let work = async move |Worker { number, client, mut phase }| {
+    let work = async move |Worker {
+                               number,
+                               client,
+                               mut phase,
+                           }| {
         let lock = client.mutex(&name)?.ttl(ttl);
         let giver_phase = phase.clone();
         tokio::select! {
@@ -46,8 +50,14 @@ pub async fn measure(
     };
     run_workers(context, "hand-offs between two clients", 2, work).await?;
     test.check.finish();
-    let latencies = test.latencies.lock().unwrap_or_else(PoisonError::into_inner);
-    Ok(HandOff { count: latencies.count(), latency_us: latencies.percentiles() })
+    let latencies = test
+        .latencies
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
+    Ok(HandOff {
+        count: latencies.count(),
+        latency_us: latencies.percentiles(),
+    })
 }
 
 struct HandOffTest {
@@ -76,7 +86,8 @@ impl HandOffTest {
             if let Some(hold_id) = hold_id {
                 self.check.leave(hold_id, &guard);
             }
-            self.released_ns.store(os::now().as_nanos(), Ordering::SeqCst);
+            self.released_ns
+                .store(os::now().as_nanos(), Ordering::SeqCst);
             let _ = guard.release().await;
             take_permit(&self.taker_released).await;
         }
@@ -93,7 +104,10 @@ impl HandOffTest {
             // A grant before the release means that the lease was lost, which is counted elsewhere.
             if released_ns > 0 {
                 let latency = granted_at.since(Instant::from_nanos(released_ns));
-                self.latencies.lock().unwrap_or_else(PoisonError::into_inner).record(latency);
+                self.latencies
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .record(latency);
             }
             if let Some(hold_id) = self.check.enter(&guard) {
                 self.check.leave(hold_id, &guard);
@@ -107,5 +121,9 @@ impl HandOffTest {
 
 /// Returns false once the semaphore is closed.
 async fn take_permit(semaphore: &Semaphore) -> bool {
-    semaphore.acquire().await.map(|permit| permit.forget()).is_ok()
+    semaphore
+        .acquire()
+        .await
+        .map(|permit| permit.forget())
+        .is_ok()
 }

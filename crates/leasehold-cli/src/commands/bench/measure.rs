@@ -19,14 +19,19 @@ pub const DEFAULT_TTL: Duration = Duration::from_secs(10);
 
 /// Runs three measurements: a lock per task, one lock for all, and hand-offs between two clients.
 pub async fn measure(context: BenchContext<'_>) -> Result<MeasureReport, Fault> {
-    let BenchContext { args, store, ttl, .. } = context;
+    let BenchContext {
+        args, store, ttl, ..
+    } = context;
     // Without a name, every client would have its own in-memory store.
     let shared = if store.url() == "memory:" {
         Store::from_url(format!("memory:{}", unique_name("")))
     } else {
         store.clone()
     };
-    let context = BenchContext { store: &shared, ..context };
+    let context = BenchContext {
+        store: &shared,
+        ..context
+    };
     let anomalies = Arc::default();
     let uncontended = uncontended::measure(context, &anomalies).await?;
     let contended = contended::measure(context, &anomalies).await?;
@@ -75,7 +80,10 @@ pub struct SharedOverlapCheck {
 impl SharedOverlapCheck {
     /// Creates a check that reports to `anomalies`.
     pub fn new(anomalies: &Arc<Anomalies>) -> SharedOverlapCheck {
-        SharedOverlapCheck { inner: Arc::default(), anomalies: Arc::clone(anomalies) }
+        SharedOverlapCheck {
+            inner: Arc::default(),
+            anomalies: Arc::clone(anomalies),
+        }
     }
 
     /// Records the start of a hold and returns its id, unless its lease has already expired.
@@ -99,8 +107,12 @@ impl SharedOverlapCheck {
     /// Adds the violations of this lock to the total.
     pub fn finish(&self) {
         let check = self.lock();
-        self.anomalies.overlaps.fetch_add(check.overlaps, Ordering::Relaxed);
-        self.anomalies.out_of_order.fetch_add(check.out_of_order, Ordering::Relaxed);
+        self.anomalies
+            .overlaps
+            .fetch_add(check.overlaps, Ordering::Relaxed);
+        self.anomalies
+            .out_of_order
+            .fetch_add(check.out_of_order, Ordering::Relaxed);
     }
 
     fn lock(&self) -> MutexGuard<'_, OverlapCheck> {

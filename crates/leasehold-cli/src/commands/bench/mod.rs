@@ -34,14 +34,26 @@ pub fn bench(args: Bench) -> Result<Code, Fault> {
     signals::block(&signals::FORWARDED).map_err(os_fault)?;
     let store = Store::choose_any(&args.store.to_options())?;
     if store.fallback().is_some() {
-        return Err(Fault::usage("bench measures a single store: remove the fallback"));
+        return Err(Fault::usage(
+            "bench measures a single store: remove the fallback",
+        ));
     }
-    let ttl =
-        args.ttl.unwrap_or(if args.verify { verify::DEFAULT_TTL } else { measure::DEFAULT_TTL });
-    HoldPolicy::with_ttl(ttl).check().map_err(|error| Fault::usage(format!("--ttl: {error}")))?;
+    let ttl = args.ttl.unwrap_or(if args.verify {
+        verify::DEFAULT_TTL
+    } else {
+        measure::DEFAULT_TTL
+    });
+    HoldPolicy::with_ttl(ttl)
+        .check()
+        .map_err(|error| Fault::usage(format!("--ttl: {error}")))?;
     block_on(async {
         let signals = Signals::open().map_err(os_fault)?;
-        let context = BenchContext { args: &args, store: &store, signals: &signals, ttl };
+        let context = BenchContext {
+            args: &args,
+            store: &store,
+            signals: &signals,
+            ttl,
+        };
         let is_ok = if args.verify {
             let report = verify::verify(context).await?;
             print_as(args.json, &report, &report.to_text())?;
@@ -82,5 +94,8 @@ fn random_hex() -> String {
 
 fn interrupted(signal: ReceivedSignal) -> Fault {
     let message = format!("ended by {}", signals::name(signal.signal));
-    Fault { code: Code::from_received(signal), message }
+    Fault {
+        code: Code::from_received(signal),
+        message,
+    }
 }

@@ -32,7 +32,10 @@ impl OverlapCheck {
         }
         self.max_token = self.max_token.max(token);
         self.last_id += 1;
-        self.open.push(OpenHold { id: self.last_id, later_starts: Vec::new() });
+        self.open.push(OpenHold {
+            id: self.last_id,
+            later_starts: Vec::new(),
+        });
         self.last_id
     }
 
@@ -108,7 +111,10 @@ mod tests {
     #[test]
     fn each_pair_of_concurrent_holds_is_counted() {
         assert_eq!(violations(&[(0, 10, 1), (9, 20, 2)]), (1, 0));
-        assert_eq!(violations(&[(0, 100, 1), (10, 20, 2), (30, 40, 3), (35, 50, 4)]), (4, 0));
+        assert_eq!(
+            violations(&[(0, 100, 1), (10, 20, 2), (30, 40, 3), (35, 50, 4)]),
+            (4, 0)
+        );
     }
 
     #[test]

@@ -7,7 +7,11 @@ use std::io::IsTerminal;
 /// Returns a bar of `length` steps. It is hidden with `--quiet` or `--json`, or without a terminal.
 pub fn progress_bar(args: &Bench, length: u64, label: &str) -> ProgressBar {
     let is_shown = std::io::stderr().is_terminal() && !args.store.quiet && !args.json;
-    let target = if is_shown { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
+    let target = if is_shown {
+        ProgressDrawTarget::stderr()
+    } else {
+        ProgressDrawTarget::hidden()
+    };
     let style = ProgressStyle::with_template("{msg:40} {wide_bar} {percent:>3}%")
         .expect("the template is well formed");
     ProgressBar::with_draw_target(Some(length), target)

@@ -50,7 +50,10 @@ impl BenchLock {
         };
         if !store.url().starts_with(scheme) {
             let needs = format!("{servers}: a URL that starts with {scheme}");
-            return Err(Fault::usage(format!("--protocol {} needs {needs}", protocol.name())));
+            return Err(Fault::usage(format!(
+                "--protocol {} needs {needs}",
+                protocol.name()
+            )));
         }
         let urls = match protocol {
             Protocol::Redlock => servers_of(store.url())?,
@@ -61,7 +64,12 @@ impl BenchLock {
             connections.push(connect(&url).await.map_err(to_fault)?);
         }
         let key = format!("leasehold:{name}");
-        Ok(BenchLock::Textbook(TextbookLock { connections, protocol, key, ttl }))
+        Ok(BenchLock::Textbook(TextbookLock {
+            connections,
+            protocol,
+            key,
+            ttl,
+        }))
     }
 
     /// Disconnects from the store.
@@ -143,7 +151,9 @@ async fn connect(url: &str) -> Result<MultiplexedConnection, RedisError> {
     let config = AsyncConnectionConfig::new()
         .set_connection_timeout(Some(REPLY_TIMEOUT))
         .set_response_timeout(Some(REPLY_TIMEOUT));
-    redis::Client::open(base_url)?.get_multiplexed_async_connection_with_config(&config).await
+    redis::Client::open(base_url)?
+        .get_multiplexed_async_connection_with_config(&config)
+        .await
 }
 
 /// A Redis lock that follows a textbook protocol.
@@ -163,7 +173,11 @@ impl TextbookLock {
             let started = os::now();
             let mut votes = 0;
             for connection in &self.connections {
-                votes += usize::from(self.try_acquire(connection, &value).await.map_err(to_fault)?);
+                votes += usize::from(
+                    self.try_acquire(connection, &value)
+                        .await
+                        .map_err(to_fault)?,
+                );
             }
             // As published: the holder has the TTL minus the time that the requests took.
             if votes > self.connections.len() / 2 && os::now().since(started) < self.ttl {
@@ -173,8 +187,15 @@ impl TextbookLock {
                 self.release(&value).await?;
             }
             // Add jitter: clients that need a majority of servers must not poll in lockstep.
-            let jitter = value.bytes().next().map_or(1, |digit| u32::from(digit % 16) + 1);
-            let factor = if self.protocol == Protocol::Redlock { jitter } else { 1 };
+            let jitter = value
+                .bytes()
+                .next()
+                .map_or(1, |digit| u32::from(digit % 16) + 1);
+            let factor = if self.protocol == Protocol::Redlock {
+                jitter
+            } else {
+                1
+            };
             sleep(POLL_INTERVAL * factor).await;
         }
     }
@@ -188,14 +209,25 @@ impl TextbookLock {
         let ttl_ms = millis(self.ttl);
         if matches!(self.protocol, Protocol::SetNxEx | Protocol::Redlock) {
             let mut set = cmd("SET");
-            set.arg(&self.key).arg(value).arg("NX").arg("PX").arg(ttl_ms);
+            set.arg(&self.key)
+                .arg(value)
+                .arg("NX")
+                .arg("PX")
+                .arg(ttl_ms);
             let reply: Option<String> = set.query_async(&mut connection).await?;
             return Ok(reply.is_some());
         }
-        let is_acquired: bool =
-            cmd("SETNX").arg(&self.key).arg(value).query_async(&mut connection).await?;
+        let is_acquired: bool = cmd("SETNX")
+            .arg(&self.key)
+            .arg(value)
+            .query_async(&mut connection)
+            .await?;
         if is_acquired && self.protocol == Protocol::SetnxExpire {
-            let () = cmd("PEXPIRE").arg(&self.key).arg(ttl_ms).query_async(&mut connection).await?;
+            let () = cmd("PEXPIRE")
+                .arg(&self.key)
+                .arg(ttl_ms)
+                .query_async(&mut connection)
+                .await?;
         }
         Ok(is_acquired)
     }
@@ -205,7 +237,8 @@ impl TextbookLock {
             return self.delete().await;
         }
         let script = include_str!("lua/delete_own.lua");
-        self.on_each_server(cmd("EVAL").arg(script).arg(1).arg(&self.key).arg(value)).await
+        self.on_each_server(cmd("EVAL").arg(script).arg(1).arg(&self.key).arg(value))
+            .await
     }
 
     /// Deletes the lock, even if another client holds it.
@@ -218,7 +251,10 @@ impl TextbookLock {
 
     async fn on_each_server(&self, command: &Cmd) -> Result<(), Fault> {
         for connection in &self.connections {
-            command.exec_async(&mut connection.clone()).await.map_err(to_fault)?;
+            command
+                .exec_async(&mut connection.clone())
+                .await
+                .map_err(to_fault)?;
         }
         Ok(())
     }

@@ -175,7 +175,10 @@ pub struct SaleReport {
 impl SaleReport {
     fn verdict(&self) -> String {
         match &self.first_oversold {
-            Some(DoubleSale { item, buyers: [first, second] }) => {
+            Some(DoubleSale {
+                item,
+                buyers: [first, second],
+            }) => {
                 format!("OVERSOLD: item {item} to {first} and {second}")
             }
             None if self.stuck => "STUCK: nobody got the lock any more".into(),
@@ -207,9 +210,20 @@ impl VerifyReport {
     /// Formats the results as human-readable text.
     pub fn to_text(&self) -> String {
         let ttl = text::format_duration(Duration::from_millis(self.ttl_ms));
-        let mut second_run = self.runs.get(1).into_iter().flat_map(|run| run.rows(self.stock));
+        let mut second_run = self
+            .runs
+            .get(1)
+            .into_iter()
+            .flat_map(|run| run.rows(self.stock));
         let row = |(label, first): (&str, String)| {
-            [label.into(), first, second_run.next().map(|(_, second)| second).unwrap_or_default()]
+            [
+                label.into(),
+                first,
+                second_run
+                    .next()
+                    .map(|(_, second)| second)
+                    .unwrap_or_default(),
+            ]
         };
         let rows: Vec<_> = self.runs[0].rows(self.stock).into_iter().map(row).collect();
         let note = match self.runs.get(1) {
@@ -219,7 +233,12 @@ impl VerifyReport {
             }
             _ => "",
         };
-        let VerifyReport { store, processes, buyers, .. } = self;
+        let VerifyReport {
+            store,
+            processes,
+            buyers,
+            ..
+        } = self;
         format!(
             "{store}, {processes} processes of {buyers} buyers, ttl {ttl}\n\n{}{note}",
             table(&rows)

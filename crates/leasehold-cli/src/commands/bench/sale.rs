@@ -139,7 +139,10 @@ impl Sale {
         self.waits.record(Duration::from_nanos(hold.waited_ns));
         let stock = self.shop.read_stock(hold.proof.as_ref());
         self.holders.insert(buyer, hold);
-        self.children.reply(buyer, stock.map_or(ShopReply::TokenRefused, ShopReply::Stock));
+        self.children.reply(
+            buyer,
+            stock.map_or(ShopReply::TokenRefused, ShopReply::Stock),
+        );
     }
 
     /// Injects any fault that is due, between the buyer's last check of the lock and its sale.
@@ -149,7 +152,11 @@ impl Sale {
             Some(InjectedFault::Pause) => {
                 self.children.pause(buyer.0);
                 self.paused += 1;
-                self.plan.pause(PausedProcess { buyer, since: os::now(), sold: self.shop.sold });
+                self.plan.pause(PausedProcess {
+                    buyer,
+                    since: os::now(),
+                    sold: self.shop.sold,
+                });
             }
             None => self.children.reply(buyer, ShopReply::Go),
         }
@@ -166,7 +173,9 @@ impl Sale {
     fn end_holds(&mut self, now: Instant, should_end: impl Fn(&Buyer) -> bool) {
         // A holder may have renewed since it entered, but it did not report the new deadline.
         let ending = self.holders.iter().filter(|(buyer, _)| should_end(buyer));
-        let deadlines: Vec<_> = ending.map(|(buyer, hold)| (*buyer, hold.deadline_ns)).collect();
+        let deadlines: Vec<_> = ending
+            .map(|(buyer, hold)| (*buyer, hold.deadline_ns))
+            .collect();
         for (buyer, deadline_ns) in deadlines {
             self.on_left(buyer, Instant::from_nanos(deadline_ns).min(now));
         }

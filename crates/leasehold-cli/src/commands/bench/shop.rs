@@ -49,7 +49,12 @@ impl Shop {
     /// Creates a shop with `stock` items.
     pub fn new(stock: u64, checks_tokens: bool) -> Shop {
         let items = usize::try_from(stock).unwrap_or(0);
-        Shop { stock, checks_tokens, ledger: vec![None; items], ..Shop::default() }
+        Shop {
+            stock,
+            checks_tokens,
+            ledger: vec![None; items],
+            ..Shop::default()
+        }
     }
 
     /// Returns the stock as last written, which a double sale can set back.
@@ -79,8 +84,9 @@ impl Shop {
         proof: Option<&FencingProof>,
     ) -> Result<(), StaleToken> {
         self.check_token(proof)?;
-        let Some(entry) =
-            item.checked_sub(1).and_then(|index| self.ledger.get_mut(usize::try_from(index).ok()?))
+        let Some(entry) = item
+            .checked_sub(1)
+            .and_then(|index| self.ledger.get_mut(usize::try_from(index).ok()?))
         else {
             return Err(StaleToken);
         };
@@ -92,17 +98,22 @@ impl Shop {
                 self.oversold += 1;
                 let name = |(process, buyer): Buyer| format!("{}.{}", process + 1, buyer + 1);
                 let buyers = [name(*first), name(buyer)];
-                self.first_oversold.get_or_insert(DoubleSale { item, buyers });
+                self.first_oversold
+                    .get_or_insert(DoubleSale { item, buyers });
             }
         }
         Ok(())
     }
 
     fn check_token(&mut self, proof: Option<&FencingProof>) -> Result<(), StaleToken> {
-        let (true, Some(proof)) = (self.checks_tokens, proof) else { return Ok(()) };
+        let (true, Some(proof)) = (self.checks_tokens, proof) else {
+            return Ok(());
+        };
         // An equal token of another claim means that the store lost its counter.
-        let is_valid =
-            self.newest.as_ref().is_none_or(|last| proof.token > last.token || proof == last);
+        let is_valid = self
+            .newest
+            .as_ref()
+            .is_none_or(|last| proof.token > last.token || proof == last);
         if !is_valid {
             self.fenced += 1;
             return Err(StaleToken);
@@ -117,7 +128,10 @@ mod tests {
     use super::*;
 
     fn proof(token: u64) -> Option<FencingProof> {
-        Some(FencingProof { token, claim: format!("claim {token}") })
+        Some(FencingProof {
+            token,
+            claim: format!("claim {token}"),
+        })
     }
 
     #[test]
@@ -128,7 +142,10 @@ mod tests {
         shop.sell((1, 4), new, None).unwrap();
         shop.sell((0, 0), old, None).unwrap();
         assert_eq!((shop.sold, shop.oversold, shop.stock()), (2, 1, 9));
-        let double = DoubleSale { item: 10, buyers: ["2.5".into(), "1.1".into()] };
+        let double = DoubleSale {
+            item: 10,
+            buyers: ["2.5".into(), "1.1".into()],
+        };
         assert_eq!(shop.first_oversold, Some(double));
     }
 
@@ -149,7 +166,10 @@ mod tests {
     fn equal_token_of_another_claim_is_rejected() {
         let mut shop = Shop::new(10, true);
         shop.read_stock(proof(3).as_ref()).unwrap();
-        let duplicate = Some(FencingProof { token: 3, claim: "another".into() });
+        let duplicate = Some(FencingProof {
+            token: 3,
+            claim: "another".into(),
+        });
         assert_eq!(shop.read_stock(duplicate.as_ref()), Err(StaleToken));
         assert_eq!(shop.read_stock(proof(3).as_ref()), Ok(10));
     }

@@ -23,12 +23,15 @@ impl Default for Durations {
 impl Durations {
     /// Records one duration.
     pub fn record(&mut self, duration: Duration) {
-        self.0.saturating_record(u64::try_from(duration.as_nanos()).unwrap_or(MAX_NANOS));
+        self.0
+            .saturating_record(u64::try_from(duration.as_nanos()).unwrap_or(MAX_NANOS));
     }
 
     /// Adds all durations of `other`.
     pub fn merge(&mut self, other: &Durations) {
-        self.0.add(&other.0).expect("all histograms have the same bounds");
+        self.0
+            .add(&other.0)
+            .expect("all histograms have the same bounds");
     }
 
     /// Returns the number of recorded durations.
@@ -69,14 +72,22 @@ pub struct Percentiles {
 pub fn jain_index(shares: &[u64]) -> f64 {
     let sum: f64 = shares.iter().map(|&share| share as f64).sum();
     let squares: f64 = shares.iter().map(|&share| (share as f64).powi(2)).sum();
-    let index = if squares == 0.0 { 1.0 } else { sum * sum / (shares.len() as f64 * squares) };
+    let index = if squares == 0.0 {
+        1.0
+    } else {
+        sum * sum / (shares.len() as f64 * squares)
+    };
     (index * 1e4).round() / 1e4
 }
 
 /// Returns the rate per second, rounded to one decimal.
 pub fn per_second(count: u64, elapsed: Duration) -> f64 {
     let seconds = elapsed.as_secs_f64();
-    if seconds > 0.0 { (count as f64 / seconds * 10.0).round() / 10.0 } else { 0.0 }
+    if seconds > 0.0 {
+        (count as f64 / seconds * 10.0).round() / 10.0
+    } else {
+        0.0
+    }
 }
 
 /// Formats microseconds with a suitable unit.
@@ -102,8 +113,16 @@ mod tests {
         let mut merged = Durations::default();
         merged.merge(&durations);
         let p = merged.percentiles();
-        for (actual, exact) in [(p.p50, 500.0), (p.p90, 900.0), (p.p99, 990.0), (p.max, 1000.0)] {
-            assert!((actual - exact).abs() <= exact / 1000.0 + 0.1, "{actual} for {exact}");
+        for (actual, exact) in [
+            (p.p50, 500.0),
+            (p.p90, 900.0),
+            (p.p99, 990.0),
+            (p.max, 1000.0),
+        ] {
+            assert!(
+                (actual - exact).abs() <= exact / 1000.0 + 0.1,
+                "{actual} for {exact}"
+            );
         }
         assert_eq!(merged.count(), 1000);
     }

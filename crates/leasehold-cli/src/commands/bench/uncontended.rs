@@ -27,8 +27,12 @@ pub async fn measure(
     let prefix = unique_name(":own:");
     let anomalies = Arc::clone(anomalies);
     let work = async move |worker: Worker| {
-        let cycle =
-            CycleTask { phase: worker.phase, last_token: 0, anomalies, times: Rc::default() };
+        let cycle = CycleTask {
+            phase: worker.phase,
+            last_token: 0,
+            anomalies,
+            times: Rc::default(),
+        };
         let mut running = JoinSet::new();
         for task in (0..tasks).filter(|task| task % clients == worker.number) {
             let lock = worker.client.mutex(format!("{prefix}{task}"))?.ttl(ttl);

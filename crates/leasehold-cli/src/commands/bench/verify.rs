@@ -22,13 +22,33 @@ pub const DEFAULT_TTL: Duration = Duration::from_secs(1);
 
 /// Runs the sale. With Leasehold, runs it once more without the token check.
 pub async fn verify(context: BenchContext<'_>) -> Result<VerifyReport, Fault> {
-    let BenchContext { args, store, ttl, .. } = context;
+    let BenchContext {
+        args, store, ttl, ..
+    } = context;
     check_args(&args.sale, store)?;
     let protocol = args.sale.protocol;
     let is_leasehold = protocol == Protocol::Leasehold;
-    let mut runs = vec![run_sale(context, SaleMode { protocol, token_check: is_leasehold }).await?];
+    let mut runs = vec![
+        run_sale(
+            context,
+            SaleMode {
+                protocol,
+                token_check: is_leasehold,
+            },
+        )
+        .await?,
+    ];
     if is_leasehold {
-        runs.push(run_sale(context, SaleMode { protocol, token_check: false }).await?);
+        runs.push(
+            run_sale(
+                context,
+                SaleMode {
+                    protocol,
+                    token_check: false,
+                },
+            )
+            .await?,
+        );
     }
     Ok(VerifyReport {
         store: format!("{store:?}"),
@@ -68,9 +88,11 @@ async fn run_sale(context: BenchContext<'_>, mode: SaleMode) -> Result<SaleRepor
     let (result, last_kill) = drive_sale(context, mode, &name).await;
     let result = match (result, &lock) {
         // If the store is down, report that instead of blaming the lock for the stall.
-        (Ok(report), BenchLock::Leasehold(client, _)) if report.stuck => {
-            client.inspect(&name).await.map(|_| report).map_err(Fault::from)
-        }
+        (Ok(report), BenchLock::Leasehold(client, _)) if report.stuck => client
+            .inspect(&name)
+            .await
+            .map(|_| report)
+            .map_err(Fault::from),
         (result, _) => result,
     };
     tokio::select! {
@@ -82,7 +104,12 @@ async fn run_sale(context: BenchContext<'_>, mode: SaleMode) -> Result<SaleRepor
 }
 
 async fn drive_sale(
-    BenchContext { args, store, signals, ttl }: BenchContext<'_>,
+    BenchContext {
+        args,
+        store,
+        signals,
+        ttl,
+    }: BenchContext<'_>,
     mode: SaleMode,
     name: &str,
 ) -> (Result<SaleReport, Fault>, Option<Instant>) {
@@ -112,7 +139,9 @@ async fn drive_sale(
     };
     bar.finish_and_clear();
     let last_kill = sale.last_kill();
-    let report = sale.finish(*result.as_ref().unwrap_or(&SaleOutcome::Stuck)).await;
+    let report = sale
+        .finish(*result.as_ref().unwrap_or(&SaleOutcome::Stuck))
+        .await;
     (result.map(|_| report), last_kill)
 }
 
@@ -135,7 +164,12 @@ async fn clean_up(lock: &BenchLock, ttl: Duration, last_kill: Option<Instant>) {
 /// writes that entry, it drops the entries of dead clients.
 async fn purge_dead_clients(client: &Client, lock: &Mutex) -> Result<(), leasehold::Error> {
     let guard = lock.acquire().await?;
-    while client.inspect(lock.resource()).await?.holders.iter().all(|it| it.client_info().is_none())
+    while client
+        .inspect(lock.resource())
+        .await?
+        .holders
+        .iter()
+        .all(|it| it.client_info().is_none())
     {
         sleep(Duration::from_millis(5)).await;
     }

@@ -6,7 +6,9 @@ use crate::output::fault::Fault;
 
 /// Fails with a usage error.
 pub fn bench(_: Bench) -> Result<Code, Fault> {
-    Err(Fault::usage("bench is not supported on Windows: run it on Linux or macOS"))
+    Err(Fault::usage(
+        "bench is not supported on Windows: run it on Linux or macOS",
+    ))
 }
 
 /// Returns `None`: `bench` has no hidden subcommand on Windows.

@@ -83,7 +83,12 @@ pub async fn run_workers<T: Send + 'static>(
             let client = store.connect(Some("leasehold bench")).await?;
             ready.add_permits(1);
             phase.started().await;
-            let result = work(Worker { number, client: client.clone(), phase }).await;
+            let result = work(Worker {
+                number,
+                client: client.clone(),
+                phase,
+            })
+            .await;
             // A client that waits while the store is down gets no error, but its results are
             // worthless. So check that the store responds.
             let probe = client.inspect("leasehold-bench:end").await;

@@ -36,7 +36,11 @@ impl AuthPolicy {
     pub fn new(args: &Serve) -> Result<AuthPolicy, Fault> {
         let hostname = leasehold::ClientInfo::this_process(None).host;
         let names = [strip_port(&args.listen).to_owned(), hostname];
-        let hosts = args.page_host.iter().chain(&names).filter(|name| !name.is_empty());
+        let hosts = args
+            .page_host
+            .iter()
+            .chain(&names)
+            .filter(|name| !name.is_empty());
         Ok(AuthPolicy {
             hosts: hosts.map(|name| normalize_host(name)).collect(),
             token: args.token_file.as_deref().map(read_token).transpose()?,
@@ -98,8 +102,17 @@ impl AuthPolicy {
                 "start `leasehold serve` with --token-file to open the dashboard to other hosts";
             return Err((StatusCode::FORBIDDEN, msg.into()));
         };
-        let bearer = || headers.get(AUTHORIZATION)?.as_bytes().strip_prefix(b"Bearer ");
-        let msg = match headers.get(TOKEN_HEADER).map(|given| given.as_bytes()).or_else(bearer) {
+        let bearer = || {
+            headers
+                .get(AUTHORIZATION)?
+                .as_bytes()
+                .strip_prefix(b"Bearer ")
+        };
+        let msg = match headers
+            .get(TOKEN_HEADER)
+            .map(|given| given.as_bytes())
+            .or_else(bearer)
+        {
             Some(given) if constant_time_eq(given.trim_ascii(), token) => return Ok(()),
             Some(given) if !given.is_ascii() => "wrong token: a token has only ASCII characters",
             Some(_) => "wrong token",
@@ -107,7 +120,14 @@ impl AuthPolicy {
         };
         // A 401 makes a browser forget its basic-auth password for a proxy.
         let is_browser = headers.contains_key(TOKEN_HEADER);
-        Err((if is_browser { StatusCode::FORBIDDEN } else { StatusCode::UNAUTHORIZED }, msg.into()))
+        Err((
+            if is_browser {
+                StatusCode::FORBIDDEN
+            } else {
+                StatusCode::UNAUTHORIZED
+            },
+            msg.into(),
+        ))
     }
 }
 
@@ -120,7 +140,10 @@ fn check_origin(headers: &HeaderMap) -> Result<(), Rejection> {
     };
     let fetch_site = header_str(headers, "sec-fetch-site").unwrap_or("none");
     if !["none", "same-origin"].contains(&fetch_site) {
-        return Err((StatusCode::FORBIDDEN, "cross-site requests are not allowed".into()));
+        return Err((
+            StatusCode::FORBIDDEN,
+            "cross-site requests are not allowed".into(),
+        ));
     }
     let origin = header_str(headers, ORIGIN.as_str()).unwrap_or_default();
     if headers.contains_key(ORIGIN) && !is_same_origin(origin) {
@@ -150,7 +173,10 @@ fn strip_port(address: &str) -> &str {
 }
 
 fn constant_time_eq(given: &[u8], token: &str) -> bool {
-    let differences = given.iter().zip(token.bytes()).fold(0, |sum, (a, b)| sum | (a ^ b));
+    let differences = given
+        .iter()
+        .zip(token.bytes())
+        .fold(0, |sum, (a, b)| sum | (a ^ b));
     given.len() == token.len() && differences == 0
 }
 
@@ -161,7 +187,9 @@ fn read_token(file: &Path) -> Result<String, Fault> {
     read.map_err(|error| invalid(&error.to_string()))?;
     let token = line.split('\r').next().unwrap_or_default().trim();
     if token.chars().count() < MIN_TOKEN_CHARS {
-        return Err(invalid(&format!("the token must have at least {MIN_TOKEN_CHARS} characters")));
+        return Err(invalid(&format!(
+            "the token must have at least {MIN_TOKEN_CHARS} characters"
+        )));
     }
     if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(invalid(
@@ -183,9 +211,11 @@ mod tests {
         for text in [format!("\u{feff}{TOKEN}\r\n"), format!("{TOKEN}\r\n")] {
             let utf16 =
                 |to_bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(to_bytes).collect();
-            for bytes in
-                [utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), text.clone().into_bytes()]
-            {
+            for bytes in [
+                utf16(u16::to_le_bytes),
+                utf16(u16::to_be_bytes),
+                text.clone().into_bytes(),
+            ] {
                 std::fs::write(file.path(), &bytes).unwrap();
 
                 assert_eq!(read_token(file.path()).unwrap(), TOKEN, "{bytes:?}");
@@ -206,7 +236,10 @@ mod tests {
     }
 
     fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
-        pairs.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+        pairs
+            .iter()
+            .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()))
+            .collect()
     }
 
     fn status(result: Result<(), Rejection>) -> u16 {
@@ -226,15 +259,27 @@ mod tests {
         ] {
             assert_eq!(get(host), 200, "{host}");
         }
-        for host in ["evil.example:9464", "", "localhost.evil.example", "127.0.0.1.evil.example"] {
+        for host in [
+            "evil.example:9464",
+            "",
+            "localhost.evil.example",
+            "127.0.0.1.evil.example",
+        ] {
             assert_eq!(get(host), 403, "{host}");
         }
-        assert_eq!(status(access(None, false).check_host(&HeaderMap::new())), 403);
+        assert_eq!(
+            status(access(None, false).check_host(&HeaderMap::new())),
+            403
+        );
     }
 
     #[test]
     fn page_host_may_be_given_as_url() {
-        for address in ["Locks.Example", "locks.example:8443", "https://locks.example:8443/"] {
+        for address in [
+            "Locks.Example",
+            "locks.example:8443",
+            "https://locks.example:8443/",
+        ] {
             assert_eq!(normalize_host(address), "locks.example", "{address}");
         }
     }
@@ -268,10 +313,17 @@ mod tests {
         assert_eq!(check(None, "127.0.0.1:5", &[]), 200);
         assert_eq!(check(None, "[::ffff:127.0.0.1]:5", &[]), 200);
         assert_eq!(check(None, "10.0.0.7:5", &[]), 403);
-        assert_eq!(check(None, "127.0.0.1:5", &[("x-forwarded-for", "10.0.0.7")]), 403);
+        assert_eq!(
+            check(None, "127.0.0.1:5", &[("x-forwarded-for", "10.0.0.7")]),
+            403
+        );
         assert_eq!(check(Some(TOKEN), "10.0.0.7:5", &[]), 401);
         assert_eq!(
-            check(Some(TOKEN), "10.0.0.7:5", &[("authorization", "Bearer 0123456789abcdeg")]),
+            check(
+                Some(TOKEN),
+                "10.0.0.7:5",
+                &[("authorization", "Bearer 0123456789abcdeg")]
+            ),
             401
         );
         assert_eq!(check(Some(TOKEN), "10.0.0.7:5", &valid), 200);
@@ -279,11 +331,22 @@ mod tests {
 
     #[test]
     fn force_release_needs_token_and_allow_release() {
-        let headers =
-            headers(&[("host", "localhost"), ("authorization", "Bearer 0123456789abcdef")]);
-        assert_eq!(status(access(Some(TOKEN), true).check_release(&headers)), 200);
-        assert_eq!(status(access(Some(TOKEN), false).check_release(&headers)), 403);
+        let headers = headers(&[
+            ("host", "localhost"),
+            ("authorization", "Bearer 0123456789abcdef"),
+        ]);
+        assert_eq!(
+            status(access(Some(TOKEN), true).check_release(&headers)),
+            200
+        );
+        assert_eq!(
+            status(access(Some(TOKEN), false).check_release(&headers)),
+            403
+        );
         let no_token = self::headers(&[("host", "localhost")]);
-        assert_eq!(status(access(Some(TOKEN), true).check_release(&no_token)), 401);
+        assert_eq!(
+            status(access(Some(TOKEN), true).check_release(&no_token)),
+            401
+        );
     }
 }

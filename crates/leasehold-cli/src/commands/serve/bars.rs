@@ -74,14 +74,22 @@ impl ClaimBar {
     /// Returns the bar of a claim that has ended.
     pub fn from_ended(ended: &EndedClaim) -> ClaimBar {
         let to = Some(millis(ended.at.max(ended.claim.began)));
-        let mut bar = ClaimBar { to, is_overdue: false, ..ClaimBar::new(ended.role, &ended.claim) };
+        let mut bar = ClaimBar {
+            to,
+            is_overdue: false,
+            ..ClaimBar::new(ended.role, &ended.claim)
+        };
         bar.set_ending(ended.ending);
         bar
     }
 
     /// Records how the claim ended.
     pub fn set_ending(&mut self, Ending { end, cause }: Ending) {
-        self.end = Some(if end == ClaimEnd::Unknown { ClaimEnd::Gone } else { end });
+        self.end = Some(if end == ClaimEnd::Unknown {
+            ClaimEnd::Gone
+        } else {
+            end
+        });
         self.outcome = (self.role == ClaimRole::Holds).then_some(end);
         self.cause = cause;
     }
@@ -94,13 +102,23 @@ impl ClaimBar {
     /// Describes the process that made the claim.
     pub fn client_text(&self) -> String {
         let (Some(program), Some(host), Some(pid)) = (&self.program, &self.host, self.pid) else {
-            return if self.foreign.is_some() { "a foreign client" } else { "an unknown client" }
-                .into();
+            return if self.foreign.is_some() {
+                "a foreign client"
+            } else {
+                "an unknown client"
+            }
+            .into();
         };
         // The process that acquired a detached lock has exited.
-        let pid =
-            if self.state == ClaimState::Detached { String::new() } else { format!(" pid {pid}") };
-        let label = self.label.as_ref().map_or(String::new(), |label| format!(" {label:?}"));
+        let pid = if self.state == ClaimState::Detached {
+            String::new()
+        } else {
+            format!(" pid {pid}")
+        };
+        let label = self
+            .label
+            .as_ref()
+            .map_or(String::new(), |label| format!(" {label:?}"));
         format!("{}{pid} on {}{label}", printable(program), printable(host))
     }
 

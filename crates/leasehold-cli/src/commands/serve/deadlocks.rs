@@ -54,7 +54,9 @@ impl DeadlockDetector {
             .notices
             .iter()
             .filter_map(|(notice, info)| Some((notice, info.claim?.client())));
-        let posters = notices.clone().filter(|(notice, _)| **notice == Notice::Blocked);
+        let posters = notices
+            .clone()
+            .filter(|(notice, _)| **notice == Notice::Blocked);
         let mut blocked: HashMap<_, _> = posters.map(|(_, id)| (id, vec![id])).collect();
         for (notice, id) in notices {
             // Earlier versions post this alone, also for a run in the background.
@@ -67,21 +69,36 @@ impl DeadlockDetector {
 
     /// Returns true if the waiter is known to be blocked. Any other waiter may be a standby.
     pub fn is_blocked(&self, waiter: &ClaimInfo) -> bool {
-        waiter.claim.is_some_and(|claim| self.blocked.contains_key(&claim.client()))
+        waiter
+            .claim
+            .is_some_and(|claim| self.blocked.contains_key(&claim.client()))
     }
 
     /// Returns the cycles. Each starts with the lock whose name sorts first.
     pub fn cycles<'h>(&self, tracker: &'h Tracker, now: Duration) -> Vec<Vec<WaitEdge<'h>>> {
         let mut graph = WaitGraph::default();
         for (resource, lock) in tracker.locks() {
-            for waiter in lock.waits.iter().filter(|waiter| waiter.began + MIN_WAIT_TIME <= now) {
+            for waiter in lock
+                .waits
+                .iter()
+                .filter(|waiter| waiter.began + MIN_WAIT_TIME <= now)
+            {
                 let Some(clients) = client_id(waiter).and_then(|id| self.blocked.get(&id)) else {
                     continue;
                 };
                 for &blocked in clients {
-                    graph.blocking.entry(blocked).or_default().push(graph.waits.len());
+                    graph
+                        .blocking
+                        .entry(blocked)
+                        .or_default()
+                        .push(graph.waits.len());
                 }
-                graph.waits.push(LongWait { resource, lock, waiter, is_stuck: true });
+                graph.waits.push(LongWait {
+                    resource,
+                    lock,
+                    waiter,
+                    is_stuck: true,
+                });
             }
         }
         graph.retain_stuck();
@@ -133,9 +150,15 @@ impl<'h> WaitGraph<'h> {
             let mut index = start;
             let mut path = Vec::new();
             while let (None, Some((holder, next))) = (visited[index], self.blocker(index)) {
-                let LongWait { resource, waiter, .. } = self.waits[index];
+                let LongWait {
+                    resource, waiter, ..
+                } = self.waits[index];
                 visited[index] = Some((start, path.len()));
-                path.push(WaitEdge { resource, waiter, holder });
+                path.push(WaitEdge {
+                    resource,
+                    waiter,
+                    holder,
+                });
                 index = next;
             }
             if let Some((_, entry)) = visited[index].filter(|&(walk, _)| walk == start) {
@@ -163,27 +186,44 @@ mod tests {
     type IdAge = (u64, u64);
 
     fn lock(name: &str, holders: &[IdAge], waiters: &[IdAge]) -> Inspection {
-        let infos =
-            |ages: &[IdAge]| ages.iter().map(|it| claim(it.0, it.1, it.1 * 1000, 0)).collect();
+        let infos = |ages: &[IdAge]| {
+            ages.iter()
+                .map(|it| claim(it.0, it.1, it.1 * 1000, 0))
+                .collect()
+        };
         lock_with(name, infos(holders), infos(waiters))
     }
 
     /// Returns each cycle's locks. Clients below 10 are blocked. `nested` has (outer, inner) pairs.
     fn cycles(locks: Vec<Inspection>, nested: &[(u64, u64)]) -> Vec<String> {
         let info = |client| claim(client, 1, 0, 0);
-        let inside = nested.iter().map(|it| (Notice::Inside(ClaimId::new(it.0, 1)), info(it.1)));
-        let notices = inside.chain((0..10).map(|client| (Notice::Blocked, info(client)))).collect();
-        let snapshot = Snapshot { notices, ..snapshot(1_000_000, locks) };
+        let inside = nested
+            .iter()
+            .map(|it| (Notice::Inside(ClaimId::new(it.0, 1)), info(it.1)));
+        let notices = inside
+            .chain((0..10).map(|client| (Notice::Blocked, info(client))))
+            .collect();
+        let snapshot = Snapshot {
+            notices,
+            ..snapshot(1_000_000, locks)
+        };
         let mut tracker = Tracker::new(MIN_WAIT_TIME);
         tracker.update(&snapshot);
         let names =
             |cycle: Vec<WaitEdge>| cycle.iter().map(|step| step.resource.as_str()).collect();
         let deadlocks = DeadlockDetector::new(&snapshot);
-        deadlocks.cycles(&tracker, snapshot.time.received).into_iter().map(names).collect()
+        deadlocks
+            .cycles(&tracker, snapshot.time.received)
+            .into_iter()
+            .map(names)
+            .collect()
     }
 
     fn two_lock_cycle(held: u64, waited: u64) -> Vec<Inspection> {
-        vec![lock("b", &[(2, held)], &[(1, waited)]), lock("a", &[(1, held)], &[(2, waited)])]
+        vec![
+            lock("b", &[(2, held)], &[(1, waited)]),
+            lock("a", &[(1, held)], &[(2, waited)]),
+        ]
     }
 
     #[test]
@@ -202,7 +242,12 @@ mod tests {
 
     #[test]
     fn nested_run_blocks_outer_run() {
-        let locks = || vec![lock("a", &[(1, 20)], &[(4, 15)]), lock("b", &[(2, 20)], &[(3, 15)])];
+        let locks = || {
+            vec![
+                lock("a", &[(1, 20)], &[(4, 15)]),
+                lock("b", &[(2, 20)], &[(3, 15)]),
+            ]
+        };
 
         assert_eq!(cycles(locks(), &[(1, 3)]), [""; 0]);
         assert_eq!(cycles(locks(), &[(1, 3), (2, 4)]), ["ab"]);
@@ -210,8 +255,10 @@ mod tests {
 
     #[test]
     fn cycle_through_possible_standby_is_ignored() {
-        let locks =
-            vec![lock("a", &[(1, 900)], &[(11, 800)]), lock("b", &[(11, 900)], &[(1, 800)])];
+        let locks = vec![
+            lock("a", &[(1, 900)], &[(11, 800)]),
+            lock("b", &[(11, 900)], &[(1, 800)]),
+        ];
 
         assert_eq!(cycles(locks, &[(11, 11)]), [""; 0]);
     }
@@ -225,6 +272,9 @@ mod tests {
             cycles(vec![pool, lock("b", &[(2, 20)], &[(1, 15)])], &[])
         };
 
-        assert_eq!((cycles_for(1), cycles_for(2)), (vec![], vec!["ab".to_owned()]));
+        assert_eq!(
+            (cycles_for(1), cycles_for(2)),
+            (vec![], vec!["ab".to_owned()])
+        );
     }
 }

@@ -75,7 +75,11 @@ impl History {
         let mut amended = Vec::new();
         for (name, bars) in &mut self.locks {
             let mut visited = Vec::new();
-            for bar in bars.iter_mut().rev().filter(|bar| bar.role == ClaimRole::Holds) {
+            for bar in bars
+                .iter_mut()
+                .rev()
+                .filter(|bar| bar.role == ClaimRole::Holds)
+            {
                 let Some(ending) = ending(bar).filter(|_| !visited.contains(&bar.claim)) else {
                     continue;
                 };
@@ -94,7 +98,10 @@ impl History {
         let oldest = millis(now.saturating_sub(MAX_AGE));
         let quota = self.quota();
         self.locks.retain(|_, bars| {
-            while bars.front().is_some_and(|bar| bar.to.unwrap_or_default() < oldest) {
+            while bars
+                .front()
+                .is_some_and(|bar| bar.to.unwrap_or_default() < oldest)
+            {
                 bars.pop_front();
             }
             trim(bars, quota, &mut self.complete_since);
@@ -113,7 +120,11 @@ impl History {
         let mut times: Vec<u64> = bars.map(ClaimBar::duration_ms).collect();
         times.sort_unstable();
         let rank = |percent: usize| times.get((times.len() * percent).div_ceil(100).max(1) - 1);
-        Some(DurationStats { count: times.len(), median: *rank(50)?, p99: *rank(99)? })
+        Some(DurationStats {
+            count: times.len(),
+            median: *rank(50)?,
+            p99: *rank(99)?,
+        })
     }
 
     /// Returns how many bars one lock may have, so that a busy lock cannot displace the others.
@@ -124,14 +135,27 @@ impl History {
     /// Evicts the locks whose bars have the lowest priority, oldest first.
     fn evict_locks(&mut self) {
         let rank = |bars: &VecDeque<ClaimBar>| {
-            [bars.iter().map(priority).max(), bars.back().and_then(|bar| bar.to)]
+            [
+                bars.iter().map(priority).max(),
+                bars.back().and_then(|bar| bar.to),
+            ]
         };
-        let ranks = self.locks.iter().map(|(name, bars)| (rank(bars), name.as_str()));
-        let ordered = sorted_by(ranks.collect(), |it| (it.0.map(Option::unwrap_or_default), it.1));
-        let evicted = ordered.iter().rev().skip(MAX_LOCKS).map(|(_, name)| (*name).to_owned());
+        let ranks = self
+            .locks
+            .iter()
+            .map(|(name, bars)| (rank(bars), name.as_str()));
+        let ordered = sorted_by(ranks.collect(), |it| {
+            (it.0.map(Option::unwrap_or_default), it.1)
+        });
+        let evicted = ordered
+            .iter()
+            .rev()
+            .skip(MAX_LOCKS)
+            .map(|(_, name)| (*name).to_owned());
         for name in evicted.collect::<Vec<_>>() {
             let bars = self.locks.remove(&name).unwrap_or_default();
-            bars.iter().for_each(|bar| record_gap(bar, &mut self.complete_since));
+            bars.iter()
+                .for_each(|bar| record_gap(bar, &mut self.complete_since));
         }
     }
 }
@@ -148,13 +172,20 @@ fn priority(bar: &ClaimBar) -> u64 {
 /// Removes the bars beyond `quota`: those with the lowest priority in the older half.
 fn trim(bars: &mut VecDeque<ClaimBar>, quota: usize, complete_since: &mut [u64; 2]) {
     while bars.len() > quota {
-        let lowest = (0..=bars.len() / 2).min_by_key(|&i| priority(&bars[i])).unwrap_or(0);
-        bars.remove(lowest).iter().for_each(|bar| record_gap(bar, complete_since));
+        let lowest = (0..=bars.len() / 2)
+            .min_by_key(|&i| priority(&bars[i]))
+            .unwrap_or(0);
+        bars.remove(lowest)
+            .iter()
+            .for_each(|bar| record_gap(bar, complete_since));
     }
 }
 
 fn record_gap(bar: &ClaimBar, complete_since: &mut [u64; 2]) {
-    for since in complete_since.iter_mut().take(if priority(bar) > 0 { 2 } else { 1 }) {
+    for since in complete_since
+        .iter_mut()
+        .take(if priority(bar) > 0 { 2 } else { 1 })
+    {
         *since = bar.to.unwrap_or_default().max(*since);
     }
 }
@@ -182,36 +213,65 @@ mod tests {
         }
 
         let stats = history.stats("a", ClaimRole::Holds);
-        assert_eq!(stats, Some(DurationStats { count: 200, median: 100_000, p99: 198_000 }));
+        assert_eq!(
+            stats,
+            Some(DurationStats {
+                count: 200,
+                median: 100_000,
+                p99: 198_000
+            })
+        );
         assert_eq!(history.stats("a", ClaimRole::Waits), None);
     }
 
     #[test]
     fn busy_lock_keeps_its_losses_and_evicts_no_other_lock() {
         let mut history = History::default();
-        let lost = EndedClaim { ending: ClaimEnd::Lost.into(), ..hold("busy", 1, 2) };
+        let lost = EndedClaim {
+            ending: ClaimEnd::Lost.into(),
+            ..hold("busy", 1, 2)
+        };
         history.add(&[hold("quiet", 1, 2), lost]);
         for second in 10..10_010 {
-            history.add(&[EndedClaim { at: Duration::from_secs(second), ..hold("busy", 9, 10) }]);
+            history.add(&[EndedClaim {
+                at: Duration::from_secs(second),
+                ..hold("busy", 9, 10)
+            }]);
         }
 
-        assert_eq!((history.bars("quiet").count(), history.bars("busy").count()), (1, QUOTA[1]));
-        assert_eq!(history.bars("busy").last().unwrap().end, Some(ClaimEnd::Lost));
+        assert_eq!(
+            (history.bars("quiet").count(), history.bars("busy").count()),
+            (1, QUOTA[1])
+        );
+        assert_eq!(
+            history.bars("busy").last().unwrap().end,
+            Some(ClaimEnd::Lost)
+        );
     }
 
     #[test]
     fn one_off_names_evict_only_oldest_short_holds() {
         let mut history = History::default();
         history.mark_incomplete(Duration::from_secs(1));
-        let lost = EndedClaim { ending: ClaimEnd::Lost.into(), ..hold("lost", 1, 2) };
+        let lost = EndedClaim {
+            ending: ClaimEnd::Lost.into(),
+            ..hold("lost", 1, 2)
+        };
         history.add(&[hold("nightly", 1, 60), lost]);
         for second in 100..30_100_u64 {
             history.add(&[hold(&format!("order:{second}"), second, second + 2)]);
         }
 
-        assert!(history.locks.len() <= MAX_LOCKS * 5 / 4, "{}", history.locks.len());
+        assert!(
+            history.locks.len() <= MAX_LOCKS * 5 / 4,
+            "{}",
+            history.locks.len()
+        );
         let count = |name: &str| history.bars(name).count();
-        assert_eq!(["nightly", "lost", "order:30099", "order:100"].map(count), [1, 1, 1, 0]);
+        assert_eq!(
+            ["nightly", "lost", "order:30099", "order:100"].map(count),
+            [1, 1, 1, 0]
+        );
         let [last_dropped, long_since] = history.complete_since.map(|since| since / 1000);
         let neighbours = [2, 1].map(|before| count(&format!("order:{}", last_dropped - before)));
         assert_eq!((neighbours, long_since), ([0, 1], 1));

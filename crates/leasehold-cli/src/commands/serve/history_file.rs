@@ -49,13 +49,18 @@ impl HistoryFile {
     /// Bad usage, if the file is unreadable or has other content, which a save would overwrite.
     pub fn open(path: &Path) -> Result<(HistoryFile, SavedState), Fault> {
         let invalid = |msg: String| Fault::usage(format!("--history {}: {msg}", path.display()));
-        let file = HistoryFile { path: path.to_owned(), has_failed: false };
+        let file = HistoryFile {
+            path: path.to_owned(),
+            has_failed: false,
+        };
         let mut json = Vec::new();
         let result = match leasehold::open_text(path, MAX_FILE_MIB) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 write_file(path, b"", Some(FILE_MODE))
             }
-            opened => opened.and_then(|mut file| file.read_to_end(&mut json)).map(drop),
+            opened => opened
+                .and_then(|mut file| file.read_to_end(&mut json))
+                .map(drop),
         };
         result.map_err(|error| invalid(error.to_string()))?;
         if json.is_empty() {
@@ -64,13 +69,33 @@ impl HistoryFile {
         let mut data: StoredHistory = serde_json::from_slice(&json)
             .map_err(|error| invalid(format!("not a Leasehold history file ({error})")))?;
         data.troubles.append(&mut data.other_troubles);
-        let outage =
-            data.troubles.iter().find(|it| it.kind == IncidentKind::StoreDown && it.is_now);
+        let outage = data
+            .troubles
+            .iter()
+            .find(|it| it.kind == IncidentKind::StoreDown && it.is_now);
         let outage = outage.map(|it| [it.from, it.to].map(Duration::from_millis));
-        let StoredHistory { locks, troubles, samples, open_holds, .. } = data;
-        let history = History { locks: locks.into_owned(), ..History::default() };
+        let StoredHistory {
+            locks,
+            troubles,
+            samples,
+            open_holds,
+            ..
+        } = data;
+        let history = History {
+            locks: locks.into_owned(),
+            ..History::default()
+        };
         let incidents = Incidents::from_saved(troubles);
-        Ok((file, SavedState { history, incidents, samples, open_holds, outage }))
+        Ok((
+            file,
+            SavedState {
+                history,
+                incidents,
+                samples,
+                open_holds,
+                outage,
+            },
+        ))
     }
 
     /// Returns the content of the file for `records`.
@@ -80,7 +105,13 @@ impl HistoryFile {
         let locks = Cow::Borrowed(&records.history.locks);
         let samples = records.samples.clone();
         let open_holds = records.open_holds();
-        let stored = StoredHistory { locks, troubles, other_troubles, samples, open_holds };
+        let stored = StoredHistory {
+            locks,
+            troubles,
+            other_troubles,
+            samples,
+            open_holds,
+        };
         serde_json::to_vec(&stored).expect("strings and numbers always serialize")
     }
 

@@ -118,7 +118,13 @@ impl Incidents {
         let mut incidents = Incidents::default();
         for item in saved {
             let key = map_key(item.kind, &item.name, item.from);
-            incidents.entries.insert(key, Incident { is_now: false, ..item });
+            incidents.entries.insert(
+                key,
+                Incident {
+                    is_now: false,
+                    ..item
+                },
+            );
         }
         incidents
     }
@@ -141,19 +147,27 @@ impl Incidents {
 
     /// Records one observation.
     pub fn record(&mut self, now: Duration, observation: Observation) {
-        let Observation { kind, name, since, text } = observation;
-        let at = millis(if kind.is_instant() { since } else { now });
-        let from = millis(since);
-        let entry = self.entries.entry(map_key(kind, &name, from)).or_insert_with(|| Incident {
+        let Observation {
             kind,
             name,
-            from,
-            to: at,
-            times: 0,
-            is_now: false,
-            text: String::new(),
-            more: 0,
-        });
+            since,
+            text,
+        } = observation;
+        let at = millis(if kind.is_instant() { since } else { now });
+        let from = millis(since);
+        let entry = self
+            .entries
+            .entry(map_key(kind, &name, from))
+            .or_insert_with(|| Incident {
+                kind,
+                name,
+                from,
+                to: at,
+                times: 0,
+                is_now: false,
+                text: String::new(),
+                more: 0,
+            });
         if !entry.is_now && at.saturating_sub(entry.to) > millis(MAX_GAP) {
             entry.from = from;
             entry.times = 0;
@@ -179,8 +193,13 @@ impl Incidents {
 
     /// Returns the start and the end of each past outage, the latest first.
     pub fn outages(&self) -> impl Iterator<Item = [u64; 2]> {
-        let outages = self.entries.range(..(IncidentKind::Deadlock, String::new())).rev();
-        outages.filter(|(_, item)| !item.is_now).map(|(_, item)| [item.from, item.to])
+        let outages = self
+            .entries
+            .range(..(IncidentKind::Deadlock, String::new()))
+            .rev();
+        outages
+            .filter(|(_, item)| !item.is_now)
+            .map(|(_, item)| [item.from, item.to])
     }
 
     /// Keeps [`MAX_PER_KIND`] of each kind. The last one kept counts evicted ones of similar age.
@@ -207,7 +226,9 @@ impl Incidents {
             .map(|(_, last, omitted)| (map_key(last.kind, &last.name, last.from), omitted))
             .collect();
         for (key, omitted) in counts {
-            self.entries.entry(key).and_modify(|last| last.more += omitted);
+            self.entries
+                .entry(key)
+                .and_modify(|last| last.more += omitted);
         }
         excess.iter().for_each(|key| drop(self.entries.remove(key)));
     }
@@ -215,17 +236,32 @@ impl Incidents {
 
 /// Each outage is a separate incident, so that it has its own start and duration.
 fn map_key(kind: IncidentKind, name: &str, from: u64) -> (IncidentKind, String) {
-    (kind, if kind == IncidentKind::StoreDown { from.to_string() } else { name.into() })
+    (
+        kind,
+        if kind == IncidentKind::StoreDown {
+            from.to_string()
+        } else {
+            name.into()
+        },
+    )
 }
 
 impl Incident {
     /// Returns why a hold ended: the part of the message before the holder.
     fn cause(&self) -> Option<&str> {
-        self.text.split_once(';').filter(|_| self.kind.is_instant()).map(|(cause, _)| cause)
+        self.text
+            .split_once(';')
+            .filter(|_| self.kind.is_instant())
+            .map(|(cause, _)| cause)
     }
 
     fn count(&self) -> u32 {
-        self.more + if self.kind.is_instant() { self.times } else { 1 }
+        self.more
+            + if self.kind.is_instant() {
+                self.times
+            } else {
+                1
+            }
     }
 }
 
@@ -244,7 +280,9 @@ pub fn group_similar<'t>(incidents: &[&'t Incident]) -> Vec<IncidentGroup<'t>> {
                 group.count += item.count();
                 group.from = group.from.min(item.from);
                 group.earliest_end = item.to;
-                group.troubles.extend((group.troubles.len() < MAX_LISTED).then_some(item));
+                group
+                    .troubles
+                    .extend((group.troubles.len() < MAX_LISTED).then_some(item));
             }
             None => groups.push(IncidentGroup {
                 from: item.from,
@@ -264,7 +302,12 @@ mod tests {
     fn observed(kind: IncidentKind, name: &str, since: u64) -> Observation {
         let name = name.to_owned();
         let since = Duration::from_secs(since);
-        Observation { kind, name, since, text: format!("since {since:?}") }
+        Observation {
+            kind,
+            name,
+            since,
+            text: format!("since {since:?}"),
+        }
     }
 
     fn secs(at: u64) -> Duration {
@@ -279,7 +322,9 @@ mod tests {
         }
         let summary = |incidents: &Incidents| {
             let all = incidents.sorted();
-            all.iter().map(|item| (item.from, item.to, item.times, item.is_now)).collect::<Vec<_>>()
+            all.iter()
+                .map(|item| (item.from, item.to, item.times, item.is_now))
+                .collect::<Vec<_>>()
         };
         assert_eq!(summary(&incidents), [(90_000, 102_000, 1, true)]);
 
@@ -288,7 +333,10 @@ mod tests {
         incidents.update(secs(200), vec![observed(IncidentKind::ManyWait, "a", 199)]);
         assert_eq!(summary(&incidents), [(90_000, 200_000, 2, true)]);
         incidents.update(secs(201), Vec::new());
-        incidents.update(secs(2000), vec![observed(IncidentKind::ManyWait, "a", 1999)]);
+        incidents.update(
+            secs(2000),
+            vec![observed(IncidentKind::ManyWait, "a", 1999)],
+        );
         assert_eq!(summary(&incidents), [(1_999_000, 2_000_000, 1, true)]);
     }
 
@@ -302,7 +350,10 @@ mod tests {
 
         let all = incidents.sorted();
         assert_eq!((all[0].kind, all[0].is_now), (IncidentKind::HeldLong, true));
-        assert_eq!((all[1].kind, all[1].times, all[1].is_now), (IncidentKind::Lost, 2, false));
+        assert_eq!(
+            (all[1].kind, all[1].times, all[1].is_now),
+            (IncidentKind::Lost, 2, false)
+        );
     }
 
     #[test]
@@ -317,7 +368,10 @@ mod tests {
 
         let groups = group_similar(&incidents.sorted());
 
-        let found: Vec<_> = groups.iter().map(|it| (it.troubles[0].kind, it.count)).collect();
+        let found: Vec<_> = groups
+            .iter()
+            .map(|it| (it.troubles[0].kind, it.count))
+            .collect();
         use IncidentKind::*;
         assert_eq!(found, [(ManyWait, 3000), (StoreDown, 1), (Lost, 3000)]);
     }
@@ -326,11 +380,18 @@ mod tests {
     fn each_outage_has_its_own_start_and_end() {
         let mut incidents = Incidents::default();
         for start in [100, 130] {
-            incidents.record(secs(start + 2), observed(IncidentKind::StoreDown, "", start));
+            incidents.record(
+                secs(start + 2),
+                observed(IncidentKind::StoreDown, "", start),
+            );
             incidents.update(secs(start + 11), Vec::new());
         }
 
-        let found: Vec<_> = incidents.sorted().iter().map(|item| (item.from, item.to)).collect();
+        let found: Vec<_> = incidents
+            .sorted()
+            .iter()
+            .map(|item| (item.from, item.to))
+            .collect();
         assert_eq!(found, [(130_000, 141_000), (100_000, 111_000)]);
     }
 
@@ -342,7 +403,11 @@ mod tests {
             incidents.record(secs(at), lost);
             incidents.update(secs(at), Vec::new());
         }
-        assert!(incidents.entries.len() <= MAX_PER_KIND, "{}", incidents.entries.len());
+        assert!(
+            incidents.entries.len() <= MAX_PER_KIND,
+            "{}",
+            incidents.entries.len()
+        );
         incidents.update(secs(5000) + MAX_AGE, Vec::new());
         assert_eq!(incidents.entries.len(), 0);
     }

@@ -35,7 +35,11 @@ impl LimitedListener {
     pub fn new(listener: TcpListener) -> LimitedListener {
         let max_files = file_limit().unwrap_or(u64::MAX);
         let capacity = (max_files / 2).clamp(1, MAX_CONNECTIONS) as usize;
-        LimitedListener { listener, capacity, connections: VecDeque::new() }
+        LimitedListener {
+            listener,
+            capacity,
+            connections: VecDeque::new(),
+        }
     }
 }
 
@@ -56,7 +60,14 @@ impl Listener for LimitedListener {
         let timer = Box::pin(sleep(REQUEST_TIMEOUT));
         let peer = Peer::new(address);
         (
-            LimitedConnection { stream, timer, evicted, is_closed: false, responded: false, peer },
+            LimitedConnection {
+                stream,
+                timer,
+                evicted,
+                is_closed: false,
+                responded: false,
+                peer,
+            },
             address,
         )
     }
@@ -77,7 +88,10 @@ pub struct Peer {
 impl Peer {
     /// A client whose connection has a timeout.
     pub fn new(address: SocketAddr) -> Peer {
-        Peer { address, is_unlimited: Arc::default() }
+        Peer {
+            address,
+            is_unlimited: Arc::default(),
+        }
     }
 
     /// Disables the timeout of the connection, for a streamed or slow response.
@@ -114,7 +128,11 @@ impl LimitedConnection {
         self.is_closed = self.is_closed
             || self.timer.as_mut().poll(cx).is_ready()
             || Pin::new(&mut self.evicted).poll(cx).is_ready();
-        if self.is_closed { Err(ErrorKind::TimedOut.into()) } else { Ok(()) }
+        if self.is_closed {
+            Err(ErrorKind::TimedOut.into())
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -112,7 +112,9 @@ async fn run(args: Serve, access: AuthPolicy, store: Store) -> Result<Code, Faul
 }
 
 fn routes(server: ServerState) -> Router {
-    let routes = Router::new().route("/metrics", get(metrics)).route("/healthz", get(health));
+    let routes = Router::new()
+        .route("/metrics", get(metrics))
+        .route("/healthz", get(health));
     routes.fallback(page::handle).with_state(Arc::new(server))
 }
 

@@ -54,8 +54,9 @@ impl StoreMonitor {
     pub async fn start(store: Store) -> Result<StoreMonitor, Fault> {
         let builder = PrometheusBuilder::new().set_buckets(&Metrics::BUCKETS);
         let recorder = Arc::new(builder.expect("there are buckets").build_recorder());
-        let observer =
-            Arc::new(Metrics::on(Arc::clone(&recorder) as Arc<dyn Recorder + Send + Sync>));
+        let observer = Arc::new(Metrics::on(
+            Arc::clone(&recorder) as Arc<dyn Recorder + Send + Sync>
+        ));
         observer.register();
         let exporter = recorder.handle();
         let counter = |name: &'static str, help: &'static str| {
@@ -64,14 +65,26 @@ impl StoreMonitor {
                 counter!(name)
             })
         };
-        let scrapes = counter("leasehold_store_scrapes_total", "Store queries for /metrics");
-        let failures = counter("leasehold_store_scrape_errors_total", "Store queries that failed");
+        let scrapes = counter(
+            "leasehold_store_scrapes_total",
+            "Store queries for /metrics",
+        );
+        let failures = counter(
+            "leasehold_store_scrape_errors_total",
+            "Store queries that failed",
+        );
         let state = Arc::new(Mutex::new(Err("not connected yet".into())));
         let (sender, first_attempt) = tokio::sync::oneshot::channel();
         tokio::spawn(connect(store.clone(), observer, Arc::clone(&state), sender));
         match timeout(STARTUP_TIMEOUT, first_attempt).await {
             Ok(Ok(Some(fault))) => Err(fault),
-            _ => Ok(StoreMonitor { store, state, exporter, scrapes, failures }),
+            _ => Ok(StoreMonitor {
+                store,
+                state,
+                exporter,
+                scrapes,
+                failures,
+            }),
         }
     }
 
@@ -89,7 +102,10 @@ impl StoreMonitor {
         if locks.is_err() {
             self.failures.increment(1);
         }
-        Scrape { locks, duration: start.elapsed() }
+        Scrape {
+            locks,
+            duration: start.elapsed(),
+        }
     }
 
     /// Force-releases a lock.
@@ -115,7 +131,9 @@ impl StoreMonitor {
 
     /// Checks that the store responds; if not, returns the reason.
     pub async fn check_health(&self) -> Result<(), String> {
-        with_timeout(INSPECT_TIMEOUT, self.client()?.inspect(PROBE_NAME)).await.map(drop)
+        with_timeout(INSPECT_TIMEOUT, self.client()?.inspect(PROBE_NAME))
+            .await
+            .map(drop)
     }
 
     /// Returns the metrics of this process: its locks and its scrapes.
@@ -136,7 +154,9 @@ async fn with_timeout<T>(
     limit: Duration,
     request: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, String> {
-    let result = timeout(limit, request).await.map_err(|_| "the store did not answer in time")?;
+    let result = timeout(limit, request)
+        .await
+        .map_err(|_| "the store did not answer in time")?;
     result.map_err(|error| Fault::from(error).message)
 }
 

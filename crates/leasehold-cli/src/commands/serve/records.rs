@@ -109,18 +109,27 @@ impl Records {
         if let Some((previous, _)) = self.last_poll.filter(|_| self.tracker.has_lost_data()) {
             // An inspection of one lock may have seen the data loss first.
             let is_new = |bar: &ClaimBar| bar.to > Some(millis(previous.received));
-            self.amend(now, &|bar| is_new(bar).then(|| ClaimEnd::Lost.due_to(EndCause::DataLoss)));
+            self.amend(now, &|bar| {
+                is_new(bar).then(|| ClaimEnd::Lost.due_to(EndCause::DataLoss))
+            });
         }
         self.end_saved_holds(snapshot);
         self.add_ended(now, &ended);
         self.apply_late_notices(snapshot);
         let has_gap = self.last_poll.is_none() || self.down.is_some();
-        self.history.mark_incomplete(if has_gap { now } else { now.saturating_sub(MAX_AGE) });
+        self.history.mark_incomplete(if has_gap {
+            now
+        } else {
+            now.saturating_sub(MAX_AGE)
+        });
         self.detector = DeadlockDetector::new(snapshot);
         let mut observed = self.observations(now);
         let cycles = self.detector.cycles(&self.tracker, now);
         observed.extend(cycles.iter().map(|cycle| observe_deadlock(cycle)));
-        self.deadlocks = cycles.iter().map(|cycle| cycle.iter().map(to_step).collect()).collect();
+        self.deadlocks = cycles
+            .iter()
+            .map(|cycle| cycle.iter().map(to_step).collect())
+            .collect();
         self.incidents.update(now, observed);
         let (held, waiting) = self.tracker.totals();
         let sample = self.samples.current(now);
@@ -140,12 +149,23 @@ impl Records {
 
     /// Records that a poll sent at `requested` failed at `now`. The locks keep their last state.
     pub fn on_failure(&mut self, requested: Duration, now: Duration, reason: String) {
-        let saved = self.saved_outage.take().filter(|&[_, end]| end + MAX_GAP > requested);
+        let saved = self
+            .saved_outage
+            .take()
+            .filter(|&[_, end]| end + MAX_GAP > requested);
         let start = saved.map_or(requested, |[start, _]| start);
         let since = self.down.as_ref().map_or(start, |(since, _)| *since);
         let kind = IncidentKind::StoreDown;
         let name = String::new();
-        self.incidents.record(now, Observation { kind, name, since, text: reason.clone() });
+        self.incidents.record(
+            now,
+            Observation {
+                kind,
+                name,
+                since,
+                text: reason.clone(),
+            },
+        );
         self.down = Some((since, reason));
         self.progress = None;
         self.tracker.on_failure();
@@ -155,12 +175,18 @@ impl Records {
     pub fn is_urgent(&self) -> bool {
         let mut holds = self.tracker.locks().flat_map(|(_, lock)| &lock.holds);
         self.down.is_some()
-            || holds.any(|hold| hold.info.lease_left.is_some_and(|left| left < MIN_SAFE_LEASE_LEFT))
+            || holds.any(|hold| {
+                hold.info
+                    .lease_left
+                    .is_some_and(|left| left < MIN_SAFE_LEASE_LEFT)
+            })
     }
 
     /// Returns true if listing the locks takes too long to do it for each scrape.
     pub fn is_slow(&self) -> bool {
-        let elapsed = self.last_poll.map(|(time, _)| time.received - time.requested);
+        let elapsed = self
+            .last_poll
+            .map(|(time, _)| time.received - time.requested);
         self.progress.is_some() || elapsed.is_some_and(|elapsed| elapsed > MAX_NORMAL_DELAY)
     }
 
@@ -173,7 +199,9 @@ impl Records {
         let is_brief = self
             .p99_hold_time(name, MIN_BRIEF_HOLDS)
             .is_some_and(|usual| usual < MIN_LONG_HOLD_TIME);
-        waiters.filter(|waiter| is_brief || self.detector.is_blocked(waiter)).count()
+        waiters
+            .filter(|waiter| is_brief || self.detector.is_blocked(waiter))
+            .count()
     }
 
     /// Returns [`SavedState::open_holds`] for a history file.
@@ -181,7 +209,11 @@ impl Records {
         let mut open = self.saved_holds.clone();
         let last_seen = self.last_poll.map(|(time, _)| millis(time.received));
         for (resource, lock) in self.tracker.locks() {
-            for hold in lock.holds.iter().filter(|it| it.info.state != ClaimState::Cooldown) {
+            for hold in lock
+                .holds
+                .iter()
+                .filter(|it| it.info.state != ClaimState::Cooldown)
+            {
                 let mut bar = ClaimBar::new(ClaimRole::Holds, hold);
                 bar.to = last_seen.max(Some(bar.from));
                 open.push((resource.to_string(), bar));
@@ -197,13 +229,19 @@ impl Records {
         }
         let now = snapshot.time.received;
         let holders = snapshot.locks.iter().flat_map(|lock| &lock.holders);
-        let held: HashSet<_> = holders.map(|it| it.claim.map(|claim| claim.to_string())).collect();
+        let held: HashSet<_> = holders
+            .map(|it| it.claim.map(|claim| claim.to_string()))
+            .collect();
         let endings = notice_endings(snapshot.notices.iter().map(|(notice, _)| *notice));
         for (name, mut bar) in std::mem::take(&mut self.saved_holds) {
             if held.contains(&bar.claim) {
                 continue;
             }
-            let ending = bar.claim.as_ref().and_then(|claim| endings.get(claim)).copied();
+            let ending = bar
+                .claim
+                .as_ref()
+                .and_then(|claim| endings.get(claim))
+                .copied();
             bar.set_ending(ending.unwrap_or(ClaimEnd::Unknown.into()));
             self.record_ending(now, name.clone(), &bar);
             if ending.is_none() {
@@ -211,7 +249,15 @@ impl Records {
                 let text = format!("ended while the dashboard was down; holder: {holder}");
                 let kind = IncidentKind::Unknown;
                 let name = name.clone();
-                self.incidents.record(now, Observation { kind, name, since: now, text });
+                self.incidents.record(
+                    now,
+                    Observation {
+                        kind,
+                        name,
+                        since: now,
+                        text,
+                    },
+                );
             }
             self.history.push(name, bar);
         }
@@ -220,7 +266,11 @@ impl Records {
     fn add_ended(&mut self, now: Duration, ended: &[EndedClaim]) {
         for claim in ended.iter().filter(|claim| claim.role == ClaimRole::Holds) {
             if claim.ending.end != ClaimEnd::Released {
-                self.record_ending(now, claim.resource.to_string(), &ClaimBar::from_ended(claim));
+                self.record_ending(
+                    now,
+                    claim.resource.to_string(),
+                    &ClaimBar::from_ended(claim),
+                );
             }
         }
         self.history.add(ended);
@@ -237,20 +287,27 @@ impl Records {
         };
         let endings = notice_endings(self.notices.difference(&previous).copied().filter(is_late));
         if !endings.is_empty() {
-            self.amend(snapshot.time.received, &|bar| endings.get(bar.claim.as_ref()?).copied());
+            self.amend(snapshot.time.received, &|bar| {
+                endings.get(bar.claim.as_ref()?).copied()
+            });
         }
     }
 
     fn amend(&mut self, now: Duration, ending: &dyn Fn(&ClaimBar) -> Option<Ending>) {
         for (name, bar) in self.history.amend(ending) {
-            ResourceName::new(&name).iter().for_each(|resource| self.tracker.count_loss(resource));
+            ResourceName::new(&name)
+                .iter()
+                .for_each(|resource| self.tracker.count_loss(resource));
             self.record_ending(now, name, &bar);
         }
     }
 
     /// Counts a hold that was not certainly released, and records its incident.
     fn record_ending(&mut self, now: Duration, name: String, bar: &ClaimBar) {
-        let ending = Ending { end: bar.outcome.unwrap_or(ClaimEnd::Unknown), cause: bar.cause };
+        let ending = Ending {
+            end: bar.outcome.unwrap_or(ClaimEnd::Unknown),
+            cause: bar.cause,
+        };
         match self.endings.iter_mut().find(|(known, _)| *known == ending) {
             Some((_, count)) => *count += 1,
             None => self.endings.push((ending, 1)),
@@ -259,7 +316,15 @@ impl Records {
         if let Some((kind, summary)) = incident_for(ending) {
             let since = bar.to.map_or(now, Duration::from_millis);
             let text = format!("{summary}; holder: {}", bar.client_text());
-            self.incidents.record(now, Observation { kind, name, since, text });
+            self.incidents.record(
+                now,
+                Observation {
+                    kind,
+                    name,
+                    since,
+                    text,
+                },
+            );
         }
     }
 
@@ -268,7 +333,12 @@ impl Records {
         for (resource, lock) in self.tracker.locks() {
             let name = resource.as_str();
             let mut add = |kind, since, text| {
-                found.push(Observation { kind, name: name.into(), since, text })
+                found.push(Observation {
+                    kind,
+                    name: name.into(),
+                    since,
+                    text,
+                })
             };
             // The candidates of an election wait for as long as its leader is healthy.
             let may_stand_by = !lock.waits.is_empty()
@@ -281,7 +351,10 @@ impl Records {
                     format!("{} waiters", lock.waits.len()),
                 );
             }
-            if let Some(idle) = lock.idle_since.filter(|&idle| idle + MAX_NORMAL_DELAY <= now) {
+            if let Some(idle) = lock
+                .idle_since
+                .filter(|&idle| idle + MAX_NORMAL_DELAY <= now)
+            {
                 let text = "the lock is free, but the first waiter has not acquired it".into();
                 add(IncidentKind::SlowHandOver, idle, text);
             }
@@ -289,7 +362,10 @@ impl Records {
                 let text = format!("{} has stopped renewing", view::client_text(&hold.info));
                 add(IncidentKind::NotRenewing, now, text);
             }
-            let active = lock.holds.iter().filter(|hold| hold.info.state != ClaimState::Cooldown);
+            let active = lock
+                .holds
+                .iter()
+                .filter(|hold| hold.info.state != ClaimState::Cooldown);
             if let Some(hold) = active.min_by_key(|hold| hold.began)
                 && hold.began + MIN_LONG_HOLD_TIME <= now
                 && let Some(usual) = self.p99_hold_time(name, MIN_SAMPLES)
@@ -310,12 +386,17 @@ impl Records {
     /// Polls see every long hold, and the reported mean stands in for the others.
     fn p99_hold_time(&self, name: &str, min_count: u64) -> Option<Duration> {
         let reported = &self.tracker.lock(&ResourceName::new(name).ok()?)?.reported;
-        let holds =
-            self.history.bars(name).filter(|bar| bar.role == ClaimRole::Holds && !bar.is_loss());
+        let holds = self
+            .history
+            .bars(name)
+            .filter(|bar| bar.role == ClaimRole::Holds && !bar.is_loss());
         let mut times: Vec<u64> = holds.map(ClaimBar::duration_ms).collect();
         times.sort_unstable();
         let count = reported.holds.max(times.len() as u64);
-        let polled = times.into_iter().nth_back((count / 100) as usize).unwrap_or(0);
+        let polled = times
+            .into_iter()
+            .nth_back((count / 100) as usize)
+            .unwrap_or(0);
         let mean = Duration::from_micros(reported.held_us / reported.holds.max(1));
         (count >= min_count).then(|| mean.max(Duration::from_millis(polled)))
     }
@@ -351,10 +432,25 @@ fn incident_for(Ending { end, cause }: Ending) -> Option<(IncidentKind, &'static
 }
 
 fn observe_deadlock(cycle: &[WaitEdge]) -> Observation {
-    let since = cycle.iter().map(|step| step.waiter.began).max().unwrap_or_default();
-    let names = cycle.iter().chain(&cycle[..1]).map(|step| step.resource.as_str());
-    let text = format!("the holders wait in a cycle: {}", names.collect::<Vec<_>>().join(" → "));
-    Observation { kind: IncidentKind::Deadlock, name: cycle[0].resource.to_string(), since, text }
+    let since = cycle
+        .iter()
+        .map(|step| step.waiter.began)
+        .max()
+        .unwrap_or_default();
+    let names = cycle
+        .iter()
+        .chain(&cycle[..1])
+        .map(|step| step.resource.as_str());
+    let text = format!(
+        "the holders wait in a cycle: {}",
+        names.collect::<Vec<_>>().join(" → ")
+    );
+    Observation {
+        kind: IncidentKind::Deadlock,
+        name: cycle[0].resource.to_string(),
+        since,
+        text,
+    }
 }
 
 fn to_step(edge: &WaitEdge) -> DeadlockStep {
@@ -374,7 +470,11 @@ mod tests {
     fn lock(holder: Option<u64>, waiters: u64) -> Vec<Inspection> {
         let new_claim = |serial| claim(1, serial, 0, 0);
         let waiters = (1000..1000 + waiters).map(new_claim).collect();
-        vec![lock_with("a", Vec::from_iter(holder.map(new_claim)), waiters)]
+        vec![lock_with(
+            "a",
+            Vec::from_iter(holder.map(new_claim)),
+            waiters,
+        )]
     }
 
     fn records(polls: &[(u64, Vec<Inspection>)]) -> Records {
@@ -386,7 +486,12 @@ mod tests {
     }
 
     fn incidents(records: &Records) -> Vec<(IncidentKind, bool)> {
-        records.incidents.sorted().iter().map(|it| (it.kind, it.is_now)).collect()
+        records
+            .incidents
+            .sorted()
+            .iter()
+            .map(|it| (it.kind, it.is_now))
+            .collect()
     }
 
     #[test]
@@ -394,9 +499,15 @@ mod tests {
         let mut polls = vec![(1, lock(Some(1), 10)), (2, lock(Some(2), 10))];
         assert_eq!(incidents(&records(&polls)), []);
         polls.extend((3..=21).map(|at| (at, lock(Some(at), 10))));
-        assert_eq!(incidents(&records(&polls)), [(IncidentKind::ManyWait, true)]);
+        assert_eq!(
+            incidents(&records(&polls)),
+            [(IncidentKind::ManyWait, true)]
+        );
         polls.push((22, lock(Some(21), 9)));
-        assert_eq!(incidents(&records(&polls)), [(IncidentKind::ManyWait, false)]);
+        assert_eq!(
+            incidents(&records(&polls)),
+            [(IncidentKind::ManyWait, false)]
+        );
     }
 
     #[test]
@@ -404,7 +515,10 @@ mod tests {
         let mut polls = vec![(1, lock(None, 1)), (2, lock(None, 1))];
         assert_eq!(incidents(&records(&polls)), []);
         polls.push((3, lock(None, 1)));
-        assert_eq!(incidents(&records(&polls)), [(IncidentKind::SlowHandOver, true)]);
+        assert_eq!(
+            incidents(&records(&polls)),
+            [(IncidentKind::SlowHandOver, true)]
+        );
     }
 
     #[test]
@@ -413,17 +527,25 @@ mod tests {
         polls.push((120 + 60, lock(Some(6), 0)));
         assert_eq!(incidents(&records(&polls)), []);
         polls.push((120 + 61, lock(Some(6), 0)));
-        assert_eq!(incidents(&records(&polls)), [(IncidentKind::HeldLong, true)]);
+        assert_eq!(
+            incidents(&records(&polls)),
+            [(IncidentKind::HeldLong, true)]
+        );
     }
 
     #[test]
     fn reported_holds_distinguish_hung_holder_from_leader() {
         let after = |holds| {
             let mut records = records(&[(1, vec![])]);
-            records
-                .update(&Snapshot { usage: usage(1, holds), ..snapshot(2000, lock(Some(1), 1)) });
+            records.update(&Snapshot {
+                usage: usage(1, holds),
+                ..snapshot(2000, lock(Some(1), 1))
+            });
             records.update(&snapshot(40_000, lock(Some(1), 1)));
-            (incidents(&records), records.count_blocked("a", [ClaimInfo::default()].iter()))
+            (
+                incidents(&records),
+                records.count_blocked("a", [ClaimInfo::default()].iter()),
+            )
         };
 
         assert_eq!(after(25), (vec![(IncidentKind::HeldLong, true)], 1));
@@ -437,12 +559,21 @@ mod tests {
 
         for ms in [3000, 4000] {
             let notices = notices.clone();
-            records.update(&Snapshot { notices, ..snapshot(ms, lock(Some(2), 0)) });
+            records.update(&Snapshot {
+                notices,
+                ..snapshot(ms, lock(Some(2), 0))
+            });
         }
 
-        assert_eq!(records.history.bars("a").next().unwrap().end, Some(ClaimEnd::Revoked));
+        assert_eq!(
+            records.history.bars("a").next().unwrap().end,
+            Some(ClaimEnd::Revoked)
+        );
         assert_eq!(incidents(&records), [(IncidentKind::Revoked, false)]);
-        assert_eq!((records.samples.total_lost(), records.tracker.losses), (1, 1));
+        assert_eq!(
+            (records.samples.total_lost(), records.tracker.losses),
+            (1, 1)
+        );
     }
 
     #[test]
@@ -457,7 +588,14 @@ mod tests {
                 lock
             });
             records.update(&snapshot(poll * 216_000, locks.collect()));
-            sizes.push(records.history.locks.values().map(|bars| bars.len()).sum::<usize>());
+            sizes.push(
+                records
+                    .history
+                    .locks
+                    .values()
+                    .map(|bars| bars.len())
+                    .sum::<usize>(),
+            );
         }
         assert_eq!((sizes[250], sizes[399]), (40_000, 40_000));
     }
@@ -469,7 +607,10 @@ mod tests {
             let at = Duration::from_secs(at);
             records.on_failure(at, at + Duration::from_secs(1), "refused".into());
         }
-        assert_eq!(records.down, Some((Duration::from_secs(3), "refused".into())));
+        assert_eq!(
+            records.down,
+            Some((Duration::from_secs(3), "refused".into()))
+        );
         assert_eq!(
             (records.tracker.totals(), incidents(&records)),
             ((1, 2), vec![(IncidentKind::StoreDown, true)])
@@ -482,10 +623,20 @@ mod tests {
     fn hold_ended_during_restart_is_unknown_without_notice() {
         let after = |holder, notices: &[Notice]| {
             let open_holds = records(&[(1, lock(Some(1), 0))]).open_holds();
-            let saved = SavedState { open_holds, ..SavedState::default() };
+            let saved = SavedState {
+                open_holds,
+                ..SavedState::default()
+            };
             let mut records = Records::new(MAX_NORMAL_DELAY, saved);
-            let notices = notices.iter().map(|notice| (*notice, ClaimInfo::default())).collect();
-            records.update(&Snapshot { locks: lock(holder, 0), notices, ..Snapshot::default() });
+            let notices = notices
+                .iter()
+                .map(|notice| (*notice, ClaimInfo::default()))
+                .collect();
+            records.update(&Snapshot {
+                locks: lock(holder, 0),
+                notices,
+                ..Snapshot::default()
+            });
             let outcomes = Vec::from_iter(records.history.bars("a").filter_map(|bar| bar.outcome));
             (outcomes, incidents(&records))
         };
@@ -494,11 +645,17 @@ mod tests {
         assert_eq!(after(Some(1), &[]), (vec![], vec![]));
         assert_eq!(
             after(None, &[]),
-            (vec![ClaimEnd::Unknown], vec![(IncidentKind::Unknown, false)])
+            (
+                vec![ClaimEnd::Unknown],
+                vec![(IncidentKind::Unknown, false)]
+            )
         );
         assert_eq!(
             after(None, &notices),
-            (vec![ClaimEnd::Revoked], vec![(IncidentKind::Revoked, false)])
+            (
+                vec![ClaimEnd::Revoked],
+                vec![(IncidentKind::Revoked, false)]
+            )
         );
     }
 
@@ -509,7 +666,11 @@ mod tests {
         before.on_failure(start, seen, "refused".into());
         let saved = Incidents::from_saved(before.incidents.sorted().into_iter().cloned().collect());
         let outage = Some([start, seen]);
-        let saved = SavedState { incidents: saved, outage, ..SavedState::default() };
+        let saved = SavedState {
+            incidents: saved,
+            outage,
+            ..SavedState::default()
+        };
         let mut records = Records::new(MAX_NORMAL_DELAY, saved);
 
         records.on_failure(later, later, "refused".into());

@@ -31,8 +31,12 @@ impl Samples {
     pub fn current(&mut self, now: Duration) -> &mut Sample {
         let at = millis(now) / INTERVAL_MS * INTERVAL_MS;
         if self.0.back().is_none_or(|last| last.at != at) {
-            self.0.retain(|sample| sample.at < at && sample.at + MAX_AGE_MS > at);
-            self.0.push_back(Sample { at, ..Sample::default() });
+            self.0
+                .retain(|sample| sample.at < at && sample.at + MAX_AGE_MS > at);
+            self.0.push_back(Sample {
+                at,
+                ..Sample::default()
+            });
         }
         self.0.back_mut().expect("it was just added")
     }

@@ -17,18 +17,33 @@ pub fn to_text(scrape: Scrape, records: &Records, max: usize, now: Duration) -> 
     render(|| {
         let is_up = u8::from(scrape.locks.is_ok());
         let seconds = scrape.duration.as_secs_f64();
-        set_gauge("leasehold_store_up", "1 if the store responded", &[], is_up.into());
+        set_gauge(
+            "leasehold_store_up",
+            "1 if the store responded",
+            &[],
+            is_up.into(),
+        );
         let help = "Duration of the store query for this scrape";
         set_gauge("leasehold_store_look_seconds", help, &[], seconds);
         let version = [label("version", env!("CARGO_PKG_VERSION"))];
-        set_gauge("leasehold_build_info", "Always 1, with the version as a label", &version, 1.0);
+        set_gauge(
+            "leasehold_build_info",
+            "Always 1, with the version as a label",
+            &version,
+            1.0,
+        );
         set_counter(
             "leasehold_store_hand_offs_total",
             HOLDS_HELP,
             &[],
             records.tracker.hand_offs(),
         );
-        set_counter("leasehold_store_ran_out_total", LOSS_HELP, &[], records.tracker.losses);
+        set_counter(
+            "leasehold_store_ran_out_total",
+            LOSS_HELP,
+            &[],
+            records.tracker.losses,
+        );
         record_endings(records);
         let (mut locks, age) = match (scrape.locks, records.last_poll) {
             (Ok(Some(locks)), _) => (locks, Duration::ZERO),
@@ -36,7 +51,12 @@ pub fn to_text(scrape: Scrape, records: &Records, max: usize, now: Duration) -> 
             _ => return,
         };
         let help = "Age of the lock metrics; above 0 if listing the locks is slow";
-        set_gauge("leasehold_store_listing_age_seconds", help, &[], age.as_secs_f64());
+        set_gauge(
+            "leasehold_store_listing_age_seconds",
+            help,
+            &[],
+            age.as_secs_f64(),
+        );
         record_totals(&locks, max);
         record_deadlocks(records, max);
         // If there are too many locks, those with waiters matter more.
@@ -83,7 +103,12 @@ fn record_endings(records: &Records) {
         ("revoked", ClaimEnd::Revoked.into()),
     ] {
         let lost = count(&|other| other == ending);
-        set_counter("leasehold_store_losses_total", help, &[label("cause", cause)], lost);
+        set_counter(
+            "leasehold_store_losses_total",
+            help,
+            &[label("cause", cause)],
+            lost,
+        );
     }
     let help = "Holds that may have been released or lost";
     let unknown = count(&|ending| ending.end == ClaimEnd::Unknown);
@@ -92,48 +117,105 @@ fn record_endings(records: &Records) {
 
 fn record_deadlocks(records: &Records, max: usize) {
     let help = "Lower bound of deadlocks: only cycles of `leasehold run` are detected";
-    set_gauge("leasehold_store_deadlocks", help, &[], records.deadlocks.len() as f64);
+    set_gauge(
+        "leasehold_store_deadlocks",
+        help,
+        &[],
+        records.deadlocks.len() as f64,
+    );
     for step in records.deadlocks.iter().flatten().take(max) {
         let help = "1 if the lock is in a likely deadlock";
-        set_gauge("leasehold_resource_deadlocked", help, &[label("resource", &step.name)], 1.0);
+        set_gauge(
+            "leasehold_resource_deadlocked",
+            help,
+            &[label("resource", &step.name)],
+            1.0,
+        );
     }
 }
 
 fn record_lock_history(lock: &Inspection, labels: &[Label], records: &Records) {
     let blocked = records.count_blocked(lock.resource.as_str(), lock.waiters.iter());
     let help = "Waiters that are known to be blocked; the others may be standbys";
-    set_gauge("leasehold_resource_blocked_waiters", help, labels, blocked as f64);
-    let Some(tracker) = records.tracker.lock(&lock.resource) else { return };
-    set_counter("leasehold_resource_hand_offs_total", HOLDS_HELP, labels, tracker.hand_offs());
-    set_counter("leasehold_resource_ran_out_total", LOSS_HELP, labels, tracker.losses.into());
+    set_gauge(
+        "leasehold_resource_blocked_waiters",
+        help,
+        labels,
+        blocked as f64,
+    );
+    let Some(tracker) = records.tracker.lock(&lock.resource) else {
+        return;
+    };
+    set_counter(
+        "leasehold_resource_hand_offs_total",
+        HOLDS_HELP,
+        labels,
+        tracker.hand_offs(),
+    );
+    set_counter(
+        "leasehold_resource_ran_out_total",
+        LOSS_HELP,
+        labels,
+        tracker.losses.into(),
+    );
 }
 
 fn record_totals(locks: &[Inspection], max: usize) {
     let set = |metric, help, count: usize| set_gauge(metric, help, &[], count as f64);
     let holders = locks.iter().map(|lock| lock.holders.len()).sum();
     let waiters = locks.iter().map(|lock| lock.waiters.len()).sum();
-    set("leasehold_store_resources", "Locks in use; Redis lists them up to 1 s late", locks.len());
+    set(
+        "leasehold_store_resources",
+        "Locks in use; Redis lists them up to 1 s late",
+        locks.len(),
+    );
     set("leasehold_store_holders", "Holders of all locks", holders);
     set("leasehold_store_waiters", "Waiters of all locks", waiters);
     let help = "Locks beyond --max, which count only in the totals";
-    set("leasehold_store_resources_not_shown", help, locks.len().saturating_sub(max));
+    set(
+        "leasehold_store_resources_not_shown",
+        help,
+        locks.len().saturating_sub(max),
+    );
 }
 
-fn record_lock(Inspection { holders, waiters, .. }: &Inspection, labels: &[Label]) {
+fn record_lock(
+    Inspection {
+        holders, waiters, ..
+    }: &Inspection,
+    labels: &[Label],
+) {
     let set = |metric, help, count: usize| set_gauge(metric, help, labels, count as f64);
-    set("leasehold_resource_held", "1 if the lock is held", holders.len().min(1));
-    set("leasehold_resource_waiters", "Queue length, often capped at 1000", waiters.len());
+    set(
+        "leasehold_resource_held",
+        "1 if the lock is held",
+        holders.len().min(1),
+    );
+    set(
+        "leasehold_resource_waiters",
+        "Queue length, often capped at 1000",
+        waiters.len(),
+    );
     let set_max = |metric, help, claims: &[ClaimInfo], field: fn(&ClaimInfo) -> _| {
         if let Some(longest) = claims.iter().filter_map(field).max() {
             set_gauge(metric, help, labels, Duration::as_secs_f64(&longest));
         }
     };
     let help = "How long the oldest holder has held the lock";
-    set_max("leasehold_resource_hold_seconds", help, holders, |claim| claim.since);
+    set_max("leasehold_resource_hold_seconds", help, holders, |claim| {
+        claim.since
+    });
     let help = "Time until the holder's lease expires";
-    set_max("leasehold_resource_lease_left_seconds", help, holders, |it| it.lease_left);
+    set_max(
+        "leasehold_resource_lease_left_seconds",
+        help,
+        holders,
+        |it| it.lease_left,
+    );
     let help = "How long the oldest waiter has waited";
-    set_max("leasehold_resource_wait_seconds", help, waiters, |claim| claim.since);
+    set_max("leasehold_resource_wait_seconds", help, waiters, |claim| {
+        claim.since
+    });
 }
 
 fn set_counter(name: &'static str, help: &'static str, labels: &[Label], value: u64) {

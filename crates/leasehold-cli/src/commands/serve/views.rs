@@ -95,7 +95,9 @@ pub struct LockPage<'r> {
 impl<'r> Overview<'r> {
     /// Returns the view, with the rows that `query` selects.
     pub fn new(records: &'r Records, query: &RowQuery) -> Overview<'r> {
-        let now = records.last_poll.map_or(Duration::ZERO, |(time, _)| time.received);
+        let now = records
+            .last_poll
+            .map_or(Duration::ZERO, |(time, _)| time.received);
         let sorted = records.incidents.sorted();
         let cutoff = millis(now.saturating_sub(LOSS_BADGE_TTL));
         let mut worst: HashMap<&str, IncidentKind> = HashMap::new();
@@ -110,9 +112,18 @@ impl<'r> Overview<'r> {
         let mut events = group_similar(&sorted);
         events.truncate(MAX_INCIDENTS);
         let search = Filter::new(&query.search);
-        let found = records.tracker.locks().map(|(resource, lock)| (resource.as_str(), lock));
+        let found = records
+            .tracker
+            .locks()
+            .map(|(resource, lock)| (resource.as_str(), lock));
         let found = found.filter(|(name, lock)| {
-            search.matches(name, lock.holds.iter().chain(&lock.waits).map(|claim| &claim.info))
+            search.matches(
+                name,
+                lock.holds
+                    .iter()
+                    .chain(&lock.waits)
+                    .map(|claim| &claim.info),
+            )
         });
         let found = sorted_by(found.collect(), |&(name, lock)| {
             (sort_key(lock, worst.get(name).copied(), &query.sort), name)
@@ -121,7 +132,11 @@ impl<'r> Overview<'r> {
         let matching = found.len();
         let (held, waiting) = records.tracker.totals();
         Overview {
-            locks: records.tracker.locks().filter(|(_, lock)| !lock.is_free()).count(),
+            locks: records
+                .tracker
+                .locks()
+                .filter(|(_, lock)| !lock.is_free())
+                .count(),
             held,
             waiting,
             hand_offs: records.tracker.rate,
@@ -146,7 +161,14 @@ fn sort_key(lock: &LockTracker, incident: Option<IncidentKind>, sort: &str) -> [
     let waiting = u64::MAX - lock.waits.len() as u64;
     match sort {
         "name" => [0, 0],
-        "held" => [lock.holds.iter().map(|hold| millis(hold.began)).min().unwrap_or(u64::MAX), 0],
+        "held" => [
+            lock.holds
+                .iter()
+                .map(|hold| millis(hold.began))
+                .min()
+                .unwrap_or(u64::MAX),
+            0,
+        ],
         "waiting" => [waiting, 0],
         "hand-offs" => [u64::MAX - (lock.rate * 1000.0) as u64, 0],
         _ => [incident.map_or(u64::MAX, |kind| kind as u64), waiting],
@@ -157,7 +179,11 @@ impl<'r> LockRow<'r> {
     /// Lists at most `max` holders, and as many waiters.
     fn new(name: &'r str, lock: &LockTracker, trouble: Option<IncidentKind>, max: usize) -> Self {
         let bars = |role, claims: &[TrackedClaim]| {
-            claims.iter().take(max).map(|claim| ClaimBar::new(role, claim)).collect()
+            claims
+                .iter()
+                .take(max)
+                .map(|claim| ClaimBar::new(role, claim))
+                .collect()
         };
         LockRow {
             name,
@@ -168,7 +194,11 @@ impl<'r> LockRow<'r> {
             hand_offs: lock.rate,
             lost: lock.losses,
             permits: lock.permits,
-            permits_held: lock.holds.iter().map(|hold| hold.info.permits.unwrap_or(1)).sum(),
+            permits_held: lock
+                .holds
+                .iter()
+                .map(|hold| hold.info.permits.unwrap_or(1))
+                .sum(),
             trouble,
         }
     }
@@ -190,7 +220,9 @@ impl<'r> LockPage<'r> {
             reported: lock.reported.clone(),
             complete_since: records.history.complete_since,
             troubles: sorted.into_iter().filter(|it| it.name == name).collect(),
-            deadlocks: cycles.filter(|cycle| cycle.iter().any(|step| step.name == name)).collect(),
+            deadlocks: cycles
+                .filter(|cycle| cycle.iter().any(|step| step.name == name))
+                .collect(),
             release: release_command(url, name),
         }
     }
@@ -246,7 +278,11 @@ mod tests {
 
     fn lock(name: &str, age: u64, waiters: u64) -> Inspection {
         let new_claim = |serial| claim(1, serial, age * 1000, 0);
-        lock_with(name, vec![new_claim(0)], (1..=waiters).map(new_claim).collect())
+        lock_with(
+            name,
+            vec![new_claim(0)],
+            (1..=waiters).map(new_claim).collect(),
+        )
     }
 
     fn records(locks: Vec<Inspection>) -> Records {
@@ -256,18 +292,29 @@ mod tests {
     }
 
     fn names(records: &Records, search: &str, sort: &str) -> String {
-        let query = RowQuery { search: search.into(), sort: sort.into(), rows: 100 };
+        let query = RowQuery {
+            search: search.into(),
+            sort: sort.into(),
+            rows: 100,
+        };
         let view = Overview::new(records, &query);
-        view.rows.iter().map(|row| row.name).collect::<Vec<_>>().join(" ")
+        view.rows
+            .iter()
+            .map(|row| row.name)
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     #[test]
     fn locks_with_incidents_sort_first_by_default() {
         let records = records(vec![lock("a", 5, 0), lock("b", 9, 2), lock("c", 1, 12)]);
 
-        for (sort, expected) in
-            [("", "c b a"), ("name", "a b c"), ("held", "b a c"), ("waiting", "c b a")]
-        {
+        for (sort, expected) in [
+            ("", "c b a"),
+            ("name", "a b c"),
+            ("held", "b a c"),
+            ("waiting", "c b a"),
+        ] {
             assert_eq!(names(&records, "", sort), expected, "{sort}");
         }
         assert_eq!(names(&records, "B", ""), "b");
@@ -276,12 +323,23 @@ mod tests {
 
     #[test]
     fn rows_are_limited_but_all_locks_are_counted() {
-        let records = records((0..20_000).map(|at| lock(&format!("l{at:05}"), 1, 0)).collect());
-        let query = RowQuery { search: "l1".into(), sort: "name".into(), rows: 200 };
+        let records = records(
+            (0..20_000)
+                .map(|at| lock(&format!("l{at:05}"), 1, 0))
+                .collect(),
+        );
+        let query = RowQuery {
+            search: "l1".into(),
+            sort: "name".into(),
+            rows: 200,
+        };
 
         let view = Overview::new(&records, &query);
 
-        assert_eq!((view.locks, view.matching, view.rows.len()), (20_000, 10_000, 200));
+        assert_eq!(
+            (view.locks, view.matching, view.rows.len()),
+            (20_000, 10_000, 200)
+        );
         assert_eq!((view.rows[0].name, view.held), ("l10000", 20_000));
     }
 

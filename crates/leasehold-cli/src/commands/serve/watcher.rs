@@ -35,8 +35,13 @@ pub struct SteadyClock {
 
 impl SteadyClock {
     fn new() -> SteadyClock {
-        let unix_start = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        SteadyClock { unix_start, started: os::now() }
+        let unix_start = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
+        SteadyClock {
+            unix_start,
+            started: os::now(),
+        }
     }
 
     /// Returns the current time.
@@ -87,7 +92,9 @@ impl Watcher {
 
     /// Returns true if the name matches the server's pattern.
     pub fn is_shown(&self, name: &str) -> bool {
-        self.pattern.as_deref().is_none_or(|pattern| glob_match(pattern, name))
+        self.pattern
+            .as_deref()
+            .is_none_or(|pattern| glob_match(pattern, name))
     }
 
     /// Subscribes a dashboard to updates, the first of which comes at once. `true` means shutdown.
@@ -127,7 +134,10 @@ impl Watcher {
             while changes.next().await.is_ok() {
                 let requested = self.clock.now();
                 if let Ok(lock) = client.inspect(resource.as_str()).await {
-                    let time = PollTime { requested, received: self.clock.now() };
+                    let time = PollTime {
+                        requested,
+                        received: self.clock.now(),
+                    };
                     self.records().update_lock(time, &lock);
                     self.notify_pages();
                 }
@@ -161,12 +171,15 @@ impl Watcher {
                 snapshot.min_poll_delay()
             }
             Err(reason) => {
-                self.records().on_failure(requested, self.clock.now(), reason);
+                self.records()
+                    .on_failure(requested, self.clock.now(), reason);
                 Duration::ZERO
             }
         };
         self.notify_pages();
-        POLL_INTERVAL.saturating_sub(self.clock.now().saturating_sub(requested)).max(min_delay)
+        POLL_INTERVAL
+            .saturating_sub(self.clock.now().saturating_sub(requested))
+            .max(min_delay)
     }
 
     /// Returns the locks that match the pattern, or the error message.
@@ -177,7 +190,9 @@ impl Watcher {
         };
         let snapshot = poll_store(&self.monitor.client()?, || self.clock.now(), on_progress).await;
         let mut snapshot = snapshot.map_err(|error| Fault::from(error).message)?;
-        snapshot.locks.retain(|lock| self.is_shown(lock.resource.as_str()));
+        snapshot
+            .locks
+            .retain(|lock| self.is_shown(lock.resource.as_str()));
         if let (Some(usage), Some(_)) = (&mut snapshot.usage, &self.pattern) {
             for (_, report) in &mut usage.clients {
                 report.holds = 0;

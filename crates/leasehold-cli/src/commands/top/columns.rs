@@ -45,14 +45,46 @@ pub struct Column {
 
 /// The columns of a fixed width, the most important first.
 const FIXED_COLUMNS: [Column; 8] = [
-    Column { field: Field::Waiters, title: "WAIT", width: 5 },
-    Column { field: Field::HeldFor, title: "HELD", width: 7 },
-    Column { field: Field::LeaseLeft, title: "LEFT", width: 9 },
-    Column { field: Field::Permits, title: "PERMITS", width: 7 },
-    Column { field: Field::HandOffs, title: "HAND-OFF/S", width: 10 },
-    Column { field: Field::Token, title: "TOKEN", width: 16 },
-    Column { field: Field::Losses, title: "RAN OUT", width: 7 },
-    Column { field: Field::Claim, title: "CLAIM", width: 9 },
+    Column {
+        field: Field::Waiters,
+        title: "WAIT",
+        width: 5,
+    },
+    Column {
+        field: Field::HeldFor,
+        title: "HELD",
+        width: 7,
+    },
+    Column {
+        field: Field::LeaseLeft,
+        title: "LEFT",
+        width: 9,
+    },
+    Column {
+        field: Field::Permits,
+        title: "PERMITS",
+        width: 7,
+    },
+    Column {
+        field: Field::HandOffs,
+        title: "HAND-OFF/S",
+        width: 10,
+    },
+    Column {
+        field: Field::Token,
+        title: "TOKEN",
+        width: 16,
+    },
+    Column {
+        field: Field::Losses,
+        title: "RAN OUT",
+        width: 7,
+    },
+    Column {
+        field: Field::Claim,
+        title: "CLAIM",
+        width: 9,
+    },
 ];
 
 const MIN_NAME_WIDTH: u16 = 14;
@@ -80,12 +112,22 @@ impl Cells {
                 true => view::permits_text(&row.lock, holders),
                 false => String::new(),
             },
-            if row.hand_offs == 0.0 { "0".into() } else { format_rate(row.hand_offs) },
-            if row.losses == 0 { dash() } else { row.losses.to_string() },
+            if row.hand_offs == 0.0 {
+                "0".into()
+            } else {
+                format_rate(row.hand_offs)
+            },
+            if row.losses == 0 {
+                dash()
+            } else {
+                row.losses.to_string()
+            },
             holder
                 .and_then(|holder| holder.claim)
                 .map_or_else(dash, |claim| short_claim(&claim.to_string())),
-            holder.and_then(|holder| holder.token).map_or_else(dash, |token| token.to_string()),
+            holder
+                .and_then(|holder| holder.token)
+                .map_or_else(dash, |token| token.to_string()),
         ];
         let is_revoked = holder.is_some_and(|holder| holder.state == ClaimState::Revoked);
         let style = if is_revoked || row.losses > 0 {
@@ -116,7 +158,9 @@ pub fn fit_columns(width: u16, cells: &[Cells]) -> Vec<Column> {
     if has_holder {
         spare -= min_holder + 1;
     }
-    let has_permits = cells.iter().any(|cells| !cells.text(Field::Permits).is_empty());
+    let has_permits = cells
+        .iter()
+        .any(|cells| !cells.text(Field::Permits).is_empty());
     let mut fixed = Vec::new();
     for column in FIXED_COLUMNS {
         if spare > column.width && (has_permits || column.field != Field::Permits) {
@@ -125,7 +169,13 @@ pub fn fit_columns(width: u16, cells: &[Cells]) -> Vec<Column> {
         }
     }
     fixed.sort_by_key(|column| column.field as usize);
-    let max_width = |field| cells.iter().map(|cells| cells.width(field)).max().unwrap_or(0);
+    let max_width = |field| {
+        cells
+            .iter()
+            .map(|cells| cells.width(field))
+            .max()
+            .unwrap_or(0)
+    };
     let flex = MIN_NAME_WIDTH.min(width) + spare + if has_holder { min_holder } else { 0 };
     let name = match has_holder {
         true => max_width(Field::Name).clamp(
@@ -136,9 +186,17 @@ pub fn fit_columns(width: u16, cells: &[Cells]) -> Vec<Column> {
         ),
         false => flex,
     };
-    let mut columns = vec![Column { field: Field::Name, title: "RESOURCE", width: name }];
+    let mut columns = vec![Column {
+        field: Field::Name,
+        title: "RESOURCE",
+        width: name,
+    }];
     if has_holder {
-        columns.push(Column { field: Field::Holder, title: "HELD BY", width: flex - name });
+        columns.push(Column {
+            field: Field::Holder,
+            title: "HELD BY",
+            width: flex - name,
+        });
     }
     columns.extend(fixed);
     columns
@@ -146,7 +204,11 @@ pub fn fit_columns(width: u16, cells: &[Cells]) -> Vec<Column> {
 
 /// Formats a number of waiters, as a lower bound if the store may have capped it.
 pub fn format_waiters(waiters: usize) -> String {
-    if waiters == MAX_LISTED_WAITERS { format!("≥{waiters}") } else { waiters.to_string() }
+    if waiters == MAX_LISTED_WAITERS {
+        format!("≥{waiters}")
+    } else {
+        waiters.to_string()
+    }
 }
 
 /// Returns the first digits of a claim id, which identify its client, and the last ones.

@@ -66,9 +66,19 @@ pub fn top(args: Top) -> Result<Code, Fault> {
         now: Duration::ZERO,
         colours: std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()),
     };
-    let config = PollerConfig { store, interval: args.every, start, sender: sender.clone() };
+    let config = PollerConfig {
+        store,
+        interval: args.every,
+        start,
+        sender: sender.clone(),
+    };
     let poller = Poller::start(config).map_err(os_fault)?;
-    let mut app = App { model: Model::new(args.every), context, start, poller };
+    let mut app = App {
+        model: Model::new(args.every),
+        context,
+        start,
+        poller,
+    };
     let result = app.run(&events, sender);
     app.poller.stop(DISCONNECT_TIMEOUT);
     result
@@ -126,7 +136,9 @@ impl App {
     fn draw(&mut self, screen: &mut Screen) -> io::Result<()> {
         self.context.now = self.start.elapsed();
         let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
-        self.context.clock = now.get(11..19).map_or(now.clone(), |time| format!("{time} UTC"));
+        self.context.clock = now
+            .get(11..19)
+            .map_or(now.clone(), |time| format!("{time} UTC"));
         screen.draw(|buffer| view::draw(buffer, &mut self.model, &self.context))
     }
 
@@ -168,7 +180,10 @@ fn suspend(screen: Option<&mut Screen>, whole_group: bool) -> Option<Result<Code
 
 /// Sets up the terminal again, since another program may have changed it.
 fn resume(screen: Option<&mut Screen>) -> Option<Result<Code, Fault>> {
-    screen?.reenter().err().map(|error| Err(terminal_gone(error)))
+    screen?
+        .reenter()
+        .err()
+        .map(|error| Err(terminal_gone(error)))
 }
 
 fn terminal_gone(error: io::Error) -> Fault {
@@ -196,17 +211,19 @@ fn read_keys(sender: Sender<Event>) {
 /// Forwards signals as events, on a thread that runs until the process exits.
 fn read_signals(sender: Sender<Event>) -> io::Result<()> {
     let next_signal = signals::blocking_reader(&signals::TERMINAL_RESET)?;
-    thread::Builder::new().name("leasehold-top-signals".into()).spawn(move || {
-        loop {
-            let received = next_signal();
-            let _ = sender.send(Event::Signal(received));
-            if received.is_terminating() {
-                // A terminal that accepts no output would block the exit forever.
-                thread::sleep(TERMINAL_TIMEOUT + DISCONNECT_TIMEOUT);
-                screen::restore_modes();
-                std::process::exit(128 + received.signal);
+    thread::Builder::new()
+        .name("leasehold-top-signals".into())
+        .spawn(move || {
+            loop {
+                let received = next_signal();
+                let _ = sender.send(Event::Signal(received));
+                if received.is_terminating() {
+                    // A terminal that accepts no output would block the exit forever.
+                    thread::sleep(TERMINAL_TIMEOUT + DISCONNECT_TIMEOUT);
+                    screen::restore_modes();
+                    std::process::exit(128 + received.signal);
+                }
             }
-        }
-    })?;
+        })?;
     Ok(())
 }

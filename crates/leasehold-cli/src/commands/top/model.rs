@@ -102,24 +102,45 @@ pub struct Model {
 impl Model {
     /// Returns an empty model, for polls at this interval.
     pub fn new(interval: Duration) -> Model {
-        Model { tracker: Tracker::new(interval), page_size: 1, ..Model::default() }
+        Model {
+            tracker: Tracker::new(interval),
+            page_size: 1,
+            ..Model::default()
+        }
     }
 
     /// Applies the result of a poll.
     pub fn update(&mut self, mut snapshot: Snapshot) {
         self.tracker.update(&snapshot);
         let last_poll = Some((snapshot.time, snapshot.round_trip));
-        self.health = StoreHealth { last_poll, ..StoreHealth::default() };
+        self.health = StoreHealth {
+            last_poll,
+            ..StoreHealth::default()
+        };
         if let Pane::Lock(shown) = &mut self.pane {
-            let current = snapshot.locks.iter().find(|lock| lock.resource == shown.resource);
-            *shown = current.cloned().unwrap_or_else(|| Inspection::free(shown.resource.clone()));
+            let current = snapshot
+                .locks
+                .iter()
+                .find(|lock| lock.resource == shown.resource);
+            *shown = current
+                .cloned()
+                .unwrap_or_else(|| Inspection::free(shown.resource.clone()));
         }
         let busy = self.tracker.locks().filter(|(_, lock)| lock.is_free());
-        snapshot.locks.extend(busy.map(|(resource, _)| Inspection::free(resource.clone())));
+        snapshot
+            .locks
+            .extend(busy.map(|(resource, _)| Inspection::free(resource.clone())));
         let row = |lock: Inspection| {
-            let stats = self.tracker.lock(&lock.resource).map(|it| (it.rate, it.losses));
+            let stats = self
+                .tracker
+                .lock(&lock.resource)
+                .map(|it| (it.rate, it.losses));
             let (hand_offs, losses) = stats.unwrap_or_default();
-            Row { lock, hand_offs, losses }
+            Row {
+                lock,
+                hand_offs,
+                losses,
+            }
         };
         self.rows = snapshot.locks.into_iter().map(row).collect();
         self.refresh_rows();
@@ -127,7 +148,11 @@ impl Model {
 
     /// Records that a poll sent at `requested` failed. The rows keep their last state.
     pub fn on_failure(&mut self, requested: Duration, reason: String) {
-        let since = self.health.down.as_ref().map_or(requested, |(since, _)| *since);
+        let since = self
+            .health
+            .down
+            .as_ref()
+            .map_or(requested, |(since, _)| *since);
         self.health.down = Some((since, reason));
         self.tracker.on_failure();
     }
@@ -144,7 +169,13 @@ impl Model {
         }
         let range = self.scroll_to_cursor(height);
         let selected = self.cursor - range.start;
-        (self.filtered[range].iter().map(|&i| &self.rows[i]).collect(), selected)
+        (
+            self.filtered[range]
+                .iter()
+                .map(|&i| &self.rows[i])
+                .collect(),
+            selected,
+        )
     }
 
     /// Handles a key.
@@ -257,9 +288,14 @@ impl Model {
             self.scroll = self.scroll.saturating_add_signed(step);
             return;
         }
-        self.cursor =
-            self.cursor.saturating_add_signed(step).min(self.filtered.len().saturating_sub(1));
-        let selected = self.filtered.get(self.cursor).map(|&i| self.rows[i].lock.resource.clone());
+        self.cursor = self
+            .cursor
+            .saturating_add_signed(step)
+            .min(self.filtered.len().saturating_sub(1));
+        let selected = self
+            .filtered
+            .get(self.cursor)
+            .map(|&i| self.rows[i].lock.resource.clone());
         // In the first row the selection does not follow its lock, so that the top stays visible.
         self.selected = selected.filter(|_| self.cursor > 0);
     }
@@ -269,8 +305,9 @@ impl Model {
         let filter = Filter::new(&self.filter);
         let is_match =
             |row: &Row| filter.matches(row.lock.resource.as_str(), row.lock.holders.iter());
-        let mut filtered: Vec<usize> =
-            (0..self.rows.len()).filter(|&i| is_match(&self.rows[i])).collect();
+        let mut filtered: Vec<usize> = (0..self.rows.len())
+            .filter(|&i| is_match(&self.rows[i]))
+            .collect();
         filtered.sort_by(|&a, &b| {
             let a = &self.rows[a];
             let b = &self.rows[b];
@@ -279,17 +316,30 @@ impl Model {
                 .then_with(|| a.lock.resource.cmp(&b.lock.resource))
         });
         self.filtered = filtered;
-        let find = |name| self.filtered.iter().position(|&i| &self.rows[i].lock.resource == name);
-        let position = self.selected.as_ref().map_or(0, |name| find(name).unwrap_or(self.cursor));
+        let find = |name| {
+            self.filtered
+                .iter()
+                .position(|&i| &self.rows[i].lock.resource == name)
+        };
+        let position = self
+            .selected
+            .as_ref()
+            .map_or(0, |name| find(name).unwrap_or(self.cursor));
         self.cursor = position.min(self.filtered.len().saturating_sub(1));
     }
 
     fn scroll_to_cursor(&mut self, height: usize) -> Range<usize> {
         self.page_size = height;
         let max = self.filtered.len().saturating_sub(height);
-        self.offset =
-            self.offset.min(max).min(self.cursor).max((self.cursor + 1).saturating_sub(height));
-        self.offset..(self.offset + height).min(self.filtered.len()).max(self.offset)
+        self.offset = self
+            .offset
+            .min(max)
+            .min(self.cursor)
+            .max((self.cursor + 1).saturating_sub(height));
+        self.offset
+            ..(self.offset + height)
+                .min(self.filtered.len())
+                .max(self.offset)
     }
 }
 
@@ -314,7 +364,13 @@ impl Sort {
     }
 
     fn compare(self, a: &Row, b: &Row) -> Ordering {
-        let age = |row: &Row| row.lock.holders.iter().filter_map(|holder| holder.since).max();
+        let age = |row: &Row| {
+            row.lock
+                .holders
+                .iter()
+                .filter_map(|holder| holder.since)
+                .max()
+        };
         match self {
             Sort::Name => a.lock.resource.cmp(&b.lock.resource),
             Sort::Age => age(b).cmp(&age(a)),
@@ -332,19 +388,31 @@ mod tests {
 
     fn lock(name: &str, age: u64, waiters: usize) -> Inspection {
         let mut holder = claim(1, age, age * 1000, 0);
-        holder.about =
-            Some(ClientInfo { host: "Host-7".into(), pid: 7, program: "p".into(), label: None });
+        holder.about = Some(ClientInfo {
+            host: "Host-7".into(),
+            pid: 7,
+            program: "p".into(),
+            label: None,
+        });
         lock_with(name, vec![holder], vec![ClaimInfo::default(); waiters])
     }
 
     fn model() -> Model {
         let mut model = Model::new(Duration::from_secs(1));
-        model.update(snapshot(0, vec![lock("a:1", 5, 0), lock("a:2", 50, 2), lock("b:1", 7, 1)]));
+        model.update(snapshot(
+            0,
+            vec![lock("a:1", 5, 0), lock("a:2", 50, 2), lock("b:1", 7, 1)],
+        ));
         model
     }
 
     fn names(model: &mut Model) -> Vec<String> {
-        model.visible_rows(100).0.iter().map(|row| row.lock.resource.to_string()).collect()
+        model
+            .visible_rows(100)
+            .0
+            .iter()
+            .map(|row| row.lock.resource.to_string())
+            .collect()
     }
 
     fn selected(model: &mut Model) -> String {
@@ -360,7 +428,11 @@ mod tests {
                 '\u{8}' => KeyCode::Backspace,
                 key => KeyCode::Char(key),
             };
-            assert_eq!(model.on_key(KeyEvent::from(code)), KeyEffect::Nothing, "{key:?}");
+            assert_eq!(
+                model.on_key(KeyEvent::from(code)),
+                KeyEffect::Nothing,
+                "{key:?}"
+            );
         }
     }
 
@@ -380,7 +452,10 @@ mod tests {
             ("waiters", "a:2 b:1 a:1"),
             ("hand-offs", "b:1 a:1 a:2"),
         ];
-        assert_eq!(orders[..4], expected.map(|(sort, order)| (sort, order.to_string())));
+        assert_eq!(
+            orders[..4],
+            expected.map(|(sort, order)| (sort, order.to_string()))
+        );
         assert_eq!(orders[4].0, "name");
         model.sort = Sort::Name;
         press(&mut model, "r");
@@ -403,7 +478,10 @@ mod tests {
             assert_eq!(names(&mut model).len(), 3);
         }
         press(&mut model, "/a:2x\u{8}\n");
-        assert_eq!((names(&mut model), model.is_typing), (vec!["a:2".to_string()], false));
+        assert_eq!(
+            (names(&mut model), model.is_typing),
+            (vec!["a:2".to_string()], false)
+        );
         press(&mut model, "\u{1b}");
         assert_eq!(model.on_key(KeyEvent::from(KeyCode::Esc)), KeyEffect::Quit);
     }
@@ -429,7 +507,10 @@ mod tests {
         press(&mut model, "ss");
         assert_eq!(selected(&mut model), "b:1");
         press(&mut model, "s");
-        assert_eq!((model.sort, selected(&mut model).as_str()), (Sort::Name, "b:1"));
+        assert_eq!(
+            (model.sort, selected(&mut model).as_str()),
+            (Sort::Name, "b:1")
+        );
         model.update(snapshot(1000, vec![lock("a:1", 5, 0)]));
         assert_eq!(selected(&mut model), "a:1");
         model.update(snapshot(2000, vec![]));
@@ -441,7 +522,10 @@ mod tests {
     #[test]
     fn selected_row_is_always_visible() {
         let mut model = Model::new(Duration::from_secs(1));
-        model.update(snapshot(0, (0..100).map(|i| lock(&format!("l{i:03}"), i, 0)).collect()));
+        model.update(snapshot(
+            0,
+            (0..100).map(|i| lock(&format!("l{i:03}"), i, 0)).collect(),
+        ));
         for (keys, height) in [
             (vec![KeyCode::End], 5),
             (vec![KeyCode::PageUp; 3], 5),
@@ -455,7 +539,10 @@ mod tests {
             }
             let (rows, i) = model.visible_rows(height);
             let count = rows.len();
-            assert!(count <= height && (height == 0 || i < count), "{height}: {i} of {count}");
+            assert!(
+                count <= height && (height == 0 || i < count),
+                "{height}: {i} of {count}"
+            );
         }
     }
 
@@ -465,7 +552,10 @@ mod tests {
         press(&mut model, "j\n");
         assert!(matches!(&model.pane, Pane::Lock(shown) if shown.waiters.len() == 2));
         model.update(snapshot(1000, vec![lock("a:1", 6, 0)]));
-        assert_eq!(model.pane, Pane::Lock(Inspection::free(ResourceName::new("a:2").unwrap())));
+        assert_eq!(
+            model.pane,
+            Pane::Lock(Inspection::free(ResourceName::new("a:2").unwrap()))
+        );
         press(&mut model, "\u{1b}");
         assert_eq!(model.pane, Pane::None);
     }
@@ -475,8 +565,14 @@ mod tests {
         let mut model = model();
         model.on_failure(Duration::from_secs(3), "x".into());
         model.on_failure(Duration::from_secs(4), "y".into());
-        assert_eq!(model.health.down, Some((Duration::from_secs(3), "y".into())));
-        assert_eq!((names(&mut model).len(), model.tracker.totals()), (3, (3, 3)));
+        assert_eq!(
+            model.health.down,
+            Some((Duration::from_secs(3), "y".into()))
+        );
+        assert_eq!(
+            (names(&mut model).len(), model.tracker.totals()),
+            (3, (3, 3))
+        );
         model.update(snapshot(5000, vec![]));
         assert_eq!(model.health.down, None);
     }
@@ -484,7 +580,13 @@ mod tests {
     #[test]
     fn p_key_toggles_pause() {
         let mut model = model();
-        assert_eq!(model.on_key(KeyEvent::from(KeyCode::Char('p'))), KeyEffect::Pause(true));
-        assert_eq!(model.on_key(KeyEvent::from(KeyCode::Char('p'))), KeyEffect::Pause(false));
+        assert_eq!(
+            model.on_key(KeyEvent::from(KeyCode::Char('p'))),
+            KeyEffect::Pause(true)
+        );
+        assert_eq!(
+            model.on_key(KeyEvent::from(KeyCode::Char('p'))),
+            KeyEffect::Pause(false)
+        );
     }
 }

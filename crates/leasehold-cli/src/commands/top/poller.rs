@@ -53,16 +53,22 @@ impl Poller {
         let runtime = new_runtime()?;
         let (mode_tx, mode) = watch::channel(PollerMode::Run);
         let (done, stopped) = std::sync::mpsc::sync_channel(1);
-        thread::Builder::new().name("leasehold-top-poll".into()).spawn(move || {
-            runtime.block_on(run(&config, mode));
-            let _ = done.send(());
-        })?;
+        thread::Builder::new()
+            .name("leasehold-top-poll".into())
+            .spawn(move || {
+                runtime.block_on(run(&config, mode));
+                let _ = done.send(());
+            })?;
         Ok(Poller { mode_tx, stopped })
     }
 
     /// Pauses or resumes the polling.
     pub fn set_paused(&self, paused: bool) {
-        self.mode_tx.send_replace(if paused { PollerMode::Pause } else { PollerMode::Run });
+        self.mode_tx.send_replace(if paused {
+            PollerMode::Pause
+        } else {
+            PollerMode::Run
+        });
     }
 
     /// Stops the polling, and waits up to `timeout` for the client to disconnect.
@@ -97,7 +103,9 @@ async fn poll_forever(
         }
         let requested = config.start.elapsed();
         let result = poll_once(config, client).await;
-        let delay = result.as_ref().map_or(Duration::ZERO, Snapshot::min_poll_delay);
+        let delay = result
+            .as_ref()
+            .map_or(Duration::ZERO, Snapshot::min_poll_delay);
         let interval = match result {
             Ok(_) => config.interval,
             Err(_) => config.interval.min(MAX_RETRY_INTERVAL),
@@ -121,7 +129,9 @@ async fn poll_forever(
             disconnect(client).await;
         }
 
-        let delay = interval.saturating_sub(config.start.elapsed() - requested).max(delay);
+        let delay = interval
+            .saturating_sub(config.start.elapsed() - requested)
+            .max(delay);
         tokio::select! {
             () = wait_for_next_poll(client.as_ref(), delay) => {}
             _ = mode.wait_for(|it| *it == PollerMode::Pause) => {}
@@ -134,6 +144,10 @@ async fn poll_once(config: &PollerConfig, client: &mut Option<Client>) -> Result
         Some(client) => client,
         None => client.insert(config.store.connect_read_only().await?),
     };
-    poll_store(client, || config.start.elapsed(), |it| drop(config.sender.send(Event::Listing(it))))
-        .await
+    poll_store(
+        client,
+        || config.start.elapsed(),
+        |it| drop(config.sender.send(Event::Listing(it))),
+    )
+    .await
 }

@@ -36,7 +36,11 @@ impl Screen {
         restore_on_panic();
         enter()?;
         let backend = CrosstermBackend::new(BufWriter::with_capacity(1 << 16, stdout()));
-        Ok(Screen { backend, shown: Buffer::default(), next: Buffer::default() })
+        Ok(Screen {
+            backend,
+            shown: Buffer::default(),
+            next: Buffer::default(),
+        })
     }
 
     /// Draws the differences from the previous frame.
@@ -79,7 +83,11 @@ impl Screen {
 /// is overwritten, terminals differ in how they show the other half.
 fn invalidate_wide_rows(shown: &mut Buffer, next: &Buffer) {
     let width = usize::from(shown.area.width).max(1);
-    for (old, new) in shown.content.chunks_mut(width).zip(next.content.chunks(width)) {
+    for (old, new) in shown
+        .content
+        .chunks_mut(width)
+        .zip(next.content.chunks(width))
+    {
         let is_wide =
             |cell: &Cell| !cell.symbol().is_ascii() && Span::raw(cell.symbol()).width() > 1;
         if old != new && old.iter().any(is_wide) {
@@ -151,8 +159,11 @@ mod tests {
         let mut shown = Buffer::with_lines(["鎖abc", "鎖abc", "abcde"]);
         let next = Buffer::with_lines(["xyabc", "鎖abc", "abxde"]);
         invalidate_wide_rows(&mut shown, &next);
-        let drawn: Vec<(u16, u16)> =
-            shown.diff(&next).into_iter().map(|(x, y, _)| (x, y)).collect();
+        let drawn: Vec<(u16, u16)> = shown
+            .diff(&next)
+            .into_iter()
+            .map(|(x, y, _)| (x, y))
+            .collect();
         assert_eq!(drawn, [(0, 0), (1, 0), (2, 0), (3, 0), (4, 0), (2, 2)]);
     }
 }
@@ -209,15 +220,23 @@ mod terminal_tests {
                 openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
             grantpt(&terminal).unwrap();
             unlockpt(&terminal).unwrap();
-            let name = ptsname(&terminal, Vec::new()).unwrap().into_string().unwrap();
-            let tty = OwnedFd::from(OpenOptions::new().read(true).write(true).open(name).unwrap());
+            let name = ptsname(&terminal, Vec::new())
+                .unwrap()
+                .into_string()
+                .unwrap();
+            let tty = OwnedFd::from(
+                OpenOptions::new()
+                    .read(true)
+                    .write(true)
+                    .open(name)
+                    .unwrap(),
+            );
             let stdio = || Stdio::from(tty.try_clone().unwrap());
             let mut child = Command::new("setsid");
-            child.arg("--ctty").arg(std::env::current_exe().unwrap()).args([
-                TEST,
-                "--exact",
-                "--nocapture",
-            ]);
+            child
+                .arg("--ctty")
+                .arg(std::env::current_exe().unwrap())
+                .args([TEST, "--exact", "--nocapture"]);
             child
                 .env(PANIC_ENV, thread)
                 .env("RUST_BACKTRACE", "0")
@@ -233,7 +252,9 @@ mod terminal_tests {
             );
             let output = read_output(File::from(terminal), tty);
             let find = |text: &str| {
-                output.find(text).unwrap_or_else(|| panic!("{thread}: no {text:?} in {output:?}"))
+                output
+                    .find(text)
+                    .unwrap_or_else(|| panic!("{thread}: no {text:?} in {output:?}"))
             };
             let order = [
                 find("\x1b[?1049h"),

@@ -39,18 +39,31 @@ pub fn draw(buffer: &mut Buffer, model: &mut Model, context: &ScreenContext) {
     for (text, style) in &header_lines {
         draw_text(buffer, take_top(&mut rest, 1), text, context.style(*style));
     }
-    for (text, line) in footer_lines.iter().rev().map(|text| (text, take_bottom(&mut rest, 1))) {
+    for (text, line) in footer_lines
+        .iter()
+        .rev()
+        .map(|text| (text, take_bottom(&mut rest, 1)))
+    {
         draw_text(buffer, line, text, context.style(TextKind::Keys));
     }
     match model.pane.clone() {
         Pane::None => draw_rows(buffer, rest, model, context),
         Pane::Help => draw_pane(buffer, rest, &help_text(), &mut model.scroll),
         Pane::Lock(lock) => {
-            let height = if rest.height >= 12 { rest.height / 2 } else { rest.height };
+            let height = if rest.height >= 12 {
+                rest.height / 2
+            } else {
+                rest.height
+            };
             let mut below = take_bottom(&mut rest, height);
             draw_rows(buffer, rest, model, context);
             draw_lock_title(buffer, take_top(&mut below, 1), &lock, context);
-            draw_pane(buffer, below, &view::inspect_table(&lock), &mut model.scroll);
+            draw_pane(
+                buffer,
+                below,
+                &view::inspect_table(&lock),
+                &mut model.scroll,
+            );
         }
     }
 }
@@ -70,7 +83,13 @@ pub enum TextKind {
 
 impl ScreenContext {
     fn style(&self, kind: TextKind) -> Style {
-        let colour = |style: Style, colour| if self.colours { style.fg(colour) } else { style };
+        let colour = |style: Style, colour| {
+            if self.colours {
+                style.fg(colour)
+            } else {
+                style
+            }
+        };
         let style = Style::new();
         match kind {
             TextKind::Plain => style,
@@ -87,32 +106,53 @@ impl ScreenContext {
 
 fn take_top(rest: &mut Rect, lines: u16) -> Rect {
     let lines = lines.min(rest.height);
-    let top = Rect { height: lines, ..*rest };
-    *rest = Rect { y: rest.y + lines, height: rest.height - lines, ..*rest };
+    let top = Rect {
+        height: lines,
+        ..*rest
+    };
+    *rest = Rect {
+        y: rest.y + lines,
+        height: rest.height - lines,
+        ..*rest
+    };
     top
 }
 
 fn take_bottom(rest: &mut Rect, lines: u16) -> Rect {
     let lines = lines.min(rest.height);
     rest.height -= lines;
-    Rect { y: rest.y + rest.height, height: lines, ..*rest }
+    Rect {
+        y: rest.y + rest.height,
+        height: lines,
+        ..*rest
+    }
 }
 
 /// Returns the header lines. A short screen gets only the most important ones.
 fn header(model: &Model, context: &ScreenContext, height: u16) -> Vec<(String, TextKind)> {
-    let title = format!("leasehold top  {}  {}", context.clock, printable(&context.store));
+    let title = format!(
+        "leasehold top  {}  {}",
+        context.clock,
+        printable(&context.store)
+    );
     let title = (title, TextKind::Title);
     let summary = (summary_line(model), TextKind::Plain);
     let alert = alert_line(model, context);
     match height {
-        10.. => vec![title, summary, alert.unwrap_or_else(|| (sort_line(model), TextKind::Plain))],
+        10.. => vec![
+            title,
+            summary,
+            alert.unwrap_or_else(|| (sort_line(model), TextKind::Plain)),
+        ],
         7..10 => vec![title, alert.unwrap_or(summary)],
         _ => vec![alert.unwrap_or(summary)],
     }
 }
 
 fn summary_line(model: &Model) -> String {
-    let Some((time, round_trip)) = model.health.last_poll else { return "no data yet".into() };
+    let Some((time, round_trip)) = model.health.last_poll else {
+        return "no data yet".into();
+    };
     let (held, waiting) = model.tracker.totals();
     let rate = format_rate(model.tracker.rate);
     let losses = model.tracker.losses;
@@ -124,7 +164,10 @@ fn summary_line(model: &Model) -> String {
         text += &format!(" · {losses} ran out");
     }
     let elapsed = format_latency(time.received - time.requested);
-    text + &format!(" · round trip {} · poll {elapsed}", format_latency(round_trip))
+    text + &format!(
+        " · round trip {} · poll {elapsed}",
+        format_latency(round_trip)
+    )
 }
 
 /// Older rows are shown with their age, even if the store is up.
@@ -175,7 +218,11 @@ fn footer(model: &Model, area: Rect) -> Vec<String> {
             tail(&printable(&model.filter), width)
         )];
     }
-    let pause = if model.is_paused { "p resume" } else { "p pause" };
+    let pause = if model.is_paused {
+        "p resume"
+    } else {
+        "p pause"
+    };
     let browsing = "q quit,? help,↑↓ select,/ filter,s sort,r reverse,⏎ inspect";
     let hints = match model.pane {
         Pane::None => format!("{browsing},{pause},PgUp PgDn page,Esc back"),
@@ -206,27 +253,46 @@ fn draw_rows(buffer: &mut Buffer, mut area: Rect, model: &mut Model, context: &S
         "no lock matches the filter"
     };
     // On two lines, two locks are more useful than a heading and one lock.
-    let heading = if area.height > 2 { take_top(&mut area, 1) } else { Rect::ZERO };
+    let heading = if area.height > 2 {
+        take_top(&mut area, 1)
+    } else {
+        Rect::ZERO
+    };
     let (visible, selected) = model.visible_rows(usize::from(area.height));
     let cells: Vec<Cells> = visible.iter().map(|row| Cells::new(row)).collect();
     let columns = fit_columns(area.width, &cells);
     if !heading.is_empty() {
-        let titles: Vec<(u16, &str)> =
-            columns.iter().map(|column| (column.width, column.title)).collect();
+        let titles: Vec<(u16, &str)> = columns
+            .iter()
+            .map(|column| (column.width, column.title))
+            .collect();
         draw_cells(buffer, heading, &titles, context.style(TextKind::Heading));
     }
     if is_empty {
-        let first = Rect { height: area.height.min(1), ..area };
+        let first = Rect {
+            height: area.height.min(1),
+            ..area
+        };
         draw_text(buffer, first, empty_text, context.style(TextKind::Plain));
     }
     for (at, cells) in cells.iter().enumerate() {
-        let row_area = Rect { y: area.y + at as u16, height: 1, ..area };
-        let mut style = context.style(if is_stale { TextKind::Stale } else { cells.style });
+        let row_area = Rect {
+            y: area.y + at as u16,
+            height: 1,
+            ..area
+        };
+        let mut style = context.style(if is_stale {
+            TextKind::Stale
+        } else {
+            cells.style
+        });
         if at == selected {
             style = style.patch(context.style(TextKind::Selected));
         }
-        let texts: Vec<(u16, &str)> =
-            columns.iter().map(|column| (column.width, cells.text(column.field))).collect();
+        let texts: Vec<(u16, &str)> = columns
+            .iter()
+            .map(|column| (column.width, cells.text(column.field)))
+            .collect();
         draw_cells(buffer, row_area, &texts, style);
     }
 }
@@ -235,7 +301,16 @@ fn draw_cells(buffer: &mut Buffer, area: Rect, cells: &[(u16, &str)], style: Sty
     buffer.set_style(area, style);
     let mut x = area.x;
     for &(width, text) in cells {
-        draw_text(buffer, Rect { x, width: width.min(area.right() - x), ..area }, text, style);
+        draw_text(
+            buffer,
+            Rect {
+                x,
+                width: width.min(area.right() - x),
+                ..area
+            },
+            text,
+            style,
+        );
         x = x.saturating_add(width + 1).min(area.right());
     }
 }
@@ -258,7 +333,10 @@ fn draw_text(buffer: &mut Buffer, area: Rect, text: &str, style: Style) {
 fn draw_lock_title(buffer: &mut Buffer, area: Rect, lock: &Inspection, context: &ScreenContext) {
     let name = printable(lock.resource.as_str());
     let held = lock.holders.len();
-    let title = format!("{name} — {held} held, {} waiting ", format_waiters(lock.waiters.len()));
+    let title = format!(
+        "{name} — {held} held, {} waiting ",
+        format_waiters(lock.waiters.len())
+    );
     buffer.set_style(area, context.style(TextKind::Title));
     draw_text(buffer, area, &title, context.style(TextKind::Heading));
 }
@@ -268,12 +346,17 @@ fn draw_pane(buffer: &mut Buffer, area: Rect, text: &str, scroll: &mut usize) {
         return;
     }
     let width = usize::from(area.width);
-    let lines: usize =
-        text.lines().map(|line| Span::raw(line).width().div_ceil(width).max(1)).sum();
+    let lines: usize = text
+        .lines()
+        .map(|line| Span::raw(line).width().div_ceil(width).max(1))
+        .sum();
     *scroll = (*scroll).min(lines.saturating_sub(usize::from(area.height.min(3))));
     Clear.render(area, buffer);
     let offset = u16::try_from(*scroll).unwrap_or(u16::MAX);
-    Paragraph::new(text).wrap(Wrap { trim: false }).scroll((offset, 0)).render(area, buffer);
+    Paragraph::new(text)
+        .wrap(Wrap { trim: false })
+        .scroll((offset, 0))
+        .render(area, buffer);
 }
 
 fn help_text() -> String {
@@ -318,21 +401,35 @@ mod tests {
         info.token = Token::new(0, 1_764_000_000_000_042);
         let host = "h\u{1b}[31m".into();
         let label = Some("l\n".into());
-        info.about = Some(ClientInfo { host, pid: 7, program: "p".into(), label });
+        info.about = Some(ClientInfo {
+            host,
+            pid: 7,
+            program: "p".into(),
+            label,
+        });
         lock_with(name, vec![info.clone()], vec![info; waiters])
     }
 
     fn model(locks: Vec<Inspection>) -> Model {
         let mut model = Model::new(Duration::from_secs(1));
         let round_trip = Duration::from_micros(250);
-        model.update(Snapshot { round_trip, locks, ..Snapshot::default() });
+        model.update(Snapshot {
+            round_trip,
+            locks,
+            ..Snapshot::default()
+        });
         model
     }
 
     fn context() -> ScreenContext {
         let store = "redis://h:1/0".into();
         let clock = "12:00:00 UTC".into();
-        ScreenContext { store, clock, now: Duration::from_secs(1), colours: true }
+        ScreenContext {
+            store,
+            clock,
+            now: Duration::from_secs(1),
+            colours: true,
+        }
     }
 
     fn render(model: &mut Model, (width, height): (u16, u16), context: &ScreenContext) -> Buffer {
@@ -352,12 +449,23 @@ mod tests {
 
     #[test]
     fn wide_screen_shows_all_columns() {
-        let lines = to_lines(&render(&mut model(vec![lock("order:1", 2)]), (150, 12), &context()));
+        let lines = to_lines(&render(
+            &mut model(vec![lock("order:1", 2)]),
+            (150, 12),
+            &context(),
+        ));
         assert_eq!(lines[0], "leasehold top  12:00:00 UTC  redis://h:1/0");
-        assert_eq!(lines[1], "1 held · 2 waiting · ≥0 hand-offs/s · round trip 0.2ms · poll 0.0ms");
+        assert_eq!(
+            lines[1],
+            "1 held · 2 waiting · ≥0 hand-offs/s · round trip 0.2ms · poll 0.0ms"
+        );
         assert_eq!(lines[2], "sorted by name");
-        let squeeze =
-            |line: &str| line.split_whitespace().map(str::to_string).collect::<Vec<_>>().join(" ");
+        let squeeze = |line: &str| {
+            line.split_whitespace()
+                .map(str::to_string)
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
         assert_eq!(
             squeeze(&lines[3]),
             "RESOURCE HELD BY HELD LEFT WAIT HAND-OFF/S RAN OUT CLAIM TOKEN"
@@ -375,14 +483,23 @@ mod tests {
 
     #[test]
     fn every_size_is_drawn_in_every_mode() {
-        let names = ["a", &"鎖".repeat(100), "é\u{301}\u{200d}👩‍👩‍👧:\u{202e}x", &"x".repeat(512)];
+        let names = [
+            "a",
+            &"鎖".repeat(100),
+            "é\u{301}\u{200d}👩‍👩‍👧:\u{202e}x",
+            &"x".repeat(512),
+        ];
         let locks = || names.iter().map(|name| lock(name, 3)).collect::<Vec<_>>();
         for width in (0..45).chain([80, 81, 120, 200, 512]) {
             for height in [0, 1, 2, 3, 4, 5, 6, 7, 9, 10, 14, 24, 60] {
                 for keys in ["", "/鎖", "?", "\nj", "j"] {
                     let mut model = model(locks());
                     for key in keys.chars() {
-                        let code = if key == '\n' { KeyCode::Enter } else { KeyCode::Char(key) };
+                        let code = if key == '\n' {
+                            KeyCode::Enter
+                        } else {
+                            KeyCode::Char(key)
+                        };
                         let _ = model.on_key(KeyEvent::from(code));
                     }
                     let _ = render(&mut model, (width, height), &context());
@@ -399,9 +516,17 @@ mod tests {
         let _ = model.on_key(KeyEvent::from(KeyCode::Enter));
         let buffer = render(&mut model, (120, 30), &context());
         let is_control = |c: char| c.is_control() || c == '\u{202e}';
-        assert!(!buffer.content().iter().any(|cell| cell.symbol().contains(is_control)));
+        assert!(
+            !buffer
+                .content()
+                .iter()
+                .any(|cell| cell.symbol().contains(is_control))
+        );
         let screen = to_lines(&buffer).join("\n");
-        assert!(screen.contains(r"a\u{202e}b") && screen.contains(r"h\u{1b}[31m"), "{screen}");
+        assert!(
+            screen.contains(r"a\u{202e}b") && screen.contains(r"h\u{1b}[31m"),
+            "{screen}"
+        );
     }
 
     #[test]
@@ -409,13 +534,28 @@ mod tests {
         let mut model = model(vec![lock("a", 0)]);
         model.on_failure(Duration::from_millis(500), "connection refused".into());
         for (size, line) in [((80, 24), 2), ((80, 8), 1), ((80, 5), 0)] {
-            let context = ScreenContext { now: Duration::from_secs(13), ..context() };
+            let context = ScreenContext {
+                now: Duration::from_secs(13),
+                ..context()
+            };
             let buffer = render(&mut model, size, &context);
             let expected = "store down since 12s: connection refused — data is 13s old";
             assert_eq!(to_lines(&buffer)[line as usize], expected);
             assert_eq!(buffer[(0, line)].fg, Color::Red);
-            let plain = render(&mut model, size, &ScreenContext { colours: false, ..context });
-            assert!(plain.content().iter().all(|cell| [cell.fg, cell.bg] == [Color::Reset; 2]));
+            let plain = render(
+                &mut model,
+                size,
+                &ScreenContext {
+                    colours: false,
+                    ..context
+                },
+            );
+            assert!(
+                plain
+                    .content()
+                    .iter()
+                    .all(|cell| [cell.fg, cell.bg] == [Color::Reset; 2])
+            );
             assert!(plain[(0, line)].modifier.contains(Modifier::BOLD));
         }
     }
@@ -427,7 +567,10 @@ mod tests {
         let screen = to_lines(&render(&mut model, (140, 24), &context())).join("\n");
         assert!(screen.contains("a — 1 held, 3 waiting"), "{screen}");
         assert_eq!(
-            (screen.matches("holds  p pid 7").count(), screen.matches("waits  p pid 7").count()),
+            (
+                screen.matches("holds  p pid 7").count(),
+                screen.matches("waits  p pid 7").count()
+            ),
             (1, 3),
             "{screen}"
         );
@@ -442,9 +585,14 @@ mod tests {
             model.update(snapshot(at * 1000, locks));
         }
         let lines = to_lines(&render(&mut model, (120, 24), &context()));
-        assert!(lines[1].contains(" · ≥1.0 hand-offs/s, most on a"), "{lines:?}");
         assert!(
-            lines.iter().any(|line| line.starts_with("a ") && line.contains(" ≥1.0 ")),
+            lines[1].contains(" · ≥1.0 hand-offs/s, most on a"),
+            "{lines:?}"
+        );
+        assert!(
+            lines
+                .iter()
+                .any(|line| line.starts_with("a ") && line.contains(" ≥1.0 ")),
             "{lines:?}"
         );
     }
@@ -462,19 +610,32 @@ mod tests {
         let mut model = Model::new(Duration::from_secs(3600));
         model.update(snapshot(0, vec![lock("a", 0)]));
         let mut status_at = |seconds| {
-            let context = ScreenContext { now: Duration::from_secs(seconds), ..context() };
+            let context = ScreenContext {
+                now: Duration::from_secs(seconds),
+                ..context()
+            };
             to_lines(&render(&mut model, (80, 24), &context)).remove(2)
         };
 
         assert!(status_at(4).starts_with("sorted by"));
-        assert_eq!(status_at(40), "waiting for the next refresh — data is 40s old");
+        assert_eq!(
+            status_at(40),
+            "waiting for the next refresh — data is 40s old"
+        );
     }
 
     #[test]
     fn key_hints_are_at_bottom_for_every_size() {
         for size in [(20, 5), (80, 24), (200, 60)] {
             let lines = to_lines(&render(&mut model(vec![lock("a", 0)]), size, &context()));
-            assert!(lines.iter().rev().take(4).any(|line| line.starts_with("q quit")), "{lines:?}");
+            assert!(
+                lines
+                    .iter()
+                    .rev()
+                    .take(4)
+                    .any(|line| line.starts_with("q quit")),
+                "{lines:?}"
+            );
         }
     }
 

@@ -43,12 +43,24 @@ impl KeeperHandle {
         let spared = tree::children_of(getpid());
         let (process, stream) = child_process::start(SUBCOMMAND, setup, |keeper| {
             let env = env.iter().map(|(key, value)| (key, value));
-            keeper.args(&setup.more_claims).arg("--").args(command).envs(env).process_group(0);
+            keeper
+                .args(&setup.more_claims)
+                .arg("--")
+                .args(command)
+                .envs(env)
+                .process_group(0);
         })?;
         let received = Vec::new();
         let unsent = Vec::new();
         let target = SignalTarget::Nothing;
-        Ok(KeeperHandle { process, stream, received, unsent, spared, target })
+        Ok(KeeperHandle {
+            process,
+            stream,
+            received,
+            unsent,
+            spared,
+            target,
+        })
     }
 
     /// Returns the keeper's process id.
@@ -87,9 +99,16 @@ impl KeeperHandle {
                 }
                 return Some(event);
             }
-            let interest =
-                if self.unsent.is_empty() { Interest::READABLE } else { Interest::WRITABLE };
-            let ready = self.stream.ready(Interest::READABLE | interest).await.ok()?;
+            let interest = if self.unsent.is_empty() {
+                Interest::READABLE
+            } else {
+                Interest::WRITABLE
+            };
+            let ready = self
+                .stream
+                .ready(Interest::READABLE | interest)
+                .await
+                .ok()?;
             if ready.is_writable() {
                 self.flush();
             }
@@ -156,10 +175,17 @@ mod tests {
             lines.take(requests as usize).collect::<Vec<String>>()
         });
 
-        assert_eq!(keeper.next_event().await, None, "the reader closes the socket when it is done");
+        assert_eq!(
+            keeper.next_event().await,
+            None,
+            "the reader closes the socket when it is done"
+        );
         let received = reader.join().unwrap();
         assert_eq!(received.len(), requests as usize);
-        assert_eq!(received.last().unwrap(), &format!("{{\"Signal\":{}}}", requests - 1));
+        assert_eq!(
+            received.last().unwrap(),
+            &format!("{{\"Signal\":{}}}", requests - 1)
+        );
         keeper.wait_for_exit();
     }
 }

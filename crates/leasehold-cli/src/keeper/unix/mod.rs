@@ -96,8 +96,11 @@ fn start(args: &[OsString]) -> io::Result<Keeper> {
     socket.set_nonblocking(true)?;
     let job = Pid::from_raw(setup.job_group);
     let terminal = Terminal::inspect(job, setup.is_group_leader);
-    let rules =
-        TreeRules::new(setup.times, setup.kill_on_loss, Instant::from_nanos(setup.deadline_ns));
+    let rules = TreeRules::new(
+        setup.times,
+        setup.kill_on_loss,
+        Instant::from_nanos(setup.deadline_ns),
+    );
     let mut keeper = Keeper {
         socket,
         signals,
@@ -160,7 +163,9 @@ impl Keeper {
             Ok(child) => {
                 self.child = Pid::from_child(&child);
                 self.rules.set_timeout(
-                    setup.max_runtime.map_or(Instant::FAR, |duration| now() + duration),
+                    setup
+                        .max_runtime
+                        .map_or(Instant::FAR, |duration| now() + duration),
                 );
                 let is_shared = self.terminal.role == TerminalRole::Shared;
                 self.target = SignalTarget::for_command(self.child);
@@ -173,7 +178,9 @@ impl Keeper {
             }
             Err(error) => {
                 self.terminal.reclaim(getpid(), false);
-                self.send(KeeperEvent::NotStarted(error.raw_os_error().unwrap_or(libc::ENOENT)));
+                self.send(KeeperEvent::NotStarted(
+                    error.raw_os_error().unwrap_or(libc::ENOENT),
+                ));
                 self.mark_exited();
             }
         }
@@ -305,7 +312,9 @@ impl Keeper {
             std::mem::replace(&mut self.unkillable, count.unkillable + usize::from(denied));
         // While the lease is renewed, the keeper waits for these processes, however long they run.
         if previous == 0 && self.unkillable > 0 {
-            self.send(KeeperEvent::Unkillable(u32::try_from(self.unkillable).unwrap_or(u32::MAX)));
+            self.send(KeeperEvent::Unkillable(
+                u32::try_from(self.unkillable).unwrap_or(u32::MAX),
+            ));
         }
     }
 
@@ -316,8 +325,13 @@ impl Keeper {
     /// Sends a terminating signal to the command's whole group, as a terminal would. Other signals
     /// go to the command only.
     fn forward_signal(&mut self, number: i32) {
-        let Some(signal) = Signal::from_named_raw(number) else { return };
-        let terminates = matches!(signal, Signal::INT | Signal::TERM | Signal::HUP | Signal::QUIT);
+        let Some(signal) = Signal::from_named_raw(number) else {
+            return;
+        };
+        let terminates = matches!(
+            signal,
+            Signal::INT | Signal::TERM | Signal::HUP | Signal::QUIT
+        );
         let sent = if self.has_exited {
             self.signal_tree(signal);
             Ok(())
@@ -381,7 +395,11 @@ impl Keeper {
             self.was_killed = true;
             let in_foreground = self.terminal.keys_reach(self.child);
             let borrowed = self.terminal.is_lent(self.child);
-            self.send(KeeperEvent::Killed { signal, in_foreground, borrowed });
+            self.send(KeeperEvent::Killed {
+                signal,
+                in_foreground,
+                borrowed,
+            });
         } else if status
             .stopping_signal()
             .is_some_and(|stop| self.terminal.lend_foreground(self.child, stop))

@@ -11,7 +11,9 @@ const PID_VARIABLES: [&CStr; 3] = [c"LISTEN_PID", c"WATCHDOG_PID", c"SYSTEMD_EXE
 
 /// Returns the variables that hold the pid of `leasehold`, the parent of this keeper.
 pub fn variables_naming_parent() -> Vec<&'static CStr> {
-    let Some(parent) = getppid() else { return Vec::new() };
+    let Some(parent) = getppid() else {
+        return Vec::new();
+    };
     let parent = parent.as_raw_nonzero().to_string();
     let names_parent = |name: &&CStr| {
         let value = std::env::var_os(OsStr::from_bytes(name.to_bytes()));

@@ -20,18 +20,24 @@ impl SignalTarget {
     /// Returns the target for a new command. Without a visible tree, it always leads a group.
     pub fn for_command(command: Pid) -> SignalTarget {
         let group = SignalTarget::Group(command.as_raw_nonzero().get());
-        if tree::is_visible() { SignalTarget::Nothing } else { group }
+        if tree::is_visible() {
+            SignalTarget::Nothing
+        } else {
+            group
+        }
     }
 
     /// Signals the group. Returns true if permission is denied.
     pub fn signal(self, signal: Signal) -> bool {
-        self.group().is_some_and(|group| is_denied(kill_process_group(group, signal), group))
+        self.group()
+            .is_some_and(|group| is_denied(kill_process_group(group, signal), group))
     }
 
     /// Returns true if the group has no process left that this user can signal.
     pub fn is_gone(self) -> bool {
         // macOS also denies a signal to a group whose last processes have just exited.
-        self.group().is_none_or(|group| test_kill_process_group(group).is_err())
+        self.group()
+            .is_none_or(|group| test_kill_process_group(group).is_err())
     }
 
     /// Reaps the exited members that have become children of this process.
@@ -41,7 +47,9 @@ impl SignalTarget {
     }
 
     fn group(self) -> Option<Pid> {
-        let SignalTarget::Group(group) = self else { return None };
+        let SignalTarget::Group(group) = self else {
+            return None;
+        };
         Pid::from_raw(group)
     }
 }
@@ -61,7 +69,11 @@ mod tests {
     fn zombie_is_not_mistaken_for_other_users_process() {
         let mut child = std::process::Command::new("true").spawn().unwrap();
         let pid = Pid::from_child(&child);
-        waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).unwrap();
+        waitid(
+            WaitId::Pid(pid),
+            WaitIdOptions::EXITED | WaitIdOptions::NOWAIT,
+        )
+        .unwrap();
 
         assert!(!is_denied(Err(Errno::PERM), pid));
         child.wait().unwrap();

@@ -38,8 +38,12 @@ pub struct Terminal {
 impl Terminal {
     /// Inspects the terminal of the process group `job`, which `leasehold` leads if `is_leader`.
     pub fn inspect(job: Option<Pid>, is_leader: bool) -> Terminal {
-        let tty =
-            open("/dev/tty", OFlags::RDWR | OFlags::CLOEXEC | OFlags::NOCTTY, Mode::empty()).ok();
+        let tty = open(
+            "/dev/tty",
+            OFlags::RDWR | OFlags::CLOEXEC | OFlags::NOCTTY,
+            Mode::empty(),
+        )
+        .ok();
         let is_active = tty.as_ref().is_some_and(|tty| has_foreground(tty, job));
         // A script or a pipeline is signalled, stopped and continued as a whole, so its command
         // stays in its group.
@@ -51,20 +55,35 @@ impl Terminal {
             (true, false) => TerminalRole::OnDemand,
             (false, _) => TerminalRole::Background,
         };
-        let modes = tty.as_ref().filter(|_| is_active).and_then(|tty| tcgetattr(tty).ok());
-        Terminal { tty, job, is_sole_job, modes, role }
+        let modes = tty
+            .as_ref()
+            .filter(|_| is_active)
+            .and_then(|tty| tcgetattr(tty).ok());
+        Terminal {
+            tty,
+            job,
+            is_sole_job,
+            modes,
+            role,
+        }
     }
 
     /// Returns the descriptor by which a new command takes the foreground before it runs.
     pub fn foreground_fd(&self) -> Option<OwnedFd> {
-        self.tty.as_ref().filter(|_| self.role == TerminalRole::Foreground)?.try_clone().ok()
+        self.tty
+            .as_ref()
+            .filter(|_| self.role == TerminalRole::Foreground)?
+            .try_clone()
+            .ok()
     }
 
     /// Gives the foreground to `group` if the job has it.
     pub fn give_foreground(&self, group: Pid) {
         // The keeper blocks SIGTTOU, so a background process may do this.
-        if let Some(tty) =
-            self.tty.as_ref().filter(|tty| self.is_sole_job && has_foreground(tty, self.job))
+        if let Some(tty) = self
+            .tty
+            .as_ref()
+            .filter(|tty| self.is_sole_job && has_foreground(tty, self.job))
         {
             let _ = tcsetpgrp(tty, group);
         }
@@ -75,14 +94,20 @@ impl Terminal {
     pub fn lend_foreground(&self, group: Pid, signal: i32) -> bool {
         let needs_tty =
             self.role == TerminalRole::OnDemand && [libc::SIGTTIN, libc::SIGTTOU].contains(&signal);
-        let tty = self.tty.as_ref().filter(|tty| needs_tty && has_foreground(tty, self.job));
+        let tty = self
+            .tty
+            .as_ref()
+            .filter(|tty| needs_tty && has_foreground(tty, self.job));
         tty.is_some_and(|tty| tcsetpgrp(tty, group).is_ok())
     }
 
     /// True if the command has borrowed the foreground, so that the keys do not reach the job.
     pub fn is_lent(&self, group: Pid) -> bool {
         self.role == TerminalRole::OnDemand
-            && self.tty.as_ref().is_some_and(|tty| has_foreground(tty, Some(group)))
+            && self
+                .tty
+                .as_ref()
+                .is_some_and(|tty| has_foreground(tty, Some(group)))
     }
 
     /// True if the terminal's keys signal the command, through its own `group` or through the job.

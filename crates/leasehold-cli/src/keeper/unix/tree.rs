@@ -47,17 +47,22 @@ pub fn signal_all(root: Pid, signal: Signal, spared: &HashSet<Pid>) -> SignalCou
 
     for _ in 0..MAX_WALKS {
         let seen_before = seen.len();
-        walk(root, &mut seen, spared, &mut |pid| match kill_process(pid, signal) {
-            Ok(()) => {
-                count.signalled += 1;
-                if signal == Signal::KILL {
-                    // A killed process must be scheduled once more to exit, even on a busy machine.
-                    os::raise_priority(Some(pid));
+        walk(
+            root,
+            &mut seen,
+            spared,
+            &mut |pid| match kill_process(pid, signal) {
+                Ok(()) => {
+                    count.signalled += 1;
+                    if signal == Signal::KILL {
+                        // A killed process must be scheduled once more to exit, even on a busy machine.
+                        os::raise_priority(Some(pid));
+                    }
                 }
-            }
-            Err(Errno::PERM) => count.unkillable += 1,
-            Err(_) => {}
-        });
+                Err(Errno::PERM) => count.unkillable += 1,
+                Err(_) => {}
+            },
+        );
         if seen.len() == seen_before {
             break;
         }
@@ -121,9 +126,14 @@ pub fn waiting_ancestors() -> Vec<Pid> {
         let [command_line, stat] = ["cmdline", "stat"]
             .map(|name| String::from_utf8_lossy(&read(name).unwrap_or_default()).into_owned());
         let mut args = command_line.split('\0');
-        let program = args.next().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
+        let program = args
+            .next()
+            .and_then(|path| path.rsplit('/').next())
+            .unwrap_or_default();
         let is_keeper = args.next() == Some(SUBCOMMAND);
-        let is_asleep = stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with('S'));
+        let is_asleep = stat
+            .rsplit_once(") ")
+            .is_some_and(|(_, state)| state.starts_with('S'));
         let is_run = std::mem::replace(&mut is_above_keeper, is_keeper);
         is_run || (is_keeper || is_asleep && SHELLS.contains(&program)) && children(*pid).len() == 1
     };
@@ -161,15 +171,19 @@ pub fn is_keeper_of(pid: Pid, claim: &str) -> bool {
     let keeper_network = network(&pid.as_raw_nonzero().to_string());
     // `__keeper FD CLAIM…`: the claims of all its locks but the first.
     let command_line = read("cmdline");
-    let mut args =
-        command_line.split(|byte| *byte == 0).skip(1).take_while(|field| *field != b"--");
+    let mut args = command_line
+        .split(|byte| *byte == 0)
+        .skip(1)
+        .take_while(|field| *field != b"--");
     is_ours
         && keeper_network.is_some()
         && keeper_network == network("self")
         && read("comm") != format!("{LOST_PROCESS_NAME}\n").as_bytes()
         && args.next() == Some(SUBCOMMAND.as_bytes())
         && (args.any(|field| field == claim.as_bytes())
-            || read("environ").split(|byte| *byte == 0).any(|field| field == variable.as_bytes()))
+            || read("environ")
+                .split(|byte| *byte == 0)
+                .any(|field| field == variable.as_bytes()))
 }
 
 /// Returns the current children of `root`.
@@ -224,7 +238,11 @@ fn scan_children(parent: Pid) -> Vec<Pid> {
         .filter_map(|entry| parse_pid(entry.file_name().to_str()?))
         .filter_map(|child| Some((child, parent_of(child)?)))
         .collect();
-    parents.into_iter().filter(|(_, ppid)| *ppid == parent).map(|(child, _)| child).collect()
+    parents
+        .into_iter()
+        .filter(|(_, ppid)| *ppid == parent)
+        .map(|(child, _)| child)
+        .collect()
 }
 
 /// `None` also if the parent is outside of this process's namespace.

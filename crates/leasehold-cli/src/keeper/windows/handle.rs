@@ -35,7 +35,10 @@ impl KeeperHandle {
     ) -> io::Result<KeeperHandle> {
         let (process, ProcessLink { input, mut output }) =
             child_process::spawn_in_new_group(SUBCOMMAND, |keeper| {
-                keeper.arg("--").args(command).envs(env.iter().map(|(key, value)| (key, value)));
+                keeper
+                    .arg("--")
+                    .args(command)
+                    .envs(env.iter().map(|(key, value)| (key, value)));
             })?;
         let markers = KeeperMarkers::create(process.id(), claims(setup, env))?;
         markers.job.assign(&process)?;
@@ -46,10 +49,16 @@ impl KeeperHandle {
             read_messages(BufReader::new(input), |event| _ = sender.send(event));
         })?;
         // The keeper starts nothing before its setup, so all its descendants are in the job.
-        let lines =
-            [encode(setup)].into_iter().chain(unsent.into_iter().map(|request| encode(&request)));
+        let lines = [encode(setup)]
+            .into_iter()
+            .chain(unsent.into_iter().map(|request| encode(&request)));
         Builder::new().spawn(move || { lines }.try_for_each(|line| output.write_all(&line)))?;
-        Ok(KeeperHandle { process, markers, requests, events })
+        Ok(KeeperHandle {
+            process,
+            markers,
+            requests,
+            events,
+        })
     }
 
     /// Returns the keeper's process id.

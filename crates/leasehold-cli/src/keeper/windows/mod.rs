@@ -77,11 +77,18 @@ struct Keeper {
 }
 
 fn start(args: &[OsString]) -> io::Result<Keeper> {
-    let [pipes, _dashes, argv @ ..] = args else { return Err(ErrorKind::InvalidInput.into()) };
-    let argv = Some(argv).filter(|argv| !argv.is_empty()).ok_or(ErrorKind::InvalidInput)?;
+    let [pipes, _dashes, argv @ ..] = args else {
+        return Err(ErrorKind::InvalidInput.into());
+    };
+    let argv = Some(argv)
+        .filter(|argv| !argv.is_empty())
+        .ok_or(ErrorKind::InvalidInput)?;
     signals::block_all()?;
     signals::allow_ctrl_c();
-    let ProcessLink { input, output: events } = child_process::parent_link(pipes)?;
+    let ProcessLink {
+        input,
+        output: events,
+    } = child_process::parent_link(pipes)?;
     let mut requests = BufReader::new(input);
     let mut setup_line = String::new();
     requests.read_line(&mut setup_line)?;
@@ -94,17 +101,31 @@ fn start(args: &[OsString]) -> io::Result<Keeper> {
     let forwarder = sender.clone();
     Builder::new().spawn(move || {
         os::raise_priority();
-        read_messages(requests, |request| _ = forwarder.send(KeeperInput::Request(request)));
+        read_messages(requests, |request| {
+            _ = forwarder.send(KeeperInput::Request(request))
+        });
         let _ = forwarder.send(KeeperInput::HungUp);
     })?;
     // On a busy machine, a keeper with normal priority could be late for the kill.
     os::raise_priority();
-    let rules =
-        TreeRules::new(setup.times, setup.kill_on_loss, Instant::from_nanos(setup.deadline_ns));
+    let rules = TreeRules::new(
+        setup.times,
+        setup.kill_on_loss,
+        Instant::from_nanos(setup.deadline_ns),
+    );
     let has_exited = false;
     let is_done = false;
-    let mut keeper =
-        Keeper { setup, rules, inputs, sender, events, job, markers, has_exited, is_done };
+    let mut keeper = Keeper {
+        setup,
+        rules,
+        inputs,
+        sender,
+        events,
+        job,
+        markers,
+        has_exited,
+        is_done,
+    };
     keeper.launch(argv)?;
     Ok(keeper)
 }
@@ -114,15 +135,19 @@ fn claims<'a>(
     setup: &'a KeeperSetup,
     env: &'a [(String, String)],
 ) -> impl Iterator<Item = &'a String> {
-    let first_claim =
-        env.iter().filter(|(name, _)| name == "LEASEHOLD_CLAIM").map(|(_, claim)| claim);
+    let first_claim = env
+        .iter()
+        .filter(|(name, _)| name == "LEASEHOLD_CLAIM")
+        .map(|(_, claim)| claim);
     setup.more_claims.iter().chain(first_claim)
 }
 
 /// Handles the messages of a pipe until it closes.
 fn read_messages<T: DeserializeOwned>(pipe: impl BufRead, handle: impl FnMut(T)) {
     let lines = pipe.lines().map_while(Result::ok);
-    lines.filter_map(|line| serde_json::from_str(&line).ok()).for_each(handle);
+    lines
+        .filter_map(|line| serde_json::from_str(&line).ok())
+        .for_each(handle);
 }
 
 impl Keeper {
@@ -144,8 +169,10 @@ impl Keeper {
 
         match self.job.spawn(&mut command) {
             Ok(child) => {
-                let limit =
-                    self.setup.max_runtime.map_or(Instant::FAR, |duration| now() + duration);
+                let limit = self
+                    .setup
+                    .max_runtime
+                    .map_or(Instant::FAR, |duration| now() + duration);
                 self.rules.set_timeout(limit);
                 self.send(KeeperEvent::Shared);
                 self.watch_exit(child)?;
@@ -153,8 +180,14 @@ impl Keeper {
             Err(error) => {
                 // Some errors of `std` have no OS code, such as an invalid batch file argument.
                 let is_missing = error.kind() == ErrorKind::NotFound;
-                let fallback = if is_missing { ERROR_FILE_NOT_FOUND } else { ERROR_BAD_ARGUMENTS };
-                self.send(KeeperEvent::NotStarted(error.raw_os_error().unwrap_or(fallback as i32)));
+                let fallback = if is_missing {
+                    ERROR_FILE_NOT_FOUND
+                } else {
+                    ERROR_BAD_ARGUMENTS
+                };
+                self.send(KeeperEvent::NotStarted(
+                    error.raw_os_error().unwrap_or(fallback as i32),
+                ));
                 self.mark_exited();
             }
         }
@@ -181,7 +214,11 @@ impl Keeper {
             if self.rules.is_finished(tree_is_empty) {
                 break tree_is_empty;
             }
-            let max_wait = if self.has_exited { POLL_INTERVAL } else { MAX_WAIT_TIME };
+            let max_wait = if self.has_exited {
+                POLL_INTERVAL
+            } else {
+                MAX_WAIT_TIME
+            };
             self.receive(self.rules.next_tick().since(now()).min(max_wait));
             let action = self.rules.tick(now());
             self.perform(action);

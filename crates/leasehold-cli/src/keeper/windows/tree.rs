@@ -21,7 +21,10 @@ impl KeeperMarkers {
     pub fn create<'a>(keeper: Pid, claims: impl Iterator<Item = &'a String>) -> io::Result<Self> {
         let markers = claims.map(|claim| NamedMarker::create(&marker_name(keeper, claim)));
         let job = JobObject::create(Some(&job_name(keeper)))?;
-        Ok(KeeperMarkers { job, claims: markers.collect::<io::Result<_>>()? })
+        Ok(KeeperMarkers {
+            job,
+            claims: markers.collect::<io::Result<_>>()?,
+        })
     }
 
     /// Signals to inner runs that this keeper's lease is lost.
@@ -32,7 +35,9 @@ impl KeeperMarkers {
 
 /// Returns the keepers whose jobs contain `pid`, the innermost first.
 pub fn ancestors(pid: Pid) -> Vec<Pid> {
-    let trees = processes().into_iter().map(|(keeper, _)| (descendants(keeper), keeper));
+    let trees = processes()
+        .into_iter()
+        .map(|(keeper, _)| (descendants(keeper), keeper));
     let mut enclosing: Vec<_> = trees.filter(|(tree, _)| tree.contains(&pid)).collect();
     enclosing.sort_by_key(|(tree, _)| tree.len());
     enclosing.into_iter().map(|(_, keeper)| keeper).collect()
@@ -40,7 +45,10 @@ pub fn ancestors(pid: Pid) -> Vec<Pid> {
 
 /// Returns the keepers whose only process is this one.
 pub fn waiting_ancestors() -> Vec<Pid> {
-    ancestors(own_pid()).into_iter().filter(|keeper| descendant_names(*keeper).len() == 1).collect()
+    ancestors(own_pid())
+        .into_iter()
+        .filter(|keeper| descendant_names(*keeper).len() == 1)
+        .collect()
 }
 
 /// Returns true while `keeper` is alive and its job contains this process.
@@ -51,15 +59,23 @@ pub fn is_ancestor(keeper: Pid) -> bool {
 
 /// Returns all current descendants of a keeper.
 pub fn descendants(keeper: Pid) -> HashSet<Pid> {
-    job_members(keeper).into_iter().filter(|pid| *pid != keeper).collect()
+    job_members(keeper)
+        .into_iter()
+        .filter(|pid| *pid != keeper)
+        .collect()
 }
 
 /// Returns the names of a keeper's descendants.
 pub fn descendant_names(keeper: Pid) -> Vec<String> {
     let pids = descendants(keeper);
-    let names = processes().into_iter().filter(|(pid, _)| pids.contains(pid));
+    let names = processes()
+        .into_iter()
+        .filter(|(pid, _)| pids.contains(pid));
     // The system starts one for each console.
-    names.map(|(_, name)| name).filter(|name| name != "conhost.exe").collect()
+    names
+        .map(|(_, name)| name)
+        .filter(|name| name != "conhost.exe")
+        .collect()
 }
 
 /// True if `pid` is a keeper for `claim` whose lease is not lost.
@@ -68,7 +84,9 @@ pub fn is_keeper_of(pid: Pid, claim: &str) -> bool {
 }
 
 fn job_members(keeper: Pid) -> Vec<Pid> {
-    JobObject::open(&job_name(keeper)).and_then(|job| job.members().ok()).unwrap_or_default()
+    JobObject::open(&job_name(keeper))
+        .and_then(|job| job.members().ok())
+        .unwrap_or_default()
 }
 
 fn job_name(keeper: Pid) -> String {

@@ -39,8 +39,13 @@ pub async fn acquire_all(
     // The `--min-hold` cooldown applies only once the command has finished its job.
     report.skips_cooldown = plan.request.lock.min_hold.is_some();
     // Every client acquires locks in the order of their names, so clients cannot deadlock.
-    let positions: BTreeMap<&String, usize> =
-        plan.names.iter().enumerate().rev().map(|(position, name)| (name, position)).collect();
+    let positions: BTreeMap<&String, usize> = plan
+        .names
+        .iter()
+        .enumerate()
+        .rev()
+        .map(|(position, name)| (name, position))
+        .collect();
     let mut standby = None;
     let mut previous = None;
     for (name, position) in positions {
@@ -65,7 +70,11 @@ pub async fn acquire_all(
 
 /// Joins the lease of an outer run, resumes a detached hold, or acquires the lock.
 async fn acquire_one(
-    Acquisition { plan, client, signals }: &mut Acquisition<'_, '_>,
+    Acquisition {
+        plan,
+        client,
+        signals,
+    }: &mut Acquisition<'_, '_>,
     name: &str,
     report: &mut RunReport,
 ) -> Result<Lease, Fault> {
@@ -94,8 +103,12 @@ async fn acquire_one(
     };
     let resuming = async {
         let connected = client.connect(name).await?;
-        let resumption =
-            Resumption { name, claim: parse_claim(claim_text)?, ttl, outer: outer.clone() };
+        let resumption = Resumption {
+            name,
+            claim: parse_claim(claim_text)?,
+            ttl,
+            outer: outer.clone(),
+        };
         resumption.resume(&connected).await
     };
     unless_signalled(signals, resuming).await
@@ -152,7 +165,13 @@ async fn wait_for_loss(set: &mut LeaseSet, next: &str) -> (Fault, String) {
     loop {
         if let (name, LeaseChange::Lost(reason)) = set.next_change().await {
             let message = format!("lost the lock {name} while waiting for {next}: {reason}");
-            return (Fault { code: exit::LOST, message }, reason);
+            return (
+                Fault {
+                    code: exit::LOST,
+                    message,
+                },
+                reason,
+            );
         }
     }
 }

@@ -31,16 +31,40 @@ fn format_metrics(report: &RunReport) -> String {
     let name = [label("name", &report.name)];
     let set = |metric, help, value| set_gauge(metric, help, &name, value);
     render_metrics(|| {
-        set("leasehold_run_granted", "1 if the last run was granted its lock", flag(granted));
+        set(
+            "leasehold_run_granted",
+            "1 if the last run was granted its lock",
+            flag(granted),
+        );
         let help = "1 if others held the lock until the end of the last run's wait";
         set("leasehold_run_refused", help, flag(report.was_busy));
-        set("leasehold_run_lost", "1 if the last run lost its lock", flag(lost));
+        set(
+            "leasehold_run_lost",
+            "1 if the last run lost its lock",
+            flag(lost),
+        );
         let help = "1 if the last run was granted its lock, kept it, and its command exited 0";
         set("leasehold_run_success", help, flag(success));
-        set("leasehold_run_wait_seconds", "How long the last run waited for its lock", waited);
-        set("leasehold_run_hold_seconds", "How long the last run held its lock", held);
-        set("leasehold_run_exit_code", "The exit code of the last run", code);
-        set("leasehold_run_timestamp_seconds", "When the last run ended, since 1970", now);
+        set(
+            "leasehold_run_wait_seconds",
+            "How long the last run waited for its lock",
+            waited,
+        );
+        set(
+            "leasehold_run_hold_seconds",
+            "How long the last run held its lock",
+            held,
+        );
+        set(
+            "leasehold_run_exit_code",
+            "The exit code of the last run",
+            code,
+        );
+        set(
+            "leasehold_run_timestamp_seconds",
+            "When the last run ended, since 1970",
+            now,
+        );
     })
 }
 
@@ -52,12 +76,24 @@ mod tests {
     fn name_label_is_escaped_unambiguously() {
         let lost_line = |name: &str| {
             let text = format_metrics(&RunReport::new(&[name.to_owned()]));
-            text.lines().find(|line| line.starts_with("leasehold_run_lost{")).unwrap().to_owned()
+            text.lines()
+                .find(|line| line.starts_with("leasehold_run_lost{"))
+                .unwrap()
+                .to_owned()
         };
-        assert_eq!(lost_line("nightly"), "leasehold_run_lost{name=\"nightly\"} 0");
+        assert_eq!(
+            lost_line("nightly"),
+            "leasehold_run_lost{name=\"nightly\"} 0"
+        );
         assert_eq!(lost_line("a\"b"), "leasehold_run_lost{name=\"a\\\"b\"} 0");
-        assert_eq!(lost_line("a\\\"b"), "leasehold_run_lost{name=\"a\\\\\\\"b\"} 0");
-        assert_eq!(lost_line("a\\\\b"), "leasehold_run_lost{name=\"a\\\\\\\\b\"} 0");
+        assert_eq!(
+            lost_line("a\\\"b"),
+            "leasehold_run_lost{name=\"a\\\\\\\"b\"} 0"
+        );
+        assert_eq!(
+            lost_line("a\\\\b"),
+            "leasehold_run_lost{name=\"a\\\\\\\\b\"} 0"
+        );
         assert_eq!(lost_line("a\nb"), "leasehold_run_lost{name=\"a\\nb\"} 0");
     }
 }

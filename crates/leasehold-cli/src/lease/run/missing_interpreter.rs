@@ -38,9 +38,14 @@ pub fn explain_crlf(program: &OsStr) -> Option<String> {
 fn first_line(program: &OsStr) -> Option<String> {
     let mut start = Vec::new();
     let file = File::open(find_program(program)?).ok()?;
-    file.take(MAX_FIRST_LINE_BYTES).read_to_end(&mut start).ok()?;
+    file.take(MAX_FIRST_LINE_BYTES)
+        .read_to_end(&mut start)
+        .ok()?;
 
-    String::from_utf8_lossy(&start).split('\n').next().map(str::to_owned)
+    String::from_utf8_lossy(&start)
+        .split('\n')
+        .next()
+        .map(str::to_owned)
 }
 
 /// Returns only a regular file, since opening a pipe would block.
@@ -50,5 +55,7 @@ fn find_program(program: &OsStr) -> Option<PathBuf> {
     }
 
     let directories = std::env::var_os("PATH")?;
-    std::env::split_paths(&directories).map(|dir| dir.join(program)).find(|path| path.is_file())
+    std::env::split_paths(&directories)
+        .map(|dir| dir.join(program))
+        .find(|path| path.is_file())
 }

@@ -73,7 +73,11 @@ fn write_files(plan: &RunPlan, report: &RunReport) {
         }
     };
     if let Some(file) = &plan.report {
-        report_error("--report", file, write_file(file, to_json(report).as_bytes(), None));
+        report_error(
+            "--report",
+            file,
+            write_file(file, to_json(report).as_bytes(), None),
+        );
     }
     if let Some(file) = &plan.metrics_file {
         report_error("--metrics-file", file, metrics::write(report, file));
@@ -89,7 +93,11 @@ async fn run_locked(
     let signals = Signals::open().map_err(os_fault)?;
     let mut client = LockClient::new(&plan.request, store);
     let mut leases = LeaseSet::default();
-    let acquisition = locks::Acquisition { plan, client: &mut client, signals: &signals };
+    let acquisition = locks::Acquisition {
+        plan,
+        client: &mut client,
+        signals: &signals,
+    };
     let acquired = locks::acquire_all(acquisition, &mut leases, report).await;
     let cooldown_end = os::now() + plan.request.lock.min_hold.unwrap_or_default();
     let started =
@@ -181,7 +189,10 @@ fn start_keeper(
         job_group,
         is_group_leader,
         mask,
-        holds: set.iter().filter_map(|lease| held_lock(plan, store, lease)).collect(),
+        holds: set
+            .iter()
+            .filter_map(|lease| held_lock(plan, store, lease))
+            .collect(),
         more_claims: set.claims().split_off(1),
     };
     KeeperHandle::start(&setup, &plan.command, &command_env(plan, store, set))

@@ -57,13 +57,19 @@ impl RunPlan {
         }
         let has_permits = matches!(self.request.lock.share, Share::Permits(_));
         if has_permits && self.names.iter().any(|name| name == "/") {
-            return Err(Fault::usage("write the permits without spaces, such as --permits 1/5"));
+            return Err(Fault::usage(
+                "write the permits without spaces, such as --permits 1/5",
+            ));
         }
         if self.claim.is_some() && self.names.len() > 1 {
-            return Err(Fault::usage("--claim is for one lock: nest one run for each lock"));
+            return Err(Fault::usage(
+                "--claim is for one lock: nest one run for each lock",
+            ));
         }
         if self.report.is_some() && self.report == self.metrics_file {
-            return Err(Fault::usage("--report and --metrics-file must be different files"));
+            return Err(Fault::usage(
+                "--report and --metrics-file must be different files",
+            ));
         }
         // A detached hold's TTL is not known yet. Its grace period is capped at a third later.
         let max_grace = KillTimes::max_grace(self.request.lock.ttl());
@@ -85,7 +91,11 @@ pub fn program_name(argv: &[OsString]) -> String {
     let is_separator = |c: char| c.is_whitespace() || c == '=';
     let command = match Path::new(&argv[0]).exists() {
         true => &*command,
-        false => command.trim_start().split(is_separator).next().unwrap_or_default(),
+        false => command
+            .trim_start()
+            .split(is_separator)
+            .next()
+            .unwrap_or_default(),
     };
     let name = Path::new(command).file_name().unwrap_or(command.as_ref());
     name.to_string_lossy().into_owned()

@@ -57,7 +57,10 @@ pub async fn release_leases(
     let starts_cooldown = !report.skips_cooldown && report.lost.is_none() && now() < cooldown_end;
     let with_cooldown = |lease: Lease| {
         let is_pending = starts_cooldown && matches!(lease.source, LeaseSource::Own(_));
-        (lease.source, PendingCooldown(is_pending.then_some(lease.name)))
+        (
+            lease.source,
+            PendingCooldown(is_pending.then_some(lease.name)),
+        )
     };
     // Collected first, so that a lock whose release never starts warns too.
     let leases = Vec::from_iter(set.into_leases().map(with_cooldown));
@@ -65,9 +68,17 @@ pub async fn release_leases(
         stream::iter(leases).map(|(source, cooldown)| release(source, client, state, cooldown));
     // After the first release without a reply, the remaining locks are left to expire.
     let timed_out = Cell::new(false);
-    let replies = releases.buffered(MAX_CONCURRENT).inspect(|reply| timed_out.set(reply.is_none()));
-    let labels: Vec<_> = replies.take_while(|_| ready(!timed_out.get())).collect().await;
-    let labels = labels.into_iter().flatten().chain(timed_out.get().then_some("failed"));
+    let replies = releases
+        .buffered(MAX_CONCURRENT)
+        .inspect(|reply| timed_out.set(reply.is_none()));
+    let labels: Vec<_> = replies
+        .take_while(|_| ready(!timed_out.get()))
+        .collect()
+        .await;
+    let labels = labels
+        .into_iter()
+        .flatten()
+        .chain(timed_out.get().then_some("failed"));
     // Report the last of the most significant results: failed or lost, then released, then kept.
     report.release = labels.max_by_key(|label| match *label {
         "joined" | "kept" => 0,
@@ -86,7 +97,9 @@ pub fn exit_notices(plan: &RunPlan, set: &LeaseSet, report: &RunReport, code: Co
     });
     if report.lost.is_some() {
         // The lost lock may be that of an outer run.
-        let owns_all = set.iter().all(|lease| matches!(lease.source, LeaseSource::Own(_)));
+        let owns_all = set
+            .iter()
+            .all(|lease| matches!(lease.source, LeaseSource::Own(_)));
         return notices::for_loss(guards.filter(|guard| owns_all || guard.remaining().is_zero()));
     }
     let has_failed = ![exit::OK, Code::CTRL_C, Code::CTRL_C_FOR_JOB].contains(&code);
@@ -101,7 +114,10 @@ pub fn exit_notices(plan: &RunPlan, set: &LeaseSet, report: &RunReport, code: Co
     let has_crashed =
         (plan.request.is_candidate || was_killed) && has_failed && !report.was_signalled;
     let has_crashed = has_crashed || report.timed_out;
-    guards.filter(|_| has_crashed).map(|guard| Notice::Abandoned(guard.claim())).collect()
+    guards
+        .filter(|_| has_crashed)
+        .map(|guard| Notice::Abandoned(guard.claim()))
+        .collect()
 }
 
 /// Posts the notices, unless the store is down.
@@ -135,8 +151,12 @@ async fn release(
     let outages = &client.outages;
     let client = client.connected_client()?;
     // The library retries the release that starts a cooldown for as long as the lease lasts.
-    let limit =
-        RELEASE_TIMEOUT + if cooldown.0.is_some() { guard.remaining() } else { Duration::ZERO };
+    let limit = RELEASE_TIMEOUT
+        + if cooldown.0.is_some() {
+            guard.remaining()
+        } else {
+            Duration::ZERO
+        };
     let releasing = async {
         if report.skips_cooldown {
             // The guard's own release would start the cooldown. After this one, it has no effect.
@@ -158,7 +178,9 @@ async fn release(
         }
         Ok(Err(error)) => {
             let reason = Fault::from(error).message;
-            print_message(format_args!("the lock will expire; its release failed: {reason}"));
+            print_message(format_args!(
+                "the lock will expire; its release failed: {reason}"
+            ));
             Some("failed")
         }
         Err(_) => {
@@ -188,7 +210,11 @@ async fn release_guard(
         if let Ok(inspection) = client.inspect(&name).await
             && !inspection.holders.iter().any(is_holder)
         {
-            return Ok(if now() < deadline { Released::Released } else { Released::Expired });
+            return Ok(if now() < deadline {
+                Released::Released
+            } else {
+                Released::Expired
+            });
         }
         sleep(RETRY_DELAY).await;
     }
@@ -200,7 +226,9 @@ async fn release_without_cooldown(
     outages: &OutageReporter,
 ) -> Result<Released, Error> {
     let claimed = client.detached_hold(guard.resource(), guard.claim())?;
-    claimed.release_abandoned_retrying(Duration::ZERO, |error| is_outage(error, outages)).await
+    claimed
+        .release_abandoned_retrying(Duration::ZERO, |error| is_outage(error, outages))
+        .await
 }
 
 /// Returns true for an error that a retry may overcome, and reports the outage.

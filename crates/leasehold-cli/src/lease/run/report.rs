@@ -68,7 +68,12 @@ impl RunReport {
     pub fn new(names: &[String]) -> RunReport {
         let name = names[0].clone();
         let names = names.to_vec();
-        RunReport { name, names, asked_at: timestamp(), ..RunReport::default() }
+        RunReport {
+            name,
+            names,
+            asked_at: timestamp(),
+            ..RunReport::default()
+        }
     }
 
     /// True if the run exited with `code` because it lost its lock, not by its command or a signal.

@@ -128,9 +128,17 @@ impl RunningCommand<'_> {
                 keeper.send(KeeperRequest::Continue);
             }
             KeeperEvent::Exited(code) => self.on_exited(code),
-            KeeperEvent::Killed { signal, in_foreground, borrowed } => {
+            KeeperEvent::Killed {
+                signal,
+                in_foreground,
+                borrowed,
+            } => {
                 let is_interrupt = signal == signals::INTERRUPT;
-                let code = if borrowed { Code::CTRL_C_FOR_JOB } else { Code::CTRL_C };
+                let code = if borrowed {
+                    Code::CTRL_C_FOR_JOB
+                } else {
+                    Code::CTRL_C
+                };
                 self.state.ctrl_c_code =
                     (is_interrupt && in_foreground && !self.state.interrupted).then_some(code);
                 self.report.command = Some(CommandOutcome::Killed(signal));
@@ -150,7 +158,11 @@ impl RunningCommand<'_> {
             }
             KeeperEvent::Unkillable(count) => {
                 let is_held = self.report.lost.is_none();
-                let suffix = if is_held { "; the lock is held while they run" } else { "" };
+                let suffix = if is_held {
+                    "; the lock is held while they run"
+                } else {
+                    ""
+                };
                 print_message(format_args!(
                     "{count} of the command's processes cannot be killed by this user{suffix}"
                 ));
@@ -217,7 +229,9 @@ impl RunningCommand<'_> {
     ) {
         match change {
             LeaseChange::Renewed(_) => {
-                keeper.send(KeeperRequest::Renewed(self.leases.next_deadline().1.as_nanos()));
+                keeper.send(KeeperRequest::Renewed(
+                    self.leases.next_deadline().1.as_nanos(),
+                ));
             }
             LeaseChange::Lost(reason) => {
                 self.report.record_hold_end(os::now());
@@ -229,8 +243,11 @@ impl RunningCommand<'_> {
                 };
                 print_message(format_args!("lost the lock {name}: {reason}{suffix}"));
                 let is_only_lock = self.plan.names.len() == 1;
-                self.report.lost =
-                    Some(if is_only_lock { reason } else { format!("{name}: {reason}") });
+                self.report.lost = Some(if is_only_lock {
+                    reason
+                } else {
+                    format!("{name}: {reason}")
+                });
             }
         }
     }
@@ -286,7 +303,9 @@ impl RunningCommand<'_> {
 
     async fn on_keeper_death(&mut self, keeper: KeeperHandle) -> Code {
         print_message("the keeper was killed: killing the command");
-        self.report.lost.get_or_insert_with(|| "the keeper was killed".into());
+        self.report
+            .lost
+            .get_or_insert_with(|| "the keeper was killed".into());
         let unkillable = keeper.clean_up().await;
         if unkillable > 0 {
             print_message(format_args!(
@@ -300,9 +319,20 @@ impl RunningCommand<'_> {
 
 fn leftovers_text(names: &[String]) -> String {
     const MAX_NAMES: usize = 5;
-    let shown =
-        names.iter().take(MAX_NAMES).map(|name| printable(name)).collect::<Vec<_>>().join(", ");
+    let shown = names
+        .iter()
+        .take(MAX_NAMES)
+        .map(|name| printable(name))
+        .collect::<Vec<_>>()
+        .join(", ");
     let more = if names.len() > MAX_NAMES { ", …" } else { "" };
-    let processes = if names.len() == 1 { "process" } else { "processes" };
-    format!("terminated {} {processes} that the command left running: {shown}{more}", names.len())
+    let processes = if names.len() == 1 {
+        "process"
+    } else {
+        "processes"
+    };
+    format!(
+        "terminated {} {processes} that the command left running: {shown}{more}",
+        names.len()
+    )
 }

@@ -45,7 +45,10 @@ pub fn start(
     // No other process is spawned meanwhile that could inherit it. The child sets CLOEXEC again.
     fcntl_setfd(&child_end, FdFlags::empty())?;
     let mut command = Command::new(os::own_executable());
-    command.arg0("leasehold").arg(name).arg(child_end.as_raw_fd().to_string());
+    command
+        .arg0("leasehold")
+        .arg(name)
+        .arg(child_end.as_raw_fd().to_string());
     configure(&mut command);
     let process = command.spawn()?;
     drop(child_end);
@@ -59,7 +62,10 @@ pub fn start(
 /// # Errors
 /// Fails if there is no such socket.
 pub fn parent_link(fd: &OsStr) -> io::Result<ProcessLink> {
-    let fd = fd.to_str().and_then(|fd| fd.parse().ok()).ok_or(ErrorKind::InvalidInput)?;
+    let fd = fd
+        .to_str()
+        .and_then(|fd| fd.parse().ok())
+        .ok_or(ErrorKind::InvalidInput)?;
     os::take_inherited_fd(fd).map(StdStream::from)
 }
 

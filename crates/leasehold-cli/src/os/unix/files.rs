@@ -8,18 +8,31 @@ use std::path::Path;
 
 /// Opens a target that must not be replaced: our stdout or stderr, a pipe or a device; else `None`.
 pub fn open_stream(file: &Path) -> Option<io::Result<File>> {
-    let file = if file == Path::new("-") { Path::new("/dev/stdout") } else { file };
+    let file = if file == Path::new("-") {
+        Path::new("/dev/stdout")
+    } else {
+        file
+    };
     let metadata = fs::metadata(file).ok()?;
     // Fail instead of blocking on a pipe without a reader.
-    let open = || File::options().write(true).custom_flags(libc::O_NONBLOCK).open(file);
+    let open = || {
+        File::options()
+            .write(true)
+            .custom_flags(libc::O_NONBLOCK)
+            .open(file)
+    };
     // `/dev/stdout` may be a log file that holds the command's output.
-    matching_output(&metadata).map(Ok).or_else(|| (!metadata.is_file()).then(open))
+    matching_output(&metadata)
+        .map(Ok)
+        .or_else(|| (!metadata.is_file()).then(open))
 }
 
 /// Returns our stdout or stderr if it is the file with this metadata.
 fn matching_output(metadata: &Metadata) -> Option<File> {
     let outputs = [rustix::stdio::stdout(), rustix::stdio::stderr()];
-    let files = outputs.into_iter().filter_map(|output| output.try_clone_to_owned().ok());
+    let files = outputs
+        .into_iter()
+        .filter_map(|output| output.try_clone_to_owned().ok());
     files.map(File::from).find(|output| {
         output
             .metadata()
@@ -32,8 +45,11 @@ fn matching_output(metadata: &Metadata) -> Option<File> {
 /// # Errors
 /// Errors of the operating system.
 pub fn create(file: &Path, mode: Option<u32>) -> io::Result<File> {
-    let created =
-        File::options().write(true).create_new(true).mode(mode.unwrap_or(0o666)).open(file)?;
+    let created = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(mode.unwrap_or(0o666))
+        .open(file)?;
     if let Some(mode) = mode {
         created.set_permissions(Permissions::from_mode(mode))?;
     }

@@ -44,8 +44,15 @@ pub fn set_timer(timer: &OwnedFd, at: Instant) {
         tv_nsec: (nanos % 1_000_000_000) as i64,
     };
     // Zero would disarm it.
-    let alarm = if at == Instant::FAR { timespec(0) } else { timespec(at.as_nanos().max(1)) };
-    let value = Itimerspec { it_interval: timespec(0), it_value: alarm };
+    let alarm = if at == Instant::FAR {
+        timespec(0)
+    } else {
+        timespec(at.as_nanos().max(1))
+    };
+    let value = Itimerspec {
+        it_interval: timespec(0),
+        it_value: alarm,
+    };
     let _ = timerfd_settime(timer, TimerfdTimerFlags::ABSTIME, &value);
 }
 

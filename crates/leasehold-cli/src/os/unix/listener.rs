@@ -36,14 +36,18 @@ impl AgentListener {
     pub fn inherited() -> io::Result<Option<AgentListener>> {
         let socket = StdStream::from(io::stdin().as_fd().try_clone_to_owned()?);
         // A connected socket has a peer, and a pipe is not a socket.
-        let is_listening =
-            socket.peer_addr().is_err_and(|error| error.kind() == ErrorKind::NotConnected);
+        let is_listening = socket
+            .peer_addr()
+            .is_err_and(|error| error.kind() == ErrorKind::NotConnected);
         if !is_listening {
             return Ok(None);
         }
         let listener = StdListener::from(OwnedFd::from(socket));
         listener.set_nonblocking(true)?;
-        Ok(Some(AgentListener { listener: UnixListener::from_std(listener)?, file: None }))
+        Ok(Some(AgentListener {
+            listener: UnixListener::from_std(listener)?,
+            file: None,
+        }))
     }
 
     /// Listens at `path`. Replaces the socket of an earlier agent there.
@@ -58,12 +62,17 @@ impl AgentListener {
         let mut temp_path = path.as_os_str().to_owned();
         temp_path.push(format!(".{}", std::process::id()));
         let listener = UnixListener::bind(&temp_path)?;
-        let renamed =
-            fs::set_permissions(&temp_path, Permissions::from_mode(mode.unwrap_or(DEFAULT_MODE)))
-                .and_then(|()| fs::metadata(&temp_path))
-                .and_then(|file| fs::rename(&temp_path, path).map(|()| file.ino()));
+        let renamed = fs::set_permissions(
+            &temp_path,
+            Permissions::from_mode(mode.unwrap_or(DEFAULT_MODE)),
+        )
+        .and_then(|()| fs::metadata(&temp_path))
+        .and_then(|file| fs::rename(&temp_path, path).map(|()| file.ino()));
         match renamed {
-            Ok(inode) => Ok(AgentListener { listener, file: Some((path.into(), inode)) }),
+            Ok(inode) => Ok(AgentListener {
+                listener,
+                file: Some((path.into(), inode)),
+            }),
             Err(error) => {
                 let _ = fs::remove_file(&temp_path);
                 Err(error)
@@ -86,15 +95,25 @@ impl AgentListener {
 
         let user = rustix::process::geteuid().as_raw();
         let (input, output) = stream.into_split();
-        let process = ClientProcess { pid: peer.pid(), is_client: true };
+        let process = ClientProcess {
+            pid: peer.pid(),
+            is_client: true,
+        };
         let foreign_to_uid = (peer.uid() != user && peer.uid() != 0).then_some(user);
-        Ok(ClientConnection { input, output, process, foreign_to_uid })
+        Ok(ClientConnection {
+            input,
+            output,
+            process,
+            foreign_to_uid,
+        })
     }
 
     /// Removes the socket and the directory that a client created for its private agent, if any.
     pub fn remove_private_dir(self) {
         let address = self.listener.local_addr().ok();
-        let Some(path) = address.as_ref().and_then(|address| address.as_pathname()) else { return };
+        let Some(path) = address.as_ref().and_then(|address| address.as_pathname()) else {
+            return;
+        };
         let _ = fs::remove_file(path);
         // This fails if the directory has other files.
         let _ = path.parent().map(fs::remove_dir);
@@ -104,7 +123,9 @@ impl AgentListener {
 impl Drop for AgentListener {
     /// Removes the file, unless another agent has replaced it.
     fn drop(&mut self) {
-        let Some((path, inode)) = &self.file else { return };
+        let Some((path, inode)) = &self.file else {
+            return;
+        };
         if fs::metadata(path).is_ok_and(|file| file.ino() == *inode) {
             let _ = fs::remove_file(path);
         }
@@ -116,7 +137,10 @@ impl Drop for AgentListener {
 ///
 /// # Errors
 /// Errors of the operating system.
-#[allow(clippy::zombie_processes, reason = "this process exits at once, so init adopts the child")]
+#[allow(
+    clippy::zombie_processes,
+    reason = "this process exits at once, so init adopts the child"
+)]
 pub fn detach() -> io::Result<bool> {
     let args = std::env::args_os().skip(1).filter(|arg| arg != "--detach");
     // `current_exe` gives the agent its real name in process lists, but needs /proc.
@@ -148,7 +172,10 @@ mod tests {
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o660);
         let second = AgentListener::bind(&path, None).unwrap();
         drop(first);
-        assert!(path.exists(), "the first agent removed the socket of the second");
+        assert!(
+            path.exists(),
+            "the first agent removed the socket of the second"
+        );
         drop(second);
         assert!(!path.exists());
 

@@ -155,7 +155,10 @@ pub fn own_group() -> Option<Pid> {
 
 /// Returns the shell's process group for this job, and whether this process leads it.
 pub fn shell_job() -> (i32, bool) {
-    (own_group().map_or(0, |group| group.as_raw_nonzero().get()), own_group() == Some(own_pid()))
+    (
+        own_group().map_or(0, |group| group.as_raw_nonzero().get()),
+        own_group() == Some(own_pid()),
+    )
 }
 
 /// Makes this process a subreaper, which adopts orphaned descendants, where that is supported.
@@ -236,7 +239,9 @@ impl PollTimer {
     pub fn new() -> io::Result<PollTimer> {
         #[cfg(target_os = "linux")]
         if uses_linux_calls() {
-            return Ok(PollTimer { file: Some(linux::create_timer()?) });
+            return Ok(PollTimer {
+                file: Some(linux::create_timer()?),
+            });
         }
         Ok(PollTimer { file: None })
     }

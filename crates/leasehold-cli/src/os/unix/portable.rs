@@ -30,7 +30,10 @@ pub fn signal_file(signals: &SigSet) -> io::Result<File> {
     let handler = SigHandler::Handler(record_signal);
     let action = SigAction::new(handler, SaFlags::SA_RESTART, SigSet::empty());
     // An ignored signal stays ignored, as `nohup` requires.
-    for signal in signals.iter().filter(|signal| !super::is_ignored(*signal as i32)) {
+    for signal in signals
+        .iter()
+        .filter(|signal| !super::is_ignored(*signal as i32))
+    {
         // SAFETY: the handler only makes a system call, and preserves `errno`.
         let result = unsafe { sigaction(signal, &action) };
         result?;
@@ -83,6 +86,9 @@ mod tests {
             file.read_exact(&mut record).unwrap();
             assert_eq!(record[..4], libc::SIGUSR2.to_ne_bytes());
         }
-        assert_eq!(file.read(&mut record).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        assert_eq!(
+            file.read(&mut record).unwrap_err().kind(),
+            io::ErrorKind::WouldBlock
+        );
     }
 }

@@ -20,7 +20,13 @@ pub fn file_limit() -> Option<u64> {
 /// Raises the limit of open files to the hard limit.
 pub fn raise_file_limit() {
     let files = getrlimit(Resource::Nofile);
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
+    let _ = setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: files.maximum,
+            ..files
+        },
+    );
 }
 
 /// Leaves the caller's process group.
@@ -51,7 +57,11 @@ pub fn agent_shutdown_signal() -> io::Result<impl Future<Output = bool>> {
     let shutdown = shutdown_signal()?;
     let mut hang_up = signal(SignalKind::hangup())?;
     // Java's thread dumps, and the reloads of gunicorn, uWSGI and Node. The handlers stay installed.
-    for ignored in [SignalKind::quit(), SignalKind::user_defined1(), SignalKind::user_defined2()] {
+    for ignored in [
+        SignalKind::quit(),
+        SignalKind::user_defined1(),
+        SignalKind::user_defined2(),
+    ] {
         drop(signal(ignored)?);
     }
     Ok(async move {
@@ -76,7 +86,10 @@ impl StandardStreams {
     /// Errors of the operating system.
     pub fn new() -> io::Result<StandardStreams> {
         let input = NonBlockingFd::new(io::stdin().as_fd())?;
-        Ok(StandardStreams { output: NonBlockingFd::new(io::stdout().as_fd())?, input })
+        Ok(StandardStreams {
+            output: NonBlockingFd::new(io::stdout().as_fd())?,
+            input,
+        })
     }
 
     /// Returns the connection to the process that started this one.
@@ -88,7 +101,10 @@ impl StandardStreams {
         Ok(ClientConnection {
             input: Receiver::from_file_unchecked(self.input.file()?)?,
             output: Sender::from_file_unchecked(self.output.file()?)?,
-            process: ClientProcess { pid, is_client: false },
+            process: ClientProcess {
+                pid,
+                is_client: false,
+            },
             foreign_to_uid: None,
         })
     }
@@ -121,13 +137,18 @@ impl Drop for NonBlockingFd {
 
 /// Returns the state of a process.
 pub fn process_state(pid: i32) -> ProcessState {
-    let Some(process) = Pid::from_raw(pid.max(0)) else { return ProcessState::Running };
+    let Some(process) = Pid::from_raw(pid.max(0)) else {
+        return ProcessState::Running;
+    };
     if test_kill_process(process) == Err(Errno::SRCH) {
         return ProcessState::Exited;
     }
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The name of the program comes first, in parentheses, and may contain any character.
-    let mut fields = stat.rsplit_once(") ").map_or("", |(_, rest)| rest).split(' ');
+    let mut fields = stat
+        .rsplit_once(") ")
+        .map_or("", |(_, rest)| rest)
+        .split(' ');
     let state = fields.next();
     let threads = fields.nth(16);
     match (state, threads) {
@@ -155,6 +176,9 @@ mod tests {
         let mut child = Command::new("true").spawn().unwrap();
         child.wait().unwrap();
 
-        assert_eq!(process_state(child.id().try_into().unwrap()), ProcessState::Exited);
+        assert_eq!(
+            process_state(child.id().try_into().unwrap()),
+            ProcessState::Exited
+        );
     }
 }

@@ -29,8 +29,14 @@ pub const INTERRUPT: i32 = libc::SIGINT;
 pub const BACKGROUND_OUTPUT: [i32; 1] = [libc::SIGTTOU];
 
 /// Signals after which a program must restore its terminal, or set it up again.
-pub const TERMINAL_RESET: [i32; 6] =
-    [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT, libc::SIGTSTP, libc::SIGCONT];
+pub const TERMINAL_RESET: [i32; 6] = [
+    libc::SIGINT,
+    libc::SIGTERM,
+    libc::SIGHUP,
+    libc::SIGQUIT,
+    libc::SIGTSTP,
+    libc::SIGCONT,
+];
 
 /// A received signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +55,10 @@ impl ReceivedSignal {
 
     /// True for signals that terminate a program or cancel a wait.
     pub fn is_terminating(self) -> bool {
-        matches!(self.signal, libc::SIGINT | libc::SIGTERM | libc::SIGHUP | libc::SIGQUIT)
+        matches!(
+            self.signal,
+            libc::SIGINT | libc::SIGTERM | libc::SIGHUP | libc::SIGQUIT
+        )
     }
 
     /// True for a signal that asks a job to stop.
@@ -66,11 +75,16 @@ impl ReceivedSignal {
     fn from_record(info: [u8; SIGNAL_INFO_LEN]) -> ReceivedSignal {
         let field = |offset: usize| {
             i32::from_ne_bytes(
-                info[offset..offset + 4].try_into().expect("four bytes are an integer"),
+                info[offset..offset + 4]
+                    .try_into()
+                    .expect("four bytes are an integer"),
             )
         };
         let signal = field(0);
-        ReceivedSignal { signal, from_terminal: os::is_from_terminal(signal, field(8)) }
+        ReceivedSignal {
+            signal,
+            from_terminal: os::is_from_terminal(signal, field(8)),
+        }
     }
 }
 
@@ -81,7 +95,10 @@ impl ReceivedSignal {
 /// Errors of the operating system.
 pub fn block(signals: &[i32]) -> io::Result<Vec<i32>> {
     // An ignored signal stays ignored, as `nohup` requires. Blocked, it would be reported to us.
-    let wanted = signals.iter().copied().filter(|signal| !os::is_ignored(*signal));
+    let wanted = signals
+        .iter()
+        .copied()
+        .filter(|signal| !os::is_ignored(*signal));
     let previous = to_sigset(wanted).thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
     Ok(previous.iter().map(|signal| signal as i32).collect())
 }
@@ -96,7 +113,10 @@ pub fn block_all() -> io::Result<()> {
 
 /// Returns the set of these signals, except for real-time signals, which have no names.
 pub fn to_sigset(signals: impl IntoIterator<Item = i32>) -> SigSet {
-    signals.into_iter().filter_map(|signal| Signal::try_from(signal).ok()).collect()
+    signals
+        .into_iter()
+        .filter_map(|signal| Signal::try_from(signal).ok())
+        .collect()
 }
 
 /// Blocked signals, as a file that is readable while one is pending.
@@ -115,7 +135,10 @@ impl SignalFile {
     /// Returns the next pending signal, if there is one.
     pub fn next(&self) -> Option<ReceivedSignal> {
         let mut info = [0; SIGNAL_INFO_LEN];
-        (&self.0).read_exact(&mut info).ok().map(|()| ReceivedSignal::from_record(info))
+        (&self.0)
+            .read_exact(&mut info)
+            .ok()
+            .map(|()| ReceivedSignal::from_record(info))
     }
 }
 
@@ -135,7 +158,9 @@ impl Signals {
     /// # Errors
     /// Errors of the operating system.
     pub fn open() -> io::Result<Signals> {
-        Ok(Signals(Receiver::from_file_unchecked(SignalFile::open(&FORWARDED)?.0)?))
+        Ok(Signals(Receiver::from_file_unchecked(
+            SignalFile::open(&FORWARDED)?.0,
+        )?))
     }
 
     /// Waits for the next signal. Cancel safe.
@@ -186,9 +211,15 @@ pub fn blocking_reader(signals: &[i32]) -> io::Result<impl Fn() -> ReceivedSigna
 /// no shell could continue it (an orphaned group).
 pub fn suspend(whole_group: bool) {
     let sigtstp = SigSet::from(Signal::SIGTSTP);
-    let Ok(previous) = sigtstp.thread_swap_mask(SigmaskHow::SIG_UNBLOCK) else { return };
+    let Ok(previous) = sigtstp.thread_swap_mask(SigmaskHow::SIG_UNBLOCK) else {
+        return;
+    };
     // The system sends a signal for process 0 to our own process group.
-    let receiver = if whole_group { Pid::from_raw(0) } else { Pid::this() };
+    let receiver = if whole_group {
+        Pid::from_raw(0)
+    } else {
+        Pid::this()
+    };
     os::with_default_action(Signal::SIGTSTP, || {
         let _ = kill(receiver, Signal::SIGTSTP);
     });
@@ -210,8 +241,10 @@ pub fn die_of_interrupt(whole_group: bool) {
 
 /// Returns the name of a signal.
 pub fn name(number: i32) -> String {
-    Signal::try_from(number)
-        .map_or_else(|_| format!("signal {number}"), |signal| signal.as_str().to_owned())
+    Signal::try_from(number).map_or_else(
+        |_| format!("signal {number}"),
+        |signal| signal.as_str().to_owned(),
+    )
 }
 
 #[cfg(test)]
@@ -228,7 +261,10 @@ mod tests {
         raise(Signal::SIGUSR1).unwrap();
         assert_eq!(
             signals.next(),
-            Some(ReceivedSignal { signal: libc::SIGUSR1, from_terminal: false })
+            Some(ReceivedSignal {
+                signal: libc::SIGUSR1,
+                from_terminal: false
+            })
         );
         to_sigset(previous).thread_set_mask().unwrap();
     }

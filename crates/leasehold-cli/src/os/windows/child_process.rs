@@ -63,9 +63,13 @@ pub fn spawn_in_new_group(
     let (child_in, output) = io::pipe()?;
     // No other process is spawned meanwhile that could inherit them. The child clears the flag.
     let handles = [child_in.as_raw_handle(), child_out.as_raw_handle()];
-    handles.into_iter().try_for_each(|handle| set_inherited(handle, true))?;
+    handles
+        .into_iter()
+        .try_for_each(|handle| set_inherited(handle, true))?;
     let mut command = Command::new(std::env::current_exe()?);
-    command.arg(name).arg(format!("{},{}", handles[0] as usize, handles[1] as usize));
+    command
+        .arg(name)
+        .arg(format!("{},{}", handles[0] as usize, handles[1] as usize));
     // The child of a process without a console would open a window.
     let window = if has_console() { 0 } else { CREATE_NO_WINDOW };
     command.creation_flags(CREATE_NEW_PROCESS_GROUP | window);
@@ -79,12 +83,19 @@ pub fn spawn_in_new_group(
 /// Fails if there are no such pipes.
 pub fn parent_link(handles: &OsStr) -> io::Result<ProcessLink> {
     let pair = handles.to_str().and_then(|text| text.split_once(','));
-    let (input, output) = pair.filter(|(a, b)| a != b).ok_or(ErrorKind::InvalidInput)?;
-    Ok(ProcessLink { input: take_inherited(input)?.into(), output: take_inherited(output)?.into() })
+    let (input, output) = pair
+        .filter(|(a, b)| a != b)
+        .ok_or(ErrorKind::InvalidInput)?;
+    Ok(ProcessLink {
+        input: take_inherited(input)?.into(),
+        output: take_inherited(output)?.into(),
+    })
 }
 
 fn take_inherited(number: &str) -> io::Result<OwnedHandle> {
-    let handle = number.parse::<usize>().map_err(|_| ErrorKind::InvalidInput)? as RawHandle;
+    let handle = number
+        .parse::<usize>()
+        .map_err(|_| ErrorKind::InvalidInput)? as RawHandle;
     set_inherited(handle, false)?;
     // SAFETY: the handle is open, and by the protocol of the hidden subcommand nothing else in this
     // process owns it.

@@ -20,9 +20,9 @@ pub fn build_command(argv: &[OsString]) -> Command {
     let mut command = Command::new(found.as_deref().map_or(&*argv[0], Path::as_os_str));
     match argv {
         // `cmd.exe` has no escaped quotes. It removes the outer ones, and reads the rest as typed.
-        [_, options @ .., line] if is_quoted_line(argv) => {
-            command.args(options).raw_arg(format!("\"{}\"", line.display()))
-        }
+        [_, options @ .., line] if is_quoted_line(argv) => command
+            .args(options)
+            .raw_arg(format!("\"{}\"", line.display())),
         _ => command.args(&argv[1..]),
     };
     command
@@ -30,14 +30,21 @@ pub fn build_command(argv: &[OsString]) -> Command {
 
 /// Returns true if the command is a Microsoft Store app, whose children do not join its job.
 pub fn is_store_app(command: &Command) -> bool {
-    let mut folders = Path::new(command.get_program()).parent().into_iter().flatten();
+    let mut folders = Path::new(command.get_program())
+        .parent()
+        .into_iter()
+        .flatten();
     folders.any(|folder| folder.eq_ignore_ascii_case("WindowsApps"))
 }
 
 /// Returns true for `cmd /c LINE`, where the line has quotes.
 fn is_quoted_line(argv: &[OsString]) -> bool {
-    let [program, .., option, line] = argv else { return false };
-    Path::new(program).file_stem().is_some_and(|name| name.eq_ignore_ascii_case("cmd"))
+    let [program, .., option, line] = argv else {
+        return false;
+    };
+    Path::new(program)
+        .file_stem()
+        .is_some_and(|name| name.eq_ignore_ascii_case("cmd"))
         && option.eq_ignore_ascii_case("/c")
         && line.as_encoded_bytes().contains(&b'"')
 }
@@ -46,10 +53,15 @@ fn is_quoted_line(argv: &[OsString]) -> bool {
 /// `cmd.exe` has the opposite order, which lets a stray file replace a system program.
 fn find_executable(program: &Path, directories: &OsStr, extensions: &str) -> Option<PathBuf> {
     let name = program.to_string_lossy().to_ascii_lowercase();
-    let as_given = EXECUTABLE_EXTS.iter().any(|ext| name.ends_with(ext)).then_some("");
+    let as_given = EXECUTABLE_EXTS
+        .iter()
+        .any(|ext| name.ends_with(ext))
+        .then_some("");
     let is_executable = |ext: &&str| EXECUTABLE_EXTS.contains(&&*ext.to_ascii_lowercase());
-    let extensions: Vec<&str> =
-        as_given.into_iter().chain(extensions.split(';').filter(is_executable)).collect();
+    let extensions: Vec<&str> = as_given
+        .into_iter()
+        .chain(extensions.split(';').filter(is_executable))
+        .collect();
     let is_bare = program.components().count() == 1;
     let directories = env::split_paths(directories).filter(|dir| is_bare && dir.is_absolute());
     let with_extension = |stem: PathBuf| {
@@ -61,7 +73,9 @@ fn find_executable(program: &Path, directories: &OsStr, extensions: &str) -> Opt
         files.into_iter().find(|file| file.is_file())
     };
     let stems = directories.map(|directory| directory.join(program));
-    stems.chain(path::absolute(program).ok()).find_map(with_extension)
+    stems
+        .chain(path::absolute(program).ok())
+        .find_map(with_extension)
 }
 
 #[cfg(test)]
@@ -73,8 +87,12 @@ mod tests {
     fn only_program_under_windows_apps_is_store_app() {
         let is_app = |program| is_store_app(&Command::new(program));
 
-        assert!(is_app(r"C:\Users\a\AppData\Local\Microsoft\WindowsApps\python.exe"));
-        assert!(is_app(r"c:\program files\windowsapps\Python_3.12\python.exe"));
+        assert!(is_app(
+            r"C:\Users\a\AppData\Local\Microsoft\WindowsApps\python.exe"
+        ));
+        assert!(is_app(
+            r"c:\program files\windowsapps\Python_3.12\python.exe"
+        ));
         assert!(!is_app(r"C:\Python312\python.exe"));
         assert!(!is_app(r"C:\MyWindowsApps\WindowsApps"));
     }

@@ -9,10 +9,18 @@ use windows_sys::Win32::Storage::FileSystem::{FILE_TYPE_PIPE, GetFileType};
 /// Opens a target that must not be replaced: our stdout, a pipe or a device; else `None`.
 pub fn open_stream(file: &Path) -> Option<io::Result<File>> {
     if file == Path::new("-") {
-        return Some(io::stdout().as_handle().try_clone_to_owned().map(File::from));
+        return Some(
+            io::stdout()
+                .as_handle()
+                .try_clone_to_owned()
+                .map(File::from),
+        );
     }
     // `NUL` becomes `\\.\NUL`.
-    let is_device = std::path::absolute(file).ok()?.to_string_lossy().starts_with(r"\\.\");
+    let is_device = std::path::absolute(file)
+        .ok()?
+        .to_string_lossy()
+        .starts_with(r"\\.\");
     is_device.then(|| File::options().write(true).open(file))
 }
 

@@ -166,7 +166,11 @@ impl NamedMarker {
     pub fn is_valid(name: &str) -> bool {
         // SAFETY: the name is NUL-terminated, and the handle is new.
         let event = unsafe {
-            own_handle(OpenEventW(SYNCHRONIZATION_SYNCHRONIZE, 0, to_wide(name).as_ptr()))
+            own_handle(OpenEventW(
+                SYNCHRONIZATION_SYNCHRONIZE,
+                0,
+                to_wide(name).as_ptr(),
+            ))
         };
         // SAFETY: the handle is open.
         event.is_ok_and(
@@ -179,14 +183,22 @@ impl NamedMarker {
 pub fn processes() -> Vec<(Pid, String)> {
     // SAFETY: the handle is new.
     let snapshot = unsafe { own_handle(CreateToolhelp32Snapshot(TH32CS_SNAPPROCESS, 0)) };
-    let Ok(snapshot) = snapshot else { return Vec::new() };
-    let mut entry =
-        PROCESSENTRY32W { dwSize: size_of::<PROCESSENTRY32W>() as u32, ..Default::default() };
+    let Ok(snapshot) = snapshot else {
+        return Vec::new();
+    };
+    let mut entry = PROCESSENTRY32W {
+        dwSize: size_of::<PROCESSENTRY32W>() as u32,
+        ..Default::default()
+    };
     let mut found = Vec::new();
     // SAFETY: the handle is open, and `dwSize` is the size of the structure.
     let mut has_entry = unsafe { Process32FirstW(snapshot.as_raw_handle(), &mut entry) };
     while has_entry != 0 {
-        let name = entry.szExeFile.split(|unit| *unit == 0).next().unwrap_or_default();
+        let name = entry
+            .szExeFile
+            .split(|unit| *unit == 0)
+            .next()
+            .unwrap_or_default();
         found.push((entry.th32ProcessID, String::from_utf16_lossy(name)));
         // SAFETY: as above.
         has_entry = unsafe { Process32NextW(snapshot.as_raw_handle(), &mut entry) };
@@ -203,7 +215,9 @@ mod tests {
     fn command_starts_in_job_and_is_terminated_with_it() {
         let job = JobObject::create(None).unwrap();
         let mut shell = Command::new("cmd");
-        let mut child = job.spawn(shell.stdin(Stdio::piped()).stdout(Stdio::null())).unwrap();
+        let mut child = job
+            .spawn(shell.stdin(Stdio::piped()).stdout(Stdio::null()))
+            .unwrap();
         let _input = child.stdin.take();
         assert!(job.members().unwrap().contains(&child.id()));
 
@@ -216,7 +230,9 @@ mod tests {
     fn marker_is_valid_until_revoked_or_dropped() {
         let names =
             ["revoked", "dropped"].map(|kind| format!("leasehold-{kind}-{}", std::process::id()));
-        let [revoked, dropped] = names.each_ref().map(|name| NamedMarker::create(name).unwrap());
+        let [revoked, dropped] = names
+            .each_ref()
+            .map(|name| NamedMarker::create(name).unwrap());
         assert!(names.iter().all(|name| NamedMarker::is_valid(name)));
 
         revoked.revoke();

@@ -73,7 +73,11 @@ impl AgentListener {
             ErrorKind::PermissionDenied => in_use(),
             _ => error,
         })?;
-        Ok(AgentListener { path: path.into(), sddl, next })
+        Ok(AgentListener {
+            path: path.into(),
+            sddl,
+            next,
+        })
     }
 
     /// Waits for the next client. Cancel safe.
@@ -83,16 +87,26 @@ impl AgentListener {
     pub async fn accept(&mut self) -> io::Result<AcceptedConnection> {
         let connected = self.next.connect().await;
         // The name always has an instance, so no other process can take it over.
-        let pipe =
-            std::mem::replace(&mut self.next, create_instance(&self.path, &self.sddl, false)?);
+        let pipe = std::mem::replace(
+            &mut self.next,
+            create_instance(&self.path, &self.sddl, false)?,
+        );
         connected?;
         let mut pid = 0;
         // SAFETY: the handle is open, and the call writes one number.
         let result =
             check_bool(unsafe { GetNamedPipeClientProcessId(pipe.as_raw_handle(), &mut pid) });
-        let process = ClientProcess { pid: result.ok().map(|()| pid as i32), is_client: true };
+        let process = ClientProcess {
+            pid: result.ok().map(|()| pid as i32),
+            is_client: true,
+        };
         let (input, output) = tokio::io::split(pipe);
-        Ok(ClientConnection { input, output, process, foreign_to_uid: None })
+        Ok(ClientConnection {
+            input,
+            output,
+            process,
+            foreign_to_uid: None,
+        })
     }
 
     /// Does nothing, since a pipe leaves no files behind.
@@ -125,7 +139,9 @@ fn create_instance(path: &Path, sddl: &[u16], is_first: bool) -> io::Result<Name
         bInheritHandle: 0,
     };
     let mut options = ServerOptions::new();
-    options.first_pipe_instance(is_first).reject_remote_clients(true);
+    options
+        .first_pipe_instance(is_first)
+        .reject_remote_clients(true);
     // SAFETY: the attributes and their descriptor are valid until the call has returned.
     let pipe =
         unsafe { options.create_with_security_attributes_raw(path, (&raw mut attributes).cast()) };
@@ -138,7 +154,11 @@ fn own_user_sid() -> io::Result<String> {
     let mut token = null_mut();
     // SAFETY: the handle of the current process is always valid, and that of the token is new.
     let token = unsafe {
-        check_bool(OpenProcessToken(GetCurrentProcess(), TOKEN_QUERY, &mut token))?;
+        check_bool(OpenProcessToken(
+            GetCurrentProcess(),
+            TOKEN_QUERY,
+            &mut token,
+        ))?;
         own_handle(token)?
     };
     // Room for the structure, and for the longest identifier behind it.
@@ -154,7 +174,10 @@ fn own_user_sid() -> io::Result<String> {
     check_bool(unsafe { ConvertSidToStringSidW(buffer[0].User.Sid, &mut text) })?;
     // SAFETY: the system allocated the string, which is NUL-terminated.
     unsafe {
-        let units: Vec<u16> = (0..).map(|i| *text.add(i)).take_while(|unit| *unit != 0).collect();
+        let units: Vec<u16> = (0..)
+            .map(|i| *text.add(i))
+            .take_while(|unit| *unit != 0)
+            .collect();
         LocalFree(text.cast());
         Ok(String::from_utf16_lossy(&units))
     }
@@ -167,7 +190,10 @@ mod tests {
 
     #[tokio::test]
     async fn pipe_has_one_agent_and_reports_client_pids() {
-        let path = PathBuf::from(format!("{PIPE_PREFIX}leasehold-test-{}", std::process::id()));
+        let path = PathBuf::from(format!(
+            "{PIPE_PREFIX}leasehold-test-{}",
+            std::process::id()
+        ));
         let mut listener = AgentListener::bind(&path, None).unwrap();
         assert!(AgentListener::bind(&path, None).is_err());
 
@@ -180,7 +206,9 @@ mod tests {
 
     #[test]
     fn file_path_is_rejected() {
-        let error = AgentListener::bind(Path::new(r"C:\agent.sock"), None).err().unwrap();
+        let error = AgentListener::bind(Path::new(r"C:\agent.sock"), None)
+            .err()
+            .unwrap();
         assert!(error.to_string().contains(PIPE_PREFIX), "{error}");
     }
 }

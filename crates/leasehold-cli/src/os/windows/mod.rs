@@ -59,7 +59,11 @@ pub fn raise_priority() {
 }
 
 fn check_bool(result: BOOL) -> io::Result<()> {
-    if result == 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    if result == 0 {
+        Err(io::Error::last_os_error())
+    } else {
+        Ok(())
+    }
 }
 
 /// Takes ownership of the handle that a call has returned, or returns the call's error.

@@ -58,14 +58,24 @@ impl StandardStreams {
     pub fn connection(&self) -> io::Result<ClientConnection<Stdin, Stdout>> {
         let input = tokio::io::stdin();
         let output = tokio::io::stdout();
-        let process = ClientProcess { pid: None, is_client: false };
-        Ok(ClientConnection { input, output, process, foreign_to_uid: None })
+        let process = ClientProcess {
+            pid: None,
+            is_client: false,
+        };
+        Ok(ClientConnection {
+            input,
+            output,
+            process,
+            foreign_to_uid: None,
+        })
     }
 }
 
 /// Returns the state of a process.
 pub fn process_state(pid: i32) -> ProcessState {
-    let Ok(pid @ 1..) = u32::try_from(pid) else { return ProcessState::Running };
+    let Ok(pid @ 1..) = u32::try_from(pid) else {
+        return ProcessState::Running;
+    };
     // SAFETY: the handle is new.
     let has_exited = match unsafe { own_handle(OpenProcess(PROCESS_SYNCHRONIZE, 0, pid)) } {
         // SAFETY: the handle is open.
@@ -74,7 +84,11 @@ pub fn process_state(pid: i32) -> ProcessState {
         }
         Err(error) => error.raw_os_error() == Some(ERROR_INVALID_PARAMETER as i32),
     };
-    if has_exited { ProcessState::Exited } else { ProcessState::Running }
+    if has_exited {
+        ProcessState::Exited
+    } else {
+        ProcessState::Running
+    }
 }
 
 #[cfg(test)]
@@ -87,7 +101,13 @@ mod tests {
         let mut child = Command::new("cmd").args(["/c", "exit"]).spawn().unwrap();
         child.wait().unwrap();
 
-        assert_eq!(process_state(child.id().try_into().unwrap()), ProcessState::Exited);
-        assert_eq!(process_state(std::process::id().try_into().unwrap()), ProcessState::Running);
+        assert_eq!(
+            process_state(child.id().try_into().unwrap()),
+            ProcessState::Exited
+        );
+        assert_eq!(
+            process_state(std::process::id().try_into().unwrap()),
+            ProcessState::Running
+        );
     }
 }

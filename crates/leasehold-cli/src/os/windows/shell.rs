@@ -10,8 +10,11 @@ pub const BUILTINS: &[&str] = &[
 ];
 
 /// The extensions of scripts that cannot be started directly, each with the command that runs them.
-pub const INTERPRETERS: &[(&str, &str)] =
-    &[(".js", "node"), (".ps1", "powershell -File"), (".py", "python")];
+pub const INTERPRETERS: &[(&str, &str)] = &[
+    (".js", "node"),
+    (".ps1", "powershell -File"),
+    (".py", "python"),
+];
 
 /// The environment variable that locates the default lock file.
 pub const HOME_VARIABLE: &str = "LOCALAPPDATA";
@@ -19,5 +22,9 @@ pub const HOME_VARIABLE: &str = "LOCALAPPDATA";
 /// Quotes a string as one argument of a command line.
 pub fn quoted(arg: &str) -> String {
     let is_plain = !arg.is_empty() && !arg.contains([' ', '"', '|', '&', '<', '>', '^']);
-    if is_plain { arg.into() } else { format!("\"{}\"", arg.replace('"', "\\\"")) }
+    if is_plain {
+        arg.into()
+    } else {
+        format!("\"{}\"", arg.replace('"', "\\\""))
+    }
 }

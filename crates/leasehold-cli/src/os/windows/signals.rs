@@ -122,7 +122,10 @@ impl Signals {
         loop {
             if let Some(signal) = pending().pop_front() {
                 // A program can send Ctrl-Break to our process group alone.
-                return ReceivedSignal { signal, from_terminal: signal != BREAK };
+                return ReceivedSignal {
+                    signal,
+                    from_terminal: signal != BREAK,
+                };
             }
             ARRIVED.notified().await;
         }

@@ -65,9 +65,20 @@ fn clock_offset_is_warning_and_clock_jump_is_danger() {
         env.server.query("FLUSHALL");
         skew.store(offset, Ordering::Relaxed);
         let report = run_doctor();
-        assert_eq!((report.problems(), report.code), (vec!["redis.clock"], 1), "{}", report.json);
-        let detail = report.check("redis.clock")["seen"].as_str().unwrap().to_owned();
-        assert!(detail.contains(if offset < 0 { "behind" } else { "ahead of" }), "{detail}");
+        assert_eq!(
+            (report.problems(), report.code),
+            (vec!["redis.clock"], 1),
+            "{}",
+            report.json
+        );
+        let detail = report.check("redis.clock")["seen"]
+            .as_str()
+            .unwrap()
+            .to_owned();
+        assert!(
+            detail.contains(if offset < 0 { "behind" } else { "ahead of" }),
+            "{detail}"
+        );
     }
     skew.store(0, Ordering::Relaxed);
     // Keep moving the clock forward.
@@ -90,7 +101,10 @@ fn clock_offset_is_warning_and_clock_jump_is_danger() {
         report.json
     );
     assert!(
-        report.check("redis.clock_rate")["seen"].as_str().unwrap().contains("gained"),
+        report.check("redis.clock_rate")["seen"]
+            .as_str()
+            .unwrap()
+            .contains("gained"),
         "{}",
         report.json
     );
@@ -106,18 +120,32 @@ fn replica_clock_offset_is_reported() {
     let skew = std::sync::Arc::new(AtomicI64::new(0));
     let url = skewed_clock_proxy(&replica, skew.clone());
     // The primary reports the port that the replica announces.
-    replica.query(&format!("CONFIG SET replica-announce-port {}", url.rsplit(':').next().unwrap()));
+    replica.query(&format!(
+        "CONFIG SET replica-announce-port {}",
+        url.rsplit(':').next().unwrap()
+    ));
     replica.query(&format!("REPLICAOF 127.0.0.1 {}", env.server.port()));
     wait_for("the replica", || {
-        env.server.query("INFO replication").contains("state=online").then_some(())
+        env.server
+            .query("INFO replication")
+            .contains("state=online")
+            .then_some(())
     });
     env.server.query("CONFIG SET min-replicas-to-write 1");
     assert_eq!(env.report().severity("redis.replica_clocks"), "ok");
-    for (offset, expected) in [(25, "expire that much earlier"), (-25, "expire that much later")] {
+    for (offset, expected) in [
+        (25, "expire that much earlier"),
+        (-25, "expire that much later"),
+    ] {
         skew.store(offset, Ordering::Relaxed);
         let report = env.report();
-        assert_eq!((report.problems(), report.code), (vec!["redis.replica_clocks"], 1));
-        let impact = report.check("redis.replica_clocks")["means"].as_str().unwrap();
+        assert_eq!(
+            (report.problems(), report.code),
+            (vec!["redis.replica_clocks"], 1)
+        );
+        let impact = report.check("redis.replica_clocks")["means"]
+            .as_str()
+            .unwrap();
         assert!(impact.contains(expected), "{impact}");
     }
 }
@@ -127,13 +155,17 @@ fn replica_clock_offset_is_reported() {
 fn invalid_or_future_token_counter_is_reported() {
     let env = TestEnv::new(&HEALTHY_CONFIG);
     let far_future = 1u64 << 52;
-    env.server.query(&format!("SET \"leasehold:\\x01token\" {far_future}"));
+    env.server
+        .query(&format!("SET \"leasehold:\\x01token\" {far_future}"));
     let report = env.report();
     assert_eq!((report.code, report.problems()), (1, vec!["redis.counter"]));
     env.server.query("DEL \"leasehold:\\x01token\"");
     env.server.query("RPUSH \"leasehold:\\x01token\" x");
     let report = env.report();
-    assert_eq!((report.code, report.severity("redis.counter")), (2, "danger"));
+    assert_eq!(
+        (report.code, report.severity("redis.counter")),
+        (2, "danger")
+    );
     run_remedy(report.remedy("redis.counter"));
     assert_eq!(env.report().problems(), [""; 0]);
 }

@@ -18,7 +18,9 @@ pub fn finding_ids(dir: &TestDir) -> BTreeSet<String> {
     let mysql = MysqlServer::start_with(&["--log-bin", "--sync-binlog=0"]);
     mysql.query("CREATE DATABASE app; CREATE DATABASE leasehold");
     let urls = [postgres.url(), mysql.url("app"), mysql.url("leasehold")];
-    urls.iter().flat_map(|url| run_doctor(dir, url).ids()).collect()
+    urls.iter()
+        .flat_map(|url| run_doctor(dir, url).ids())
+        .collect()
 }
 
 #[test]
@@ -29,13 +31,19 @@ fn unsafe_mysql_settings_are_reported_with_remedy() {
     server.query("CREATE DATABASE leasehold");
     let report = run_doctor(&dir, &server.url("leasehold"));
     assert_eq!(
-        (report.severity("mysql.flush"), report.severity("mysql.binlog")),
+        (
+            report.severity("mysql.flush"),
+            report.severity("mysql.binlog")
+        ),
         ("danger", "warning")
     );
     for id in ["mysql.flush", "mysql.binlog"] {
         server.query(report.remedy(id).split('\'').nth(1).unwrap());
     }
-    assert_eq!(run_doctor(&dir, &server.url("leasehold")).problems(), [""; 0]);
+    assert_eq!(
+        run_doctor(&dir, &server.url("leasehold")).problems(),
+        [""; 0]
+    );
 }
 
 #[test]
@@ -43,7 +51,10 @@ fn unsafe_mysql_settings_are_reported_with_remedy() {
 fn unsafe_postgres_settings_are_reported() {
     let dir = TestDir::new();
     let server = PostgresServer::start();
-    assert_eq!(run_doctor(&dir, &server.url()).problems(), ["postgres.fsync"]);
+    assert_eq!(
+        run_doctor(&dir, &server.url()).problems(),
+        ["postgres.fsync"]
+    );
 }
 
 #[test]
@@ -58,11 +69,18 @@ fn unresponsive_server_is_named_in_error() {
     ];
     let doctors = urls.each_ref().map(|url| {
         let mut doctor = dir.leasehold(&["doctor"]);
-        doctor.env("LEASEHOLD_URL", url).stderr(Stdio::piped()).spawn().unwrap()
+        doctor
+            .env("LEASEHOLD_URL", url)
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap()
     });
     for (doctor, url) in doctors.into_iter().zip(urls) {
         let output = doctor.wait_with_output().unwrap();
-        assert!(code(&output) == 69 && err(&output).contains(&address), "{url}: {output:?}");
+        assert!(
+            code(&output) == 69 && err(&output).contains(&address),
+            "{url}: {output:?}"
+        );
     }
 }
 
@@ -72,14 +90,30 @@ fn unresponsive_server_is_named_in_error() {
 fn postgres_without_timeline_is_noted_and_works_as_fallback() {
     let env = TestEnv::new(&HEALTHY_CONFIG);
     let server = PostgresServer::start();
-    assert!(!run_doctor(&env.dir, &server.url()).ids().contains("postgres.timeline"));
+    assert!(
+        !run_doctor(&env.dir, &server.url())
+            .ids()
+            .contains("postgres.timeline")
+    );
     server.query(
         "REVOKE EXECUTE ON FUNCTION pg_current_wal_lsn() FROM PUBLIC; CREATE USER app; GRANT CREATE ON DATABASE postgres TO app;
          DROP SCHEMA leasehold CASCADE",
     );
     let url = server.url().replace("postgres@", "app@");
-    assert_eq!(run_doctor(&env.dir, &url).severity("postgres.timeline"), "note");
-    let args = ["run", "a", "--url", &env.server.url(), "--fallback", &url, "--", "true"];
+    assert_eq!(
+        run_doctor(&env.dir, &url).severity("postgres.timeline"),
+        "note"
+    );
+    let args = [
+        "run",
+        "a",
+        "--url",
+        &env.server.url(),
+        "--fallback",
+        &url,
+        "--",
+        "true",
+    ];
     let output = env.dir.output(&args);
     assert_eq!(code(&output), 0, "{output:?}");
 }

@@ -18,38 +18,69 @@ pub fn run_doctor(dir: &TestDir) -> Report {
 }
 
 fn problems(dir: &TestDir) -> Vec<String> {
-    run_doctor(dir).problems().into_iter().filter(is_about_database).map(String::from).collect()
+    run_doctor(dir)
+        .problems()
+        .into_iter()
+        .filter(is_about_database)
+        .map(String::from)
+        .collect()
 }
 
 #[test]
 fn healthy_database_passes_and_no_file_is_created() {
     let dir = TestDir::new();
     let list_files = || {
-        let entries = fs::read_dir(dir.path("")).unwrap().map(|entry| entry.unwrap().path());
+        let entries = fs::read_dir(dir.path(""))
+            .unwrap()
+            .map(|entry| entry.unwrap().path());
         entries.collect::<std::collections::BTreeSet<_>>()
     };
     let empty = list_files();
     let report = run_doctor(&dir);
-    assert_eq!((report.severity("sqlite.file"), list_files()), ("note", empty));
-    assert_eq!((report.severity("lock.mutex"), report.severity("lock.semaphore")), ("ok", "ok"));
+    assert_eq!(
+        (report.severity("sqlite.file"), list_files()),
+        ("note", empty)
+    );
+    assert_eq!(
+        (
+            report.severity("lock.mutex"),
+            report.severity("lock.semaphore")
+        ),
+        ("ok", "ok")
+    );
     assert_eq!(code(&dir.output(&["run", "a", "--", "true"])), 0);
     let before = list_files();
     let report = run_doctor(&dir);
     assert_eq!(
-        report.problems().into_iter().filter(is_about_database).count(),
+        report
+            .problems()
+            .into_iter()
+            .filter(is_about_database)
+            .count(),
         0,
         "{}",
         report.json
     );
     assert_eq!(report.severity("sqlite.integrity"), "ok");
-    assert_eq!((report.severity("lock.mutex"), report.severity("lock.semaphore")), ("ok", "ok"));
+    assert_eq!(
+        (
+            report.severity("lock.mutex"),
+            report.severity("lock.semaphore")
+        ),
+        ("ok", "ok")
+    );
     assert_eq!(list_files(), before);
     // The checks also pass while the database is in use.
     let holder = dir.start("holder", &["run", "a", "--ttl", "10s", "--", "sleep", "60"]);
-    wait_for("the lock", || (dir.inspect("a")["holders"].as_array()?.len() == 1).then_some(()));
+    wait_for("the lock", || {
+        (dir.inspect("a")["holders"].as_array()?.len() == 1).then_some(())
+    });
     let report = run_doctor(&dir);
     assert_eq!(
-        (report.severity("sqlite.transaction"), report.severity("sqlite.integrity")),
+        (
+            report.severity("sqlite.transaction"),
+            report.severity("sqlite.integrity")
+        ),
         ("ok", "ok"),
         "{}",
         report.json
@@ -72,7 +103,10 @@ fn unsafe_file_permissions_are_reported_with_remedy() {
     }
     fs::set_permissions(dir.path(""), fs::Permissions::from_mode(0o777)).unwrap();
     let report = run_doctor(&dir);
-    assert_eq!((report.code, report.severity("sqlite.directory")), (2, "danger"));
+    assert_eq!(
+        (report.code, report.severity("sqlite.directory")),
+        (2, "danger")
+    );
     run_remedy(report.remedy("sqlite.directory"));
     assert_ne!(run_doctor(&dir).severity("sqlite.directory"), "danger");
     fs::hard_link(&file, dir.path("other.db")).unwrap();
@@ -86,8 +120,15 @@ fn unsuitable_file_system_is_reported() {
     let url = format!("sqlite:{}/locks.db", shm.path().display());
     let report = Report::parse(&doctor_at(&dir, &url, &["--json"]));
     assert_eq!(report.severity("sqlite.file_system"), "warning");
-    let procfs = Report::parse(&doctor_at(&dir, "sqlite:/proc/locks.db?fs=any", &["--json"]));
-    assert_eq!((procfs.code, procfs.severity("sqlite.file_system")), (2, "danger"));
+    let procfs = Report::parse(&doctor_at(
+        &dir,
+        "sqlite:/proc/locks.db?fs=any",
+        &["--json"],
+    ));
+    assert_eq!(
+        (procfs.code, procfs.severity("sqlite.file_system")),
+        (2, "danger")
+    );
     let link = dir.path("link");
     std::os::unix::fs::symlink(dir.path(""), &link).unwrap();
     let linked = Report::parse(&doctor_at(
@@ -95,7 +136,12 @@ fn unsuitable_file_system_is_reported() {
         &format!("sqlite:{}/sub/locks.db", link.display()),
         &["--json"],
     ));
-    assert_ne!(linked.severity("sqlite.directory"), "danger", "{}", linked.json);
+    assert_ne!(
+        linked.severity("sqlite.directory"),
+        "danger",
+        "{}",
+        linked.json
+    );
 }
 
 #[test]
@@ -132,13 +178,19 @@ fn blocking_transaction_is_reported_promptly() {
     Tool::Sqlite.require();
     let dir = TestDir::new();
     let holder = dir.start("holder", &["run", "a", "--ttl", "1m", "--", "sleep", "60"]);
-    wait_for("the lock", || (dir.inspect("a")["holders"].as_array()?.len() == 1).then_some(()));
+    wait_for("the lock", || {
+        (dir.inspect("a")["holders"].as_array()?.len() == 1).then_some(())
+    });
     let mut sqlite3 = Command::new("sqlite3");
-    sqlite3.arg(dir.path("locks.db")).stdin(std::process::Stdio::piped());
+    sqlite3
+        .arg(dir.path("locks.db"))
+        .stdin(std::process::Stdio::piped());
     let mut sqlite3 = dir.start_command("sqlite3", sqlite3);
     let mut stdin = sqlite3.0.stdin.take().unwrap();
     std::io::Write::write_all(&mut stdin, b"BEGIN IMMEDIATE;\n.print begun\n").unwrap();
-    wait_for("the transaction", || dir.read("sqlite3.out").contains("begun").then_some(()));
+    wait_for("the transaction", || {
+        dir.read("sqlite3.out").contains("begun").then_some(())
+    });
     let started = Instant::now();
     let report = run_doctor(&dir);
     assert_eq!(
@@ -162,15 +214,31 @@ fn missing_directory_and_dangling_symlink_are_reported() {
         Report::parse(&doctor_at(&dir, &url, &["--json"]))
     };
     let report = doctor_on("mistyped dir/locks.db");
-    assert_eq!((report.code, report.severity("sqlite.file")), (2, "danger"), "{}", report.json);
-    assert!(!dir.path("mistyped dir").exists(), "doctor must not create the directory");
+    assert_eq!(
+        (report.code, report.severity("sqlite.file")),
+        (2, "danger"),
+        "{}",
+        report.json
+    );
+    assert!(
+        !dir.path("mistyped dir").exists(),
+        "doctor must not create the directory"
+    );
     run_remedy(report.remedy("sqlite.file"));
-    assert_eq!(doctor_on("mistyped dir/locks.db").severity("lock.mutex"), "ok");
+    assert_eq!(
+        doctor_on("mistyped dir/locks.db").severity("lock.mutex"),
+        "ok"
+    );
     fs::create_dir(dir.path("blocked.db-wal")).unwrap();
     assert_eq!(doctor_on("blocked.db").severity("sqlite.file"), "danger");
     std::os::unix::fs::symlink("/nowhere/locks.db", dir.path("link.db")).unwrap();
     let report = doctor_on("link.db");
-    assert_eq!((report.code, report.severity("sqlite.file")), (2, "danger"), "{}", report.json);
+    assert_eq!(
+        (report.code, report.severity("sqlite.file")),
+        (2, "danger"),
+        "{}",
+        report.json
+    );
     run_remedy(report.remedy("sqlite.file"));
     assert_eq!(doctor_on("link.db").severity("sqlite.file"), "note");
 }

@@ -13,7 +13,14 @@ fn foreign_keys_under_prefix_are_reported_with_remedy() {
     let report = env.report();
     assert_eq!(
         (report.code, report.problems()),
-        (1, vec!["redis.names.endless", "redis.names.type", "redis.names.foreign"]),
+        (
+            1,
+            vec![
+                "redis.names.endless",
+                "redis.names.type",
+                "redis.names.foreign"
+            ]
+        ),
         "{}",
         report.json
     );
@@ -38,8 +45,11 @@ fn foreign_keys_under_prefix_are_reported_with_remedy() {
     // An empty prefix shares lock names with another library on purpose, so its keys are fine.
     env.server.query("SET lent x PX 600000");
     env.server.query("SET data x");
-    let report =
-        Report::parse(&doctor_at(&env.dir, &format!("{}?prefix=", env.server.url()), &["--json"]));
+    let report = Report::parse(&doctor_at(
+        &env.dir,
+        &format!("{}?prefix=", env.server.url()),
+        &["--json"],
+    ));
     assert_eq!(
         (
             report.problems(),
@@ -49,7 +59,8 @@ fn foreign_keys_under_prefix_are_reported_with_remedy() {
         (vec![], "note", "note")
     );
     // A Leasehold hold that has lost its expiry.
-    env.server.query("SET leasehold:a 00000000000000010000000000000002+");
+    env.server
+        .query("SET leasehold:a 00000000000000010000000000000002+");
     let report = env.report();
     assert!(
         report.check("redis.names.endless")["seen"]
@@ -66,7 +77,11 @@ fn ten_thousand_foreign_keys_are_checked_quickly() {
     env.server.query("EVAL \"for i = 1, 10000 do redis.call('SET', 'leasehold:' .. i, string.rep('x', 1000)) end\" 0");
     let started = Instant::now();
     let report = env.report();
-    assert!(started.elapsed() < Duration::from_secs(15), "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() < Duration::from_secs(15),
+        "{:?}",
+        started.elapsed()
+    );
     let check = report.check("redis.names.endless");
     assert!(
         check["title"].as_str().unwrap().starts_with("10000 keys")
@@ -80,5 +95,8 @@ fn ten_thousand_foreign_keys_are_checked_quickly() {
         &format!("{}?prefix=app*:", env.server.url()),
         &["--json"],
     ));
-    assert_eq!((report.problems(), report.severity("redis.names.endless")), (vec![], "ok"));
+    assert_eq!(
+        (report.problems(), report.severity("redis.names.endless")),
+        (vec![], "ok")
+    );
 }

@@ -26,8 +26,15 @@ fn failed_step_is_named_with_server_error() {
 
         let report = run_doctor(&service.url());
 
-        assert_eq!((report.code, field_of(&report, "lock.mutex", "title")), (2, title));
-        assert!(field_of(&report, "lock.mutex", "seen").contains(REJECTION), "{}", report.json);
+        assert_eq!(
+            (report.code, field_of(&report, "lock.mutex", "title")),
+            (2, title)
+        );
+        assert!(
+            field_of(&report, "lock.mutex", "seen").contains(REJECTION),
+            "{}",
+            report.json
+        );
     }
 }
 
@@ -38,8 +45,18 @@ fn sharded_endpoint_passes_with_suggested_url() {
 
     let sharded = run_doctor(&service.url());
 
-    assert_eq!((sharded.code, sharded.problems()), (2, vec!["lock.mutex"]), "{}", sharded.json);
-    let tagged = run_doctor(field_of(&sharded, "lock.mutex", "seen").split('\'').nth(1).unwrap());
+    assert_eq!(
+        (sharded.code, sharded.problems()),
+        (2, vec!["lock.mutex"]),
+        "{}",
+        sharded.json
+    );
+    let tagged = run_doctor(
+        field_of(&sharded, "lock.mutex", "seen")
+            .split('\'')
+            .nth(1)
+            .unwrap(),
+    );
     assert_eq!(
         (tagged.problems(), tagged.severity("lock.semaphore")),
         (vec![], "ok"),
@@ -55,7 +72,12 @@ fn rejected_publish_is_a_warning() {
 
     let report = run_doctor(&service.url());
 
-    assert_eq!((report.code, report.problems()), (1, vec!["redis.push"]), "{}", report.json);
+    assert_eq!(
+        (report.code, report.problems()),
+        (1, vec!["redis.push"]),
+        "{}",
+        report.json
+    );
     assert_eq!(field_of(&report, "redis.push", "seen"), REJECTION);
 }
 
@@ -72,5 +94,9 @@ fn read_only_credentials_skip_the_test_lock() {
     let report = run_doctor(&server.url().replace("postgres@", "reader@"));
 
     assert_eq!(report.severity("lock.mutex"), "warning", "{}", report.json);
-    assert!(field_of(&report, "lock.mutex", "title").contains("skipped"), "{}", report.json);
+    assert!(
+        field_of(&report, "lock.mutex", "title").contains("skipped"),
+        "{}",
+        report.json
+    );
 }

@@ -47,7 +47,11 @@ impl TestEnv {
 
 fn doctor_at(dir: &TestDir, url: &str, args: &[&str]) -> Output {
     let mut command = dir.leasehold(&["doctor"]);
-    command.args(args).env("LEASEHOLD_URL", url).output().unwrap()
+    command
+        .args(args)
+        .env("LEASEHOLD_URL", url)
+        .output()
+        .unwrap()
 }
 
 /// The output of `--json`.
@@ -61,7 +65,10 @@ impl Report {
         let json: Value =
             serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
         assert_eq!(json["exit_code"], code(output));
-        Report { code: code(output), json }
+        Report {
+            code: code(output),
+            json,
+        }
     }
 
     fn check(&self, id: &str) -> &Value {
@@ -77,7 +84,9 @@ impl Report {
     }
 
     fn remedy(&self, id: &str) -> &str {
-        self.check(id)["do"].as_str().unwrap_or_else(|| panic!("{}", self.check(id)))
+        self.check(id)["do"]
+            .as_str()
+            .unwrap_or_else(|| panic!("{}", self.check(id)))
     }
 
     fn ids(&self) -> BTreeSet<String> {
@@ -118,12 +127,22 @@ fn run_remedy(script: &str) {
 fn healthy_server_prints_one_line_and_keeps_no_test_keys() {
     let env = TestEnv::new(&HEALTHY_CONFIG);
     let output = env.doctor(&[]);
-    assert_eq!((code(&output), err(&output).as_str()), (0, ""), "{output:?}");
+    assert_eq!(
+        (code(&output), err(&output).as_str()),
+        (0, ""),
+        "{output:?}"
+    );
     let text = out(&output);
-    assert!(text.starts_with("nothing found · ") && text.lines().count() == 1, "{text}");
+    assert!(
+        text.starts_with("nothing found · ") && text.lines().count() == 1,
+        "{text}"
+    );
     assert_eq!(out(&env.doctor(&["--quiet"])), "");
     let verbose = out(&env.doctor(&["-v"]));
-    assert!(verbose.contains("redis.eviction: ") && verbose.contains("host.clock: "), "{verbose}");
+    assert!(
+        verbose.contains("redis.eviction: ") && verbose.contains("host.clock: "),
+        "{verbose}"
+    );
     assert_eq!(env.server.keys(), ["leasehold:\u{1}token"]);
     let report = env.report();
     assert_eq!(report.json["worst"], "note");
@@ -136,7 +155,9 @@ fn healthy_server_prints_one_line_and_keeps_no_test_keys() {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn server_in_use_is_healthy_and_holder_is_undisturbed() {
     let env = TestEnv::new(&HEALTHY_CONFIG);
-    let mut command = env.dir.leasehold(&["run", "a", "--ttl", "5s", "--", "sleep", "8"]);
+    let mut command = env
+        .dir
+        .leasehold(&["run", "a", "--ttl", "5s", "--", "sleep", "8"]);
     let mut holder = env.dir.start_command("holder", {
         command.env("LEASEHOLD_URL", env.server.url());
         command
@@ -154,7 +175,12 @@ fn server_in_use_is_healthy_and_holder_is_undisturbed() {
             report.json
         );
     }
-    assert_eq!(holder.wait().code(), Some(0), "{}", env.dir.read("holder.err"));
+    assert_eq!(
+        holder.wait().code(),
+        Some(0),
+        "{}",
+        env.dir.read("holder.err")
+    );
 }
 
 /// Every command that the library's Redis user must be allowed to run.
@@ -215,25 +241,43 @@ fn eviction_persistence_and_each_acl_gap_have_remedies() {
         "--appendonly",
         "no",
     ]);
-    env.server.query("ACL SETUSER app on >pw ~leasehold:* &leasehold:* +@all");
+    env.server
+        .query("ACL SETUSER app on >pw ~leasehold:* &leasehold:* +@all");
     for permission in ACL_COMMANDS {
         env.server.query(&format!("ACL SETUSER app -{permission}"));
         let report = env.report_as("app:pw");
         assert_eq!(report.code, 2);
         assert_eq!(
-            (report.severity("redis.eviction"), report.severity("redis.persistence")),
+            (
+                report.severity("redis.eviction"),
+                report.severity("redis.persistence")
+            ),
             ("danger", "danger")
         );
         assert!(
-            report.remedy("redis.eviction").ends_with(" CONFIG SET maxmemory-policy noeviction")
+            report
+                .remedy("redis.eviction")
+                .ends_with(" CONFIG SET maxmemory-policy noeviction")
         );
-        assert!(report.remedy("redis.persistence").ends_with(" CONFIG SET appendonly yes"));
-        let denied: Vec<&str> =
-            report.problems().into_iter().filter(|id| id.starts_with("redis.rights.")).collect();
-        let [id] = denied[..] else { panic!("{permission}: {}", report.json) };
+        assert!(
+            report
+                .remedy("redis.persistence")
+                .ends_with(" CONFIG SET appendonly yes")
+        );
+        let denied: Vec<&str> = report
+            .problems()
+            .into_iter()
+            .filter(|id| id.starts_with("redis.rights."))
+            .collect();
+        let [id] = denied[..] else {
+            panic!("{permission}: {}", report.json)
+        };
         let name = permission.to_ascii_uppercase().replace('|', " ");
         assert!(
-            report.check(id)["title"].as_str().unwrap().ends_with(&format!(" {name}")),
+            report.check(id)["title"]
+                .as_str()
+                .unwrap()
+                .ends_with(&format!(" {name}")),
             "{permission}: {}",
             report.check(id)
         );
@@ -247,7 +291,11 @@ fn eviction_persistence_and_each_acl_gap_have_remedies() {
     }
     let report = env.report_as("app:pw");
     assert_eq!(report.problems(), ["redis.eviction", "redis.persistence"]);
-    let text = out(&doctor_at(&env.dir, &env.server.url().replace("//", "//app:pw@"), &[]));
+    let text = out(&doctor_at(
+        &env.dir,
+        &env.server.url().replace("//", "//app:pw@"),
+        &[],
+    ));
     for line in text
         .lines()
         .filter_map(|line| line.trim_start().strip_prefix("do     "))
@@ -256,10 +304,19 @@ fn eviction_persistence_and_each_acl_gap_have_remedies() {
         run_remedy(line);
     }
     let fixed = env.report_as("app:pw");
-    assert_eq!((fixed.problems(), fixed.code), (vec![], 0), "{}", fixed.json);
+    assert_eq!(
+        (fixed.problems(), fixed.code),
+        (vec![], 0),
+        "{}",
+        fixed.json
+    );
     // No test key is left behind, whichever permission was missing.
     wait_for("the test keys to expire", || {
-        env.server.keys().iter().all(|key| !key.contains("doctor")).then_some(())
+        env.server
+            .keys()
+            .iter()
+            .all(|key| !key.contains("doctor"))
+            .then_some(())
     });
 }
 
@@ -267,7 +324,8 @@ fn eviction_persistence_and_each_acl_gap_have_remedies() {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn denied_keys_are_reported_without_script_text() {
     let env = TestEnv::new(&HEALTHY_CONFIG);
-    env.server.query("ACL SETUSER app on >pw resetkeys &* +@all");
+    env.server
+        .query("ACL SETUSER app on >pw resetkeys &* +@all");
     let report = env.report_as("app:pw");
     let detail = report.check("redis.rights.keys")["seen"].as_str().unwrap();
     assert!(
@@ -280,9 +338,13 @@ fn denied_keys_are_reported_without_script_text() {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn many_missing_permissions_are_reported_together() {
     let env = TestEnv::new(&HEALTHY_CONFIG);
-    env.server.query("ACL SETUSER app on >pw ~leasehold:orders* resetchannels -@all +get");
+    env.server
+        .query("ACL SETUSER app on >pw ~leasehold:orders* resetchannels -@all +get");
     let report = env.report_as("app:pw");
-    assert_eq!((report.code, report.severity("redis.rights.keys")), (2, "danger"));
+    assert_eq!(
+        (report.code, report.severity("redis.rights.keys")),
+        (2, "danger")
+    );
     for id in ["redis.rights.locks", "redis.rights.keys"] {
         run_remedy(report.remedy(id));
     }
@@ -294,10 +356,17 @@ fn many_missing_permissions_are_reported_together() {
         }
     }
     let fixed = env.report_as("app:pw");
-    assert_eq!((fixed.problems(), fixed.code), (vec![], 0), "{}", fixed.json);
+    assert_eq!(
+        (fixed.problems(), fixed.code),
+        (vec![], 0),
+        "{}",
+        fixed.json
+    );
     let mut run = env.dir.leasehold(&["run", "a", "--", "true"]);
-    let output =
-        run.env("LEASEHOLD_URL", env.server.url().replace("//", "//app:pw@")).output().unwrap();
+    let output = run
+        .env("LEASEHOLD_URL", env.server.url().replace("//", "//app:pw@"))
+        .output()
+        .unwrap();
     assert_eq!(code(&output), 0, "{output:?}");
 }
 
@@ -306,11 +375,16 @@ fn many_missing_permissions_are_reported_together() {
 fn documented_acl_is_sufficient() {
     let env = TestEnv::new(&HEALTHY_CONFIG);
     let permissions = "+@read +@write +@scripting +@connection +@pubsub +time +info";
-    env.server
-        .query(&format!("ACL SETUSER app on >pw ~leasehold:* &leasehold:* -@all {permissions}"));
+    env.server.query(&format!(
+        "ACL SETUSER app on >pw ~leasehold:* &leasehold:* -@all {permissions}"
+    ));
     let report = env.report_as("app:pw");
     assert_eq!(
-        (report.problems(), report.code, report.severity("redis.view")),
+        (
+            report.problems(),
+            report.code,
+            report.severity("redis.view")
+        ),
         (vec![], 0, "note"),
         "{}",
         report.json
@@ -329,10 +403,16 @@ fn volatile_policy_is_danger_only_with_memory_limit() {
     let env = TestEnv::new(&HEALTHY_CONFIG);
     env.server.query("CONFIG SET maxmemory-policy volatile-ttl");
     let unlimited = env.report();
-    assert_eq!((unlimited.code, unlimited.problems()), (1, vec!["redis.eviction"]));
+    assert_eq!(
+        (unlimited.code, unlimited.problems()),
+        (1, vec!["redis.eviction"])
+    );
     env.server.query("CONFIG SET maxmemory 50mb");
     let report = env.report();
-    assert_eq!((report.code, report.severity("redis.eviction")), (2, "danger"));
+    assert_eq!(
+        (report.code, report.severity("redis.eviction")),
+        (2, "danger")
+    );
     assert!(
         report.check("redis.eviction")["means"]
             .as_str()
@@ -347,18 +427,25 @@ fn fsync_and_pubsub_buffer_are_reported_with_remedy() {
     let env = TestEnv::new(&HEALTHY_CONFIG);
     // Subscribed clients are exempt.
     env.server.query("CONFIG SET timeout 5");
-    env.server.query("CONFIG SET client-output-buffer-limit \"pubsub 1000 500 1\"");
+    env.server
+        .query("CONFIG SET client-output-buffer-limit \"pubsub 1000 500 1\"");
     env.server.query("CONFIG SET appendfsync no");
     let report = env.report();
     // A buffer this small also disconnects the clients of the test lock.
-    assert_eq!(report.problems(), ["redis.fsync", "redis.pubsub_buffer", "lock.mutex"]);
+    assert_eq!(
+        report.problems(),
+        ["redis.fsync", "redis.pubsub_buffer", "lock.mutex"]
+    );
     assert_eq!(report.severity("redis.idle_timeout"), "ok");
     assert_eq!(report.code, 2);
     for id in report.problems() {
         run_remedy(report.remedy(id));
     }
     let fixed = env.report();
-    assert_eq!((fixed.problems(), fixed.severity("redis.fsync")), (vec![], "ok"));
+    assert_eq!(
+        (fixed.problems(), fixed.severity("redis.fsync")),
+        (vec![], "ok")
+    );
 }
 
 #[test]
@@ -385,15 +472,31 @@ fn failed_snapshot_is_reported() {
     env.server.query("SET x 1");
     env.server.query("BGSAVE");
     wait_for("the snapshot", || {
-        env.server.query("INFO persistence").contains("rdb_last_bgsave_status:err").then_some(())
+        env.server
+            .query("INFO persistence")
+            .contains("rdb_last_bgsave_status:err")
+            .then_some(())
     });
     let report = env.report();
-    assert_eq!(report.problems(), ["redis.disk", "redis.writes", "lock.mutex"], "{}", report.json);
-    assert!(report.check("redis.writes")["seen"].as_str().unwrap().ends_with("MISCONF"));
+    assert_eq!(
+        report.problems(),
+        ["redis.disk", "redis.writes", "lock.mutex"],
+        "{}",
+        report.json
+    );
+    assert!(
+        report.check("redis.writes")["seen"]
+            .as_str()
+            .unwrap()
+            .ends_with("MISCONF")
+    );
     fs::remove_dir(env.dir.path("dump.rdb")).unwrap();
     run_remedy(report.remedy("redis.writes"));
     wait_for("the snapshot", || {
-        env.server.query("INFO persistence").contains("rdb_last_bgsave_status:ok").then_some(())
+        env.server
+            .query("INFO persistence")
+            .contains("rdb_last_bgsave_status:ok")
+            .then_some(())
     });
     assert_eq!(env.report().problems(), [""; 0]);
 }
@@ -414,9 +517,20 @@ fn sentinel_at_redis_url_is_reported() {
         "127.0.0.1",
     ]);
     let _sentinel = dir.start_command("sentinel", command);
-    wait_for("the sentinel", || std::net::TcpStream::connect(("127.0.0.1", port)).ok());
-    let report = Report::parse(&doctor_at(&dir, &format!("redis://127.0.0.1:{port}"), &["--json"]));
-    assert_eq!((report.code, report.severity("redis.role")), (2, "danger"), "{}", report.json);
+    wait_for("the sentinel", || {
+        std::net::TcpStream::connect(("127.0.0.1", port)).ok()
+    });
+    let report = Report::parse(&doctor_at(
+        &dir,
+        &format!("redis://127.0.0.1:{port}"),
+        &["--json"],
+    ));
+    assert_eq!(
+        (report.code, report.severity("redis.role")),
+        (2, "danger"),
+        "{}",
+        report.json
+    );
 }
 
 #[test]
@@ -424,15 +538,37 @@ fn sentinel_at_redis_url_is_reported() {
 fn checks_run_without_introspection_permissions() {
     let env = TestEnv::new(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]);
     let denied = "-info -config -acl -ping -scan -type -getrange -slowlog";
-    env.server.query(&format!("ACL SETUSER app on >pw ~leasehold:* &leasehold:* +@all {denied}"));
+    env.server.query(&format!(
+        "ACL SETUSER app on >pw ~leasehold:* &leasehold:* +@all {denied}"
+    ));
     let report = env.report_as("app:pw");
-    assert_eq!(report.problems(), ["redis.rights.comfort"], "{}", report.json);
-    assert_eq!((report.severity("redis.role"), report.severity("redis.version")), ("ok", "ok"));
-    assert_eq!((report.severity("redis.names"), report.severity("redis.view")), ("note", "note"));
+    assert_eq!(
+        report.problems(),
+        ["redis.rights.comfort"],
+        "{}",
+        report.json
+    );
+    assert_eq!(
+        (
+            report.severity("redis.role"),
+            report.severity("redis.version")
+        ),
+        ("ok", "ok")
+    );
+    assert_eq!(
+        (
+            report.severity("redis.names"),
+            report.severity("redis.view")
+        ),
+        ("note", "note")
+    );
     for id in ["redis.rights.comfort", "redis.names", "redis.view"] {
         run_remedy(report.remedy(id));
     }
-    assert_eq!(env.report_as("app:pw").problems(), ["redis.eviction", "redis.persistence"]);
+    assert_eq!(
+        env.report_as("app:pw").problems(),
+        ["redis.eviction", "redis.persistence"]
+    );
 }
 
 #[test]
@@ -441,26 +577,47 @@ fn checks_use_database_and_prefix_of_url() {
     let env = TestEnv::new(&HEALTHY_CONFIG);
     env.server.query("SELECT 3\r\nRPUSH app*:list x");
     let report_for = |suffix: &str| {
-        Report::parse(&doctor_at(&env.dir, &format!("{}{suffix}", env.server.url()), &["--json"]))
+        Report::parse(&doctor_at(
+            &env.dir,
+            &format!("{}{suffix}", env.server.url()),
+            &["--json"],
+        ))
     };
     assert_eq!(
-        (report_for("/3").problems(), report_for("?prefix=app*:").problems()),
+        (
+            report_for("/3").problems(),
+            report_for("?prefix=app*:").problems()
+        ),
         (vec![], vec![])
     );
     let report = report_for("/3?prefix=app*:");
     assert_eq!(report.problems(), ["redis.names.type"]);
     run_remedy(report.remedy("redis.names.type"));
     assert_eq!(report_for("/3?prefix=app*:").problems(), [""; 0]);
-    assert_eq!(code(&doctor_at(&env.dir, &format!("{}/99", env.server.url()), &[])), 64);
-    env.server.query("ACL SETUSER app on >pw ~app\\*:* &app\\*:* +@all -select");
-    let url = format!("{}/3?prefix=app*:", env.server.url().replace("//", "//app:pw@"));
+    assert_eq!(
+        code(&doctor_at(
+            &env.dir,
+            &format!("{}/99", env.server.url()),
+            &[]
+        )),
+        64
+    );
+    env.server
+        .query("ACL SETUSER app on >pw ~app\\*:* &app\\*:* +@all -select");
+    let url = format!(
+        "{}/3?prefix=app*:",
+        env.server.url().replace("//", "//app:pw@")
+    );
     let rejected = doctor_at(&env.dir, &url, &[]);
     assert!(
         code(&rejected) == 77 && err(&rejected).contains("ACL SETUSER app +select"),
         "{rejected:?}"
     );
     env.server.query("ACL SETUSER app +select");
-    assert_eq!(Report::parse(&doctor_at(&env.dir, &url, &["--json"])).problems(), [""; 0]);
+    assert_eq!(
+        Report::parse(&doctor_at(&env.dir, &url, &["--json"])).problems(),
+        [""; 0]
+    );
 }
 
 #[test]
@@ -468,17 +625,29 @@ fn checks_use_database_and_prefix_of_url() {
 fn replica_and_failover_risks_are_reported() {
     let env = TestEnv::new(&HEALTHY_CONFIG);
     let replica_dir = TestDir::new();
-    let replica =
-        Server::start(&replica_dir, &["--replicaof", "127.0.0.1", &env.server.port().to_string()]);
+    let replica = Server::start(
+        &replica_dir,
+        &["--replicaof", "127.0.0.1", &env.server.port().to_string()],
+    );
     wait_for("the replica", || {
-        env.server.query("INFO replication").contains("state=online").then_some(())
+        env.server
+            .query("INFO replication")
+            .contains("state=online")
+            .then_some(())
     });
     let report = Report::parse(&doctor_at(&replica_dir, &replica.url(), &["--json"]));
     assert_eq!(
-        (report.code, report.severity("redis.role"), report.severity("redis.writes")),
+        (
+            report.code,
+            report.severity("redis.role"),
+            report.severity("redis.writes")
+        ),
         (2, "danger", "danger")
     );
-    assert_eq!(report.remedy("redis.role"), format!("leasehold doctor --url {}", env.server.url()));
+    assert_eq!(
+        report.remedy("redis.role"),
+        format!("leasehold doctor --url {}", env.server.url())
+    );
     let with_prefix = Report::parse(&doctor_at(
         &replica_dir,
         &format!("{}/3?prefix=x", replica.url()),
@@ -492,7 +661,11 @@ fn replica_and_failover_risks_are_reported() {
         ("note", vec!["redis.min_replicas"])
     );
     // Requiring the only replica would block all locks whenever it restarts.
-    assert!(primary.remedy("redis.min_replicas").starts_with("# add a second replica"));
+    assert!(
+        primary
+            .remedy("redis.min_replicas")
+            .starts_with("# add a second replica")
+    );
     env.server.query("CONFIG SET min-replicas-to-write 1");
     assert_eq!(env.report().problems(), [""; 0]);
     replica.freeze();
@@ -510,7 +683,10 @@ fn replica_and_failover_risks_are_reported() {
 fn cluster_node_at_redis_url_is_reported() {
     let env = TestEnv::new(&["--cluster-enabled", "yes", "--appendonly", "yes"]);
     let report = env.report();
-    assert_eq!((report.code, report.severity("redis.cluster")), (2, "danger"));
+    assert_eq!(
+        (report.code, report.severity("redis.cluster")),
+        (2, "danger")
+    );
 }
 
 #[test]
@@ -527,12 +703,18 @@ fn checks_use_info_if_config_is_disabled() {
     ]);
     let report = env.report();
     assert_eq!(
-        (report.severity("redis.view"), report.severity("redis.eviction")),
+        (
+            report.severity("redis.view"),
+            report.severity("redis.eviction")
+        ),
         ("note", "danger")
     );
     assert_eq!(report.severity("redis.persistence"), "warning");
     assert!(
-        report.check("redis.view")["seen"].as_str().unwrap().contains("CONFIG GET is switched off")
+        report.check("redis.view")["seen"]
+            .as_str()
+            .unwrap()
+            .contains("CONFIG GET is switched off")
     );
     assert!(
         !report.remedy("redis.eviction").contains("CONFIG SET"),
@@ -570,7 +752,12 @@ fn renamed_commands_are_reported() {
     let resp2 = TestEnv::new(&["--appendonly", "yes", "--rename-command", "HELLO", ""]);
     let report = resp2.report();
     assert_eq!((report.code, report.problems()), (1, vec!["redis.push"]));
-    assert!(report.check("redis.push")["title"].as_str().unwrap().contains("RESP3"));
+    assert!(
+        report.check("redis.push")["title"]
+            .as_str()
+            .unwrap()
+            .contains("RESP3")
+    );
 }
 
 #[test]
@@ -578,7 +765,11 @@ fn renamed_commands_are_reported() {
 fn wrong_password_exits_77_and_is_never_printed() {
     let env = TestEnv::new(&["--requirepass", "right"]);
     let doctor_as = |user: &str| {
-        doctor_at(&env.dir, &env.server.url().replace("//", &format!("//{user}@")), &["--json"])
+        doctor_at(
+            &env.dir,
+            &env.server.url().replace("//", &format!("//{user}@")),
+            &["--json"],
+        )
     };
     let wrong = doctor_as("u:hunter2");
     assert_eq!(code(&wrong), 77, "{wrong:?}");
@@ -593,16 +784,29 @@ fn wrong_password_exits_77_and_is_never_printed() {
         rejected.json
     );
     assert!(
-        rejected.check("store")["seen"].as_str().unwrap().contains("refuses this user or password"),
+        rejected.check("store")["seen"]
+            .as_str()
+            .unwrap()
+            .contains("refuses this user or password"),
         "{}",
         rejected.json
     );
-    assert!(err(&wrong).contains("refuses this user or password"), "{wrong:?}");
+    assert!(
+        err(&wrong).contains("refuses this user or password"),
+        "{wrong:?}"
+    );
     let good = doctor_as(":right");
-    let verbose = doctor_at(&env.dir, &env.server.url().replace("//", "//:right@"), &["-v"]);
+    let verbose = doctor_at(
+        &env.dir,
+        &env.server.url().replace("//", "//:right@"),
+        &["-v"],
+    );
     for output in [&wrong, &anonymous, &good, &verbose] {
         let printed = format!("{}{}", out(output), err(output));
-        assert!(!printed.contains("hunter2") && !printed.contains(":right"), "{printed}");
+        assert!(
+            !printed.contains("hunter2") && !printed.contains(":right"),
+            "{printed}"
+        );
     }
     assert_eq!(
         Report::parse(&good).json["store"],
@@ -652,10 +856,20 @@ fn untrusted_certificate_is_reported_and_trusted_one_works() {
         .unwrap();
     assert!(openssl.status.success(), "{openssl:?}");
     let tls_port = free_port();
-    let args =
-        ["--tls-port", &tls_port.to_string(), "--tls-auth-clients", "no", "--appendonly", "yes"];
-    let files =
-        ["--tls-cert-file", cert.to_str().unwrap(), "--tls-key-file", key.to_str().unwrap()];
+    let args = [
+        "--tls-port",
+        &tls_port.to_string(),
+        "--tls-auth-clients",
+        "no",
+        "--appendonly",
+        "yes",
+    ];
+    let files = [
+        "--tls-cert-file",
+        cert.to_str().unwrap(),
+        "--tls-key-file",
+        key.to_str().unwrap(),
+    ];
     let ca = ["--tls-ca-cert-file", cert.to_str().unwrap()];
     let _server = Server::start(&dir, &[&args[..], &files, &ca].concat());
     let url = format!("rediss://127.0.0.1:{tls_port}");
@@ -665,8 +879,11 @@ fn untrusted_certificate_is_reported_and_trusted_one_works() {
         err(&untrusted).contains("certificate is not trusted") && err(&untrusted).contains("?ca="),
         "{untrusted:?}"
     );
-    let report =
-        Report::parse(&doctor_at(&dir, &format!("{url}?ca={}", cert.display()), &["--json"]));
+    let report = Report::parse(&doctor_at(
+        &dir,
+        &format!("{url}?ca={}", cert.display()),
+        &["--json"],
+    ));
     assert_eq!(report.problems(), [""; 0], "{}", report.json);
     assert_eq!(
         report.remedy("redis.fsync"),
@@ -686,13 +903,17 @@ fn every_finding_id_is_documented() {
     let mut ids = env.report().ids();
     env.dir.output(&["run", "a", "--", "true"]);
     let holder = env.dir.start("holder", &["run", "a", "--", "sleep", "60"]);
-    wait_for("the lock", || (env.dir.inspect("a")["holders"].as_array()?.len() == 1).then_some(()));
+    wait_for("the lock", || {
+        (env.dir.inspect("a")["holders"].as_array()?.len() == 1).then_some(())
+    });
     ids.extend(files::run_doctor(&env.dir).ids());
     ids.extend(databases::finding_ids(&env.dir));
     ids.insert("redis.rights.untried".into());
     drop(holder);
-    let missing: Vec<&String> =
-        ids.iter().filter(|id| !docs.contains(&format!("`{id}`"))).collect();
+    let missing: Vec<&String> = ids
+        .iter()
+        .filter(|id| !docs.contains(&format!("`{id}`")))
+        .collect();
     assert!(missing.is_empty(), "{missing:?}");
     assert!(ids.len() > 40, "{ids:?}");
 }
@@ -701,5 +922,9 @@ fn every_finding_id_is_documented() {
 fn memory_store_gets_only_host_checks() {
     let dir = TestDir::new();
     let report = Report::parse(&doctor_at(&dir, "memory:", &["--json"]));
-    assert!(report.ids().iter().all(|id| id.starts_with("host.")), "{}", report.json);
+    assert!(
+        report.ids().iter().all(|id| id.starts_with("host.")),
+        "{}",
+        report.json
+    );
 }

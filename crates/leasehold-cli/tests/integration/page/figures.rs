@@ -22,9 +22,15 @@ fn overview(serve: &ServeProcess) -> Value {
 pub(super) fn event(serve: &ServeProcess, query: &str) -> Value {
     let mut socket = TcpStream::connect(serve.address).unwrap();
     socket.set_read_timeout(Some(STEP_TIMEOUT)).unwrap();
-    write!(socket, "GET /events{query} HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
+    write!(
+        socket,
+        "GET /events{query} HTTP/1.0\r\nHost: localhost\r\n\r\n"
+    )
+    .unwrap();
     let mut lines = BufReader::new(socket).lines().map(Result::unwrap);
-    lines.find_map(|line| serde_json::from_str(line.strip_prefix("data: ")?).ok()).unwrap()
+    lines
+        .find_map(|line| serde_json::from_str(line.strip_prefix("data: ")?).ok())
+        .unwrap()
 }
 
 /// Starts `leasehold serve`, and waits for its first snapshot of the store.
@@ -39,7 +45,10 @@ fn start_serve(env: &TestEnv) -> ServeProcess {
 fn spawn_hot_service(url: String, rate: u32, name: fn(u64) -> String) -> Arc<AtomicU64> {
     let counter = Arc::new(AtomicU64::new(0));
     let weak = Arc::downgrade(&counter);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     let service = async move {
         let client = Client::connect(&url).await.unwrap();
         let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
@@ -84,7 +93,11 @@ fn holds_between_polls_are_counted_and_timed_by_client() {
     wait_for("all holds", || (holds() == 200.0).then_some(()));
     browser.expect(&["Hand-offs ≥", "per second, most on hot"]);
     browser.open(&format!("http://{}/#lock=hot", serve.address));
-    browser.expect(&["Mean hold", "of 200 reported holds", "History is complete since"]);
+    browser.expect(&[
+        "Mean hold",
+        "of 200 reported holds",
+        "History is complete since",
+    ]);
     let run = env.run("cron", "hot");
     browser.expect_in("#past tr", &["cron", "Held"]);
     terminate(run);
@@ -95,7 +108,11 @@ fn holds_between_polls_are_counted_and_timed_by_client() {
 #[test]
 fn history_is_kept_but_complete_only_since_restart() {
     let env = TestEnv::new();
-    let to = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64 - 1000;
+    let to = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap()
+        .as_millis() as u64
+        - 1000;
     let bar =
         json!({"role": "holds", "from": to - 1, "to": to, "end": "released", "state": "live"});
     let file = json!({"locks": {"a": vec![bar; 400]}, "troubles": [], "complete_since": [1, 1]});
@@ -106,7 +123,11 @@ fn history_is_kept_but_complete_only_since_restart() {
     wait_for("a listing", || overview(&serve)["store"]["seen"].as_u64());
     let view = &event(&serve, "?lock=a")["view"];
     assert_eq!(view["past"].as_array().unwrap().len(), 400);
-    assert!(view["complete_since"][1].as_u64() > Some(to), "{}", view["complete_since"]);
+    assert!(
+        view["complete_since"][1].as_u64() > Some(to),
+        "{}",
+        view["complete_since"]
+    );
 }
 
 #[test]
@@ -147,7 +168,10 @@ fn store_with_100_000_locks_stays_up_and_shows_progress() {
         let metrics = serve.metrics();
         let store = overview(&serve)["store"].take();
         assert_eq!(metrics.get("leasehold_store_up"), 1.0);
-        assert!(store["down_since"].is_null() && started.elapsed().as_secs() < 300, "{store}");
+        assert!(
+            store["down_since"].is_null() && started.elapsed().as_secs() < 300,
+            "{store}"
+        );
         if store["progress"][1] == 100_000 {
             progress = store["progress"].clone();
         }
@@ -170,7 +194,15 @@ fn healthy_workload_raises_no_alert_in_ten_minutes() {
     let url = env.redis.url();
     drain_events(&serve);
     let _agents = start_mutual_standbys(&env);
-    let elect = ["elect", "leader:scheduler", "--ttl", "5m", "--", "sleep", "3600"];
+    let elect = [
+        "elect",
+        "leader:scheduler",
+        "--ttl",
+        "5m",
+        "--",
+        "sleep",
+        "3600",
+    ];
     let candidates = Vec::from_iter((0..12).map(|i| env.start(&format!("node{i}"), &elect)));
     let _busy = spawn_busy_service(url.clone(), 20, Duration::from_millis(100));
     let _hot = [0; 2].map(|_| spawn_hot_service(url.clone(), 50, |_| "hot".into()));
@@ -184,7 +216,10 @@ fn healthy_workload_raises_no_alert_in_ten_minutes() {
         assert_eq!(view["events"], json!([]));
         // The alerts of the group `leasehold-store` use these metrics.
         let store = |name| metrics.get(&format!("leasehold_store_{name}"));
-        assert_eq!(["up", "deadlocks", "ran_out_total"].map(store), [1.0, 0.0, 0.0]);
+        assert_eq!(
+            ["up", "deadlocks", "ran_out_total"].map(store),
+            [1.0, 0.0, 0.0]
+        );
         for role in ["leader:mailer", "leader:billing", "leader:scheduler"] {
             let lock = |name| metrics.for_lock(&format!("leasehold_resource_{name}"), role);
             assert!(lock("blocked_waiters") <= Some(0.0) && lock("hand_offs_total") <= Some(1.0));
@@ -193,7 +228,10 @@ fn healthy_workload_raises_no_alert_in_ten_minutes() {
 
     let metrics = serve.metrics();
     println!("{} holds", metrics.get("leasehold_store_hand_offs_total"));
-    assert_eq!(metrics.for_lock("leasehold_resource_waiters", "leader:scheduler"), Some(11.0));
+    assert_eq!(
+        metrics.for_lock("leasehold_resource_waiters", "leader:scheduler"),
+        Some(11.0)
+    );
     assert!(metrics.for_lock("leasehold_resource_hand_offs_total", "hot") > Some(6000.0));
     candidates.into_iter().for_each(terminate);
 }

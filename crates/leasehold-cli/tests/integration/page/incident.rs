@@ -24,8 +24,12 @@ struct Scenario {
 fn dashboard_shows_each_loss_deadlock_and_outage() {
     let env = TestEnv::new();
     let serve = env.serve(&["--history", "history.json"]);
-    let mut scenario =
-        Scenario { browser: open_dashboard(&env, &serve), serve, jobs: Vec::new(), env };
+    let mut scenario = Scenario {
+        browser: open_dashboard(&env, &serve),
+        serve,
+        jobs: Vec::new(),
+        env,
+    };
 
     let mut flushed = scenario.flush_store();
     scenario.start_deadlock();
@@ -37,12 +41,25 @@ fn dashboard_shows_each_loss_deadlock_and_outage() {
     scenario.cause_outage();
     scenario.expect_deadlock();
 
-    scenario.browser.expect(&["Semaphore 5/5", "Read-write 3 readers", "Lost 5 in the last hour"]);
+    scenario.browser.expect(&[
+        "Semaphore 5/5",
+        "Read-write 3 readers",
+        "Lost 5 in the last hour",
+    ]);
     let title = scenario.browser.evaluate("document.title");
-    assert!(title.as_str().unwrap().starts_with("⚠ Deadlock · 5 lost · "), "{title}");
+    assert!(
+        title
+            .as_str()
+            .unwrap()
+            .starts_with("⚠ Deadlock · 5 lost · "),
+        "{title}"
+    );
     let has_marks =
         "['.lost', '.outage', '.curve'].map((it) => !!document.querySelector('#chart ' + it))";
-    assert_eq!(scenario.browser.evaluate(has_marks), json!([true, true, true]));
+    assert_eq!(
+        scenario.browser.evaluate(has_marks),
+        json!([true, true, true])
+    );
     scenario.browser.screenshot("dashboard", "light");
     scenario.expect_metrics();
     scenario.expect_timeline();
@@ -68,8 +85,11 @@ impl Scenario {
     fn flush_store(&mut self) -> Process {
         let holder = self.hold("importer-1", "run import:orders");
         // In a busy store, a new client restores the token counter before `serve` sees it missing.
-        self.env.redis.query("FLUSHALL\r\nSET \"leasehold:\\x01token\" 1");
-        self.browser.expect_in("#events .event", &["Lost import:orders", "lost its data"]);
+        self.env
+            .redis
+            .query("FLUSHALL\r\nSET \"leasehold:\\x01token\" 1");
+        self.browser
+            .expect_in("#events .event", &["Lost import:orders", "lost its data"]);
         holder
     }
 
@@ -77,11 +97,13 @@ impl Scenario {
     fn start_deadlock(&mut self) {
         let script =
             r#"until [ -e go ]; do sleep 0.2; done; exec "$LEASEHOLD" run "$0" -- sleep 600"#;
-        for (label, first, second) in
-            [("billing-1", "account:17", "account:42"), ("billing-2", "account:42", "account:17")]
-        {
-            let args =
-                ["run", first, "--ttl", "5m", "--label", label, "--", "sh", "-c", script, second];
+        for (label, first, second) in [
+            ("billing-1", "account:17", "account:42"),
+            ("billing-2", "account:42", "account:17"),
+        ] {
+            let args = [
+                "run", first, "--ttl", "5m", "--label", label, "--", "sh", "-c", script, second,
+            ];
             self.jobs.push(self.env.start(label, &args));
             self.browser.expect_in("#locks", &[label]);
         }
@@ -95,29 +117,46 @@ impl Scenario {
             self.browser.expect(&[if n == 1 { "3/5" } else { "5/5" }]);
         }
         for n in 1..=3 {
-            self.jobs.push(self.start(&format!("search-{n}"), "run catalog --ttl 5m --shared"));
+            self.jobs
+                .push(self.start(&format!("search-{n}"), "run catalog --ttl 5m --shared"));
         }
     }
 
     fn force_release(&mut self) {
         let mut holder = self.hold("ci-7", "run deploy:web");
-        assert!(self.env.start("force", &["release", "deploy:web", "--force"]).wait().success());
+        assert!(
+            self.env
+                .start("force", &["release", "deploy:web", "--force"])
+                .wait()
+                .success()
+        );
         assert_eq!(holder.wait().code(), Some(70));
-        self.browser.expect_in("#events .event", &["Revoked deploy:web", "ci-7"]);
+        self.browser
+            .expect_in("#events .event", &["Revoked deploy:web", "ci-7"]);
     }
 
     /// The first leader resigns, the second is killed, and the command of the third crashes.
     fn crash_leader(&mut self) {
         let candidate = |scenario: &Scenario, label: &str| {
-            let args =
-                ["elect", "scheduler", "--ttl", "5m", "--address", label, "--", "sleep", "600"];
+            let args = [
+                "elect",
+                "scheduler",
+                "--ttl",
+                "5m",
+                "--address",
+                label,
+                "--",
+                "sleep",
+                "600",
+            ];
             scenario.env.start(label, &args)
         };
         let mut leader = candidate(self, "node-1");
         for n in 1..=3 {
             self.browser.expect_in("#locks", &[&format!("node-{n}")]);
             let next = candidate(self, &format!("node-{}", n + 1));
-            self.browser.expect_in("#locks tr:has([title*='node-'])", &["scheduler"]);
+            self.browser
+                .expect_in("#locks tr:has([title*='node-'])", &["scheduler"]);
             match n {
                 1 => leader.signal("TERM"),
                 2 => leader.signal("KILL"),
@@ -127,12 +166,21 @@ impl Scenario {
             leader = next;
         }
         self.jobs.push(leader);
-        self.browser.expect_in("#events .event", &["Abandoned scheduler · 2 times", "node-3"]);
+        self.browser.expect_in(
+            "#events .event",
+            &["Abandoned scheduler · 2 times", "node-3"],
+        );
     }
 
     fn expect_deadlock(&mut self) {
-        let cycle = ["account:17 held by billing-1", "waits for account:42 held by billing-2"];
-        self.browser.expect_in(".deadlock", &[&cycle[..], &["waits for account:17"]].concat());
+        let cycle = [
+            "account:17 held by billing-1",
+            "waits for account:42 held by billing-2",
+        ];
+        self.browser.expect_in(
+            ".deadlock",
+            &[&cycle[..], &["waits for account:17"]].concat(),
+        );
     }
 
     fn cause_outage(&mut self) {
@@ -143,17 +191,28 @@ impl Scenario {
         let started = Instant::now();
         self.env.redis.freeze();
         let frozen_at = Instant::now();
-        self.browser.expect(&["The store has been down since", "Store down for", "nightly-backup"]);
+        self.browser.expect(&[
+            "The store has been down since",
+            "Store down for",
+            "nightly-backup",
+        ]);
         let noticed_at = Instant::now();
-        assert_eq!(self.browser.evaluate("document.title"), "⚠ Store down · Leasehold");
+        assert_eq!(
+            self.browser.evaluate("document.title"),
+            "⚠ Store down · Leasehold"
+        );
         sleep((SHORT_TTL + Duration::from_secs(1)).saturating_sub(frozen_at.elapsed()));
         let min_outage = noticed_at.elapsed();
         self.env.redis.thaw();
 
-        self.browser.expect_in("#events .event", &["Lost nightly-backup", "during an outage"]);
+        self.browser.expect_in(
+            "#events .event",
+            &["Lost nightly-backup", "during an outage"],
+        );
         let matches = "[...document.body.innerText.matchAll(/Store was down for (\\d+)s/g)]";
-        let shown_secs =
-            self.browser.evaluate(&format!("Math.max(...{matches}.map((it) => it[1]))"));
+        let shown_secs = self
+            .browser
+            .evaluate(&format!("Math.max(...{matches}.map((it) => it[1]))"));
         // The first failed request may have been sent up to one timeout before the freeze.
         let range = min_outage.as_secs()..=started.elapsed().as_secs() + 4;
         assert!(
@@ -179,7 +238,8 @@ impl Scenario {
     }
 
     fn expect_timeline(&mut self) {
-        self.browser.open(&format!("http://{}/#lock=scheduler", self.serve.address));
+        self.browser
+            .open(&format!("http://{}/#lock=scheduler", self.serve.address));
         for row in [
             ["node-2", "Lost (exited or hung)"],
             ["node-3", "Lost (exited or hung)"],
@@ -188,9 +248,11 @@ impl Scenario {
             self.browser.expect_in("#past tr", &row);
         }
         // Its outcome is unknown only if this machine was too slow to reach the store in time.
-        self.browser.expect_in("#past tr:not(:has(.lost, .revoked))", &["node-1"]);
+        self.browser
+            .expect_in("#past tr:not(:has(.lost, .revoked))", &["node-1"]);
         assert_eq!(
-            self.browser.evaluate("document.querySelectorAll('#axis .tick').length > 1"),
+            self.browser
+                .evaluate("document.querySelectorAll('#axis .tick').length > 1"),
             true
         );
         self.browser.screenshot("dashboard-lock", "dark");
@@ -201,17 +263,24 @@ impl Scenario {
         self.serve.stop("TERM");
         let file: Value = serde_json::from_str(&self.env.dir.read("history.json")).unwrap();
         let is_one_of = |value: &Value, allowed: &str| allowed.split(' ').any(|name| value == name);
-        for bar in
-            file["locks"].as_object().unwrap().values().flat_map(|bars| bars.as_array().unwrap())
+        for bar in file["locks"]
+            .as_object()
+            .unwrap()
+            .values()
+            .flat_map(|bars| bars.as_array().unwrap())
         {
-            assert!(is_one_of(&bar["end"], "released lost revoked granted gone"), "{bar}");
+            assert!(
+                is_one_of(&bar["end"], "released lost revoked granted gone"),
+                "{bar}"
+            );
         }
         for incident in file["troubles"].as_array().unwrap() {
             let kinds = "store_down lost slow_hand_over held_long many_wait";
             assert!(is_one_of(&incident["kind"], kinds), "{incident}");
         }
         self.serve = self.env.serve(&["--history", "history.json"]);
-        self.browser.open(&format!("http://{}/", self.serve.address));
+        self.browser
+            .open(&format!("http://{}/", self.serve.address));
         self.browser.expect(&[
             "Revoked deploy:web",
             "Store was down for",

@@ -27,7 +27,10 @@ pub(super) fn spawn_busy_service(
         }
     }
     let (stop_tx, stop_rx) = oneshot::channel();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     let service = async move {
         for _ in 0..2 {
             let client = Client::connect(&url).await.unwrap();
@@ -64,7 +67,12 @@ fn busy_service_and_standbys_show_no_deadlock_or_loss() {
     for _ in 0..15 {
         sleep(Duration::from_secs(1));
         let metrics = serve.metrics();
-        assert_eq!(metrics.find("leasehold_store_deadlocks", None).unwrap_or(0.0), 0.0);
+        assert_eq!(
+            metrics
+                .find("leasehold_store_deadlocks", None)
+                .unwrap_or(0.0),
+            0.0
+        );
         assert_eq!(metrics.get("leasehold_store_ran_out_total"), 0.0);
     }
 }
@@ -75,15 +83,29 @@ fn deadlock_of_partly_granted_run_is_detected() {
     let serve = env.serve(&[]);
     let script =
         r#"echo held; until [ -e go ]; do sleep 0.2; done; exec "$LEASEHOLD" run a -- true"#;
-    let outer = env.start("outer", &["run", "b", "--ttl", "5m", "--", "sh", "-c", script]);
+    let outer = env.start(
+        "outer",
+        &["run", "b", "--ttl", "5m", "--", "sh", "-c", script],
+    );
     env.wait_until_held("outer");
     let both = env.start("both", &["run", "a", "b", "--ttl", "5m", "--", "true"]);
-    wait_for("the wait", || serve.metrics().for_lock("leasehold_resource_held", "a"));
+    wait_for("the wait", || {
+        serve.metrics().for_lock("leasehold_resource_held", "a")
+    });
 
     fs::write(env.dir.path("go"), "").unwrap();
 
-    wait_for("the deadlock", || serve.metrics().for_lock("leasehold_resource_deadlocked", "a"));
-    assert_eq!(serve.metrics().for_lock("leasehold_resource_blocked_waiters", "b"), Some(1.0));
+    wait_for("the deadlock", || {
+        serve
+            .metrics()
+            .for_lock("leasehold_resource_deadlocked", "a")
+    });
+    assert_eq!(
+        serve
+            .metrics()
+            .for_lock("leasehold_resource_blocked_waiters", "b"),
+        Some(1.0)
+    );
     [both, outer].into_iter().for_each(super::terminate);
 }
 
@@ -92,7 +114,11 @@ fn only_foreground_nested_run_blocks_its_script() {
     let env = TestEnv::new();
     let serve = env.serve(&[]);
     let holder = env.start("holder", &["run", "back", "front", "--", "sleep", "300"]);
-    let metric = |name, lock| serve.metrics().for_lock(&format!("leasehold_resource_{name}"), lock);
+    let metric = |name, lock| {
+        serve
+            .metrics()
+            .for_lock(&format!("leasehold_resource_{name}"), lock)
+    };
     wait_for("the holder", || metric("held", "front"));
     let start = |(name, script): (&str, &str)| {
         let script = script.replace("RUN", r#""$LEASEHOLD" run --ttl 3s"#);
@@ -104,13 +130,20 @@ fn only_foreground_nested_run_blocks_its_script() {
         ("orphan", "(RUN back -- true &); sleep 300; true"),
     ]
     .map(start);
-    wait_for("the waiters", || (metric("waiters", "back") == Some(3.0)).then_some(()));
+    wait_for("the waiters", || {
+        (metric("waiters", "back") == Some(3.0)).then_some(())
+    });
 
     let foreground = start(("script", "RUN front -- true; true"));
 
-    wait_for("the notice", || (metric("blocked_waiters", "front") == Some(1.0)).then_some(()));
+    wait_for("the notice", || {
+        (metric("blocked_waiters", "front") == Some(1.0)).then_some(())
+    });
     assert_eq!(metric("blocked_waiters", "back"), Some(0.0));
-    background.into_iter().chain([foreground, holder]).for_each(super::terminate);
+    background
+        .into_iter()
+        .chain([foreground, holder])
+        .for_each(super::terminate);
 }
 
 #[test]
@@ -119,7 +152,9 @@ fn thousand_busy_locks_need_tenth_of_core_and_100_mb() {
     let env = TestEnv::new();
     let program = env::var_os("LEASEHOLD_SHIPPED_PROGRAM").expect("an optimized binary's path");
     let mut command = Command::new(program);
-    command.args(["serve", "--url", &env.redis.url(), "--history"]).arg(env.dir.path("history"));
+    command
+        .args(["serve", "--url", &env.redis.url(), "--history"])
+        .arg(env.dir.path("history"));
     let serve = ServeProcess::start(&env.dir, command);
     drain_events(&serve);
     let _service = spawn_busy_service(env.redis.url(), 1000, Duration::from_millis(500));
@@ -144,8 +179,19 @@ fn thousand_busy_locks_need_tenth_of_core_and_100_mb() {
     });
 
     let cpu_share = (cpu_secs() - before) / started.elapsed().as_secs_f64();
-    let peak = read_proc("status").split("VmHWM:").nth(1).unwrap().to_owned();
-    let megabytes = peak.split_whitespace().next().unwrap().parse::<f64>().unwrap() * 1024.0 / 1e6;
+    let peak = read_proc("status")
+        .split("VmHWM:")
+        .nth(1)
+        .unwrap()
+        .to_owned();
+    let megabytes = peak
+        .split_whitespace()
+        .next()
+        .unwrap()
+        .parse::<f64>()
+        .unwrap()
+        * 1024.0
+        / 1e6;
     let total = |name| scrapes[4].get(&format!("leasehold_store_{name}_total"));
     let hand_offs = total("hand_offs");
     let unknown = total("unknown_endings");

@@ -10,11 +10,25 @@ fn losses_of_agent_and_of_multi_lock_run_are_shown() {
     let serve = env.serve(&[]);
     let mut browser = open_dashboard(&env, &serve);
     let mut command = env.dir.leasehold(&["agent"]);
-    command.env("LEASEHOLD_URL", env.redis.url()).stdin(Stdio::piped()).stdout(Stdio::piped());
+    command
+        .env("LEASEHOLD_URL", env.redis.url())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
     let mut agent = command.spawn().unwrap();
     let mut stdin = agent.stdin.take().unwrap();
     let mut request = |line: &str| writeln!(stdin, "{line}").unwrap();
-    let args = ["run", "left", "right", "--ttl", "20s", "--max-hold", "1s", "--", "sleep", "600"];
+    let args = [
+        "run",
+        "left",
+        "right",
+        "--ttl",
+        "20s",
+        "--max-hold",
+        "1s",
+        "--",
+        "sleep",
+        "600",
+    ];
     let mut run = env.start("both", &args);
 
     request(r#"{"id":1,"do":"hello","version":2}"#);

@@ -46,12 +46,26 @@ impl TestEnv {
     /// Starts a run that holds or waits for `lock`. `name` is its label, and names its output
     /// files.
     fn run(&self, name: &str, lock: &str) -> Process {
-        let args = ["run", lock, "--label", name, "--", "sh", "-c", "echo held; exec sleep 300"];
+        let args = [
+            "run",
+            lock,
+            "--label",
+            name,
+            "--",
+            "sh",
+            "-c",
+            "echo held; exec sleep 300",
+        ];
         self.start(name, &args)
     }
 
     fn wait_until_held(&self, name: &str) {
-        wait_for(name, || self.dir.read(&format!("{name}.out")).contains("held").then_some(()));
+        wait_for(name, || {
+            self.dir
+                .read(&format!("{name}.out"))
+                .contains("held")
+                .then_some(())
+        });
     }
 
     fn serve(&self, args: &[&str]) -> ServeProcess {
@@ -70,7 +84,9 @@ fn open_dashboard(env: &TestEnv, serve: &ServeProcess) -> Browser {
 
 fn sign_in(browser: &mut Browser, token: &str) {
     browser.expect(&["Sign in"]);
-    browser.evaluate(&format!("document.getElementById('token').value = '{token}'"));
+    browser.evaluate(&format!(
+        "document.getElementById('token').value = '{token}'"
+    ));
     browser.evaluate("document.querySelector('#login button').click()");
 }
 
@@ -111,7 +127,10 @@ fn grant_hand_off_and_expiry_are_shown_promptly() {
     let backup = env.run("host-a", "nightly-backup");
     env.wait_until_held("host-a");
     let next = env.run("host-b", "nightly-backup");
-    browser.expect_in("#locks tr:has([title*='host-b'])", &["Mutex Held host-a sh pid"]);
+    browser.expect_in(
+        "#locks tr:has([title*='host-b'])",
+        &["Mutex Held host-a sh pid"],
+    );
     browser.open(&format!("http://{}/#lock=nightly-backup", serve.address));
     browser.expect_in("#past tr", &["host-b", "Waiting"]);
     terminate(backup);
@@ -120,7 +139,8 @@ fn grant_hand_off_and_expiry_are_shown_promptly() {
 
     // A lease counts as expired if a poll sees its last third, and the next another holder or none.
     browser.open(&format!("http://{}/#", serve.address));
-    env.start("lost", &["acquire", "nightly-report", "--ttl", "15s"]).wait();
+    env.start("lost", &["acquire", "nightly-report", "--ttl", "15s"])
+        .wait();
     browser.expect(&["Lost nightly-report", "expired without a release"]);
     assert_eq!(browser.errors, Vec::<String>::new());
     terminate(next);
@@ -132,7 +152,10 @@ fn names_and_labels_are_escaped() {
     let serve = env.serve(&[]);
     let mut browser = open_dashboard(&env, &serve);
     let names = [
-        ("<img src=x onerror=alert(1)>", "<img src=x onerror=alert(1)>"),
+        (
+            "<img src=x onerror=alert(1)>",
+            "<img src=x onerror=alert(1)>",
+        ),
         ("\"quotes' & <b>bold</b>", "\"quotes' & <b>bold</b>"),
         ("訂單:鎖", "訂單:鎖"),
         ("a\u{202e}b/../?#%41", "a\\u{202e}b/../?#%41"),
@@ -179,13 +202,18 @@ fn semaphore_permits_are_shown() {
     browser.expect(&["Semaphore 3/5", "+1"]);
     browser.open(&format!("http://{}/#lock=pool", serve.address));
     let permits = "[...document.querySelectorAll('#claims tr td:last-child')].map((td) => td.textContent).sort().join()";
-    wait_for("both holders", || (browser.evaluate(permits) == "1/5,2/5").then_some(()));
+    wait_for("both holders", || {
+        (browser.evaluate(permits) == "1/5,2/5").then_some(())
+    });
     holders.into_iter().for_each(terminate);
 }
 
 /// Holds this many locks until the result is dropped.
 fn hold_many(env: &TestEnv, count: usize) -> (Vec<Guard>, Runtime) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     let guards = runtime.block_on(async {
         let client = Client::connect(&env.redis.url()).await.unwrap();
         let acquire = async |number| {
@@ -194,7 +222,11 @@ fn hold_many(env: &TestEnv, count: usize) -> (Vec<Guard>, Runtime) {
         };
 
         // One at a time, each acquire would wait for its turn on a busy machine.
-        let guards = stream::iter(0..count).map(acquire).buffered(100).collect().await;
+        let guards = stream::iter(0..count)
+            .map(acquire)
+            .buffered(100)
+            .collect()
+            .await;
 
         // The client adds its locks to the registry a moment later.
         let started = Instant::now();
@@ -203,7 +235,10 @@ fn hold_many(env: &TestEnv, count: usize) -> (Vec<Guard>, Runtime) {
             if listed.as_ref().is_ok_and(|listed| *listed == count) {
                 break;
             }
-            assert!(started.elapsed() < STEP_TIMEOUT * 4, "{listed:?} of {count} locks are listed");
+            assert!(
+                started.elapsed() < STEP_TIMEOUT * 4,
+                "{listed:?} of {count} locks are listed"
+            );
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
 
@@ -256,7 +291,10 @@ fn dashboard_reconnects_after_serve_restarts() {
             .as_bool()?
             .then_some(())
     });
-    assert!(serve.stop("TERM") < Duration::from_secs(8), "an open dashboard delays shutdown");
+    assert!(
+        serve.stop("TERM") < Duration::from_secs(8),
+        "an open dashboard delays shutdown"
+    );
     browser.expect(&["No connection to leasehold serve"]);
 
     let address = serve.address.to_string();
@@ -288,7 +326,10 @@ fn force_release_with_token_works_and_logs_operator() {
     assert_eq!(holder.wait().code(), Some(70));
     let log = env.dir.read("serve.err");
     assert!(log.contains("\"Ann\" at 127.0.0.1:"), "{log}");
-    assert!(log.contains("force-releases the lock \"order:1\" from sh pid"), "{log}");
+    assert!(
+        log.contains("force-releases the lock \"order:1\" from sh pid"),
+        "{log}"
+    );
     assert_eq!(browser.errors, Vec::<String>::new());
 }
 
@@ -299,7 +340,10 @@ fn force_release_is_rejected_if_holder_changed() {
     let mut holder = env.run("holder", "order:1");
     env.wait_until_held("holder");
     let mut inspect = env.dir.leasehold(&["inspect", "order:1", "--json"]);
-    let output = inspect.env("LEASEHOLD_URL", env.redis.url()).output().unwrap();
+    let output = inspect
+        .env("LEASEHOLD_URL", env.redis.url())
+        .output()
+        .unwrap();
     let lock: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let host = format!("Host: {}", serve.address);
     let token = format!("Authorization: Bearer {TOKEN}");
@@ -312,7 +356,9 @@ fn force_release_is_rejected_if_holder_changed() {
     assert!(!holder.has_exited());
 
     let claim = lock["holders"][0]["claim"].as_str().unwrap();
-    wait_for("a poll of the holder", || (release(claim) == 200).then_some(()));
+    wait_for("a poll of the holder", || {
+        (release(claim) == 200).then_some(())
+    });
     assert_eq!(holder.wait().code(), Some(70));
 }
 
@@ -329,7 +375,10 @@ fn cross_site_requests_are_rejected() {
         assert_eq!(status("GET", path, &[evil_host]), 403, "{path}");
     }
     assert_eq!(status("POST", release, &[evil_host, &token]), 403);
-    for headers in [&["Origin: http://evil.example"][..], &["Sec-Fetch-Site: cross-site"]] {
+    for headers in [
+        &["Origin: http://evil.example"][..],
+        &["Sec-Fetch-Site: cross-site"],
+    ] {
         let headers = [&[own_host.as_str(), token.as_str()][..], headers].concat();
         assert_eq!(status("GET", "/events", &headers), 403, "{headers:?}");
         assert_eq!(status("POST", release, &headers), 403, "{headers:?}");
@@ -337,15 +386,32 @@ fn cross_site_requests_are_rejected() {
     assert_eq!(status("POST", release, &[&own_host]), 401);
     assert_eq!(status("POST", release, &[&own_host, &token]), 200);
     for path in ["/metrics", "/healthz"] {
-        assert_eq!(status("GET", path, &[evil_host, "Origin: http://evil.example"]), 200, "{path}");
+        assert_eq!(
+            status("GET", path, &[evil_host, "Origin: http://evil.example"]),
+            200,
+            "{path}"
+        );
     }
     // A proxy on this host forwards requests from other hosts.
-    assert_eq!(status("GET", "/doctor", &[&own_host, "X-Forwarded-For: 10.0.0.7"]), 401);
-    assert_eq!(status("GET", "/doctor", &[&own_host, "X-Forwarded-For: 10.0.0.7", &token]), 200);
+    assert_eq!(
+        status("GET", "/doctor", &[&own_host, "X-Forwarded-For: 10.0.0.7"]),
+        401
+    );
+    assert_eq!(
+        status(
+            "GET",
+            "/doctor",
+            &[&own_host, "X-Forwarded-For: 10.0.0.7", &token]
+        ),
+        200
+    );
     let page = serve.send("GET", "/", &[&own_host]);
     let head = page.head.to_lowercase();
     assert!(head.contains("content-security-policy: default-src 'none'; script-src 'self'"));
-    assert!(!page.body.contains("<script>") && !page.body.contains(" style="), "inline code");
+    assert!(
+        !page.body.contains("<script>") && !page.body.contains(" style="),
+        "inline code"
+    );
 }
 
 #[test]
@@ -383,15 +449,21 @@ fn invalid_files_are_rejected_and_not_overwritten() {
 fn grafana_and_alerts_use_documented_metrics() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operations");
     let read = |name: &str| fs::read_to_string(docs.join(name)).unwrap();
-    let pages = fs::read_dir(&docs).unwrap().map(|entry| entry.unwrap().path());
+    let pages = fs::read_dir(&docs)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
     let pages = pages.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
-    let documented: String = pages.map(|path| fs::read_to_string(path).unwrap()).collect();
+    let documented: String = pages
+        .map(|path| fs::read_to_string(path).unwrap())
+        .collect();
     let grafana = read("grafana.json");
     serde_json::from_str::<serde_json::Value>(&grafana).unwrap();
     let mut metric_count = 0;
     for text in [grafana, read("alerts.yml")] {
         for rest in text.split("leasehold_").skip(1) {
-            let end = rest.find(|c: char| !c.is_ascii_lowercase() && c != '_').unwrap();
+            let end = rest
+                .find(|c: char| !c.is_ascii_lowercase() && c != '_')
+                .unwrap();
             let name = rest[..end].trim_end_matches("_bucket");
             // The name is empty in a pattern that matches all metrics.
             assert!(
@@ -410,7 +482,12 @@ fn event_stream_has_no_timeout() {
     let serve = env.serve(&[]);
     let mut stream = TcpStream::connect(serve.address).unwrap();
     stream.set_read_timeout(Some(STEP_TIMEOUT)).unwrap();
-    write!(stream, "GET /events HTTP/1.1\r\nHost: {}\r\n\r\n", serve.address).unwrap();
+    write!(
+        stream,
+        "GET /events HTTP/1.1\r\nHost: {}\r\n\r\n",
+        serve.address
+    )
+    .unwrap();
     let started = Instant::now();
     let mut events = 0;
     // Other connections are closed after 15 s.
@@ -420,5 +497,8 @@ fn event_stream_has_no_timeout() {
             break;
         }
     }
-    assert!(started.elapsed() > Duration::from_secs(20) && events > 3, "{events} events");
+    assert!(
+        started.elapsed() > Duration::from_secs(20) && events > 3,
+        "{events} events"
+    );
 }

@@ -16,7 +16,9 @@ fn start_nginx(env: &TestEnv, serve: &ServeProcess) -> (Process, u16) {
     let port = free_port();
     let upstream = serve.address;
     let temp_paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
-    let temp_paths = temp_paths.map(|name| format!("{name}_temp_path {name};")).concat();
+    let temp_paths = temp_paths
+        .map(|name| format!("{name}_temp_path {name};"))
+        .concat();
     let config = format!(
         "daemon off; master_process off; pid nginx.pid; events {{}}
         http {{ access_log off; {temp_paths}

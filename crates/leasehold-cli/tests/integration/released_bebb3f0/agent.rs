@@ -22,14 +22,20 @@ struct Session {
 impl Session {
     fn new(socket: UnixStream) -> Session {
         socket.set_read_timeout(Some(STEP_TIMEOUT)).unwrap();
-        Session { socket: BufReader::new(socket), unread: Vec::new(), last_id: 0 }
+        Session {
+            socket: BufReader::new(socket),
+            unread: Vec::new(),
+            last_id: 0,
+        }
     }
 
     /// Starts an agent on its standard input and output.
     fn start(place: &TestDir) -> (Session, Process) {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let mut command = place.leasehold(&["agent"]);
-        command.stdin(OwnedFd::from(theirs.try_clone().unwrap())).stdout(OwnedFd::from(theirs));
+        command
+            .stdin(OwnedFd::from(theirs.try_clone().unwrap()))
+            .stdout(OwnedFd::from(theirs));
         (Session::new(ours), Process(command.spawn().unwrap()))
     }
 
@@ -37,7 +43,10 @@ impl Session {
     fn hello(&mut self, mut request: Value) {
         request["version"] = json!(1);
         let answer = self.request("hello", request);
-        assert!(answer["version"] == 1 && answer["agent"].is_string(), "{answer}");
+        assert!(
+            answer["version"] == 1 && answer["agent"].is_string(),
+            "{answer}"
+        );
     }
 
     fn send(&mut self, verb: &str, mut request: Value) -> u64 {
@@ -49,7 +58,10 @@ impl Session {
     }
 
     fn write(&mut self, line: &str) {
-        self.socket.get_mut().write_all(format!("{line}\n").as_bytes()).unwrap();
+        self.socket
+            .get_mut()
+            .write_all(format!("{line}\n").as_bytes())
+            .unwrap();
     }
 
     fn request(&mut self, verb: &str, request: Value) -> Value {
@@ -71,7 +83,9 @@ impl Session {
 
     /// Returns the `for_ms` of a request about a hold.
     fn remaining_ms(&mut self, verb: &str, grant: &Value) -> u64 {
-        self.request(verb, json!({"hold": grant["id"]}))["for_ms"].as_u64().unwrap()
+        self.request(verb, json!({"hold": grant["id"]}))["for_ms"]
+            .as_u64()
+            .unwrap()
     }
 }
 
@@ -96,19 +110,39 @@ fn acquire_accepts_all_options() {
     let seen = session.request("inspect", json!({"name": "a"}));
     let holder = &seen["lock"]["holders"][0];
     assert_keys(holder, CLAIM_KEYS);
-    assert_eq!(grant["token"].as_str().unwrap(), holder["token"].to_string());
+    assert_eq!(
+        grant["token"].as_str().unwrap(),
+        holder["token"].to_string()
+    );
     assert_eq!(grant["claim"], holder["claim"]);
-    assert!(holder["label"] == "mine" && holder["program"] == "shop", "{holder}");
+    assert!(
+        holder["label"] == "mine" && holder["program"] == "shop",
+        "{holder}"
+    );
     assert_eq!(holder["pid"], std::process::id());
-    assert_keys(&session.request("list", json!({}))["locks"][0], "name holders waiters permits");
-    assert_eq!(session.request("acquire", json!({"name": "a", "wait_ms": 0}))["busy"], true);
+    assert_keys(
+        &session.request("list", json!({}))["locks"][0],
+        "name holders waiters permits",
+    );
+    assert_eq!(
+        session.request("acquire", json!({"name": "a", "wait_ms": 0}))["busy"],
+        true
+    );
     let waiter = session.send("acquire", json!({"name": "a"}));
     session.send("release", json!({"hold": waiter}));
-    assert_eq!(session.receive(|message| message["id"] == waiter)["busy"], true);
+    assert_eq!(
+        session.receive(|message| message["id"] == waiter)["busy"],
+        true
+    );
 
-    let shorter =
-        session.request("check", json!({"hold": grant["id"], "max_hold_ms": HOUR_MS / 4}));
-    assert!((1..=HOUR_MS / 4).contains(&shorter["for_ms"].as_u64().unwrap()), "{shorter}");
+    let shorter = session.request(
+        "check",
+        json!({"hold": grant["id"], "max_hold_ms": HOUR_MS / 4}),
+    );
+    assert!(
+        (1..=HOUR_MS / 4).contains(&shorter["for_ms"].as_u64().unwrap()),
+        "{shorter}"
+    );
     assert!(session.remaining_ms("release", &grant) > 0);
     assert_eq!(session.remaining_ms("check", &grant), 0);
     wait_for("min_hold", || {
@@ -122,16 +156,24 @@ fn permits_readers_and_lock_sets_work() {
     let (mut session, _agent) = Session::start(&place);
     session.hello(json!({"url": "memory:"}));
 
-    let writer =
-        session.request("acquire", json!({"name": "a", "shared": false, "ttl_ms": HOUR_MS}));
+    let writer = session.request(
+        "acquire",
+        json!({"name": "a", "shared": false, "ttl_ms": HOUR_MS}),
+    );
     let reader = json!({"name": "a", "shared": true, "wait_ms": 0});
     assert_eq!(session.request("acquire", reader.clone())["busy"], true);
     assert!(session.remaining_ms("downgrade", &writer) > 0);
     assert_keys(&session.request("acquire", reader), "token claim for_ms");
 
     assert!(session.request("resize", json!({"name": "b", "permits": 4}))["before"].is_null());
-    assert_keys(&session.request("acquire", json!({"name": "b", "permits": [2, 3]})), "token");
-    assert_eq!(session.request("resize", json!({"name": "b", "permits": 4}))["before"], 3);
+    assert_keys(
+        &session.request("acquire", json!({"name": "b", "permits": [2, 3]})),
+        "token",
+    );
+    assert_eq!(
+        session.request("resize", json!({"name": "b", "permits": 4}))["before"],
+        3
+    );
     let capacities = wait_for("the number in use", || {
         let other = json!({"name": "b", "permits": [1, 5], "wait_ms": 0});
         session.request("acquire", other).get("capacities").cloned()
@@ -139,7 +181,10 @@ fn permits_readers_and_lock_sets_work() {
     assert_eq!(capacities, json!([{"name": "b", "in_use": 4, "wanted": 5}]));
 
     let both = session.request("acquire", json!({"names": ["d", "c"]}));
-    assert!(both["tokens"]["c"].is_string() && both["token"].is_string(), "{both}");
+    assert!(
+        both["tokens"]["c"].is_string() && both["token"].is_string(),
+        "{both}"
+    );
     assert_eq!(both["tokens"]["d"], both["token"]);
 }
 
@@ -155,8 +200,14 @@ fn events_and_errors_keep_their_format() {
 
     let change = session.receive(|message| message["watch"] == watch["id"]);
     assert_eq!(change["lock"]["holders"][0]["claim"], grant["claim"]);
-    assert_keys(&session.request("release", json!({"hold": watch["id"]})), "for_ms");
-    assert_eq!(session.request("revoke", json!({"name": "a"}))["revoked"], 1);
+    assert_keys(
+        &session.request("release", json!({"hold": watch["id"]})),
+        "for_ms",
+    );
+    assert_eq!(
+        session.request("revoke", json!({"name": "a"}))["revoked"],
+        1
+    );
     assert!(session.receive(|message| message["lost"] == grant["id"])["why"].is_string());
     assert_eq!(session.remaining_ms("release", &grant), 0);
 
@@ -166,7 +217,10 @@ fn events_and_errors_keep_their_format() {
         (json!({"name": "b", "replicas": 1}), "unsupported"),
     ] {
         let answer = session.request("acquire", request);
-        assert!(answer["error"] == kind && answer["message"].is_string(), "{answer}");
+        assert!(
+            answer["error"] == kind && answer["message"].is_string(),
+            "{answer}"
+        );
     }
     session.write("no JSON");
     let refusal = session.receive(|message| message["error"] == "config");
@@ -181,7 +235,10 @@ fn unreachable_store_fails_hello_unless_fallback_is_set() {
     let (mut plain, _agent) = Session::start(&place);
     let (mut alone, _other) = Session::start(&place);
 
-    assert_eq!(plain.request("hello", json!({"version": 1, "url": url}))["error"], "unavailable");
+    assert_eq!(
+        plain.request("hello", json!({"version": 1, "url": url}))["error"],
+        "unavailable"
+    );
     alone.hello(json!({"url": url, "fallback": "local-unsafe"}));
     assert_keys(&alone.request("acquire", json!({"name": "a"})), "token");
 }
@@ -191,7 +248,10 @@ fn agent_exits_with_its_client_and_releases_locks() {
     let place = TestDir::new();
     let (mut session, mut agent) = Session::start(&place);
     session.hello(json!({}));
-    assert_keys(&session.request("acquire", json!({"name": "a", "ttl_ms": HOUR_MS})), "token");
+    assert_keys(
+        &session.request("acquire", json!({"name": "a", "ttl_ms": HOUR_MS})),
+        "token",
+    );
     assert_eq!(place.inspect("a")["holders"][0]["state"], "live");
 
     drop(session);
@@ -204,8 +264,10 @@ fn agent_exits_with_its_client_and_releases_locks() {
 fn agent_listens_on_socket_path() {
     let place = TestDir::new();
     let path = place.path("agent.sock");
-    let mut agent =
-        place.start("agent", &split_args("agent --socket agent.sock --mode 660 --quiet"));
+    let mut agent = place.start(
+        "agent",
+        &split_args("agent --socket agent.sock --mode 660 --quiet"),
+    );
 
     let socket = wait_for("the agent", || UnixStream::connect(&path).ok());
     let mut session = Session::new(socket);
@@ -226,7 +288,14 @@ fn detached_agent_serves_inherited_socket() {
     let socket = UnixStream::connect(&path).unwrap();
 
     let mut command = place.leasehold(&["agent", "--detach"]);
-    assert!(command.stdin(listener).stdout(Stdio::null()).status().unwrap().success());
+    assert!(
+        command
+            .stdin(listener)
+            .stdout(Stdio::null())
+            .status()
+            .unwrap()
+            .success()
+    );
     drop(command);
 
     let mut session = Session::new(socket);

@@ -39,7 +39,11 @@ fn object_storage_and_kubernetes_urls_are_accepted() {
     let (address, _socket) = closed_port();
     let server = format!("http://{address}");
     std::fs::write(place.path("credentials"), CREDENTIALS).unwrap();
-    std::fs::write(place.path("kubeconfig"), KUBECONFIG.replace("SERVER", &server)).unwrap();
+    std::fs::write(
+        place.path("kubeconfig"),
+        KUBECONFIG.replace("SERVER", &server),
+    )
+    .unwrap();
 
     for url in URLS {
         let mut list = place.leasehold(&["list", "--url", &url.replace("SERVER", &server)]);

@@ -16,14 +16,29 @@ fn permits_limit_holders_and_can_be_resized() {
     assert_eq!(exit_code(&place, "acquire a --permits 2/3 --ttl 1h"), 0);
 
     let seen = place.inspect("a");
-    assert_eq!((&seen["permits"], &seen["holders"][0]["permits"]), (&3.into(), &2.into()));
+    assert_eq!(
+        (&seen["permits"], &seen["holders"][0]["permits"]),
+        (&3.into(), &2.into())
+    );
     assert_eq!(exit_code(&place, "run a --permits 3 --wait 0s -- true"), 0);
-    assert_eq!(exit_code(&place, "run a --permits 2/3 --wait 0s -- true"), 75);
+    assert_eq!(
+        exit_code(&place, "run a --permits 2/3 --wait 0s -- true"),
+        75
+    );
     let resized = stdout_json(&place.output(&split_args("resize a 4 --json")));
     assert_eq!(resized["name"], "a");
-    assert_eq!((&resized["permits"], &resized["before"]), (&4.into(), &3.into()));
-    assert_eq!(exit_code(&place, "run a --permits 2/4 --wait 0s -- true"), 0);
-    assert_eq!(out(&place.output(&split_args("resize a 5"))), "5 permits, 4 before\n");
+    assert_eq!(
+        (&resized["permits"], &resized["before"]),
+        (&4.into(), &3.into())
+    );
+    assert_eq!(
+        exit_code(&place, "run a --permits 2/4 --wait 0s -- true"),
+        0
+    );
+    assert_eq!(
+        out(&place.output(&split_args("resize a 5"))),
+        "5 permits, 4 before\n"
+    );
     assert_eq!(exit_code(&place, "resize a 1"), 64);
 }
 
@@ -45,7 +60,9 @@ fn run_holds_several_locks() {
         $LEASEHOLD run a -q --wait 0s -- echo joined &&
         env -u LEASEHOLD_HELD $LEASEHOLD run a -q --wait 0s -- true";
 
-    let output = place.output(&["run", "b", "a", "--report", "report", "--", "sh", "-c", script]);
+    let output = place.output(&[
+        "run", "b", "a", "--report", "report", "--", "sh", "-c", script,
+    ]);
 
     assert_eq!(code(&output), 75, "{output:?}");
     let report: Value = serde_json::from_str(&place.read("report")).unwrap();
@@ -58,8 +75,17 @@ fn run_holds_several_locks() {
 fn reopen_options_cancel_cooldown() {
     let place = TestDir::new();
 
-    assert_eq!(exit_code(&place, "run a --min-hold 1h --reopen-on-failure -- false"), 1);
-    assert_eq!(exit_code(&place, "run a --min-hold 1h --reopen-on-failure --wait 0s -- true"), 0);
+    assert_eq!(
+        exit_code(&place, "run a --min-hold 1h --reopen-on-failure -- false"),
+        1
+    );
+    assert_eq!(
+        exit_code(
+            &place,
+            "run a --min-hold 1h --reopen-on-failure --wait 0s -- true"
+        ),
+        0
+    );
     assert_eq!(exit_code(&place, "run a --wait 0s -- true"), 75);
     assert_eq!(exit_code(&place, "run a --wait 0s --reopen -- true"), 0);
 }
@@ -69,7 +95,10 @@ fn leave_tree_spares_background_processes() {
     let place = TestDir::new();
     let script = "(for i in $(seq 600); do test -e go && break; sleep 0.05; done; touch done) &";
 
-    let mut run = place.start("run", &["run", "a", "--leave-tree", "--", "sh", "-c", script]);
+    let mut run = place.start(
+        "run",
+        &["run", "a", "--leave-tree", "--", "sh", "-c", script],
+    );
 
     assert_eq!(run.wait().code(), Some(0));
     assert_eq!(exit_code(&place, "run a --wait 0s -- touch go"), 0);
@@ -87,7 +116,9 @@ fn watch_reports_elected_leader() {
         wait_for(part, || {
             let text = place.read(file);
             let mut lines = text.split_inclusive('\n');
-            lines.find(|line| line.contains(part) && line.ends_with('\n')).map(str::to_owned)
+            lines
+                .find(|line| line.contains(part) && line.ends_with('\n'))
+                .map(str::to_owned)
         })
     };
     let first: Value = serde_json::from_str(&line("json.out", "holder")).unwrap();
@@ -106,7 +137,11 @@ fn watch_reports_elected_leader() {
     let holder = &change["holder"];
     assert_keys(holder, CLAIM_KEYS);
     assert_eq!(holder["label"], "here:80");
-    let variables = format!("a {} {}\n", holder["claim"].as_str().unwrap(), holder["token"]);
+    let variables = format!(
+        "a {} {}\n",
+        holder["claim"].as_str().unwrap(),
+        holder["token"]
+    );
     assert_eq!(line("leader.out", "a "), variables);
     assert!(line("text.out", "here:80").contains(&format!("token {}", holder["token"])));
     std::fs::write(place.path("go"), "").unwrap();
@@ -121,14 +156,22 @@ fn store_options_and_completions_are_accepted() {
     assert_eq!(exit_code(&place, "acquire a --permits 2 --ttl 1h"), 0);
 
     let mut resize = place.leasehold(&split_args("resize a 3 --json -q --url-file url"));
-    resize.env_remove("LEASEHOLD_URL").env("XDG_STATE_HOME", place.path("state"));
+    resize
+        .env_remove("LEASEHOLD_URL")
+        .env("XDG_STATE_HOME", place.path("state"));
 
     assert_eq!(stdout_json(&resize.output().unwrap())["before"], 2);
     for line in ["elect b --replicas 1 -- true", "elect b --fsync -- true"] {
         let refused = place.output(&split_args(line));
-        assert!(code(&refused) == 64 && err(&refused).contains("Redis"), "{refused:?}");
+        assert!(
+            code(&refused) == 64 && err(&refused).contains("Redis"),
+            "{refused:?}"
+        );
     }
     for shell in ["elvish", "powershell"] {
-        assert!(out(&place.output(&["completions", shell])).contains("leasehold"), "{shell}");
+        assert!(
+            out(&place.output(&["completions", shell])).contains("leasehold"),
+            "{shell}"
+        );
     }
 }

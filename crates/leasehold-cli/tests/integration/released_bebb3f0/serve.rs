@@ -27,7 +27,9 @@ fn first_event(served: &ServeProcess, path: &str, text: &str) -> Value {
     let mut lines = BufReader::new(socket).lines();
     wait_for("an event", || {
         let line = lines.next().unwrap().unwrap();
-        let data = line.strip_prefix("data: ").filter(|data| data.contains(text))?;
+        let data = line
+            .strip_prefix("data: ")
+            .filter(|data| data.contains(text))?;
         Some(serde_json::from_str::<Value>(data).unwrap())
     })
 }
@@ -51,10 +53,19 @@ fn dashboard_routes_and_data_are_served() {
 
     let all = first_event(&served, "/events?search=a&sort=name&rows=5", claim);
     assert_keys(&all["store"], "now seen took round_trip down_since why");
-    assert_keys(&all["view"], "locks held waiting hand_offs lost troubles more_troubles matching");
+    assert_keys(
+        &all["view"],
+        "locks held waiting hand_offs lost troubles more_troubles matching",
+    );
     let row = &all["view"]["rows"][0];
-    assert_keys(row, "name held waiters waiting hand_offs lost permits trouble");
-    assert_keys(&row["holders"][0], "role from to state claim token permits host pid program");
+    assert_keys(
+        row,
+        "name held waiters waiting hand_offs lost permits trouble",
+    );
+    assert_keys(
+        &row["holders"][0],
+        "role from to state claim token permits host pid program",
+    );
     let one = first_event(&served, "/events?lock=a", claim);
     assert_keys(
         &one["view"],
@@ -63,8 +74,14 @@ fn dashboard_routes_and_data_are_served() {
 
     let metrics = served.metrics();
     for name in ["hand_offs_total", "ran_out_total"] {
-        assert_eq!(metrics.for_lock(&format!("leasehold_resource_{name}"), "a"), Some(0.0));
-        assert_eq!(metrics.find(&format!("leasehold_store_{name}"), None), Some(0.0));
+        assert_eq!(
+            metrics.for_lock(&format!("leasehold_resource_{name}"), "a"),
+            Some(0.0)
+        );
+        assert_eq!(
+            metrics.find(&format!("leasehold_store_{name}"), None),
+            Some(0.0)
+        );
     }
     served.stop("TERM");
     assert!(place.path("history").exists());
@@ -82,7 +99,10 @@ fn release_route_revokes_lock() {
         served.send("POST", path.as_str(), &[HOST, TOKEN]).status
     };
 
-    assert_eq!(served.send("POST", "/release?name=a&by=me", &[HOST]).status, 401);
+    assert_eq!(
+        served.send("POST", "/release?name=a&by=me", &[HOST]).status,
+        401
+    );
     assert_eq!((post("by="), post("by=me&holders=other")), (400, 409));
     assert_eq!(post(&format!("by=me&holders={claim}")), 200);
     assert_eq!(place.inspect("a")["holders"][0]["state"], "revoked");

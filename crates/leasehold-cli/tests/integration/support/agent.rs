@@ -30,7 +30,11 @@ impl Agent {
         let process = dir.start(&name, &["agent", "--socket", &name, "--url", url]);
         let socket = dir.path(&name);
         let stream = wait_for("the agent", || UnixStream::connect(&socket).ok());
-        Agent { process, socket, first: Connection::open(stream, json!({})) }
+        Agent {
+            process,
+            socket,
+            first: Connection::open(stream, json!({})),
+        }
     }
 
     /// Opens another connection, with these fields in its `hello`.
@@ -57,8 +61,12 @@ impl Connection {
     fn open(stream: UnixStream, mut hello: Value) -> Connection {
         stream.set_read_timeout(Some(STEP_TIMEOUT)).unwrap();
         let stream = BufReader::new(stream);
-        let mut connection =
-            Connection { hello: Value::Null, stream, unread: Vec::new(), last_id: 0 };
+        let mut connection = Connection {
+            hello: Value::Null,
+            stream,
+            unread: Vec::new(),
+            last_id: 0,
+        };
         hello["version"] = json!(2);
         connection.hello = connection.request("hello", hello);
         connection
@@ -68,7 +76,10 @@ impl Connection {
         self.last_id += 1;
         request["id"] = json!(self.last_id);
         request["do"] = json!(verb);
-        self.stream.get_mut().write_all(format!("{request}\n").as_bytes()).unwrap();
+        self.stream
+            .get_mut()
+            .write_all(format!("{request}\n").as_bytes())
+            .unwrap();
         self.last_id
     }
 
@@ -103,7 +114,10 @@ impl Connection {
     /// Returns the ticket.
     pub fn detach(&mut self, grant: &Value, ttl_ms: u64) -> String {
         let response = self.request("detach", json!({"hold": grant["id"], "ttl_ms": ttl_ms}));
-        response["ticket"].as_str().unwrap_or_else(|| panic!("{response}")).to_owned()
+        response["ticket"]
+            .as_str()
+            .unwrap_or_else(|| panic!("{response}"))
+            .to_owned()
     }
 
     pub fn resume(&mut self, ticket: &str) -> Value {
@@ -129,12 +143,17 @@ impl Connection {
         let mut request = json!({"instance": hello["instance"], "min_hold_ms": min_hold_ms});
         request["claims"] = claims;
         let response = self.request("free", request);
-        response["freed"].as_bool().unwrap_or_else(|| panic!("{response}"))
+        response["freed"]
+            .as_bool()
+            .unwrap_or_else(|| panic!("{response}"))
     }
 
     pub fn holders(&mut self, name: &str) -> Vec<Value> {
         let response = self.request("inspect", json!({"name": name}));
-        response["lock"]["holders"].as_array().unwrap_or_else(|| panic!("{response}")).clone()
+        response["lock"]["holders"]
+            .as_array()
+            .unwrap_or_else(|| panic!("{response}"))
+            .clone()
     }
 
     pub fn is_free(&mut self, name: &str) -> bool {

@@ -30,9 +30,19 @@ impl Browser {
         Tool::Chromium.require();
         let [to_browser, from_browser] = ["browser.to", "browser.from"].map(|name| {
             let path = dir.path(name);
-            assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
+            assert!(
+                Command::new("mkfifo")
+                    .arg(&path)
+                    .status()
+                    .unwrap()
+                    .success()
+            );
             // Opening a FIFO for both reading and writing does not block.
-            OpenOptions::new().read(true).write(true).open(path).unwrap()
+            OpenOptions::new()
+                .read(true)
+                .write(true)
+                .open(path)
+                .unwrap()
         });
         let mut command = Command::new("sh");
         let script = format!(r#"exec "$({FIND_BROWSER})" "$@" 3<browser.to 4>browser.from"#);
@@ -45,7 +55,11 @@ impl Browser {
             "--disable-gpu",
             "--hide-scrollbars",
         ]);
-        command.args(["--disable-dev-shm-usage", "--remote-debugging-pipe", "--no-first-run"]);
+        command.args([
+            "--disable-dev-shm-usage",
+            "--remote-debugging-pipe",
+            "--no-first-run",
+        ]);
         // Otherwise the browser contacts its vendor's servers.
         command.args([
             "--disable-background-networking",
@@ -66,8 +80,14 @@ impl Browser {
         });
         let session = Value::Null;
         let errors = Vec::new();
-        let mut browser =
-            Browser { process, requests: to_browser, messages, last_id: 0, session, errors };
+        let mut browser = Browser {
+            process,
+            requests: to_browser,
+            messages,
+            last_id: 0,
+            session,
+            errors,
+        };
         let page = browser.call("Target.createTarget", json!({"url": "about:blank"}));
         let target = json!({"targetId": page["targetId"], "flatten": true});
         browser.session = browser.call("Target.attachToTarget", target)["sessionId"].clone();
@@ -106,7 +126,10 @@ impl Browser {
         let started = Instant::now();
         loop {
             let shown: Vec<String> = serde_json::from_value(self.evaluate(&read_texts)).unwrap();
-            if shown.iter().any(|shown| texts.iter().all(|text| shown.contains(text))) {
+            if shown
+                .iter()
+                .any(|shown| texts.iter().all(|text| shown.contains(text)))
+            {
                 return;
             }
             assert!(
@@ -119,7 +142,9 @@ impl Browser {
 
     /// Saves a full-page screenshot in this color scheme, if `LEASEHOLD_PICTURES` names a folder.
     pub fn screenshot(&mut self, name: &str, scheme: &str) {
-        let Some(folder) = std::env::var_os("LEASEHOLD_PICTURES") else { return };
+        let Some(folder) = std::env::var_os("LEASEHOLD_PICTURES") else {
+            return;
+        };
         let features = json!([{"name": "prefers-color-scheme", "value": scheme}]);
         self.call("Emulation.setEmulatedMedia", json!({"features": features}));
         let size =
@@ -131,7 +156,12 @@ impl Browser {
         let file = File::create(Path::new(&folder).join(format!("{name}.png"))).unwrap();
         decode.arg("--decode").stdin(Stdio::piped()).stdout(file);
         let mut decode = decode.spawn().unwrap();
-        decode.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
+        decode
+            .stdin
+            .take()
+            .unwrap()
+            .write_all(text.as_bytes())
+            .unwrap();
         assert!(decode.wait().unwrap().success());
     }
 
@@ -142,10 +172,14 @@ impl Browser {
         if self.session != Value::Null {
             request["sessionId"] = self.session.clone();
         }
-        self.requests.write_all(format!("{request}\0").as_bytes()).unwrap();
+        self.requests
+            .write_all(format!("{request}\0").as_bytes())
+            .unwrap();
         loop {
-            let message =
-                self.messages.recv_timeout(STEP_TIMEOUT).unwrap_or_else(|_| panic!("{method}"));
+            let message = self
+                .messages
+                .recv_timeout(STEP_TIMEOUT)
+                .unwrap_or_else(|_| panic!("{method}"));
             if message["id"] == self.last_id {
                 assert_eq!(message["error"], Value::Null, "{method}");
                 return message["result"].clone();
@@ -168,7 +202,9 @@ impl Browser {
 impl Drop for Browser {
     fn drop(&mut self) {
         // The browser's child processes exit only if it shuts down cleanly.
-        let _ = self.requests.write_all(b"{\"id\":0,\"method\":\"Browser.close\"}\0");
+        let _ = self
+            .requests
+            .write_all(b"{\"id\":0,\"method\":\"Browser.close\"}\0");
         if !thread::panicking() {
             self.process.wait();
         }

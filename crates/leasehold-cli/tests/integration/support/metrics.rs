@@ -16,19 +16,29 @@ impl Metrics {
     /// Panics on an invalid line or a duplicate series, for which Prometheus would reject the
     /// scrape.
     pub fn parse(text: &str) -> Metrics {
-        let lines: Vec<&str> =
-            text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
-        let series: HashSet<&str> =
-            lines.iter().map(|line| line.rsplit_once(' ').unwrap().0).collect();
+        let lines: Vec<&str> = text
+            .lines()
+            .filter(|line| !line.is_empty() && !line.starts_with('#'))
+            .collect();
+        let series: HashSet<&str> = lines
+            .iter()
+            .map(|line| line.rsplit_once(' ').unwrap().0)
+            .collect();
         assert_eq!(series.len(), lines.len(), "duplicate series:\n{text}");
         let parsed = Scrape::parse(text.lines().map(|line| Ok(line.to_owned()))).unwrap();
         let line_counts = parsed.samples.iter().map(|sample| match &sample.value {
             Value::Histogram(buckets) => buckets.len(),
             _ => 1,
         });
-        assert_eq!(line_counts.sum::<usize>(), lines.len(), "a line is invalid:\n{text}");
+        assert_eq!(
+            line_counts.sum::<usize>(),
+            lines.len(),
+            "a line is invalid:\n{text}"
+        );
         assert!(text.ends_with('\n'), "the final newline is missing");
-        Metrics { samples: parsed.samples }
+        Metrics {
+            samples: parsed.samples,
+        }
     }
 
     /// Returns the value of the series that has only this label, or no label for `None`.
@@ -37,7 +47,11 @@ impl Metrics {
             Some((key, value)) => sample.labels.len() == 1 && sample.labels.get(key) == Some(value),
             None => sample.labels.is_empty(),
         };
-        let sample = self.samples.iter().filter(|sample| sample.metric == name).find(has_label)?;
+        let sample = self
+            .samples
+            .iter()
+            .filter(|sample| sample.metric == name)
+            .find(has_label)?;
         match sample.value {
             Value::Counter(value) | Value::Gauge(value) | Value::Untyped(value) => Some(value),
             ref other => panic!("{name} is {other:?}"),
@@ -45,7 +59,8 @@ impl Metrics {
     }
 
     pub fn get(&self, name: &str) -> f64 {
-        self.find(name, None).unwrap_or_else(|| panic!("there is no {name}"))
+        self.find(name, None)
+            .unwrap_or_else(|| panic!("there is no {name}"))
     }
 
     pub fn for_lock(&self, name: &str, resource: &str) -> Option<f64> {
@@ -88,8 +103,11 @@ impl ServeProcess {
         let mut socket = TcpStream::connect(self.address).unwrap();
         socket.set_read_timeout(Some(super::STEP_TIMEOUT)).unwrap();
         let headers = headers.join("\r\n");
-        write!(socket, "{method} {path} HTTP/1.1\r\n{headers}\r\nConnection: close\r\n\r\n")
-            .unwrap();
+        write!(
+            socket,
+            "{method} {path} HTTP/1.1\r\n{headers}\r\nConnection: close\r\n\r\n"
+        )
+        .unwrap();
         let mut text = String::new();
         socket.read_to_string(&mut text).unwrap();
         let (head, body) = text.split_once("\r\n\r\n").unwrap();

@@ -28,7 +28,9 @@ impl TestDir {
         leasehold_testkit::terminal::detach();
         signals::reset_for_children();
 
-        TestDir { root: TempDir::new().unwrap() }
+        TestDir {
+            root: TempDir::new().unwrap(),
+        }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -48,12 +50,19 @@ impl TestDir {
     /// run.
     pub fn leasehold(&self, args: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_leasehold"));
-        command.args(args).current_dir(self.root.path()).stdin(Stdio::null());
-        command.env("LEASEHOLD_URL", self.url()).env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold"));
+        command
+            .args(args)
+            .current_dir(self.root.path())
+            .stdin(Stdio::null());
+        command
+            .env("LEASEHOLD_URL", self.url())
+            .env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold"));
         command.env_remove("LEASEHOLD_HELD");
 
         // The user's own files, such as a default lock file, must not change the outcome.
-        command.env("HOME", self.path("home")).env_remove("XDG_STATE_HOME");
+        command
+            .env("HOME", self.path("home"))
+            .env_remove("XDG_STATE_HOME");
         command
     }
 
@@ -69,7 +78,13 @@ impl TestDir {
     pub fn start_command(&self, name: &str, mut command: Command) -> Process {
         let file =
             |extension: &str| fs::File::create(self.path(&format!("{name}.{extension}"))).unwrap();
-        Process(command.stdout(file("out")).stderr(file("err")).spawn().unwrap())
+        Process(
+            command
+                .stdout(file("out"))
+                .stderr(file("err"))
+                .spawn()
+                .unwrap(),
+        )
     }
 
     /// Returns the output of `inspect --json`.
@@ -117,26 +132,37 @@ impl Drop for Process {
 /// Opens the controlling side of a new pseudo-terminal, which no child process inherits.
 pub fn open_pty() -> OwnedFd {
     // `posix_openpt` has no flag for that on macOS.
-    let pty =
-        open("/dev/ptmx", OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty()).unwrap();
+    let pty = open(
+        "/dev/ptmx",
+        OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )
+    .unwrap();
     grantpt(&pty).unwrap();
     unlockpt(&pty).unwrap();
     pty
 }
 
 pub fn send_signal(pid: i32, signal: &str) {
-    let status =
-        Command::new("sh").args(["-c", &format!("kill -{signal} {pid}")]).status().unwrap();
+    let status = Command::new("sh")
+        .args(["-c", &format!("kill -{signal} {pid}")])
+        .status()
+        .unwrap();
     assert!(status.success(), "kill -{signal} {pid}");
 }
 
 pub fn children(pid: i32) -> Vec<i32> {
-    let tasks = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let tasks = fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten()
+        .flatten();
     let texts =
         tasks.map(|task| fs::read_to_string(task.path().join("children")).unwrap_or_default());
     texts
         .flat_map(|text| {
-            text.split_whitespace().map(|pid| pid.parse().unwrap()).collect::<Vec<i32>>()
+            text.split_whitespace()
+                .map(|pid| pid.parse().unwrap())
+                .collect::<Vec<i32>>()
         })
         .collect()
 }
@@ -148,7 +174,10 @@ pub fn wait_for<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T 
         if let Some(value) = poll() {
             return value;
         }
-        assert!(started.elapsed() < STEP_TIMEOUT, "timed out waiting for {description}");
+        assert!(
+            started.elapsed() < STEP_TIMEOUT,
+            "timed out waiting for {description}"
+        );
         std::thread::sleep(Duration::from_millis(10));
     }
 }

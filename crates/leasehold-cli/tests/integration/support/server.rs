@@ -68,7 +68,12 @@ impl Server {
 
     pub fn keys(&self) -> Vec<String> {
         let reply = self.query("KEYS *");
-        reply.lines().skip(1).filter(|line| !line.starts_with('$')).map(str::to_owned).collect()
+        reply
+            .lines()
+            .skip(1)
+            .filter(|line| !line.starts_with('$'))
+            .map(str::to_owned)
+            .collect()
     }
 }
 

@@ -4,24 +4,41 @@ use super::*;
 
 #[test]
 fn release_starts_cooldown_for_rest_of_min_hold() {
-    let mut sim = TimedHolder::holding(HoldPolicy { min_hold: TTL, ..HoldPolicy::with_ttl(TTL) });
+    let mut sim = TimedHolder::holding(HoldPolicy {
+        min_hold: TTL,
+        ..HoldPolicy::with_ttl(TTL)
+    });
     sim.advance(Duration::from_secs(1));
     sim.handle(Input::Release);
-    assert_eq!(sim.request().verb, Verb::Release { keep: TTL - Duration::from_secs(1) });
+    assert_eq!(
+        sim.request().verb,
+        Verb::Release {
+            keep: TTL - Duration::from_secs(1)
+        }
+    );
 }
 
 #[test]
 fn cooldown_release_is_retried_until_deadline() {
-    for (outage, result) in [(TTL / 2, Released::Released), (TTL, Released::Unknown(Fault::Down))] {
-        let policy = HoldPolicy { min_hold: TTL * 100, ..HoldPolicy::with_ttl(TTL) };
+    for (outage, result) in [
+        (TTL / 2, Released::Released),
+        (TTL, Released::Unknown(Fault::Down)),
+    ] {
+        let policy = HoldPolicy {
+            min_hold: TTL * 100,
+            ..HoldPolicy::with_ttl(TTL)
+        };
         let mut sim = TimedHolder::holding(policy);
         let deadline = sim.holder.deadline().unwrap();
         let recovery = sim.now + outage;
         sim.handle(Input::Release);
 
         let reported = loop {
-            let reply =
-                if sim.now < recovery { Err(Fault::Down) } else { Ok(ReleaseReply::Released) };
+            let reply = if sim.now < recovery {
+                Err(Fault::Down)
+            } else {
+                Ok(ReleaseReply::Released)
+            };
             let release = sim.request();
             sim.handle(Input::Reply(release.no, Reply::Release(reply)));
             match sim.events().remove(0) {

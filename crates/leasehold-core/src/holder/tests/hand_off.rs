@@ -10,7 +10,10 @@ fn hand_off_is_immediate_with_spare_tokens() {
         sim.advance(Duration::from_millis(10));
         sim.handle(Input::HandOn);
         assert_eq!(sim.events(), [Event::Granted(token(next))]);
-        assert_eq!((sim.holder.token(), sim.holder.deadline()), (Some(token(next)), deadline));
+        assert_eq!(
+            (sim.holder.token(), sim.holder.deadline()),
+            (Some(token(next)), deadline)
+        );
         assert_eq!(sim.maybe_request(), None);
     }
 }
@@ -19,9 +22,19 @@ fn hand_off_is_immediate_with_spare_tokens() {
 fn hand_off_without_token_waits_for_renewal() {
     let mut sim = TimedHolder::with_tokens(HoldPolicy::with_ttl(TTL), 0);
     sim.handle(Input::HandOn);
-    assert_eq!((sim.events(), sim.holder.token()), (Vec::new(), None), "no task holds yet");
+    assert_eq!(
+        (sim.events(), sim.holder.token()),
+        (Vec::new(), None),
+        "no task holds yet"
+    );
     let renew = sim.request();
-    assert_eq!(renew.verb, Verb::Renew { detached: false, tokens: 32 });
+    assert_eq!(
+        renew.verb,
+        Verb::Renew {
+            detached: false,
+            tokens: 32
+        }
+    );
     sim.advance(Duration::from_millis(5));
     assert_eq!(sim.events(), []);
     sim.reply_renewed(renew.no, Some((20, 16)), true);
@@ -36,13 +49,25 @@ fn earlier_renewal_without_tokens_triggers_another() {
     let mut sim = TimedHolder::with_tokens(HoldPolicy::with_ttl(TTL), 0);
     sim.advance_to_wake();
     let plain = sim.request();
-    assert_eq!(plain.verb, Verb::Renew { detached: false, tokens: 0 });
+    assert_eq!(
+        plain.verb,
+        Verb::Renew {
+            detached: false,
+            tokens: 0
+        }
+    );
     sim.handle(Input::HandOn);
     assert_eq!(sim.maybe_request(), None, "one at a time");
     sim.reply_renewed(plain.no, None, true);
     assert_eq!(sim.events(), []);
     let renew = sim.request();
-    assert_eq!(renew.verb, Verb::Renew { detached: false, tokens: 16 });
+    assert_eq!(
+        renew.verb,
+        Verb::Renew {
+            detached: false,
+            tokens: 16
+        }
+    );
     sim.reply_renewed(renew.no, Some((30, 16)), true);
     assert_eq!(sim.events(), [Event::Granted(token(30))]);
 }
@@ -50,11 +75,23 @@ fn earlier_renewal_without_tokens_triggers_another() {
 #[test]
 fn token_blocks_grow_only_while_uncontended() {
     let mut sim = TimedHolder::with_tokens(HoldPolicy::with_ttl(TTL), 0);
-    let blocks = [(32, false), (64, false), (128, false), (128, true), (16, true)];
+    let blocks = [
+        (32, false),
+        (64, false),
+        (128, false),
+        (128, true),
+        (16, true),
+    ];
     for (next, (tokens, others_wait)) in (1_000..).zip(blocks) {
         sim.handle(Input::HandOn);
         let renew = sim.request();
-        assert_eq!(renew.verb, Verb::Renew { detached: false, tokens });
+        assert_eq!(
+            renew.verb,
+            Verb::Renew {
+                detached: false,
+                tokens
+            }
+        );
         // The store reserves only one token, so each hand-off needs a renewal.
         sim.reply_renewed(renew.no, Some((next, 1)), others_wait);
         assert_eq!(sim.events(), [Event::Granted(token(next))]);
@@ -65,22 +102,43 @@ fn token_blocks_grow_only_while_uncontended() {
 fn low_tokens_or_stale_queue_info_need_refresh() {
     let mut sim = TimedHolder::waiting();
     let claim = sim.request();
-    let grant = Grant { spare: 16, ..sim.make_grant(LeaseSpan::FromClaim(claim.no)) };
+    let grant = Grant {
+        spare: 16,
+        ..sim.make_grant(LeaseSpan::FromClaim(claim.no))
+    };
     sim.handle(Input::Granted(grant));
-    assert!(!sim.holder.needs_refresh(sim.now, 16), "granted from the queue, with tokens");
+    assert!(
+        !sim.holder.needs_refresh(sim.now, 16),
+        "granted from the queue, with tokens"
+    );
     for _ in 0..9 {
         sim.handle(Input::HandOn);
     }
     assert!(sim.holder.needs_refresh(sim.now, 16), "few tokens");
-    assert!(!sim.holder.needs_refresh(sim.now, 7), "enough for the rest of the tenure");
+    assert!(
+        !sim.holder.needs_refresh(sim.now, 7),
+        "enough for the rest of the tenure"
+    );
     sim.events();
     sim.handle(Input::Refresh);
     let renew = sim.request();
-    assert_eq!(renew.verb, Verb::Renew { detached: false, tokens: 16 });
+    assert_eq!(
+        renew.verb,
+        Verb::Renew {
+            detached: false,
+            tokens: 16
+        }
+    );
     sim.reply_renewed(renew.no, Some((100, 16)), true);
-    assert!(!sim.holder.needs_refresh(sim.now, 16), "the queue was just polled");
+    assert!(
+        !sim.holder.needs_refresh(sim.now, 16),
+        "the queue was just polled"
+    );
     sim.advance(Duration::from_millis(26));
-    assert!(sim.holder.needs_refresh(sim.now, 16), "the last poll is stale");
+    assert!(
+        sim.holder.needs_refresh(sim.now, 16),
+        "the last poll is stale"
+    );
 }
 
 #[test]
@@ -109,27 +167,51 @@ fn hand_off_fails_and_releases_if_store_has_no_token() {
         sim.handle(Input::HandOn);
         let renew = sim.request();
         sim.reply_renewed(renew.no, block, false);
-        assert_eq!(sim.events(), [Event::Failed(Failed::GrantTooLate)], "{block:?}");
-        assert!(matches!(sim.request().verb, Verb::Release { keep: Duration::ZERO }));
+        assert_eq!(
+            sim.events(),
+            [Event::Failed(Failed::GrantTooLate)],
+            "{block:?}"
+        );
+        assert!(matches!(
+            sim.request().verb,
+            Verb::Release {
+                keep: Duration::ZERO
+            }
+        ));
     }
 }
 
 #[test]
 fn fixed_lease_hand_off_gets_new_token_and_full_ttl() {
-    let mut sim =
-        TimedHolder::holding(HoldPolicy { renew: Renewal::Off, ..HoldPolicy::with_ttl(TTL) });
+    let mut sim = TimedHolder::holding(HoldPolicy {
+        renew: Renewal::Off,
+        ..HoldPolicy::with_ttl(TTL)
+    });
     sim.handle(Input::Refresh);
-    assert_eq!(sim.maybe_request(), None, "a refresh must not extend a fixed lease");
+    assert_eq!(
+        sim.maybe_request(),
+        None,
+        "a refresh must not extend a fixed lease"
+    );
     sim.advance(HEARTBEAT_INTERVAL);
     sim.handle(Input::HandOn);
     assert_eq!(sim.events(), []);
     let renew = sim.request();
     let sent_at = sim.now;
-    assert_eq!(renew.verb, Verb::Renew { detached: false, tokens: 1 });
+    assert_eq!(
+        renew.verb,
+        Verb::Renew {
+            detached: false,
+            tokens: 1
+        }
+    );
     sim.advance(HEARTBEAT_INTERVAL / 2);
     sim.reply_renewed(renew.no, Some((8, 1)), true);
     assert_eq!(sim.events(), [Event::Granted(token(8))]);
-    assert_eq!(sim.holder.deadline(), Some(Timing::default().deadline(sent_at, TTL)));
+    assert_eq!(
+        sim.holder.deadline(),
+        Some(Timing::default().deadline(sent_at, TTL))
+    );
     assert_eq!(sim.holder.poll_wake(), sim.holder.deadline(), "no renewal");
 }
 
@@ -149,7 +231,10 @@ fn full_ttl_ignores_renewal_sent_before_hand_off() {
     let sent_at = sim.now;
     sim.reply_renewed(renew.no, None, false);
     assert_eq!(sim.events(), [Event::Granted(token(8))]);
-    assert_eq!(sim.holder.deadline(), Some(Timing::default().deadline(sent_at, TTL)));
+    assert_eq!(
+        sim.holder.deadline(),
+        Some(Timing::default().deadline(sent_at, TTL))
+    );
 }
 
 #[test]
@@ -162,7 +247,11 @@ fn hold_in_doubt_is_renewed_before_hand_off() {
     sim.handle(Input::HandOn);
     assert_eq!(sim.events(), []);
     sim.reply_renewed(renew.no, None, true);
-    assert_eq!(sim.events(), [Event::Granted(token(8))], "the next task was never in doubt");
+    assert_eq!(
+        sim.events(),
+        [Event::Granted(token(8))],
+        "the next task was never in doubt"
+    );
     assert!(sim.holder.deadline().unwrap().since(sim.now) > TTL / 4 * 3);
 }
 
@@ -191,7 +280,10 @@ fn hand_off_renewal_backs_off_and_fails_at_deadline() {
 
 #[test]
 fn renewal_for_hand_off_is_retried_past_max_hold() {
-    let policy = HoldPolicy { max_hold: Some(TTL / 2), ..HoldPolicy::with_ttl(TTL) };
+    let policy = HoldPolicy {
+        max_hold: Some(TTL / 2),
+        ..HoldPolicy::with_ttl(TTL)
+    };
     let mut sim = TimedHolder::with_tokens(policy, 0);
     sim.handle(Input::HandOn);
     sim.request();
@@ -209,7 +301,10 @@ fn renewal_for_hand_off_is_retried_past_max_hold() {
 fn max_hold_restarts_at_hand_off() {
     let max_hold = HEARTBEAT_INTERVAL / 2 * 3;
     let mut sim = TimedHolder::with_tokens(
-        HoldPolicy { max_hold: Some(max_hold), ..HoldPolicy::with_ttl(TTL) },
+        HoldPolicy {
+            max_hold: Some(max_hold),
+            ..HoldPolicy::with_ttl(TTL)
+        },
         16,
     );
     sim.advance_to_wake();
@@ -233,18 +328,35 @@ fn max_hold_restarts_at_hand_off() {
             sim.reply_renewed(renew.no, None, true);
         }
     }
-    assert_eq!(sim.events(), [Event::Renewed, Event::Renewed, Event::Lost(LossReason::Ended)]);
+    assert_eq!(
+        sim.events(),
+        [
+            Event::Renewed,
+            Event::Renewed,
+            Event::Lost(LossReason::Ended)
+        ]
+    );
 }
 
 #[test]
 fn min_hold_restarts_at_hand_off() {
-    let mut sim =
-        TimedHolder::with_tokens(HoldPolicy { min_hold: TTL, ..HoldPolicy::with_ttl(TTL) }, 16);
+    let mut sim = TimedHolder::with_tokens(
+        HoldPolicy {
+            min_hold: TTL,
+            ..HoldPolicy::with_ttl(TTL)
+        },
+        16,
+    );
     sim.advance(HEARTBEAT_INTERVAL);
     sim.handle(Input::HandOn);
     sim.advance(HEARTBEAT_INTERVAL / 4);
     sim.handle(Input::Release);
-    assert_eq!(sim.request().verb, Verb::Release { keep: TTL - HEARTBEAT_INTERVAL / 4 });
+    assert_eq!(
+        sim.request().verb,
+        Verb::Release {
+            keep: TTL - HEARTBEAT_INTERVAL / 4
+        }
+    );
 }
 
 #[test]
@@ -254,12 +366,23 @@ fn refresh_polls_queue_one_request_at_a_time() {
     sim.handle(Input::Refresh);
     let renew = sim.request();
     let sent_at = sim.now;
-    assert_eq!(renew.verb, Verb::Renew { detached: false, tokens: 0 }, "there are enough");
+    assert_eq!(
+        renew.verb,
+        Verb::Renew {
+            detached: false,
+            tokens: 0
+        },
+        "there are enough"
+    );
     sim.handle(Input::Refresh);
     assert_eq!(sim.maybe_request(), None, "one at a time");
     sim.advance(HEARTBEAT_INTERVAL / 2);
     sim.reply_renewed(renew.no, None, false);
-    assert_eq!(sim.holder.uncontended_at(), Some(sent_at), "counts from the send time");
+    assert_eq!(
+        sim.holder.uncontended_at(),
+        Some(sent_at),
+        "counts from the send time"
+    );
     sim.handle(Input::Refresh);
     let renew = sim.request();
     sim.reply_renewed(renew.no, None, true);
@@ -268,5 +391,9 @@ fn refresh_polls_queue_one_request_at_a_time() {
     let renew = sim.request();
     sim.handle(Input::Reply(renew.no, Reply::Renew(Err(Fault::Down))));
     sim.handle(Input::Refresh);
-    assert_eq!(sim.maybe_request(), None, "a refresh does not skip the backoff");
+    assert_eq!(
+        sim.maybe_request(),
+        None,
+        "a refresh does not skip the backoff"
+    );
 }

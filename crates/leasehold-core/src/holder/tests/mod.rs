@@ -46,14 +46,27 @@ fn params(wait: Wait, policy: HoldPolicy, full_ttl: bool) -> Start {
     let claim = ClaimId::new(1, 2);
     let want = PermitRequest::MUTEX;
     let timing = Timing::default();
-    Start { claim, want, policy, timing, wait, full_ttl, spare: 0, pause: Duration::ZERO, seed: 3 }
+    Start {
+        claim,
+        want,
+        policy,
+        timing,
+        wait,
+        full_ttl,
+        spare: 0,
+        pause: Duration::ZERO,
+        seed: 3,
+    }
 }
 
 impl TimedHolder {
     fn new(wait: Wait, policy: HoldPolicy, full_ttl: bool) -> TimedHolder {
         let now = Instant::from_nanos(1_000_000_000_000);
         let holder_params = params(wait, policy, full_ttl);
-        TimedHolder { now, holder: Holder::new(holder_params, now) }
+        TimedHolder {
+            now,
+            holder: Holder::new(holder_params, now),
+        }
     }
 
     fn waiting() -> TimedHolder {
@@ -82,7 +95,10 @@ impl TimedHolder {
 
     fn maybe_request(&mut self) -> Option<Request> {
         let request = self.holder.poll_request(self.now);
-        assert!(self.holder.poll_request(self.now).is_none(), "one request at a time");
+        assert!(
+            self.holder.poll_request(self.now).is_none(),
+            "one request at a time"
+        );
         request
     }
 
@@ -102,14 +118,29 @@ impl TimedHolder {
     }
 
     fn make_grant(&self, bound: LeaseSpan) -> Grant {
-        Grant { claim: self.holder.claim(), token: token(7), spare: 0, bound }
+        Grant {
+            claim: self.holder.claim(),
+            token: token(7),
+            spare: 0,
+            bound,
+        }
     }
 
     /// Delivers a renewal for the full TTL. `block` is the first token and the token count.
     fn reply_renewed(&mut self, no: ReqNo, block: Option<(u64, u32)>, others_wait: bool) {
-        let block = block.map(|(first, count)| Block { first: token(first), count });
-        let renewed = Renewed { bound: LeaseSpan::FromSend(TTL), block, others_wait };
-        self.handle(Input::Reply(no, Reply::Renew(Ok(RenewReply::Renewed(renewed)))));
+        let block = block.map(|(first, count)| Block {
+            first: token(first),
+            count,
+        });
+        let renewed = Renewed {
+            bound: LeaseSpan::FromSend(TTL),
+            block,
+            others_wait,
+        };
+        self.handle(Input::Reply(
+            no,
+            Reply::Renew(Ok(RenewReply::Renewed(renewed))),
+        ));
     }
 
     /// A holder with a full lease and `count` spare tokens, starting at 8.
@@ -117,9 +148,18 @@ impl TimedHolder {
         let mut sim = TimedHolder::holding(policy);
         sim.handle(Input::Refresh);
         let renew = sim.request();
-        assert_eq!(renew.verb, Verb::Renew { detached: false, tokens: 16 });
+        assert_eq!(
+            renew.verb,
+            Verb::Renew {
+                detached: false,
+                tokens: 16
+            }
+        );
         sim.reply_renewed(renew.no, Some((8, count)), false);
-        assert_eq!((sim.events(), sim.spare_tokens()), (Vec::from([Event::Renewed]), count));
+        assert_eq!(
+            (sim.events(), sim.spare_tokens()),
+            (Vec::from([Event::Renewed]), count)
+        );
         sim
     }
 
@@ -133,7 +173,11 @@ impl TimedHolder {
     }
 
     fn advance_to_wake(&mut self) {
-        self.now = self.holder.poll_wake().expect("a timer is set").max(self.now);
+        self.now = self
+            .holder
+            .poll_wake()
+            .expect("a timer is set")
+            .max(self.now);
         self.handle(Input::Tick);
     }
 }
@@ -141,7 +185,10 @@ impl TimedHolder {
 use crate::request::{Block, LeaseSpan, Renewed};
 
 fn blocker(ms: u64) -> Blocker {
-    Blocker { by: None, lease_left: Some(Duration::from_millis(ms)) }
+    Blocker {
+        by: None,
+        lease_left: Some(Duration::from_millis(ms)),
+    }
 }
 
 #[test]
@@ -151,7 +198,10 @@ fn deadline_counts_from_send_not_from_reply() {
     let sent_at = sim.now;
     sim.advance(Duration::from_millis(900));
     sim.grant(claim.no, LeaseSpan::FromSend(TTL));
-    assert_eq!(sim.holder.deadline(), Some(Timing::default().deadline(sent_at, TTL)));
+    assert_eq!(
+        sim.holder.deadline(),
+        Some(Timing::default().deadline(sent_at, TTL))
+    );
 }
 
 #[test]
@@ -164,7 +214,9 @@ fn pushed_grant_counts_from_request_it_names() {
     let second = sim.request();
     assert!(second.no > first.no);
     // The second request has no reply yet, and the pushed grant names the first.
-    sim.handle(Input::Granted(sim.make_grant(LeaseSpan::FromClaim(first.no))));
+    sim.handle(Input::Granted(
+        sim.make_grant(LeaseSpan::FromClaim(first.no)),
+    ));
     assert_eq!(
         sim.holder.deadline(),
         Some(Timing::default().deadline(sent_at, HEARTBEAT_INTERVAL * 3))
@@ -177,19 +229,29 @@ fn pushed_grant_for_unknown_request_is_ignored() {
     let claim = sim.request();
     sim.claim_reply(claim.no, ClaimReply::Queued(blocker(60_000)));
     sim.events();
-    sim.handle(Input::Granted(sim.make_grant(LeaseSpan::FromClaim(ReqNo(99)))));
+    sim.handle(Input::Granted(
+        sim.make_grant(LeaseSpan::FromClaim(ReqNo(99))),
+    ));
     assert_eq!(sim.events(), []);
-    assert!(matches!(sim.request().verb, Verb::Claim(_)), "the claim is sent again");
+    assert!(
+        matches!(sim.request().verb, Verb::Claim(_)),
+        "the claim is sent again"
+    );
 }
 
 #[test]
 fn expired_grant_is_released_and_never_reported() {
     let mut sim = TimedHolder::waiting();
     let claim = sim.request();
-    sim.handle(Input::Reply(claim.no, Reply::Claim(Ok(ClaimReply::Queued(blocker(60_000))))));
+    sim.handle(Input::Reply(
+        claim.no,
+        Reply::Claim(Ok(ClaimReply::Queued(blocker(60_000)))),
+    ));
     sim.events();
     sim.now = sim.now + HEARTBEAT_INTERVAL * 3;
-    sim.handle(Input::Granted(sim.make_grant(LeaseSpan::FromClaim(claim.no))));
+    sim.handle(Input::Granted(
+        sim.make_grant(LeaseSpan::FromClaim(claim.no)),
+    ));
     assert_eq!(sim.events(), [Event::Failed(Failed::GrantTooLate)]);
     assert!(matches!(sim.request().verb, Verb::Release { .. }));
 }
@@ -201,7 +263,12 @@ fn revoked_grant_is_released_and_never_reported() {
     sim.handle(Input::Revoked);
     sim.grant(claim.no, LeaseSpan::FromSend(TTL));
     assert_eq!(sim.events(), [Event::Failed(Failed::GrantTooLate)]);
-    assert_eq!(sim.request().verb, Verb::Release { keep: Duration::ZERO });
+    assert_eq!(
+        sim.request().verb,
+        Verb::Release {
+            keep: Duration::ZERO
+        }
+    );
 }
 
 #[test]
@@ -230,7 +297,10 @@ fn waiter_retries_at_heartbeat_or_holder_expiry() {
     sim.advance_to_wake();
     let claim = sim.request();
     sim.claim_reply(claim.no, ClaimReply::Queued(blocker(100)));
-    assert_eq!(sim.holder.poll_wake().unwrap().since(sim.now), Duration::from_millis(102));
+    assert_eq!(
+        sim.holder.poll_wake().unwrap().since(sim.now),
+        Duration::from_millis(102)
+    );
 }
 
 #[test]
@@ -252,9 +322,16 @@ fn first_request_waits_for_initial_delay() {
     let now = Instant::from_nanos(1_000_000_000_000);
     let delayed = Start {
         pause: HEARTBEAT_INTERVAL,
-        ..params(Wait::Until(now + HEARTBEAT_INTERVAL * 2), HoldPolicy::with_ttl(TTL), false)
+        ..params(
+            Wait::Until(now + HEARTBEAT_INTERVAL * 2),
+            HoldPolicy::with_ttl(TTL),
+            false,
+        )
     };
-    let mut sim = TimedHolder { now, holder: Holder::new(delayed, now) };
+    let mut sim = TimedHolder {
+        now,
+        holder: Holder::new(delayed, now),
+    };
     assert_eq!(sim.maybe_request(), None);
     assert_eq!(sim.holder.poll_wake(), Some(now + HEARTBEAT_INTERVAL));
     sim.advance(HEARTBEAT_INTERVAL);
@@ -265,9 +342,15 @@ fn first_request_waits_for_initial_delay() {
 fn try_acquire_sends_once_and_does_not_queue() {
     let mut sim = TimedHolder::new(Wait::Once, HoldPolicy::default(), false);
     let claim = sim.request();
-    assert!(matches!(claim.verb, Verb::Claim(ClaimOptions { wait: false, .. })));
+    assert!(matches!(
+        claim.verb,
+        Verb::Claim(ClaimOptions { wait: false, .. })
+    ));
     sim.claim_reply(claim.no, ClaimReply::Busy(blocker(5)));
-    assert_eq!(sim.events(), [Event::Failed(Failed::Held(blocker(5))), Event::Done]);
+    assert_eq!(
+        sim.events(),
+        [Event::Failed(Failed::Held(blocker(5))), Event::Done]
+    );
     assert_eq!(sim.maybe_request(), None);
 }
 
@@ -301,7 +384,10 @@ fn permanent_error_fails_at_once_without_release() {
     let mut sim = TimedHolder::waiting();
     let claim = sim.request();
     sim.handle(Input::Reply(claim.no, Reply::Claim(Err(Fault::Forbidden))));
-    assert_eq!(sim.events(), [Event::Failed(Failed::Error(Fault::Forbidden)), Event::Done]);
+    assert_eq!(
+        sim.events(),
+        [Event::Failed(Failed::Error(Fault::Forbidden)), Event::Done]
+    );
 }
 
 #[test]
@@ -331,12 +417,18 @@ fn cancel_waits_for_claim_in_flight_and_releases_it() {
     let claim = sim.request();
     sim.handle(Input::Cancel);
     let release = sim.request();
-    sim.handle(Input::Reply(release.no, Reply::Release(Ok(ReleaseReply::Absent))));
+    sim.handle(Input::Reply(
+        release.no,
+        Reply::Release(Ok(ReleaseReply::Absent)),
+    ));
     assert_eq!(sim.events(), [], "the claim may still be granted");
     sim.grant(claim.no, LeaseSpan::FromSend(TTL));
     let again = sim.request();
     assert!(matches!(again.verb, Verb::Release { .. }));
-    sim.handle(Input::Reply(again.no, Reply::Release(Ok(ReleaseReply::Released))));
+    sim.handle(Input::Reply(
+        again.no,
+        Reply::Release(Ok(ReleaseReply::Released)),
+    ));
     assert_eq!(sim.events(), [Event::Done]);
 }
 
@@ -352,7 +444,10 @@ fn claim_overtaken_by_its_release_is_released_again() {
         if arrival == "first" {
             sim.claim_reply(claim.no, ClaimReply::Queued(blocker(60_000)));
         }
-        sim.handle(Input::Reply(release.no, Reply::Release(Ok(ReleaseReply::Absent))));
+        sim.handle(Input::Reply(
+            release.no,
+            Reply::Release(Ok(ReleaseReply::Absent)),
+        ));
         match arrival {
             "last" => sim.claim_reply(claim.no, ClaimReply::Queued(blocker(60_000))),
             "never" => sim.advance(HEARTBEAT_INTERVAL),
@@ -360,32 +455,61 @@ fn claim_overtaken_by_its_release_is_released_again() {
         }
         assert_eq!(sim.events(), [], "{arrival}");
         let again = sim.request();
-        assert_eq!(again.verb, Verb::Release { keep: Duration::ZERO }, "{arrival}");
-        sim.handle(Input::Reply(again.no, Reply::Release(Ok(ReleaseReply::Released))));
+        assert_eq!(
+            again.verb,
+            Verb::Release {
+                keep: Duration::ZERO
+            },
+            "{arrival}"
+        );
+        sim.handle(Input::Reply(
+            again.no,
+            Reply::Release(Ok(ReleaseReply::Released)),
+        ));
         assert_eq!(sim.events(), [Event::Done], "{arrival}");
     }
 }
 
 #[test]
 fn cancel_after_grant_starts_no_cooldown() {
-    let policy = HoldPolicy { min_hold: TTL * 5, ..HoldPolicy::with_ttl(TTL) };
+    let policy = HoldPolicy {
+        min_hold: TTL * 5,
+        ..HoldPolicy::with_ttl(TTL)
+    };
     let mut sim = TimedHolder::holding(policy);
     sim.handle(Input::Cancel);
     let release = sim.request();
-    assert_eq!(release.verb, Verb::Release { keep: Duration::ZERO });
-    sim.handle(Input::Reply(release.no, Reply::Release(Ok(ReleaseReply::Released))));
-    assert_eq!(sim.events(), [Event::Released(Released::Released), Event::Done]);
+    assert_eq!(
+        release.verb,
+        Verb::Release {
+            keep: Duration::ZERO
+        }
+    );
+    sim.handle(Input::Reply(
+        release.no,
+        Reply::Release(Ok(ReleaseReply::Released)),
+    ));
+    assert_eq!(
+        sim.events(),
+        [Event::Released(Released::Released), Event::Done]
+    );
 }
 
 #[test]
 fn renewal_delayed_past_max_hold_is_not_sent() {
-    let policy = HoldPolicy { max_hold: Some(TTL / 2), ..HoldPolicy::with_ttl(TTL) };
+    let policy = HoldPolicy {
+        max_hold: Some(TTL / 2),
+        ..HoldPolicy::with_ttl(TTL)
+    };
     let mut sim = TimedHolder::holding(policy);
     let deadline = sim.holder.deadline();
     // The driver does not call the machine for a while, as when the process is stopped.
     sim.advance(TTL / 4 * 3);
     assert_eq!(sim.maybe_request(), None);
-    assert_eq!((sim.holder.deadline(), sim.events()), (deadline, Vec::new()));
+    assert_eq!(
+        (sim.holder.deadline(), sim.events()),
+        (deadline, Vec::new())
+    );
     sim.advance_to_wake();
     assert_eq!(sim.events(), [Event::Lost(LossReason::Ended)]);
 }
@@ -431,19 +555,27 @@ fn successful_renewal_ends_doubt() {
 
 #[test]
 fn grant_from_queue_is_renewed_before_it_is_reported() {
-    let fixed = HoldPolicy { renew: Renewal::Off, ..HoldPolicy::with_ttl(TTL) };
+    let fixed = HoldPolicy {
+        renew: Renewal::Off,
+        ..HoldPolicy::with_ttl(TTL)
+    };
     let renewed = HoldPolicy::with_ttl(TTL);
     for (policy, full_ttl) in [(fixed, false), (renewed, false), (renewed, true)] {
         let mut sim = TimedHolder::new(Wait::Until(Instant::FAR), policy, full_ttl);
         let claim = sim.request();
         sim.claim_reply(claim.no, ClaimReply::Queued(blocker(9_000)));
         sim.events();
-        sim.handle(Input::Granted(sim.make_grant(LeaseSpan::FromClaim(claim.no))));
+        sim.handle(Input::Granted(
+            sim.make_grant(LeaseSpan::FromClaim(claim.no)),
+        ));
         assert_eq!(sim.events(), []);
         let renew = sim.request();
         sim.reply_renewed(renew.no, None, true);
         assert_eq!(sim.events(), [Event::Granted(token(7))]);
-        assert_eq!(sim.holder.deadline(), Some(Timing::default().deadline(sim.now, TTL)));
+        assert_eq!(
+            sim.holder.deadline(),
+            Some(Timing::default().deadline(sim.now, TTL))
+        );
     }
 }
 
@@ -451,7 +583,9 @@ fn grant_from_queue_is_renewed_before_it_is_reported() {
 fn late_claim_reply_does_not_postpone_first_renewal() {
     let mut sim = TimedHolder::waiting();
     let claim = sim.request();
-    sim.handle(Input::Granted(sim.make_grant(LeaseSpan::FromClaim(claim.no))));
+    sim.handle(Input::Granted(
+        sim.make_grant(LeaseSpan::FromClaim(claim.no)),
+    ));
     let failed = sim.request();
     sim.handle(Input::Reply(failed.no, Reply::Renew(Err(Fault::Down))));
     sim.events();
@@ -469,7 +603,9 @@ fn loss_of_unreported_grant_fails_attempt() {
     let claim = sim.request();
     sim.claim_reply(claim.no, ClaimReply::Queued(blocker(9_000)));
     sim.events();
-    sim.handle(Input::Granted(sim.make_grant(LeaseSpan::FromClaim(claim.no))));
+    sim.handle(Input::Granted(
+        sim.make_grant(LeaseSpan::FromClaim(claim.no)),
+    ));
     let renew = sim.request();
     sim.handle(Input::Reply(renew.no, Reply::Renew(Ok(RenewReply::Lost))));
     assert_eq!(sim.events(), [Event::Failed(Failed::GrantTooLate)]);
@@ -477,8 +613,10 @@ fn loss_of_unreported_grant_fails_attempt() {
 
 #[test]
 fn fixed_lease_expires_without_renewal() {
-    let mut sim =
-        TimedHolder::holding(HoldPolicy { renew: Renewal::Off, ..HoldPolicy::with_ttl(TTL) });
+    let mut sim = TimedHolder::holding(HoldPolicy {
+        renew: Renewal::Off,
+        ..HoldPolicy::with_ttl(TTL)
+    });
     assert_eq!(sim.holder.poll_wake(), sim.holder.deadline());
     sim.advance_to_wake();
     assert_eq!(sim.events(), [Event::Lost(LossReason::Ended)]);
@@ -487,7 +625,10 @@ fn fixed_lease_expires_without_renewal() {
 #[test]
 fn no_renewal_is_sent_after_max_hold() {
     let max_hold = Some(TTL / 2);
-    let mut sim = TimedHolder::holding(HoldPolicy { max_hold, ..HoldPolicy::with_ttl(TTL) });
+    let mut sim = TimedHolder::holding(HoldPolicy {
+        max_hold,
+        ..HoldPolicy::with_ttl(TTL)
+    });
     let granted_at = sim.now;
     let mut renewals = 0;
     while sim.holder.deadline().is_some() {
@@ -507,13 +648,23 @@ fn release_result_reflects_reply_and_expiry() {
     let cases = [
         (false, ReleaseReply::Released, Released::Released),
         (false, ReleaseReply::Absent, Released::Gone),
-        (false, ReleaseReply::Taken(blocker(1)), Released::Taken(blocker(1))),
+        (
+            false,
+            ReleaseReply::Taken(blocker(1)),
+            Released::Taken(blocker(1)),
+        ),
         (true, ReleaseReply::Absent, Released::Expired),
-        (true, ReleaseReply::Taken(blocker(1)), Released::Taken(blocker(1))),
+        (
+            true,
+            ReleaseReply::Taken(blocker(1)),
+            Released::Taken(blocker(1)),
+        ),
     ];
     for (late, reply, expected) in cases {
-        let mut sim =
-            TimedHolder::holding(HoldPolicy { renew: Renewal::Off, ..HoldPolicy::with_ttl(TTL) });
+        let mut sim = TimedHolder::holding(HoldPolicy {
+            renew: Renewal::Off,
+            ..HoldPolicy::with_ttl(TTL)
+        });
         if late {
             sim.advance(TTL);
             sim.events();
@@ -538,7 +689,13 @@ fn failed_release_is_reported_once_and_retried_for_ttl() {
         events.extend(sim.events());
     }
     assert!(releases > 2);
-    assert_eq!(events, [Event::Released(Released::Unknown(Fault::Timeout)), Event::Done]);
+    assert_eq!(
+        events,
+        [
+            Event::Released(Released::Unknown(Fault::Timeout)),
+            Event::Done
+        ]
+    );
     assert!(sim.now.since(released_at) > TTL);
 }
 
@@ -560,7 +717,13 @@ fn detach_marks_hold_and_sends_no_release() {
     sim.handle(Input::Detach);
     sim.reply_renewed(plain.no, None, true);
     let marked = sim.request();
-    assert_eq!(marked.verb, Verb::Renew { detached: true, tokens: 0 });
+    assert_eq!(
+        marked.verb,
+        Verb::Renew {
+            detached: true,
+            tokens: 0
+        }
+    );
     sim.reply_renewed(marked.no, None, true);
     assert_eq!(sim.events(), [Event::Renewed, Event::Detached, Event::Done]);
     sim.handle(Input::Release);
@@ -630,7 +793,9 @@ impl InvariantChecker {
         match step {
             Step::Advance(ms) => self.sim.now = self.sim.now + Duration::from_millis(ms),
             Step::Reply(roll) if !self.in_flight.is_empty() => {
-                let request = self.in_flight.remove(usize::from(roll) % self.in_flight.len());
+                let request = self
+                    .in_flight
+                    .remove(usize::from(roll) % self.in_flight.len());
                 self.completed.push(request);
                 self.deliver_reply(request, roll);
             }
@@ -669,36 +834,53 @@ impl InvariantChecker {
     fn deliver_reply(&mut self, request: Request, roll: u8) {
         let grant = self.sim.make_grant(LeaseSpan::FromSend(TTL));
         let block = self.reserve_tokens(request.verb, roll);
-        self.sim.handle(Input::Reply(request.no, random_reply(request.verb, roll, grant, block)));
+        self.sim.handle(Input::Reply(
+            request.no,
+            random_reply(request.verb, roll, grant, block),
+        ));
     }
 
     /// The tokens for a renewal: sometimes none, and sometimes from a counter that was reset.
     fn reserve_tokens(&mut self, verb: Verb, roll: u8) -> Option<Block> {
-        let Verb::Renew { tokens, .. } = verb else { return None };
+        let Verb::Renew { tokens, .. } = verb else {
+            return None;
+        };
         if roll % 32 == 3 {
             self.counter = u64::from(roll);
         }
         let first = token(self.counter + 1);
         self.counter += u64::from(tokens);
-        (tokens > 0 && roll % 16 != 4).then_some(Block { first, count: tokens })
+        (tokens > 0 && roll % 16 != 4).then_some(Block {
+            first,
+            count: tokens,
+        })
     }
 
     fn poll_and_check(&mut self) {
         self.sim.handle(Input::Tick);
         for event in self.sim.events() {
-            assert!(!self.events.contains(&Event::Done), "event after Done: {event:?}");
+            assert!(
+                !self.events.contains(&Event::Done),
+                "event after Done: {event:?}"
+            );
             if let Event::Granted(token) = event {
                 let is_terminal = |earlier: &Event<Fault>| {
                     matches!(earlier, Event::Failed(_) | Event::Lost(_) | Event::Detached)
                 };
-                assert!(!self.events.iter().any(is_terminal), "grant after the claim ended");
+                assert!(
+                    !self.events.iter().any(is_terminal),
+                    "grant after the claim ended"
+                );
                 assert!(!self.released, "grant after a release was sent");
                 assert!(
                     self.last_token.is_none() || core::mem::take(&mut self.in_hand_off),
                     "each hold is reported once"
                 );
                 let last = self.last_token;
-                assert!(last < Some(token), "tokens must increase: {last:?}, then {token}");
+                assert!(
+                    last < Some(token),
+                    "tokens must increase: {last:?}, then {token}"
+                );
                 assert_eq!(self.sim.holder.token(), Some(token));
                 self.last_token = Some(token);
             }
@@ -725,13 +907,19 @@ impl InvariantChecker {
     }
 
     fn take_requests(&mut self) {
-        let granted = self.events.iter().any(|event| matches!(event, Event::Granted(_)));
+        let granted = self
+            .events
+            .iter()
+            .any(|event| matches!(event, Event::Granted(_)));
         if let Some(request) = self.sim.maybe_request() {
             let same_verb = |pending: &Request| {
                 core::mem::discriminant(&pending.verb) == core::mem::discriminant(&request.verb)
                     && self.sim.holder.is_awaiting(pending.no)
             };
-            assert!(!self.in_flight.iter().any(same_verb), "one request in flight per verb");
+            assert!(
+                !self.in_flight.iter().any(same_verb),
+                "one request in flight per verb"
+            );
             match request.verb {
                 Verb::Claim(_) => {
                     assert!(!granted && !self.released, "claim after grant or release")

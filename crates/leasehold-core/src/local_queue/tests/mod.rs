@@ -130,15 +130,23 @@ impl Simulation {
     }
 
     fn leave(&mut self, process: usize, task: u32) {
-        let ticket = self.processes[process].waiting.remove(&task).expect("the task waits");
-        assert_eq!(self.processes[process].queue.leave(self.now, ticket), Some(task));
+        let ticket = self.processes[process]
+            .waiting
+            .remove(&task)
+            .expect("the task waits");
+        assert_eq!(
+            self.processes[process].queue.leave(self.now, ticket),
+            Some(task)
+        );
         self.settle(process);
     }
 
     /// Releases the oldest hold of the process. Returns true if the lock was handed off.
     fn release(&mut self, process: usize) -> bool {
         let hold = self.processes[process].holds.remove(0);
-        let handed_off = self.processes[process].queue.release(self.now, hold.claim, true);
+        let handed_off = self.processes[process]
+            .queue
+            .release(self.now, hold.claim, true);
         self.settle(process);
         handed_off
     }
@@ -188,7 +196,9 @@ impl Simulation {
             .filter_map(|(at, process)| Some((process.queue.poll_wake()?, at)))
             .min();
         let next = message.into_iter().chain(wake.map(|(at, _)| at)).min();
-        let Some(next) = next.filter(|next| *next <= end) else { return false };
+        let Some(next) = next.filter(|next| *next <= end) else {
+            return false;
+        };
         self.now = next.max(self.now);
         if message == Some(next) {
             let (_, message) = self.messages.pop_first().expect("a message is due");
@@ -224,7 +234,16 @@ impl Simulation {
             Verb::Claim(ask) => {
                 let outcome = self
                     .store
-                    .claim(self.now, &lock(), &ClaimRequest { claim, want, terms, ask })
+                    .claim(
+                        self.now,
+                        &lock(),
+                        &ClaimRequest {
+                            claim,
+                            want,
+                            terms,
+                            ask,
+                        },
+                    )
                     .unwrap();
                 Reply::Claim(Ok(self.notify_others(outcome)))
             }
@@ -232,13 +251,20 @@ impl Simulation {
                 let outcome = self.store.renew(
                     self.now,
                     &lock(),
-                    &RenewRequest { claim, want, terms, detached, tokens },
+                    &RenewRequest {
+                        claim,
+                        want,
+                        terms,
+                        detached,
+                        tokens,
+                    },
                 );
                 Reply::Renew(Ok(self.notify_others(outcome)))
             }
             Verb::Release { keep } => {
                 let outcome =
-                    self.store.release(self.now, &lock(), claim, ReleaseMode::Own { keep });
+                    self.store
+                        .release(self.now, &lock(), claim, ReleaseMode::Own { keep });
                 Reply::Release(Ok(self.notify_others(outcome)))
             }
         };
@@ -246,14 +272,20 @@ impl Simulation {
     }
 
     fn revoke(&mut self, claim: ClaimId) {
-        let outcome = self.store.release(self.now, &lock(), claim, ReleaseMode::Revoke);
+        let outcome = self
+            .store
+            .release(self.now, &lock(), claim, ReleaseMode::Revoke);
         self.notify_others(outcome);
     }
 
     /// Expires every lease in the store early, as a flush would.
     fn expire(&mut self) {
         self.ended_early.extend(
-            self.store.inspect(self.now, &lock()).holders.iter().map(|holder| holder.claim),
+            self.store
+                .inspect(self.now, &lock())
+                .holders
+                .iter()
+                .map(|holder| holder.claim),
         );
         let grants = self.store.expire(self.now, &lock());
         self.send_grants(grants);
@@ -275,7 +307,8 @@ impl Simulation {
 
     fn send(&mut self, message: Message) {
         self.last_message += 1;
-        self.messages.insert((self.now + self.latency, self.last_message), message);
+        self.messages
+            .insert((self.now + self.latency, self.last_message), message);
     }
 
     /// Executes the requests and events of a process's queue until there are none left.
@@ -285,7 +318,9 @@ impl Simulation {
             if process.queue.needs_claim() {
                 self.last_claim += 1;
                 let claim = ClaimId::new(index as u64, self.last_claim);
-                process.queue.start_claim(self.now, claim, self.last_claim << 40);
+                process
+                    .queue
+                    .start_claim(self.now, claim, self.last_claim << 40);
             } else if let Some((claim, request)) = process.queue.poll_request(self.now) {
                 let want = process.options.want;
                 self.send(Message::ToStore(claim, want, request));
@@ -339,17 +374,25 @@ impl Simulation {
             );
         }
         let largest = self.largest_token;
-        assert!(largest < Some(token), "tokens must increase: {largest:?}, then {token:?}");
+        assert!(
+            largest < Some(token),
+            "tokens must increase: {largest:?}, then {token:?}"
+        );
         self.largest_token = Some(token);
     }
 
     /// Runs until all claims have finished, and checks that the queues and the store are empty.
     fn assert_drained(&mut self) {
         self.run_until("the end of every claim", |sim| {
-            sim.processes.iter().all(|process| process.queue.claims.is_empty())
+            sim.processes
+                .iter()
+                .all(|process| process.queue.claims.is_empty())
         });
         for process in &self.processes {
-            assert_eq!((process.queue.stage, process.queue.poll_wake()), (Stage::Idle, None));
+            assert_eq!(
+                (process.queue.stage, process.queue.poll_wake()),
+                (Stage::Idle, None)
+            );
         }
         // Wait out any cooldown from `min_hold`.
         self.advance(TTL);
@@ -372,7 +415,13 @@ impl Process {
     }
 
     fn holder_params(&self, claim: ClaimId) -> Start {
-        let QueueOptions { want, policy, timing, full_ttl, .. } = self.options;
+        let QueueOptions {
+            want,
+            policy,
+            timing,
+            full_ttl,
+            ..
+        } = self.options;
         Start {
             claim,
             want,

@@ -24,7 +24,10 @@ fn lock_is_handed_off_in_order_without_requests() {
         assert_eq!(sim.holder(0), Some(task));
     }
     assert_eq!(sim.requests, before);
-    assert!(!sim.release(0), "no task waits, so the lock returns to the store");
+    assert!(
+        !sim.release(0),
+        "no task waits, so the lock returns to the store"
+    );
     sim.assert_drained();
     assert_eq!(sim.processes[0].released, [Released::Released]);
 }
@@ -78,7 +81,10 @@ fn other_process_waits_at_most_one_tenure_and_hold() {
                 sim.run_until("the next", |sim| sim.holder(0).or(sim.holder(1)).is_some());
             }
             let waited = sim.now.since(joined_at.unwrap());
-            assert!(waited <= ms(50 + 2 * hold + 5), "{waited:?} with holds of {hold} ms");
+            assert!(
+                waited <= ms(50 + 2 * hold + 5),
+                "{waited:?} with holds of {hold} ms"
+            );
         }
     }
 }
@@ -97,7 +103,10 @@ fn uncontended_process_keeps_its_claim() {
 
 #[test]
 fn hold_shorter_than_min_hold_is_not_handed_off() {
-    let policy = HoldPolicy { min_hold: ms(400), ..HoldPolicy::with_ttl(TTL) };
+    let policy = HoldPolicy {
+        min_hold: ms(400),
+        ..HoldPolicy::with_ttl(TTL)
+    };
     let mut sim = Simulation::with_options(&[options(policy)]);
     sim.join(0);
     sim.join(0);
@@ -105,12 +114,19 @@ fn hold_shorter_than_min_hold_is_not_handed_off() {
     let released_at = sim.now;
     assert!(!sim.release(0));
     sim.run_until("the second", |sim| sim.holder(0) == Some(2));
-    assert!(sim.now.since(released_at) >= ms(399), "{:?}", sim.now.since(released_at));
+    assert!(
+        sim.now.since(released_at) >= ms(399),
+        "{:?}",
+        sim.now.since(released_at)
+    );
 }
 
 #[test]
 fn unused_grant_goes_to_next_task_at_once() {
-    let policy = HoldPolicy { min_hold: ms(20), ..HoldPolicy::with_ttl(TTL) };
+    let policy = HoldPolicy {
+        min_hold: ms(20),
+        ..HoldPolicy::with_ttl(TTL)
+    };
     let mut sim = Simulation::with_options(&[options(policy)]);
     sim.join(0);
     sim.join(0);
@@ -132,7 +148,11 @@ fn rejected_claims_are_retried_with_backoff() {
     sim.rejects_claims = true;
     sim.join(0);
     sim.advance(Duration::from_secs(10));
-    assert!((5..20).contains(&sim.requests), "{} requests in 10 s", sim.requests);
+    assert!(
+        (5..20).contains(&sim.requests),
+        "{} requests in 10 s",
+        sim.requests
+    );
     sim.rejects_claims = false;
     sim.run_until("the lock", |sim| sim.holder(0).is_some());
 }
@@ -168,12 +188,18 @@ fn wait_timeout_reports_contention_or_silent_store() {
     sim.frozen = true;
     let task = sim.join_until(0, sim.now + ms(80));
     sim.advance(ms(80));
-    assert_eq!(sim.processes[0].failed[1..], [(task, Failed::Error(Timeout))]);
+    assert_eq!(
+        sim.processes[0].failed[1..],
+        [(task, Failed::Error(Timeout))]
+    );
 }
 
 #[test]
 fn timeout_between_claims_reports_contention() {
-    let policy = HoldPolicy { min_hold: TTL, ..HoldPolicy::with_ttl(TTL) };
+    let policy = HoldPolicy {
+        min_hold: TTL,
+        ..HoldPolicy::with_ttl(TTL)
+    };
     let mut sim = Simulation::with_options(&[options(policy)]);
     sim.join(0);
     sim.run_until("the first", |sim| sim.holder(0).is_some());
@@ -222,15 +248,24 @@ fn detached_hold_is_not_handed_off() {
     sim.advance(ms(1000));
     assert_eq!(sim.waiters(), 1);
     sim.processes[0].holds.clear();
-    let outcome =
-        sim.store.release(sim.now, &lock(), claim, ReleaseMode::Own { keep: Duration::ZERO });
+    let outcome = sim.store.release(
+        sim.now,
+        &lock(),
+        claim,
+        ReleaseMode::Own {
+            keep: Duration::ZERO,
+        },
+    );
     sim.notify_others(outcome);
     sim.run_until("the second", |sim| sim.holder(0) == Some(2));
 }
 
 #[test]
 fn fixed_lease_restarts_for_each_task() {
-    let policy = HoldPolicy { renew: Renewal::Off, ..HoldPolicy::with_ttl(TTL) };
+    let policy = HoldPolicy {
+        renew: Renewal::Off,
+        ..HoldPolicy::with_ttl(TTL)
+    };
     let mut sim = Simulation::with_options(&[options(policy)]);
     for _ in 0..4 {
         sim.join(0);
@@ -238,8 +273,13 @@ fn fixed_lease_restarts_for_each_task() {
     for task in 1..=4 {
         sim.run_until("the next task", |sim| sim.holder(0) == Some(task));
         let claim = sim.hold(0).claim;
-        let remaining =
-            sim.processes[0].queue.claim(claim).unwrap().deadline().unwrap().since(sim.now);
+        let remaining = sim.processes[0]
+            .queue
+            .claim(claim)
+            .unwrap()
+            .deadline()
+            .unwrap()
+            .since(sim.now);
         assert!(remaining > TTL - ms(100), "{remaining:?}");
         sim.advance(ms(200));
         sim.release(0);
@@ -251,7 +291,10 @@ fn fixed_lease_restarts_for_each_task() {
 fn try_acquire_fails_at_once_while_held() {
     let mut sim = Simulation::with_options(&[
         options(HoldPolicy::with_ttl(TTL)),
-        QueueOptions { waits: false, ..options(HoldPolicy::with_ttl(TTL)) },
+        QueueOptions {
+            waits: false,
+            ..options(HoldPolicy::with_ttl(TTL))
+        },
     ]);
     sim.join(0);
     sim.advance(ms(1));
@@ -270,7 +313,9 @@ fn ending_all_waits_leaves_nothing_in_store() {
         sim.join(1);
     }
     sim.advance(ms(1));
-    sim.processes[1].queue.end_waits(sim.now, &Failed::Error(Timeout));
+    sim.processes[1]
+        .queue
+        .end_waits(sim.now, &Failed::Error(Timeout));
     sim.settle(1);
     assert_eq!(sim.processes[1].failed.len(), 3);
     sim.release(0);

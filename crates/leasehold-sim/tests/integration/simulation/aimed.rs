@@ -15,7 +15,12 @@ fn aimed_scene(store: StoreKind, target: RequestKind, nth: u32, effect: Effect) 
     scene.add_host(Host::default(), [mutex(2, 1)]);
     scene.add_host(one_shot(), []);
 
-    scene.aimed_faults.push(AimedFault { target, nth, delay: Duration::ZERO, effect });
+    scene.aimed_faults.push(AimedFault {
+        target,
+        nth,
+        delay: Duration::ZERO,
+        effect,
+    });
     scene
 }
 
@@ -47,7 +52,10 @@ fn dead_connection_delays_acquire_but_loses_no_lock() {
         let at_grant = run_checked(&aimed_scene(store, RequestKind::Grant, 1, effect));
         let at_renewal = run_checked(&aimed_scene(store, RequestKind::Renewal, 1, effect));
 
-        assert!(at_grant.attempts[0].granted().unwrap() > SECOND * 2, "{store:?}");
+        assert!(
+            at_grant.attempts[0].granted().unwrap() > SECOND * 2,
+            "{store:?}"
+        );
         assert_eq!(at_renewal.attempts[0].loss, None, "{store:?}");
     }
 }
@@ -61,7 +69,10 @@ fn holder_notices_deleted_record() {
         let history = run_checked(&aimed_scene(store, RequestKind::Renewal, 1, effect));
 
         let (at, reason) = history.attempts[0].loss.unwrap();
-        assert!(reason == LossReason::Store && at < SECOND * 12, "{store:?}: {reason:?} at {at:?}");
+        assert!(
+            reason == LossReason::Store && at < SECOND * 12,
+            "{store:?}: {reason:?} at {at:?}"
+        );
     }
 }
 
@@ -71,8 +82,12 @@ fn redlock_holder_needs_a_majority_but_not_always_the_same() {
         (Effect::CutOffFromMajority(SECOND * 90), true),
         (Effect::RollingPartition(SECOND * 15), false),
     ] {
-        let history =
-            run_checked(&aimed_scene(StoreKind::Redlock, RequestKind::Renewal, 1, effect));
+        let history = run_checked(&aimed_scene(
+            StoreKind::Redlock,
+            RequestKind::Renewal,
+            1,
+            effect,
+        ));
 
         assert_eq!(history.attempts[0].loss.is_some(), is_lost, "{effect:?}");
     }
@@ -87,7 +102,10 @@ fn revoked_detached_hold_cannot_be_renewed() {
 
         let history = run_checked(&scene);
 
-        assert!(matches!(history.attempts[0].detached_renewal, Some((_, false))), "{store:?}");
+        assert!(
+            matches!(history.attempts[0].detached_renewal, Some((_, false))),
+            "{store:?}"
+        );
     }
 }
 
@@ -95,7 +113,11 @@ fn revoked_detached_hold_cannot_be_renewed() {
 fn stale_sentinel_is_outvoted() {
     let failover = Effect::Fault(FaultKind::PrimaryKilled, SECOND);
     let mut scene = aimed_scene(StoreKind::Sentinel, RequestKind::Renewal, 1, failover);
-    scene.faults.push(Fault::new(FaultKind::StaleSentinel, Duration::ZERO, SECOND * 600));
+    scene.faults.push(Fault::new(
+        FaultKind::StaleSentinel,
+        Duration::ZERO,
+        SECOND * 600,
+    ));
 
     assert_eq!(run_checked(&scene).attempts[0].loss, None);
 }
@@ -103,12 +125,29 @@ fn stale_sentinel_is_outvoted() {
 #[test]
 fn calm_phase_checks_liveness_after_a_network_that_was_too_slow() {
     let mut scene = Scene::new(StoreKind::Redis, MS * 900);
-    scene.add_host(Host::default(), [mutex(0, 1), Job { phase: Phase::Calm, ..mutex(0, 60) }]);
+    scene.add_host(
+        Host::default(),
+        [
+            mutex(0, 1),
+            Job {
+                phase: Phase::Calm,
+                ..mutex(0, 60)
+            },
+        ],
+    );
     run_checked(&scene);
 
-    let history = run(&Scene { control: Some(Control::ForgottenRenewal), ..scene });
+    let history = run(&Scene {
+        control: Some(Control::ForgottenRenewal),
+        ..scene
+    });
 
-    assert!(history.violations.iter().any(|it| it.guarantee == Guarantee::HolderKeepsLock));
+    assert!(
+        history
+            .violations
+            .iter()
+            .any(|it| it.guarantee == Guarantee::HolderKeepsLock)
+    );
 }
 
 #[test]
@@ -124,10 +163,16 @@ fn every_random_scene_ends_with_a_calm_phase() {
 #[test]
 fn waiter_joins_queue_once_network_is_fast_again() {
     let mut scene = Scene::new(StoreKind::Bucket, MS * 700);
-    let calm = |at, work| Job { phase: Phase::Calm, ..mutex(at, work) };
+    let calm = |at, work| Job {
+        phase: Phase::Calm,
+        ..mutex(at, work)
+    };
     scene.add_host(Host::default(), [mutex(0, 5)]);
     scene.add_host(Host::default(), [mutex(3, 0), calm(6, 0)]);
-    scene.add_host(one_shot(), [calm(0, 11), calm(2, 0), calm(4, 0), calm(8, 0)]);
+    scene.add_host(
+        one_shot(),
+        [calm(0, 11), calm(2, 0), calm(4, 0), calm(8, 0)],
+    );
 
     let attempts = run_checked(&scene).attempts;
 
@@ -141,7 +186,9 @@ fn excused_share_counts_only_the_fault_and_its_recovery() {
     scene.add_host(Host::default(), [mutex(1, 0)]);
     assert!(run_checked(&scene).waiting.excused_percent() < 0.001);
 
-    scene.faults.push(Fault::new(FaultKind::Partition, SECOND * 20, SECOND * 10));
+    scene
+        .faults
+        .push(Fault::new(FaultKind::Partition, SECOND * 20, SECOND * 10));
 
     assert!((13.0..14.0).contains(&run_checked(&scene).waiting.excused_percent()));
 }

@@ -13,8 +13,9 @@ fn every_control_is_caught() {
     let controls = Control::value_variants().iter();
     let cases = controls.flat_map(|control| control.violates().iter().map(|it| (*control, *it)));
 
-    let missed: Vec<_> =
-        cases.filter(|(control, guarantee)| !is_caught(*control, *guarantee)).collect();
+    let missed: Vec<_> = cases
+        .filter(|(control, guarantee)| !is_caught(*control, *guarantee))
+        .collect();
 
     assert_eq!(missed, []);
 }
@@ -39,34 +40,66 @@ fn flush_excuses_no_later_hold() {
 
 #[test]
 fn flush_excuses_two_holders_only_until_next_renewal() {
-    let scene = with_fault(scene_of([mutex(1, 90), mutex(14, 1)]), FaultKind::Flush, 2, 0);
+    let scene = with_fault(
+        scene_of([mutex(1, 90), mutex(14, 1)]),
+        FaultKind::Flush,
+        2,
+        0,
+    );
 
-    assert!(is_caught_in(&scene, Control::FakedRenewal, Guarantee::Exclusion));
+    assert!(is_caught_in(
+        &scene,
+        Control::FakedRenewal,
+        Guarantee::Exclusion
+    ));
 }
 
 #[test]
 fn flush_excuses_no_lower_token() {
     let scene = with_fault(scene_of([mutex(1, 5), mutex(2, 1)]), FaultKind::Flush, 3, 0);
 
-    assert!(is_caught_in(&scene, Control::WrappingTokens, Guarantee::TokensRise));
+    assert!(is_caught_in(
+        &scene,
+        Control::WrappingTokens,
+        Guarantee::TokensRise
+    ));
 }
 
 #[test]
 fn tokens_of_one_client_are_compared_across_locks() {
     let mut scene = scene_of([]);
-    scene.add_host(Host::default(), (0..70).map(|at| Job { lock: at as usize, ..mutex(at, 0) }));
+    scene.add_host(
+        Host::default(),
+        (0..70).map(|at| Job {
+            lock: at as usize,
+            ..mutex(at, 0)
+        }),
+    );
 
-    assert!(is_caught_in(&scene, Control::WrappingTokens, Guarantee::TokensRise));
+    assert!(is_caught_in(
+        &scene,
+        Control::WrappingTokens,
+        Guarantee::TokensRise
+    ));
 }
 
 #[test]
 fn redlock_restart_excuses_nothing_after_quarantine() {
-    let mut scene = Scene { store: StoreKind::Redlock, ..scene_of([]) };
+    let mut scene = Scene {
+        store: StoreKind::Redlock,
+        ..scene_of([])
+    };
     scene.add_host(Host::default(), [mutex(0, 0), mutex(5, 0), mutex(140, 60)]);
     let restart = Fault::new(FaultKind::RestartEmpty, SECOND * 2, SECOND);
-    scene.faults.extend([0, 1].map(|server| Fault { server, ..restart }));
+    scene
+        .faults
+        .extend([0, 1].map(|server| Fault { server, ..restart }));
 
-    assert!(is_caught_in(&scene, Control::ForgottenRenewal, Guarantee::HolderKeepsLock));
+    assert!(is_caught_in(
+        &scene,
+        Control::ForgottenRenewal,
+        Guarantee::HolderKeepsLock
+    ));
 }
 
 fn is_caught(control: Control, guarantee: Guarantee) -> bool {
@@ -74,17 +107,32 @@ fn is_caught(control: Control, guarantee: Guarantee) -> bool {
 }
 
 fn is_caught_in(scene: &Scene, control: Control, guarantee: Guarantee) -> bool {
-    let with_seed = |seed| Scene { seed, control: Some(control), ..scene.clone() };
-    let catches = |scene: &Scene| run(scene).violations.iter().any(|it| it.guarantee == guarantee);
-    let Some(scene) = (0..20).map(with_seed).find(catches) else { return false };
-    run_checked(&Scene { control: None, ..scene });
+    let with_seed = |seed| Scene {
+        seed,
+        control: Some(control),
+        ..scene.clone()
+    };
+    let catches = |scene: &Scene| {
+        run(scene)
+            .violations
+            .iter()
+            .any(|it| it.guarantee == guarantee)
+    };
+    let Some(scene) = (0..20).map(with_seed).find(catches) else {
+        return false;
+    };
+    run_checked(&Scene {
+        control: None,
+        ..scene
+    });
     true
 }
 
 /// One-shot clients on one Redis server, each with one job.
 fn scene_of(jobs: impl IntoIterator<Item = Job>) -> Scene {
     let mut scene = Scene::new(StoreKind::Redis, MS * 5);
-    jobs.into_iter().for_each(|job| scene.add_host(one_shot(), [job]));
+    jobs.into_iter()
+        .for_each(|job| scene.add_host(one_shot(), [job]));
     scene
 }
 
@@ -95,9 +143,10 @@ fn holder_and_waiter(holder: Job, change: impl FnOnce(&mut LockOptions)) -> Scen
 }
 
 fn with_fault(mut scene: Scene, kind: FaultKind, from_s: u32, length_s: u32) -> Scene {
-    scene
-        .faults
-        .push(Fault { host: Some(0), ..Fault::new(kind, SECOND * from_s, SECOND * length_s) });
+    scene.faults.push(Fault {
+        host: Some(0),
+        ..Fault::new(kind, SECOND * from_s, SECOND * length_s)
+    });
     scene
 }
 
@@ -107,12 +156,18 @@ fn with_operator(mut scene: Scene, action: OperatorAction) -> Scene {
 }
 
 fn semaphore(starts_s: [u32; 3]) -> Scene {
-    scene_of(starts_s.map(|at| Job { kind: LockKind::Permits(1), ..mutex(at, 60) }))
+    scene_of(starts_s.map(|at| Job {
+        kind: LockKind::Permits(1),
+        ..mutex(at, 60)
+    }))
 }
 
 /// While one client's batch is interrupted, another client takes and releases the same locks.
 fn interrupted_batch() -> Scene {
-    let mut scene = Scene { batch_interruption: Some(MS * 500), ..scene_of([]) };
+    let mut scene = Scene {
+        batch_interruption: Some(MS * 500),
+        ..scene_of([])
+    };
 
     for start in [SECOND, SECOND + MS * 200] {
         let job = Job::new(LockKind::Mutex, start, MS * 10);
@@ -123,7 +178,10 @@ fn interrupted_batch() -> Scene {
 
 fn scene_for(control: Control, guarantee: Guarantee) -> Scene {
     let long_hold = || holder_and_waiter(mutex(1, 90), |_| {});
-    let crashing = Job { end: JobEnd::Crash, ..mutex(1, 1) };
+    let crashing = Job {
+        end: JobEnd::Crash,
+        ..mutex(1, 1)
+    };
     match (control, guarantee) {
         (Control::DeadlineFromReply, _) => {
             let scene = holder_and_waiter(mutex(1, 90), |it| it.renews = false);
@@ -132,22 +190,34 @@ fn scene_for(control: Control, guarantee: Guarantee) -> Scene {
                 ..with_fault(scene, FaultKind::DelayReplies, 0, 20)
             }
         }
-        (Control::ReleaseWithoutOwnerCheck, _) => {
-            scene_of([mutex(1, 90), Job { timeout: Some(SECOND), ..mutex(2, 1) }, mutex(5, 1)])
-        }
+        (Control::ReleaseWithoutOwnerCheck, _) => scene_of([
+            mutex(1, 90),
+            Job {
+                timeout: Some(SECOND),
+                ..mutex(2, 1)
+            },
+            mutex(5, 1),
+        ]),
         (Control::EarlyToken | Control::SilentRevocation, _) => interrupted_batch(),
         (Control::OverlongLease, _) => scene_of([crashing, mutex(5, 1)]),
         (_, Guarantee::ArrivalOrder) => scene_of((1..9).map(|at| mutex(at, 9))),
-        (_, Guarantee::TokensRise) => {
-            Scene { store: StoreKind::Database, ..scene_of((1..9).map(|at| mutex(at, 0))) }
-        }
+        (_, Guarantee::TokensRise) => Scene {
+            store: StoreKind::Database,
+            ..scene_of((1..9).map(|at| mutex(at, 0)))
+        },
         (_, Guarantee::DataLossIsNoticed) => with_fault(long_hold(), FaultKind::Flush, 5, 0),
         (_, Guarantee::HolderSurvivesOutage) => {
             with_fault(long_hold(), FaultKind::Partition, 5, 15)
         }
         (_, Guarantee::BoundedOvertaking) => {
-            let mut scene = scene_of([Job { start: MS * 1200, ..mutex(1, 1) }]);
-            scene.add_host(Host::default(), [Job::new(LockKind::Mutex, SECOND, MS * 10); 100]);
+            let mut scene = scene_of([Job {
+                start: MS * 1200,
+                ..mutex(1, 1)
+            }]);
+            scene.add_host(
+                Host::default(),
+                [Job::new(LockKind::Mutex, SECOND, MS * 10); 100],
+            );
             scene
         }
         (_, Guarantee::MinHold) => holder_and_waiter(mutex(1, 1), |it| it.min_hold = SECOND * 60),
@@ -160,9 +230,10 @@ fn scene_for(control: Control, guarantee: Guarantee) -> Scene {
         (_, Guarantee::RaisedLimit) => {
             with_operator(semaphore([1, 2, 3]), OperatorAction::Resize(3))
         }
-        (_, Guarantee::LoweredLimit) => {
-            Scene { permits: 3, ..with_operator(semaphore([1, 2, 20]), OperatorAction::Resize(2)) }
-        }
+        (_, Guarantee::LoweredLimit) => Scene {
+            permits: 3,
+            ..with_operator(semaphore([1, 2, 20]), OperatorAction::Resize(2))
+        },
         (_, Guarantee::Durability) => {
             let scene = holder_and_waiter(mutex(1, 1), |it| it.is_durable = true);
             Scene {
@@ -170,9 +241,10 @@ fn scene_for(control: Control, guarantee: Guarantee) -> Scene {
                 ..with_fault(scene, FaultKind::ReplicationLag, 0, 5)
             }
         }
-        (_, Guarantee::ExpiryIsFinal) => {
-            scene_of([Job { end: JobEnd::Detach(Duration::from_secs(35)), ..mutex(1, 1) }])
-        }
+        (_, Guarantee::ExpiryIsFinal) => scene_of([Job {
+            end: JobEnd::Detach(Duration::from_secs(35)),
+            ..mutex(1, 1)
+        }]),
         _ => long_hold(),
     }
 }

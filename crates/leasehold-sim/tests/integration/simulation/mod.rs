@@ -18,7 +18,9 @@ const SEEDS: Range<u64> = 0..400;
 
 #[test]
 fn at_least_half_of_seeds_use_redis() {
-    let on_redis = SEEDS.filter(|seed| CAMPAIGN.scene(*seed).store.is_redis()).count();
+    let on_redis = SEEDS
+        .filter(|seed| CAMPAIGN.scene(*seed).store.is_redis())
+        .count();
 
     assert!(on_redis * 2 >= SEEDS.count(), "{on_redis}");
 }
@@ -48,11 +50,17 @@ fn more_random_scenes_violate_no_guarantee() {
 }
 
 fn assert_seeds_pass(seeds: Range<u64>) {
-    let SearchResult { failures, waiting, .. } = CAMPAIGN.search(seeds);
+    let SearchResult {
+        failures, waiting, ..
+    } = CAMPAIGN.search(seeds);
     println!("{waiting}");
 
     if let Some((seed, violation)) = failures.first() {
-        panic!("{} scenes failed\n{}", failures.len(), CAMPAIGN.report(*seed, violation));
+        panic!(
+            "{} scenes failed\n{}",
+            failures.len(),
+            CAMPAIGN.report(*seed, violation)
+        );
     }
 }
 
@@ -60,18 +68,39 @@ fn assert_seeds_pass(seeds: Range<u64>) {
 #[test]
 fn seeds_that_found_bugs_pass() {
     let seeds = [
-        (0, "a dead reader never expired while short readers came and went"),
+        (
+            0,
+            "a dead reader never expired while short readers came and went",
+        ),
         (17, "Kubernetes 1.24 had two holders"),
         (54, "the first client of a slow bucket never connected"),
         (79, "a gateway's clock gave two holders"),
         (82, "a missing Last-Modified gave two holders"),
         (149, "a semaphore lost its limit"),
-        (254, "a waiter's unacknowledged requests made a record grow without bound"),
-        (1368, "an acquire did not wait for an in-flight read of the store's clock"),
-        (30009, "etcd granted a lock to a queue entry that outlived its record and its waiter"),
-        (46276, "the checker did not allow for a hand-off to a waiter that then gave up"),
-        (59061, "the checker did not allow for a set whose first lock used up the timeout"),
-        (93116, "a sweep that was cancelled kept an acquire from reading the store's clock"),
+        (
+            254,
+            "a waiter's unacknowledged requests made a record grow without bound",
+        ),
+        (
+            1368,
+            "an acquire did not wait for an in-flight read of the store's clock",
+        ),
+        (
+            30009,
+            "etcd granted a lock to a queue entry that outlived its record and its waiter",
+        ),
+        (
+            46276,
+            "the checker did not allow for a hand-off to a waiter that then gave up",
+        ),
+        (
+            59061,
+            "the checker did not allow for a set whose first lock used up the timeout",
+        ),
+        (
+            93116,
+            "a sweep that was cancelled kept an acquire from reading the store's clock",
+        ),
     ];
 
     for (seed, bug) in seeds {
@@ -82,19 +111,35 @@ fn seeds_that_found_bugs_pass() {
 #[test]
 fn documented_delays_are_not_violations() {
     let seeds = [
-        (34_653, StoreKind::Bucket, "a force-release hit the grant of a waiter that polls"),
-        (43_131, StoreKind::Cluster, "an idle client had not noticed a vanished primary"),
+        (
+            34_653,
+            StoreKind::Bucket,
+            "a force-release hit the grant of a waiter that polls",
+        ),
+        (
+            43_131,
+            StoreKind::Cluster,
+            "an idle client had not noticed a vanished primary",
+        ),
     ];
 
     for (seed, store, delay) in seeds {
         let scene = timed_scene(seed);
-        assert_eq!((scene.store, run(&scene).violations), (store, vec![]), "{delay}");
+        assert_eq!(
+            (scene.store, run(&scene).violations),
+            (store, vec![]),
+            "{delay}"
+        );
     }
 }
 
 #[test]
 fn same_seed_gives_same_run() {
-    let digests = || (0..30).map(|seed| run(&CAMPAIGN.scene(seed)).digest()).collect::<Vec<_>>();
+    let digests = || {
+        (0..30)
+            .map(|seed| run(&CAMPAIGN.scene(seed)).digest())
+            .collect::<Vec<_>>()
+    };
 
     let first = digests();
     let second = std::thread::spawn(digests).join().unwrap();
@@ -105,50 +150,103 @@ fn same_seed_gives_same_run() {
 
 #[test]
 fn failure_report_has_seed_and_shrunk_timeline() {
-    let campaign = Campaign { control: Some(Control::ForgottenRenewal), ..CAMPAIGN };
+    let campaign = Campaign {
+        control: Some(Control::ForgottenRenewal),
+        ..CAMPAIGN
+    };
     let (seed, violation) = (0..)
         .filter(|seed| campaign.scene(*seed).jobs.len() > 3)
-        .find_map(|seed| Some((seed, run(&campaign.scene(seed)).violations.into_iter().next()?)))
+        .find_map(|seed| {
+            Some((
+                seed,
+                run(&campaign.scene(seed)).violations.into_iter().next()?,
+            ))
+        })
         .unwrap();
 
     let report = campaign.report(seed, &violation);
 
     let command = format!("cargo xtask sim --seed {seed} --control forgotten-renewal\n");
-    assert!(report.contains(&command) && report.contains("seconds | client"), "{report}");
-    assert!(report.contains("LOSES") && report.matches(" wants ").count() <= 2, "{report}");
+    assert!(
+        report.contains(&command) && report.contains("seconds | client"),
+        "{report}"
+    );
+    assert!(
+        report.contains("LOSES") && report.matches(" wants ").count() <= 2,
+        "{report}"
+    );
 }
 
 /// The record of the first job expires with its `min_hold`, while the second job waits.
 #[test]
 fn timed_out_waiter_is_not_granted_later_record() {
     let mut scene = Scene::new(StoreKind::Etcd, MS);
-    let options = LockOptions { min_hold: SECOND * 5, ..LockOptions::default() };
-    let job = |at| Job { options, timeout: Some(SECOND), ..Job::new(LockKind::Mutex, at, MS * 10) };
-    scene.add_host(one_shot(), [0, 5, 10, 20].map(|seconds| job(SECOND * seconds)));
+    let options = LockOptions {
+        min_hold: SECOND * 5,
+        ..LockOptions::default()
+    };
+    let job = |at| Job {
+        options,
+        timeout: Some(SECOND),
+        ..Job::new(LockKind::Mutex, at, MS * 10)
+    };
+    scene.add_host(
+        one_shot(),
+        [0, 5, 10, 20].map(|seconds| job(SECOND * seconds)),
+    );
 
     let history = run_checked(&scene);
 
-    let granted: Vec<bool> = history.attempts.iter().map(|it| it.granted().is_some()).collect();
+    let granted: Vec<bool> = history
+        .attempts
+        .iter()
+        .map(|it| it.granted().is_some())
+        .collect();
     assert_eq!(granted, [true, false, true, true]);
 }
 
 /// The reply with the first grant is lost, and the retry arrives during that grant's `lock_delay`.
 #[test]
 fn permit_granted_twice_to_one_claim_is_kept() {
-    let options =
-        LockOptions { ttl: SECOND * 10, lock_delay: SECOND * 8, ..LockOptions::default() };
-    let job = Job { options, ..Job::new(LockKind::Permits(1), SECOND, SECOND * 30) };
+    let options = LockOptions {
+        ttl: SECOND * 10,
+        lock_delay: SECOND * 8,
+        ..LockOptions::default()
+    };
+    let job = Job {
+        options,
+        ..Job::new(LockKind::Permits(1), SECOND, SECOND * 30)
+    };
     let mut scene = Scene::new(StoreKind::Database, MS);
-    scene.add_host(Host::default(), [Job { lock: 1, ..non_blocking(LockKind::Mutex, MS) }, job]);
-    scene.faults.push(Fault::new(FaultKind::LoseReplies, SECOND, MS * 100));
-    scene.faults.push(Fault::new(FaultKind::Partition, MS * 1100, SECOND * 10));
+    scene.add_host(
+        Host::default(),
+        [
+            Job {
+                lock: 1,
+                ..non_blocking(LockKind::Mutex, MS)
+            },
+            job,
+        ],
+    );
+    scene
+        .faults
+        .push(Fault::new(FaultKind::LoseReplies, SECOND, MS * 100));
+    scene
+        .faults
+        .push(Fault::new(FaultKind::Partition, MS * 1100, SECOND * 10));
     let mut double_grants = 0;
 
     for seed in 0..8 {
-        let history = run_traced(&Scene { seed, ..scene.clone() });
+        let history = run_traced(&Scene {
+            seed,
+            ..scene.clone()
+        });
 
         assert_eq!(history.violations, [], "seed {seed}");
-        let has_two_holds = history.events.iter().any(|it| it.text.matches("\\nh ").count() == 2);
+        let has_two_holds = history
+            .events
+            .iter()
+            .any(|it| it.text.matches("\\nh ").count() == 2);
         double_grants += u32::from(has_two_holds && history.attempts[1].loss.is_none());
     }
     assert!(double_grants > 0);
@@ -157,24 +255,39 @@ fn permit_granted_twice_to_one_claim_is_kept() {
 #[test]
 fn dead_reader_expires_despite_short_lived_readers() {
     use StoreKind::{Bucket, Database, Etcd, Kubernetes, OldKubernetes};
-    for (store, bound) in
-        [(Database, 30), (Etcd, 35), (Bucket, 33), (Kubernetes, 33), (OldKubernetes, 33)]
-    {
+    for (store, bound) in [
+        (Database, 30),
+        (Etcd, 35),
+        (Bucket, 33),
+        (Kubernetes, 33),
+        (OldKubernetes, 33),
+    ] {
         let mut scene = Scene::new(store, MS * 20);
-        let dead = Job { end: JobEnd::Crash, ..Job::new(LockKind::Read, Duration::ZERO, MS) };
+        let dead = Job {
+            end: JobEnd::Crash,
+            ..Job::new(LockKind::Read, Duration::ZERO, MS)
+        };
         scene.add_host(one_shot(), [dead]);
         for (kind, offset) in [(LockKind::Read, SECOND), (LockKind::Write, SECOND * 2)] {
-            scene
-                .add_host(one_shot(), (1..30).map(|n| non_blocking(kind, offset + SECOND * 2 * n)));
+            scene.add_host(
+                one_shot(),
+                (1..30).map(|n| non_blocking(kind, offset + SECOND * 2 * n)),
+            );
         }
 
         let history = run_checked(&scene);
 
-        let writers = history.attempts.iter().filter(|it| it.job.kind == LockKind::Write);
+        let writers = history
+            .attempts
+            .iter()
+            .filter(|it| it.job.kind == LockKind::Write);
         let first = writers.filter_map(|writer| writer.granted()).min().unwrap();
         let recovery = first - history.crashes[0].unwrap();
         // The writer tries every 2 s.
-        assert!((SECOND * 29..SECOND * (bound + 2)).contains(&recovery), "{store:?}: {recovery:?}");
+        assert!(
+            (SECOND * 29..SECOND * (bound + 2)).contains(&recovery),
+            "{store:?}: {recovery:?}"
+        );
     }
 }
 
@@ -182,14 +295,30 @@ fn dead_reader_expires_despite_short_lived_readers() {
 #[test]
 fn rate_limit_admits_nearly_its_full_rate() {
     for store in [StoreKind::Etcd, StoreKind::Bucket, StoreKind::Kubernetes] {
-        let mut scene = Scene { permits: 4, ..Scene::new(store, MS * 5) };
-        let options = LockOptions { min_hold: SECOND * 10, ..LockOptions::default() };
-        let call = |n| Job { options, ..non_blocking(LockKind::Permits(1), MS * 500 * n) };
+        let mut scene = Scene {
+            permits: 4,
+            ..Scene::new(store, MS * 5)
+        };
+        let options = LockOptions {
+            min_hold: SECOND * 10,
+            ..LockOptions::default()
+        };
+        let call = |n| Job {
+            options,
+            ..non_blocking(LockKind::Permits(1), MS * 500 * n)
+        };
         scene.add_host(one_shot(), (0..140).map(call));
 
-        let calls = run_checked(&scene).attempts.iter().filter_map(|it| it.granted()).count();
+        let calls = run_checked(&scene)
+            .attempts
+            .iter()
+            .filter_map(|it| it.granted())
+            .count();
 
-        assert!((21..=28).contains(&calls), "{store:?}: {calls} calls in 70 s");
+        assert!(
+            (21..=28).contains(&calls),
+            "{store:?}: {calls} calls in 70 s"
+        );
     }
 }
 
@@ -199,13 +328,29 @@ fn wrong_store_timestamps_never_expire_live_holder() {
     for store in [Bucket, BucketWithoutTimes, Kubernetes, OldKubernetes] {
         for gateway_offset_s in [-45, 0, 45, 86_400] {
             let mut scene = Scene::new(store, MS * 20);
-            scene.add_host(one_shot(), [Job::new(LockKind::Mutex, Duration::ZERO, SECOND * 90)]);
+            scene.add_host(
+                one_shot(),
+                [Job::new(LockKind::Mutex, Duration::ZERO, SECOND * 90)],
+            );
             let tries = (1..12).map(|n| non_blocking(LockKind::Mutex, SECOND * 7 * n));
-            scene.add_host(Host { gateway_offset_s, ..one_shot() }, tries);
+            scene.add_host(
+                Host {
+                    gateway_offset_s,
+                    ..one_shot()
+                },
+                tries,
+            );
 
             let history = run_checked(&scene);
 
-            assert_eq!(history.attempts.iter().filter_map(|it| it.granted()).count(), 1);
+            assert_eq!(
+                history
+                    .attempts
+                    .iter()
+                    .filter_map(|it| it.granted())
+                    .count(),
+                1
+            );
         }
     }
 }
@@ -214,7 +359,12 @@ fn wrong_store_timestamps_never_expire_live_holder() {
 fn holder_keeps_lock_with_forty_waiters_on_slow_bucket() {
     let history = run_checked(&Scene::crowd(StoreKind::Bucket, MS * 250, 40, SECOND));
 
-    assert!(history.attempts.iter().all(|it| it.granted().is_some() && it.loss.is_none()));
+    assert!(
+        history
+            .attempts
+            .iter()
+            .all(|it| it.granted().is_some() && it.loss.is_none())
+    );
 }
 
 #[test]
@@ -222,7 +372,14 @@ fn queued_waiters_are_served_in_arrival_order() {
     for store in [StoreKind::Database, StoreKind::Etcd, StoreKind::Bucket] {
         let history = run_checked(&Scene::crowd(store, MS * 10, 12, MS * 100));
 
-        assert!(history.attempts.iter().map(|it| it.granted().unwrap()).is_sorted(), "{store:?}");
+        assert!(
+            history
+                .attempts
+                .iter()
+                .map(|it| it.granted().unwrap())
+                .is_sorted(),
+            "{store:?}"
+        );
     }
 }
 
@@ -230,7 +387,10 @@ fn queued_waiters_are_served_in_arrival_order() {
 #[test]
 fn etcd_keeps_the_order_of_waiters_behind_a_long_lease() {
     let with_ttl = |seconds, job| Job {
-        options: LockOptions { ttl: SECOND * seconds, ..LockOptions::default() },
+        options: LockOptions {
+            ttl: SECOND * seconds,
+            ..LockOptions::default()
+        },
         ..job
     };
     let mut scene = Scene::new(StoreKind::Etcd, MS);
@@ -248,12 +408,37 @@ fn etcd_keeps_the_order_of_waiters_behind_a_long_lease() {
 fn waiter_reconnects_soon_after_partition() {
     for store in [StoreKind::Database, StoreKind::Etcd] {
         for step in 0..24 {
-            let mut scene = Scene { seed: step.into(), ..Scene::new(store, MS) };
-            let options = LockOptions { ttl: SECOND, ..LockOptions::default() };
-            scene.add_host(Host::default(), [Job { options, ..mutex(0, 3) }]);
-            scene.add_host(Host::default(), [Job { options, ..mutex(1, 0) }]);
-            let cut = Fault::new(FaultKind::Partition, SECOND * 2, SECOND * 5 + MS * 700 * step);
-            scene.faults.push(Fault { host: Some(1), ..cut });
+            let mut scene = Scene {
+                seed: step.into(),
+                ..Scene::new(store, MS)
+            };
+            let options = LockOptions {
+                ttl: SECOND,
+                ..LockOptions::default()
+            };
+            scene.add_host(
+                Host::default(),
+                [Job {
+                    options,
+                    ..mutex(0, 3)
+                }],
+            );
+            scene.add_host(
+                Host::default(),
+                [Job {
+                    options,
+                    ..mutex(1, 0)
+                }],
+            );
+            let cut = Fault::new(
+                FaultKind::Partition,
+                SECOND * 2,
+                SECOND * 5 + MS * 700 * step,
+            );
+            scene.faults.push(Fault {
+                host: Some(1),
+                ..cut
+            });
 
             let delay = run_checked(&scene).attempts[1].granted().unwrap() - cut.until;
 
@@ -265,9 +450,21 @@ fn waiter_reconnects_soon_after_partition() {
 #[test]
 fn holder_survives_partition_that_ends_while_it_reconnects() {
     for step in 0..24 {
-        let mut scene = Scene { seed: step.into(), ..Scene::new(StoreKind::Etcd, MS * 5) };
-        let options = LockOptions { ttl: SECOND * 10, ..LockOptions::default() };
-        scene.add_host(Host::default(), [Job { options, ..mutex(0, 15) }]);
+        let mut scene = Scene {
+            seed: step.into(),
+            ..Scene::new(StoreKind::Etcd, MS * 5)
+        };
+        let options = LockOptions {
+            ttl: SECOND * 10,
+            ..LockOptions::default()
+        };
+        scene.add_host(
+            Host::default(),
+            [Job {
+                options,
+                ..mutex(0, 15)
+            }],
+        );
         scene.faults.push(Fault::new(
             FaultKind::Partition,
             MS * 2900,

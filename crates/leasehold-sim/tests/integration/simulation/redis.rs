@@ -16,18 +16,40 @@ fn on_server(server: usize, fault: Fault) -> Fault {
 /// The fault hits each request of a claim, of its cancellation and of its release in turn.
 #[test]
 fn interrupted_request_leaves_no_hold_behind() {
-    let cancelled = Job { timeout: Some(MS), cancels: true, ..mutex(0, 0) };
+    let cancelled = Job {
+        timeout: Some(MS),
+        cancels: true,
+        ..mutex(0, 0)
+    };
     let jobs = [mutex(0, 0), non_blocking(LockKind::Mutex, MS), cancelled];
-    for (job, kind) in
-        jobs.iter().flat_map(|job| [FaultKind::Restart, FaultKind::Partition].map(|it| (job, it)))
+    for (job, kind) in jobs
+        .iter()
+        .flat_map(|job| [FaultKind::Restart, FaultKind::Partition].map(|it| (job, it)))
     {
         for step in 0..12 {
-            let mut scene = Scene { seed: step.into(), ..Scene::new(StoreKind::Redis, MS * 10) };
-            scene.add_host(Host::default(), [mutex(0, 0), Job { start: SECOND, ..*job }]);
+            let mut scene = Scene {
+                seed: step.into(),
+                ..Scene::new(StoreKind::Redis, MS * 10)
+            };
+            scene.add_host(
+                Host::default(),
+                [
+                    mutex(0, 0),
+                    Job {
+                        start: SECOND,
+                        ..*job
+                    },
+                ],
+            );
             scene.add_host(one_shot(), [non_blocking(LockKind::Mutex, SECOND * 12)]);
-            scene.faults.push(Fault::new(kind, SECOND + MS * 3 * step, SECOND * 5));
+            scene
+                .faults
+                .push(Fault::new(kind, SECOND + MS * 3 * step, SECOND * 5));
 
-            assert!(run_checked(&scene).attempts[2].granted().is_some(), "{kind:?} at step {step}");
+            assert!(
+                run_checked(&scene).attempts[2].granted().is_some(),
+                "{kind:?} at step {step}"
+            );
         }
     }
 }
@@ -35,9 +57,24 @@ fn interrupted_request_leaves_no_hold_behind() {
 /// An odd seed gives a server that can release without a script.
 #[test]
 fn release_hands_off_lock_despite_lock_delay() {
-    let mut scene = Scene { seed: 1, ..Scene::new(StoreKind::Redis, MS) };
-    let options = LockOptions { lock_delay: SECOND, ..LockOptions::default() };
-    scene.add_host(one_shot(), [Job { options, ..mutex(0, 2) }, mutex(1, 0)]);
+    let mut scene = Scene {
+        seed: 1,
+        ..Scene::new(StoreKind::Redis, MS)
+    };
+    let options = LockOptions {
+        lock_delay: SECOND,
+        ..LockOptions::default()
+    };
+    scene.add_host(
+        one_shot(),
+        [
+            Job {
+                options,
+                ..mutex(0, 2)
+            },
+            mutex(1, 0),
+        ],
+    );
 
     let attempts = run_checked(&scene).attempts;
 
@@ -74,7 +111,11 @@ fn redlock_serves_waiters_whichever_server_dies() {
 
         let history = run_checked(&scene);
 
-        assert!(history.end < SECOND * 13, "server {server}: {:?}", history.end);
+        assert!(
+            history.end < SECOND * 13,
+            "server {server}: {:?}",
+            history.end
+        );
     }
 }
 
@@ -85,9 +126,14 @@ fn redlock_server_that_lost_its_data_is_quarantined() {
         let mut scene = Scene::new(StoreKind::Redlock, MS * 5);
         scene.add_host(Host::default(), [mutex(0, 0), mutex(3, 60)]);
         scene.add_host(Host::default(), [mutex(1, 0), mutex(7, 1)]);
-        let outage =
-            Fault { host: Some(0), ..Fault::new(FaultKind::Unreachable, SECOND * 2, SECOND * 60) };
-        scene.faults = vec![on_server(2, outage), on_server(1, Fault::new(kind, SECOND * 5, MS))];
+        let outage = Fault {
+            host: Some(0),
+            ..Fault::new(FaultKind::Unreachable, SECOND * 2, SECOND * 60)
+        };
+        scene.faults = vec![
+            on_server(2, outage),
+            on_server(1, Fault::new(kind, SECOND * 5, MS)),
+        ];
 
         let history = run_checked(&scene);
 
@@ -103,9 +149,15 @@ fn redlock_server_flushed_during_setup_rejoins() {
     for step in 0..40 {
         let mut scene = Scene::new(StoreKind::Redlock, MS * 10);
         scene.add_host(one_shot(), [mutex(0, 1), mutex(5, 1)]);
-        scene.faults.push(on_server(1, Fault::new(FaultKind::Flush, MS * 10 * step, MS)));
+        scene.faults.push(on_server(
+            1,
+            Fault::new(FaultKind::Flush, MS * 10 * step, MS),
+        ));
 
-        assert!(run_checked(&scene).attempts[1].granted().is_some(), "step {step}");
+        assert!(
+            run_checked(&scene).attempts[1].granted().is_some(),
+            "step {step}"
+        );
     }
 }
 
@@ -115,7 +167,9 @@ fn redlock_recovers_from_fast_rolling_restart() {
     scene.add_host(Host::default(), [mutex(0, 1), mutex(40, 1)]);
     let restart =
         |server: u32| Fault::new(FaultKind::RestartEmpty, SECOND * 10 * (server + 1), SECOND);
-    scene.faults.extend((0..3).map(|server| on_server(server as usize, restart(server))));
+    scene
+        .faults
+        .extend((0..3).map(|server| on_server(server as usize, restart(server))));
 
     assert!(run_checked(&scene).attempts[1].granted().is_some());
 }
@@ -125,8 +179,12 @@ fn returning_redlock_server_votes_for_held_lock() {
     for kind in [FaultKind::Unreachable, FaultKind::RestartEmpty] {
         let mut scene = Scene::new(StoreKind::Redlock, MS * 5);
         scene.add_host(one_shot(), [mutex(0, 300)]);
-        scene.faults.push(on_server(2, Fault::new(kind, SECOND, SECOND * 40)));
-        scene.faults.push(Fault::new(FaultKind::Restart, SECOND * 180, SECOND * 600));
+        scene
+            .faults
+            .push(on_server(2, Fault::new(kind, SECOND, SECOND * 40)));
+        scene
+            .faults
+            .push(Fault::new(FaultKind::Restart, SECOND * 180, SECOND * 600));
 
         assert_eq!(run_checked(&scene).attempts[0].loss, None, "{kind:?}");
     }
@@ -135,13 +193,24 @@ fn returning_redlock_server_votes_for_held_lock() {
 /// The replicas lag while the primary dies. The non-durable lock proves that writes are lost.
 #[test]
 fn only_durable_lock_survives_lossy_failover() {
-    for (store, kind) in
-        [(StoreKind::Sentinel, LockKind::Mutex), (StoreKind::Cluster, LockKind::Write)]
-    {
+    for (store, kind) in [
+        (StoreKind::Sentinel, LockKind::Mutex),
+        (StoreKind::Cluster, LockKind::Write),
+    ] {
         for is_durable in [true, false] {
             let mut scene = Scene::new(store, MS * 5);
-            let options = LockOptions { is_durable, ..LockOptions::default() };
-            scene.add_host(one_shot(), [Job { kind, options, ..mutex(1, 60) }]);
+            let options = LockOptions {
+                is_durable,
+                ..LockOptions::default()
+            };
+            scene.add_host(
+                one_shot(),
+                [Job {
+                    kind,
+                    options,
+                    ..mutex(1, 60)
+                }],
+            );
             scene.faults =
                 on_every_shard(store, FaultKind::ReplicationLag, Duration::ZERO, SECOND * 2);
             let kills = on_every_shard(store, FaultKind::PrimaryKilled, SECOND * 2, SECOND);
@@ -161,17 +230,34 @@ fn on_every_shard(
     length: Duration,
 ) -> Vec<Fault> {
     let shards = if store == StoreKind::Cluster { 3 } else { 1 };
-    (0..shards).map(|shard| on_server(shard, Fault::new(kind, from, length))).collect()
+    (0..shards)
+        .map(|shard| on_server(shard, Fault::new(kind, from, length)))
+        .collect()
 }
 
 /// The replica is promoted at each moment between the client's connect and its confirmation.
 #[test]
 fn new_primary_never_confirms_permit_of_old_primary() {
     for step in 0..60 {
-        let mut scene = Scene { seed: step.into(), ..Scene::new(StoreKind::Sentinel, MS * 10) };
-        let options = LockOptions { is_durable: true, ..LockOptions::default() };
-        scene.add_host(one_shot(), [Job { kind: LockKind::Permits(1), options, ..mutex(0, 15) }]);
-        scene.faults.push(Fault::new(FaultKind::SplitBrain, MS * 5 * step, SECOND * 5));
+        let mut scene = Scene {
+            seed: step.into(),
+            ..Scene::new(StoreKind::Sentinel, MS * 10)
+        };
+        let options = LockOptions {
+            is_durable: true,
+            ..LockOptions::default()
+        };
+        scene.add_host(
+            one_shot(),
+            [Job {
+                kind: LockKind::Permits(1),
+                options,
+                ..mutex(0, 15)
+            }],
+        );
+        scene
+            .faults
+            .push(Fault::new(FaultKind::SplitBrain, MS * 5 * step, SECOND * 5));
 
         assert_eq!(run_checked(&scene).attempts[0].loss, None);
     }
@@ -181,7 +267,10 @@ fn new_primary_never_confirms_permit_of_old_primary() {
 fn handed_off_lock_survives_15_s_failover() {
     for store in [StoreKind::Sentinel, StoreKind::Cluster] {
         for second in 0..12 {
-            let mut scene = Scene { seed: second.into(), ..Scene::new(store, MS * 5) };
+            let mut scene = Scene {
+                seed: second.into(),
+                ..Scene::new(store, MS * 5)
+            };
             scene.add_host(one_shot(), [mutex(0, 5)]);
             scene.add_host(one_shot(), [mutex(1, 60)]);
             let from = MS * 5200 + SECOND * second;
@@ -196,12 +285,29 @@ fn handed_off_lock_survives_15_s_failover() {
 fn cluster_client_finds_new_primary_quickly() {
     for second in 1..12 {
         let mut scene = Scene::new(StoreKind::Cluster, MS * 5);
-        let options = LockOptions { ttl: SECOND * 10, ..LockOptions::default() };
-        scene.add_host(one_shot(), [Job { options, ..mutex(0, 30) }]);
-        scene.faults =
-            on_every_shard(scene.store, FaultKind::PrimaryKilled, SECOND * second, SECOND * 2);
+        let options = LockOptions {
+            ttl: SECOND * 10,
+            ..LockOptions::default()
+        };
+        scene.add_host(
+            one_shot(),
+            [Job {
+                options,
+                ..mutex(0, 30)
+            }],
+        );
+        scene.faults = on_every_shard(
+            scene.store,
+            FaultKind::PrimaryKilled,
+            SECOND * second,
+            SECOND * 2,
+        );
 
-        assert_eq!(run_checked(&scene).attempts[0].loss, None, "failover at {second} s");
+        assert_eq!(
+            run_checked(&scene).attempts[0].loss,
+            None,
+            "failover at {second} s"
+        );
     }
 }
 
@@ -209,8 +315,17 @@ fn cluster_client_finds_new_primary_quickly() {
 #[test]
 fn durable_waiter_finds_new_cluster_primary_quickly() {
     let mut scene = Scene::new(StoreKind::Cluster, MS);
-    let options = LockOptions { is_durable: true, ..LockOptions::default() };
-    scene.add_host(Host::default(), [0, 1].map(|at| Job { options, ..mutex(at, 0) }));
+    let options = LockOptions {
+        is_durable: true,
+        ..LockOptions::default()
+    };
+    scene.add_host(
+        Host::default(),
+        [0, 1].map(|at| Job {
+            options,
+            ..mutex(at, 0)
+        }),
+    );
     scene.faults = on_every_shard(scene.store, FaultKind::SplitBrain, MS * 500, SECOND * 2);
 
     let granted = run_checked(&scene).attempts[1].granted().unwrap();
@@ -222,12 +337,31 @@ fn durable_waiter_finds_new_cluster_primary_quickly() {
 #[test]
 fn redlock_cooldown_ends_on_time_after_script_flush() {
     for seed in 0..24 {
-        let mut scene = Scene { seed, ..Scene::new(StoreKind::Redlock, MS) };
-        let options = LockOptions { min_hold: SECOND * 5, ..LockOptions::default() };
-        let host = Host { is_one_shot: seed % 2 == 0, ..Host::default() };
-        scene.add_host(host, [Job { options, ..mutex(0, 1) }]);
+        let mut scene = Scene {
+            seed,
+            ..Scene::new(StoreKind::Redlock, MS)
+        };
+        let options = LockOptions {
+            min_hold: SECOND * 5,
+            ..LockOptions::default()
+        };
+        let host = Host {
+            is_one_shot: seed % 2 == 0,
+            ..Host::default()
+        };
+        scene.add_host(
+            host,
+            [Job {
+                options,
+                ..mutex(0, 1)
+            }],
+        );
         scene.add_host(Host::default(), [mutex(2, 0)]);
-        scene.faults.push(Fault::new(FaultKind::ForgetScripts, MS * 500, Duration::ZERO));
+        scene.faults.push(Fault::new(
+            FaultKind::ForgetScripts,
+            MS * 500,
+            Duration::ZERO,
+        ));
 
         let granted = run_checked(&scene).attempts[1].granted().unwrap();
 
@@ -238,17 +372,35 @@ fn redlock_cooldown_ends_on_time_after_script_flush() {
 #[test]
 fn exiting_redlock_client_releases_on_server_without_scripts() {
     for seed in 0..24 {
-        let mut scene = Scene { seed, ..Scene::new(StoreKind::Redlock, MS * 5) };
-        for job in [mutex(0, 3), Job { lock: 1, ..mutex(1, 5) }, mutex(12, 0)] {
+        let mut scene = Scene {
+            seed,
+            ..Scene::new(StoreKind::Redlock, MS * 5)
+        };
+        for job in [
+            mutex(0, 3),
+            Job {
+                lock: 1,
+                ..mutex(1, 5)
+            },
+            mutex(12, 0),
+        ] {
             scene.add_host(one_shot(), [job]);
         }
 
         // The first client's exit reloads every script that the second one's needs, but the release.
         let effect = Effect::Fault(FaultKind::ForgetScripts, Duration::ZERO);
         let delay = scene.round_trip * 2 / 3;
-        scene.aimed_faults.push(AimedFault { target: RequestKind::Release, nth: 1, delay, effect });
+        scene.aimed_faults.push(AimedFault {
+            target: RequestKind::Release,
+            nth: 1,
+            delay,
+            effect,
+        });
 
-        assert!(run_checked(&scene).attempts[2].granted().is_some(), "seed {seed}");
+        assert!(
+            run_checked(&scene).attempts[2].granted().is_some(),
+            "seed {seed}"
+        );
     }
 }
 
@@ -260,7 +412,11 @@ fn reader_behind_mutex_does_not_poll() {
 
     let reader = &run_checked(&scene).attempts[1];
 
-    assert!(reader.requests < 60, "{} requests in 50 heartbeats", reader.requests);
+    assert!(
+        reader.requests < 60,
+        "{} requests in 50 heartbeats",
+        reader.requests
+    );
 }
 
 /// The timeout expires at each step between the claim and the renewal that starts the fixed lease.
@@ -268,13 +424,32 @@ fn reader_behind_mutex_does_not_poll() {
 fn free_durable_lock_is_never_reported_as_busy() {
     for step in 1..40 {
         let mut scene = Scene::new(StoreKind::Sentinel, MS * 5);
-        let options = LockOptions { is_durable: true, renews: false, ..LockOptions::default() };
-        let job = |at| Job { options, ..Job::new(LockKind::Read, at, MS) };
-        scene.add_host(Host::default(), [job(MS), Job { timeout: Some(MS * step), ..job(SECOND) }]);
+        let options = LockOptions {
+            is_durable: true,
+            renews: false,
+            ..LockOptions::default()
+        };
+        let job = |at| Job {
+            options,
+            ..Job::new(LockKind::Read, at, MS)
+        };
+        scene.add_host(
+            Host::default(),
+            [
+                job(MS),
+                Job {
+                    timeout: Some(MS * step),
+                    ..job(SECOND)
+                },
+            ],
+        );
 
         let answer = run_checked(&scene).attempts[1].outcome.clone();
 
-        assert!(!matches!(answer, Some((_, AcquireOutcome::Busy))), "at {step} ms");
+        assert!(
+            !matches!(answer, Some((_, AcquireOutcome::Busy))),
+            "at {step} ms"
+        );
     }
 }
 
@@ -282,14 +457,36 @@ fn free_durable_lock_is_never_reported_as_busy() {
 fn durable_waiter_reports_lag_and_blocks_no_other_client() {
     for kind in [LockKind::Mutex, LockKind::Write] {
         let mut scene = Scene::new(StoreKind::Sentinel, MS);
-        let options = LockOptions { is_durable: true, ..LockOptions::default() };
-        let durable = Job { kind, options, timeout: Some(SECOND * 10), ..mutex(0, 0) };
+        let options = LockOptions {
+            is_durable: true,
+            ..LockOptions::default()
+        };
+        let durable = Job {
+            kind,
+            options,
+            timeout: Some(SECOND * 10),
+            ..mutex(0, 0)
+        };
         scene.add_host(
             Host::default(),
-            [durable, Job { timeout: None, start: SECOND * 11, ..durable }],
+            [
+                durable,
+                Job {
+                    timeout: None,
+                    start: SECOND * 11,
+                    ..durable
+                },
+            ],
         );
-        scene.add_host(Host::default(), (2..9).map(|at| non_blocking(kind, SECOND * at)));
-        scene.faults.push(Fault::new(FaultKind::ReplicationLag, Duration::ZERO, SECOND * 15));
+        scene.add_host(
+            Host::default(),
+            (2..9).map(|at| non_blocking(kind, SECOND * at)),
+        );
+        scene.faults.push(Fault::new(
+            FaultKind::ReplicationLag,
+            Duration::ZERO,
+            SECOND * 15,
+        ));
 
         let attempts = run_checked(&scene).attempts;
 
@@ -297,7 +494,10 @@ fn durable_waiter_reports_lag_and_blocks_no_other_client() {
             panic!("{kind:?}: {:?}", attempts[0].outcome)
         };
         assert!(error.contains("replica"), "{kind:?}: {error}");
-        assert!(attempts[1..].iter().all(|it| it.granted().is_some()), "{kind:?}");
+        assert!(
+            attempts[1..].iter().all(|it| it.granted().is_some()),
+            "{kind:?}"
+        );
     }
 }
 
@@ -314,7 +514,10 @@ fn renewal_does_not_wait_for_backoff_of_its_own_waiters() {
 #[test]
 fn claim_that_has_left_mutex_queue_does_not_return_to_it() {
     let scene = CAMPAIGN.scene(9_483);
-    assert_eq!((scene.store, scene.round_trip), (StoreKind::Redis, MS * 600));
+    assert_eq!(
+        (scene.store, scene.round_trip),
+        (StoreKind::Redis, MS * 600)
+    );
 
     run_checked(&scene);
 }

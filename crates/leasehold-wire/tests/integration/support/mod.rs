@@ -28,7 +28,10 @@ impl Server {
     pub fn start_cluster() -> Server {
         let server = Server::start_node();
         let mut connection = server.connect();
-        assert_eq!(connection.send(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]), Reply::Ok);
+        assert_eq!(
+            connection.send(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]),
+            Reply::Ok
+        );
         connection.wait_for(&["CLUSTER", "INFO"], "cluster_state:ok");
         server
     }
@@ -38,27 +41,45 @@ impl Server {
         let second = Server::start_node();
         let [port, bus_port] = [self.port, self.bus_port].map(|port| port.to_string());
         let mut connection = second.connect();
-        assert_eq!(connection.send(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus_port]), Reply::Ok);
+        assert_eq!(
+            connection.send(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus_port]),
+            Reply::Ok
+        );
         connection.wait_for(&["CLUSTER", "INFO"], "cluster_state:ok");
-        self.connect().wait_for(&["CLUSTER", "INFO"], "cluster_known_nodes:2");
+        self.connect()
+            .wait_for(&["CLUSTER", "INFO"], "cluster_known_nodes:2");
         second
     }
 
     fn start_node() -> Server {
         let bus_port = free_port();
-        let options = ["--cluster-enabled", "yes", "--cluster-port", &bus_port.to_string()];
-        Server { bus_port, ..Server::start_with(&options) }
+        let options = [
+            "--cluster-enabled",
+            "yes",
+            "--cluster-port",
+            &bus_port.to_string(),
+        ];
+        Server {
+            bus_port,
+            ..Server::start_with(&options)
+        }
     }
 
     fn start_with(options: &[&str]) -> Server {
         let process = RedisServer::start_with(options);
-        Server { port: process.port(), _process: process, bus_port: 0 }
+        Server {
+            port: process.port(),
+            _process: process,
+            bus_port: 0,
+        }
     }
 
     pub fn connect(&self) -> Connection {
         let stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
         stream.set_read_timeout(Some(WAIT_TIMEOUT / 4)).unwrap();
-        Connection { stream: BufReader::new(stream) }
+        Connection {
+            stream: BufReader::new(stream),
+        }
     }
 }
 
@@ -71,7 +92,12 @@ impl Connection {
     pub fn call(&mut self, call: &Call) -> Reply {
         match self.try_call(call) {
             Reply::Error(code, detail) => {
-                panic!("{code} {detail}: {} {:?} {:?}", call.script.name, call.keys(), call.args())
+                panic!(
+                    "{code} {detail}: {} {:?} {:?}",
+                    call.script.name,
+                    call.keys(),
+                    call.args()
+                )
             }
             reply => reply,
         }
@@ -88,7 +114,10 @@ impl Connection {
             _ => call.script.source.to_owned(),
         };
 
-        let args: Vec<&str> = ["EVAL", &source, &count].into_iter().chain(params).collect();
+        let args: Vec<&str> = ["EVAL", &source, &count]
+            .into_iter()
+            .chain(params)
+            .collect();
         self.send(&args)
     }
 
@@ -107,7 +136,10 @@ impl Connection {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while !matches!(self.send(args), Reply::Bytes(reply) if String::from_utf8_lossy(&reply).contains(text))
         {
-            assert!(Instant::now() < deadline, "timed out waiting for {text} from {args:?}");
+            assert!(
+                Instant::now() < deadline,
+                "timed out waiting for {text} from {args:?}"
+            );
             sleep(Duration::from_millis(10));
         }
     }
@@ -142,9 +174,11 @@ impl Connection {
                 bytes.truncate(bytes.len() - 2);
                 Reply::Bytes(bytes)
             }
-            ("*", count) => {
-                Reply::List((0..count.parse().unwrap()).map(|_| self.receive()).collect())
-            }
+            ("*", count) => Reply::List(
+                (0..count.parse().unwrap())
+                    .map(|_| self.receive())
+                    .collect(),
+            ),
             _ => panic!("invalid RESP: {line:?}"),
         }
     }

@@ -76,7 +76,16 @@ pub(crate) async fn connect_as(
     let client = context.client;
     let timers = TimerBudget::new(runtime.now());
     let in_flight = AtomicUsize::new(0);
-    let store = Etcd { link, prefix, client, runtime, leases, timers, lease_cache, in_flight };
+    let store = Etcd {
+        link,
+        prefix,
+        client,
+        runtime,
+        leases,
+        timers,
+        lease_cache,
+        in_flight,
+    };
     Ok(RecordEngine::start(store, &context, claims))
 }
 
@@ -90,16 +99,29 @@ fn parse_url(
     let parsed = StoreUrl::parse(url, &["prefix", "tls", "ca", "cert", "key"])?;
     let prefix = parsed.get("prefix").unwrap_or("leasehold/").to_owned();
     let inbox = inbox_key(&prefix, context.client);
-    let inbox = WatchedInbox { key: inbox, claims: claims.clone() };
-    Ok((EtcdOpener::new(&parsed, credentials, inbox, context.runtime())?, prefix))
+    let inbox = WatchedInbox {
+        key: inbox,
+        claims: claims.clone(),
+    };
+    Ok((
+        EtcdOpener::new(&parsed, credentials, inbox, context.runtime())?,
+        prefix,
+    ))
 }
 
 /// Returns the servers and the prefix of a URL, without connecting.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error> {
-    let (opener, prefix) =
-        parse_url(url, CredentialSource::default(), context, &Claims::new(context.events.clone()))?;
-    Ok(format!("{} {prefix}", crate::engines::record::link::Opener::endpoint(&opener)))
+    let (opener, prefix) = parse_url(
+        url,
+        CredentialSource::default(),
+        context,
+        &Claims::new(context.events.clone()),
+    )?;
+    Ok(format!(
+        "{} {prefix}",
+        crate::engines::record::link::Opener::endpoint(&opener)
+    ))
 }
 
 struct Etcd {
@@ -140,7 +162,10 @@ fn prefix_range(prefix: &str) -> RangeRequest {
     let mut range_end = prefix.as_bytes().to_vec();
     // Cannot overflow: UTF-8 never contains 0xff.
     *range_end.last_mut().expect("a prefix is not empty") += 1;
-    RangeRequest { key: prefix.as_bytes().to_vec(), range_end }
+    RangeRequest {
+        key: prefix.as_bytes().to_vec(),
+        range_end,
+    }
 }
 
 impl Etcd {
@@ -152,8 +177,10 @@ impl Etcd {
 
     async fn read_range(&self, request: RangeRequest) -> Result<(Vec<KeyValue>, i64), Error> {
         let session = self.link.session().await?;
-        let response: RangeResponse =
-            session.call("/etcdserverpb.KV/Range", request).await.map_err(to_error)?;
+        let response: RangeResponse = session
+            .call("/etcdserverpb.KV/Range", request)
+            .await
+            .map_err(to_error)?;
         Ok((response.kvs, response.header.unwrap_or_default().revision))
     }
 
@@ -181,7 +208,10 @@ impl Etcd {
         let granted = grant_lease(session, ttl.cast_signed()).await?;
         lease_cache.insert(
             keep_secs,
-            CachedLease { id: granted.id, valid_until: now + Duration::from_secs(ttl) },
+            CachedLease {
+                id: granted.id,
+                valid_until: now + Duration::from_secs(ttl),
+            },
         );
         Ok(granted.id)
     }
@@ -196,7 +226,9 @@ impl Etcd {
     ) -> Result<Result<u64, Stored>, Error> {
         let session = self.link.session().await?;
         let Some(keep) = keep else {
-            return self.write_result(name, self.commit(&session, request(None)).await).await;
+            return self
+                .write_result(name, self.commit(&session, request(None)).await)
+                .await;
         };
         let lease = self.lease_for(&session, keep).await?;
         let mut reply = self.commit(&session, request(Some(lease))).await;
@@ -205,7 +237,10 @@ impl Etcd {
             .is_err_and(|status| status.message().contains("requested lease not found"))
         {
             // Revoked, or lost with the server's data. Nothing was written.
-            self.lease_cache.lock().await.retain(|_, cached| cached.id != lease);
+            self.lease_cache
+                .lock()
+                .await
+                .retain(|_, cached| cached.id != lease);
             let lease = self.lease_for(&session, keep).await?;
             reply = self.commit(&session, request(Some(lease))).await;
         }
@@ -216,7 +251,10 @@ impl Etcd {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         let reply = session.call("/etcdserverpb.KV/Txn", request).await;
         // Not reached if the caller drops the future, so such a write stays counted.
-        if !reply.as_ref().is_err_and(|status| to_error(status.clone()).outcome_unknown()) {
+        if !reply
+            .as_ref()
+            .is_err_and(|status| to_error(status.clone()).outcome_unknown())
+        {
             self.in_flight.fetch_sub(1, Ordering::Relaxed);
         }
         reply
@@ -227,13 +265,26 @@ impl Etcd {
     async fn cooldown_age(&self, name: &ResourceName, kvs: &[KeyValue]) -> Duration {
         // A record with appended entries has waiters.
         let [record] = kvs else { return Duration::ZERO };
-        let retention = value_text(record).ok().and_then(|text| self.leases.retention(name, text));
-        let Some(Retention::Exactly(duration)) = retention else { return Duration::ZERO };
-        let Ok(session) = self.link.session().await else { return Duration::ZERO };
-        let request = LeaseRequest { id: record.lease, keys: false };
-        let Ok(lease) = time_to_live(&session, request).await else { return Duration::ZERO };
+        let retention = value_text(record)
+            .ok()
+            .and_then(|text| self.leases.retention(name, text));
+        let Some(Retention::Exactly(duration)) = retention else {
+            return Duration::ZERO;
+        };
+        let Ok(session) = self.link.session().await else {
+            return Duration::ZERO;
+        };
+        let request = LeaseRequest {
+            id: record.lease,
+            keys: false,
+        };
+        let Ok(lease) = time_to_live(&session, request).await else {
+            return Duration::ZERO;
+        };
         // The server rounds the remaining time down to whole seconds.
-        duration.saturating_sub(Duration::from_secs(u64::try_from(lease.ttl).unwrap_or(0) + 1))
+        duration.saturating_sub(Duration::from_secs(
+            u64::try_from(lease.ttl).unwrap_or(0) + 1,
+        ))
     }
 
     /// Revokes an etcd lease of this client, unless a record is still attached to it.
@@ -241,9 +292,15 @@ impl Etcd {
         let lease = time_to_live(session, LeaseRequest { id, keys: true }).await?;
         // Notifications may go: either their client has seen them, or it repeats its request.
         let inbox_prefix = format!("{}i/", self.prefix);
-        if lease.keys.iter().all(|key| key.starts_with(inbox_prefix.as_bytes())) {
+        if lease
+            .keys
+            .iter()
+            .all(|key| key.starts_with(inbox_prefix.as_bytes()))
+        {
             let path = "/etcdserverpb.Lease/LeaseRevoke";
-            session.call::<_, RevokeResponse>(path, RevokeRequest { id }).await?;
+            session
+                .call::<_, RevokeResponse>(path, RevokeRequest { id })
+                .await?;
         }
         Ok(())
     }
@@ -265,7 +322,9 @@ impl Etcd {
             .rev()
             .find_map(|response| response.range)
             .unwrap_or_default();
-        self.to_stored(name, &current.kvs, revision, Duration::ZERO).await.map(Err)
+        self.to_stored(name, &current.kvs, revision, Duration::ZERO)
+            .await
+            .map(Err)
     }
 
     /// Joins a record, which is at least `age` old, with the queue entries appended to it.
@@ -286,25 +345,39 @@ impl Etcd {
         let mut text = value_text(record)?.to_owned();
         // Writing the record deletes the appended entries. An older entry has outlived an expired
         // record, and its waiter could not withdraw it.
-        let mut appended: Vec<&KeyValue> =
-            kvs.iter().filter(|kv| kv.mod_revision > record.mod_revision).collect();
+        let mut appended: Vec<&KeyValue> = kvs
+            .iter()
+            .filter(|kv| kv.mod_revision > record.mod_revision)
+            .collect();
         appended.sort_by_key(|entry| entry.mod_revision);
         for entry in appended {
             text.push_str(&format!("+0 {}", value_text(entry)?));
         }
         let version = write_number(revision);
         let time_base = now.before(age);
-        let stored = Stored { version, token_base, time_base, now, text, blocker: None };
+        let stored = Stored {
+            version,
+            token_base,
+            time_base,
+            now,
+            text,
+            blocker: None,
+        };
         Ok(self.measure_leases(name, stored, record.lease).await)
     }
 }
 
 async fn time_to_live(session: &Session, request: LeaseRequest) -> Result<LeaseResponse, Status> {
-    session.call("/etcdserverpb.Lease/LeaseTimeToLive", request).await
+    session
+        .call("/etcdserverpb.Lease/LeaseTimeToLive", request)
+        .await
 }
 
 async fn grant_lease(session: &Session, ttl: i64) -> Result<GrantResponse, Error> {
-    session.call("/etcdserverpb.Lease/LeaseGrant", GrantRequest { ttl }).await.map_err(to_error)
+    session
+        .call("/etcdserverpb.Lease/LeaseGrant", GrantRequest { ttl })
+        .await
+        .map_err(to_error)
 }
 
 fn value_text(kv: &KeyValue) -> Result<&str, Error> {
@@ -325,7 +398,9 @@ fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>, lease: Option<i64>) -
 }
 
 fn delete(RangeRequest { key, range_end }: RangeRequest) -> RequestOp {
-    RequestOp { operate: Some(Operate::Delete(DeleteRequest { key, range_end })) }
+    RequestOp {
+        operate: Some(Operate::Delete(DeleteRequest { key, range_end })),
+    }
 }
 
 impl RecordStore for Etcd {
@@ -349,7 +424,9 @@ impl RecordStore for Etcd {
             ..Compare::default()
         };
         let request = |lease| {
-            let read_op = RequestOp { operate: Some(Operate::Range(prefix_range(&key))) };
+            let read_op = RequestOp {
+                operate: Some(Operate::Range(prefix_range(&key))),
+            };
             // The claim id and the request number.
             let mut fields = entry.split(' ').skip(1).step_by(2);
             let claim = fields
@@ -367,16 +444,24 @@ impl RecordStore for Etcd {
                 failure: claim.into_iter().chain([read_op]).collect(),
             }
         };
-        let keep =
-            || self.leases.retention(name, text).unwrap_or(Retention::AtLeast(Duration::ZERO));
-        Ok(match self.write(name, (!text.is_empty()).then(keep), request).await? {
-            Ok(version) => {
-                self.leases.on_write(name, text, version, sent_at);
-                Write::Done(version)
-            }
-            Err(stored) if entry.is_empty() => Write::Conflict(stored),
-            Err(stored) => Write::Appended(stored),
-        })
+        let keep = || {
+            self.leases
+                .retention(name, text)
+                .unwrap_or(Retention::AtLeast(Duration::ZERO))
+        };
+        Ok(
+            match self
+                .write(name, (!text.is_empty()).then(keep), request)
+                .await?
+            {
+                Ok(version) => {
+                    self.leases.on_write(name, text, version, sent_at);
+                    Write::Done(version)
+                }
+                Err(stored) if entry.is_empty() => Write::Conflict(stored),
+                Err(stored) => Write::Appended(stored),
+            },
+        )
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
@@ -403,8 +488,11 @@ impl RecordStore for Etcd {
         };
         let retention = self.leases.retention(name, change.text);
         let mut text = self.leases.add_stamps(name, change.text);
-        let timer =
-            if retention.is_some() { self.start_timer(name, &mut text).await? } else { None };
+        let timer = if retention.is_some() {
+            self.start_timer(name, &mut text).await?
+        } else {
+            None
+        };
         let request = |lease| {
             let mut success = if change.text.is_empty() {
                 vec![delete(all_keys.clone())]
@@ -413,22 +501,32 @@ impl RecordStore for Etcd {
                     key: format!("{key}0").into(),
                     range_end: all_keys.range_end.clone(),
                 };
-                vec![put(key.clone(), &*text, retention.and(lease)), delete(appended)]
+                vec![
+                    put(key.clone(), &*text, retention.and(lease)),
+                    delete(appended),
+                ]
             };
             success.extend(timer.clone());
             let inboxes = Notification::group_by_client(change.notifications).into_iter();
             success.extend(
                 inboxes.map(|(client, text)| put(inbox_key(&self.prefix, client), text, lease)),
             );
-            let failure = vec![RequestOp { operate: Some(Operate::Range(all_keys.clone())) }];
-            TxnRequest { compare: vec![exists.clone(), unchanged.clone()], success, failure }
+            let failure = vec![RequestOp {
+                operate: Some(Operate::Range(all_keys.clone())),
+            }];
+            TxnRequest {
+                compare: vec![exists.clone(), unchanged.clone()],
+                success,
+                failure,
+            }
         };
         // Notifications need only a short retention.
         let keep = retention
             .or((!change.notifications.is_empty()).then_some(Retention::AtLeast(Duration::ZERO)));
         Ok(match self.write(name, keep, request).await? {
             Ok(version) => {
-                self.leases.on_write(name, &text, version, change.time_base.unwrap_or(sent_at));
+                self.leases
+                    .on_write(name, &text, version, change.time_base.unwrap_or(sent_at));
                 Write::Done(version)
             }
             Err(stored) => Write::Conflict(stored),
@@ -436,15 +534,19 @@ impl RecordStore for Etcd {
     }
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
-        let (kvs, revision) =
-            self.read_range(prefix_range(&self.record_key(name.as_str()))).await?;
+        let (kvs, revision) = self
+            .read_range(prefix_range(&self.record_key(name.as_str())))
+            .await?;
         let age = self.cooldown_age(name, &kvs).await;
         self.to_stored(name, &kvs, revision, age).await
     }
 
     async fn subscribe(&self, name: &ResourceName) -> Result<NextChange, Error> {
         let session = self.link.session().await?;
-        let mut events = session.watch(&self.record_key(name.as_str())).await.map_err(to_error)?;
+        let mut events = session
+            .watch(&self.record_key(name.as_str()))
+            .await
+            .map_err(to_error)?;
         Ok(Box::pin(async move { drop(events.message().await) }))
     }
 
@@ -456,7 +558,11 @@ impl RecordStore for Etcd {
         let (kvs, revision) = self.read_range(prefix_range(&prefix)).await?;
         let lock_name = |kv: &KeyValue| {
             let key = String::from_utf8_lossy(&kv.key).into_owned();
-            key[prefix.len()..].split('\n').next().unwrap_or_default().to_owned()
+            key[prefix.len()..]
+                .split('\n')
+                .next()
+                .unwrap_or_default()
+                .to_owned()
         };
         let records = kvs.chunk_by(|one, other| lock_name(one) == lock_name(other));
         // Skip invalid names: no Leasehold client wrote them.
@@ -464,7 +570,10 @@ impl RecordStore for Etcd {
             records.filter_map(|kvs| Some((ResourceName::stored(&lock_name(&kvs[0])).ok()?, kvs)));
         let stored = records.map(|(name, kvs)| async move {
             let age = self.cooldown_age(&name, kvs).await;
-            Ok((name.as_str().to_owned(), self.to_stored(&name, kvs, revision, age).await?))
+            Ok((
+                name.as_str().to_owned(),
+                self.to_stored(&name, kvs, revision, age).await?,
+            ))
         });
         try_join_all(stored).await
     }
@@ -475,13 +584,19 @@ impl RecordStore for Etcd {
 
     /// Otherwise each short-lived process would leave an etcd lease behind for its longest TTL.
     async fn clean_up(&self) {
-        let Ok(session) = self.link.session().await else { return };
+        let Ok(session) = self.link.session().await else {
+            return;
+        };
         let lease_cache = std::mem::take(&mut *self.lease_cache.lock().await);
         // A write that is still in flight may carry another client's grant.
         if self.in_flight.load(Ordering::Relaxed) == 0 {
             // A lease that cannot be revoked expires by itself.
-            join_all(lease_cache.values().map(|cached| self.revoke_if_unused(&session, cached.id)))
-                .await;
+            join_all(
+                lease_cache
+                    .values()
+                    .map(|cached| self.revoke_if_unused(&session, cached.id)),
+            )
+            .await;
         }
     }
 

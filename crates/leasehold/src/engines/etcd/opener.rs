@@ -60,8 +60,14 @@ impl EtcdOpener {
         } else {
             ("http", Box::new(|endpoint, _| Ok(endpoint)))
         };
-        let opener =
-            EtcdOpener { servers, scheme, add_tls, inbox, claims, runtime: runtime.clone() };
+        let opener = EtcdOpener {
+            servers,
+            scheme,
+            add_tls,
+            inbox,
+            claims,
+            runtime: runtime.clone(),
+        };
         for host in &opener.servers.hosts {
             opener.endpoint(host, host)?;
         }
@@ -80,11 +86,20 @@ impl EtcdOpener {
     /// Connects to the first of a server's addresses that responds.
     async fn open_server(&self, host: &str) -> Result<(Session, IoTask), Error> {
         let (name, port) = host_and_port(host);
-        let addresses =
-            dial::resolve(name, port).await.map_err(|error| dial::connect_error(host, error))?;
-        let attempts = addresses.into_iter().map(|address| self.open_at(host, address));
-        let no_address = || Err(Error::unavailable(format!("the host {name} has no address")));
-        dial::first_success(&self.runtime, attempts).await.unwrap_or_else(no_address)
+        let addresses = dial::resolve(name, port)
+            .await
+            .map_err(|error| dial::connect_error(host, error))?;
+        let attempts = addresses
+            .into_iter()
+            .map(|address| self.open_at(host, address));
+        let no_address = || {
+            Err(Error::unavailable(format!(
+                "the host {name} has no address"
+            )))
+        };
+        dial::first_success(&self.runtime, attempts)
+            .await
+            .unwrap_or_else(no_address)
     }
 
     async fn open_at(&self, host: &str, address: SocketAddr) -> Result<(Session, IoTask), Error> {
@@ -98,17 +113,25 @@ impl EtcdOpener {
             }
             dial::connect_error(host, dial::root_cause(&error))
         };
-        let channel = server.connect_with_connector(Dialer(address)).await.map_err(dial_error)?;
+        let channel = server
+            .connect_with_connector(Dialer(address))
+            .await
+            .map_err(dial_error)?;
         let opened = Session::new(EtcdChannel::Grpc(channel), self.servers.login.clone()).await;
         let session = opened.map_err(|status| handshake_error(host, status))?;
-        let mut events =
-            session.watch(&self.inbox).await.map_err(|status| handshake_error(host, status))?;
+        let mut events = session
+            .watch(&self.inbox)
+            .await
+            .map_err(|status| handshake_error(host, status))?;
         let claims = self.claims.clone();
         let close_guard = session.close_token().drop_guard();
         let work = Box::pin(async move {
             let _close_guard = close_guard;
-            while let Ok(Some(WatchResponse { canceled: false, events, .. })) =
-                events.message().await
+            while let Ok(Some(WatchResponse {
+                canceled: false,
+                events,
+                ..
+            })) = events.message().await
             {
                 deliver(&claims, events);
             }
@@ -118,7 +141,9 @@ impl EtcdOpener {
 
     #[cfg(feature = "_simulation")]
     async fn open_simulated(&self, pool: SimulatedPool) -> Result<(Session, IoTask), Error> {
-        let watching = pool.call("/etcdserverpb.Watch/Watch", self.inbox.clone().into()).await;
+        let watching = pool
+            .call("/etcdserverpb.Watch/Watch", self.inbox.clone().into())
+            .await;
         let stream = watching.ok().and_then(|response| response.stream);
         let mut stream = stream.ok_or_else(|| Error::unavailable("the connection was refused"))?;
         let session = Session::new(EtcdChannel::Simulated(pool), self.servers.login.clone())
@@ -157,8 +182,15 @@ impl Service<Uri> for Dialer {
 
 /// Delivers the notifications that were put into an inbox.
 fn deliver(claims: &Claims, events: Vec<WatchEvent>) {
-    for kv in events.into_iter().filter(|event| event.kind == 0).filter_map(|event| event.kv) {
-        claims.on_notifications(&String::from_utf8_lossy(&kv.value), write_number(kv.mod_revision));
+    for kv in events
+        .into_iter()
+        .filter(|event| event.kind == 0)
+        .filter_map(|event| event.kv)
+    {
+        claims.on_notifications(
+            &String::from_utf8_lossy(&kv.value),
+            write_number(kv.mod_revision),
+        );
     }
 }
 
@@ -171,7 +203,10 @@ impl Opener for EtcdOpener {
             return self.open_simulated(pool).await;
         }
         let open = |index: usize| self.open_server(&self.servers.hosts[index]);
-        self.servers.login.source.on_login(self.servers.open_first(&self.runtime, open).await)
+        self.servers
+            .login
+            .source
+            .on_login(self.servers.open_first(&self.runtime, open).await)
     }
 
     fn endpoint(&self) -> String {
@@ -218,5 +253,7 @@ fn tls_setup(url: &StoreUrl) -> Result<AddTls, Error> {
 
 #[cfg(not(feature = "tls"))]
 fn tls_setup(_: &StoreUrl) -> Result<AddTls, Error> {
-    Err(Error::unsupported("TLS needs the feature tls, which this build lacks"))
+    Err(Error::unsupported(
+        "TLS needs the feature tls, which this build lacks",
+    ))
 }

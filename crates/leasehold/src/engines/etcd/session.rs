@@ -38,8 +38,12 @@ pub(super) enum EtcdChannel {
 impl Session {
     /// Logs in, if the URL has a user.
     pub(super) async fn new(channel: EtcdChannel, login: Login) -> Result<Session, Status> {
-        let session =
-            Session { channel, login, token: Mutex::default(), closed: CancellationToken::new() };
+        let session = Session {
+            channel,
+            login,
+            token: Mutex::default(),
+            closed: CancellationToken::new(),
+        };
         *session.token.lock().await = session.log_in().await?;
         Ok(session)
     }
@@ -50,9 +54,13 @@ impl Session {
     }
 
     async fn log_in(&self) -> Result<AuthToken, Status> {
-        let Some((name, password)) = self.login.current().await else { return Ok(None) };
+        let Some((name, password)) = self.login.current().await else {
+            return Ok(None);
+        };
         let request = Request::new(AuthenticateRequest { name, password });
-        match self.send::<_, AuthenticateResponse>("/etcdserverpb.Auth/Authenticate", request).await
+        match self
+            .send::<_, AuthenticateResponse>("/etcdserverpb.Auth/Authenticate", request)
+            .await
         {
             Ok(reply) => Ok(reply.token.parse().ok()),
             // Authentication is disabled, so no token is needed.
@@ -119,7 +127,11 @@ impl Session {
             };
         }
         let mut grpc = self.ready().await?;
-        let reply = grpc.unary(request, PathAndQuery::from_static(method), ProstCodec::default());
+        let reply = grpc.unary(
+            request,
+            PathAndQuery::from_static(method),
+            ProstCodec::default(),
+        );
         let reply = self.closed.run_until_cancelled(reply).await;
         reply
             .ok_or_else(|| Status::unavailable("the connection was lost"))?
@@ -128,30 +140,48 @@ impl Session {
 
     /// Waits until the channel accepts requests. After an error, nothing was sent.
     async fn ready(&self) -> Result<Grpc<Channel>, Status> {
-        #[allow(clippy::infallible_destructuring_match, reason = "simulations have a second arm")]
+        #[allow(
+            clippy::infallible_destructuring_match,
+            reason = "simulations have a second arm"
+        )]
         let channel = match &self.channel {
             EtcdChannel::Grpc(channel) => channel,
             #[cfg(feature = "_simulation")]
             EtcdChannel::Simulated(_) => return Err(Status::aborted("the server is simulated")),
         };
         let mut grpc = Grpc::new(channel.clone()).max_decoding_message_size(usize::MAX);
-        grpc.ready().await.map_err(|error| Status::aborted(error.to_string()))?;
+        grpc.ready()
+            .await
+            .map_err(|error| Status::aborted(error.to_string()))?;
         Ok(grpc)
     }
 
     pub(super) async fn watch(&self, key: &str) -> Result<Streaming<WatchResponse>, Status> {
-        let create = Some(RangeRequest { key: key.into(), range_end: Vec::new() });
+        let create = Some(RangeRequest {
+            key: key.into(),
+            range_end: Vec::new(),
+        });
         let mut request = with_token(
             stream::iter([WatchRequest { create }]).chain(stream::pending()),
             &*self.token.lock().await,
         );
         // Makes a server without a leader close the stream, so that a watch never stays silent.
-        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        request
+            .metadata_mut()
+            .insert("hasleader", MetadataValue::from_static("true"));
         let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
-        let mut events =
-            self.ready().await?.streaming(request, path, ProstCodec::default()).await?.into_inner();
+        let mut events = self
+            .ready()
+            .await?
+            .streaming(request, path, ProstCodec::default())
+            .await?
+            .into_inner();
         match events.message().await? {
-            Some(WatchResponse { created: true, canceled: false, .. }) => Ok(events),
+            Some(WatchResponse {
+                created: true,
+                canceled: false,
+                ..
+            }) => Ok(events),
             // The server gives no machine-readable reason.
             _ if !self.login.is_set() => Err(Status::invalid_argument("user name is empty")),
             _ => Err(Status::permission_denied("the watch was rejected")),

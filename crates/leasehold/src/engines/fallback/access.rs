@@ -55,18 +55,29 @@ impl Shared {
             // The database may have missed this process's request to leave.
             let may_have_lease = now < state.registered_until;
             if no_holds && now >= due && (has_waiters || may_have_lease) {
-                let op =
-                    if has_waiters { self.join_operation(state) } else { AccessOperation::Leave };
+                let op = if has_waiters {
+                    self.join_operation(state)
+                } else {
+                    AccessOperation::Leave
+                };
                 return self.start_request(state, now, op);
             }
             // It is too early for another request, so the waiting claims fail with the last error.
             self.flush_waiting(state);
-            let wake = if may_have_lease { due.max(self.holds_end(state)) } else { Instant::FAR };
+            let wake = if may_have_lease {
+                due.max(self.holds_end(state))
+            } else {
+                Instant::FAR
+            };
             return Next::SleepUntil(wake);
         };
         let must_leave = access.store == WhichStore::First && state.health.is_down();
         if must_leave && no_holds {
-            let op = if has_waiters { self.join_operation(state) } else { AccessOperation::Leave };
+            let op = if has_waiters {
+                self.join_operation(state)
+            } else {
+                AccessOperation::Leave
+            };
             return self.start_request(state, now, op);
         }
         if no_holds && !has_waiters && !self.is_lease_needed(state, now) {
@@ -78,11 +89,25 @@ impl Shared {
             }
         }
         if now >= due {
-            return self.start_request(state, now, AccessOperation::Renew { epoch: access.epoch });
+            return self.start_request(
+                state,
+                now,
+                AccessOperation::Renew {
+                    epoch: access.epoch,
+                },
+            );
         }
         self.flush_waiting(state);
-        let wake = if must_leave { due.min(self.holds_end(state)) } else { due };
-        Next::SleepUntil(if now < state.failback_at { wake.min(state.failback_at) } else { wake })
+        let wake = if must_leave {
+            due.min(self.holds_end(state))
+        } else {
+            due
+        };
+        Next::SleepUntil(if now < state.failback_at {
+            wake.min(state.failback_at)
+        } else {
+            wake
+        })
     }
 
     /// During a failback, each process gives up its access lease as soon as it holds no lock. The
@@ -92,7 +117,10 @@ impl Shared {
         let has_waiters = !state.waiting.is_empty();
         let has_left = state.lease.access(now).is_none();
         if no_holds && (!has_left || (has_waiters && now >= due)) {
-            let op = AccessOperation::Join { store: WhichStore::First, either: false };
+            let op = AccessOperation::Join {
+                store: WhichStore::First,
+                either: false,
+            };
             return self.start_request(state, now, op);
         }
         let end = self.failback_end(state);
@@ -123,7 +151,14 @@ impl Shared {
         let span = self.params.timeouts.access_lease;
         let client = self.context.client;
         let history = "".into();
-        AccessRequest { client, number, first, wish: op, span, history }
+        AccessRequest {
+            client,
+            number,
+            first,
+            wish: op,
+            span,
+            history,
+        }
     }
 
     /// True while the process pauses new claims, so that locks can move back to the first store.
@@ -145,16 +180,26 @@ impl Shared {
     fn join_operation(&self, state: &State) -> AccessOperation {
         use super::Health::{Down, Failing, Recovering, Up};
         match state.health {
-            Up | Failing(..) => AccessOperation::Join { store: WhichStore::First, either: true },
-            Recovering(_) => AccessOperation::Join { store: WhichStore::Second, either: true },
-            Down(_) => AccessOperation::Join { store: WhichStore::Second, either: false },
+            Up | Failing(..) => AccessOperation::Join {
+                store: WhichStore::First,
+                either: true,
+            },
+            Recovering(_) => AccessOperation::Join {
+                store: WhichStore::Second,
+                either: true,
+            },
+            Down(_) => AccessOperation::Join {
+                store: WhichStore::Second,
+                either: false,
+            },
         }
     }
 
     /// True if a claim holds a lock, or its last request may still be granted.
     pub(super) fn is_lease_needed(&self, state: &State, now: Instant) -> bool {
         state.claims.values().any(|sent| {
-            sent.grantable_until.is_some_and(|until| now < until.max(sent.may_hold_until))
+            sent.grantable_until
+                .is_some_and(|until| now < until.max(sent.may_hold_until))
         })
     }
 
@@ -174,14 +219,21 @@ impl Shared {
 
     /// Sends a request and applies its reply. Returns when the next one is due.
     async fn send_access(&self, request: &AccessRequest) -> Instant {
-        let reply = self.call_database(request, self.runtime().now() + DATABASE_TIMEOUT).await;
+        let reply = self
+            .call_database(request, self.runtime().now() + DATABASE_TIMEOUT)
+            .await;
         let _deferred = DeferEvents::new();
         let mut state = self.state();
         let now = self.runtime().now();
         let timeouts = self.params.timeouts;
         let mut due = now + timeouts.probe_interval();
         if let Ok(reply) = &reply {
-            state.lease.on_reply(request.number, reply, self.params.timing, timeouts.access_lease);
+            state.lease.on_reply(
+                request.number,
+                reply,
+                self.params.timing,
+                timeouts.access_lease,
+            );
             self.schedule_failback(&mut state, reply);
             match request.operation() {
                 _ if reply.granted => due = now + timeouts.renew_interval(),
@@ -219,7 +271,9 @@ impl Shared {
         request: &AccessRequest,
         deadline: Instant,
     ) -> Result<AccessReply, Error> {
-        let Some(database) = self.second.get() else { return Err(Error::unanswered()) };
+        let Some(database) = self.second.get() else {
+            return Err(Error::unanswered());
+        };
         let linger = if request.operation() == AccessOperation::Leave {
             self.linger_request()
         } else {
@@ -234,7 +288,10 @@ impl Shared {
             }
             reply.await
         };
-        self.runtime().timeout_at(deadline, reply).await.unwrap_or_else(|| Err(Error::unanswered()))
+        self.runtime()
+            .timeout_at(deadline, reply)
+            .await
+            .unwrap_or_else(|| Err(Error::unanswered()))
     }
 
     /// Returns a request that keeps the database in use for a while after this process leaves, if
@@ -250,7 +307,10 @@ impl Shared {
         // The database's clock provides an increasing request number.
         let number = last.now.as_nanos();
         let op = AccessOperation::Renew { epoch: last.epoch };
-        Some(AccessRequest { client: DUMMY_CLIENT, ..self.access_request(number, op) })
+        Some(AccessRequest {
+            client: DUMMY_CLIENT,
+            ..self.access_request(number, op)
+        })
     }
 
     /// Sends the claims that waited for an access lease, or fails them if there is none.
@@ -266,8 +326,10 @@ impl Shared {
                 }
                 // Send with the state locked, so that this claim's release is sent after it.
                 Route::Forward(which) => self.store(which).and_then(|store| {
-                    let reply =
-                        store.send(crate::engine::Request { awaited: false, ..request.clone() })?;
+                    let reply = store.send(crate::engine::Request {
+                        awaited: false,
+                        ..request.clone()
+                    })?;
                     Some(self.translate_reply(state, which, request.claim, reply))
                 }),
             };
@@ -297,7 +359,10 @@ impl Shared {
             );
             return Error::config(message);
         }
-        if let Some(delay) = last.map(|last| last.closed_for).filter(|delay| !delay.is_zero()) {
+        if let Some(delay) = last
+            .map(|last| last.closed_for)
+            .filter(|delay| !delay.is_zero())
+        {
             let message = format!(
                 "{second} has failed over: new locks are unavailable for {}s",
                 delay.as_secs() + 1
@@ -315,7 +380,8 @@ impl Shared {
 
     fn store_name(&self, which: WhichStore) -> &str {
         let scheme = self.params.first_name.split(':').next().unwrap_or_default();
-        self.store(which).map_or(scheme, |store| store.capabilities().name)
+        self.store(which)
+            .map_or(scheme, |store| store.capabilities().name)
     }
 
     /// True if other clients use a different first store.
@@ -332,14 +398,25 @@ impl Shared {
         if self.has_store_mismatch(&reply) && !self.context.events.is_read_only() {
             // Those clients may have exited, and left only the lease of a linger request behind.
             let leave = self.access_request(u64::MAX, AccessOperation::Leave);
-            reply =
-                database.access(AccessRequest { client: DUMMY_CLIENT, ..leave }, deadline).await?;
+            reply = database
+                .access(
+                    AccessRequest {
+                        client: DUMMY_CLIENT,
+                        ..leave
+                    },
+                    deadline,
+                )
+                .await?;
         }
         let is_mismatch = self.has_store_mismatch(&reply);
         let mut state = self.state();
         self.schedule_failback(&mut state, &reply);
         state.last_reply = Ok(Some(reply));
-        if is_mismatch { Err(self.access_error(&state, deadline)) } else { Ok(()) }
+        if is_mismatch {
+            Err(self.access_error(&state, deadline))
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the store in use and its epoch, for requests without a claim of this process.
@@ -348,14 +425,24 @@ impl Shared {
         deadline: Instant,
     ) -> Result<(Arc<dyn Engine>, u16), Error> {
         let (which, epoch) = if self.params.local_unsafe {
-            (if self.state().health.is_down() { WhichStore::Second } else { WhichStore::First }, 0)
+            (
+                if self.state().health.is_down() {
+                    WhichStore::Second
+                } else {
+                    WhichStore::First
+                },
+                0,
+            )
         } else {
             let reply = self
                 .call_database(&self.access_request(0, AccessOperation::Look), deadline)
                 .await?;
             (reply.store, reply.epoch)
         };
-        let store = self.store(which).cloned().ok_or_else(|| self.state().health.error())?;
+        let store = self
+            .store(which)
+            .cloned()
+            .ok_or_else(|| self.state().health.error())?;
         Ok((store, epoch))
     }
 

@@ -33,7 +33,11 @@ impl From<String> for Fallback {
 impl std::fmt::Debug for Fallback {
     /// Hides the URL, since it may contain a password.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(if *self == Fallback::LocalUnsafe { "LocalUnsafe" } else { "Store" })
+        f.write_str(if *self == Fallback::LocalUnsafe {
+            "LocalUnsafe"
+        } else {
+            "Store"
+        })
     }
 }
 
@@ -62,15 +66,23 @@ impl Config {
     /// Parses both URLs. Fails if the first store does not support a fallback.
     pub(crate) fn parse(url: &str, fallback: Fallback) -> Result<Config, Error> {
         let local_unsafe = fallback == Fallback::LocalUnsafe;
-        let second = if let Fallback::Store(url) = fallback { url } else { "memory:".to_owned() };
+        let second = if let Fallback::Store(url) = fallback {
+            url
+        } else {
+            "memory:".to_owned()
+        };
         let (second, millis) = take_option(&second, LEASE_OPTION);
         let (second, name) = take_option(&second, NAME_OPTION);
         let timeouts = millis
             .and_then(|millis| millis.parse().ok())
-            .map_or(Timeouts::DEFAULT, |ms| Timeouts::new(Duration::from_millis(ms)));
+            .map_or(Timeouts::DEFAULT, |ms| {
+                Timeouts::new(Duration::from_millis(ms))
+            });
         // Connecting would report this too, but only once that server is up.
         if Url::parse(&second).scheme().is_some_and(Scheme::is_redis) {
-            return Err(Error::config("the fallback must be PostgreSQL or MySQL, not Redis"));
+            return Err(Error::config(
+                "the fallback must be PostgreSQL or MySQL, not Redis",
+            ));
         }
         let scheme = Url::parse(url).scheme();
         let first = match scheme {
@@ -90,27 +102,50 @@ impl Config {
                 ));
             }
         };
-        let first_name = name.unwrap_or_else(|| Url::parse(url).fallback_identity()).into();
-        let reach = if scheme == Some(Scheme::Memory) { Reach::Process } else { Reach::Network };
-        Ok(Config { first, first_name, second, timeouts, reach, local_unsafe })
+        let first_name = name
+            .unwrap_or_else(|| Url::parse(url).fallback_identity())
+            .into();
+        let reach = if scheme == Some(Scheme::Memory) {
+            Reach::Process
+        } else {
+            Reach::Network
+        };
+        Ok(Config {
+            first,
+            first_name,
+            second,
+            timeouts,
+            reach,
+            local_unsafe,
+        })
     }
 }
 
 /// Removes the option `name` from a URL, and returns its value.
 fn take_option(url: &str, name: &str) -> (String, Option<String>) {
-    let Some((base, options)) = url.split_once('?') else { return (url.to_owned(), None) };
+    let Some((base, options)) = url.split_once('?') else {
+        return (url.to_owned(), None);
+    };
     let (matching, rest): (Vec<&str>, Vec<&str>) = options
         .split('&')
         .partition(|option| is_same_option(option.split('=').next().unwrap_or_default(), name));
     let rest = with_options(base, &rest);
-    let value = |option: &&str| option.split_once('=').map_or("", |(_, value)| value).to_owned();
+    let value = |option: &&str| {
+        option
+            .split_once('=')
+            .map_or("", |(_, value)| value)
+            .to_owned()
+    };
     (rest, matching.first().map(value))
 }
 
 fn with_key_prefix(url: &str) -> String {
     let (url, prefix) = take_option(url, "prefix");
     let separator = if url.contains('?') { '&' } else { '?' };
-    format!("{url}{separator}prefix={}{KEY_PREFIX}", prefix.as_deref().unwrap_or("leasehold:"))
+    format!(
+        "{url}{separator}prefix={}{KEY_PREFIX}",
+        prefix.as_deref().unwrap_or("leasehold:")
+    )
 }
 
 #[cfg(test)]
@@ -123,7 +158,10 @@ mod tests {
 
     #[test]
     fn fallback_locks_have_their_own_key_prefix() {
-        assert_eq!(parse("redis://h").first, "redis://h?prefix=leasehold:fallback:");
+        assert_eq!(
+            parse("redis://h").first,
+            "redis://h?prefix=leasehold:fallback:"
+        );
         assert_eq!(
             parse("redlock://a,b,c?max_ttl=1s&prefix=x%3A").first,
             "redlock://a,b,c?max_ttl=1s&prefix=x%3Afallback:"
@@ -148,6 +186,9 @@ mod tests {
             *parse("redis+unix:///run/a b?db=1&user=me&password=hunter2").first_name,
             *"redis+unix:///run/a%20b?db=1"
         );
-        assert_eq!(*parse("redis+unix:///r?Password=hunter2").first_name, *"redis+unix:///r");
+        assert_eq!(
+            *parse("redis+unix:///r?Password=hunter2").first_name,
+            *"redis+unix:///r"
+        );
     }
 }

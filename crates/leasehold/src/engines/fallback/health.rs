@@ -81,7 +81,12 @@ pub(super) async fn monitor(shared: Arc<Shared>) {
     while !shared.state().closed {
         if shared.state().health.is_up() {
             let next = shared.runtime().now() + timeouts.failure_timeout();
-            if shared.runtime().timeout_at(next, shared.health_wakeup.notified()).await.is_none() {
+            if shared
+                .runtime()
+                .timeout_at(next, shared.health_wakeup.notified())
+                .await
+                .is_none()
+            {
                 shared.probe_if_idle().await;
             }
             continue;
@@ -109,10 +114,17 @@ impl Shared {
             access.is_some_and(|access| access.store == WhichStore::First)
                 && !self.is_lease_needed(&state, now)
         };
-        let Some(store) = self.first.get().filter(|_| is_idle) else { return };
-        let Ok(name) = ResourceName::new("leasehold-look") else { return };
+        let Some(store) = self.first.get().filter(|_| is_idle) else {
+            return;
+        };
+        let Ok(name) = ResourceName::new("leasehold-look") else {
+            return;
+        };
         let deadline = now + PROBE_TIMEOUT;
-        let read = self.runtime().timeout_at(deadline, store.inspect(name, deadline)).await;
+        let read = self
+            .runtime()
+            .timeout_at(deadline, store.inspect(name, deadline))
+            .await;
         if let Err(error) = read.unwrap_or_else(|| Err(Error::unanswered()))
             && error.kind() == ErrorKind::Unavailable
         {
@@ -123,12 +135,17 @@ impl Shared {
 
     /// Acquires and releases a lock in the first store, which may respond but reject writes.
     async fn probe(self: &Arc<Shared>) -> Result<(), Error> {
-        let Some(store) = self.first.get() else { return self.open_first().await };
+        let Some(store) = self.first.get() else {
+            return self.open_first().await;
+        };
         let started = self.runtime().now();
         let client = self.context.client;
         let deadline = started + PROBE_TIMEOUT;
         if self.context.events.is_read_only() {
-            return store.inspect(ResourceName::new("leasehold-look")?, deadline).await.map(drop);
+            return store
+                .inspect(ResourceName::new("leasehold-look")?, deadline)
+                .await
+                .map(drop);
         }
         let claim = ClaimId::new(client, self.runtime().random());
         let terms = LeaseTerms {
@@ -137,25 +154,42 @@ impl Shared {
             place_life: PROBE_TIMEOUT,
             place_margin: PROBE_TIMEOUT,
         };
-        let acquire =
-            Operation::Claim(ClaimOptions { no: ReqNo(1), first: true, wait: false, spare: 0 });
-        let release = Operation::Release(ReleaseMode::Own { keep: Duration::ZERO });
+        let acquire = Operation::Claim(ClaimOptions {
+            no: ReqNo(1),
+            first: true,
+            wait: false,
+            spare: 0,
+        });
+        let release = Operation::Release(ReleaseMode::Own {
+            keep: Duration::ZERO,
+        });
         for (number, operation) in [(ReqNo(1), acquire), (ReqNo(2), release)] {
             let name = ResourceName::new(&format!("leasehold-look:{client:x}"))?;
-            let request =
-                Request { number, deadline, ..Request::new(name, claim, terms, operation) };
+            let request = Request {
+                number,
+                deadline,
+                ..Request::new(name, claim, terms, operation)
+            };
             if let Some(reply) = store.send(request) {
                 self.update_health(&mut self.state(), &reply);
             }
         }
         let outcome = loop {
             // A reply to any other claim proves just as much.
-            if let Some((_, outcome)) =
-                self.state().last_outcome.clone().filter(|(at, _)| *at >= started)
+            if let Some((_, outcome)) = self
+                .state()
+                .last_outcome
+                .clone()
+                .filter(|(at, _)| *at >= started)
             {
                 break outcome;
             }
-            if self.runtime().timeout_at(deadline, self.health_wakeup.notified()).await.is_none() {
+            if self
+                .runtime()
+                .timeout_at(deadline, self.health_wakeup.notified())
+                .await
+                .is_none()
+            {
                 break Err(Error::unanswered());
             }
         };

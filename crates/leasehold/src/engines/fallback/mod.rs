@@ -114,16 +114,28 @@ impl FallbackEngine {
         let state = Mutex::new(state);
         let lease_wakeup = Notify::new();
         let health_wakeup = Notify::new();
-        let shared = Shared { params, context, first, second, state, lease_wakeup, health_wakeup };
+        let shared = Shared {
+            params,
+            context,
+            first,
+            second,
+            state,
+            lease_wakeup,
+            health_wakeup,
+        };
         // Dropping the engine stops the background tasks, even if this future is cancelled.
-        let engine = Arc::new(FallbackEngine { shared: Arc::new(shared) });
+        let engine = Arc::new(FallbackEngine {
+            shared: Arc::new(shared),
+        });
         let shared = &engine.shared;
         let second = open_second(shared.context_for(WhichStore::Second)).await?;
         shared.params.check_reach(second.capabilities())?;
         shared.second.get_or_init(|| second);
         if !shared.params.local_unsafe {
             shared.check_other_clients().await?;
-            shared.runtime().spawn(access::maintain_lease(Arc::clone(shared)));
+            shared
+                .runtime()
+                .spawn(access::maintain_lease(Arc::clone(shared)));
         }
         if let Err(error) = shared.open_first().await {
             if error.kind() != crate::error::ErrorKind::Unavailable {
@@ -155,9 +167,16 @@ impl Drop for FallbackEngine {
 
 impl Engine for FallbackEngine {
     fn capabilities(&self) -> Capabilities {
-        let second = self.shared.store(WhichStore::Second).map(|store| store.capabilities());
+        let second = self
+            .shared
+            .store(WhichStore::Second)
+            .map(|store| store.capabilities());
         let second = second.expect("`connect` opens the second store");
-        let first = self.shared.first.get().map_or(second, |store| store.capabilities());
+        let first = self
+            .shared
+            .first
+            .get()
+            .map_or(second, |store| store.capabilities());
         Capabilities {
             durability: false,
             keeps_free_locks: first.keeps_free_locks || second.keeps_free_locks,
@@ -170,7 +189,9 @@ impl Engine for FallbackEngine {
             spare_tokens: first.spare_tokens && second.spare_tokens,
             one_token_order: first.one_token_order && second.one_token_order,
             detached_holds: false,
-            longest_beat: first.max_heartbeat_interval().max(second.max_heartbeat_interval()),
+            longest_beat: first
+                .max_heartbeat_interval()
+                .max(second.max_heartbeat_interval()),
         }
     }
 
@@ -186,7 +207,9 @@ impl Engine for FallbackEngine {
                 Route::Forward(store) => store,
                 Route::Stale => return Some(Reply::Claim(Ok(ClaimReply::Stale))),
                 Route::NoAccess => {
-                    state.waiting.retain(|waiting| waiting.claim != request.claim);
+                    state
+                        .waiting
+                        .retain(|waiting| waiting.claim != request.claim);
                     state.waiting.push(request);
                     self.shared.lease_wakeup.notify_one();
                     return None;
@@ -224,7 +247,10 @@ impl Engine for FallbackEngine {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
             let (store, epoch) = shared.active_store(deadline).await?;
-            store.inspect(resource, deadline).await.map(|lock| replies::with_epoch(lock, epoch))
+            store
+                .inspect(resource, deadline)
+                .await
+                .map(|lock| replies::with_epoch(lock, epoch))
         })
     }
 
@@ -232,9 +258,13 @@ impl Engine for FallbackEngine {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
             // After a change of store, the caller times out, and then watches the other store.
-            let (store, epoch) =
-                shared.active_store(shared.runtime().now() + Duration::from_secs(2)).await?;
-            store.watch(resource, previous).await.map(|lock| replies::with_epoch(lock, epoch))
+            let (store, epoch) = shared
+                .active_store(shared.runtime().now() + Duration::from_secs(2))
+                .await?;
+            store
+                .watch(resource, previous)
+                .await
+                .map(|lock| replies::with_epoch(lock, epoch))
         })
     }
 
@@ -248,13 +278,26 @@ impl Engine for FallbackEngine {
         Box::pin(async move {
             let (store, epoch) = shared.active_store(deadline).await?;
             let (locks, usage) = store.list_with_usage(deadline).await?;
-            Ok((locks.into_iter().map(|lock| replies::with_epoch(lock, epoch)).collect(), usage))
+            Ok((
+                locks
+                    .into_iter()
+                    .map(|lock| replies::with_epoch(lock, epoch))
+                    .collect(),
+                usage,
+            ))
         })
     }
 
     fn generation(&self, deadline: Instant) -> EngineFuture<Option<String>> {
         let shared = Arc::clone(&self.shared);
-        Box::pin(async move { shared.active_store(deadline).await?.0.generation(deadline).await })
+        Box::pin(async move {
+            shared
+                .active_store(deadline)
+                .await?
+                .0
+                .generation(deadline)
+                .await
+        })
     }
 
     fn resize(
@@ -273,7 +316,9 @@ impl Engine for FallbackEngine {
     fn discard(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<()> {
         // Redis keeps no data for a free lock.
         let database = self.shared.store(WhichStore::Second);
-        database.expect("`connect` opens the second store").discard(resource, deadline)
+        database
+            .expect("`connect` opens the second store")
+            .discard(resource, deadline)
     }
 
     fn can_switch_stores(&self) -> bool {
@@ -281,7 +326,11 @@ impl Engine for FallbackEngine {
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.shared.second.get().map(|database| database.warnings()).unwrap_or_default()
+        self.shared
+            .second
+            .get()
+            .map(|database| database.warnings())
+            .unwrap_or_default()
     }
 
     fn close(&self) -> EngineFuture<()> {
@@ -291,10 +340,18 @@ impl Engine for FallbackEngine {
             // Ignore the first store's error: it may be down.
             let (_, closed) = futures_util::future::join(
                 async {
-                    if let Some(store) = shared.first.get() { store.close().await } else { Ok(()) }
+                    if let Some(store) = shared.first.get() {
+                        store.close().await
+                    } else {
+                        Ok(())
+                    }
                 },
                 async {
-                    if let Some(store) = shared.second.get() { store.close().await } else { Ok(()) }
+                    if let Some(store) = shared.second.get() {
+                        store.close().await
+                    } else {
+                        Ok(())
+                    }
                 },
             )
             .await;
@@ -328,7 +385,10 @@ impl Shared {
             }
         });
         let events = events.and_capacity_to(&self.context.events);
-        Context { events, ..self.context.clone() }
+        Context {
+            events,
+            ..self.context.clone()
+        }
     }
 
     async fn open_first(self: &Arc<Shared>) -> Result<(), Error> {
@@ -341,20 +401,34 @@ impl Shared {
         if !self.params.local_unsafe {
             return state.lease.access(now);
         }
-        let store = if state.health.is_down() { WhichStore::Second } else { WhichStore::First };
-        Some(Access { store, epoch: 0, end: Instant::FAR })
+        let store = if state.health.is_down() {
+            WhichStore::Second
+        } else {
+            WhichStore::First
+        };
+        Some(Access {
+            store,
+            epoch: 0,
+            end: Instant::FAR,
+        })
     }
 
     /// Returns how much longer the access lease lets a claim hold its lock.
     fn access_left(&self, state: &State, now: Instant, sent: &SentClaim) -> Duration {
-        if self.params.local_unsafe { Duration::MAX } else { state.lease.left(now, sent.epoch) }
+        if self.params.local_unsafe {
+            Duration::MAX
+        } else {
+            state.lease.left(now, sent.epoch)
+        }
     }
 
     /// Chooses the store for a claim, and records the claim.
     fn route_claim(&self, state: &mut State, request: &Request) -> Route {
         let now = self.runtime().now();
         state.last_use = now;
-        let Some(access) = self.current_access(state, now) else { return Route::NoAccess };
+        let Some(access) = self.current_access(state, now) else {
+            return Route::NoAccess;
+        };
         let sent = SentClaim {
             store: access.store,
             epoch: access.epoch,
@@ -378,7 +452,11 @@ impl Shared {
         {
             return Route::NoAccess;
         }
-        state.claims.entry(request.claim).or_insert(sent).grantable_until = sent.grantable_until;
+        state
+            .claims
+            .entry(request.claim)
+            .or_insert(sent)
+            .grantable_until = sent.grantable_until;
         Route::Forward(access.store)
     }
 
@@ -389,7 +467,10 @@ impl Shared {
         request: &Request,
         mode: ReleaseMode,
     ) -> Option<Result<WhichStore, Reply>> {
-        let position = state.waiting.iter().position(|waiting| waiting.claim == request.claim);
+        let position = state
+            .waiting
+            .iter()
+            .position(|waiting| waiting.claim == request.claim);
         let waiting = position.map(|index| state.waiting.swap_remove(index));
         if let Some(waiting) = &waiting {
             self.reply(

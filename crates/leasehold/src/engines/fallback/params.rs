@@ -42,7 +42,9 @@ pub(crate) struct Timeouts {
 }
 
 impl Timeouts {
-    pub(crate) const DEFAULT: Timeouts = Timeouts { access_lease: Duration::from_secs(60) };
+    pub(crate) const DEFAULT: Timeouts = Timeouts {
+        access_lease: Duration::from_secs(60),
+    };
 
     pub(crate) fn new(access_lease: Duration) -> Timeouts {
         Timeouts { access_lease }

@@ -17,14 +17,27 @@ impl Shared {
         // Deliver events only after the state is unlocked.
         let _deferred = DeferEvents::new();
         let event = match event {
-            Event::Reply { claim, number, reply } => {
+            Event::Reply {
+                claim,
+                number,
+                reply,
+            } => {
                 let reply = self.translate_reply(&mut self.state(), which, claim, reply);
-                Event::Reply { claim, number, reply }
+                Event::Reply {
+                    claim,
+                    number,
+                    reply,
+                }
             }
             Event::Granted(grant) => {
                 let mut state = self.state();
                 let now = self.runtime().now();
-                match state.claims.get(&grant.claim).copied().filter(|sent| sent.store == which) {
+                match state
+                    .claims
+                    .get(&grant.claim)
+                    .copied()
+                    .filter(|sent| sent.store == which)
+                {
                     Some(sent) if !self.access_left(&state, now, &sent).is_zero() => {
                         Event::Granted(self.limit_grant(&mut state, now, sent, grant))
                     }
@@ -38,7 +51,12 @@ impl Shared {
             | Event::Revoked(claim)
             | Event::ServerFailed(claim, _)
             | Event::Unprotected(claim) => {
-                if self.state().claims.get(&claim).is_some_and(|sent| sent.store != which) {
+                if self
+                    .state()
+                    .claims
+                    .get(&claim)
+                    .is_some_and(|sent| sent.store != which)
+                {
                     return;
                 }
                 event
@@ -59,11 +77,13 @@ impl Shared {
         }
         let now = self.runtime().now();
         // An unknown claim belongs to another client: this was an operator's request.
-        let Some(sent) = state.claims.get(&claim).copied() else { return reply };
+        let Some(sent) = state.claims.get(&claim).copied() else {
+            return reply;
+        };
         match reply {
-            Reply::Claim(Ok(ClaimReply::Granted(grant))) => {
-                Reply::Claim(Ok(ClaimReply::Granted(self.limit_grant(state, now, sent, grant))))
-            }
+            Reply::Claim(Ok(ClaimReply::Granted(grant))) => Reply::Claim(Ok(ClaimReply::Granted(
+                self.limit_grant(state, now, sent, grant),
+            ))),
             Reply::Renew(Ok(RenewReply::Renewed(renewed))) => {
                 let result = self.limit_renewal(state, now, sent, renewed);
                 if let Ok(RenewReply::Renewed(Renewed { bound, .. })) = result {
@@ -89,7 +109,11 @@ impl Shared {
         if self.params.local_unsafe && sent.store == WhichStore::Second {
             self.context.events.send(Event::Unprotected(grant.claim));
         }
-        Grant { token: add_epoch(sent.epoch, grant.token), bound, ..grant }
+        Grant {
+            token: add_epoch(sent.epoch, grant.token),
+            bound,
+            ..grant
+        }
     }
 
     fn limit_renewal(
@@ -108,9 +132,10 @@ impl Shared {
         }
         Ok(RenewReply::Renewed(Renewed {
             bound: LeaseSpan::FromSend(ttl.min(remaining)),
-            block: renewed
-                .block
-                .map(|block| Block { first: add_epoch(sent.epoch, block.first), ..block }),
+            block: renewed.block.map(|block| Block {
+                first: add_epoch(sent.epoch, block.first),
+                ..block
+            }),
             ..renewed
         }))
     }
@@ -125,7 +150,11 @@ impl Shared {
 }
 
 fn max_lease(bound: LeaseSpan, sent: &SentClaim) -> Duration {
-    if let LeaseSpan::FromSend(ttl) = bound { ttl } else { sent.entry_ttl }
+    if let LeaseSpan::FromSend(ttl) = bound {
+        ttl
+    } else {
+        sent.entry_ttl
+    }
 }
 
 /// Adds the epoch to the tokens in an inspection, so that they match those that holders see.

@@ -33,11 +33,18 @@ impl Api {
     /// Does not connect yet. Fails with `Config` for invalid settings.
     pub(super) fn new(cluster: Cluster, runtime: &Runtime) -> Result<Api, Error> {
         let http = Http::new(cluster.route.clone(), runtime)?;
-        Ok(Api { http, cluster, certificate: Mutex::default() })
+        Ok(Api {
+            http,
+            cluster,
+            certificate: Mutex::default(),
+        })
     }
 
     pub(super) fn leases_path(&self, suffix: &str) -> String {
-        format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases{suffix}", self.cluster.namespace)
+        format!(
+            "/apis/coordination.k8s.io/v1/namespaces/{}/leases{suffix}",
+            self.cluster.namespace
+        )
     }
 
     /// Sends a request and parses the response.
@@ -88,8 +95,14 @@ impl Api {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Response, Error> {
-        let RequestAuth { authorization, certificate } =
-            self.cluster.credentials.current(self.http.runtime()).await?;
+        let RequestAuth {
+            authorization,
+            certificate,
+        } = self
+            .cluster
+            .credentials
+            .current(self.http.runtime())
+            .await?;
         if let Some((certificate, key)) = certificate {
             self.use_certificate(certificate, &key)?;
         }
@@ -126,8 +139,10 @@ impl Api {
         let mut current = self.certificate.locked();
         if current.as_ref() != Some(&certificate) {
             let origin = "the output of the kubeconfig's plugin";
-            let identity =
-                [&certificate, key].map(|secret| Pem { text: secret.0.as_bytes(), origin });
+            let identity = [&certificate, key].map(|secret| Pem {
+                text: secret.0.as_bytes(),
+                origin,
+            });
             self.http.set_tls_config(tls::client_config_from_pem(
                 self.cluster.verifier.clone(),
                 Some(identity.into()),
@@ -139,7 +154,10 @@ impl Api {
 
     /// Returns the server's address without the scheme.
     pub(super) fn authority(&self) -> &str {
-        self.cluster.server.split_once("://").map_or(&*self.cluster.server, |(_, rest)| rest)
+        self.cluster
+            .server
+            .split_once("://")
+            .map_or(&*self.cluster.server, |(_, rest)| rest)
     }
 
     fn status_error(&self, status: StatusCode, json: &Value) -> Error {
@@ -155,10 +173,15 @@ impl Api {
             _ => http::unexpected_status(status),
         };
         let reason = json["message"].as_str().unwrap_or("no reason given");
-        error.with_server(self.authority()).caused_by(io::Error::other(reason.to_owned()))
+        error
+            .with_server(self.authority())
+            .caused_by(io::Error::other(reason.to_owned()))
     }
 
     pub(super) fn missing_namespace(&self) -> Error {
-        Error::config(format!("there is no namespace {:?} in this cluster", self.cluster.namespace))
+        Error::config(format!(
+            "there is no namespace {:?} in this cluster",
+            self.cluster.namespace
+        ))
     }
 }

@@ -74,14 +74,20 @@ const REMEDIES: Remedies = Remedies {
 /// Parses a URL. Fails with `Config` if it is invalid.
 pub(super) fn parse_url(url: &str) -> Result<Address, Error> {
     let parsed = StoreUrl::parse(url, &["context", "kubeconfig", "in_cluster", "lease_names"])?;
-    let is_label =
-        parsed.hosts.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
+    let is_label = parsed
+        .hosts
+        .chars()
+        .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
     if !is_label || parsed.login().is_some() || !parsed.path.trim_matches('/').is_empty() {
         let message = "the URL names no valid namespace: write kubernetes://NAMESPACE, with a-z, 0-9 and -; the server and the user come from the kubeconfig";
         return Err(Error::config(message));
     }
     parsed.reject_unknown("context, kubeconfig, in_cluster and lease_names")?;
-    let lease_names = match parsed.get("lease_names").map(str::to_ascii_lowercase).as_deref() {
+    let lease_names = match parsed
+        .get("lease_names")
+        .map(str::to_ascii_lowercase)
+        .as_deref()
+    {
         None => None,
         Some("hashed") => Some(LeaseNames::Hashed),
         Some("literal") => Some(LeaseNames::Literal),
@@ -90,7 +96,11 @@ pub(super) fn parse_url(url: &str) -> Result<Address, Error> {
     let option = |name| parsed.get(name).map(str::to_owned);
     let context = option("context");
     let kubeconfig = option("kubeconfig");
-    let in_cluster = match parsed.get("in_cluster").map(str::to_ascii_lowercase).as_deref() {
+    let in_cluster = match parsed
+        .get("in_cluster")
+        .map(str::to_ascii_lowercase)
+        .as_deref()
+    {
         None => None,
         Some("true") if context.is_none() && kubeconfig.is_none() => Some(true),
         Some("false") => Some(false),
@@ -101,12 +111,23 @@ pub(super) fn parse_url(url: &str) -> Result<Address, Error> {
     };
     let namespace = parsed.hosts.clone();
     let verify = parsed.verify;
-    Ok(Address { namespace, context, kubeconfig, in_cluster, verify, lease_names })
+    Ok(Address {
+        namespace,
+        context,
+        kubeconfig,
+        in_cluster,
+        verify,
+        lease_names,
+    })
 }
 
 impl Address {
     fn namespace_or(&self, default: &str) -> String {
-        if self.namespace.is_empty() { default.to_owned() } else { self.namespace.clone() }
+        if self.namespace.is_empty() {
+            default.to_owned()
+        } else {
+            self.namespace.clone()
+        }
     }
 }
 
@@ -130,19 +151,23 @@ impl Cluster {
         let default_path = || user_paths::home_dir(&env_var).unwrap_or_default() + "/.kube/config";
         let paths = explicit.clone().unwrap_or_else(default_path);
         // Several files are merged, and missing ones are skipped.
-        let files: Vec<PathBuf> = env::split_paths(&paths).filter(|file| file.exists()).collect();
+        let files: Vec<PathBuf> = env::split_paths(&paths)
+            .filter(|file| file.exists())
+            .collect();
         let pod = env_var("KUBERNETES_SERVICE_HOST").zip(env_var("KUBERNETES_SERVICE_PORT"));
         let pod = pod.map(|(host, port)| format_address(&host, port.parse().unwrap_or(443)));
         let has_account = account_dir.join("token").exists() || files.is_empty();
         let prefers_pod = explicit.is_none() && address.context.is_none() && has_account;
         match (pod, address.in_cluster) {
             (Some(pod), Some(true)) => from_pod(address, &pod, account_dir),
-            (None, Some(true)) => {
-                Err(Error::config("in_cluster=true is set, but this process is not in a pod"))
-            }
+            (None, Some(true)) => Err(Error::config(
+                "in_cluster=true is set, but this process is not in a pod",
+            )),
             (Some(pod), None) if prefers_pod => {
                 let mut cluster = from_pod(address, &pod, account_dir)?;
-                cluster.warnings.extend(kubectl_mismatch(&cluster, address, &files));
+                cluster
+                    .warnings
+                    .extend(kubectl_mismatch(&cluster, address, &files));
                 Ok(cluster)
             }
             _ if files.is_empty() => Err(Error::config(match explicit {
@@ -162,19 +187,33 @@ impl Cluster {
         credentials: UserCredentials,
     ) -> Result<Cluster, Error> {
         let trust = tls::client_config_from_pem(verifier.clone(), None)?;
-        let route = HttpRoute { remedies: &REMEDIES, ..HttpRoute::new(trust, &server) };
+        let route = HttpRoute {
+            remedies: &REMEDIES,
+            ..HttpRoute::new(trust, &server)
+        };
         let base = server.clone();
         let namespace = String::new();
         let headers = HeaderMap::new();
         let warnings = Vec::new();
-        Ok(Cluster { server, base, namespace, route, verifier, headers, credentials, warnings })
+        Ok(Cluster {
+            server,
+            base,
+            namespace,
+            route,
+            verifier,
+            headers,
+            credentials,
+            warnings,
+        })
     }
 
     /// Sends `name` in the TLS handshake, since gateways route by it. A proxy would connect to that
     /// name, so behind a proxy it is only used for verification.
     fn set_sni(&mut self, name: &str) -> Option<()> {
         let is_set = |name: &&str| env::var_os(name).is_some_and(|value| !value.is_empty());
-        let has_proxy = ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"].iter().any(is_set);
+        let has_proxy = ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]
+            .iter()
+            .any(is_set);
         if self.route.proxy.is_some() || has_proxy && !self.route.is_local {
             return None;
         }
@@ -182,7 +221,8 @@ impl Cluster {
         let host = url.host_str()?.to_owned();
         let authority = url.authority().to_owned();
         url.set_host(Some(name)).ok()?;
-        self.headers.insert(HOST, HeaderValue::try_from(authority).ok()?);
+        self.headers
+            .insert(HOST, HeaderValue::try_from(authority).ok()?);
         self.route.host = Some(host.trim_matches(['[', ']']).to_owned());
         self.base = url.as_str().trim_end_matches('/').to_owned();
         Some(())
@@ -197,10 +237,15 @@ fn from_pod(address: &Address, authority: &str, account_dir: &Path) -> Result<Cl
         })
     };
     let namespace = match &*address.namespace {
-        "" => String::from_utf8_lossy(&read("namespace")?).trim().to_owned(),
+        "" => String::from_utf8_lossy(&read("namespace")?)
+            .trim()
+            .to_owned(),
         namespace => namespace.to_owned(),
     };
-    let roots = Pem { text: &read("ca.crt")?, origin: "the pod's ca.crt" };
+    let roots = Pem {
+        text: &read("ca.crt")?,
+        origin: "the pod's ca.crt",
+    };
     let verifier = tls::build_verifier(Roots::Text(roots), address.verify, None)?;
     let credentials = UserCredentials::from_file(account_dir.join("token"))?;
     Ok(Cluster {
@@ -229,35 +274,52 @@ fn kubectl_mismatch(pod: &Cluster, address: &Address, files: &[PathBuf]) -> Opti
 }
 
 fn from_context(address: &Address, context: &ContextEntries<'_>) -> Result<Cluster, Error> {
-    let ContextEntries { namespace, cluster: entry, user } = *context;
+    let ContextEntries {
+        namespace,
+        cluster: entry,
+        user,
+    } = *context;
     let server = entry.server();
     if Url::parse(&server).is_err() {
         return Err(Error::config(
             "the cluster of the kubeconfig has no server: set it to https://HOST:PORT",
         ));
     }
-    let name = entry.get_str("tls-server-name").map(|name| ServerName::try_from(name.to_owned()));
+    let name = entry
+        .get_str("tls-server-name")
+        .map(|name| ServerName::try_from(name.to_owned()));
     let name = name
         .transpose()
         .map_err(|_| Error::config("tls-server-name in the kubeconfig is not a host name"))?;
     let ca = entry.data_or_file("certificate-authority")?;
     let roots = match &ca {
         _ if server.starts_with("http://") => Roots::SystemIfAny,
-        Some(text) => Roots::Text(Pem { text, origin: "certificate-authority of the kubeconfig" }),
+        Some(text) => Roots::Text(Pem {
+            text,
+            origin: "certificate-authority of the kubeconfig",
+        }),
         None => Roots::System,
     };
     // kubectl rejects the two settings together. Here a CA means that verification is wanted.
     let is_insecure = entry.is_insecure() && ca.is_none();
-    let verify = if is_insecure { Verify::Nothing } else { address.verify };
+    let verify = if is_insecure {
+        Verify::Nothing
+    } else {
+        address.verify
+    };
     let verifier = tls::build_verifier(roots, verify, name.clone())?;
     let mut cluster = Cluster::new(server, verifier, context.credentials()?)?;
     cluster.namespace = address.namespace_or(namespace);
     cluster.headers = context.impersonation_headers()?;
     cluster.route.proxy = entry.get_str("proxy-url").map(parse_proxy).transpose()?;
-    if let Some((certificate, key)) =
-        user.data_or_file("client-certificate")?.zip(user.data_or_file("client-key")?)
+    if let Some((certificate, key)) = user
+        .data_or_file("client-certificate")?
+        .zip(user.data_or_file("client-key")?)
     {
-        let pem = |text| Pem { text, origin: "the kubeconfig" };
+        let pem = |text| Pem {
+            text,
+            origin: "the kubeconfig",
+        };
         let identity = Some((pem(&certificate), pem(&key)));
         cluster.route.tls = tls::client_config_from_pem(cluster.verifier.clone(), identity)?;
     }
@@ -274,7 +336,9 @@ fn from_context(address: &Address, context: &ContextEntries<'_>) -> Result<Clust
 
 /// The error does not repeat the URL, since it may hold a password.
 fn parse_proxy(url: &str) -> Result<Url, Error> {
-    let url = Url::parse(url).ok().filter(|url| ["http", "https"].contains(&url.scheme()));
+    let url = Url::parse(url)
+        .ok()
+        .filter(|url| ["http", "https"].contains(&url.scheme()));
     url.ok_or_else(|| {
         Error::unsupported(
             "proxy-url of the kubeconfig must begin with http:// or https://: instead of SOCKS, forward a port and set tls-server-name",
@@ -316,16 +380,25 @@ users:
         fs::write(&second_file, second_config).unwrap();
         let files = env::join_paths([file, "/no/file".into(), second_file]).unwrap();
         let files = files.into_string().unwrap();
-        Cluster::find(&Address { kubeconfig: Some(files), ..parse_url(url)? })
+        Cluster::find(&Address {
+            kubeconfig: Some(files),
+            ..parse_url(url)?
+        })
     }
 
     #[test]
     fn kubeconfig_sets_server_namespace_and_user() {
         let cluster = find("kubernetes:").unwrap();
-        assert_eq!((&*cluster.server, &*cluster.namespace), ("http://127.0.0.1:8001", "apps"));
+        assert_eq!(
+            (&*cluster.server, &*cluster.namespace),
+            ("http://127.0.0.1:8001", "apps")
+        );
         assert!(matches!(cluster.credentials, UserCredentials::Fixed(_)));
         assert_eq!(find("kubernetes://jobs").unwrap().namespace, "jobs");
-        assert_eq!(find("kubernetes:?context=anywhere").unwrap().namespace, "default");
+        assert_eq!(
+            find("kubernetes:?context=anywhere").unwrap().namespace,
+            "default"
+        );
     }
 
     #[test]
@@ -340,7 +413,9 @@ users:
             ("namespace", "runners"),
             ("token", "t"),
         ];
-        files.iter().for_each(|(name, text)| fs::write(home.join(name), text).unwrap());
+        files
+            .iter()
+            .for_each(|(name, text)| fs::write(home.join(name), text).unwrap());
         let env_var = |name: &str| match name {
             "HOME" => Some(home.display().to_string()),
             "KUBERNETES_SERVICE_HOST" => Some("127.0.0.1".to_owned()),
@@ -349,12 +424,23 @@ users:
         };
         let describe = |url: &str| {
             let cluster = Cluster::find_in(&parse_url(url).unwrap(), env_var, home).unwrap();
-            format!("{} {} {}", cluster.server, cluster.namespace, cluster.warnings.len())
+            format!(
+                "{} {} {}",
+                cluster.server,
+                cluster.namespace,
+                cluster.warnings.len()
+            )
         };
 
         assert_eq!(describe("kubernetes:"), "https://127.0.0.1:1 runners 1");
-        assert_eq!(describe("kubernetes:?in_cluster=true"), "https://127.0.0.1:1 runners 0");
-        assert_eq!(describe("kubernetes:?in_cluster=false"), "http://127.0.0.1:8001 apps 0");
+        assert_eq!(
+            describe("kubernetes:?in_cluster=true"),
+            "https://127.0.0.1:1 runners 0"
+        );
+        assert_eq!(
+            describe("kubernetes:?in_cluster=false"),
+            "http://127.0.0.1:8001 apps 0"
+        );
         let same_server = KUBECONFIG.replace("http://127.0.0.1:8001", "https://127.0.0.1:1");
         fs::write(home.join(".kube/config"), same_server).unwrap();
         assert_eq!(describe("kubernetes://jobs"), "https://127.0.0.1:1 jobs 0");
@@ -390,9 +476,17 @@ users:
         fs::write(ca_file, include_str!("../../net/tls/test_certificates.pem")).unwrap();
         for (extra, warnings) in [("", 1), (", certificate-authority: ca.crt", 0)] {
             let server = format!("'https://127.0.0.1:1', insecure-skip-tls-verify: true{extra}");
-            fs::write(&file, KUBECONFIG.replace("'http://127.0.0.1:8001/'", &server)).unwrap();
+            fs::write(
+                &file,
+                KUBECONFIG.replace("'http://127.0.0.1:8001/'", &server),
+            )
+            .unwrap();
             let kubeconfig = Some(file.display().to_string());
-            let cluster = Cluster::find(&Address { kubeconfig, ..Address::default() }).unwrap();
+            let cluster = Cluster::find(&Address {
+                kubeconfig,
+                ..Address::default()
+            })
+            .unwrap();
             assert_eq!(cluster.warnings.len(), warnings, "{extra}");
         }
     }

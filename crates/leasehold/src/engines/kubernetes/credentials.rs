@@ -62,7 +62,10 @@ impl UserCredentials {
             UserCredentials::File(path) => Some(read_token(path, ErrorKind::Unavailable)?),
             UserCredentials::Exec(plugin) => return plugin.current(runtime).await,
         };
-        Ok(RequestAuth { authorization, certificate: None })
+        Ok(RequestAuth {
+            authorization,
+            certificate: None,
+        })
     }
 
     /// Called when the server rejects the credentials. Returns true if there may be new ones.
@@ -77,7 +80,11 @@ impl UserCredentials {
 
 fn read_token(path: &std::path::Path, kind: ErrorKind) -> Result<Secret, Error> {
     let token = file::read_text(path).map_err(|error| {
-        Error::new(kind, format!("the token in {} cannot be read", path.display())).caused_by(error)
+        Error::new(
+            kind,
+            format!("the token in {} cannot be read", path.display()),
+        )
+        .caused_by(error)
     })?;
     Ok(Secret::bearer(&token))
 }
@@ -127,16 +134,26 @@ impl ExecPlugin {
         arguments: Vec<String>,
         env: Vec<(String, String)>,
     ) -> ExecPlugin {
-        ExecPlugin { command, arguments, env, install_hint: None, state: Mutex::default() }
+        ExecPlugin {
+            command,
+            arguments,
+            env,
+            install_hint: None,
+            state: Mutex::default(),
+        }
     }
 
     async fn current(&self, runtime: &Runtime) -> Result<RequestAuth, Error> {
         let mut state = self.state.lock().await;
         let valid_for = |last: &Option<ExecCredential>, margin: u64| {
             let is_fresh = |entry: &&ExecCredential| {
-                entry.expires_at.is_none_or(|end| runtime.wall_micros() + margin < end)
+                entry
+                    .expires_at
+                    .is_none_or(|end| runtime.wall_micros() + margin < end)
             };
-            last.as_ref().filter(is_fresh).map(|cached| cached.auth.clone())
+            last.as_ref()
+                .filter(is_fresh)
+                .map(|cached| cached.auth.clone())
         };
         if let Some(auth) = valid_for(&state.last, REFRESH_MARGIN_MICROS) {
             return Ok(auth);
@@ -159,14 +176,20 @@ impl ExecPlugin {
         runtime: &Runtime,
     ) -> Result<ExecCredential, Error> {
         let now = runtime.now();
-        let running =
-            state.running.take().filter(|(started, _)| now.since(*started) < MAX_RUN_TIME);
+        let running = state
+            .running
+            .take()
+            .filter(|(started, _)| now.since(*started) < MAX_RUN_TIME);
         let running = match running {
             Some(running) => running,
             None => (now, self.start()?),
         };
         let (started, output) = state.running.insert(running);
-        let deadline = if has_token { *started + REFRESH_TIMEOUT } else { now + LOGIN_TIMEOUT };
+        let deadline = if has_token {
+            *started + REFRESH_TIMEOUT
+        } else {
+            now + LOGIN_TIMEOUT
+        };
         let Some(output) = runtime.timeout_at(deadline, output).await else {
             return Err(self.plugin_error(ErrorKind::Unavailable, "it is still running"));
         };
@@ -177,11 +200,16 @@ impl ExecPlugin {
     /// Runs the plugin, which may take seconds, on its own thread.
     fn start(&self) -> Result<oneshot::Receiver<io::Result<Output>>, Error> {
         let mut command = Command::new(&self.command);
-        command.args(&self.arguments).envs(self.env.iter().cloned()).stdin(Stdio::null());
+        command
+            .args(&self.arguments)
+            .envs(self.env.iter().cloned())
+            .stdin(Stdio::null());
         let (sender, output) = oneshot::channel();
         // The client may have been dropped.
-        Runtime::thread("leasehold-login", move || drop(sender.send(command.output())))
-            .map_err(|error| self.plugin_error(ErrorKind::Unavailable, &error.to_string()))?;
+        Runtime::thread("leasehold-login", move || {
+            drop(sender.send(command.output()))
+        })
+        .map_err(|error| self.plugin_error(ErrorKind::Unavailable, &error.to_string()))?;
         Ok(output)
     }
 
@@ -204,7 +232,10 @@ impl ExecPlugin {
     }
 
     fn spawn_error(&self, error: &io::Error) -> Error {
-        let hint = self.install_hint.as_deref().unwrap_or("install it, or correct PATH");
+        let hint = self
+            .install_hint
+            .as_deref()
+            .unwrap_or("install it, or correct PATH");
         let hint = hint.split_whitespace().collect::<Vec<_>>().join(" ");
         match error.kind() {
             io::ErrorKind::NotFound => {
@@ -241,7 +272,11 @@ const LOGIN_REQUIRED_PHRASES: [&str; 7] = [
 
 fn parse_credential(output: &[u8]) -> Option<ExecCredential> {
     let json: Value = serde_json::from_slice(output).ok()?;
-    let text = |name: &str| json["status"][name].as_str().filter(|text| !text.is_empty());
+    let text = |name: &str| {
+        json["status"][name]
+            .as_str()
+            .filter(|text| !text.is_empty())
+    };
     let secret = |name: &str| Some(Secret(text(name)?.into()));
     let auth = RequestAuth {
         authorization: text("token").map(Secret::bearer),
@@ -263,7 +298,13 @@ mod tests {
 
     impl ExecPlugin {
         async fn token(&self, runtime: &Runtime) -> Result<String, Error> {
-            Ok(self.current(runtime).await?.authorization.unwrap().0.replace("Bearer ", ""))
+            Ok(self
+                .current(runtime)
+                .await?
+                .authorization
+                .unwrap()
+                .0
+                .replace("Bearer ", ""))
         }
     }
 
@@ -287,7 +328,11 @@ mod tests {
             let plugin = plugin(&script(end));
             assert_eq!(plugin.token(&runtime).await.unwrap(), "t7");
             assert_eq!(plugin.token(&runtime).await.unwrap(), "t7");
-            assert_eq!(fs::read_to_string(&runs).unwrap().lines().count(), expected, "{end}");
+            assert_eq!(
+                fs::read_to_string(&runs).unwrap().lines().count(),
+                expected,
+                "{end}"
+            );
         }
     }
 
@@ -318,23 +363,42 @@ mod tests {
     async fn valid_token_is_still_used_while_plugin_fails() {
         let runtime = Runtime::with_thread("login").unwrap();
         let plugin = plugin("exit 127");
-        let auth = RequestAuth { authorization: Some(Secret::bearer("old")), certificate: None };
-        assert_eq!(plugin.token(&runtime).await.unwrap_err().kind(), ErrorKind::Config);
+        let auth = RequestAuth {
+            authorization: Some(Secret::bearer("old")),
+            certificate: None,
+        };
+        assert_eq!(
+            plugin.token(&runtime).await.unwrap_err().kind(),
+            ErrorKind::Config
+        );
         let expire_at = async |end| {
-            let last = Some(ExecCredential { auth: auth.clone(), expires_at: Some(end) });
-            *plugin.state.lock().await = PluginState { last, has_worked: true, running: None };
+            let last = Some(ExecCredential {
+                auth: auth.clone(),
+                expires_at: Some(end),
+            });
+            *plugin.state.lock().await = PluginState {
+                last,
+                has_worked: true,
+                running: None,
+            };
         };
 
         expire_at(runtime.wall_micros() + REFRESH_MARGIN_MICROS - 1).await;
         assert_eq!(plugin.token(&runtime).await.unwrap(), "old");
         expire_at(0).await;
-        assert_eq!(plugin.token(&runtime).await.unwrap_err().kind(), ErrorKind::Unavailable);
+        assert_eq!(
+            plugin.token(&runtime).await.unwrap_err().kind(),
+            ErrorKind::Unavailable
+        );
     }
 
     #[tokio::test]
     async fn plugin_error_names_command_and_stderr() {
         let runtime = Runtime::with_thread("login").unwrap();
-        let error = plugin("echo log in first >&2; exit 1").token(&runtime).await.unwrap_err();
+        let error = plugin("echo log in first >&2; exit 1")
+            .token(&runtime)
+            .await
+            .unwrap_err();
         assert!(error.to_string().contains("sh, ") && error.to_string().ends_with("log in first"));
     }
 }

@@ -28,13 +28,23 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
         // The access reviews below show which permissions are missing.
         Err(error) if error.kind() == ErrorKind::Permission => Some(error),
         dry_run => {
-            findings.push(store_clock::diagnose("kubernetes.proxy_clock", &api.http, dry_run?));
-            findings.push(check_version(timestamps_updates(&api).await.map_err(tag_error)?));
+            findings.push(store_clock::diagnose(
+                "kubernetes.proxy_clock",
+                &api.http,
+                dry_run?,
+            ));
+            findings.push(check_version(
+                timestamps_updates(&api).await.map_err(tag_error)?,
+            ));
             None
         }
     };
-    findings
-        .extend(api.cluster.warnings.iter().map(|it| Finding::warning(it.id, it.title, &it.text)));
+    findings.extend(
+        api.cluster
+            .warnings
+            .iter()
+            .map(|it| Finding::warning(it.id, it.title, &it.text)),
+    );
     findings.insert(0, check_permissions(&api, denied).await.map_err(tag_error)?);
     Ok(findings)
 }
@@ -42,7 +52,11 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
 fn check_version(is_supported: bool) -> Finding {
     let id = "kubernetes.version";
     if is_supported {
-        return Finding::ok(id, "the server records the time of each update", "1.25 or newer");
+        return Finding::ok(
+            id,
+            "the server records the time of each update",
+            "1.25 or newer",
+        );
     }
     Finding::warning(id, "the server may not record the time of an update", "older than 1.25, or unknown")
         .means("If another election or an earlier version of Leasehold died while holding a lease, only a client that waits for the full duration acquires it. Earlier versions of Leasehold can take a live holder's lock.")
@@ -75,8 +89,11 @@ async fn check_permissions(api: &Api, denied: Option<Error>) -> Result<Finding, 
         let observed = format!("namespace {}", api.cluster.namespace);
         return Ok(Finding::ok(id, "this user may use leases", observed));
     }
-    let observed =
-        format!("namespace {}: not allowed: {}", api.cluster.namespace, missing.join(", "));
+    let observed = format!(
+        "namespace {}: not allowed: {}",
+        api.cluster.namespace,
+        missing.join(", ")
+    );
     let namespace = quoted(&api.cluster.namespace);
     let user = quoted(&user_name(api).await);
     let remedy = format!(

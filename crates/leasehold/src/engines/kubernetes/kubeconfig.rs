@@ -47,7 +47,10 @@ impl Kubeconfig {
 
     /// Returns the named context, or else the current one. Fails with `Config` on a missing entry.
     pub(super) fn context(&self, name: Option<&str>) -> Result<ContextEntries<'_>, Error> {
-        let mut files = self.0.iter().map(|(folder, fields)| Entry { folder, fields });
+        let mut files = self
+            .0
+            .iter()
+            .map(|(folder, fields)| Entry { folder, fields });
         let name = name.or_else(|| files.find_map(|file| file.get_str("current-context")));
         let name = name.ok_or_else(|| {
             Error::config("the kubeconfig has no current context: add ?context=, or run kubectl config use-context")
@@ -56,7 +59,10 @@ impl Kubeconfig {
         let cluster = self.entry("cluster", context.get_str("cluster").unwrap_or_default())?;
         let user = match context.get_str("user") {
             Some(user) => self.entry("user", user)?,
-            None => Entry { folder: Path::new(""), fields: &Yaml::BadValue },
+            None => Entry {
+                folder: Path::new(""),
+                fields: &Yaml::BadValue,
+            },
         };
         Ok(ContextEntries {
             namespace: context.get_str("namespace").unwrap_or("default"),
@@ -70,7 +76,10 @@ impl Kubeconfig {
         let found = self.0.iter().find_map(|(folder, document)| {
             let mut entries = document[&*format!("{kind}s")].as_vec()?.iter();
             let entry = entries.find(|entry| entry["name"].as_str() == Some(name))?;
-            Some(Entry { folder, fields: &entry[kind] })
+            Some(Entry {
+                folder,
+                fields: &entry[kind],
+            })
         });
         found.ok_or_else(|| Error::config(format!("the kubeconfig has no {kind} {name:?}")))
     }
@@ -84,8 +93,15 @@ impl<'a> Entry<'a> {
 
     /// Returns a cluster's URL, without a trailing slash.
     pub(super) fn server(self) -> String {
-        let server = self.get_str("server").unwrap_or_default().trim_end_matches('/');
-        if server.contains("://") { server.to_owned() } else { format!("https://{server}") }
+        let server = self
+            .get_str("server")
+            .unwrap_or_default()
+            .trim_end_matches('/');
+        if server.contains("://") {
+            server.to_owned()
+        } else {
+            format!("https://{server}")
+        }
     }
 
     pub(super) fn is_insecure(self) -> bool {
@@ -100,9 +116,14 @@ impl<'a> Entry<'a> {
         };
         if let Some(data) = self.get_str(&format!("{name}-data")) {
             let data: String = data.split_whitespace().collect();
-            return BASE64_STANDARD.decode(data).map(Some).map_err(|error| read_error(&error));
+            return BASE64_STANDARD
+                .decode(data)
+                .map(Some)
+                .map_err(|error| read_error(&error));
         }
-        let data_or_file = self.get_str(name).map(|path| file::read(self.folder.join(path)));
+        let data_or_file = self
+            .get_str(name)
+            .map(|path| file::read(self.folder.join(path)));
         data_or_file.transpose().map_err(|error| read_error(&error))
     }
 }
@@ -146,7 +167,9 @@ impl ContextEntries<'_> {
         }
         if let Some((name, password)) = user.get_str("username").zip(user.get_str("password")) {
             let login = BASE64_STANDARD.encode(format!("{name}:{password}"));
-            return Ok(UserCredentials::Fixed(Secret(format!("Basic {login}").into())));
+            return Ok(UserCredentials::Fixed(Secret(
+                format!("Basic {login}").into(),
+            )));
         }
         if let Some(command) = user.fields["exec"]["command"].as_str() {
             return Ok(UserCredentials::Exec(Box::new(self.plugin(command)?)));
@@ -160,7 +183,10 @@ impl ContextEntries<'_> {
     }
 
     fn plugin(&self, command: &str) -> Result<ExecPlugin, Error> {
-        let exec = Entry { fields: &self.user.fields["exec"], ..self.user };
+        let exec = Entry {
+            fields: &self.user.fields["exec"],
+            ..self.user
+        };
         if exec.get_str("interactiveMode") == Some("Always") {
             return Err(Error::config(format!(
                 "{command}, which the kubeconfig names, needs a terminal: log in with kubectl, and set interactiveMode: IfAvailable"
@@ -175,12 +201,18 @@ impl ContextEntries<'_> {
             info["spec"]["cluster"] = self.cluster_info()?;
         }
         let pairs = exec.fields["env"].as_vec().into_iter().flatten();
-        let pairs = pairs
-            .filter_map(|it| to_strings(&it["name"]).next().zip(to_strings(&it["value"]).next()));
+        let pairs = pairs.filter_map(|it| {
+            to_strings(&it["name"])
+                .next()
+                .zip(to_strings(&it["value"]).next())
+        });
         let variables = pairs.chain([("KUBERNETES_EXEC_INFO".to_owned(), info.to_string())]);
         // A command with a slash is relative to the kubeconfig's directory.
-        let command =
-            if command.contains('/') { exec.folder.join(command) } else { command.into() };
+        let command = if command.contains('/') {
+            exec.folder.join(command)
+        } else {
+            command.into()
+        };
         let mut plugin = ExecPlugin::new(
             command,
             to_strings(&exec.fields["args"]).collect(),
@@ -194,9 +226,12 @@ impl ContextEntries<'_> {
     fn cluster_info(&self) -> Result<Value, Error> {
         let cluster = self.cluster;
         let mut info = json!({ "server": cluster.server() });
-        for name in
-            ["tls-server-name", "insecure-skip-tls-verify", "proxy-url", "disable-compression"]
-        {
+        for name in [
+            "tls-server-name",
+            "insecure-skip-tls-verify",
+            "proxy-url",
+            "disable-compression",
+        ] {
             if !cluster.fields[name].is_badvalue() {
                 info[name] = to_json(&cluster.fields[name]);
             }
@@ -214,7 +249,9 @@ impl ContextEntries<'_> {
 
 /// Returns the items of a list, or a single scalar. YAML reads an unquoted `1000` as a number.
 fn to_strings(yaml: &Yaml) -> impl Iterator<Item = String> {
-    let items = yaml.as_vec().map_or(std::slice::from_ref(yaml), Vec::as_slice);
+    let items = yaml
+        .as_vec()
+        .map_or(std::slice::from_ref(yaml), Vec::as_slice);
     items.iter().filter_map(|item| match to_json(item) {
         Value::Null => None,
         Value::String(text) => Some(text),

@@ -57,16 +57,23 @@ impl Lease {
         let is_ours = !holder.is_empty() && annotation(HOLDER_KEY).as_ref() == Some(&holder);
         let fields = || metadata["managedFields"].as_array().into_iter().flatten();
         let own_manager = field_manager(lease);
-        let renew_time =
-            spec["renewTime"].as_str().and_then(|it| DateTime::parse_from_rfc3339(it).ok());
+        let renew_time = spec["renewTime"]
+            .as_str()
+            .and_then(|it| DateTime::parse_from_rfc3339(it).ok());
         Some(Lease {
             write_number: parse_version(metadata["resourceVersion"].as_str()?)?,
             holder,
             transitions: spec["leaseTransitions"].as_i64().unwrap_or(0),
             is_adopted: metadata["labels"][LABEL_KEY].as_str() != Some("created"),
-            record: annotation(NAME_KEY).zip(annotation(RECORD_KEY)).filter(|_| is_ours),
-            duration: spec["leaseDurationSeconds"].as_u64().map(Duration::from_secs),
-            written_at: fields().filter_map(|field| parse_time(&field["time"])).max(),
+            record: annotation(NAME_KEY)
+                .zip(annotation(RECORD_KEY))
+                .filter(|_| is_ours),
+            duration: spec["leaseDurationSeconds"]
+                .as_u64()
+                .map(Duration::from_secs),
+            written_at: fields()
+                .filter_map(|field| parse_time(&field["time"]))
+                .max(),
             is_stamped: fields()
                 .any(|field| field["manager"] == own_manager && field["time"].is_string()),
             renew_time: renew_time.map(|renewed| renewed.timestamp_micros()),
@@ -76,7 +83,11 @@ impl Lease {
 }
 
 pub(super) fn parse_time(field: &Value) -> Option<Instant> {
-    http::from_unix_secs(DateTime::parse_from_rfc3339(field.as_str()?).ok()?.timestamp())
+    http::from_unix_secs(
+        DateTime::parse_from_rfc3339(field.as_str()?)
+            .ok()?
+            .timestamp(),
+    )
 }
 
 /// Returns the field manager for a write, derived from its `renewTime`. Kubernetes 1.24 timestamps
@@ -84,12 +95,20 @@ pub(super) fn parse_time(field: &Value) -> Option<Instant> {
 /// timestamp belongs to the current `renewTime`.
 pub(super) fn field_manager(lease: &Value) -> String {
     let renewed = lease["spec"]["renewTime"].as_str().unwrap_or_default();
-    format!("leasehold-{}", renewed.replace(|c: char| !c.is_ascii_digit(), ""))
+    format!(
+        "leasehold-{}",
+        renewed.replace(|c: char| !c.is_ascii_digit(), "")
+    )
 }
 
 /// Converts a `resourceVersion` to a write number, which increases across all objects.
 fn parse_version(version: &str) -> Option<u64> {
-    Some(version.parse::<u64>().ok()?.saturating_mul(TOKENS_PER_WRITE))
+    Some(
+        version
+            .parse::<u64>()
+            .ok()?
+            .saturating_mul(TOKENS_PER_WRITE),
+    )
 }
 
 /// The inverse of [`parse_version`].
@@ -104,20 +123,42 @@ pub(super) fn with_record(
     previous: Option<&Lease>,
     now: u64,
 ) -> Value {
-    let view = Record::read(record, TIME_ZERO, 1).unwrap_or_default().view(TIME_ZERO);
-    let remaining = view.holders.iter().chain(&view.waiters).map(|claim| claim.left).max();
-    let held_for = view.holders.first().map_or(Duration::ZERO, |holder| holder.since);
-    let stored = Stored { version: 1, token_base: 1, text: record.to_owned(), ..Stored::absent() };
+    let view = Record::read(record, TIME_ZERO, 1)
+        .unwrap_or_default()
+        .view(TIME_ZERO);
+    let remaining = view
+        .holders
+        .iter()
+        .chain(&view.waiters)
+        .map(|claim| claim.left)
+        .max();
+    let held_for = view
+        .holders
+        .first()
+        .map_or(Duration::ZERO, |holder| holder.since);
+    let stored = Stored {
+        version: 1,
+        token_base: 1,
+        text: record.to_owned(),
+        ..Stored::absent()
+    };
     let inspection = text::inspect(name.clone(), &stored);
     let inspection = inspection.unwrap_or_else(|_| Inspection::free(name.clone()));
-    let holder = match inspection.holders.iter().find_map(|holder| holder.client_info()) {
+    let holder = match inspection
+        .holders
+        .iter()
+        .find_map(|holder| holder.client_info())
+    {
         Some(client) => format!("{}/{}/{}", client.host, client.program, client.pid),
         None => "leasehold".to_owned(),
     };
     let is_same = previous.is_some_and(|previous| previous.holder == holder);
     let transitions = previous.map_or(0, |previous| previous.transitions + i64::from(!is_same));
-    let origin =
-        if previous.is_some_and(|previous| previous.is_adopted) { "adopted" } else { "created" };
+    let origin = if previous.is_some_and(|previous| previous.is_adopted) {
+        "adopted"
+    } else {
+        "created"
+    };
     let format_time = |micros: u64| {
         let time = DateTime::<Utc>::from_timestamp_micros(micros.cast_signed()).unwrap_or_default();
         time.to_rfc3339_opts(SecondsFormat::Micros, true)
@@ -182,6 +223,9 @@ mod tests {
 
     #[test]
     fn times_use_kubernetes_format() {
-        assert_eq!(lease("")["spec"]["renewTime"], "2023-11-14T22:13:20.000000Z");
+        assert_eq!(
+            lease("")["spec"]["renewTime"],
+            "2023-11-14T22:13:20.000000Z"
+        );
     }
 }

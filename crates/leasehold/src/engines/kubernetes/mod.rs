@@ -64,11 +64,9 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     });
     let cloned = Arc::clone(&shared);
     let read_only = context.events.is_read_only();
-    http::open(
-        context.runtime(),
-        || false,
-        async move { check_access(&cloned.api, read_only).await },
-    )
+    http::open(context.runtime(), || false, async move {
+        check_access(&cloned.api, read_only).await
+    })
     .await
     .map_err(|error| tag_error(error.with_server(shared.api.authority())))?;
     let claims = Claims::new(context.events.clone());
@@ -85,9 +83,10 @@ pub(crate) fn destination(url: &str) -> Result<String, Error> {
 /// so a read-only client tries it too.
 async fn check_access(api: &Api, read_only: bool) -> Result<(), Error> {
     match dry_run_create(api).await {
-        Err(error) if read_only && error.kind() == ErrorKind::Permission => {
-            api.call(Method::GET, &api.leases_path("?limit=1"), None).await.map(drop)
-        }
+        Err(error) if read_only && error.kind() == ErrorKind::Permission => api
+            .call(Method::GET, &api.leases_path("?limit=1"), None)
+            .await
+            .map(drop),
         result => result.map(drop),
     }
 }
@@ -96,7 +95,10 @@ async fn check_access(api: &Api, read_only: bool) -> Result<(), Error> {
 async fn dry_run_create(api: &Api) -> Result<Option<Instant>, Error> {
     let mut trial = new_lease("leasehold-trial");
     trial["spec"] = json!({});
-    match api.call(Method::POST, &api.leases_path("?dryRun=All"), Some(&trial)).await? {
+    match api
+        .call(Method::POST, &api.leases_path("?dryRun=All"), Some(&trial))
+        .await?
+    {
         ApiResponse::Missing => Err(api.missing_namespace()),
         ApiResponse::Done(lease) => Ok(lease::parse_time(&lease["metadata"]["creationTimestamp"])),
         ApiResponse::Conflict => Ok(None),
@@ -111,7 +113,13 @@ async fn timestamps_updates(api: &Api) -> Result<bool, Error> {
         _ => return Ok(false),
     };
     // Hosted clusters write "25+".
-    let number = |part: &str| version[part].as_str()?.trim_end_matches('+').parse::<u32>().ok();
+    let number = |part: &str| {
+        version[part]
+            .as_str()?
+            .trim_end_matches('+')
+            .parse::<u32>()
+            .ok()
+    };
     Ok(number("major").zip(number("minor")) >= Some((1, 25)))
 }
 
@@ -147,7 +155,11 @@ impl Namespace {
     fn lease_name(&self, name: &ResourceName) -> String {
         let name = name.as_str();
         let is_literal = self.lease_names == Some(LeaseNames::Literal) && is_reserved(name);
-        if is_literal { name.to_owned() } else { encode_name(name) }
+        if is_literal {
+            name.to_owned()
+        } else {
+            encode_name(name)
+        }
     }
 
     fn cache_lease(&self, name: &ResourceName, lease: Lease) {
@@ -156,7 +168,10 @@ impl Namespace {
             cache.clear();
         }
         // Watch events may arrive late.
-        if cache.get(name).is_none_or(|last| last.write_number <= lease.write_number) {
+        if cache
+            .get(name)
+            .is_none_or(|last| last.write_number <= lease.write_number)
+        {
             cache.insert(name.clone(), lease);
         }
     }
@@ -167,7 +182,13 @@ impl Namespace {
         let version = lease.write_number;
         let now = leases::now(&self.runtime);
         let times = self.store_times(&lease);
-        let free = Stored { version, token_base: version, time_base: now, now, ..Stored::absent() };
+        let free = Stored {
+            version,
+            token_base: version,
+            time_base: now,
+            now,
+            ..Stored::absent()
+        };
         let result = match lease.record.clone() {
             Some((other, _)) if other != name.as_str() => {
                 let message =
@@ -175,7 +196,9 @@ impl Namespace {
                 Err(Error::config(message))
             }
             Some((_, text)) => {
-                let stored = self.leases.measure_with_clock(name, Stored { text, ..free }, times);
+                let stored = self
+                    .leases
+                    .measure_with_clock(name, Stored { text, ..free }, times);
                 Ok((stored, self.leases.is_overdue(name, now, times)))
             }
             None if lease.holder.is_empty() => Ok((free, false)),
@@ -195,32 +218,56 @@ impl Namespace {
         times: StoreTimes,
     ) -> (Stored, bool) {
         let now = free.now;
-        let server_end =
-            times.written.zip(lease.duration).map(|(on_written, duration)| on_written + duration);
+        let server_end = times
+            .written
+            .zip(lease.duration)
+            .map(|(on_written, duration)| on_written + duration);
         let is_same = |it: &&Lease| it.write_number == lease.write_number;
-        let cached_end =
-            self.cache.locked().get(name).filter(is_same).and_then(|it| it.foreign_expiry);
+        let cached_end = self
+            .cache
+            .locked()
+            .get(name)
+            .filter(is_same)
+            .and_then(|it| it.foreign_expiry);
         let local_end = server_end.map(|end| now + end.since(times.now));
-        lease.foreign_expiry =
-            [cached_end, lease.duration.map(|duration| now + duration), local_end]
-                .into_iter()
-                .flatten()
-                .min();
+        lease.foreign_expiry = [
+            cached_end,
+            lease.duration.map(|duration| now + duration),
+            local_end,
+        ]
+        .into_iter()
+        .flatten()
+        .min();
         let lease_left = lease.foreign_expiry.map(|end| end.since(now));
         if lease_left == Some(Duration::ZERO) {
             return (free, false);
         }
-        let is_overdue =
-            server_end.zip(lease_left).is_some_and(|(at, left)| times.is_overdue(at, left));
+        let is_overdue = server_end
+            .zip(lease_left)
+            .is_some_and(|(at, left)| times.is_overdue(at, left));
         let text = lease.holder.clone();
-        let blocker = Some(Blocker { by: None, lease_left });
-        (Stored { version: Stored::FOREIGN_VERSION, text, blocker, ..free }, is_overdue)
+        let blocker = Some(Blocker {
+            by: None,
+            lease_left,
+        });
+        (
+            Stored {
+                version: Stored::FOREIGN_VERSION,
+                text,
+                blocker,
+                ..free
+            },
+            is_overdue,
+        )
     }
 
     fn store_times(&self, lease: &Lease) -> StoreTimes {
         let times = self.clock.times(&self.api.http, lease.written_at);
         let is_trusted = lease.is_stamped || self.has_timestamps.get() == Some(&true);
-        StoreTimes { written: times.written.filter(|_| is_trusted), ..times }
+        StoreTimes {
+            written: times.written.filter(|_| is_trusted),
+            ..times
+        }
     }
 
     /// Like `to_stored`, but fetches the server's version and clock if they affect the result.
@@ -236,7 +283,9 @@ impl Namespace {
         if !is_overdue {
             return Ok(stored);
         }
-        self.clock.refresh(&self.api.http, dry_run_create(&self.api)).await;
+        self.clock
+            .refresh(&self.api.http, dry_run_create(&self.api))
+            .await;
         Ok(self.to_stored(name, lease)?.0)
     }
 
@@ -267,7 +316,9 @@ impl Namespace {
             for part in ["labels", "annotations"] {
                 lease["metadata"][part] = fields["metadata"][part].clone();
             }
-            let path = self.api.leases_path(&format!("?fieldManager={}", field_manager(&lease)));
+            let path = self
+                .api
+                .leases_path(&format!("?fieldManager={}", field_manager(&lease)));
             return match self.api.call(Method::POST, &path, Some(&lease)).await? {
                 ApiResponse::Done(lease) => Ok(self.on_written(name, &lease)),
                 ApiResponse::Conflict => Ok(None),
@@ -279,7 +330,10 @@ impl Namespace {
                 "apiVersion": "v1", "kind": "DeleteOptions",
                 "preconditions": { "resourceVersion": resource_version(previous.write_number) },
             });
-            let deleted = self.api.call(Method::DELETE, &path, Some(&condition)).await?;
+            let deleted = self
+                .api
+                .call(Method::DELETE, &path, Some(&condition))
+                .await?;
             if !matches!(deleted, ApiResponse::Done(_)) {
                 return Ok(None);
             }
@@ -287,7 +341,11 @@ impl Namespace {
             // The next lease has a larger version than this write.
             return Ok(Some(previous.write_number + TOKENS_PER_WRITE));
         }
-        let mut change = if text.is_empty() { remove_record_patch() } else { fields() };
+        let mut change = if text.is_empty() {
+            remove_record_patch()
+        } else {
+            fields()
+        };
         change["metadata"]["resourceVersion"] = resource_version(previous.write_number).into();
         let path = format!("{path}?fieldManager={}", field_manager(&change));
         match self.api.call(Method::PATCH, &path, Some(&change)).await? {
@@ -313,8 +371,11 @@ impl RecordStore for Kubernetes {
 
     const QUEUE_LIMIT: QueueLimit = QueueLimit::HTTP;
     /// A poll sends no request. It keeps the watch open, which reports each change at once.
-    const POLLING: Polling =
-        Polling { base: Duration::from_secs(1), max: Duration::from_secs(2), backoff: true };
+    const POLLING: Polling = Polling {
+        base: Duration::from_secs(1),
+        max: Duration::from_secs(2),
+        backoff: true,
+    };
 
     fn with_likely_ends(&self, name: &ResourceName, stored: &Stored) -> Option<Stored> {
         let times = self.shared.clock.times(&self.shared.api.http, None);
@@ -329,7 +390,13 @@ impl RecordStore for Kubernetes {
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.shared.api.cluster.warnings.iter().map(|warning| warning.text.clone()).collect()
+        self.shared
+            .api
+            .cluster
+            .warnings
+            .iter()
+            .map(|warning| warning.text.clone())
+            .collect()
     }
 
     fn lock_warning(&self, name: &ResourceName) -> Option<String> {
@@ -359,8 +426,11 @@ impl RecordStore for Kubernetes {
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
         let shared = &self.shared;
         let sent_at = leases::now(&self.shared.runtime);
-        let is_current =
-            shared.cache.locked().get(name).is_some_and(|last| last.write_number == change.version);
+        let is_current = shared
+            .cache
+            .locked()
+            .get(name)
+            .is_some_and(|last| last.write_number == change.version);
         let text = shared.leases.add_stamps(name, change.text);
         if is_current && let Some(write) = shared.write(name, &text).await? {
             let base = change.time_base.unwrap_or(sent_at);
@@ -389,16 +459,31 @@ impl RecordStore for Kubernetes {
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
         let shared = &self.shared;
         let selector = LABEL_KEY.replace('/', "%2F");
-        let path = shared.api.leases_path(&format!("?labelSelector={selector}"));
+        let path = shared
+            .api
+            .leases_path(&format!("?labelSelector={selector}"));
         let ApiResponse::Done(list) = shared.api.call(Method::GET, &path, None).await? else {
             // Even a namespace that does not exist has an empty list.
-            return Err(Error::unavailable("the server does not provide the Lease API"));
+            return Err(Error::unavailable(
+                "the server does not provide the Lease API",
+            ));
         };
         let mut records = Vec::new();
-        for lease in list["items"].as_array().into_iter().flatten().filter_map(Lease::parse) {
-            let name = lease.record.as_ref().map(|(name, _)| name.clone()).unwrap_or_default();
+        for lease in list["items"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Lease::parse)
+        {
+            let name = lease
+                .record
+                .as_ref()
+                .map(|(name, _)| name.clone())
+                .unwrap_or_default();
             // Skip invalid names: no Leasehold client wrote them.
-            let Ok(resource) = ResourceName::stored(&name) else { continue };
+            let Ok(resource) = ResourceName::stored(&name) else {
+                continue;
+            };
             if name.as_str() > after {
                 records.push((name, shared.resolve(&resource, lease).await?));
             }

@@ -36,8 +36,13 @@ impl Namespace {
     /// Returns the last state that the watch reported, unless this client has written since. Starts
     /// the watch or keeps it open.
     pub(super) fn last_seen(self: &Arc<Namespace>, name: &ResourceName) -> Option<Stored> {
-        let cached_write = self.cache.locked().get(name).map_or(0, |lease| lease.write_number);
-        self.keep_watching(name).filter(|last| last.version >= cached_write)
+        let cached_write = self
+            .cache
+            .locked()
+            .get(name)
+            .map_or(0, |lease| lease.write_number);
+        self.keep_watching(name)
+            .filter(|last| last.version >= cached_write)
     }
 
     fn keep_watching(self: &Arc<Namespace>, name: &ResourceName) -> Option<Stored> {
@@ -49,7 +54,10 @@ impl Namespace {
                 watch.get().last.clone()
             }
             Entry::Vacant(slot) => {
-                slot.insert(LeaseWatch { polled_at: now, last: None });
+                slot.insert(LeaseWatch {
+                    polled_at: now,
+                    last: None,
+                });
                 self.runtime.spawn(Arc::clone(self).run_watch(name.clone()));
                 None
             }
@@ -59,8 +67,10 @@ impl Namespace {
     async fn run_watch(self: Arc<Namespace>, name: ResourceName) {
         while self.is_awaited(&name) {
             // Errors are left to the waiter's own requests.
-            let loaded =
-                self.runtime.timeout_at(self.runtime.now() + IDLE_TIMEOUT, self.load(&name)).await;
+            let loaded = self
+                .runtime
+                .timeout_at(self.runtime.now() + IDLE_TIMEOUT, self.load(&name))
+                .await;
             if let Some(Ok(stored)) = loaded {
                 self.publish(&name, stored);
             }
@@ -69,8 +79,10 @@ impl Namespace {
                 format!("?watch=true&timeoutSeconds=240&fieldSelector=metadata.name%3D{lease}");
             let path = self.api.leases_path(&path);
             let opening = self.api.request(Method::GET, &path, None);
-            if let Some(Ok(events)) =
-                self.runtime.timeout_at(self.runtime.now() + IDLE_TIMEOUT, opening).await
+            if let Some(Ok(events)) = self
+                .runtime
+                .timeout_at(self.runtime.now() + IDLE_TIMEOUT, opening)
+                .await
                 && events.status().is_success()
             {
                 self.read_events(&name, events).await;
@@ -83,8 +95,9 @@ impl Namespace {
     fn is_awaited(&self, name: &ResourceName) -> bool {
         let mut watches = self.watches.by_name.locked();
         let now = self.runtime.now();
-        let is_awaited =
-            watches.get(name).is_some_and(|watch| now.since(watch.polled_at) < IDLE_TIMEOUT);
+        let is_awaited = watches
+            .get(name)
+            .is_some_and(|watch| now.since(watch.polled_at) < IDLE_TIMEOUT);
         if !is_awaited {
             watches.remove(name);
         }
@@ -101,7 +114,11 @@ impl Namespace {
 
     /// True if this client has written since the last watch event.
     fn is_behind(&self, name: &ResourceName) -> bool {
-        let cached_write = self.cache.locked().get(name).map_or(0, |lease| lease.write_number);
+        let cached_write = self
+            .cache
+            .locked()
+            .get(name)
+            .map_or(0, |lease| lease.write_number);
         let watches = self.watches.by_name.locked();
         let last = watches.get(name).and_then(|watch| watch.last.as_ref());
         last.is_some_and(|last| last.version < cached_write)
@@ -109,7 +126,11 @@ impl Namespace {
 
     /// Converts a watch event. Waiters need only their queue entries, so leases are not measured.
     fn on_lease_changed(&self, name: &ResourceName, lease: Lease) -> Option<Stored> {
-        let Some((_, text)) = lease.record.clone().filter(|(lock, _)| lock == name.as_str()) else {
+        let Some((_, text)) = lease
+            .record
+            .clone()
+            .filter(|(lock, _)| lock == name.as_str())
+        else {
             return Some(self.to_stored(name, lease).ok()?.0);
         };
         let stored = Stored {
@@ -126,7 +147,10 @@ impl Namespace {
     async fn read_events(&self, name: &ResourceName, mut events: Response) {
         let mut buffer = Vec::new();
         while self.is_awaited(name) {
-            match self.runtime.timeout_at(self.runtime.now() + RETRY_INTERVAL, events.chunk()).await
+            match self
+                .runtime
+                .timeout_at(self.runtime.now() + RETRY_INTERVAL, events.chunk())
+                .await
             {
                 // This client's own write was not reported, so the connection may be dead.
                 None if self.is_behind(name) => return,
@@ -143,7 +167,9 @@ impl Namespace {
                         Stored::absent()
                     }
                     (Some("ADDED" | "MODIFIED"), Some(lease)) => {
-                        let Some(stored) = self.on_lease_changed(name, lease) else { return };
+                        let Some(stored) = self.on_lease_changed(name, lease) else {
+                            return;
+                        };
                         stored
                     }
                     _ => return,

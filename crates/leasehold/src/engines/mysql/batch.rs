@@ -23,14 +23,27 @@ pub(super) async fn execute(
     session: &Session,
     statements: &[&Statement],
 ) -> Result<Vec<Option<Write>>, BatchError> {
-    let writes: Vec<&Statement> = statements.iter().copied().filter(|it| it.is_write()).collect();
+    let writes: Vec<&Statement> = statements
+        .iter()
+        .copied()
+        .filter(|it| it.is_write())
+        .collect();
     let read = select_sql(&format!("name IN ({})", name_list(statements)));
     if let Some(outcome) = run_writes(session, Some(guard_sql(&writes)), &writes, &read).await? {
-        return Ok(statements.iter().map(|it| outcome.result(it, &writes)).collect());
+        return Ok(statements
+            .iter()
+            .map(|it| outcome.result(it, &writes))
+            .collect());
     }
 
-    let unlocked = fill(include_str!("sql/unlocked.sql"), &[("{names}", &name_list(&writes))]);
-    let results = session.run_script(vec![unlocked, read.clone()]).await.map_err(batch_error)?;
+    let unlocked = fill(
+        include_str!("sql/unlocked.sql"),
+        &[("{names}", &name_list(&writes))],
+    );
+    let results = session
+        .run_script(vec![unlocked, read.clone()])
+        .await
+        .map_err(batch_error)?;
     let unlocked = parse_names(&results[0])?;
     let records = parse_records(&results[1])?;
     let is_new = |it: &Statement| {
@@ -102,7 +115,10 @@ async fn run_writes(
     read: &str,
 ) -> Result<Option<Outcome>, BatchError> {
     if writes.is_empty() {
-        let results = session.run_script(vec![read.to_owned()]).await.map_err(batch_error)?;
+        let results = session
+            .run_script(vec![read.to_owned()])
+            .await
+            .map_err(batch_error)?;
         return Ok(Some(Outcome {
             log: FxHashMap::default(),
             records: parse_records(&results[0])?,
@@ -110,8 +126,10 @@ async fn run_writes(
     }
     let is_guarded = guard.is_some();
     let mut script = Vec::from_iter(guard);
-    let begin =
-        fill(include_str!("sql/begin_batch.sql"), &[("{writable}", WRITABLE), ("{now}", NOW)]);
+    let begin = fill(
+        include_str!("sql/begin_batch.sql"),
+        &[("{writable}", WRITABLE), ("{now}", NOW)],
+    );
     script.extend([begin, put_sql(writes)]);
     let read_index = script.len();
     script.extend([read.to_owned(), "SELECT @leasehold_log".to_owned()]);
@@ -126,21 +144,31 @@ async fn run_writes(
         Err(error) => Err(batch_error(error))?,
     };
     let missing_log = || Error::unexpected_reply("the server did not report the writes of a batch");
-    let log = results[read_index + 1].rows.first().and_then(|row| column::<String>(row, 0).ok());
+    let log = results[read_index + 1]
+        .rows
+        .first()
+        .and_then(|row| column::<String>(row, 0).ok());
     let log = log.as_deref().and_then(parse_log).ok_or_else(missing_log)?;
     let records = parse_records(&results[read_index]).map_err(Error::with_unknown_outcome)?;
     Ok(Some(Outcome { log, records }))
 }
 
 fn batch_error(ScriptError { error, .. }: ScriptError) -> BatchError {
-    if errors::is_rolled_back(&error) { BatchError::RolledBack(error) } else { error.into() }
+    if errors::is_rolled_back(&error) {
+        BatchError::RolledBack(error)
+    } else {
+        error.into()
+    }
 }
 
 fn guard_sql(writes: &[&Statement]) -> String {
     // A swap of a missing row would insert a free lock, and so could wait for a gap lock.
     let has_swaps = writes.iter().any(|it| it.kind == StatementKind::Swap);
     let counts = format!("{}{}", if has_swaps { "" } else { "0, " }, writes.len());
-    fill(include_str!("sql/guard.sql"), &[("{counts}", &counts), ("{names}", &name_list(writes))])
+    fill(
+        include_str!("sql/guard.sql"),
+        &[("{counts}", &counts), ("{names}", &name_list(writes))],
+    )
 }
 
 fn put_sql(writes: &[&Statement]) -> String {
@@ -148,7 +176,10 @@ fn put_sql(writes: &[&Statement]) -> String {
         writes.iter().partition(|it| it.kind == StatementKind::Swap);
     let (appends, others): (Vec<&Statement>, Vec<&Statement>) =
         creates.iter().partition(|it| !it.entry.is_empty());
-    let may_create = format!("(body = '' OR {} AND {SAME_FORMAT})", is_one_of(&appends, &others));
+    let may_create = format!(
+        "(body = '' OR {} AND {SAME_FORMAT})",
+        is_one_of(&appends, &others)
+    );
     let may_write = case(&swaps, &may_create, |it| {
         let version = it.version / TOKENS_PER_WRITE;
         let valid_for = it.valid_for_micros();
@@ -158,13 +189,22 @@ fn put_sql(writes: &[&Statement]) -> String {
         format!("version = {version} AND @leasehold_now - time_base < {valid_for}")
     });
     // A release writes an empty text, which its row already has.
-    let rewrites: Vec<&Statement> =
-        swaps.iter().copied().filter(|it| !it.text.is_empty()).collect();
+    let rewrites: Vec<&Statement> = swaps
+        .iter()
+        .copied()
+        .filter(|it| !it.text.is_empty())
+        .collect();
     let rows = writes.iter().copied().map(row_sql);
 
     let values = [
-        ("{appends}", &*format!("body <> '' AND {}", is_one_of(&creates, &swaps))),
-        ("{body}", &case(&rewrites, "VALUES(body)", |it| literal(&it.text))),
+        (
+            "{appends}",
+            &*format!("body <> '' AND {}", is_one_of(&creates, &swaps)),
+        ),
+        (
+            "{body}",
+            &case(&rewrites, "VALUES(body)", |it| literal(&it.text)),
+        ),
         ("{may}", &may_write),
         ("{names}", &name_list(writes)),
         ("{place}", &case(&appends, "''", |it| literal(&it.entry))),
@@ -176,7 +216,11 @@ fn put_sql(writes: &[&Statement]) -> String {
 /// The row that a statement inserts if its name has none.
 fn row_sql(statement: &Statement) -> String {
     let name = literal(statement.name.as_str());
-    let body = literal(if statement.kind == StatementKind::Create { &statement.text } else { "" });
+    let body = literal(if statement.kind == StatementKind::Create {
+        &statement.text
+    } else {
+        ""
+    });
 
     match statement.time_base_micros() {
         // The product keeps the NULL of a read-only server.
@@ -200,13 +244,19 @@ fn case(statements: &[&Statement], default: &str, value: impl Fn(&Statement) -> 
         return default.to_owned();
     }
     let when = |it: &&Statement| format!("WHEN {} THEN {} ", literal(it.name.as_str()), value(it));
-    format!("CASE name {}ELSE {default} END", statements.iter().map(when).collect::<String>())
+    format!(
+        "CASE name {}ELSE {default} END",
+        statements.iter().map(when).collect::<String>()
+    )
 }
 
 fn parse_log(log: &str) -> Option<FxHashMap<usize, u64>> {
     let parse_entry = |parse_entry: &str| {
         let (position, version) = parse_entry.split_once(':')?;
-        Some((position.parse::<usize>().ok()?.checked_sub(1)?, version.parse().ok()?))
+        Some((
+            position.parse::<usize>().ok()?.checked_sub(1)?,
+            version.parse().ok()?,
+        ))
     };
     log.split_whitespace().map(parse_entry).collect()
 }
@@ -226,36 +276,59 @@ pub(super) async fn load_changed(
     versions: &[(ResourceName, u64)],
 ) -> Result<Vec<(ResourceName, Stored)>, Error> {
     let names = literals(versions.iter().map(|(name, _)| name.as_str()));
-    let numbers = versions.iter().map(|(_, version)| (version / TOKENS_PER_WRITE).to_string());
+    let numbers = versions
+        .iter()
+        .map(|(_, version)| (version / TOKENS_PER_WRITE).to_string());
     let numbers = numbers.collect::<Vec<_>>().join(",");
 
     // No two rows ever have the same version, so two lists suffice. The time to evaluate pairs would
     // grow quadratically. The sum keeps the server from using the index on versions.
-    let sql = select_sql(&format!("name IN ({names}) AND version + 0 NOT IN ({numbers})"));
-    let results = session.run_script(vec![sql]).await.map_err(|failure| failure.error)?;
+    let sql = select_sql(&format!(
+        "name IN ({names}) AND version + 0 NOT IN ({numbers})"
+    ));
+    let results = session
+        .run_script(vec![sql])
+        .await
+        .map_err(|failure| failure.error)?;
 
-    let parse =
-        |row: &Row| Ok((ResourceName::stored(&column::<String>(row, 5)?)?, parse_row(row)?));
+    let parse = |row: &Row| {
+        Ok((
+            ResourceName::stored(&column::<String>(row, 5)?)?,
+            parse_row(row)?,
+        ))
+    };
     results[0].rows.iter().map(parse).collect()
 }
 
 /// See [`RecordStore::remove`](crate::engines::record::store::RecordStore::remove). Skips locked rows.
 pub(super) async fn remove(session: &Session, records: &[(&str, u64)]) -> Result<(), Error> {
-    let run = async |sql| session.run_script(vec![sql]).await.map_err(|failure| failure.error);
+    let run = async |sql| {
+        session
+            .run_script(vec![sql])
+            .await
+            .map_err(|failure| failure.error)
+    };
     let all = literals(records.iter().map(|(name, _)| *name));
     let unlocked = run(fill(include_str!("sql/unlocked.sql"), &[("{names}", &all)])).await?;
     let unlocked = parse_names(&unlocked[0])?;
     if unlocked.is_empty() {
         return Ok(());
     }
-    let when =
-        |&(name, version)| format!("WHEN {} THEN {} ", literal(name), version / TOKENS_PER_WRITE);
+    let when = |&(name, version)| {
+        format!(
+            "WHEN {} THEN {} ",
+            literal(name),
+            version / TOKENS_PER_WRITE
+        )
+    };
     let values = [
         ("{writable}", WRITABLE),
         ("{names}", &literals(unlocked.iter().map(String::as_str))),
         ("{versions}", &records.iter().map(when).collect::<String>()),
     ];
-    run(fill(include_str!("sql/remove.sql"), &values)).await.map(drop)
+    run(fill(include_str!("sql/remove.sql"), &values))
+        .await
+        .map(drop)
 }
 
 fn parse_names(result: &QueryResult) -> Result<FxHashSet<String>, Error> {
@@ -263,13 +336,22 @@ fn parse_names(result: &QueryResult) -> Result<FxHashSet<String>, Error> {
 }
 
 fn parse_records(result: &QueryResult) -> Result<FxHashMap<String, Stored>, Error> {
-    result.rows.iter().map(|row| Ok((column(row, 5)?, parse_row(row)?))).collect()
+    result
+        .rows
+        .iter()
+        .map(|row| Ok((column(row, 5)?, parse_row(row)?)))
+        .collect()
 }
 
 /// Strips the comments from a statement, and substitutes its placeholders.
 fn fill(template: &str, values: &[(&str, &str)]) -> String {
-    let sql: String = template.split_inclusive('\n').filter(|it| !it.starts_with("--")).collect();
-    values.iter().fold(sql, |sql, (placeholder, value)| sql.replace(placeholder, value))
+    let sql: String = template
+        .split_inclusive('\n')
+        .filter(|it| !it.starts_with("--"))
+        .collect();
+    values.iter().fold(sql, |sql, (placeholder, value)| {
+        sql.replace(placeholder, value)
+    })
 }
 
 fn name_list(statements: &[&Statement]) -> String {

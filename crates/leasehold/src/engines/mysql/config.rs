@@ -44,16 +44,29 @@ impl Target {
         let mut parsed = StoreUrl::parse(url, EXTRA_OPTIONS)?;
         let encrypted = parsed.wants_tls(wants_tls(&parsed)?)?;
         if parsed.hosts.contains(',') {
-            return Err(Error::config("the URL names several servers: name only the primary"));
+            return Err(Error::config(
+                "the URL names several servers: name only the primary",
+            ));
         }
         let (name, port) = host_and_port(&parsed.hosts).ok_or_else(invalid_url)?;
         let name = decode(name).ok_or_else(invalid_url)?;
-        let name = if name.is_empty() { "localhost".to_owned() } else { name };
+        let name = if name.is_empty() {
+            "localhost".to_owned()
+        } else {
+            name
+        };
         let port = port.unwrap_or(3306);
         let decode = |encoded: &str| percent_decode_str(encoded).decode_utf8_lossy().into_owned();
-        let database = parsed.path.split('/').nth(1).map(decode).filter(|name| !name.is_empty());
+        let database = parsed
+            .path
+            .split('/')
+            .nth(1)
+            .map(decode)
+            .filter(|name| !name.is_empty());
         if database.is_none() {
-            return Err(Error::config("the URL names no database: write mysql://HOST/DATABASE"));
+            return Err(Error::config(
+                "the URL names no database: write mysql://HOST/DATABASE",
+            ));
         }
         let (user, password) = parsed.login().unwrap_or_default();
         let driver_options = Opts::from_url(&format!("mysql://host/?{}", parsed.unknown.join("&")));
@@ -84,9 +97,14 @@ impl Target {
         if prefers_tls {
             parsed.verify = Verify::Nothing;
         }
-        let options =
-            if encrypted || prefers_tls { with_tls(builder, &parsed)?.into() } else { plain };
-        let endpoint = options.socket().map_or_else(|| format_address(&name, port), str::to_owned);
+        let options = if encrypted || prefers_tls {
+            with_tls(builder, &parsed)?.into()
+        } else {
+            plain
+        };
+        let endpoint = options
+            .socket()
+            .map_or_else(|| format_address(&name, port), str::to_owned);
         Ok(Target {
             options,
             prefers_tls,
@@ -103,9 +121,14 @@ impl Target {
 
     /// Returns the driver's options with the credentials for a new connection.
     pub(super) async fn with_current_login(&self) -> Opts {
-        let Some(fresh) = self.credentials.current().await else { return self.options.clone() };
+        let Some(fresh) = self.credentials.current().await else {
+            return self.options.clone();
+        };
         let (user, password) = fresh.with_default_user(self.options.user());
-        OptsBuilder::from_opts(self.options.clone()).user(user).pass(password).into()
+        OptsBuilder::from_opts(self.options.clone())
+            .user(user)
+            .pass(password)
+            .into()
     }
 
     /// Connects. If TLS is only preferred and is unavailable, retries without it.
@@ -121,8 +144,14 @@ impl Target {
     /// The SQL that an administrator runs so that `user` (`NAME@HOST`) can use locks.
     pub(super) fn setup_sql(&self, user: &str, read_only: bool) -> String {
         let database = self.database();
-        let privileges = if read_only { "SELECT" } else { "SELECT, INSERT, UPDATE, DELETE" };
-        let is_bare = database.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        let privileges = if read_only {
+            "SELECT"
+        } else {
+            "SELECT, INSERT, UPDATE, DELETE"
+        };
+        let is_bare = database
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || c == '_');
         let quote = if is_bare { "" } else { "`" };
         let (name, host) = user.rsplit_once('@').unwrap_or((user, "%"));
         format!(
@@ -158,7 +187,9 @@ fn option_error(url: &str, error: UrlError) -> Error {
 
 fn wants_tls(parsed: &StoreUrl) -> Result<bool, Error> {
     let ssl_accept = parsed.get("sslaccept").map(str::to_ascii_lowercase);
-    let mode = parsed.get("ssl-mode").map(|mode| mode.to_ascii_uppercase().replace('-', "_"));
+    let mode = parsed
+        .get("ssl-mode")
+        .map(|mode| mode.to_ascii_uppercase().replace('-', "_"));
     match mode.as_deref() {
         None => match ssl_accept.as_deref() {
             None => Ok(false),
@@ -167,8 +198,10 @@ fn wants_tls(parsed: &StoreUrl) -> Result<bool, Error> {
         },
         Some("DISABLED" | "DISABLE") => Ok(false),
         Some("REQUIRED" | "REQUIRE" | "VERIFY_CA" | "VERIFY_IDENTITY" | "VERIFY_FULL") => Ok(true),
-        Some(_) => Err(parsed
-            .invalid("ssl-mode", "DISABLED, PREFERRED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY")),
+        Some(_) => Err(parsed.invalid(
+            "ssl-mode",
+            "DISABLED, PREFERRED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY",
+        )),
     }
 }
 
@@ -196,7 +229,9 @@ fn with_tls(builder: OptsBuilder, parsed: &StoreUrl) -> Result<OptsBuilder, Erro
         mode.replace('-', "_").eq_ignore_ascii_case("VERIFY_CA") && parsed.ca_file().is_some();
     if parsed.verify == Verify::Nothing {
         // The driver needs a root certificate even if it verifies nothing.
-        tls = tls.with_danger_accept_invalid_certs(true).with_disable_built_in_roots(false);
+        tls = tls
+            .with_danger_accept_invalid_certs(true)
+            .with_disable_built_in_roots(false);
     } else if any_host || parsed.verify == Verify::Chain {
         // The driver detects a host name mismatch by this word in the error, which quotes the name.
         tls = tls
@@ -208,7 +243,9 @@ fn with_tls(builder: OptsBuilder, parsed: &StoreUrl) -> Result<OptsBuilder, Erro
 
 #[cfg(not(feature = "tls"))]
 fn with_tls(_: OptsBuilder, _: &StoreUrl) -> Result<OptsBuilder, Error> {
-    Err(Error::unsupported("TLS needs the feature tls, which this build lacks"))
+    Err(Error::unsupported(
+        "TLS needs the feature tls, which this build lacks",
+    ))
 }
 
 #[cfg(test)]
@@ -220,13 +257,41 @@ mod tests {
         for (url, endpoint, user, password, database) in [
             ("mysql://u:p@h/db", "h:3306", "u", "p", "db"),
             ("mysql://u:p/w?rd@h:7/db", "h:7", "u", "p/w?rd", "db"),
-            ("mysql://a%40b:p%40ss@[::1]/my%20db", "[::1]:3306", "a@b", "p@ss", "my db"),
-            ("mariadb+pymysql://u:p@/db?charset=utf8mb4", "localhost:3306", "u", "p", "db"),
-            ("mysql://u:p@h/db?socket=/run/my.sock", "/run/my.sock", "u", "p", "db"),
-            ("mysql+pymysql://u:p@/db?unix_socket=/run/my.sock", "/run/my.sock", "u", "p", "db"),
+            (
+                "mysql://a%40b:p%40ss@[::1]/my%20db",
+                "[::1]:3306",
+                "a@b",
+                "p@ss",
+                "my db",
+            ),
+            (
+                "mariadb+pymysql://u:p@/db?charset=utf8mb4",
+                "localhost:3306",
+                "u",
+                "p",
+                "db",
+            ),
+            (
+                "mysql://u:p@h/db?socket=/run/my.sock",
+                "/run/my.sock",
+                "u",
+                "p",
+                "db",
+            ),
+            (
+                "mysql+pymysql://u:p@/db?unix_socket=/run/my.sock",
+                "/run/my.sock",
+                "u",
+                "p",
+                "db",
+            ),
             ("mysql://u:p@s/s@h/db/", "h:3306", "u", "p@s/s", "db"),
         ] {
-            let Target { options, endpoint: actual, .. } = Target::parse(url).unwrap();
+            let Target {
+                options,
+                endpoint: actual,
+                ..
+            } = Target::parse(url).unwrap();
             assert_eq!(actual, endpoint, "{url}");
             assert_eq!(
                 (options.user(), options.pass(), options.db_name()),
@@ -242,7 +307,10 @@ mod tests {
             ("mysql://u:hunter2@h", "names no database"),
             ("mysql://u:hunter2@a,b/db", "only the primary"),
             ("mysql://u:hunter2@h/db?nope=hunter2", "\"nope\""),
-            ("mysql://u:hunter2@h/db?stmt_cache_size=hunter2@h", "stmt_cache_size"),
+            (
+                "mysql://u:hunter2@h/db?stmt_cache_size=hunter2@h",
+                "stmt_cache_size",
+            ),
             ("mysql://u:hunter2@h/db?ssl-mode=MAYBE", "expected DISABLED"),
             ("mysql://u:hunter2@h:x/db", "cannot be read"),
         ] {
@@ -254,10 +322,14 @@ mod tests {
 
     #[test]
     fn setup_sql_is_one_line_with_quoted_names() {
-        let sql = Target::parse("mysql://u@h/my-app").unwrap().setup_sql("o'neill@10.%", false);
+        let sql = Target::parse("mysql://u@h/my-app")
+            .unwrap()
+            .setup_sql("o'neill@10.%", false);
         assert!(sql.starts_with("USE `my-app`; CREATE TABLE IF NOT EXISTS leasehold_lock ("));
         assert!(sql.ends_with(" ON leasehold_lock TO 'o''neill'@'10.%';") && !sql.contains('\n'));
-        let sql = Target::parse("mysql://u@h/app").unwrap().setup_sql("CORP\\joe@%", false);
+        let sql = Target::parse("mysql://u@h/app")
+            .unwrap()
+            .setup_sql("CORP\\joe@%", false);
         assert!(sql.ends_with(r" TO 'CORP\\joe'@'%';"), "{sql}");
     }
 

@@ -22,11 +22,15 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
     let name = target.database().to_owned();
     let settings =
         dial::with_stall_timeout(runtime, QUERY_TIMEOUT, read_settings(target, runtime)).await;
-    let (settings, tables) =
-        settings.unwrap_or(Err(timed_out)).map_err(|error| error.with_engine(Mysql::NAME))?;
+    let (settings, tables) = settings
+        .unwrap_or(Err(timed_out))
+        .map_err(|error| error.with_engine(Mysql::NAME))?;
     let value = |name: &str| settings.get(name).map_or("", String::as_str);
-    let mut findings =
-        vec![Finding::ok("mysql.version", "the server supports locks", value("version"))];
+    let mut findings = vec![Finding::ok(
+        "mysql.version",
+        "the server supports locks",
+        value("version"),
+    )];
     let flush = value("innodb_flush_log_at_trx_commit");
     findings.push(if flush == "1" {
         Finding::ok("mysql.flush", "locks survive a crash of the server", "innodb_flush_log_at_trx_commit = 1")
@@ -54,16 +58,29 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
 fn check_autoinc(mode: &str) -> Finding {
     let observed = format!("innodb_autoinc_lock_mode = {mode}");
     if mode != "0" {
-        return Finding::ok("mysql.autoinc", "a blocked row delays no other lock", observed);
+        return Finding::ok(
+            "mysql.autoinc",
+            "a blocked row delays no other lock",
+            observed,
+        );
     }
 
-    Finding::warning("mysql.autoinc", "each write locks the whole table", observed)
-        .means(format!("Holders may lose their locks, because {AUTOINC_RISK}."))
-        .remedy(AUTOINC_REMEDY)
+    Finding::warning(
+        "mysql.autoinc",
+        "each write locks the whole table",
+        observed,
+    )
+    .means(format!(
+        "Holders may lose their locks, because {AUTOINC_RISK}."
+    ))
+    .remedy(AUTOINC_REMEDY)
 }
 
 fn check_dedicated(name: &str, tables: &[String]) -> Finding {
-    let others = tables.iter().filter(|table| !table.starts_with("leasehold_")).count();
+    let others = tables
+        .iter()
+        .filter(|table| !table.starts_with("leasehold_"))
+        .count();
     if others > 0 {
         let observed = format!("other tables in {name}: {others}");
         return Finding::warning("mysql.database", "locks share their database with other tables", observed)
@@ -77,7 +94,10 @@ fn check_dedicated(name: &str, tables: &[String]) -> Finding {
             "the first lock would create a table in an empty database",
             observed,
         )
-        .means(format!("If it is an application's: {}.", database::MIGRATION_RISK))
+        .means(format!(
+            "If it is an application's: {}.",
+            database::MIGRATION_RISK
+        ))
         .remedy(database::REMEDY);
     }
     Finding::ok("mysql.database", "locks have a database of their own", name)
@@ -97,5 +117,8 @@ async fn read_settings(
         .query(format!("SHOW VARIABLES WHERE variable_name IN ({names})"))
         .await
         .map_err(to_error)?;
-    Ok((rows.into_iter().collect(), database::list_tables(&mut conn).await.map_err(to_error)?))
+    Ok((
+        rows.into_iter().collect(),
+        database::list_tables(&mut conn).await.map_err(to_error)?,
+    ))
 }

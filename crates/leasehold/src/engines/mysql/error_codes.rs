@@ -83,7 +83,9 @@ pub(super) fn statement_error(code: u16, setup_sql: &str) -> Error {
 }
 
 pub(super) fn read_only_error(server: &str) -> Error {
-    Error::unavailable(format!("{server} accepts no writes (read_only is on): use the primary"))
+    Error::unavailable(format!(
+        "{server} accepts no writes (read_only is on): use the primary"
+    ))
 }
 
 /// True if the statement lost against a concurrent write or a change of the table. Galera reports
@@ -107,7 +109,10 @@ pub(super) fn is_rolled_back(code: u16) -> bool {
 
 /// True for a shutdown, a killed or idle session, and a network error.
 fn is_disconnect(code: u16) -> bool {
-    matches!(code, 1053 | 1152..=1161 | 1184 | 1927 | 2006 | 2013 | 3169 | 4031)
+    matches!(
+        code,
+        1053 | 1152..=1161 | 1184 | 1927 | 2006 | 2013 | 3169 | 4031
+    )
 }
 
 /// Returns the error for the code with which a server has rejected a connection.
@@ -253,7 +258,11 @@ mod tests {
         ];
 
         for (code, meaning, expected) in table {
-            assert_eq!(login_error(code, "db", "app", true).kind(), expected, "{code}: {meaning}");
+            assert_eq!(
+                login_error(code, "db", "app", true).kind(),
+                expected,
+                "{code}: {meaning}"
+            );
         }
     }
 }

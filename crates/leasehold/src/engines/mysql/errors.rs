@@ -12,7 +12,9 @@ use std::fmt;
 
 /// True if the connection was lost, or another server has become the primary.
 pub(super) fn needs_reconnect(error: &MyError) -> bool {
-    let MyError::Server(server) = error else { return true };
+    let MyError::Server(server) = error else {
+        return true;
+    };
     error_codes::needs_reconnect(server.code)
 }
 
@@ -60,7 +62,11 @@ struct TooLarge {
 
 impl fmt::Display for TooLarge {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the request has {} bytes, and the limit is {}", self.size, self.limit)
+        write!(
+            f,
+            "the request has {} bytes, and the limit is {}",
+            self.size, self.limit
+        )
     }
 }
 
@@ -83,9 +89,11 @@ fn server_code(error: &Error) -> Option<u16> {
 pub(super) fn is_tls_unavailable(error: &MyError) -> bool {
     use std::io::ErrorKind::{InvalidData, UnexpectedEof};
 
-    matches!(error, MyError::Driver(mysql_async::DriverError::NoClientSslFlagFromServer))
-        || matches!(error, MyError::Io(_))
-            && matches!(dial::root_cause(error).kind(), InvalidData | UnexpectedEof)
+    matches!(
+        error,
+        MyError::Driver(mysql_async::DriverError::NoClientSslFlagFromServer)
+    ) || matches!(error, MyError::Io(_))
+        && matches!(dial::root_cause(error).kind(), InvalidData | UnexpectedEof)
 }
 
 /// Maps the error of a connection attempt. Nothing was executed.
@@ -96,7 +104,9 @@ pub(super) fn connect_error(error: MyError, target: &Target) -> Error {
     let mapped = match &error {
         // The error code for this differs between servers.
         MyError::Server(server) if is_plaintext && requires_tls(&server.message) => {
-            Error::permission(format!("{endpoint} accepts clients over TLS only: use mysql+tls://"))
+            Error::permission(format!(
+                "{endpoint} accepts clients over TLS only: use mysql+tls://"
+            ))
         }
         MyError::Server(server) => {
             error_codes::login_error(server.code, endpoint, database, is_plaintext)
@@ -117,7 +127,9 @@ pub(super) fn connect_error(error: MyError, target: &Target) -> Error {
 }
 
 fn requires_tls(message: &str) -> bool {
-    ["insecure", "secure transport", "SSL connection"].iter().any(|phrase| message.contains(phrase))
+    ["insecure", "secure transport", "SSL connection"]
+        .iter()
+        .any(|phrase| message.contains(phrase))
 }
 
 /// True if the failure is due to TLS or one of its files, and not to the network.
@@ -157,5 +169,12 @@ fn tls_error(error: &MyError, target: &Target) -> Error {
         ));
     }
     let host = "accept any name with ca=FILE&ssl-mode=VERIFY_CA";
-    crate::net::tls::rejection_error(&Remedies { host, ..Remedies::IN_URL }, endpoint, error)
+    crate::net::tls::rejection_error(
+        &Remedies {
+            host,
+            ..Remedies::IN_URL
+        },
+        endpoint,
+        error,
+    )
 }

@@ -55,21 +55,38 @@ pub(crate) async fn connect_with_credentials(
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
     let target = Target::parse(url).map_err(|error| error.with_engine(Mysql::NAME))?;
-    let target = Target { credentials, ..target };
-    let opener =
-        Arc::new(MysqlOpener::new(target, context.runtime(), context.events.is_read_only()));
+    let target = Target {
+        credentials,
+        ..target
+    };
+    let opener = Arc::new(MysqlOpener::new(
+        target,
+        context.runtime(),
+        context.events.is_read_only(),
+    ));
     let claims = Claims::new(context.events.clone());
-    let store =
-        Mysql { batcher: Batcher::new(Arc::clone(&opener), opener, context.runtime(), &claims) };
-    store.batcher.link().session().await.map_err(|error| error.with_engine(Mysql::NAME))?;
+    let store = Mysql {
+        batcher: Batcher::new(Arc::clone(&opener), opener, context.runtime(), &claims),
+    };
+    store
+        .batcher
+        .link()
+        .session()
+        .await
+        .map_err(|error| error.with_engine(Mysql::NAME))?;
     Ok(RecordEngine::start(store, &context, claims))
 }
 
 /// Returns the server and database that a URL resolves to, without connecting.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str) -> Result<String, Error> {
-    let Target { options, endpoint, .. } = Target::parse(url)?;
-    Ok(format!("{endpoint}/{}", options.db_name().unwrap_or_default()))
+    let Target {
+        options, endpoint, ..
+    } = Target::parse(url)?;
+    Ok(format!(
+        "{endpoint}/{}",
+        options.db_name().unwrap_or_default()
+    ))
 }
 
 /// The server's time. `UNIX_TIMESTAMP` would be ambiguous for an hour each autumn.
@@ -95,7 +112,11 @@ impl BatchDatabase for MysqlOpener {
     /// first, so that the next request does not fail.
     async fn session(link: &Link<Session>) -> Result<Arc<Session>, Error> {
         let session = link.session().await?;
-        if session.has_expired() { link.replace(&session).await } else { Ok(session) }
+        if session.has_expired() {
+            link.replace(&session).await
+        } else {
+            Ok(session)
+        }
     }
 
     /// The session checks the real size. But a batch that fails there is built again for each
@@ -118,10 +139,14 @@ impl BatchDatabase for MysqlOpener {
             let session = MysqlOpener::session(link).await?;
             if session.settings.writes_lock_table {
                 // A read waits for the row without blocking the writes of other locks.
-                session.run(include_str!("sql/await_row.sql"), name()).await?;
+                session
+                    .run(include_str!("sql/await_row.sql"), name())
+                    .await?;
             }
 
-            let result = session.run(put::sql(statement), put::values(statement)).await?;
+            let result = session
+                .run(put::sql(statement), put::values(statement))
+                .await?;
             if let Some(version) = put::new_version(statement, &result) {
                 return Ok(Write::Done(version));
             }
@@ -132,7 +157,10 @@ impl BatchDatabase for MysqlOpener {
             Err(error) if !statement.entry.is_empty() => return Err(error.with_unknown_outcome()),
             rows => rows?,
         };
-        Ok(not_replaced(statement, rows.first().map_or(Ok(Stored::absent()), parse_row)?))
+        Ok(not_replaced(
+            statement,
+            rows.first().map_or(Ok(Stored::absent()), parse_row)?,
+        ))
     }
 
     async fn execute_batch(
@@ -144,7 +172,10 @@ impl BatchDatabase for MysqlOpener {
             Err(BatchError::RolledBack(error))
                 if self.read_only && errors::is_missing_table(&error) =>
             {
-                Ok(vec![Some(Write::Conflict(Stored::absent())); statements.len()])
+                Ok(vec![
+                    Some(Write::Conflict(Stored::absent()));
+                    statements.len()
+                ])
             }
             // A skipped statement is sent alone, with parameters, which are half the size of literals.
             Err(BatchError::RolledBack(error))
@@ -160,11 +191,18 @@ impl BatchDatabase for MysqlOpener {
 /// The result of a statement that did not replace its record. The engine checks in `stored` whether
 /// a queue entry was really appended.
 fn not_replaced(statement: &Statement, stored: Stored) -> Write {
-    if statement.entry.is_empty() { Write::Conflict(stored) } else { Write::Appended(stored) }
+    if statement.entry.is_empty() {
+        Write::Conflict(stored)
+    } else {
+        Write::Appended(stored)
+    }
 }
 
 fn select_sql(condition: &str) -> String {
-    format!("{} {condition}", include_str!("sql/select.sql").replace("{now}", NOW))
+    format!(
+        "{} {condition}",
+        include_str!("sql/select.sql").replace("{now}", NOW)
+    )
 }
 
 /// True if a record has the same format version as the one that the statement would write.
@@ -200,7 +238,9 @@ impl RecordStore for Mysql {
     }
 
     async fn create(&self, name: &ResourceName, text: &str, entry: &str) -> Result<Write, Error> {
-        self.batcher.execute(Statement::create(name, text, entry)).await
+        self.batcher
+            .execute(Statement::create(name, text, entry))
+            .await
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
@@ -213,9 +253,14 @@ impl RecordStore for Mysql {
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
         let sql = select_sql("name > ? ORDER BY name LIMIT 256");
-        let rows =
-            self.batcher.database.query(self.batcher.link(), &sql, vec![after.into()]).await?;
-        rows.iter().map(|row| Ok((column(row, 5)?, parse_row(row)?))).collect()
+        let rows = self
+            .batcher
+            .database
+            .query(self.batcher.link(), &sql, vec![after.into()])
+            .await?;
+        rows.iter()
+            .map(|row| Ok((column(row, 5)?, parse_row(row)?)))
+            .collect()
     }
 
     async fn load_changed(
@@ -265,7 +310,9 @@ fn parse_row(row: &Row) -> Result<Stored, Error> {
 
 fn column<T: mysql_async::prelude::FromValue>(row: &Row, index: usize) -> Result<T, Error> {
     let wrong_type = || Error::config("the table leasehold_lock has unexpected column types");
-    row.get_opt(index).and_then(Result::ok).ok_or_else(wrong_type)
+    row.get_opt(index)
+        .and_then(Result::ok)
+        .ok_or_else(wrong_type)
 }
 
 struct MysqlOpener {
@@ -283,7 +330,8 @@ impl Opener for MysqlOpener {
 
     async fn open(self: &Arc<Self>) -> Result<(Session, IoTask), Error> {
         let (conn, settings) = self.target.credentials.on_login(self.connect().await)?;
-        self.writes_lock_table.store(settings.writes_lock_table, Ordering::Relaxed);
+        self.writes_lock_table
+            .store(settings.writes_lock_table, Ordering::Relaxed);
 
         let setup_sql = self.setup_sql(&settings);
         Ok(Session::new(conn, settings, setup_sql, &self.runtime))
@@ -373,16 +421,22 @@ impl MysqlOpener {
             raised => raised,
         };
         let message = "this server's auto-increment numbers are unsuitable for tokens; MariaDB and PostgreSQL work";
-        if is_supported.map_err(to_error)? { Ok(()) } else { Err(Error::unsupported(message)) }
+        if is_supported.map_err(to_error)? {
+            Ok(())
+        } else {
+            Err(Error::unsupported(message))
+        }
     }
 
     async fn create_table(&self, conn: &mut Conn) -> Result<(), MyError> {
         let name = self.target.database();
         if !database::is_dedicated(name) && database::list_tables(conn).await?.is_empty() {
-            self.warning.get_or_init(|| database::empty_database_warning(name));
+            self.warning
+                .get_or_init(|| database::empty_database_warning(name));
         }
         // Another client may be creating it, which takes longer than a write.
-        conn.query_drop("SET SESSION lock_wait_timeout = 10").await?;
+        conn.query_drop("SET SESSION lock_wait_timeout = 10")
+            .await?;
         conn.query_drop(SCHEMA).await?;
         conn.query_drop("SET SESSION lock_wait_timeout = 1").await
     }
@@ -393,7 +447,8 @@ impl MysqlOpener {
         // Connections of one client may do this at the same time.
         let reserved = ResourceName::reserved(&format!("{:016x}", Runtime::unique_id()));
         let name = reserved.as_str();
-        conn.exec_drop(include_str!("sql/floor.sql").replace("{now}", NOW), (name,)).await?;
+        conn.exec_drop(include_str!("sql/floor.sql").replace("{now}", NOW), (name,))
+            .await?;
 
         let create = Statement::create(&reserved, "1", "");
         let mut version = write_and_verify(conn, &create).await?;
@@ -402,7 +457,8 @@ impl MysqlOpener {
             version = write_and_verify(conn, &swap).await?;
         }
 
-        conn.exec_drop(include_str!("sql/clear.sql"), (name,)).await?;
+        conn.exec_drop(include_str!("sql/clear.sql"), (name,))
+            .await?;
         Ok(version.is_some())
     }
 }
@@ -410,12 +466,16 @@ impl MysqlOpener {
 /// Executes a write. Returns its version, if that has increased and the server reports it correctly.
 async fn write_and_verify(conn: &mut Conn, statement: &Statement) -> Result<Option<u64>, MyError> {
     let result = session::execute(conn, put::sql(statement), put::values(statement)).await?;
-    let row = conn.exec_first(select_sql("name = ?"), (statement.name.as_str(),)).await?;
+    let row = conn
+        .exec_first(select_sql("name = ?"), (statement.name.as_str(),))
+        .await?;
 
     let stored = row.and_then(|row: Row| parse_row(&row).ok());
     let is_stored = |version: &u64| {
         stored.is_some_and(|stored| stored.version == *version && stored.text == statement.text)
     };
     let version = put::new_version(statement, &result);
-    Ok(version.filter(|version| *version > statement.version).filter(is_stored))
+    Ok(version
+        .filter(|version| *version > statement.version)
+        .filter(is_stored))
 }

@@ -15,12 +15,18 @@ static CREATE: LazyLock<String> = LazyLock::new(|| {
 static SWAP: LazyLock<String> = LazyLock::new(|| fill(include_str!("sql/swap.sql")));
 
 fn fill(template: &str) -> String {
-    template.replace("{now}", NOW).replace("{writable}", WRITABLE)
+    template
+        .replace("{now}", NOW)
+        .replace("{writable}", WRITABLE)
 }
 
 /// Returns the SQL for a create or a swap.
 pub(super) fn sql(statement: &Statement) -> &'static str {
-    if statement.kind == StatementKind::Swap { &SWAP } else { &CREATE }
+    if statement.kind == StatementKind::Swap {
+        &SWAP
+    } else {
+        &CREATE
+    }
 }
 
 /// Returns the parameters for [`sql`].
@@ -50,6 +56,8 @@ pub(super) fn new_version(statement: &Statement, result: &QueryResult) -> Option
     };
 
     // An appended queue entry reports no number.
-    let number = result.insert_id.filter(|number| is_written && *number > 0)?;
+    let number = result
+        .insert_id
+        .filter(|number| is_written && *number > 0)?;
     Some(number * TOKENS_PER_WRITE)
 }

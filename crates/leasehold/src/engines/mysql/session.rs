@@ -80,9 +80,21 @@ impl Session {
     ) -> (Session, IoTask) {
         let last_used = Arc::new(Mutex::new(runtime.now()));
         let (requests, inbox) = mpsc::unbounded_channel();
-        let connection = Connection { conn, setup_sql, multi_statement: true };
+        let connection = Connection {
+            conn,
+            setup_sql,
+            multi_statement: true,
+        };
         let io_task = connection.serve(inbox, Arc::clone(&last_used), runtime.clone());
-        (Session { settings, requests, last_used, runtime: runtime.clone() }, Box::pin(io_task))
+        (
+            Session {
+                settings,
+                requests,
+                last_used,
+                runtime: runtime.clone(),
+            },
+            Box::pin(io_task),
+        )
     }
 
     /// True if so many pings were missed that the server may close the connection at any moment.
@@ -92,7 +104,10 @@ impl Session {
 
     pub(super) async fn run(&self, sql: &str, values: Vec<Value>) -> Result<QueryResult, Error> {
         let results = self.send(Query::Prepared(sql.to_owned(), values)).await;
-        Ok(results.map_err(|failure| failure.error)?.pop().unwrap_or_default())
+        Ok(results
+            .map_err(|failure| failure.error)?
+            .pop()
+            .unwrap_or_default())
     }
 
     /// Runs statements in one round trip, and returns a result for each. Each commits by itself.
@@ -109,12 +124,19 @@ impl Session {
         // The server would close the connection, which other locks need.
         let size = query.size();
         if size > self.settings.max_packet {
-            return Err(to_error(errors::too_large_error(size, self.settings.max_packet)));
+            return Err(to_error(errors::too_large_error(
+                size,
+                self.settings.max_packet,
+            )));
         }
 
         let (reply, response) = oneshot::channel();
-        self.requests.send((query, reply)).map_err(|_| to_error(lost_error()))?;
-        response.await.unwrap_or_else(|_| Err(to_error(lost_error().with_unknown_outcome())))
+        self.requests
+            .send((query, reply))
+            .map_err(|_| to_error(lost_error()))?;
+        response
+            .await
+            .unwrap_or_else(|_| Err(to_error(lost_error().with_unknown_outcome())))
     }
 }
 
@@ -138,7 +160,10 @@ impl Connection {
                 Some(Some((query, reply))) => self.respond(query, reply).await,
                 Some(None) => false,
                 None => {
-                    matches!(Runtime::timeout(PING_INTERVAL, self.conn.ping()).await, Some(Ok(())))
+                    matches!(
+                        Runtime::timeout(PING_INTERVAL, self.conn.ping()).await,
+                        Some(Ok(()))
+                    )
                 }
             };
             if !is_usable {
@@ -152,15 +177,17 @@ impl Connection {
     async fn respond(&mut self, query: Query, reply: oneshot::Sender<Results>) -> bool {
         let mut results = Vec::new();
         let outcome = match query {
-            Query::Prepared(sql, values) => {
-                execute(&mut self.conn, &sql, values).await.map(|it| results.push(it))
-            }
+            Query::Prepared(sql, values) => execute(&mut self.conn, &sql, values)
+                .await
+                .map(|it| results.push(it)),
             Query::Script(statements) => self.execute_script(&statements, &mut results).await,
         };
         let is_usable = !outcome.as_ref().is_err_and(errors::needs_reconnect);
         let index = results.len();
-        let to_error =
-            |error| ScriptError { index, error: errors::statement_error(error, &self.setup_sql) };
+        let to_error = |error| ScriptError {
+            index,
+            error: errors::statement_error(error, &self.setup_sql),
+        };
         // The caller may have given up.
         let _ = reply.send(outcome.map(|()| results).map_err(to_error));
         is_usable
@@ -182,7 +209,10 @@ impl Connection {
         }
         for statement in statements {
             let rows = self.conn.query(statement).await?;
-            results.push(QueryResult { rows, ..QueryResult::default() });
+            results.push(QueryResult {
+                rows,
+                ..QueryResult::default()
+            });
         }
         Ok(())
     }
@@ -192,13 +222,19 @@ impl Connection {
         statements: &[String],
         results: &mut Vec<QueryResult>,
     ) -> Result<(), MyError> {
-        let mut sets = self.conn.query_iter(statements.join(";") + ";SELECT 1").await?;
+        let mut sets = self
+            .conn
+            .query_iter(statements.join(";") + ";SELECT 1")
+            .await?;
         for _ in statements {
             let mut rows = Vec::new();
             while let Some(row) = sets.next().await? {
                 rows.push(row);
             }
-            results.push(QueryResult { rows, ..QueryResult::default() });
+            results.push(QueryResult {
+                rows,
+                ..QueryResult::default()
+            });
         }
         // Past the last result, the driver returns no rows, which would look like missing records.
         // The final row proves that each statement had a result of its own.
@@ -216,5 +252,9 @@ pub(super) async fn execute(
     values: Vec<Value>,
 ) -> Result<QueryResult, MyError> {
     let rows = conn.exec(sql, Params::Positional(values)).await?;
-    Ok(QueryResult { rows, affected: conn.affected_rows(), insert_id: conn.last_insert_id() })
+    Ok(QueryResult {
+        rows,
+        affected: conn.affected_rows(),
+        insert_id: conn.last_insert_id(),
+    })
 }

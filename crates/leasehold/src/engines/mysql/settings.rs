@@ -34,6 +34,11 @@ impl ServerSettings {
         // The URL can give the driver a limit of its own.
         let driver_limit = conn.opts().max_allowed_packet().unwrap_or(usize::MAX);
         let max_packet = driver_limit.min(server_limit);
-        Ok(ServerSettings { is_writable, user, max_packet, writes_lock_table })
+        Ok(ServerSettings {
+            is_writable,
+            user,
+            max_packet,
+            writes_lock_table,
+        })
     }
 }

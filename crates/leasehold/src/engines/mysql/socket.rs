@@ -10,7 +10,9 @@ use std::os::fd::{BorrowedFd, RawFd};
 /// The driver neither accepts a socket nor exposes its own. Only its `Debug` output shows the
 /// descriptor, so a test checks that this still works.
 pub(super) fn limit_retransmissions(conn: &Conn, peer: SocketAddr) {
-    let Some(descriptor) = parse_descriptor(&format!("{conn:?}"), peer) else { return };
+    let Some(descriptor) = parse_descriptor(&format!("{conn:?}"), peer) else {
+        return;
+    };
     // SAFETY: `conn` owns this descriptor, and cannot close it while it is borrowed.
     dial::limit_retransmissions(unsafe { BorrowedFd::borrow_raw(descriptor) });
 }

@@ -21,16 +21,16 @@ pub(super) async fn read(bucket: &Bucket, etags: EtagForm) -> Result<Option<Inst
     // A conflict or a rate limit means that another client has just written it, which is as good.
     let put = async |mode: PutMode| match store.put_opts(&path, CONTENT.into(), mode.into()).await {
         Ok(_) | Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. }) => Ok(()),
-        Err(error) => {
-            Some(to_error(error)).filter(|it| !http::is_rate_limit(it)).map_or(Ok(()), Err)
-        }
+        Err(error) => Some(to_error(error))
+            .filter(|it| !http::is_rate_limit(it))
+            .map_or(Ok(()), Err),
     };
     match put(PutMode::Overwrite).await {
         // A bucket policy may allow only conditional writes.
         Err(error) if error.kind() == ErrorKind::Permission => {
-            let mode = get()
-                .await
-                .map_or(PutMode::Create, |object| etags.update_mode(version_of(&object)));
+            let mode = get().await.map_or(PutMode::Create, |object| {
+                etags.update_mode(version_of(&object))
+            });
             put(mode).await?;
         }
         result => result?,

@@ -36,8 +36,9 @@ impl BucketOpener<'_> {
         use AmazonS3ConfigKey as Key;
 
         check_settings::<Key>("AWS_")?;
-        let builder = env_settings("AWS_")
-            .fold(AmazonS3Builder::new(), |it, (key, value)| it.with_config(key, value));
+        let builder = env_settings("AWS_").fold(AmazonS3Builder::new(), |it, (key, value)| {
+            it.with_config(key, value)
+        });
         let mut builder = builder
             .with_bucket_name(&self.url.hosts)
             .with_conditional_put(S3ConditionalPut::ETagMatch)
@@ -48,8 +49,13 @@ impl BucketOpener<'_> {
         }
         #[cfg(feature = "_simulation")]
         if crate::runtime::simulation::current().is_some() {
-            let builder = builder.with_skip_signature(true).with_http_connector(self.transport);
-            return Ok((Arc::new(builder.build().map_err(settings_error)?), Vec::new()));
+            let builder = builder
+                .with_skip_signature(true)
+                .with_http_connector(self.transport);
+            return Ok((
+                Arc::new(builder.build().map_err(settings_error)?),
+                Vec::new(),
+            ));
         }
         let profile = Profile::find(self.url.get("credentials"), self.url.get("profile"));
         let has = |key| builder.get_config_value(&key).is_some();
@@ -64,7 +70,10 @@ impl BucketOpener<'_> {
             builder = builder.with_region(region);
         }
         let builder = self.with_aws_credentials(builder, profile)?;
-        let store = builder.with_http_connector(self.transport).build().map_err(settings_error)?;
+        let store = builder
+            .with_http_connector(self.transport)
+            .build()
+            .map_err(settings_error)?;
         Ok((Arc::new(store), Vec::from_iter(warning)))
     }
 
@@ -78,7 +87,11 @@ impl BucketOpener<'_> {
         use AmazonS3ConfigKey as Key;
 
         let has = |key| builder.get_config_value(&key).is_some();
-        let is_explicit = self.url.get("credentials").or(self.url.get("profile")).is_some();
+        let is_explicit = self
+            .url
+            .get("credentials")
+            .or(self.url.get("profile"))
+            .is_some();
         // Exported variables replace a profile that needs a login, as its error message advises.
         let is_exported = profile.needs_login() && profile.credential().is_err();
         if has(Key::AccessKeyId) && (!is_explicit || is_exported) {
@@ -91,7 +104,9 @@ impl BucketOpener<'_> {
         if !is_explicit && has(Key::WebIdentityTokenFile) {
             profile.check_exists()?;
             if !has(Key::RoleArn) {
-                return Err(Error::config("AWS_WEB_IDENTITY_TOKEN_FILE needs AWS_ROLE_ARN too"));
+                return Err(Error::config(
+                    "AWS_WEB_IDENTITY_TOKEN_FILE needs AWS_ROLE_ARN too",
+                ));
             }
         } else if let Some((file, role)) = profile.web_identity() {
             builder = builder
@@ -104,7 +119,11 @@ impl BucketOpener<'_> {
             profile.check_exists()?;
         }
         let (builder, issuer) = with_aws_role(builder, self.issuer())?;
-        let source = builder.clone().with_http_connector(issuer).build().map_err(settings_error)?;
+        let source = builder
+            .clone()
+            .with_http_connector(issuer)
+            .build()
+            .map_err(settings_error)?;
         Ok(builder.with_credentials(self.with_renewal(source.credentials())))
     }
 
@@ -122,18 +141,27 @@ impl BucketOpener<'_> {
             Key::ServiceAccountKey => explicit.is_none(),
             _ => true,
         };
-        let settings = unprefixed.into_iter().chain(env_settings("GOOGLE_")).filter(applies);
-        let builder = settings
-            .fold(GoogleCloudStorageBuilder::new(), |it, (key, value)| it.with_config(key, value));
-        let mut builder = builder.with_bucket_name(&self.url.hosts).with_retry(no_retries());
+        let settings = unprefixed
+            .into_iter()
+            .chain(env_settings("GOOGLE_"))
+            .filter(applies);
+        let builder = settings.fold(GoogleCloudStorageBuilder::new(), |it, (key, value)| {
+            it.with_config(key, value)
+        });
+        let mut builder = builder
+            .with_bucket_name(&self.url.hosts)
+            .with_retry(no_retries());
         if let Some(endpoint) = self.endpoint {
             builder = builder.with_base_url(endpoint);
         }
         let has = |key| builder.get_config_value(&key).is_some();
         let has_key = has(Key::ServiceAccount) || has(Key::ServiceAccountKey);
         // gcloud's variable for a login that lasts for one job.
-        let token =
-            if explicit.is_none() { env_secret("CLOUDSDK_AUTH_ACCESS_TOKEN")? } else { None };
+        let token = if explicit.is_none() {
+            env_secret("CLOUDSDK_AUTH_ACCESS_TOKEN")?
+        } else {
+            None
+        };
         if let Some(token) = token.or(env_secret("GOOGLE_BEARER_TOKEN")?) {
             self.transport.has_fixed_credentials = true;
             builder = builder.with_bearer_token(token);
@@ -145,7 +173,10 @@ impl BucketOpener<'_> {
             builder = builder
                 .with_credentials(self.with_renewal(source.map_err(settings_error)?.credentials()));
         }
-        let store = builder.with_http_connector(self.transport).build().map_err(settings_error)?;
+        let store = builder
+            .with_http_connector(self.transport)
+            .build()
+            .map_err(settings_error)?;
         Ok((Arc::new(store), Vec::new()))
     }
 
@@ -155,19 +186,28 @@ impl BucketOpener<'_> {
 
         check_settings::<Key>("AZURE_")?;
         let builder = env_settings("AZURE_")
-            .fold(MicrosoftAzureBuilder::new(), |it, (key, value)| it.with_config(key, value));
+            .fold(MicrosoftAzureBuilder::new(), |it, (key, value)| {
+                it.with_config(key, value)
+            });
         // `az` uses different variable names than the SDKs.
         let account = self.url.get("account").map(str::to_owned);
         let overrides = [
-            (Key::AccountName, account.or_else(|| env_var("AZURE_STORAGE_ACCOUNT"))),
+            (
+                Key::AccountName,
+                account.or_else(|| env_var("AZURE_STORAGE_ACCOUNT")),
+            ),
             (Key::AccessKey, env_secret("AZURE_STORAGE_KEY")?),
             (Key::MsiEndpoint, env_var("IDENTITY_ENDPOINT")),
             (Key::Endpoint, self.endpoint.map(str::to_owned)),
         ];
-        let overrides = overrides.into_iter().filter_map(|(key, value)| Some((key, value?)));
+        let overrides = overrides
+            .into_iter()
+            .filter_map(|(key, value)| Some((key, value?)));
         let builder = overrides.fold(builder, |it, (key, value)| it.with_config(key, value));
         let builder = with_connection_string(builder);
-        let builder = builder.with_container_name(&self.url.hosts).with_retry(no_retries());
+        let builder = builder
+            .with_container_name(&self.url.hosts)
+            .with_retry(no_retries());
         if builder.get_config_value(&Key::AccountName).is_none() {
             let message =
                 "the URL names no account: add ?account=NAME, or set AZURE_STORAGE_ACCOUNT";
@@ -175,8 +215,10 @@ impl BucketOpener<'_> {
         }
         let source =
             |builder: MicrosoftAzureBuilder| -> Result<SharedProvider<AzureCredential>, Error> {
-                let store =
-                    builder.with_http_connector(self.issuer()).build().map_err(settings_error)?;
+                let store = builder
+                    .with_http_connector(self.issuer())
+                    .build()
+                    .map_err(settings_error)?;
                 Ok(Arc::clone(store.credentials()))
             };
         let standard = source(builder.clone())?;
@@ -190,13 +232,22 @@ impl BucketOpener<'_> {
         } else {
             self.with_renewal(&standard)
         };
-        let builder = builder.with_credentials(credentials).with_http_connector(self.transport);
-        Ok((Arc::new(builder.build().map_err(settings_error)?), Vec::new()))
+        let builder = builder
+            .with_credentials(credentials)
+            .with_http_connector(self.transport);
+        Ok((
+            Arc::new(builder.build().map_err(settings_error)?),
+            Vec::new(),
+        ))
     }
 
     fn issuer(&self) -> IssuerClient {
         let http = Arc::clone(&self.transport.http);
-        IssuerClient { http, authorization: None, skip_metadata: false }
+        IssuerClient {
+            http,
+            authorization: None,
+            skip_metadata: false,
+        }
     }
 
     fn with_renewal<T: Send + Sync + 'static>(
@@ -227,8 +278,10 @@ fn with_aws_role(
         token.set_sensitive(true);
         // `object_store` uses the container's URI only together with a token file.
         issuer.authorization = Some(token);
-        builder =
-            builder.with_config(Key::ContainerAuthorizationTokenFile, user_paths::NULL_DEVICE);
+        builder = builder.with_config(
+            Key::ContainerAuthorizationTokenFile,
+            user_paths::NULL_DEVICE,
+        );
     }
     if let Some(endpoint) = env_var("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
         builder = builder.with_metadata_endpoint(endpoint.trim_end_matches('/'));
@@ -266,8 +319,10 @@ fn with_connection_string(mut builder: MicrosoftAzureBuilder) -> MicrosoftAzureB
     use AzureConfigKey as Key;
 
     let text = env_var("AZURE_STORAGE_CONNECTION_STRING").unwrap_or_default();
-    let part =
-        |name: &str| text.split(';').find_map(|it| it.trim().strip_prefix(name)?.strip_prefix('='));
+    let part = |name: &str| {
+        text.split(';')
+            .find_map(|it| it.trim().strip_prefix(name)?.strip_prefix('='))
+    };
     let account = builder.get_config_value(&Key::AccountName);
     let Some(name) =
         part("AccountName").filter(|name| account.as_ref().is_none_or(|it| it == name))
@@ -275,7 +330,9 @@ fn with_connection_string(mut builder: MicrosoftAzureBuilder) -> MicrosoftAzureB
         return builder;
     };
     let from_suffix = part("EndpointSuffix").map(|suffix| format!("https://{name}.blob.{suffix}"));
-    let endpoint = part("BlobEndpoint").or(from_suffix.as_deref()).filter(|_| account.is_none());
+    let endpoint = part("BlobEndpoint")
+        .or(from_suffix.as_deref())
+        .filter(|_| account.is_none());
     for (key, value) in [
         (Key::AccountName, Some(name)),
         (Key::AccessKey, part("AccountKey")),
@@ -294,14 +351,20 @@ fn is_logged_in_to_azure() -> bool {
     let folder =
         env_var("AZURE_CONFIG_DIR").or_else(|| Some(user_paths::home_dir(env_var)? + "/.azure"));
     let file = folder.map(|folder| folder + "/azureProfile.json");
-    file.filter(|file| Path::new(file).exists()).is_some_and(|file| {
-        read_json(&file)["subscriptions"].as_array().is_none_or(|all| !all.is_empty())
-    })
+    file.filter(|file| Path::new(file).exists())
+        .is_some_and(|file| {
+            read_json(&file)["subscriptions"]
+                .as_array()
+                .is_none_or(|all| !all.is_empty())
+        })
 }
 
 /// Returns null if there is no such JSON file. A pipe is left unread for its real reader.
 fn read_json(path: &str) -> Value {
-    let text = Path::new(path).is_file().then(|| file::read_text(path).ok()).flatten();
+    let text = Path::new(path)
+        .is_file()
+        .then(|| file::read_text(path).ok())
+        .flatten();
     serde_json::from_str(text.unwrap_or_default().trim_start_matches('\u{feff}'))
         .unwrap_or_default()
 }
@@ -318,7 +381,9 @@ fn trimmed(value: &str) -> Option<String> {
 
 /// Reads a variable that may become a header: `object_store` panics on a control character there.
 fn env_secret(name: &str) -> Result<Option<String>, Error> {
-    env_var(name).map(|value| check_printable(name, value)).transpose()
+    env_var(name)
+        .map(|value| check_printable(name, value))
+        .transpose()
 }
 
 fn check_printable(name: &str, value: String) -> Result<String, Error> {
@@ -353,16 +418,19 @@ fn env_settings<K: FromStr>(prefix: &str) -> impl Iterator<Item = (K, String)> {
 
 /// An engine must not repeat a request that the store may have executed.
 fn no_retries() -> RetryConfig {
-    RetryConfig { max_retries: 0, ..RetryConfig::default() }
+    RetryConfig {
+        max_retries: 0,
+        ..RetryConfig::default()
+    }
 }
 
 fn settings_error(error: object_store::Error) -> Error {
     let cause = to_error(error);
     match std::error::Error::source(&cause) {
         // The source is `object_store`'s message about the setting.
-        Some(reason) => {
-            Error::config(format!("the settings for this store cannot be used: {reason}"))
-        }
+        Some(reason) => Error::config(format!(
+            "the settings for this store cannot be used: {reason}"
+        )),
         None => cause,
     }
 }
@@ -373,10 +441,15 @@ mod tests {
 
     #[test]
     fn secret_is_trimmed_and_control_characters_rejected() {
-        assert_eq!(check_printable("TOKEN", trimmed(" SEK\r\n").unwrap()).unwrap(), "SEK");
+        assert_eq!(
+            check_printable("TOKEN", trimmed(" SEK\r\n").unwrap()).unwrap(),
+            "SEK"
+        );
         assert_eq!(trimmed("\n"), None);
         for value in ["SEK\nRET", "SEK\u{1b}", "SEK\u{7f}"] {
-            let error = check_printable("TOKEN", trimmed(value).unwrap()).unwrap_err().to_string();
+            let error = check_printable("TOKEN", trimmed(value).unwrap())
+                .unwrap_err()
+                .to_string();
             assert!(error.contains("TOKEN") && !error.contains("SEK"), "{error}");
         }
     }

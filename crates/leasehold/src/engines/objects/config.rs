@@ -11,7 +11,14 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 use std::sync::Arc;
 
-const OPTIONS: [&str; 6] = ["endpoint", "region", "credentials", "profile", "account", "ca"];
+const OPTIONS: [&str; 6] = [
+    "endpoint",
+    "region",
+    "credentials",
+    "profile",
+    "account",
+    "ca",
+];
 
 /// The bucket and the folder that contain the locks.
 pub(super) struct Bucket {
@@ -54,27 +61,49 @@ pub(super) fn parse_url(url: &str) -> Result<(Address, StoreUrl), Error> {
     };
     if parsed.login().is_some() {
         let reason = "with no user and no password: credentials come from the cloud's own tools";
-        return Err(Error::config(format!("the URL of a bucket must be {syntax}, {reason}")));
+        return Err(Error::config(format!(
+            "the URL of a bucket must be {syntax}, {reason}"
+        )));
     }
     let is_name = |name: &str| {
-        !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
+        !name.is_empty()
+            && name
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
     };
     let prefix = decode(&parsed.path).filter(|_| is_name(&parsed.hosts));
     let Some(prefix) = prefix else {
-        return Err(Error::config(format!("the URL names no valid bucket: write {syntax}")));
+        return Err(Error::config(format!(
+            "the URL names no valid bucket: write {syntax}"
+        )));
     };
     parsed.reject_unknown("endpoint, region, credentials, profile, account and ca")?;
-    let endpoint = parsed.get("endpoint").map(|endpoint| match endpoint.contains("://") {
-        true => endpoint.to_owned(),
-        false => format!("https://{endpoint}"),
-    });
+    let endpoint = parsed
+        .get("endpoint")
+        .map(|endpoint| match endpoint.contains("://") {
+            true => endpoint.to_owned(),
+            false => format!("https://{endpoint}"),
+        });
     let is_http = |url: reqwest::Url| ["http", "https"].contains(&url.scheme());
-    if endpoint.as_ref().is_some_and(|endpoint| !endpoint.parse().is_ok_and(is_http)) {
+    if endpoint
+        .as_ref()
+        .is_some_and(|endpoint| !endpoint.parse().is_ok_and(is_http))
+    {
         return Err(parsed.invalid("endpoint", "https://HOST:PORT or http://HOST:PORT"));
     }
     let bucket = parsed.hosts.clone();
-    let folder = format!("{}/leasehold", prefix.trim_matches('/')).trim_matches('/').to_owned();
-    Ok((Address { cloud, bucket, folder, endpoint }, parsed))
+    let folder = format!("{}/leasehold", prefix.trim_matches('/'))
+        .trim_matches('/')
+        .to_owned();
+    Ok((
+        Address {
+            cloud,
+            bucket,
+            folder,
+            endpoint,
+        },
+        parsed,
+    ))
 }
 
 impl Bucket {
@@ -85,19 +114,32 @@ impl Bucket {
         let folder = Path::parse(&address.folder).map_err(|error| {
             Error::config("the prefix in the URL is not valid in an object name").caused_by(error)
         })?;
-        let is_encrypted = address.endpoint.as_ref().is_none_or(|url| !url.starts_with("http://"));
+        let is_encrypted = address
+            .endpoint
+            .as_ref()
+            .is_none_or(|url| !url.starts_with("http://"));
         let trust = http::tls_config(parsed.get("ca"), parsed.verify, is_encrypted)?;
         let endpoint = address.endpoint.as_deref();
-        let http =
-            Arc::new(Http::new(HttpRoute::new(trust, endpoint.unwrap_or_default()), runtime)?);
-        let opener =
-            BucketOpener { url: &parsed, endpoint, transport: Transport::new(Arc::clone(&http)) };
+        let http = Arc::new(Http::new(
+            HttpRoute::new(trust, endpoint.unwrap_or_default()),
+            runtime,
+        )?);
+        let opener = BucketOpener {
+            url: &parsed,
+            endpoint,
+            transport: Transport::new(Arc::clone(&http)),
+        };
         let (store, warnings) = match address.cloud {
             Cloud::S3 => opener.open_s3()?,
             Cloud::Google => opener.open_google()?,
             Cloud::Azure => opener.open_azure()?,
         };
-        Ok(Bucket { store, folder, http, warnings })
+        Ok(Bucket {
+            store,
+            folder,
+            http,
+            warnings,
+        })
     }
 }
 
@@ -110,7 +152,11 @@ mod tests {
         for (url, bucket, folder) in [
             ("s3://locks", "locks", "leasehold"),
             ("gs://my.locks/", "my.locks", "leasehold"),
-            ("az://locks/team/a%20b/?account=x", "locks", "team/a b/leasehold"),
+            (
+                "az://locks/team/a%20b/?account=x",
+                "locks",
+                "team/a b/leasehold",
+            ),
         ] {
             let (address, _) = parse_url(url).unwrap();
             assert_eq!((&*address.bucket, &*address.folder), (bucket, folder));
@@ -128,7 +174,10 @@ mod tests {
             ("az://lo:cks", "az://CONTAINER"),
         ] {
             let error = parse_url(url).err().unwrap().to_string();
-            assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
+            assert!(
+                error.contains(expected) && !error.contains("hunter2"),
+                "{error}"
+            );
         }
     }
 }

@@ -89,9 +89,18 @@ impl<T: Send + Sync + 'static> RenewingProvider<T> {
         runtime: Runtime,
         owns_runtime: bool,
     ) -> SharedProvider<T> {
-        let state =
-            Mutex::new(RenewalState { sources, last: None, running: None, failed_at: None });
-        Arc::new(RenewingProvider(Arc::new(Renewer { runtime, owns_runtime, failure, state })))
+        let state = Mutex::new(RenewalState {
+            sources,
+            last: None,
+            running: None,
+            failed_at: None,
+        });
+        Arc::new(RenewingProvider(Arc::new(Renewer {
+            runtime,
+            owns_runtime,
+            failure,
+            state,
+        })))
     }
 }
 
@@ -106,12 +115,21 @@ impl<T> Drop for RenewingProvider<T> {
 impl<T: Send + Sync + 'static> Renewer<T> {
     async fn current(self: &Arc<Self>) -> Result<Arc<T>, Error> {
         if let Some((deadline, mut running)) = self.ensure_renewal()
-            && self.runtime.timeout_at(deadline, running.changed()).await.is_none()
+            && self
+                .runtime
+                .timeout_at(deadline, running.changed())
+                .await
+                .is_none()
             && self.failure.get().is_none()
         {
             self.failure.set(Some(timeout_error()));
         }
-        let last = self.state.locked().last.as_ref().map(|(last, _)| Arc::clone(last));
+        let last = self
+            .state
+            .locked()
+            .last
+            .as_ref()
+            .map(|(last, _)| Arc::clone(last));
         last.ok_or_else(|| self.failure.get().unwrap_or_else(timeout_error))
     }
 
@@ -120,10 +138,17 @@ impl<T: Send + Sync + 'static> Renewer<T> {
     fn ensure_renewal(self: &Arc<Self>) -> Option<(Instant, watch::Receiver<()>)> {
         let now = self.runtime.now();
         let mut state = self.state.locked();
-        if state.failed_at.is_some_and(|at| now.since(at) < RETRY_DELAY) {
+        if state
+            .failed_at
+            .is_some_and(|at| now.since(at) < RETRY_DELAY)
+        {
             return None;
         }
-        if state.running.as_ref().is_none_or(|(_, running)| running.has_changed().is_err()) {
+        if state
+            .running
+            .as_ref()
+            .is_none_or(|(_, running)| running.has_changed().is_err())
+        {
             let (running_guard, running) = watch::channel(());
             let renewer = Arc::clone(self);
             state.running = Some((now, running));
@@ -139,7 +164,10 @@ impl<T: Send + Sync + 'static> Renewer<T> {
             }
             Some(_) => MAX_STALE_DELAY,
         };
-        state.running.clone().map(|(started, running)| (started + delay, running))
+        state
+            .running
+            .clone()
+            .map(|(started, running)| (started + delay, running))
     }
 
     async fn renew(&self) {
@@ -177,9 +205,15 @@ fn to_error(error: &object_store::Error, has_worked: bool) -> Error {
     if let Some(inner) = dial::causes(error).find_map(|cause| cause.downcast_ref::<Error>()) {
         return inner.clone();
     }
-    let message =
-        format!("no credentials for the store: {}", dial::root_cause(error).to_string().trim());
-    if has_worked { Error::unavailable(message) } else { Error::permission(message) }
+    let message = format!(
+        "no credentials for the store: {}",
+        dial::root_cause(error).to_string().trim()
+    );
+    if has_worked {
+        Error::unavailable(message)
+    } else {
+        Error::permission(message)
+    }
 }
 
 impl<T: Send + Sync + 'static> CredentialProvider for RenewingProvider<T> {
@@ -192,7 +226,10 @@ impl<T: Send + Sync + 'static> CredentialProvider for RenewingProvider<T> {
         'a: 'b,
         Self: 'b,
     {
-        let wrap = |error| object_store::Error::Generic { store: "", source: Box::new(error) };
+        let wrap = |error| object_store::Error::Generic {
+            store: "",
+            source: Box::new(error),
+        };
         Box::pin(async move { self.0.current().await.map_err(wrap) })
     }
 }

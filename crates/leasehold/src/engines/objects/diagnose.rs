@@ -20,7 +20,9 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
     let tag_error = |error: Error| error.with_engine(Objects::NAME);
     let bucket = Bucket::new(url, runtime).map_err(tag_error)?;
     let etags = bucket.probe(runtime).run().await.map_err(tag_error)?;
-    let store_time = super::clock::read(&bucket, etags).await.map_err(tag_error)?;
+    let store_time = super::clock::read(&bucket, etags)
+        .await
+        .map_err(tag_error)?;
     let proxy = store_clock::diagnose("objects.proxy_clock", &bucket.http, store_time);
     let conditions = Finding::ok(
         "objects.conditions",
@@ -28,8 +30,10 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
         "the store refuses to replace an object that has changed",
     );
     let skew = Duration::from_micros(bucket.http.server_micros().abs_diff(runtime.wall_micros()));
-    let observed =
-        format!("this host's clock and the store's differ by about {} s", skew.as_secs());
+    let observed = format!(
+        "this host's clock and the store's differ by about {} s",
+        skew.as_secs()
+    );
     let clock = if skew < MAX_CLOCK_SKEW {
         Finding::ok("objects.clock", "the clock of this host is right", observed)
     } else {
@@ -38,6 +42,12 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
             .remedy("timedatectl set-ntp true")
     };
     let title = "the AWS tools use another server than the locks";
-    let warnings = bucket.warnings.iter().map(|it| Finding::warning("objects.endpoint", title, it));
-    Ok([conditions, clock, proxy].into_iter().chain(warnings).collect())
+    let warnings = bucket
+        .warnings
+        .iter()
+        .map(|it| Finding::warning("objects.endpoint", title, it));
+    Ok([conditions, clock, proxy]
+        .into_iter()
+        .chain(warnings)
+        .collect())
 }

@@ -45,7 +45,11 @@ impl HttpService for IssuerClient {
 
 impl IssuerClient {
     async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, Error> {
-        let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+        let host = request
+            .uri()
+            .authority()
+            .map(ToString::to_string)
+            .unwrap_or_default();
         let paths = ["/latest/", "/computeMetadata/", "/metadata/identity/"];
         let is_metadata = paths.iter().any(|path| request.uri().path().contains(path));
         if is_metadata && self.skip_metadata {
@@ -92,8 +96,12 @@ fn no_credentials(had_credentials: bool) -> Error {
 
 /// True if a retry may succeed. STS sends the listed codes with status 400.
 fn is_transient(status: StatusCode, body: &str) -> bool {
-    let codes =
-        ["Throttl", "RequestLimitExceeded", "IDPCommunicationError", "temporarily_unavailable"];
+    let codes = [
+        "Throttl",
+        "RequestLimitExceeded",
+        "IDPCommunicationError",
+        "temporarily_unavailable",
+    ];
     http::is_throttled(status)
         || status.is_server_error()
         || [StatusCode::REQUEST_TIMEOUT, StatusCode::GONE].contains(&status)
@@ -102,10 +110,19 @@ fn is_transient(status: StatusCode, body: &str) -> bool {
 
 fn status_error(host: &str, status: StatusCode, body: &str) -> Error {
     let json: serde_json::Value = serde_json::from_str(body).unwrap_or_default();
-    let code = xml_text(body, "Code").or(json["error"].as_str()).or(json["code"].as_str());
-    let text = ["error_description", "message"].iter().find_map(|name| json[name].as_str());
-    let text = xml_text(body, "Message").or(text).and_then(|text| text.lines().next());
-    let details: Vec<&str> = [code.or(Some(status.as_str())), text].into_iter().flatten().collect();
+    let code = xml_text(body, "Code")
+        .or(json["error"].as_str())
+        .or(json["code"].as_str());
+    let text = ["error_description", "message"]
+        .iter()
+        .find_map(|name| json[name].as_str());
+    let text = xml_text(body, "Message")
+        .or(text)
+        .and_then(|text| text.lines().next());
+    let details: Vec<&str> = [code.or(Some(status.as_str())), text]
+        .into_iter()
+        .flatten()
+        .collect();
     let message = format!("no credentials from {host} ({})", details.join(": "));
     if is_transient(status, body) {
         return Error::unavailable(message);
@@ -131,6 +148,11 @@ mod tests {
         let body = r#"{"error":"invalid_client","error_description":"Wrong secret.\r\nTrace"}"#;
         let error = status_error("login", StatusCode::UNAUTHORIZED, body);
         assert_eq!(error.kind(), ErrorKind::Permission);
-        assert!(error.to_string().contains("login (invalid_client: Wrong secret.)"), "{error}");
+        assert!(
+            error
+                .to_string()
+                .contains("login (invalid_client: Wrong secret.)"),
+            "{error}"
+        );
     }
 }

@@ -59,9 +59,17 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     let probe = bucket.probe(context.runtime());
     let http = Arc::clone(&bucket.http);
     let read_only = context.events.is_read_only();
-    let etags = http::open(context.runtime(), move || http.has_responded(), async move {
-        if read_only { probe.check_access().await } else { probe.load_or_run().await }
-    })
+    let etags = http::open(
+        context.runtime(),
+        move || http.has_responded(),
+        async move {
+            if read_only {
+                probe.check_access().await
+            } else {
+                probe.load_or_run().await
+            }
+        },
+    )
     .await;
     let etags = etags.map_err(|error| match error.kind() {
         ErrorKind::Unavailable => error.with_server(&crate::url::Url::parse(url).title()),
@@ -70,7 +78,15 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     let etags = etags.map_err(tag_error)?;
     let runtime = context.runtime().clone();
     let (leases, clock, versions) = Default::default();
-    let objects = Objects { bucket, etags, read_only, runtime, leases, clock, versions };
+    let objects = Objects {
+        bucket,
+        etags,
+        read_only,
+        runtime,
+        leases,
+        clock,
+        versions,
+    };
     let claims = Claims::new(context.events.clone());
     Ok(RecordEngine::start(objects, &context, claims))
 }
@@ -79,7 +95,10 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str) -> Result<String, Error> {
     let (address, _) = config::parse_url(url)?;
-    let server = address.endpoint.map(|server| format!(" at {server}")).unwrap_or_default();
+    let server = address
+        .endpoint
+        .map(|server| format!(" at {server}"))
+        .unwrap_or_default();
     Ok(format!("{}/{}{server}", address.bucket, address.folder))
 }
 
@@ -116,7 +135,11 @@ const HEADER_LEN: usize = 34;
 fn parse_content(text: &str) -> Option<(u64, &str, &str)> {
     let (header, rest) = text.split_at_checked(HEADER_LEN)?;
     let write = u64::from_str_radix(header.strip_suffix('\n')?.split_once(' ')?.0, 16).ok()?;
-    let (name, record) = if rest.is_empty() { ("", "") } else { rest.split_once('\n')? };
+    let (name, record) = if rest.is_empty() {
+        ("", "")
+    } else {
+        rest.split_once('\n')?
+    };
     Some((write, name, record))
 }
 
@@ -161,11 +184,23 @@ impl Objects {
         }
         let mode = cached.map_or(PutMode::Create, |cached| self.etags.update_mode(cached.tag));
         let path = self.path(name.as_str());
-        match self.bucket.store.put_opts(&path, content.into(), mode.into()).await {
+        match self
+            .bucket
+            .store
+            .put_opts(&path, content.into(), mode.into())
+            .await
+        {
             Ok(put) => {
                 let tag = put.into();
                 let is_free = text.is_empty();
-                self.cache_version(name, CachedVersion { write: next, tag, is_free });
+                self.cache_version(
+                    name,
+                    CachedVersion {
+                        write: next,
+                        tag,
+                        is_free,
+                    },
+                );
                 Ok(Some(next))
             }
             // S3 reports `AlreadyExists` for concurrent writes, even if it executes neither.
@@ -176,7 +211,12 @@ impl Objects {
 
     /// Reads a listed object. Returns `None` if it has been deleted since, or is not a lock.
     async fn load_listed(&self, path: &Path) -> Result<Option<(String, Stored)>, Error> {
-        let result = match self.bucket.store.get_opts(path, GetOptions::default()).await {
+        let result = match self
+            .bucket
+            .store
+            .get_opts(path, GetOptions::default())
+            .await
+        {
             Err(StoreError::NotFound { .. }) => return Ok(None),
             result => result.map_err(to_error)?,
         };
@@ -188,27 +228,57 @@ impl Objects {
         let name = ResourceName::new(&object.name).ok();
         let name = name.filter(|name| self.path(name.as_str()) == *path);
         let Some(name) = name else { return Ok(None) };
-        Ok(Some((name.as_str().to_owned(), self.to_stored(&name, object).await)))
+        Ok(Some((
+            name.as_str().to_owned(),
+            self.to_stored(&name, object).await,
+        )))
     }
 
     /// Converts an object to the lock's current state.
     async fn to_stored(&self, name: &ResourceName, object: Object) -> Stored {
-        let Object { write, record: text, tag, written_at, .. } = object;
-        self.cache_version(name, CachedVersion { write, tag, is_free: text.is_empty() });
+        let Object {
+            write,
+            record: text,
+            tag,
+            written_at,
+            ..
+        } = object;
+        self.cache_version(
+            name,
+            CachedVersion {
+                write,
+                tag,
+                is_free: text.is_empty(),
+            },
+        );
         let now = leases::now(&self.runtime);
         let version = write;
         let token_base = write;
-        let raw = Stored { version, token_base, time_base: now, now, text, blocker: None };
+        let raw = Stored {
+            version,
+            token_base,
+            time_base: now,
+            now,
+            text,
+            blocker: None,
+        };
         let times = self.clock.times(&self.bucket.http, written_at);
         let stored = self.leases.measure_with_clock(name, raw.clone(), times);
         // Reading the store's clock takes a write.
         if self.read_only || !self.leases.is_overdue(name, now, times) {
             return stored;
         }
-        self.clock.refresh(&self.bucket.http, clock::read(&self.bucket, self.etags)).await;
+        self.clock
+            .refresh(&self.bucket.http, clock::read(&self.bucket, self.etags))
+            .await;
         let now = leases::now(&self.runtime);
-        let raw = Stored { time_base: now, now, ..raw };
-        self.leases.measure_with_clock(name, raw, self.clock.times(&self.bucket.http, written_at))
+        let raw = Stored {
+            time_base: now,
+            now,
+            ..raw
+        };
+        self.leases
+            .measure_with_clock(name, raw, self.clock.times(&self.bucket.http, written_at))
     }
 }
 
@@ -229,11 +299,19 @@ async fn read_object(result: GetResult) -> Result<Object, Error> {
     let bytes = result.bytes().await.map_err(to_error)?;
     let Some((write, name, record)) = std::str::from_utf8(&bytes).ok().and_then(parse_content)
     else {
-        return Err(Error::config(format!("the object {location} is not a lock: delete it")));
+        return Err(Error::config(format!(
+            "the object {location} is not a lock: delete it"
+        )));
     };
     let name = name.to_owned();
     let record = record.to_owned();
-    Ok(Object { write, name, record, tag, written_at })
+    Ok(Object {
+        write,
+        name,
+        record,
+        tag,
+        written_at,
+    })
 }
 
 impl RecordStore for Objects {
@@ -243,13 +321,17 @@ impl RecordStore for Objects {
     const ONE_TOKEN_ORDER: bool = false;
     const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
     /// Polls start fast, to notice the end of a short hold, and slow down, since each costs money.
-    const POLLING: Polling =
-        Polling { base: Duration::from_millis(100), max: Duration::from_secs(2), backoff: true };
+    const POLLING: Polling = Polling {
+        base: Duration::from_millis(100),
+        max: Duration::from_secs(2),
+        backoff: true,
+    };
 
     const QUEUE_LIMIT: QueueLimit = QueueLimit::HTTP;
 
     fn with_likely_ends(&self, name: &ResourceName, stored: &Stored) -> Option<Stored> {
-        self.leases.with_likely_ends(name, stored, self.clock.times(&self.bucket.http, None))
+        self.leases
+            .with_likely_ends(name, stored, self.clock.times(&self.bucket.http, None))
     }
 
     fn warnings(&self) -> Vec<String> {
@@ -265,8 +347,10 @@ impl RecordStore for Objects {
     }
 
     async fn create(&self, name: &ResourceName, text: &str, _: &str) -> Result<Write, Error> {
-        let mut is_free =
-            !text.is_empty() && self.cached_version(name).is_some_and(|cached| cached.is_free);
+        let mut is_free = !text.is_empty()
+            && self
+                .cached_version(name)
+                .is_some_and(|cached| cached.is_free);
         loop {
             if !is_free {
                 let stored = self.load(name).await?;
@@ -298,10 +382,13 @@ impl RecordStore for Objects {
 
         let sent_at = leases::now(&self.runtime);
         let text = self.leases.add_stamps(name, change.text);
-        if self.cached_version(name).is_some_and(|cached| cached.write == change.version)
+        if self
+            .cached_version(name)
+            .is_some_and(|cached| cached.write == change.version)
             && let Some(write) = self.put(name, &text).await?
         {
-            self.leases.on_write(name, &text, write, change.time_base.unwrap_or(sent_at));
+            self.leases
+                .on_write(name, &text, write, change.time_base.unwrap_or(sent_at));
             return Ok(Write::Done(write));
         }
         self.load(name).await.map(Write::Conflict)
@@ -309,7 +396,12 @@ impl RecordStore for Objects {
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
         let path = self.path(name.as_str());
-        let object = match self.bucket.store.get_opts(&path, GetOptions::default()).await {
+        let object = match self
+            .bucket
+            .store
+            .get_opts(&path, GetOptions::default())
+            .await
+        {
             Ok(result) => read_object(result).await?,
             Err(StoreError::NotFound { .. }) => {
                 self.versions.locked().remove(name);
@@ -328,18 +420,32 @@ impl RecordStore for Objects {
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
         let Bucket { store, folder, .. } = &self.bucket;
-        let mut cursor = if after.is_empty() { folder.clone() } else { self.path(after) };
+        let mut cursor = if after.is_empty() {
+            folder.clone()
+        } else {
+            self.path(after)
+        };
         loop {
             let is_used = |meta: &ObjectMeta| {
-                let is_lock = meta.location.filename().is_some_and(|name| !name.starts_with('.'));
+                let is_lock = meta
+                    .location
+                    .filename()
+                    .is_some_and(|name| !name.starts_with('.'));
                 // A subfolder may hold the locks of another prefix.
                 let is_in_folder = meta.location.parent().as_ref() == Some(folder);
                 ready(is_lock && is_in_folder && meta.size > HEADER_LEN as u64)
             };
-            let listing = store.list_with_offset(Some(folder), &cursor).try_filter(is_used);
-            let page: Vec<ObjectMeta> =
-                listing.take(PAGE_SIZE).try_collect().await.map_err(to_error)?;
-            let Some(last) = page.last() else { return Ok(Vec::new()) };
+            let listing = store
+                .list_with_offset(Some(folder), &cursor)
+                .try_filter(is_used);
+            let page: Vec<ObjectMeta> = listing
+                .take(PAGE_SIZE)
+                .try_collect()
+                .await
+                .map_err(to_error)?;
+            let Some(last) = page.last() else {
+                return Ok(Vec::new());
+            };
             cursor = last.location.clone();
             let objects =
                 try_join_all(page.iter().map(|meta| self.load_listed(&meta.location))).await?;
@@ -353,7 +459,11 @@ impl RecordStore for Objects {
     /// Not every service has a conditional delete, so this store has no sweeps.
     async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {
         for (name, _) in records {
-            self.bucket.store.delete(&self.path(name)).await.map_err(to_error)?;
+            self.bucket
+                .store
+                .delete(&self.path(name))
+                .await
+                .map_err(to_error)?;
         }
         Ok(())
     }

@@ -46,7 +46,10 @@ impl EtagForm {
 }
 
 pub(super) fn version_of(object: &GetResult) -> UpdateVersion {
-    UpdateVersion { e_tag: object.meta.e_tag.clone(), version: object.meta.version.clone() }
+    UpdateVersion {
+        e_tag: object.meta.e_tag.clone(),
+        version: object.meta.version.clone(),
+    }
 }
 
 /// No lock has this name.
@@ -69,7 +72,10 @@ impl Probe {
         if let Some(form) = marker.as_ref().and_then(parse_marker) {
             return Ok(form);
         }
-        let probed = select(pin!(self.run()), pin!(self.wait_for_marker())).await.factor_first().0;
+        let probed = select(pin!(self.run()), pin!(self.wait_for_marker()))
+            .await
+            .factor_first()
+            .0;
         match probed {
             // An earlier version wrote the marker, and this user may only read.
             Err(error) if marker.is_some() && error.kind() == ErrorKind::Permission => {
@@ -88,8 +94,13 @@ impl Probe {
         loop {
             self.runtime.sleep(Duration::from_millis(500)).await;
             // Errors are ignored here: this client's own probe gets and reports them too.
-            if let Some(form) =
-                self.read(MARKER_OBJECT).await.ok().flatten().as_ref().and_then(parse_marker)
+            if let Some(form) = self
+                .read(MARKER_OBJECT)
+                .await
+                .ok()
+                .flatten()
+                .as_ref()
+                .and_then(parse_marker)
             {
                 return Ok(form);
             }
@@ -105,7 +116,10 @@ impl Probe {
             return Err(no_conditional_writes());
         }
         for form in EtagForm::ALL {
-            let wrong = UpdateVersion { e_tag: Some("\"0\"".into()), version: Some("1".into()) };
+            let wrong = UpdateVersion {
+                e_tag: Some("\"0\"".into()),
+                version: Some("1".into()),
+            };
             if self.accepts(form.update_mode(wrong)).await? {
                 return Err(no_conditional_writes());
             }
@@ -125,9 +139,9 @@ impl Probe {
     async fn accepts_current_version(&self, form: EtagForm) -> Result<bool, Error> {
         let version = async || match self.read(TRIAL_OBJECT).await? {
             Some((version, _)) => Ok(version),
-            None => {
-                Err(Error::unavailable("the server does not find an object that it has stored"))
-            }
+            None => Err(Error::unavailable(
+                "the server does not find an object that it has stored",
+            )),
         };
         let mut current = version().await?;
         let mut rejections = 0;
@@ -137,7 +151,11 @@ impl Probe {
             }
             self.sleep_jittered(Duration::from_millis(100)).await;
             let previous = std::mem::replace(&mut current, version().await?);
-            rejections = if current == previous { rejections + 1 } else { 0 };
+            rejections = if current == previous {
+                rejections + 1
+            } else {
+                0
+            };
         }
         Ok(false)
     }
@@ -147,8 +165,10 @@ impl Probe {
         let mut attempts = 1;
         loop {
             // An ETag may be a hash of the content, and must change with each write.
-            let text =
-                format!("Leasehold tests conditional writes: {:016x}\n", self.runtime.random());
+            let text = format!(
+                "Leasehold tests conditional writes: {:016x}\n",
+                self.runtime.random()
+            );
             match self.write(TRIAL_OBJECT, text, mode.clone()).await {
                 Err(error) if error.kind() == ErrorKind::Unavailable && attempts < MAX_ATTEMPTS => {
                 }
@@ -166,11 +186,16 @@ impl Probe {
             Some((version, _)) => form.update_mode(version),
             None => PutMode::Create,
         };
-        self.write(MARKER_OBJECT, form.marker_content().to_owned(), mode).await
+        self.write(MARKER_OBJECT, form.marker_content().to_owned(), mode)
+            .await
     }
 
     async fn write(&self, name: &str, text: String, mode: PutMode) -> Result<bool, Error> {
-        match self.store.put_opts(&self.folder.clone().join(name), text.into(), mode.into()).await {
+        match self
+            .store
+            .put_opts(&self.folder.clone().join(name), text.into(), mode.into())
+            .await
+        {
             Ok(_) => Ok(true),
             Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. }) => Ok(false),
             Err(error) => Err(to_error(error)),
@@ -184,17 +209,24 @@ impl Probe {
             Err(StoreError::NotFound { .. }) => return Ok(None),
             object => object.map_err(to_error)?,
         };
-        Ok(Some((version_of(&object), object.bytes().await.map_err(to_error)?.into())))
+        Ok(Some((
+            version_of(&object),
+            object.bytes().await.map_err(to_error)?.into(),
+        )))
     }
 
     /// Sleeps for a random part of `max`, so that concurrent probes spread out.
     async fn sleep_jittered(&self, max: Duration) {
-        self.runtime.sleep(max / 1000 * (self.runtime.random() % 1000) as u32).await;
+        self.runtime
+            .sleep(max / 1000 * (self.runtime.random() % 1000) as u32)
+            .await;
     }
 }
 
 /// Returns `None` for the marker of an earlier version, whose probe never tested that a correct
 /// condition is accepted.
 fn parse_marker((_, content): &(UpdateVersion, Vec<u8>)) -> Option<EtagForm> {
-    EtagForm::ALL.into_iter().find(|form| content.starts_with(form.marker_content().as_bytes()))
+    EtagForm::ALL
+        .into_iter()
+        .find(|form| content.starts_with(form.marker_content().as_bytes()))
 }

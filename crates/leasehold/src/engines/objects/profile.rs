@@ -31,10 +31,14 @@ impl Profile {
             |custom: Option<String>, name| custom.map_or_else(|| in_home(name), PathBuf::from);
         let profile = name.map(str::to_owned).or_else(|| env_var("AWS_PROFILE"));
         let profile = profile.or_else(|| env_var("AWS_DEFAULT_PROFILE"));
-        let path = file.map(str::to_owned).or_else(|| env_var("AWS_SHARED_CREDENTIALS_FILE"));
+        let path = file
+            .map(str::to_owned)
+            .or_else(|| env_var("AWS_SHARED_CREDENTIALS_FILE"));
         Profile {
             credentials: or_default(path, ".aws/credentials"),
-            config: file.is_none().then(|| or_default(env_var("AWS_CONFIG_FILE"), ".aws/config")),
+            config: file
+                .is_none()
+                .then(|| or_default(env_var("AWS_CONFIG_FILE"), ".aws/config")),
             name: profile.unwrap_or_else(|| "default".to_owned()),
         }
     }
@@ -49,8 +53,11 @@ impl Profile {
         if self.name == "default" || self.sections().next().is_some() {
             return Ok(());
         }
-        let files =
-            self.config.iter().chain([&self.credentials]).map(|it| it.display().to_string());
+        let files = self
+            .config
+            .iter()
+            .chain([&self.credentials])
+            .map(|it| it.display().to_string());
         Err(Error::config(format!(
             "there is no AWS profile {:?} in {}: correct AWS_PROFILE or ?profile=",
             self.name,
@@ -65,15 +72,18 @@ impl Profile {
 
     /// Returns the token file and the role, if the profile has these instead of a key.
     pub(super) fn web_identity(&self) -> Option<(String, String)> {
-        let identity = self.setting("web_identity_token_file").zip(self.setting("role_arn"));
+        let identity = self
+            .setting("web_identity_token_file")
+            .zip(self.setting("role_arn"));
         identity.filter(|_| !self.has_credentials())
     }
 
     /// Returns the access key. Fails with `Permission` if the profile has none.
     pub(super) fn credential(&self) -> Result<AwsCredential, Error> {
         let mut settings = self.settings();
-        let key =
-            settings.remove("aws_access_key_id").zip(settings.remove("aws_secret_access_key"));
+        let key = settings
+            .remove("aws_access_key_id")
+            .zip(settings.remove("aws_secret_access_key"));
         let Some((key_id, secret_key)) = key else {
             let file = self.credentials.display();
             return Err(Error::permission(format!(
@@ -81,19 +91,32 @@ impl Profile {
                 self.name
             )));
         };
-        Ok(AwsCredential { key_id, secret_key, token: settings.remove("aws_session_token") })
+        Ok(AwsCredential {
+            key_id,
+            secret_key,
+            token: settings.remove("aws_session_token"),
+        })
     }
 
     /// True if the profile has settings that only AWS's own tools can turn into a key.
     pub(super) fn needs_login(&self) -> bool {
         let settings = self.settings();
-        ["sso_session", "sso_start_url", "role_arn", "credential_process", "login_session"]
-            .iter()
-            .any(|name| settings.contains_key(*name))
+        [
+            "sso_session",
+            "sso_start_url",
+            "role_arn",
+            "credential_process",
+            "login_session",
+        ]
+        .iter()
+        .any(|name| settings.contains_key(*name))
     }
 
     fn settings(&self) -> HashMap<String, String> {
-        self.sections().flatten().filter(|(_, value)| !value.is_empty()).collect()
+        self.sections()
+            .flatten()
+            .filter(|(_, value)| !value.is_empty())
+            .collect()
     }
 
     /// Returns this profile's sections of both files; later ones take precedence.
@@ -115,8 +138,14 @@ fn parse_section(text: &str, wanted: &str) -> Option<HashMap<String, String>> {
     let mut exists = false;
     let mut settings = HashMap::new();
     for line in text.lines().map(str::trim) {
-        if let Some(name) = line.strip_prefix('[').and_then(|line| line.split(']').next()) {
-            is_wanted = name.replace('"', "").split_whitespace().eq(wanted.split_whitespace());
+        if let Some(name) = line
+            .strip_prefix('[')
+            .and_then(|line| line.split(']').next())
+        {
+            is_wanted = name
+                .replace('"', "")
+                .split_whitespace()
+                .eq(wanted.split_whitespace());
             exists |= is_wanted;
         } else if let Some((name, value)) = line.split_once('=').filter(|_| is_wanted) {
             settings.insert(name.trim().to_lowercase(), value.trim().to_owned());
@@ -136,8 +165,13 @@ impl CredentialProvider for Profile {
         'a: 'b,
         Self: 'b,
     {
-        let wrap = |error| object_store::Error::Generic { store: "S3", source: Box::new(error) };
-        Box::pin(std::future::ready(self.credential().map(Arc::new).map_err(wrap)))
+        let wrap = |error| object_store::Error::Generic {
+            store: "S3",
+            source: Box::new(error),
+        };
+        Box::pin(std::future::ready(
+            self.credential().map(Arc::new).map_err(wrap),
+        ))
     }
 }
 
@@ -158,7 +192,10 @@ mod tests {
             "credentials",
             "# mine\n[default]\naws_access_key_id = A\naws_secret_access_key=b/c=\n\n[ci]\naws_access_key_id=C\n",
         );
-        let config = file("config", "[default]\nregion=eu-west-1\n[profile ci]\nrole_arn=x\n");
+        let config = file(
+            "config",
+            "[default]\nregion=eu-west-1\n[profile ci]\nrole_arn=x\n",
+        );
         let profile = |name: &str| Profile {
             credentials: credentials.clone(),
             config: Some(config.clone()),
@@ -167,9 +204,15 @@ mod tests {
 
         let default = profile("default").credential().unwrap();
         assert_eq!((&*default.key_id, &*default.secret_key), ("A", "b/c="));
-        assert_eq!(profile("default").setting("region").as_deref(), Some("eu-west-1"));
+        assert_eq!(
+            profile("default").setting("region").as_deref(),
+            Some("eu-west-1")
+        );
         assert!(profile("ci").needs_login() && !profile("default").needs_login());
         let error = profile("ci").credential().unwrap_err().to_string();
-        assert!(error.contains("\"ci\"") && error.contains("export-credentials"), "{error}");
+        assert!(
+            error.contains("\"ci\"") && error.contains("export-credentials"),
+            "{error}"
+        );
     }
 }

@@ -53,7 +53,11 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(1050);
 
 impl Transport {
     pub(super) fn new(http: Arc<Http>) -> Transport {
-        Transport { http, renewal: RenewalFailure::default(), has_fixed_credentials: false }
+        Transport {
+            http,
+            renewal: RenewalFailure::default(),
+            has_fixed_credentials: false,
+        }
     }
 
     /// Sends a request. A write that is rejected with 429 was not executed, and is retried once:
@@ -71,7 +75,11 @@ impl Transport {
     }
 
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, Error> {
-        let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+        let host = request
+            .uri()
+            .authority()
+            .map(ToString::to_string)
+            .unwrap_or_default();
         let has_body = request.method() != Method::GET;
         // The request is already signed, so read the state of its credentials before sending.
         let renewal_failure = self.renewal.get();
@@ -83,7 +91,10 @@ impl Transport {
             return Ok(response);
         }
         let (parts, body) = response.into_parts();
-        let body = body.bytes().await.map_err(|error| self.http.request_error(&host, &error))?;
+        let body = body
+            .bytes()
+            .await
+            .map_err(|error| self.http.request_error(&host, &error))?;
         // Some servers close the connection a moment later, since they have not read the request.
         if has_body {
             self.http.reconnect();
@@ -106,7 +117,11 @@ impl Transport {
 }
 
 fn has_expired(body: &str) -> bool {
-    let codes = ["ExpiredToken", "token has expired", "Signature not valid in the specified time"];
+    let codes = [
+        "ExpiredToken",
+        "token has expired",
+        "Signature not valid in the specified time",
+    ];
     codes.iter().any(|code| body.contains(code))
 }
 
@@ -114,7 +129,11 @@ fn has_expired(body: &str) -> bool {
 fn status_error(status: StatusCode, body: &str) -> Option<Error> {
     let mentions = |codes: &[&str]| codes.iter().any(|code| body.contains(code));
     Some(
-        if mentions(&["NoSuchBucket", "ContainerNotFound", "The specified bucket does not exist"]) {
+        if mentions(&[
+            "NoSuchBucket",
+            "ContainerNotFound",
+            "The specified bucket does not exist",
+        ]) {
             Error::config("the server has no bucket of this name")
         } else if mentions(&["RequestTimeTooSkewed", "Request is not yet valid"]) {
             Error::config("the server rejects all requests: the clock of this host is wrong")
@@ -164,7 +183,9 @@ pub(super) fn no_conditional_writes() -> Error {
 }
 
 pub(super) fn to_error(error: object_store::Error) -> Error {
-    let mut causes = successors(Some(&error as &(dyn StdError + 'static)), |&cause| cause.source());
+    let mut causes = successors(Some(&error as &(dyn StdError + 'static)), |&cause| {
+        cause.source()
+    });
     if let Some(inner) = causes.find_map(|cause| cause.downcast_ref::<Error>()) {
         return inner.clone();
     }
@@ -182,14 +203,44 @@ mod tests {
     #[test]
     fn error_response_maps_to_kind_and_remedy() {
         let cases = [
-            (404, "<Code>NoSuchBucket</Code>", ErrorKind::Config, "no bucket"),
-            (403, "<Code>RequestTimeTooSkewed</Code>", ErrorKind::Config, "clock of this host"),
-            (400, "<Code>ExpiredToken</Code>", ErrorKind::Unavailable, "renew them"),
+            (
+                404,
+                "<Code>NoSuchBucket</Code>",
+                ErrorKind::Config,
+                "no bucket",
+            ),
+            (
+                403,
+                "<Code>RequestTimeTooSkewed</Code>",
+                ErrorKind::Config,
+                "clock of this host",
+            ),
+            (
+                400,
+                "<Code>ExpiredToken</Code>",
+                ErrorKind::Unavailable,
+                "renew them",
+            ),
             (301, "", ErrorKind::Config, "?region="),
-            (403, "<Code>SignatureDoesNotMatch</Code>", ErrorKind::Permission, "secret"),
-            (403, "<Code>AccessDenied</Code>", ErrorKind::Permission, "permission"),
+            (
+                403,
+                "<Code>SignatureDoesNotMatch</Code>",
+                ErrorKind::Permission,
+                "secret",
+            ),
+            (
+                403,
+                "<Code>AccessDenied</Code>",
+                ErrorKind::Permission,
+                "permission",
+            ),
             (501, "", ErrorKind::Unsupported, "conditional"),
-            (503, "<Code>SlowDown</Code>", ErrorKind::Unavailable, "too many"),
+            (
+                503,
+                "<Code>SlowDown</Code>",
+                ErrorKind::Unavailable,
+                "too many",
+            ),
             (500, "", ErrorKind::Unavailable, "500"),
         ];
         for (status, body, kind, expected) in cases {
@@ -202,7 +253,10 @@ mod tests {
         let error = status_error(StatusCode::BAD_REQUEST, "<Message>No header.</Message>").unwrap();
         assert_eq!(error.source().unwrap().to_string(), "No header.");
         for status in [404, 409, 412] {
-            assert_eq!(status_error(StatusCode::from_u16(status).unwrap(), "<Code>x</Code>"), None);
+            assert_eq!(
+                status_error(StatusCode::from_u16(status).unwrap(), "<Code>x</Code>"),
+                None
+            );
         }
     }
 }

@@ -116,14 +116,23 @@ impl Target {
             parsed.verify = Verify::Nothing;
         }
 
-        let passfile = parsed.get("passfile").map(str::to_owned).or_else(|| env("PGPASSFILE"));
+        let passfile = parsed
+            .get("passfile")
+            .map(str::to_owned)
+            .or_else(|| env("PGPASSFILE"));
         let password_file = passfile.or_else(|| user_paths::pgpass(env)).map(Into::into);
         let mut common = common_config(&parsed, env).ok_or_else(invalid_url)?;
         configure_tls(&mut common, &parsed, encrypted).map_err(add_env_hint)?;
         let mut hosts = parse_hosts(&parsed, &common).ok_or_else(invalid_url)?;
-        hosts.iter_mut().for_each(|host| host.tls_variables.clone_from(&libpq.requirements));
+        hosts
+            .iter_mut()
+            .for_each(|host| host.tls_variables.clone_from(&libpq.requirements));
         // Other programs also use the option `schema`, for their own tables.
-        let option = if parsed.get("lock_schema").is_some() { "lock_schema" } else { "schema" };
+        let option = if parsed.get("lock_schema").is_some() {
+            "lock_schema"
+        } else {
+            "schema"
+        };
         let schema = parsed.get(option).unwrap_or("leasehold");
         if !is_bare_identifier(schema) {
             return Err(parsed.invalid(option, SCHEMA_NAMES));
@@ -151,7 +160,11 @@ impl Target {
     }
 
     pub(super) fn endpoints(&self) -> String {
-        self.hosts.iter().map(|host| &*host.endpoint).collect::<Vec<_>>().join(", ")
+        self.hosts
+            .iter()
+            .map(|host| &*host.endpoint)
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     /// Returns the host with the credentials for a new connection.
@@ -161,9 +174,13 @@ impl Target {
         let url_user = host.minimal.get_user().unwrap_or(DEFAULT_USER).to_owned();
         // A different user must not select a different database.
         let database = host.minimal.get_dbname().unwrap_or(&url_user).to_owned();
-        let (user, password) =
-            fresh.map(|Credentials { user, password, .. }| (user, password)).unzip();
-        let user = user.flatten().filter(|user| !user.is_empty()).unwrap_or(url_user);
+        let (user, password) = fresh
+            .map(|Credentials { user, password, .. }| (user, password))
+            .unzip();
+        let user = user
+            .flatten()
+            .filter(|user| !user.is_empty())
+            .unwrap_or(url_user);
         let from_file = || {
             let port = host.minimal.get_ports().first()?.to_string();
             pgpass::find_password(
@@ -171,7 +188,9 @@ impl Target {
                 [&host.name, &port, &database, &user],
             )
         };
-        let password = password.flatten().or_else(|| host.minimal.get_password().map(Into::into));
+        let password = password
+            .flatten()
+            .or_else(|| host.minimal.get_password().map(Into::into));
         let password = password.or_else(from_file);
         for config in [&mut host.config, &mut host.minimal] {
             config.user(&user).dbname(&database);
@@ -193,9 +212,14 @@ pub(super) fn with_env_hint(error: Error, variables: &[String]) -> Error {
 
 fn check_values(parsed: &StoreUrl) -> Result<(), Error> {
     let is_ok = |name: &str, is_valid: fn(&str) -> bool| parsed.get(name).is_none_or(is_valid);
-    let ports =
-        |text: &str| text.split(',').all(|port| port.is_empty() || port.parse::<u16>().is_ok());
-    let addresses = |text: &str| text.split(',').all(|address| address.parse::<IpAddr>().is_ok());
+    let ports = |text: &str| {
+        text.split(',')
+            .all(|port| port.is_empty() || port.parse::<u16>().is_ok())
+    };
+    let addresses = |text: &str| {
+        text.split(',')
+            .all(|address| address.parse::<IpAddr>().is_ok())
+    };
     let seconds = |text: &str| text.parse::<u64>().is_ok();
     let (name, expected) = if !is_ok("port", ports) {
         ("port", "a port number")
@@ -203,7 +227,9 @@ fn check_values(parsed: &StoreUrl) -> Result<(), Error> {
         ("hostaddr", "an IP address")
     } else if !is_ok("connect_timeout", seconds) {
         ("connect_timeout", "a number of seconds, without a unit")
-    } else if !is_ok("sslnegotiation", |text| ["postgres", "direct"].contains(&text)) {
+    } else if !is_ok("sslnegotiation", |text| {
+        ["postgres", "direct"].contains(&text)
+    }) {
         ("sslnegotiation", "postgres or direct")
     } else if !is_ok("sslaccept", |text| text.eq_ignore_ascii_case("strict")) {
         ("sslaccept", "strict or accept_invalid_certs")
@@ -222,7 +248,9 @@ fn invalid_url() -> Error {
 /// The settings that all hosts share: the user, the database and the connection options.
 fn common_config(parsed: &StoreUrl, env: impl Fn(&str) -> Option<String>) -> Option<Config> {
     let (name, password) = parsed.login().unwrap_or_default();
-    let name = parsed.get("user").map_or_else(|| decode(name), |name| Some(name.to_owned()))?;
+    let name = parsed
+        .get("user")
+        .map_or_else(|| decode(name), |name| Some(name.to_owned()))?;
     let password = password.map(|password| percent_decode_str(password).collect::<Vec<u8>>());
     let password = password
         .or_else(|| parsed.get("password").map(Into::into))
@@ -233,7 +261,9 @@ fn common_config(parsed: &StoreUrl, env: impl Fn(&str) -> Option<String>) -> Opt
     let mut config = Config::new();
     config.application_name("leasehold");
     // A connection that only listens sends nothing, so it would not notice that it is broken.
-    config.keepalives_idle(Duration::from_secs(10)).tcp_user_timeout(dial::RETRANSMISSION_TIMEOUT);
+    config
+        .keepalives_idle(Duration::from_secs(10))
+        .tcp_user_timeout(dial::RETRANSMISSION_TIMEOUT);
     if let Some(password) = password {
         config.password(password);
     }
@@ -249,7 +279,9 @@ fn common_config(parsed: &StoreUrl, env: impl Fn(&str) -> Option<String>) -> Opt
     if let Some(options) = parsed.get("options") {
         config.options(options);
     }
-    let seconds = parsed.get("connect_timeout").map_or(Some(0), |seconds| seconds.parse().ok())?;
+    let seconds = parsed
+        .get("connect_timeout")
+        .map_or(Some(0), |seconds| seconds.parse().ok())?;
     if seconds > 0 {
         config.connect_timeout(Duration::from_secs(seconds));
     }
@@ -257,10 +289,22 @@ fn common_config(parsed: &StoreUrl, env: impl Fn(&str) -> Option<String>) -> Opt
 }
 
 fn configure_tls(config: &mut Config, parsed: &StoreUrl, encrypted: bool) -> Result<(), Error> {
-    let optional_mode = if parsed.prefers_tls { SslMode::Prefer } else { SslMode::Disable };
-    config.ssl_mode(if encrypted { SslMode::Require } else { optional_mode });
+    let optional_mode = if parsed.prefers_tls {
+        SslMode::Prefer
+    } else {
+        SslMode::Disable
+    };
+    config.ssl_mode(if encrypted {
+        SslMode::Require
+    } else {
+        optional_mode
+    });
     config.channel_binding(
-        match parsed.get("channel_binding").map(str::to_ascii_lowercase).as_deref() {
+        match parsed
+            .get("channel_binding")
+            .map(str::to_ascii_lowercase)
+            .as_deref()
+        {
             None | Some("prefer") => ChannelBinding::Prefer,
             Some("disable") => ChannelBinding::Disable,
             Some("require") if encrypted => ChannelBinding::Require,
@@ -274,7 +318,9 @@ fn configure_tls(config: &mut Config, parsed: &StoreUrl, encrypted: bool) -> Res
     );
     if parsed.get("sslnegotiation") == Some("direct") {
         if !encrypted {
-            return Err(Error::config("sslnegotiation=direct needs TLS: add sslmode=require"));
+            return Err(Error::config(
+                "sslnegotiation=direct needs TLS: add sslmode=require",
+            ));
         }
         config.ssl_negotiation(SslNegotiation::Direct);
     }
@@ -284,21 +330,35 @@ fn configure_tls(config: &mut Config, parsed: &StoreUrl, encrypted: bool) -> Res
 /// The URL's hosts. As in `psql`, the options `host`, `hostaddr` and `port` take precedence.
 fn parse_hosts(parsed: &StoreUrl, common: &Config) -> Option<Vec<Host>> {
     let addresses = parsed.get("hostaddr");
-    let names = parsed.get("host").or(addresses.filter(|_| parsed.hosts.is_empty()));
+    let names = parsed
+        .get("host")
+        .or(addresses.filter(|_| parsed.hosts.is_empty()));
     let list = |text: Option<&str>| -> Vec<String> {
-        text.map(|text| text.split(',').map(str::to_owned).collect()).unwrap_or_default()
+        text.map(|text| text.split(',').map(str::to_owned).collect())
+            .unwrap_or_default()
     };
     let addresses = list(addresses);
     let ports = list(parsed.get("port"));
     let port_in = |text: &str| host_and_port(text).and_then(|(_, port)| port);
     let url_ports: Vec<Option<u16>> = parsed.hosts.split(',').map(port_in).collect();
     let host = |(index, text): (usize, &str)| {
-        let (name, port) = if text.starts_with('/') { (text, None) } else { host_and_port(text)? };
-        let port = match ports.get(index).or(ports.first()).filter(|port| !port.is_empty()) {
+        let (name, port) = if text.starts_with('/') {
+            (text, None)
+        } else {
+            host_and_port(text)?
+        };
+        let port = match ports
+            .get(index)
+            .or(ports.first())
+            .filter(|port| !port.is_empty())
+        {
             Some(port) => port.parse().ok()?,
             // The option `host` does not override the URL's port.
             None => port
-                .or(url_ports.get(if url_ports.len() == 1 { 0 } else { index }).copied().flatten())
+                .or(url_ports
+                    .get(if url_ports.len() == 1 { 0 } else { index })
+                    .copied()
+                    .flatten())
                 .unwrap_or(5432),
         };
         let name = Some(decode(name)?).filter(|name| !name.is_empty());
@@ -306,9 +366,18 @@ fn parse_hosts(parsed: &StoreUrl, common: &Config) -> Option<Vec<Host>> {
         if let Some(address) = addresses.get(index) {
             config.hostaddr(address.parse().ok()?);
         }
-        Some(Host::new(config, name.as_deref().unwrap_or("localhost"), port))
+        Some(Host::new(
+            config,
+            name.as_deref().unwrap_or("localhost"),
+            port,
+        ))
     };
-    names.unwrap_or(&parsed.hosts).split(',').enumerate().map(host).collect()
+    names
+        .unwrap_or(&parsed.hosts)
+        .split(',')
+        .enumerate()
+        .map(host)
+        .collect()
 }
 
 impl Host {
@@ -326,7 +395,13 @@ impl Host {
             "{KEEPALIVE} {}{SETTINGS}",
             minimal.get_options().unwrap_or_default()
         ));
-        Host { name: name.into(), endpoint, config, minimal, tls_variables: Vec::new() }
+        Host {
+            name: name.into(),
+            endpoint,
+            config,
+            minimal,
+            tls_variables: Vec::new(),
+        }
     }
 
     /// Resolves the host name. Empty for a Unix socket, or if the URL sets `hostaddr`.
@@ -335,7 +410,9 @@ impl Host {
         else {
             return Ok(Vec::new());
         };
-        dial::resolve(name, 0).await.map_err(|error| dial::connect_error(&self.endpoint, error))
+        dial::resolve(name, 0)
+            .await
+            .map_err(|error| dial::connect_error(&self.endpoint, error))
     }
 }
 
@@ -371,11 +448,18 @@ mod tests {
             _ => None,
         };
         let target = Target::parse_with_env(url, env).unwrap_or_else(|error| panic!("{error:?}"));
-        let formatted = target.hosts.iter().map(|Host { endpoint, config, .. }| {
-            let password = String::from_utf8_lossy(config.get_password().unwrap_or_default());
-            let user = config.get_user().unwrap_or_default();
-            format!("{user}:{password}@{endpoint}/{}", config.get_dbname().unwrap_or_default())
-        });
+        let formatted = target.hosts.iter().map(
+            |Host {
+                 endpoint, config, ..
+             }| {
+                let password = String::from_utf8_lossy(config.get_password().unwrap_or_default());
+                let user = config.get_user().unwrap_or_default();
+                format!(
+                    "{user}:{password}@{endpoint}/{}",
+                    config.get_dbname().unwrap_or_default()
+                )
+            },
+        );
         formatted.collect()
     }
 
@@ -396,19 +480,37 @@ mod tests {
     #[test]
     fn url_resolves_as_in_psql() {
         for (url, endpoints) in [
-            ("postgres://u:p@a:1,b/db?connect_timeout=1", "u:p@a:1/db u:p@b:5432/db"),
+            (
+                "postgres://u:p@a:1,b/db?connect_timeout=1",
+                "u:p@a:1/db u:p@b:5432/db",
+            ),
             ("postgres://u:p@a,[::1]:2", "u:p@a:5432/ u:p@[::1]:2/"),
             ("postgres://u:p@h/db?port=7", "u:p@h:7/db"),
-            ("postgres://u:p@/db?host=a,b&port=1,2", "u:p@a:1/db u:p@b:2/db"),
-            ("postgres://u:p@localhost/db?host=/run/x:y", "u:p@/run/x:y/.s.PGSQL.5432/db"),
-            ("postgres://u:p@%2Frun%2Fpg:7/db", "u:p@/run/pg/.s.PGSQL.7/db"),
+            (
+                "postgres://u:p@/db?host=a,b&port=1,2",
+                "u:p@a:1/db u:p@b:2/db",
+            ),
+            (
+                "postgres://u:p@localhost/db?host=/run/x:y",
+                "u:p@/run/x:y/.s.PGSQL.5432/db",
+            ),
+            (
+                "postgres://u:p@%2Frun%2Fpg:7/db",
+                "u:p@/run/pg/.s.PGSQL.7/db",
+            ),
             ("postgres://u:p@h/db?hostaddr=127.0.0.1", "u:p@h:5432/db"),
-            ("postgresql:///db?user=u&password=p%40ss", "u:p@ss@localhost:5432/db"),
+            (
+                "postgresql:///db?user=u&password=p%40ss",
+                "u:p@ss@localhost:5432/db",
+            ),
             ("postgres://u:p@ss@h/db", "u:p@ss@h:5432/db"),
             ("postgres://u:p@h:7/db?host=/run", "u:p@/run/.s.PGSQL.7/db"),
             ("postgres://u:p@a:1,b/db", "u:p@a:1/db u:p@b:5432/db"),
             ("postgres://u:p@s/s@h/db/", "u:p@s/s@h:5432/db"),
-            ("postgresql+psycopg://u:p@/db?host=a:1&host=b:2", "u:p@a:1/db u:p@b:2/db"),
+            (
+                "postgresql+psycopg://u:p@/db?host=a:1&host=b:2",
+                "u:p@a:1/db u:p@b:2/db",
+            ),
         ] {
             assert_eq!(resolve(url).join(" "), endpoints, "{url}");
         }
@@ -428,7 +530,10 @@ mod tests {
         let schema = |url: &str| Target::parse(url).map(|target| target.sql.check_hold);
         let in_schema = |name: &str| Sql::new(name, "postgres").check_hold;
         assert_eq!(schema("postgres://h/db").unwrap(), in_schema("leasehold"));
-        assert_eq!(schema("postgres://h/db?schema=public").unwrap(), in_schema("public"));
+        assert_eq!(
+            schema("postgres://h/db?schema=public").unwrap(),
+            in_schema("public")
+        );
         let both = "postgres://h/db?schema=My%20App&lock_schema=leasehold";
         assert_eq!(schema(both).unwrap(), in_schema("leasehold"));
         assert!(schema("postgres://h/db?schema=My%20App").is_err());
@@ -439,8 +544,14 @@ mod tests {
         let mode =
             |url: &str| Target::parse(url).map(|target| target.hosts[0].config.get_ssl_mode());
         assert_eq!(mode("postgres://h/db").unwrap(), SslMode::Disable);
-        for option in ["ca=/nowhere", "sslrootcert=/nowhere", "channel_binding=require"] {
-            let rejected = mode(&format!("postgres://h/db?{option}")).unwrap_err().to_string();
+        for option in [
+            "ca=/nowhere",
+            "sslrootcert=/nowhere",
+            "channel_binding=require",
+        ] {
+            let rejected = mode(&format!("postgres://h/db?{option}"))
+                .unwrap_err()
+                .to_string();
             assert!(rejected.contains("needs TLS"), "{rejected}");
         }
         for url in [
@@ -461,18 +572,30 @@ mod tests {
             ("", "PGREQUIRESSL=1", Ok(SslMode::Require)),
             ("", "PGSSLMODE=prefer", Ok(SslMode::Prefer)),
             ("", "PGSSLMODE=", Ok(SslMode::Disable)),
-            ("sslmode=disable", "PGSSLMODE=verify-full", Ok(SslMode::Disable)),
+            (
+                "sslmode=disable",
+                "PGSSLMODE=verify-full",
+                Ok(SslMode::Disable),
+            ),
             ("sslmode=require", "PGSSLMODE=disable", Ok(SslMode::Require)),
             ("", "PGSSLMODE=verify_all", Err("invalid PGSSLMODE")),
             ("", "PGGSSENCMODE=require", Err("GSSAPI")),
             ("sslmode=prefer", "PGGSSENCMODE=require", Err("GSSAPI")),
             ("sslmode=disable", "PGGSSENCMODE=require", Err("GSSAPI")),
-            ("sslmode=require", "PGGSSENCMODE=require", Ok(SslMode::Require)),
+            (
+                "sslmode=require",
+                "PGGSSENCMODE=require",
+                Ok(SslMode::Require),
+            ),
             ("", "PGGSSENCMODE=disable", Ok(SslMode::Disable)),
             ("", "PGSSLROOTCERT=system", Ok(SslMode::Require)),
             ("", "PGCHANNELBINDING=require", Ok(SslMode::Require)),
             ("", "PGCHANNELBINDING=prefer", Ok(SslMode::Disable)),
-            ("sslmode=disable", "PGCHANNELBINDING=require", Err("sets PGCHANNELBINDING=require")),
+            (
+                "sslmode=disable",
+                "PGCHANNELBINDING=require",
+                Err("sets PGCHANNELBINDING=require"),
+            ),
             ("", "PGCHANNELBINDING=yes", Err("sets PGCHANNELBINDING=yes")),
         ] {
             let (name, value) = assignment.split_once('=').unwrap();
@@ -480,7 +603,10 @@ mod tests {
 
             let target = Target::parse_with_env(&format!("postgres://h/db?{options}"), env);
 
-            match (target.map(|target| target.hosts[0].config.get_ssl_mode()), expected) {
+            match (
+                target.map(|target| target.hosts[0].config.get_ssl_mode()),
+                expected,
+            ) {
                 (Err(error), Err(text)) => assert!(error.to_string().contains(text), "{error}"),
                 (mode, expected) => assert_eq!(mode.ok(), expected.ok(), "{name}={value}"),
             }

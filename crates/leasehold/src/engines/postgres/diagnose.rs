@@ -27,14 +27,21 @@ pub(crate) async fn diagnose(
 ) -> Result<Vec<Finding>, Error> {
     let target = Target::parse(url).map_err(|error| error.with_engine(Postgres::NAME))?;
     let timed_out = dial::no_connection(&target.endpoints(), ErrorKind::TimedOut);
-    let settings =
-        dial::with_stall_timeout(runtime, QUERY_TIMEOUT, read_settings(target, runtime, read_only))
-            .await;
-    let settings =
-        settings.unwrap_or(Err(timed_out)).map_err(|error| error.with_engine(Postgres::NAME))?;
+    let settings = dial::with_stall_timeout(
+        runtime,
+        QUERY_TIMEOUT,
+        read_settings(target, runtime, read_only),
+    )
+    .await;
+    let settings = settings
+        .unwrap_or(Err(timed_out))
+        .map_err(|error| error.with_engine(Postgres::NAME))?;
     let value = |name: &str| settings.get(name).map_or("", String::as_str);
-    let mut findings =
-        vec![Finding::ok("postgres.version", "the server supports locks", value("server_version"))];
+    let mut findings = vec![Finding::ok(
+        "postgres.version",
+        "the server supports locks",
+        value("server_version"),
+    )];
     findings.push(if value("fsync") == "off" {
         Finding::danger("postgres.fsync", "a crash of the server may lose locks", "fsync = off")
             .means("After a power failure two processes can hold the same lock, until the first one renews its lease.")
@@ -63,7 +70,11 @@ pub(crate) async fn diagnose(
         (_, names) => Finding::ok("postgres.standby", "locks reach a standby before they are granted", names),
     });
     findings.push(if value("notifications") == "true" {
-        Finding::ok("postgres.push", "waiters are notified", "no pooler in between")
+        Finding::ok(
+            "postgres.push",
+            "waiters are notified",
+            "no pooler in between",
+        )
     } else {
         Finding::note(
             "postgres.push",
@@ -88,7 +99,11 @@ fn check_schemas(all: &str, current: &str) -> Finding {
     let id = "postgres.schema";
     let observed = format!("this URL uses the schema {current}");
     if !all.contains(',') {
-        return Finding::ok(id, "all clients of this database share their locks", observed);
+        return Finding::ok(
+            id,
+            "all clients of this database share their locks",
+            observed,
+        );
     }
     Finding::warning(id, "this database has several sets of locks", format!("{observed}; lock tables are in {all}"))
         .means("Clients whose URLs name different schemas do not exclude each other. An option ?schema= that was meant for another program counts too.")
@@ -107,8 +122,16 @@ async fn read_settings(
     let runtime = runtime.clone();
     let target = Arc::new(target);
     let created = Default::default();
-    let opener =
-        PgOpener { target, claims, client: 0, listens: true, is_direct, schemas, created, runtime };
+    let opener = PgOpener {
+        target,
+        claims,
+        client: 0,
+        listens: true,
+        is_direct,
+        schemas,
+        created,
+        runtime,
+    };
     let opener = Arc::new(opener);
     let (session, mut io) = opener.open().await?;
     // A named statement would stay on a pooler's connection, and interfere with other clients.
@@ -127,8 +150,13 @@ async fn read_settings(
     };
     settings.insert("timeline".to_owned(), timeline);
     settings.insert("schema".to_owned(), opener.target.sql.schema_name.clone());
-    settings.insert("schemas".to_owned(), opener.schemas.get().cloned().unwrap_or_default());
-    settings
-        .insert("notifications".to_owned(), opener.is_direct.load(Ordering::Acquire).to_string());
+    settings.insert(
+        "schemas".to_owned(),
+        opener.schemas.get().cloned().unwrap_or_default(),
+    );
+    settings.insert(
+        "notifications".to_owned(),
+        opener.is_direct.load(Ordering::Acquire).to_string(),
+    );
     Ok(settings)
 }

@@ -133,10 +133,18 @@ mod tests {
             ("54000", "fixed limit", Permanent),
             ("0A000", "unsupported feature, or an outdated plan", Unknown),
             ("23505", "concurrent creation of the schema", Unknown),
-            ("42P05", "prepared statement of another client of a pooler", Unknown),
+            (
+                "42P05",
+                "prepared statement of another client of a pooler",
+                Unknown,
+            ),
             ("55000", "hosted server without a timeline", Unknown),
             ("P0001", "exception in a trigger", Unknown),
-            ("XX000", "internal error, or any error of some proxies", Unknown),
+            (
+                "XX000",
+                "internal error, or any error of some proxies",
+                Unknown,
+            ),
             ("", "malformed code", Unknown),
         ];
 

@@ -28,7 +28,9 @@ fn server_error(server: &str, error: PgError, sql: &Sql) -> Error {
 
 /// True if the statement lost against a concurrent one, and has written nothing.
 pub(super) fn is_conflict(error: &Error) -> bool {
-    let response = error.source().and_then(|cause| cause.downcast_ref::<DbError>());
+    let response = error
+        .source()
+        .and_then(|cause| cause.downcast_ref::<DbError>());
     response.is_some_and(|response| error_codes::is_conflict(response.code().code()))
 }
 
@@ -36,22 +38,32 @@ pub(super) fn is_conflict(error: &Error) -> bool {
 pub(super) fn is_rolled_back(error: &Error) -> bool {
     // Connection errors, shutdowns, system and internal errors, and "statement completion unknown".
     let uncertain = ["08", "57P", "58", "XX", "40003"];
-    let response = error.source().and_then(|cause| cause.downcast_ref::<DbError>());
+    let response = error
+        .source()
+        .and_then(|cause| cause.downcast_ref::<DbError>());
     response.is_some_and(|response| {
         response.parsed_severity() == Some(Severity::Error)
-            && !uncertain.iter().any(|class| response.code().code().starts_with(class))
+            && !uncertain
+                .iter()
+                .any(|class| response.code().code().starts_with(class))
     })
 }
 
 pub(super) fn is_missing_table(error: &PgError) -> bool {
-    error.code().is_some_and(|state| ["42P01", "3F000"].contains(&state.code()))
+    error
+        .code()
+        .is_some_and(|state| ["42P01", "3F000"].contains(&state.code()))
 }
 
 /// Maps the error of a read-only client's statement.
 pub(super) fn read_error(error: PgError, sql: &Sql) -> Error {
     let lacks_privilege = error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE);
     let error = statement_error(error, sql);
-    if lacks_privilege { error.with_fix_sql(&*sql.read_grants) } else { error }
+    if lacks_privilege {
+        error.with_fix_sql(&*sql.read_grants)
+    } else {
+        error
+    }
 }
 
 pub(super) fn is_missing_schema(error: &PgError) -> bool {
@@ -78,7 +90,11 @@ pub(super) fn create_error(error: PgError, sql: &Sql) -> Error {
 pub(super) fn rejects_settings(error: &PgError) -> bool {
     // A rejected login, an unknown database, insufficient resources, or a server that is starting.
     let unrelated = ["28", "3D", "53", "57"];
-    error.code().is_some_and(|state| !unrelated.iter().any(|class| state.code().starts_with(class)))
+    error.code().is_some_and(|state| {
+        !unrelated
+            .iter()
+            .any(|class| state.code().starts_with(class))
+    })
 }
 
 /// Maps the error of a connection attempt. Nothing was executed.
@@ -98,7 +114,9 @@ pub(super) fn connect_error(error: PgError, sql: &Sql, host: &Host) -> Error {
             "{endpoint} requires a client certificate: add sslcert=FILE&sslkey=FILE to the URL"
         )),
         Some(state) if *state == SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
-            Error::permission(format!("{endpoint} does not know this user, or refuses this host"))
+            Error::permission(format!(
+                "{endpoint} does not know this user, or refuses this host"
+            ))
         }
         Some(_) if is_from_pooler(&error, "authentication failed") => {
             Error::permission(format!("{endpoint} refuses this user or password"))
@@ -107,7 +125,11 @@ pub(super) fn connect_error(error: PgError, sql: &Sql, host: &Host) -> Error {
             if *state == SqlState::UNDEFINED_DATABASE
                 || is_from_pooler(&error, "no such database") =>
         {
-            let name = host.config.get_dbname().or(host.config.get_user()).unwrap_or_default();
+            let name = host
+                .config
+                .get_dbname()
+                .or(host.config.get_user())
+                .unwrap_or_default();
             Error::config(format!(
                 "{endpoint} has no database {name:?}: create it, or name another"
             ))
@@ -119,7 +141,11 @@ pub(super) fn connect_error(error: PgError, sql: &Sql, host: &Host) -> Error {
             let roots =
                 "name its CA file with ?ca=, or disable verification with sslmode=no-verify";
             return add_env_hint(tls::rejection_error(
-                &Remedies { roots, host, ..Remedies::IN_URL },
+                &Remedies {
+                    roots,
+                    host,
+                    ..Remedies::IN_URL
+                },
                 endpoint,
                 &error,
             ));
@@ -153,18 +179,25 @@ pub(super) fn rejects_tls(error: &PgError) -> bool {
     // With TLS 1.3, a server rejects a client certificate after the handshake, and may have closed
     // the connection before the client reads the reason.
     let kind = dial::root_cause(error).kind();
-    let was_closed = matches!(kind, io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe);
+    let was_closed = matches!(
+        kind,
+        io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
+    );
 
     error.to_string() == "error performing TLS handshake"
         || tls::is_rejection(error, false)
         || was_closed
-        || error.code().is_some_and(|state| state.code().starts_with("28"))
+        || error
+            .code()
+            .is_some_and(|state| state.code().starts_with("28"))
 }
 
 /// True if `pg_hba.conf` admits no client without TLS.
 #[cfg(feature = "tls")]
 pub(super) fn rejects_plain_text(error: &PgError) -> bool {
-    error.as_db_error().is_some_and(|response| response.message().contains("no encryption"))
+    error
+        .as_db_error()
+        .is_some_and(|response| response.message().contains("no encryption"))
 }
 
 /// True if the failure is due to TLS, and not to the network.

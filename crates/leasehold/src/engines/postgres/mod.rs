@@ -71,11 +71,26 @@ pub(crate) async fn connect_with_credentials(
         let client = context.client;
         let runtime = context.runtime().clone();
         let (schemas, created) = Default::default();
-        Arc::new(PgOpener { target, claims, client, listens, is_direct, schemas, created, runtime })
+        Arc::new(PgOpener {
+            target,
+            claims,
+            client,
+            listens,
+            is_direct,
+            schemas,
+            created,
+            runtime,
+        })
     };
-    let store =
-        Postgres { batcher: Batcher::new(opener(true), opener(false), context.runtime(), &claims) };
-    store.batcher.link().session().await.map_err(|error| error.with_engine(Postgres::NAME))?;
+    let store = Postgres {
+        batcher: Batcher::new(opener(true), opener(false), context.runtime(), &claims),
+    };
+    store
+        .batcher
+        .link()
+        .session()
+        .await
+        .map_err(|error| error.with_engine(Postgres::NAME))?;
     Ok(RecordEngine::start(store, &context, claims))
 }
 
@@ -83,9 +98,11 @@ pub(crate) async fn connect_with_credentials(
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str) -> Result<String, Error> {
     let target = Target::parse(url)?;
-    let hosts = target.hosts.iter().map(|Host { endpoint, config, .. }| {
-        format!("{endpoint}/{}", config.get_dbname().unwrap_or_default())
-    });
+    let hosts = target.hosts.iter().map(
+        |Host {
+             endpoint, config, ..
+         }| { format!("{endpoint}/{}", config.get_dbname().unwrap_or_default()) },
+    );
     Ok(hosts.collect::<Vec<_>>().join(", "))
 }
 
@@ -105,8 +122,15 @@ impl RecordStore for Postgres {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let PgOpener { target, schemas, created, .. } = &*self.batcher.database;
-        let all = schemas.get().filter(|all| all.contains(',') && !target.has_lock_schema);
+        let PgOpener {
+            target,
+            schemas,
+            created,
+            ..
+        } = &*self.batcher.database;
+        let all = schemas
+            .get()
+            .filter(|all| all.contains(',') && !target.has_lock_schema);
         let current = &target.sql.schema_name;
         let describe = |all: &String| {
             format!(
@@ -116,7 +140,10 @@ impl RecordStore for Postgres {
         let public_warning = "creating the table lock in the schema public: Flyway and Prisma refuse to migrate a new database whose schema is not empty; add lock_schema=leasehold to the URL of all clients at once";
         let public_warning = (current == "public" && created.load(Ordering::Relaxed))
             .then(|| public_warning.to_owned());
-        all.map(describe).into_iter().chain(public_warning).collect()
+        all.map(describe)
+            .into_iter()
+            .chain(public_warning)
+            .collect()
     }
 
     fn notifies(&self) -> bool {
@@ -128,7 +155,9 @@ impl RecordStore for Postgres {
     }
 
     async fn create(&self, name: &ResourceName, text: &str, entry: &str) -> Result<Write, Error> {
-        self.batcher.execute(Statement::create(name, text, entry)).await
+        self.batcher
+            .execute(Statement::create(name, text, entry))
+            .await
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
@@ -140,7 +169,11 @@ impl RecordStore for Postgres {
     }
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
-        let rows = self.batcher.database.query(self.batcher.link(), sql::LIST, &[&after]).await?;
+        let rows = self
+            .batcher
+            .database
+            .query(self.batcher.link(), sql::LIST, &[&after])
+            .await?;
         rows.iter()
             .map(|row| Ok((statements::row_name(row)?.to_owned(), parse_row(row)?)))
             .collect()
@@ -150,14 +183,23 @@ impl RecordStore for Postgres {
         &self,
         versions: &[(ResourceName, u64)],
     ) -> Result<Vec<(ResourceName, Stored)>, Error> {
-        self.batcher.database.load_changed(self.batcher.polling_link(), versions).await
+        self.batcher
+            .database
+            .load_changed(self.batcher.polling_link(), versions)
+            .await
     }
 
     async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {
-        let (names, versions): (Vec<&str>, Vec<i64>) =
-            records.iter().map(|(name, version)| (*name, *version as i64)).unzip();
+        let (names, versions): (Vec<&str>, Vec<i64>) = records
+            .iter()
+            .map(|(name, version)| (*name, *version as i64))
+            .unzip();
         let link = self.batcher.link();
-        self.batcher.database.query(link, sql::REMOVE, &[&names, &versions]).await.map(drop)
+        self.batcher
+            .database
+            .query(link, sql::REMOVE, &[&names, &versions])
+            .await
+            .map(drop)
     }
 
     fn on_timeout(&self, _: &ResourceName) {
@@ -194,8 +236,13 @@ impl Opener for PgOpener {
     type Session = Session;
 
     async fn open(self: &Arc<Self>) -> Result<(Session, IoTask), Error> {
-        let (client, mut io) = self.target.credentials.on_login(self.find_primary().await)?;
-        let prepared = drive(self.prepare(client), &mut io).await.ok_or_else(closed_error)?;
+        let (client, mut io) = self
+            .target
+            .credentials
+            .on_login(self.find_primary().await)?;
+        let prepared = drive(self.prepare(client), &mut io)
+            .await
+            .ok_or_else(closed_error)?;
         Ok((prepared?, io))
     }
 
@@ -223,8 +270,9 @@ impl PgOpener {
             let (client, mut io) = self.connect(host).await?;
             let row = drive(client.query_typed_one(sql::READ_TIMELINE, &[]), &mut io).await;
             // Some hosted servers do not disclose their timeline.
-            let timeline: String =
-                row.and_then(|row| row.ok()?.try_get(0).ok()).unwrap_or_default();
+            let timeline: String = row
+                .and_then(|row| row.ok()?.try_get(0).ok())
+                .unwrap_or_default();
             Ok(((timeline, Reverse(index)), (client, io)))
         };
         let mut attempts: FuturesUnordered<_> =
@@ -234,9 +282,12 @@ impl PgOpener {
         loop {
             let next = attempts.next();
             let next = if connected.is_ok() {
-                Runtime::timeout(MIN_HOST_TIMEOUT.max(self.runtime.now().since(started)), next)
-                    .await
-                    .flatten()
+                Runtime::timeout(
+                    MIN_HOST_TIMEOUT.max(self.runtime.now().since(started)),
+                    next,
+                )
+                .await
+                .flatten()
             } else {
                 next.await
             };
@@ -262,7 +313,9 @@ impl PgOpener {
         let to_error = |error| errors::connect_error(error, &self.target.sql, host);
         let (client, mut io) = connected.map_err(to_error)?;
         let row = drive(client.query_typed_one(sql::READ_ONLY, &[]), &mut io).await;
-        let read_only = row.ok_or_else(closed_error)?.and_then(|row| row.try_get::<_, String>(0));
+        let read_only = row
+            .ok_or_else(closed_error)?
+            .and_then(|row| row.try_get::<_, String>(0));
         match &*read_only.map_err(to_error)? {
             "off" => Ok((client, io)),
             "on" if self.claims.events.is_read_only() => Ok((client, io)),
@@ -307,7 +360,11 @@ impl PgOpener {
 
             // If the server requires TLS, the first attempt has the cause, such as a wrong password.
             return self.connect_in_plain_text(config).await.map_err(|error| {
-                if errors::rejects_plain_text(&error) { tls_error } else { error }
+                if errors::rejects_plain_text(&error) {
+                    tls_error
+                } else {
+                    error
+                }
             });
         }
         self.connect_in_plain_text(config).await
@@ -355,7 +412,10 @@ impl PgOpener {
         }
         created.map_err(|error| errors::create_error(error, sql))?;
         self.created.store(true, Ordering::Relaxed);
-        client.batch_execute(&sql.raise_sequence).await.map_err(to_error)
+        client
+            .batch_execute(&sql.raise_sequence)
+            .await
+            .map_err(to_error)
     }
 
     async fn prepare(&self, client: Client) -> Result<Session, Error> {
@@ -365,16 +425,25 @@ impl PgOpener {
         if !read_only {
             self.prepare_tables(&client).await?;
         }
-        let result = client.query_typed_one(include_str!("sql/is_direct.sql"), &[]).await;
+        let result = client
+            .query_typed_one(include_str!("sql/is_direct.sql"), &[])
+            .await;
         let columns = result.and_then(|row| {
-            Ok((row.try_get::<_, Option<bool>>(0)?, row.try_get::<_, Option<String>>(1)?))
+            Ok((
+                row.try_get::<_, Option<bool>>(0)?,
+                row.try_get::<_, Option<String>>(1)?,
+            ))
         });
         let (is_direct, schemas) = columns.map_err(to_error)?;
         self.schemas.get_or_init(|| schemas.unwrap_or_default());
-        self.is_direct.store(is_direct == Some(true), Ordering::Release);
+        self.is_direct
+            .store(is_direct == Some(true), Ordering::Release);
         // A statement cannot be prepared while its table does not exist.
         if read_only || !self.is_direct.load(Ordering::Acquire) {
-            return Ok(Session { client, statements: Vec::new() });
+            return Ok(Session {
+                client,
+                statements: Vec::new(),
+            });
         }
         if self.listens {
             client
@@ -383,7 +452,9 @@ impl PgOpener {
                 .map_err(to_error)?;
         }
         let prepared = try_join_all(
-            sql.statements.iter().map(|(text, types)| client.prepare_typed(text, types)),
+            sql.statements
+                .iter()
+                .map(|(text, types)| client.prepare_typed(text, types)),
         )
         .await;
         let statements = prepared.map_err(to_error)?;

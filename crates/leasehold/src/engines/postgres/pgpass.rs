@@ -8,8 +8,14 @@ use std::path::Path;
 /// it ignores a file that other users may access.
 pub(super) fn find_password(path: &Path, keys: [&str; 4]) -> Option<Vec<u8>> {
     let is_private = |it: std::fs::Metadata| it.is_file() && user_paths::is_private(&it);
-    let text = path.metadata().is_ok_and(is_private).then(|| file::read_text(path))?.ok()?;
-    text.lines().find_map(|line| match_line(line, keys)).map(Into::into)
+    let text = path
+        .metadata()
+        .is_ok_and(is_private)
+        .then(|| file::read_text(path))?
+        .ok()?;
+    text.lines()
+        .find_map(|line| match_line(line, keys))
+        .map(Into::into)
 }
 
 /// Reads `HOST:PORT:DATABASE:USER:PASSWORD`. `*` matches anything; a backslash escapes a character.

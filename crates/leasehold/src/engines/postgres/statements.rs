@@ -44,9 +44,16 @@ impl BatchDatabase for PgOpener {
         for row in &rows {
             let name = row_name(row)?;
             let outcome = row.try_get::<_, i8>(0).map_err(column_error)?;
-            let has_body = row.try_get::<_, Option<&str>>(4).map_err(column_error)?.is_some();
+            let has_body = row
+                .try_get::<_, Option<&str>>(4)
+                .map_err(column_error)?
+                .is_some();
             oversized.extend((!has_body).then_some(name));
-            let stored = if has_body { parse_row(row)? } else { Stored::absent() };
+            let stored = if has_body {
+                parse_row(row)?
+            } else {
+                Stored::absent()
+            };
             by_name.insert(name, (outcome.cast_unsigned(), stored));
         }
         if !oversized.is_empty() {
@@ -58,14 +65,21 @@ impl BatchDatabase for PgOpener {
                 }
             }
         }
-        Ok(statements.iter().map(|it| batch_result(it, by_name.get(it.name.as_str()))).collect())
+        Ok(statements
+            .iter()
+            .map(|it| batch_result(it, by_name.get(it.name.as_str())))
+            .collect())
     }
 }
 
 impl PgOpener {
     async fn load(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
-        let rows = self.query(link, sql::LOAD, &[&statement.name.as_str()]).await?;
-        rows.first().map_or(Ok(Stored::absent()), parse_row).map(Write::Conflict)
+        let rows = self
+            .query(link, sql::LOAD, &[&statement.name.as_str()])
+            .await?;
+        rows.first()
+            .map_or(Ok(Stored::absent()), parse_row)
+            .map(Write::Conflict)
     }
 
     /// See [`RecordStore::load_changed`](crate::engines::record::store::RecordStore::load_changed).
@@ -94,12 +108,16 @@ impl PgOpener {
         let text = &statement.text;
         let entry = &statement.entry;
         let rows = if entry.contains(sql::TIMELINE_MARKER) {
-            match self.query(link, sql::CREATE_WITH_TIMELINE, &[&name, text, entry]).await {
+            match self
+                .query(link, sql::CREATE_WITH_TIMELINE, &[&name, text, entry])
+                .await
+            {
                 // Some hosted servers do not disclose their timeline. Nothing was written.
                 Err(error) if error.kind() != ErrorKind::Unavailable => {
                     let [text, entry] =
                         [text, entry].map(|text| text.replace(sql::TIMELINE_MARKER, ""));
-                    self.query(link, sql::CREATE, &[&name, &text, &entry]).await?
+                    self.query(link, sql::CREATE, &[&name, &text, &entry])
+                        .await?
                 }
                 rows => rows?,
             }
@@ -126,7 +144,8 @@ impl PgOpener {
             &notifications.tokens,
         ];
         let rows = self.query(link, sql::SWAP, values).await?;
-        rows.first().map_or(Ok(Write::Conflict(Stored::absent())), parse_write)
+        rows.first()
+            .map_or(Ok(Write::Conflict(Stored::absent())), parse_write)
     }
 
     async fn query_batch(
@@ -179,7 +198,10 @@ impl PgOpener {
             };
         }
         rows.map_err(|error| {
-            if error.code().is_some_and(|state| error_codes::needs_reconnect(state.code())) {
+            if error
+                .code()
+                .is_some_and(|state| error_codes::needs_reconnect(state.code()))
+            {
                 link.reconnect();
             }
             errors::statement_error(error, &self.target.sql)
@@ -242,11 +264,19 @@ pub(super) fn row_name(row: &Row) -> Result<&str, Error> {
 fn parse_write(row: &Row) -> Result<Write, Error> {
     let is_done: bool = row.try_get(0).map_err(column_error)?;
     let stored = parse_row(row)?;
-    Ok(if is_done { Write::Done(stored.version) } else { Write::Conflict(stored) })
+    Ok(if is_done {
+        Write::Done(stored.version)
+    } else {
+        Write::Conflict(stored)
+    })
 }
 
 pub(super) fn parse_row(row: &Row) -> Result<Stored, Error> {
-    let number = |index| row.try_get::<_, i64>(index).map(i64::cast_unsigned).map_err(column_error);
+    let number = |index| {
+        row.try_get::<_, i64>(index)
+            .map(i64::cast_unsigned)
+            .map_err(column_error)
+    };
     let instant =
         |index| number(index).map(|micros| Instant::from_nanos(micros.saturating_mul(1000)));
     let text = row.try_get(4).map_err(column_error)?;

@@ -46,16 +46,25 @@ impl Tls {
             file => file.into(),
         };
         let any_host = matches!(roots, Roots::File(_)) && mode.eq_ignore_ascii_case("verify-ca");
-        let verify = url.verify.min(if any_host { Verify::Chain } else { Verify::All });
+        let verify = url
+            .verify
+            .min(if any_host { Verify::Chain } else { Verify::All });
 
-        let from_env = libpq.client_cert.as_ref().map(|(cert, key)| (&**cert, &**key));
+        let from_env = libpq
+            .client_cert
+            .as_ref()
+            .map(|(cert, key)| (&**cert, &**key));
         let mut config = client_config(roots, verify, url.client_cert().or(from_env))?;
         if url.get("sslnegotiation") == Some("direct") {
             Arc::make_mut(&mut config).alpn_protocols = vec![b"postgresql".to_vec()];
         }
 
         let binds_channel = url.get("channel_binding") == Some("require");
-        Ok(Tls { config, binds_channel, requires_tls13: libpq.requires_tls13 })
+        Ok(Tls {
+            config,
+            binds_channel,
+            requires_tls13: libpq.requires_tls13,
+        })
     }
 }
 
@@ -65,7 +74,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> MakeTlsConnect<S> for T
     type Error = InvalidDnsNameError;
 
     fn make_tls_connect(&mut self, host: &str) -> Result<Connector, InvalidDnsNameError> {
-        Ok(Connector { tls: self.clone(), host: ServerName::try_from(host.to_owned())? })
+        Ok(Connector {
+            tls: self.clone(),
+            host: ServerName::try_from(host.to_owned())?,
+        })
     }
 }
 
@@ -76,7 +88,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> TlsConnect<S> for Conne
 
     fn connect(self, stream: S) -> Self::Future {
         Box::pin(async move {
-            let Connector { tls: Tls { config, binds_channel, requires_tls13 }, host } = self;
+            let Connector {
+                tls:
+                    Tls {
+                        config,
+                        binds_channel,
+                        requires_tls13,
+                    },
+                host,
+            } = self;
             let inner = TlsConnector::from(config).connect(host, stream).await?;
 
             // Nothing has been sent over the connection yet.
@@ -85,15 +105,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> TlsConnect<S> for Conne
             {
                 return Err(io::Error::other("the server does not support TLS 1.3"));
             }
-            Ok(Stream { inner, binds_channel })
+            Ok(Stream {
+                inner,
+                binds_channel,
+            })
         })
     }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for Stream<S> {
     fn channel_binding(&self) -> ChannelBinding {
-        let cert = self.inner.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        match cert.filter(|_| self.binds_channel).and_then(|cert| fingerprint(cert)) {
+        let cert = self
+            .inner
+            .get_ref()
+            .1
+            .peer_certificates()
+            .and_then(<[_]>::first);
+        match cert
+            .filter(|_| self.binds_channel)
+            .and_then(|cert| fingerprint(cert))
+        {
             Some(fingerprint) => ChannelBinding::tls_server_end_point(fingerprint),
             None => ChannelBinding::none(),
         }
@@ -106,21 +137,33 @@ fn fingerprint(certificate: &[u8]) -> Option<Vec<u8>> {
     let uses_any = |algorithms: &[alg_id::AlgorithmIdentifier]| {
         algorithms.iter().any(|id| parsed.is_signed_with(id))
     };
-    let suite =
-        if uses_any(&[alg_id::RSA_PKCS1_SHA256, alg_id::ECDSA_SHA256, alg_id::RSA_PSS_SHA256]) {
-            TLS13_AES_128_GCM_SHA256
-        } else if uses_any(&[
-            alg_id::RSA_PKCS1_SHA384,
-            alg_id::ECDSA_SHA384,
-            alg_id::RSA_PSS_SHA384,
-        ]) {
-            TLS13_AES_256_GCM_SHA384
-        } else {
-            return None;
-        };
+    let suite = if uses_any(&[
+        alg_id::RSA_PKCS1_SHA256,
+        alg_id::ECDSA_SHA256,
+        alg_id::RSA_PSS_SHA256,
+    ]) {
+        TLS13_AES_128_GCM_SHA256
+    } else if uses_any(&[
+        alg_id::RSA_PKCS1_SHA384,
+        alg_id::ECDSA_SHA384,
+        alg_id::RSA_PSS_SHA384,
+    ]) {
+        TLS13_AES_256_GCM_SHA384
+    } else {
+        return None;
+    };
     // rustls exposes its hash functions only through the cipher suites that use them.
-    let SupportedCipherSuite::Tls13(suite) = suite else { return None };
-    Some(suite.common.hash_provider.hash(certificate).as_ref().to_vec())
+    let SupportedCipherSuite::Tls13(suite) = suite else {
+        return None;
+    };
+    Some(
+        suite
+            .common
+            .hash_provider
+            .hash(certificate)
+            .as_ref()
+            .to_vec(),
+    )
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {

@@ -20,25 +20,38 @@ impl<S: RecordStore> Locks<S> {
             // Every lock of this client depends on this lease.
             scheduler.set_renewing(&name, true);
         }
-        let read =
-            AccessRequest { wish: AccessOperation::Look, history: "".into(), ..request.clone() };
+        let read = AccessRequest {
+            wish: AccessOperation::Look,
+            history: "".into(),
+            ..request.clone()
+        };
         let stored = if request.operation() == AccessOperation::Look {
             self.store.load(&name).await?
         } else {
             let mut record = AccessRecord::default();
             let reply = record.apply(TIME_ZERO, request);
-            match self.store.create(&name, &record.write(TIME_ZERO), &request.line()).await? {
+            match self
+                .store
+                .create(&name, &record.write(TIME_ZERO), &request.line())
+                .await?
+            {
                 Write::Done(_) => return Ok(reply),
                 Write::Appended(stored) | Write::Conflict(stored) => stored,
             }
         };
         let mut record = AccessRecord::read(&stored.text, stored.time_base).map_err(parse_error)?;
         let reply = record.apply(stored.now, &read);
-        let appended = stored.text.lines().filter(|line| line.starts_with('+')).count();
+        let appended = stored
+            .text
+            .lines()
+            .filter(|line| line.starts_with('+'))
+            .count();
         if appended > MAX_APPENDED && !self.claims.events.is_read_only() {
             let text = record.write(stored.now);
-            let change =
-                Change { time_base: Some(stored.now), ..Change::new(stored.version, &text) };
+            let change = Change {
+                time_base: Some(stored.now),
+                ..Change::new(stored.version, &text)
+            };
             // After a conflict, a later request compacts the record.
             self.store.swap(&name, change).await?;
         }

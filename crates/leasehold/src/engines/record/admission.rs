@@ -24,10 +24,16 @@ pub(crate) struct QueueLimit {
 
 impl QueueLimit {
     /// For databases. A record has about 170 bytes for each waiter.
-    pub(crate) const DATABASE: QueueLimit = QueueLimit { trips_per_waiter: 4, max_len: 1000 };
+    pub(crate) const DATABASE: QueueLimit = QueueLimit {
+        trips_per_waiter: 4,
+        max_len: 1000,
+    };
 
     /// For stores where a conflict costs a new connection, or each write is sent to all waiters.
-    pub(crate) const HTTP: QueueLimit = QueueLimit { trips_per_waiter: 8, max_len: 32 };
+    pub(crate) const HTTP: QueueLimit = QueueLimit {
+        trips_per_waiter: 8,
+        max_len: 32,
+    };
 
     fn len_for(self, rtt: Duration, heartbeat: Duration) -> usize {
         let trips_in = |duration: Duration| duration.as_micros() / rtt.as_micros().max(1);
@@ -49,7 +55,11 @@ impl RttEstimator {
     /// The estimate falls at once but rises slowly, since one slow request means little.
     pub(crate) fn add_sample(&self, sample: Duration) {
         let (estimate, samples) = &mut *self.0.locked();
-        *estimate = if *samples == 0 { sample } else { sample.min(*estimate + *estimate / 16) };
+        *estimate = if *samples == 0 {
+            sample
+        } else {
+            sample.min(*estimate + *estimate / 16)
+        };
         *samples = samples.saturating_add(1);
     }
 
@@ -76,7 +86,11 @@ impl<S: RecordStore> Locks<S> {
     /// True if the queue limit affects this request, and its estimate needs another sample.
     pub(crate) fn needs_sample(&self, record: &Record, request: &Request) -> bool {
         let (rtt, samples) = *self.rtt.0.locked();
-        let limit = if samples == 0 { 2 } else { self.queue_limit(request) };
+        let limit = if samples == 0 {
+            2
+        } else {
+            self.queue_limit(request)
+        };
         let has_time = self.runtime.now() + rtt * 8 < request.deadline;
         samples < 3 && is_waiting_claim(request) && record.places.len() >= limit && has_time
     }
@@ -87,7 +101,9 @@ impl<S: RecordStore> Locks<S> {
         let limit = self.queue_limit(request);
         let ahead = record.waiters_before(now, claim);
         let mut claims = self.claims.open();
-        let Some(open) = claims.get_mut(&claim) else { return ahead < limit };
+        let Some(open) = claims.get_mut(&claim) else {
+            return ahead < limit;
+        };
         if is_in_queue(record, now, request) {
             // A waiter does not lose its entry just because the estimate has risen a little.
             open.outside_queue = ahead >= (limit + limit / 2).min(S::QUEUE_LIMIT.max_len);
@@ -150,7 +166,10 @@ pub(crate) fn is_waiting_claim(request: &Request) -> bool {
 }
 
 pub(crate) fn is_in_queue(record: &Record, now: Instant, request: &Request) -> bool {
-    record.places.iter().any(|entry| entry.claim == request.claim && now < entry.end)
+    record
+        .places
+        .iter()
+        .any(|entry| entry.claim == request.claim && now < entry.end)
 }
 
 #[cfg(test)]

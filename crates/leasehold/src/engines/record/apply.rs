@@ -37,7 +37,11 @@ impl<S: RecordStore> Locks<S> {
                 // It is this claim's turn in the foreign queue. Its record replaces the hold that
                 // the other engine has granted, unless an operator has revoked that hold first.
                 let now = cached.stored.now;
-                cached.stored = Stored { now, time_base: now, ..Stored::absent() };
+                cached.stored = Stored {
+                    now,
+                    time_base: now,
+                    ..Stored::absent()
+                };
             }
             let before = text::read(&cached.stored)?;
             if self.needs_sample(&before, &requests[0]) {
@@ -80,7 +84,9 @@ impl<S: RecordStore> Locks<S> {
             }
             has_conflicted = true;
             if self.should_back_off(requests, &before) {
-                self.runtime.sleep(self.backoff(attempt, &requests[0])).await;
+                self.runtime
+                    .sleep(self.backoff(attempt, &requests[0]))
+                    .await;
                 // A contended record has changed again in the meantime.
                 cached = self.load(name).await?;
             }
@@ -93,7 +99,11 @@ impl<S: RecordStore> Locks<S> {
         let sent_at = self.runtime.now();
         let may_overtake_claim = requests.iter().any(|request| {
             matches!(request.operation, Operation::Release(_))
-                && self.claims.open().get(&request.claim).is_some_and(|open| open.lost_reply)
+                && self
+                    .claims
+                    .open()
+                    .get(&request.claim)
+                    .is_some_and(|open| open.lost_reply)
         });
         if may_overtake_claim {
             // The claim may still be in flight on a lost connection. A write is ordered after it,
@@ -102,7 +112,10 @@ impl<S: RecordStore> Locks<S> {
                 Write::Done(_) => Stored::absent(),
                 Write::Appended(stored) | Write::Conflict(stored) => stored,
             };
-            return Ok(CachedRecord::from_reply(stored, (sent_at, self.runtime.now())));
+            return Ok(CachedRecord::from_reply(
+                stored,
+                (sent_at, self.runtime.now()),
+            ));
         }
         let from_cache = self.claims.locks().take_fresh(name, sent_at);
         match from_cache {
@@ -115,7 +128,10 @@ impl<S: RecordStore> Locks<S> {
         let sent_at = self.runtime.now();
         let stored = self.store.load(name).await?;
         self.rtt.add_sample(self.runtime.now().since(sent_at));
-        Ok(CachedRecord::from_reply(stored, (sent_at, self.runtime.now())))
+        Ok(CachedRecord::from_reply(
+            stored,
+            (sent_at, self.runtime.now()),
+        ))
     }
 
     /// Caches only records with several permits, whose claims write often. The holder of a mutex
@@ -163,7 +179,10 @@ impl<S: RecordStore> Locks<S> {
             open.blocked_by_foreign = true;
         }
         // The lock was released in the meantime, so the claim retries soon.
-        let retry_soon = Blocker { lease_left: Some(Duration::ZERO), ..blocker };
+        let retry_soon = Blocker {
+            lease_left: Some(Duration::ZERO),
+            ..blocker
+        };
         Ok(Reply::Claim(Ok(ClaimReply::Queued(retry_soon))))
     }
 
@@ -197,7 +216,10 @@ impl<S: RecordStore> Locks<S> {
                 return Ok(reply);
             }
             let text = self.encode(name, &record, &stored);
-            match self.write(name, &stored, &text, &to_notifications(&grants, &[])).await? {
+            match self
+                .write(name, &stored, &text, &to_notifications(&grants, &[]))
+                .await?
+            {
                 Write::Done(_) => {
                     // If this fails, the waiters' own requests make the remaining grants.
                     let _ = self.grant_remaining(name).await;
@@ -218,13 +240,18 @@ impl<S: RecordStore> Locks<S> {
                 return Ok(());
             }
             let text = self.encode(name, &record, &stored);
-            self.write(name, &stored, &text, &to_notifications(&grants, &[])).await?;
+            self.write(name, &stored, &text, &to_notifications(&grants, &[]))
+                .await?;
         }
     }
 
     /// Returns the text of a record that is to replace `stored`.
     fn encode(&self, name: &ResourceName, record: &Record, stored: &Stored) -> String {
-        text::write(record, stored.now, &ClientLines::new(&stored.text, &self.own_line(name)))
+        text::write(
+            record,
+            stored.now,
+            &ClientLines::new(&stored.text, &self.own_line(name)),
+        )
     }
 
     /// Replaces the record that was read.
@@ -243,7 +270,18 @@ impl<S: RecordStore> Locks<S> {
         let version = stored.version;
         let time_base = Some(stored.now);
         let valid_for = Change::NO_LIMIT;
-        self.store.swap(name, Change { version, time_base, valid_for, text, notifications }).await
+        self.store
+            .swap(
+                name,
+                Change {
+                    version,
+                    time_base,
+                    valid_for,
+                    text,
+                    notifications,
+                },
+            )
+            .await
     }
 }
 
@@ -274,7 +312,10 @@ impl Update {
     ) -> Update {
         let now = cached.stored.now;
         let mut tokens = Tokens::of_next_write();
-        let mut update = Update { record, ..Update::default() };
+        let mut update = Update {
+            record,
+            ..Update::default()
+        };
         for request in requests {
             if tokens.is_used_up() {
                 break;
@@ -288,12 +329,20 @@ impl Update {
                 update.replies.push(RecordReply::Claim(reply));
                 continue;
             }
-            let Outcome { reply, grants, revoked } = record.execute(now, &padded, &mut tokens);
+            let Outcome {
+                reply,
+                grants,
+                revoked,
+            } = record.execute(now, &padded, &mut tokens);
             if matches!(request.operation, Operation::Claim(options) if options.first) {
                 let capacity = record.other_capacity(request.want);
-                update.wrong_capacity.extend(capacity.map(|capacity| (request.claim, capacity)));
+                update
+                    .wrong_capacity
+                    .extend(capacity.map(|capacity| (request.claim, capacity)));
             }
-            update.to_retry.extend(record.waiter_to_notify(padded.operation));
+            update
+                .to_retry
+                .extend(record.waiter_to_notify(padded.operation));
             update.replies.push(reply);
             update.grants.extend(grants);
             update.revoked.extend(revoked);
@@ -310,7 +359,9 @@ impl Update {
     fn move_grants_to_replies(&mut self, requests: &[Request]) {
         let replies = &mut self.replies;
         self.grants.retain(|grant| {
-            let last = requests.iter().rposition(|request| request.claim == grant.claim);
+            let last = requests
+                .iter()
+                .rposition(|request| request.claim == grant.claim);
             match last.and_then(|index| replies.get_mut(index)) {
                 Some(RecordReply::Claim(reply @ ClaimReply::Queued(_))) => {
                     *reply = ClaimReply::Granted(*grant);
@@ -325,7 +376,13 @@ impl Update {
 /// The store's clock may be ahead of the cached time by up to `slack`, so the lease, the queue
 /// entry and the cooldown are extended by that much.
 fn pad_request(request: &Request, cached: &CachedRecord) -> RecordRequest {
-    let Request { claim, want, mut terms, mut operation, .. } = *request;
+    let Request {
+        claim,
+        want,
+        mut terms,
+        mut operation,
+        ..
+    } = *request;
     let slack = cached.slack;
     terms.ttl += slack;
     terms.place_life += slack;
@@ -334,7 +391,12 @@ fn pad_request(request: &Request, cached: &CachedRecord) -> RecordRequest {
     {
         *keep += slack;
     }
-    RecordRequest { claim, want, terms, operation }
+    RecordRequest {
+        claim,
+        want,
+        terms,
+        operation,
+    }
 }
 
 /// Replies to a waiting claim without changing the record. `None` if the claim need not wait.
@@ -344,11 +406,19 @@ fn reply_without_write(
     request: &Request,
     padded: &RecordRequest,
 ) -> Option<ClaimReply> {
-    let outcome = record.clone().execute(now, padded, &mut Tokens::of_next_write());
-    let RecordReply::Claim(ClaimReply::Queued(blocker)) = outcome.reply else { return None };
+    let outcome = record
+        .clone()
+        .execute(now, padded, &mut Tokens::of_next_write());
+    let RecordReply::Claim(ClaimReply::Queued(blocker)) = outcome.reply else {
+        return None;
+    };
     // A queued claim must not get `Busy`, or it would not withdraw when it is cancelled.
     let is_queued = is_in_queue(record, now, request);
-    Some(if is_queued { ClaimReply::Queued(blocker) } else { ClaimReply::Busy(blocker) })
+    Some(if is_queued {
+        ClaimReply::Queued(blocker)
+    } else {
+        ClaimReply::Busy(blocker)
+    })
 }
 
 /// Converts a reply, and resolves its tokens against `base`, the version of the write.
@@ -370,6 +440,10 @@ pub(super) fn to_reply(reply: RecordReply, request: &Request, base: u64) -> Resu
 
 fn to_notifications(grants: &[Grant], revoked: &[ClaimId]) -> Vec<Notification> {
     let offset = |grant: &Grant| Tokens::place_in_write(grant.token).unwrap_or(0);
-    let granted = grants.iter().filter_map(|grant| Notification::granted(grant, offset(grant)));
-    granted.chain(revoked.iter().map(|claim| Notification::revoked(*claim))).collect()
+    let granted = grants
+        .iter()
+        .filter_map(|grant| Notification::granted(grant, offset(grant)));
+    granted
+        .chain(revoked.iter().map(|claim| Notification::revoked(*claim)))
+        .collect()
 }

@@ -133,12 +133,25 @@ impl<D: BatchDatabase> Batcher<D> {
         runtime: &Runtime,
         claims: &Claims,
     ) -> Arc<Self> {
-        let links = Links::new([Arc::clone(&first), Arc::clone(&others), others], runtime, claims);
+        let links = Links::new(
+            [Arc::clone(&first), Arc::clone(&others), others],
+            runtime,
+            claims,
+        );
         let queue = Mutex::new(Queue::new(D::CREATES_CAN_BLOCK));
-        let scheduler = Scheduler { queue, request_timed_out: Notify::new() };
+        let scheduler = Scheduler {
+            queue,
+            request_timed_out: Notify::new(),
+        };
         let claims = claims.clone();
         let runtime = runtime.clone();
-        Arc::new(Batcher { database: first, scheduler, links, claims, runtime })
+        Arc::new(Batcher {
+            database: first,
+            scheduler,
+            links,
+            claims,
+            runtime,
+        })
     }
 
     /// The connection for statements that are not batched. They must not wait for a row lock.
@@ -148,7 +161,11 @@ impl<D: BatchDatabase> Batcher<D> {
 
     /// The connection for polls. A client with several locks has one that carries no renewals.
     pub(crate) fn polling_link(&self) -> &Link<D::Session> {
-        if self.links.is_open(1) { self.links.get_or_open(1) } else { self.link() }
+        if self.links.is_open(1) {
+            self.links.get_or_open(1)
+        } else {
+            self.link()
+        }
     }
 
     pub(crate) fn close(&self) {
@@ -174,8 +191,16 @@ impl<D: BatchDatabase> Batcher<D> {
         let mut delay = MIN_RETRY_DELAY;
         loop {
             let (reply, response) = oneshot::channel();
-            let max_batch_size = if D::can_batch(&statement) { MAX_BATCH_SIZE } else { 1 };
-            let mut pending = Some(Pending { statement, reply, max_batch_size });
+            let max_batch_size = if D::can_batch(&statement) {
+                MAX_BATCH_SIZE
+            } else {
+                1
+            };
+            let mut pending = Some(Pending {
+                statement,
+                reply,
+                max_batch_size,
+            });
             if first_skipped.is_some() && self.can_wait() {
                 pending = pending.and_then(|it| self.scheduler.queue.locked().push_solo(it));
             }
@@ -193,7 +218,9 @@ impl<D: BatchDatabase> Batcher<D> {
             };
             let now = self.runtime.now();
             if now.since(*first_skipped.get_or_insert(now)) > ROW_LOCK_TIMEOUT {
-                return Err(Error::unavailable("another transaction has locked this lock's row"));
+                return Err(Error::unavailable(
+                    "another transaction has locked this lock's row",
+                ));
             }
         }
     }
@@ -221,13 +248,20 @@ impl<D: BatchDatabase> Batcher<D> {
         let mut roles = [Role::default(); MAX_CONNECTIONS];
         let main = self.main_connection();
         let has_many = self.claims.locks().has_multiple();
-        roles[main] = Role { classes: &[Renewal, Ordinary, Blocking], may_wait: !has_many };
+        roles[main] = Role {
+            classes: &[Renewal, Ordinary, Blocking],
+            may_wait: !has_many,
+        };
         if !has_many {
             return roles;
         }
         if main == 0 && self.links.get_or_open(1).is_open() {
             roles[0].classes = &[Renewal, Ordinary];
-            roles[1].classes = if D::CREATES_CAN_BLOCK { &[Blocking] } else { &[Ordinary] };
+            roles[1].classes = if D::CREATES_CAN_BLOCK {
+                &[Blocking]
+            } else {
+                &[Ordinary]
+            };
         }
         if main != Self::WAITING_CONNECTION {
             roles[Self::WAITING_CONNECTION].may_wait = self.links.is_open(Self::WAITING_CONNECTION);
@@ -247,7 +281,8 @@ impl<D: BatchDatabase> Batcher<D> {
         // The main connection is last, so that it stays free for renewals.
         for (connection, role) in roles.into_iter().enumerate().rev() {
             if queue.reserve(connection, role) {
-                self.runtime.spawn(Arc::clone(self).run_batch(connection, role));
+                self.runtime
+                    .spawn(Arc::clone(self).run_batch(connection, role));
             }
         }
     }
@@ -259,8 +294,14 @@ impl<D: BatchDatabase> Batcher<D> {
         // The batch is formed afterwards, since callers may give up while a connection opens.
         let session = D::session(link).await;
         let role = self.roles()[connection];
-        let max_bytes = session.as_deref().map_or(MAX_BATCH_BYTES, D::max_batch_bytes);
-        let batch = self.scheduler.queue.locked().take_batch(connection, role, max_bytes);
+        let max_bytes = session
+            .as_deref()
+            .map_or(MAX_BATCH_BYTES, D::max_batch_bytes);
+        let batch = self
+            .scheduler
+            .queue
+            .locked()
+            .take_batch(connection, role, max_bytes);
 
         if !batch.is_empty() {
             let results = match session {
@@ -281,7 +322,9 @@ impl<D: BatchDatabase> Batcher<D> {
         let mut last_size = 0;
         let mut idle_yields = 0;
         while idle_yields < MAX_IDLE_YIELDS {
-            let Some(size) = self.scheduler.queue.locked().incomplete_size() else { return };
+            let Some(size) = self.scheduler.queue.locked().incomplete_size() else {
+                return;
+            };
             idle_yields = if size > last_size { 0 } else { idle_yields + 1 };
             last_size = last_size.max(size);
             Runtime::yield_now().await;
@@ -328,7 +371,13 @@ impl<D: BatchDatabase> Batcher<D> {
         // A reply fails only if its caller has given up.
         match results {
             Ok(writes) => {
-                for (Pending { statement, reply, .. }, write) in batch.into_iter().zip(writes) {
+                for (
+                    Pending {
+                        statement, reply, ..
+                    },
+                    write,
+                ) in batch.into_iter().zip(writes)
+                {
                     let executed = |write| Response::Executed(Ok(write));
                     let _ = reply.send(write.map_or(Response::Skipped(statement), executed));
                 }
@@ -337,7 +386,10 @@ impl<D: BatchDatabase> Batcher<D> {
             Err(BatchError::RolledBack(error) | BatchError::Failed(error))
                 if D::is_conflict(&error) && !error.outcome_unknown() =>
             {
-                for Pending { statement, reply, .. } in batch {
+                for Pending {
+                    statement, reply, ..
+                } in batch
+                {
                     let _ = reply.send(Response::Skipped(statement));
                 }
             }

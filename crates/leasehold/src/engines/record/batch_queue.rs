@@ -84,7 +84,10 @@ pub(super) struct Queue {
 
 impl Queue {
     pub(super) fn new(creates_can_block: bool) -> Queue {
-        Queue { creates_can_block, ..Queue::default() }
+        Queue {
+            creates_can_block,
+            ..Queue::default()
+        }
     }
 
     /// With a backlog, the newest statement goes first. Otherwise, once the backlog is as long as
@@ -115,7 +118,10 @@ impl Queue {
     pub(super) fn split(&mut self, batch: Vec<Pending>) {
         let max_batch_size = batch.len().div_ceil(2);
         for pending in batch.into_iter().rev() {
-            self.queue_of(&pending.statement).push_front(Pending { max_batch_size, ..pending });
+            self.queue_of(&pending.statement).push_front(Pending {
+                max_batch_size,
+                ..pending
+            });
         }
     }
 
@@ -207,8 +213,16 @@ impl Queue {
         if batch.members.is_empty() {
             for class in role.classes {
                 let is_renewal = *class == Class::Renewal;
-                let limit = if is_renewal { MAX_RENEWALS_PER_BATCH } else { MAX_BATCH_SIZE };
-                batch.fill(&mut self.by_class[*class as usize], &mut self.writing, limit);
+                let limit = if is_renewal {
+                    MAX_RENEWALS_PER_BATCH
+                } else {
+                    MAX_BATCH_SIZE
+                };
+                batch.fill(
+                    &mut self.by_class[*class as usize],
+                    &mut self.writing,
+                    limit,
+                );
                 self.postponed_since[*class as usize] = None;
             }
         }
@@ -217,7 +231,9 @@ impl Queue {
             [only] if role.may_wait && only.statement.is_write() => Activity::Waiting,
             _ => Activity::Busy,
         };
-        batch.members.sort_by(|a, b| a.statement.name.cmp(&b.statement.name));
+        batch
+            .members
+            .sort_by(|a, b| a.statement.name.cmp(&b.statement.name));
         batch.members
     }
 
@@ -244,7 +260,14 @@ struct Batch {
 impl Batch {
     fn new(connection: usize, max_bytes: usize) -> Batch {
         let (members, loaded) = Default::default();
-        Batch { connection, members, loaded, max_size: MAX_BATCH_SIZE, bytes: 0, max_bytes }
+        Batch {
+            connection,
+            members,
+            loaded,
+            max_size: MAX_BATCH_SIZE,
+            bytes: 0,
+            max_bytes,
+        }
     }
 
     /// Moves statements from the front of `queue` while they fit. Drops those whose caller has
@@ -272,7 +295,10 @@ impl Batch {
                 deferred.push(next);
             }
         }
-        deferred.into_iter().rev().for_each(|pending| queue.push_front(pending));
+        deferred
+            .into_iter()
+            .rev()
+            .for_each(|pending| queue.push_front(pending));
     }
 
     fn has_room_for(&self, next: &Pending) -> bool {
@@ -305,8 +331,10 @@ impl Batch {
 mod tests {
     use super::*;
 
-    const ALL_CLASSES: Role =
-        Role { classes: &[Class::Renewal, Class::Ordinary, Class::Blocking], may_wait: false };
+    const ALL_CLASSES: Role = Role {
+        classes: &[Class::Renewal, Class::Ordinary, Class::Blocking],
+        may_wait: false,
+    };
 
     #[derive(Default)]
     struct Fixture {
@@ -319,7 +347,11 @@ mod tests {
             let (reply, caller) = oneshot::channel();
             self.callers.push(caller);
             let statement = Statement::create(&name(lock), text, "");
-            Pending { statement, reply, max_batch_size: MAX_BATCH_SIZE }
+            Pending {
+                statement,
+                reply,
+                max_batch_size: MAX_BATCH_SIZE,
+            }
         }
 
         fn write(&mut self, lock: &str, text: &str) {
@@ -328,8 +360,13 @@ mod tests {
         }
 
         fn take_texts(&mut self, connection: usize) -> Vec<String> {
-            let batch = self.queue.take_batch(connection, ALL_CLASSES, MAX_BATCH_BYTES);
-            batch.into_iter().map(|pending| pending.statement.text).collect()
+            let batch = self
+                .queue
+                .take_batch(connection, ALL_CLASSES, MAX_BATCH_BYTES);
+            batch
+                .into_iter()
+                .map(|pending| pending.statement.text)
+                .collect()
         }
     }
 
@@ -435,8 +472,17 @@ mod tests {
 
         assert!(fixture.queue.push_solo(first).is_none());
         let second = fixture.queue.push_solo(second).unwrap();
-        let waiting_role = Role { may_wait: true, ..ALL_CLASSES };
-        assert_eq!(fixture.queue.take_batch(1, waiting_role, MAX_BATCH_BYTES).len(), 1);
+        let waiting_role = Role {
+            may_wait: true,
+            ..ALL_CLASSES
+        };
+        assert_eq!(
+            fixture
+                .queue
+                .take_batch(1, waiting_role, MAX_BATCH_BYTES)
+                .len(),
+            1
+        );
         let second = fixture.queue.push_solo(second).unwrap();
         fixture.queue.finish(1);
         assert!(fixture.queue.push_solo(second).is_none());

@@ -31,13 +31,20 @@ pub(crate) enum StatementKind {
 
 impl Statement {
     pub(crate) fn load(name: &ResourceName) -> Statement {
-        Statement { kind: StatementKind::Load, ..Statement::swap(name, Change::new(0, "")) }
+        Statement {
+            kind: StatementKind::Load,
+            ..Statement::swap(name, Change::new(0, ""))
+        }
     }
 
     pub(crate) fn create(name: &ResourceName, text: &str, entry: &str) -> Statement {
         let kind = StatementKind::Create;
         let entry = entry.to_owned();
-        Statement { kind, entry, ..Statement::swap(name, Change::new(0, text)) }
+        Statement {
+            kind,
+            entry,
+            ..Statement::swap(name, Change::new(0, text))
+        }
     }
 
     pub(crate) fn swap(name: &ResourceName, change: Change<'_>) -> Statement {

@@ -24,7 +24,12 @@ pub(super) struct CachedRecord {
 
 impl CachedRecord {
     pub(super) fn from_reply(stored: Stored, request_window: (Instant, Instant)) -> CachedRecord {
-        CachedRecord { reported_time: stored.now, slack: Duration::ZERO, request_window, stored }
+        CachedRecord {
+            reported_time: stored.now,
+            slack: Duration::ZERO,
+            request_window,
+            stored,
+        }
     }
 
     /// Returns the record that this client has written to replace this one.
@@ -32,7 +37,14 @@ impl CachedRecord {
         let token_base = version;
         let time_base = self.stored.now;
         let now = self.stored.now;
-        let stored = Stored { version, token_base, time_base, now, text, blocker: None };
+        let stored = Stored {
+            version,
+            token_base,
+            time_base,
+            now,
+            text,
+            blocker: None,
+        };
         CachedRecord { stored, ..self }
     }
 
@@ -76,7 +88,10 @@ mod tests {
             let store_ms =
                 |ms: u64| 70_000.0 + read_at as f64 + (ms as f64 - read_at as f64) * rate;
             let now = Instant::from_nanos((70_000 + read_at) * 1_000_000);
-            let stored = Stored { now, ..Stored::absent() };
+            let stored = Stored {
+                now,
+                ..Stored::absent()
+            };
             let cached =
                 CachedRecord::from_reply(stored, (at(10), at(40))).after_write(7, "a".to_owned());
             for later in [40, 41, 500, 1_039] {
@@ -85,7 +100,10 @@ mod tests {
                 let earliest = stored.now.as_nanos();
                 let latest = (stored.now + slack).as_nanos();
                 let actual = (store_ms(later) * 1e6) as u64;
-                assert!((earliest..=latest).contains(&actual), "{actual} in {earliest}..{latest}");
+                assert!(
+                    (earliest..=latest).contains(&actual),
+                    "{actual} in {earliest}..{latest}"
+                );
             }
             assert!(cached.extrapolate(at(1_040)).is_none());
         }

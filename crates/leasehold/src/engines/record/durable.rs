@@ -77,10 +77,16 @@ mod tests {
         let claim = ClaimId::new(1, 1);
         let expired = format!("h {claim} 1 16 0 0 8000000 l 0");
         let live = format!("h {claim} 1 32 0 9000000 8000000 l 0");
-        let stored = Stored { text: format!("1 2\n{expired}\n{live}\n"), ..Stored::absent() };
+        let stored = Stored {
+            text: format!("1 2\n{expired}\n{live}\n"),
+            ..Stored::absent()
+        };
 
         for token in [None, Token::new(0, 32)] {
-            assert_eq!(lease_left(&stored, claim, token), Some(Duration::from_secs(9)));
+            assert_eq!(
+                lease_left(&stored, claim, token),
+                Some(Duration::from_secs(9))
+            );
         }
     }
 }

@@ -85,7 +85,9 @@ impl LeaseTracker {
         stored: Stored,
         shorten: impl Fn(LeaseId, Instant, &mut Option<Stamp>) -> Instant,
     ) -> Stored {
-        let Ok(mut record) = text::read(&stored) else { return stored };
+        let Ok(mut record) = text::read(&stored) else {
+            return stored;
+        };
         if record.is_idle() {
             self.forget(name);
             return stored;
@@ -94,11 +96,17 @@ impl LeaseTracker {
         let previous = records.remove(name).unwrap_or_default();
         let mut seen = collect_leases(&mut record, &stored.text);
         for (id, since, end) in record.leases() {
-            let Some(lease) = seen.get_mut(&key(&id)) else { continue };
+            let Some(lease) = seen.get_mut(&key(&id)) else {
+                continue;
+            };
             *end = shorten(id, *end, &mut lease.stamp);
             if let Some(earlier) = previous.get(&key(&id)) {
                 *since = (*since).min(earlier.since);
-                *end = if earlier.id == id { (*end).min(earlier.end) } else { *end };
+                *end = if earlier.id == id {
+                    (*end).min(earlier.end)
+                } else {
+                    *end
+                };
             }
             lease.since = *since;
             lease.end = *end;
@@ -116,28 +124,48 @@ impl LeaseTracker {
     ) -> Stored {
         let now = stored.now;
         // The age only affects how long claims have held and waited: it is added back to the ends.
-        let age = times.written.map_or(Duration::ZERO, |written| times.likely_now.since(written));
+        let age = times
+            .written
+            .map_or(Duration::ZERO, |written| times.likely_now.since(written));
         let age = Duration::from_millis(age.as_millis().min(1 << 32) as u64);
-        self.measure(name, Stored { time_base: now.before(age), ..stored }, |_, end, stamp| {
-            let end = end + age;
-            let carried = if let Some(Stamp::At(expiry)) = *stamp { Some(expiry) } else { None };
-            let fresh = times.written.map(|written| translate(end, now, written));
-            let Some(expiry) = carried.into_iter().chain(fresh).min() else { return end };
-            *stamp = Some(Stamp::At(expiry));
-            end.min(translate(expiry, times.now, now))
-        })
+        self.measure(
+            name,
+            Stored {
+                time_base: now.before(age),
+                ..stored
+            },
+            |_, end, stamp| {
+                let end = end + age;
+                let carried = if let Some(Stamp::At(expiry)) = *stamp {
+                    Some(expiry)
+                } else {
+                    None
+                };
+                let fresh = times.written.map(|written| translate(end, now, written));
+                let Some(expiry) = carried.into_iter().chain(fresh).min() else {
+                    return end;
+                };
+                *stamp = Some(Stamp::At(expiry));
+                end.min(translate(expiry, times.now, now))
+            },
+        )
     }
 
     /// True if reading the store's clock would probably shorten a lease of the last record seen.
     pub(crate) fn is_overdue(&self, name: &ResourceName, now: Instant, times: StoreTimes) -> bool {
         let is_overdue = |lease: &SeenLease| {
-            let Some(Stamp::At(expiry)) = lease.stamp else { return false };
+            let Some(Stamp::At(expiry)) = lease.stamp else {
+                return false;
+            };
             // The `lock_delay` of an expired lease counts from when it expired.
             let expired_for = times.likely_now.since(expiry);
             times.is_overdue(expiry, lease.end.since(now))
                 || now.since(lease.end) + Duration::from_secs(2) < expired_for
         };
-        self.records.locked().get(name).is_some_and(|seen| seen.values().any(is_overdue))
+        self.records
+            .locked()
+            .get(name)
+            .is_some_and(|seen| seen.values().any(is_overdue))
     }
 
     /// Returns a measured record with the probable ends of its leases. For display only.
@@ -162,9 +190,14 @@ impl LeaseTracker {
     pub(crate) fn add_stamps(&self, name: &ResourceName, text: &str) -> String {
         let mut stamped = text.to_owned();
         let records = self.records.locked();
-        let seen = records.get(name).filter(|seen| seen.values().any(|it| it.stamp.is_some()));
+        let seen = records
+            .get(name)
+            .filter(|seen| seen.values().any(|it| it.stamp.is_some()));
         let Some(seen) = seen else { return stamped };
-        for (id, ..) in Record::read(text, TIME_ZERO, 1).unwrap_or_default().leases() {
+        for (id, ..) in Record::read(text, TIME_ZERO, 1)
+            .unwrap_or_default()
+            .leases()
+        {
             if let Some(stamp) = find(seen, &id).and_then(|lease| lease.stamp) {
                 stamps::write(&mut stamped, id, stamp);
             }
@@ -176,8 +209,12 @@ impl LeaseTracker {
     pub(crate) fn unstamped_holds(&self, name: &ResourceName, own_client: u64) -> Vec<LeaseId> {
         let records = self.records.locked();
         let leases = records.get(name).into_iter().flat_map(|seen| seen.values());
-        let unstamped = leases.filter(|lease| lease.stamp.is_none()).map(|lease| lease.id);
-        unstamped.filter(|id| id.token.is_some() && id.claim.client() != own_client).collect()
+        let unstamped = leases
+            .filter(|lease| lease.stamp.is_none())
+            .map(|lease| lease.id);
+        unstamped
+            .filter(|id| id.token.is_some() && id.claim.client() != own_client)
+            .collect()
     }
 
     pub(crate) fn has_seen(&self, name: &ResourceName) -> bool {
@@ -185,15 +222,21 @@ impl LeaseTracker {
     }
 
     pub(crate) fn has_measured(&self, name: &ResourceName, id: &LeaseId) -> bool {
-        self.records.locked().get(name).is_some_and(|seen| find(seen, id).is_some())
+        self.records
+            .locked()
+            .get(name)
+            .is_some_and(|seen| find(seen, id).is_some())
     }
 
     /// Records a write by this client, whose times count from `base`.
     pub(crate) fn on_write(&self, name: &ResourceName, text: &str, version: u64, base: Instant) {
         match Record::read(text, base, version) {
-            Ok(mut record) if !record.is_idle() => {
-                track(&mut self.records.locked(), name, collect_leases(&mut record, text), base)
-            }
+            Ok(mut record) if !record.is_idle() => track(
+                &mut self.records.locked(),
+                name,
+                collect_leases(&mut record, text),
+                base,
+            ),
             _ => self.forget(name),
         }
     }
@@ -209,7 +252,11 @@ impl LeaseTracker {
         let mut record = Record::read(text, TIME_ZERO, 1).ok()?;
         let view = record.view(TIME_ZERO);
         let duration = view.holders.iter().map(|holder| holder.left).max()?;
-        if view.holders.iter().all(|holder| holder.state() == HoldState::Cooldown) {
+        if view
+            .holders
+            .iter()
+            .all(|holder| holder.state() == HoldState::Cooldown)
+        {
             // A non-blocking acquire succeeds only once the record is gone. Waiters keep their
             // order only while it exists.
             return Some(if view.waiters.is_empty() {
@@ -218,7 +265,9 @@ impl LeaseTracker {
                 Retention::AtLeast(duration)
             });
         }
-        record.leases().find(|(id, ..)| id.token.is_some() && !self.has_measured(name, id))?;
+        record
+            .leases()
+            .find(|(id, ..)| id.token.is_some() && !self.has_measured(name, id))?;
         Some(Retention::AtLeast(duration))
     }
 }
@@ -233,9 +282,21 @@ fn find<'a>(seen: &'a SeenLeases, id: &LeaseId) -> Option<&'a SeenLease> {
 
 /// Returns the leases of a record, each with the stamp in `text` that matches its id exactly.
 fn collect_leases(record: &mut Record, text: &str) -> SeenLeases {
-    let lease = |id, since, end| (key(&id), SeenLease { id, since, end, stamp: None });
-    let mut seen: SeenLeases =
-        record.leases().map(|(id, since, end)| lease(id, *since, *end)).collect();
+    let lease = |id, since, end| {
+        (
+            key(&id),
+            SeenLease {
+                id,
+                since,
+                end,
+                stamp: None,
+            },
+        )
+    };
+    let mut seen: SeenLeases = record
+        .leases()
+        .map(|(id, since, end)| lease(id, *since, *end))
+        .collect();
     for (id, stamp) in stamps::read(text) {
         if let Some(lease) = seen.get_mut(&key(&id)).filter(|lease| lease.id == id) {
             lease.stamp = Some(stamp);
@@ -251,7 +312,11 @@ fn translate(instant: Instant, from: Instant, to: Instant) -> Instant {
 
 fn reencode(record: &Record, stored: &Stored) -> Stored {
     let text = text::write(record, stored.now, &ClientLines::new(&stored.text, ""));
-    Stored { time_base: stored.now, text, ..*stored }
+    Stored {
+        time_base: stored.now,
+        text,
+        ..*stored
+    }
 }
 
 fn track(
@@ -298,7 +363,14 @@ mod tests {
         let version = write;
         let token_base = write;
         let text = text.to_owned();
-        Stored { version, token_base, time_base: now, now, text, blocker: None }
+        Stored {
+            version,
+            token_base,
+            time_base: now,
+            now,
+            text,
+            blocker: None,
+        }
     }
 
     /// One record, and the clients that use it. Times are milliseconds.
@@ -338,7 +410,11 @@ mod tests {
             let stamp = |ms: u64| Instant::from_nanos((ms + 5_000) / 10 * 10_000_000);
             let written = Some(stamp(self.written + 10));
             let store_now = stamp(self.now);
-            let times = StoreTimes { written, now: store_now, likely_now: store_now + MS(45_000) };
+            let times = StoreTimes {
+                written,
+                now: store_now,
+                likely_now: store_now + MS(45_000),
+            };
             let current = match self.has_clock {
                 true => leases.measure_with_clock(&name, current, times),
                 false => leases.measure(&name, current, |_, end, _| end),
@@ -365,7 +441,9 @@ mod tests {
 
         fn notify(&mut self, grant: Grant) {
             let client = grant.claim.client() as usize;
-            let LeaseSpan::FromClaim(ReqNo(number)) = grant.bound else { panic!("{grant:?}") };
+            let LeaseSpan::FromClaim(ReqNo(number)) = grant.bound else {
+                panic!("{grant:?}")
+            };
             if grant.claim == self.claim(client) {
                 self.clients[client].holds_until =
                     self.clients[client].sent[number as usize] + ENTRY_TTL;
@@ -384,7 +462,13 @@ mod tests {
                 place_margin: MS(25),
             };
             let granted = if self.clients[client].holds_until > sent {
-                let renewal = RenewRequest { claim, want, terms, detached: false, tokens: 0 };
+                let renewal = RenewRequest {
+                    claim,
+                    want,
+                    terms,
+                    detached: false,
+                    tokens: 0,
+                };
                 let reply = self.apply(client, delay, |record, now, tokens| {
                     record.renew(now, &renewal, tokens)
                 });
@@ -396,8 +480,18 @@ mod tests {
             } else {
                 self.clients[client].sent.push(sent);
                 let no = ReqNo(self.clients[client].sent.len() as u32 - 1);
-                let options = ClaimOptions { no, first: false, wait: true, spare: 0 };
-                let request = ClaimRequest { claim, want, terms, ask: options };
+                let options = ClaimOptions {
+                    no,
+                    first: false,
+                    wait: true,
+                    spare: 0,
+                };
+                let request = ClaimRequest {
+                    claim,
+                    want,
+                    terms,
+                    ask: options,
+                };
                 let reply = self.apply(client, delay, |record, now, tokens| {
                     record.claim(now, &request, tokens)
                 });
@@ -411,7 +505,12 @@ mod tests {
         /// Ends the claim, with a release or silently.
         fn end_claim(&mut self, client: usize, releases: bool) {
             let claim = self.claim(client);
-            let Client { claim: number, sent, holds_until, .. } = &mut self.clients[client];
+            let Client {
+                claim: number,
+                sent,
+                holds_until,
+                ..
+            } = &mut self.clients[client];
             *number = *number + 1;
             *holds_until = 0;
             sent.clear();
@@ -473,6 +572,10 @@ mod tests {
             let now = Instant::from_nanos(number * 1_000_000);
             leases.measure(&name, make_stored(&model.text, 16, now), |_, end, _| end);
         }
-        assert!(leases.records.locked().len() < 2100, "{}", leases.records.locked().len());
+        assert!(
+            leases.records.locked().len() < 2100,
+            "{}",
+            leases.records.locked().len()
+        );
     }
 }

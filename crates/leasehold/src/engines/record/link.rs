@@ -104,7 +104,8 @@ impl<S: Send + Sync + 'static> Link<S> {
     /// Closes the connection of `old`, and returns the next session.
     pub(crate) async fn replace(&self, old: &Arc<S>) -> Result<Arc<S>, Error> {
         self.reconnect();
-        self.session_unless(|session| Arc::ptr_eq(session, old)).await
+        self.session_unless(|session| Arc::ptr_eq(session, old))
+            .await
     }
 
     async fn session_unless(&self, is_old: impl Fn(&Arc<S>) -> bool) -> Result<Arc<S>, Error> {
@@ -156,12 +157,22 @@ impl<O: Opener> Links<O> {
     ) -> Links<O> {
         let runtime = runtime.clone();
         let claims = claims.clone();
-        Links { openers, links: Default::default(), runtime, claims }
+        Links {
+            openers,
+            links: Default::default(),
+            runtime,
+            claims,
+        }
     }
 
     pub(super) fn get_or_open(&self, index: usize) -> &Link<O::Session> {
-        let open =
-            || Link::new(Arc::clone(&self.openers[index]), &self.runtime, self.claims.clone());
+        let open = || {
+            Link::new(
+                Arc::clone(&self.openers[index]),
+                &self.runtime,
+                self.claims.clone(),
+            )
+        };
         self.links[index].get_or_init(open)
     }
 
@@ -170,7 +181,10 @@ impl<O: Opener> Links<O> {
     }
 
     pub(super) fn close(&self) {
-        self.links.iter().filter_map(OnceLock::get).for_each(Link::close);
+        self.links
+            .iter()
+            .filter_map(OnceLock::get)
+            .for_each(Link::close);
     }
 }
 
@@ -189,7 +203,11 @@ struct Reconnector<O: Opener> {
 impl<O: Opener> Reconnector<O> {
     async fn run(self) {
         // Dropping the I/O task closes the connection.
-        select(pin!(self.reconnect_loop()), pin!(self.signals.close.notified())).await;
+        select(
+            pin!(self.reconnect_loop()),
+            pin!(self.signals.close.notified()),
+        )
+        .await;
         self.state.send_replace(State::Down(closed_error()));
     }
 
@@ -225,7 +243,11 @@ impl<O: Opener> Reconnector<O> {
                     self.state.send_replace(State::Down(error));
                     is_first = false;
                     let is_holder = self.claims.holds_any_lock();
-                    let max_delay = if is_holder { MAX_HOLDER_DELAY } else { RETRY_DELAYS[1] };
+                    let max_delay = if is_holder {
+                        MAX_HOLDER_DELAY
+                    } else {
+                        RETRY_DELAYS[1]
+                    };
                     // After a timeout, a pause would only prolong the outage.
                     self.sleep_jittered(if has_timed_out {
                         RETRY_DELAYS[0]

@@ -40,7 +40,10 @@ impl<S: RecordStore> Locks<S> {
     /// Executes requests for one lock in order. Returns the replies to a non-empty prefix of them.
     /// At most one call runs at a time for each name.
     pub(super) async fn execute(&self, requests: &[Request]) -> Vec<Reply> {
-        let requests = match requests.iter().position(|request| self.is_in_foreign_queue(request)) {
+        let requests = match requests
+            .iter()
+            .position(|request| self.is_in_foreign_queue(request))
+        {
             Some(0) => {
                 match self.send_foreign(&requests[0]).await {
                     Ok(None) => {}
@@ -64,8 +67,16 @@ impl<S: RecordStore> Locks<S> {
         let result = match request.operation {
             Operation::Claim(options) => self.claim(request, options).await,
             Operation::Renew { detached, tokens } => {
-                let Request { claim, want, terms, .. } = *request;
-                let renewal = RenewRequest { claim, want, terms, detached, tokens };
+                let Request {
+                    claim, want, terms, ..
+                } = *request;
+                let renewal = RenewRequest {
+                    claim,
+                    want,
+                    terms,
+                    detached,
+                    tokens,
+                };
                 self.renew(request, renewal).await
             }
             Operation::Release(mode) => self.release(request, mode).await,
@@ -75,14 +86,22 @@ impl<S: RecordStore> Locks<S> {
 
     /// Returns this client's line in the record of a lock, with the labels of its claims there.
     pub(super) fn own_line(&self, name: &ResourceName) -> Cow<'_, str> {
-        let labelled = self.claims.events.labels().append_for_resource(name, &self.client_line);
+        let labelled = self
+            .claims
+            .events
+            .labels()
+            .append_for_resource(name, &self.client_line);
         labelled.map_or(Cow::Borrowed(&self.client_line), Cow::Owned)
     }
 
     /// True if the claim of this request may wait in the queue of another engine.
     fn is_in_foreign_queue(&self, request: &Request) -> bool {
         !matches!(request.operation, Operation::Renew { .. })
-            && self.claims.open().get(&request.claim).is_some_and(|open| open.in_foreign_queue)
+            && self
+                .claims
+                .open()
+                .get(&request.claim)
+                .is_some_and(|open| open.in_foreign_queue)
     }
 
     /// See [`RecordStore::send_to_foreign_queue`].
@@ -107,14 +126,21 @@ impl<S: RecordStore> Locks<S> {
     }
 
     async fn claim(&self, request: &Request, options: ClaimOptions) -> Result<Vec<Reply>, Error> {
-        let Request { claim, want, terms, .. } = *request;
-        let params = ClaimRequest { claim, want, terms, ask: options };
+        let Request {
+            claim, want, terms, ..
+        } = *request;
+        let params = ClaimRequest {
+            claim,
+            want,
+            terms,
+            ask: options,
+        };
         let now = self.runtime.now();
-        let last = self
-            .claims
-            .open()
-            .get_mut(&claim)
-            .and_then(|open| open.requested_at.replace(now).filter(|_| !open.outside_queue));
+        let last = self.claims.open().get_mut(&claim).and_then(|open| {
+            open.requested_at
+                .replace(now)
+                .filter(|_| !open.outside_queue)
+        });
         // An idle waiter also appends its heartbeats, in one round trip. A waiter that polls for
         // its grant must not, since each appended request delays the writes of other clients.
         let is_idle = last.is_some_and(|last| now.since(last) * 2 > terms.place_margin);
@@ -137,9 +163,17 @@ impl<S: RecordStore> Locks<S> {
             Write::Appended(stored) => stored,
         };
         self.rtt.add_sample(self.runtime.now().since(now));
-        if let Some(open) = self.claims.open().get_mut(&claim).filter(|_| S::APPENDS_EXPIRE) {
-            let first =
-                if options.first { Some((stored.token_base, now)) } else { open.first_append };
+        if let Some(open) = self
+            .claims
+            .open()
+            .get_mut(&claim)
+            .filter(|_| S::APPENDS_EXPIRE)
+        {
+            let first = if options.first {
+                Some((stored.token_base, now))
+            } else {
+                open.first_append
+            };
             open.first_append = first.filter(|(write, _)| *write == stored.token_base);
         }
         match self.reply_after_append(request, &params, &stored) {
@@ -157,7 +191,10 @@ impl<S: RecordStore> Locks<S> {
         let is_old =
             |(_, sent_at): &mut (u64, Instant)| now.since(*sent_at) > request.terms.ttl * 2 / 3;
         let mut claims = self.claims.open();
-        claims.get_mut(&request.claim).and_then(|open| open.first_append.take_if(is_old)).is_some()
+        claims
+            .get_mut(&request.claim)
+            .and_then(|open| open.first_append.take_if(is_old))
+            .is_some()
     }
 
     /// Acquires a free lock in one round trip.
@@ -194,8 +231,12 @@ impl<S: RecordStore> Locks<S> {
         stored: &Stored,
     ) -> Result<Option<ClaimReply>, Error> {
         let mut record = text::read(stored)?;
-        let needs_compaction =
-            stored.text.lines().filter(|line| line.starts_with('+')).count() > MAX_APPENDED;
+        let needs_compaction = stored
+            .text
+            .lines()
+            .filter(|line| line.starts_with('+'))
+            .count()
+            > MAX_APPENDED;
         // An entry beyond the queue limit is not refreshed, and expires.
         let is_admitted = self.admits(&record, stored.now, request);
         if needs_compaction && is_admitted || !record.knows_waiter(params.claim, params.want) {
@@ -211,8 +252,14 @@ impl<S: RecordStore> Locks<S> {
         let claim = request.claim;
         let sent_at = self.runtime.now();
         // Take it out of the cache: it is useless if the outcome of this write is unknown.
-        let cached = self.claims.open().get_mut(&claim).and_then(|open| open.uncontended.take());
-        let renewed = cached.as_ref().and_then(|cached| cached.renew(sent_at, &renewal));
+        let cached = self
+            .claims
+            .open()
+            .get_mut(&claim)
+            .and_then(|open| open.uncontended.take());
+        let renewed = cached
+            .as_ref()
+            .and_then(|cached| cached.renew(sent_at, &renewal));
         let (Some(UncontendedHold { version, ttl, .. }), Some((record, base, renewed))) =
             (&cached, renewed)
         else {
@@ -221,8 +268,13 @@ impl<S: RecordStore> Locks<S> {
         let text = text::write(&record, base, &ClientLines::new("", &self.own_line(name)));
         let version = *version;
         let valid_for = *ttl;
-        let change =
-            Change { version, time_base: None, valid_for, text: &text, notifications: &[] };
+        let change = Change {
+            version,
+            time_base: None,
+            valid_for,
+            text: &text,
+            notifications: &[],
+        };
         match self.store.swap(name, change).await? {
             Write::Done(version) => {
                 self.cache_hold(
@@ -247,14 +299,24 @@ impl<S: RecordStore> Locks<S> {
             .get_mut(&claim)
             .map(|open| (open.uncontended.take(), open.lost_reply));
         let cached = open.and_then(|(cached, lost_reply)| cached.filter(|_| !lost_reply));
-        let (Some(UncontendedHold { version, .. }), ReleaseMode::Own { keep: Duration::ZERO }) =
-            (cached, mode)
+        let (
+            Some(UncontendedHold { version, .. }),
+            ReleaseMode::Own {
+                keep: Duration::ZERO,
+            },
+        ) = (cached, mode)
         else {
             return self.apply_one(request, None).await;
         };
         let time_base = None;
         let valid_for = Change::NO_LIMIT;
-        let change = Change { version, time_base, valid_for, text: "", notifications: &[] };
+        let change = Change {
+            version,
+            time_base,
+            valid_for,
+            text: "",
+            notifications: &[],
+        };
         match self.store.swap(&request.resource, change).await? {
             Write::Done(_) => Ok(vec![Reply::Release(Ok(ReleaseReply::Released))]),
             Write::Appended(stored) | Write::Conflict(stored) => {
@@ -283,6 +345,9 @@ fn or_errors(
 ) -> Vec<Reply> {
     result.unwrap_or_else(|error| {
         let error = error.after_connect().with_engine(engine);
-        requests.iter().map(|request| request.refuse(error.clone())).collect()
+        requests
+            .iter()
+            .map(|request| request.refuse(error.clone()))
+            .collect()
     })
 }

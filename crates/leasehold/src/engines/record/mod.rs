@@ -94,9 +94,17 @@ impl<S: RecordStore> RecordEngine<S> {
         let idle = Notify::new();
         let sweeper = Sweeper::default();
         let poller = Poller::default();
-        let shared =
-            Shared { locks, queues, idle, sweeper, poller, is_probing: Default::default() };
-        Arc::new(RecordEngine { shared: Arc::new(shared) })
+        let shared = Shared {
+            locks,
+            queues,
+            idle,
+            sweeper,
+            poller,
+            is_probing: Default::default(),
+        };
+        Arc::new(RecordEngine {
+            shared: Arc::new(shared),
+        })
     }
 
     /// Runs `op` on the driver's thread, where the connections live.
@@ -140,7 +148,10 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
             return Some(request.refuse(closed_error::<S>()));
         }
         if matches!(request.operation, Operation::Claim(_)) {
-            self.shared.locks.claims.register(request.claim, &request.resource);
+            self.shared
+                .locks
+                .claims
+                .register(request.claim, &request.resource);
         }
         self.shared.locks.set_renewing(&request, true);
         if let Some(queue) = queues.by_name.get_mut(&request.resource) {
@@ -155,7 +166,10 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         let name = request.resource.clone();
         queues.by_name.insert(name.clone(), vec![request]);
         drop(queues);
-        self.shared.locks.runtime.spawn(Arc::clone(&self.shared).process_queue(name));
+        self.shared
+            .locks
+            .runtime
+            .spawn(Arc::clone(&self.shared).process_queue(name));
         None
     }
 
@@ -182,11 +196,15 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
             let mut after = String::new();
             loop {
                 let records = shared.locks.store.list(&after).await?;
-                let Some((last, _)) = records.last() else { break };
+                let Some((last, _)) = records.last() else {
+                    break;
+                };
                 after.clone_from(last);
                 for (name, stored) in records.iter().filter(|(_, stored)| !stored.text.is_empty()) {
                     // No Leasehold client writes an invalid name.
-                    let Ok(name) = ResourceName::stored(name) else { continue };
+                    let Ok(name) = ResourceName::stored(name) else {
+                        continue;
+                    };
                     let lock = shared.locks.inspect(name.clone(), stored);
                     inspections.push(lock.unwrap_or_else(|error| unreadable_lock(name, &error)));
                 }
@@ -203,14 +221,15 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         permits: u32,
         deadline: Instant,
     ) -> EngineFuture<Option<u32>> {
-        self.run(
-            deadline,
-            move |shared| async move { shared.locks.resize(&resource, permits).await },
-        )
+        self.run(deadline, move |shared| async move {
+            shared.locks.resize(&resource, permits).await
+        })
     }
 
     fn discard(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<()> {
-        self.run(deadline, |shared| async move { sweep::discard(&shared.locks, &resource).await })
+        self.run(deadline, |shared| async move {
+            sweep::discard(&shared.locks, &resource).await
+        })
     }
 
     fn transaction_check(&self) -> Option<String> {
@@ -257,7 +276,10 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
             // On the driver's thread, where the connections live.
             let closing = runtime.clone().spawn_with_output(async move {
                 runtime
-                    .timeout_at(runtime.now() + RESPONSE_TIMEOUT, shared.locks.store.clean_up())
+                    .timeout_at(
+                        runtime.now() + RESPONSE_TIMEOUT,
+                        shared.locks.store.clean_up(),
+                    )
                     .await;
                 shared.locks.store.close();
             });
@@ -307,15 +329,28 @@ impl<S: RecordStore> Shared<S> {
             let expired = Error::unavailable("the request timed out before it was sent");
             return vec![first.refuse(expired.with_engine(S::NAME))];
         }
-        let in_time = requests.iter().take(MAX_COALESCED).take_while(|next| now < next.deadline);
+        let in_time = requests
+            .iter()
+            .take(MAX_COALESCED)
+            .take_while(|next| now < next.deadline);
         let requests = &requests[..in_time.count()];
-        let deadline = requests.iter().map(|request| request.deadline).max().unwrap_or(now);
-        match runtime.timeout_at(deadline, self.locks.execute(requests)).await {
+        let deadline = requests
+            .iter()
+            .map(|request| request.deadline)
+            .max()
+            .unwrap_or(now);
+        match runtime
+            .timeout_at(deadline, self.locks.execute(requests))
+            .await
+        {
             Some(replies) => replies,
             None => {
                 self.probe_connection(first.resource.clone());
                 let timed_out = Error::unanswered().with_engine(S::NAME);
-                requests.iter().map(|request| request.refuse(timed_out.clone())).collect()
+                requests
+                    .iter()
+                    .map(|request| request.refuse(timed_out.clone()))
+                    .collect()
             }
         }
     }
@@ -348,8 +383,10 @@ impl<S: RecordStore> Shared<S> {
             let is_behind_claim =
                 matches!(&reply, Reply::Claim(Ok(ClaimReply::Queued(by))) if by.by.is_some());
             is_notified &= !is_blocked || is_behind_claim;
-            let is_in_record =
-                matches!(&reply, Reply::Claim(Ok(ClaimReply::Granted(_) | ClaimReply::Queued(_))));
+            let is_in_record = matches!(
+                &reply,
+                Reply::Claim(Ok(ClaimReply::Granted(_) | ClaimReply::Queued(_)))
+            );
             open.in_foreign_queue &= is_blocked || !is_in_record;
         }
         // Poll for a waiter's grant if no notification will report it.
@@ -358,7 +395,9 @@ impl<S: RecordStore> Shared<S> {
             self.poller.remove_waiter(request.claim, &request.resource);
         } else if self.poller.add_waiter(request.claim, &request.resource) {
             let shared = Arc::clone(self);
-            self.locks.runtime.spawn(async move { shared.poller.run(&shared.locks).await });
+            self.locks
+                .runtime
+                .spawn(async move { shared.poller.run(&shared.locks).await });
         }
         self.locks.claims.events.send(request.reply_event(reply));
     }
@@ -373,13 +412,18 @@ impl<S: RecordStore> Shared<S> {
         }
         let shared = Arc::clone(self);
         self.locks.runtime.spawn(async move {
-            let Shared { locks, is_probing, .. } = &*shared;
+            let Shared {
+                locks, is_probing, ..
+            } = &*shared;
             if is_probing.swap(true, Ordering::AcqRel) {
                 return;
             }
             if locks
                 .runtime
-                .timeout_at(locks.runtime.now() + RESPONSE_TIMEOUT, locks.store.load(&name))
+                .timeout_at(
+                    locks.runtime.now() + RESPONSE_TIMEOUT,
+                    locks.store.load(&name),
+                )
                 .await
                 .is_none()
             {
@@ -398,7 +442,9 @@ impl<S: RecordStore> Drop for RecordEngine<S> {
 
 impl<S: RecordStore> fmt::Debug for RecordEngine<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RecordEngine").field("store", &S::NAME).finish_non_exhaustive()
+        f.debug_struct("RecordEngine")
+            .field("store", &S::NAME)
+            .finish_non_exhaustive()
     }
 }
 
@@ -415,8 +461,14 @@ fn is_grant(reply: &Reply) -> bool {
 
 /// How `list` shows a record that this version cannot read.
 fn unreadable_lock(name: ResourceName, error: &Error) -> Inspection {
-    let holder = ClaimInfo { foreign: Some(error.to_string()), ..ClaimInfo::default() };
-    Inspection { holders: vec![holder], ..Inspection::free(name) }
+    let holder = ClaimInfo {
+        foreign: Some(error.to_string()),
+        ..ClaimInfo::default()
+    };
+    Inspection {
+        holders: vec![holder],
+        ..Inspection::free(name)
+    }
 }
 
 fn closed_error<S: RecordStore>() -> Error {

@@ -10,14 +10,22 @@ pub(crate) fn encode_name(name: &str) -> String {
         return name.to_owned();
     }
     let mut readable = String::new();
-    for c in name.chars().map(|c| c.to_ascii_lowercase()).take(MAX_NAME_LEN - 17) {
+    for c in name
+        .chars()
+        .map(|c| c.to_ascii_lowercase())
+        .take(MAX_NAME_LEN - 17)
+    {
         if is_allowed(c) {
             readable.push(c);
         } else if !readable.is_empty() && !readable.ends_with('-') {
             readable.push('-');
         }
     }
-    let readable = if readable.is_empty() { "lock" } else { readable.trim_end_matches('-') };
+    let readable = if readable.is_empty() {
+        "lock"
+    } else {
+        readable.trim_end_matches('-')
+    };
     // FNV-1a gives the same result in every version, unlike the standard library's hashes.
     let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
@@ -88,7 +96,10 @@ mod tests {
                 encoded.len() <= MAX_NAME_LEN && encoded != name && has_hash(encoded),
                 "{encoded}"
             );
-            assert!(encoded.starts_with(|c: char| c.is_ascii_alphanumeric()), "{encoded}");
+            assert!(
+                encoded.starts_with(|c: char| c.is_ascii_alphanumeric()),
+                "{encoded}"
+            );
         }
         all.sort();
         all.dedup();

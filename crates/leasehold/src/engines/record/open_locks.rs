@@ -19,7 +19,9 @@ impl OpenLocks {
     }
 
     pub(super) fn remove_claim(&mut self, name: &ResourceName) {
-        let Some(lock) = self.0.get_mut(name) else { return };
+        let Some(lock) = self.0.get_mut(name) else {
+            return;
+        };
         lock.claim_count -= 1;
         if lock.claim_count == 0 {
             self.0.remove(name);

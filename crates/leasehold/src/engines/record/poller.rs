@@ -62,7 +62,9 @@ impl Poller {
 
     pub(super) fn remove_waiter(&self, claim: ClaimId, name: &ResourceName) {
         let mut records = self.records.locked();
-        let Some(entry) = records.get_mut(name) else { return };
+        let Some(entry) = records.get_mut(name) else {
+            return;
+        };
 
         entry.waiters.retain(|waiter| *waiter != claim);
         if entry.waiters.is_empty() {
@@ -73,7 +75,8 @@ impl Poller {
     /// Returns false once no claim waits. The next waiter then starts [`Poller::run`] again.
     fn keep_running(&self) -> bool {
         let records = self.records.locked();
-        self.is_running.store(!records.is_empty(), Ordering::Relaxed);
+        self.is_running
+            .store(!records.is_empty(), Ordering::Relaxed);
         !records.is_empty()
     }
 
@@ -103,7 +106,10 @@ impl Poller {
     /// poll. The most overdue records go first, so that each gets its turn.
     fn take_due(&self, now: Instant, polling: Polling, limit: usize) -> Vec<(ResourceName, u64)> {
         let mut records = self.records.locked();
-        let mut due: Vec<_> = records.iter_mut().filter(|(_, entry)| entry.due <= now).collect();
+        let mut due: Vec<_> = records
+            .iter_mut()
+            .filter(|(_, entry)| entry.due <= now)
+            .collect();
         if due.len() > limit {
             due.select_nth_unstable_by_key(limit, |(_, entry)| entry.due);
             due.truncate(limit);
@@ -116,7 +122,9 @@ impl Poller {
                 entry.interval = polling.max.min(entry.interval * 2);
             }
         }
-        due.into_iter().map(|(name, entry)| (name.clone(), entry.version)).collect()
+        due.into_iter()
+            .map(|(name, entry)| (name.clone(), entry.version))
+            .collect()
     }
 
     /// Waits until a poll is due, a waiter is added, or the store reports a change.
@@ -125,10 +133,16 @@ impl Poller {
         let earliest = locks.runtime.now() + MIN_POLL_INTERVAL;
         let due = async {
             locks.runtime.sleep_until(earliest).await;
-            locks.runtime.timeout_at(due.unwrap_or(earliest), self.waiter_added.notified()).await;
+            locks
+                .runtime
+                .timeout_at(due.unwrap_or(earliest), self.waiter_added.notified())
+                .await;
         };
         if let Either::Left(_) = select(pin!(locks.store.wait_for_push()), pin!(due)).await {
-            self.records.locked().values_mut().for_each(|entry| entry.due = Instant::from_nanos(0));
+            self.records
+                .locked()
+                .values_mut()
+                .for_each(|entry| entry.due = Instant::from_nanos(0));
         }
     }
 
@@ -136,13 +150,17 @@ impl Poller {
     /// one that needs to know when a new cooldown ends.
     fn on_change(&self, name: &ResourceName, stored: &Stored, polling: Polling) -> Vec<ClaimId> {
         let mut records = self.records.locked();
-        let Some(entry) = records.get_mut(name) else { return Vec::new() };
+        let Some(entry) = records.get_mut(name) else {
+            return Vec::new();
+        };
         if stored.blocker.is_some() {
             entry.version = stored.version;
             entry.interval = polling.base;
             return Vec::new();
         }
-        let Ok(record) = text::read(stored) else { return Vec::new() };
+        let Ok(record) = text::read(stored) else {
+            return Vec::new();
+        };
         let queue = record.view(stored.now).waiters;
         entry.version = stored.version;
         let position_of = |claim: &ClaimId| queue.iter().position(|waiter| waiter.claim == *claim);
@@ -174,7 +192,10 @@ mod tests {
         let [one, two, three] = [1, 2, 3].map(|number| ClaimId::new(1, number));
         assert!(poller.add_waiter(one, &name));
         poller.remove_waiter(one, &name);
-        assert!(!poller.add_waiter(two, &name), "the first task is still running");
+        assert!(
+            !poller.add_waiter(two, &name),
+            "the first task is still running"
+        );
         assert!(poller.keep_running());
         poller.remove_waiter(two, &name);
         assert!(!poller.keep_running());
@@ -188,13 +209,18 @@ mod tests {
             let name = ResourceName::new(&number.to_string()).unwrap();
             poller.add_waiter(ClaimId::new(1, number), &name);
         }
-        let polling = Polling { base: MIN_POLL_INTERVAL, max: MIN_POLL_INTERVAL, backoff: false };
+        let polling = Polling {
+            base: MIN_POLL_INTERVAL,
+            max: MIN_POLL_INTERVAL,
+            backoff: false,
+        };
 
         let mut polls: BTreeMap<ResourceName, u32> = BTreeMap::new();
         for second in 1..=30 {
             let due = poller.take_due(Instant::from_nanos(second * 1_000_000_000), polling, 10);
             assert_eq!(due.len(), 10);
-            due.into_iter().for_each(|(name, _)| *polls.entry(name).or_default() += 1);
+            due.into_iter()
+                .for_each(|(name, _)| *polls.entry(name).or_default() += 1);
         }
 
         assert_eq!(polls.into_values().collect::<Vec<_>>(), [3; 100]);

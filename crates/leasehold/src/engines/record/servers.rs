@@ -56,15 +56,28 @@ impl Servers {
             Some((name, password)) => (Some(decode(name)?), Some(decode(password?)?)),
             None => (None, None),
         };
-        let login = Login { user, password, source };
+        let login = Login {
+            user,
+            password,
+            source,
+        };
         let with_port = |host: &str| {
             let (name, explicit) = settings::host_and_port(host)?;
             let name = if name.is_empty() { "localhost" } else { name };
             Some(settings::format_address(name, explicit.unwrap_or(port)))
         };
-        let hosts = url.hosts.split(',').map(with_port).collect::<Option<Vec<String>>>()?;
+        let hosts = url
+            .hosts
+            .split(',')
+            .map(with_port)
+            .collect::<Option<Vec<String>>>()?;
         let path = url.path.trim_end_matches('/').to_owned();
-        Some(Servers { hosts, login, path, next: AtomicUsize::new(0) })
+        Some(Servers {
+            hosts,
+            login,
+            path,
+            next: AtomicUsize::new(0),
+        })
     }
 
     /// Connects to the first server that responds. `open` receives the server's index.
@@ -114,7 +127,11 @@ mod tests {
     #[test]
     fn hosts_get_default_port_and_login_is_decoded() {
         let parse = |url: &str| {
-            Servers::from_url(&StoreUrl::parse(url, &[]).unwrap(), 7, CredentialSource::default())
+            Servers::from_url(
+                &StoreUrl::parse(url, &[]).unwrap(),
+                7,
+                CredentialSource::default(),
+            )
         };
         let servers = parse("x://app:a%40b@h1,h2:8,[::1]/some/path/").unwrap();
         assert_eq!(servers.hosts, ["h1:7", "h2:8", "[::1]:7"]);

@@ -28,7 +28,9 @@ pub(crate) enum Stamp {
 
 /// Parses the stamps in the text of a record, and skips malformed lines.
 pub(crate) fn read(text: &str) -> impl Iterator<Item = (LeaseId, Stamp)> {
-    text.lines().filter(|line| line.starts_with(['e', 't'])).filter_map(read_line)
+    text.lines()
+        .filter(|line| line.starts_with(['e', 't']))
+        .filter_map(read_line)
 }
 
 fn read_line(line: &str) -> Option<(LeaseId, Stamp)> {
@@ -39,11 +41,15 @@ fn read_line(line: &str) -> Option<(LeaseId, Stamp)> {
         "-" => None,
         token => Some(Token::new(0, token.parse().ok()?)?),
     };
-    let lease = LeaseId { claim, token, number: fields.next()?.parse().ok()? };
+    let lease = LeaseId {
+        claim,
+        token,
+        number: fields.next()?.parse().ok()?,
+    };
     let stamp = match kind {
-        "e" => {
-            Stamp::At(Instant::from_nanos(fields.next()?.parse::<u64>().ok()?.checked_mul(1000)?))
-        }
+        "e" => Stamp::At(Instant::from_nanos(
+            fields.next()?.parse::<u64>().ok()?.checked_mul(1000)?,
+        )),
         "t" => Stamp::Timer {
             id: fields.next()?.parse().ok()?,
             early: Duration::from_micros(fields.next()?.parse().ok()?),
@@ -55,15 +61,27 @@ fn read_line(line: &str) -> Option<(LeaseId, Stamp)> {
 
 /// Appends the line of a stamp. Rounding never makes the expiry earlier.
 pub(crate) fn write(text: &mut String, lease: LeaseId, stamp: Stamp) {
-    let LeaseId { claim, token, number } = lease;
+    let LeaseId {
+        claim,
+        token,
+        number,
+    } = lease;
     let token = token.map_or("-".to_owned(), |token| token.counter().to_string());
     // Writing to a string cannot fail.
     let _ = match stamp {
         Stamp::At(end) => {
-            writeln!(text, "e {claim} {token} {number} {}", end.as_nanos().div_ceil(1000))
+            writeln!(
+                text,
+                "e {claim} {token} {number} {}",
+                end.as_nanos().div_ceil(1000)
+            )
         }
         Stamp::Timer { id, early } => {
-            writeln!(text, "t {claim} {token} {number} {id} {}", early.as_micros())
+            writeln!(
+                text,
+                "t {claim} {token} {number} {id} {}",
+                early.as_micros()
+            )
         }
     };
 }
@@ -76,16 +94,38 @@ mod tests {
 
     #[test]
     fn stamps_round_trip_and_record_ignores_them() {
-        let holder = LeaseId { claim: ClaimId::new(1, 2), token: Token::new(0, 7), number: 3 };
+        let holder = LeaseId {
+            claim: ClaimId::new(1, 2),
+            token: Token::new(0, 7),
+            number: 3,
+        };
         let stamps = [
-            (LeaseId { token: None, ..holder }, Stamp::At(Instant::from_nanos(5000))),
-            (holder, Stamp::Timer { id: -9, early: Duration::from_micros(4) }),
+            (
+                LeaseId {
+                    token: None,
+                    ..holder
+                },
+                Stamp::At(Instant::from_nanos(5000)),
+            ),
+            (
+                holder,
+                Stamp::Timer {
+                    id: -9,
+                    early: Duration::from_micros(4),
+                },
+            ),
         ];
         let mut text = "1 1\ne damaged\n".to_owned();
 
-        stamps.iter().for_each(|(lease, stamp)| write(&mut text, *lease, *stamp));
+        stamps
+            .iter()
+            .for_each(|(lease, stamp)| write(&mut text, *lease, *stamp));
 
         assert_eq!(Vec::from_iter(read(&text)), stamps);
-        assert!(Record::read(&text, Instant::from_nanos(0), 1).unwrap().is_idle());
+        assert!(
+            Record::read(&text, Instant::from_nanos(0), 1)
+                .unwrap()
+                .is_idle()
+        );
     }
 }

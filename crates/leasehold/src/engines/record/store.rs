@@ -145,7 +145,11 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         &self,
         _: &ResourceName,
     ) -> impl Future<Output = Result<NextChange, Error>> + Send {
-        async { Err(Error::unsupported("this store does not notify its clients of changes")) }
+        async {
+            Err(Error::unsupported(
+                "this store does not notify its clients of changes",
+            ))
+        }
     }
 
     /// Reads the next page of records after `after` in name order, including free ones. The page is
@@ -229,7 +233,14 @@ impl Stored {
         let version = 0;
         let token_base = 0;
         let text = String::new();
-        Stored { version, token_base, time_base: TIME_ZERO, now: TIME_ZERO, text, blocker: None }
+        Stored {
+            version,
+            token_base,
+            time_base: TIME_ZERO,
+            now: TIME_ZERO,
+            text,
+            blocker: None,
+        }
     }
 }
 
@@ -263,7 +274,13 @@ impl<'a> Change<'a> {
 
     /// A change without a time limit or notifications, whose times count from its write.
     pub(crate) fn new(version: u64, text: &'a str) -> Change<'a> {
-        Change { version, time_base: None, valid_for: Change::NO_LIMIT, text, notifications: &[] }
+        Change {
+            version,
+            time_base: None,
+            valid_for: Change::NO_LIMIT,
+            text,
+            notifications: &[],
+        }
     }
 }
 
@@ -281,14 +298,24 @@ impl Notification {
     /// Returns, for each client, the lines that [`Claims::on_notifications`] takes.
     pub(crate) fn group_by_client(notifications: &[Notification]) -> BTreeMap<u64, String> {
         let mut clients: BTreeMap<u64, String> = BTreeMap::new();
-        for Notification { client, message, token_offset } in notifications {
-            clients.entry(*client).or_default().push_str(&format!("{message}{token_offset}\n"));
+        for Notification {
+            client,
+            message,
+            token_offset,
+        } in notifications
+        {
+            clients
+                .entry(*client)
+                .or_default()
+                .push_str(&format!("{message}{token_offset}\n"));
         }
         clients
     }
 
     pub(crate) fn granted(grant: &Grant, token_offset: u64) -> Option<Notification> {
-        let LeaseSpan::FromClaim(ReqNo(number)) = grant.bound else { return None };
+        let LeaseSpan::FromClaim(ReqNo(number)) = grant.bound else {
+            return None;
+        };
         Some(Notification {
             client: grant.claim.client(),
             message: format!("g {} {number} ", grant.claim),
@@ -297,11 +324,19 @@ impl Notification {
     }
 
     pub(crate) fn revoked(claim: ClaimId) -> Notification {
-        Notification { client: claim.client(), message: format!("r {claim} "), token_offset: 0 }
+        Notification {
+            client: claim.client(),
+            message: format!("r {claim} "),
+            token_offset: 0,
+        }
     }
 
     pub(crate) fn retry(claim: ClaimId) -> Notification {
-        Notification { client: claim.client(), message: format!("a {claim} "), token_offset: 0 }
+        Notification {
+            client: claim.client(),
+            message: format!("a {claim} "),
+            token_offset: 0,
+        }
     }
 
     /// Parses a message with its token. `None` if it is malformed or from a newer version.
@@ -313,7 +348,12 @@ impl Notification {
             "g" => {
                 let bound = LeaseSpan::FromClaim(ReqNo(fields.next()?.parse().ok()?));
                 let token = Token::new(0, fields.next()?.parse().ok()?)?;
-                Some(Event::Granted(Grant { claim, token, spare: 0, bound }))
+                Some(Event::Granted(Grant {
+                    claim,
+                    token,
+                    spare: 0,
+                    bound,
+                }))
             }
             "r" => Some(Event::Revoked(claim)),
             "a" => Some(Event::AskAgain(claim)),
@@ -354,7 +394,11 @@ pub(crate) struct OpenClaim {
 
 impl Claims {
     pub(crate) fn new(events: EventSender) -> Claims {
-        Claims { events, open: Arc::default(), locks: Arc::default() }
+        Claims {
+            events,
+            open: Arc::default(),
+            locks: Arc::default(),
+        }
     }
 
     /// Registers a claim, unless it is already registered.
@@ -428,6 +472,8 @@ impl Claims {
     pub(crate) fn on_reconnect(&self) {
         // Collect first: an event may end a claim, which locks the map.
         let claims: Vec<ClaimId> = self.open().keys().copied().collect();
-        claims.into_iter().for_each(|claim| self.events.send(Event::AskAgain(claim)));
+        claims
+            .into_iter()
+            .for_each(|claim| self.events.send(Event::AskAgain(claim)));
     }
 }

@@ -54,7 +54,11 @@ impl StoreClock {
         let date_ahead =
             recent(MAX_OFFSET_AGE).map_or(Duration::ZERO, |reading| reading.date_ahead);
         let likely_now = date.before(date_ahead).max(now);
-        StoreTimes { written: written.map(|written| written + MAX_STAMP_ERROR), now, likely_now }
+        StoreTimes {
+            written: written.map(|written| written + MAX_STAMP_ERROR),
+            now,
+            likely_now,
+        }
     }
 
     /// Reads the clock with `probe`, unless there was a recent attempt; waits for one in progress.
@@ -69,7 +73,10 @@ impl StoreClock {
         if last_attempt.is_some_and(|started| now.since(started) < MAX_READING_AGE) {
             return;
         }
-        let outcome = http.runtime().timeout_at(now + MAX_READING_AGE, probe).await;
+        let outcome = http
+            .runtime()
+            .timeout_at(now + MAX_READING_AGE, probe)
+            .await;
         // Set only now, so that a cancelled attempt does not keep other callers from reading.
         *last_attempt = Some(now);
         let stamp = match outcome {
@@ -85,7 +92,11 @@ impl StoreClock {
             Some(http.server_time().since(stamp)).filter(|ahead| *ahead > MAX_STAMP_ERROR);
         let seen_at = http.runtime().now();
         let date_ahead = date_ahead.unwrap_or_default();
-        *self.last_reading.locked() = Some(Reading { stamp, seen_at, date_ahead });
+        *self.last_reading.locked() = Some(Reading {
+            stamp,
+            seen_at,
+            date_ahead,
+        });
     }
 }
 
@@ -104,7 +115,11 @@ pub(crate) fn diagnose(
     };
     let ahead = http.server_time().since(stamp);
     let behind = stamp.since(http.server_time());
-    let direction = if ahead.is_zero() { "behind" } else { "ahead of" };
+    let direction = if ahead.is_zero() {
+        "behind"
+    } else {
+        "ahead of"
+    };
     let seconds = ahead.max(behind).as_secs();
     let observed = format!("the Date header is {seconds} s {direction} the store's clock");
     if Duration::from_secs(seconds) <= MAX_STAMP_ERROR {

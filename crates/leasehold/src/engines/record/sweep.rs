@@ -29,7 +29,10 @@ struct NextSweep {
 
 impl Default for NextSweep {
     fn default() -> NextSweep {
-        NextSweep { due: Instant::from_nanos(0), after: None }
+        NextSweep {
+            due: Instant::from_nanos(0),
+            after: None,
+        }
     }
 }
 
@@ -37,7 +40,9 @@ impl Sweeper {
     /// Sweeps one page if a sweep is due, after a request for `name`. Ignores errors, since the
     /// requests report them too.
     pub(super) async fn run<S: RecordStore>(&self, locks: &Locks<S>, name: &ResourceName) {
-        let Some(interval) = S::SWEEP_INTERVAL else { return };
+        let Some(interval) = S::SWEEP_INTERVAL else {
+            return;
+        };
         let now = locks.runtime.now();
         let after = {
             let mut next = self.next.locked();
@@ -48,8 +53,10 @@ impl Sweeper {
             next.after.clone()
         };
         let after = after.unwrap_or_else(|| random_prefix(name, locks.runtime.random()).to_owned());
-        let Some(result) =
-            locks.runtime.timeout_at(now + SWEEP_TIMEOUT, sweep(locks, &after)).await
+        let Some(result) = locks
+            .runtime
+            .timeout_at(now + SWEEP_TIMEOUT, sweep(locks, &after))
+            .await
         else {
             return;
         };
@@ -57,7 +64,10 @@ impl Sweeper {
         let mut next = self.next.locked();
         // Continue at once: short-lived names may appear faster than one page per second.
         let due = if removed_most { now } else { next.due };
-        *next = NextSweep { due, after: Some(after) };
+        *next = NextSweep {
+            due,
+            after: Some(after),
+        };
     }
 }
 
@@ -89,21 +99,30 @@ async fn sweep<S: RecordStore>(locks: &Locks<S>, after: &str) -> Result<(String,
         stored.text.is_empty() && stored.now.since(stored.time_base) >= FREE_RECORD_TTL
     };
     let old = records.iter().filter(|(_, stored)| is_old(stored));
-    let old: Vec<_> = old.map(|(name, stored)| (name.as_str(), stored.version)).collect();
+    let old: Vec<_> = old
+        .map(|(name, stored)| (name.as_str(), stored.version))
+        .collect();
     if !old.is_empty() {
         locks.store.remove(&old).await?;
     }
     for (name, stored) in records.iter().filter(|(_, stored)| !stored.text.is_empty()) {
         // An unreadable record is reported to the clients that use its lock.
-        let Ok(resource) = ResourceName::stored(name) else { continue };
-        let Ok(mut record) = text::read(stored) else { continue };
+        let Ok(resource) = ResourceName::stored(name) else {
+            continue;
+        };
+        let Ok(mut record) = text::read(stored) else {
+            continue;
+        };
         record.settle(stored.now, &mut Tokens::of_next_write());
         if record.is_idle() {
             locks.write(&resource, stored, "", &[]).await?;
         }
     }
     Ok((
-        records.last().map(|(name, _)| name.clone()).unwrap_or_default(),
+        records
+            .last()
+            .map(|(name, _)| name.clone())
+            .unwrap_or_default(),
         old.len() * 2 > records.len(),
     ))
 }

@@ -74,21 +74,43 @@ fn read_line(line: &str) -> Option<(u64, &str)> {
 pub(crate) fn inspect(resource: ResourceName, stored: &Stored) -> Result<Inspection, Error> {
     if let Some(Blocker { lease_left, .. }) = stored.blocker {
         let foreign = Some(stored.text.clone());
-        let holders = vec![ClaimInfo { foreign, lease_left, ..ClaimInfo::default() }];
-        return Ok(Inspection { holders, ..Inspection::free(resource) });
+        let holders = vec![ClaimInfo {
+            foreign,
+            lease_left,
+            ..ClaimInfo::default()
+        }];
+        return Ok(Inspection {
+            holders,
+            ..Inspection::free(resource)
+        });
     }
     let record = read(stored)?;
     let clients = ClientLines::new(&stored.text, "");
     let view = record.view(stored.now);
     let stored_client = |line: &str| StoredClient::from_json(read_line(line)?.1.as_bytes());
-    let clients: BTreeMap<u64, StoredClient> =
-        clients.0.iter().filter_map(|(id, line)| Some((*id, stored_client(line)?))).collect();
-    let info_of =
-        |claim: ClaimId| clients.get(&claim.client()).map(|client| client.info_for_claim(claim));
-    let mut inspection = Inspection { permits: record.permits(), ..Inspection::free(resource) };
-    inspection.holders =
-        view.holders.iter().map(|entry| ClaimInfo::new(entry, info_of(entry.claim))).collect();
-    inspection.waiters =
-        view.waiters.iter().map(|entry| ClaimInfo::new(entry, info_of(entry.claim))).collect();
+    let clients: BTreeMap<u64, StoredClient> = clients
+        .0
+        .iter()
+        .filter_map(|(id, line)| Some((*id, stored_client(line)?)))
+        .collect();
+    let info_of = |claim: ClaimId| {
+        clients
+            .get(&claim.client())
+            .map(|client| client.info_for_claim(claim))
+    };
+    let mut inspection = Inspection {
+        permits: record.permits(),
+        ..Inspection::free(resource)
+    };
+    inspection.holders = view
+        .holders
+        .iter()
+        .map(|entry| ClaimInfo::new(entry, info_of(entry.claim)))
+        .collect();
+    inspection.waiters = view
+        .waiters
+        .iter()
+        .map(|entry| ClaimInfo::new(entry, info_of(entry.claim)))
+        .collect();
     Ok(inspection)
 }

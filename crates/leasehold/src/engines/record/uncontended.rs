@@ -29,7 +29,12 @@ impl UncontendedHold {
         ttl: Duration,
     ) -> Option<UncontendedHold> {
         let record = Record::read(text, TIME_ZERO, version).ok()?;
-        Some(UncontendedHold { version, record, sent_at, ttl })
+        Some(UncontendedHold {
+            version,
+            record,
+            sent_at,
+            ttl,
+        })
     }
 
     /// Returns the renewed record, and the instant that its times count from. `None` if the lease

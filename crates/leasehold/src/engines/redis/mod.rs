@@ -48,7 +48,9 @@ pub(crate) fn destination(url: &str) -> Result<String, Error> {
 pub(crate) fn read_any(bytes: &[u8]) {
     match ::redis::parse_redis_value(bytes).map(transport::errors::to_reply) {
         Ok(leasehold_wire::Reply::List(entries)) => {
-            entries.iter().for_each(|entry| drop(leasehold_wire::SlotRange::read(entry)));
+            entries
+                .iter()
+                .for_each(|entry| drop(leasehold_wire::SlotRange::read(entry)));
         }
         Ok(rejection) => drop(transport::cluster::Redirect::from_error(
             &transport::errors::CommandError::rejected(rejection, "GET"),
@@ -95,22 +97,39 @@ impl RedisEngine {
             let target = Target::parse(url, &options).map_err(with_name)?;
             let read_only = context.events.is_read_only();
             let shown_url = Url::parse(url).redacted();
-            let target =
-                Target { read_only, may_batch: true, redacted_url: Some(shown_url), ..target };
+            let target = Target {
+                read_only,
+                may_batch: true,
+                redacted_url: Some(shown_url),
+                ..target
+            };
             let client = inbox.client_context(&target.space, &context, |_| false);
-            (target.space.clone(), Servers::One(Node::new(target, client)))
+            (
+                target.space.clone(),
+                Servers::One(Node::new(target, client)),
+            )
         };
         // Dropping the engine stops the background tasks, even if this future is dropped.
-        let engine = Arc::new(RedisEngine { locks: Locks::new(space, servers, context, &inbox) });
+        let engine = Arc::new(RedisEngine {
+            locks: Locks::new(space, servers, context, &inbox),
+        });
         lock::permits::start(&engine.locks, &permits_context);
         engine.locks.events.monitoring().usage.enable();
         engine.locks.servers.connect().await.map_err(with_name)?;
-        engine.locks.runtime.spawn(lock::registry::run_writer(Arc::clone(&engine.locks)));
+        engine
+            .locks
+            .runtime
+            .spawn(lock::registry::run_writer(Arc::clone(&engine.locks)));
         Ok(engine)
     }
 
     fn permits(&self) -> &Arc<dyn Engine> {
-        &self.locks.permits.get().expect("connect sets the permits engine").engine
+        &self
+            .locks
+            .permits
+            .get()
+            .expect("connect sets the permits engine")
+            .engine
     }
 
     /// Warnings about this server, for example that it may evict locks.
@@ -121,7 +140,9 @@ impl RedisEngine {
 
 impl fmt::Debug for RedisEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RedisEngine").field("servers", &self.locks.servers).finish_non_exhaustive()
+        f.debug_struct("RedisEngine")
+            .field("servers", &self.locks.servers)
+            .finish_non_exhaustive()
     }
 }
 
@@ -137,7 +158,13 @@ impl Engine for RedisEngine {
         // On a Cluster, each slot has its own counter.
         let one_token_order = self.locks.token_floors.len() == 1;
         let with_queue = Capabilities::with_queue(NAME, Reach::Network);
-        Capabilities { permits: true, push, durability: true, one_token_order, ..with_queue }
+        Capabilities {
+            permits: true,
+            push,
+            durability: true,
+            one_token_order,
+            ..with_queue
+        }
     }
 
     fn send(&self, request: Request) -> Option<Reply> {

@@ -30,7 +30,11 @@ impl Config {
         let (path, options) = rest.split_once('?').unwrap_or((rest, ""));
         let path = parse_path(path)?;
         let creates_dir = default_path().is_ok_and(|default| default == path);
-        Ok(Config { path, creates_dir, any_fs: parse_options(options)? })
+        Ok(Config {
+            path,
+            creates_dir,
+            any_fs: parse_options(options)?,
+        })
     }
 }
 
@@ -93,7 +97,9 @@ fn decode(text: &str) -> Result<Vec<u8>, Error> {
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     let decoded: Vec<u8> = percent_decode_str(text).collect();
     if decoded.contains(&0) || !text.split('%').skip(1).all(is_escape) {
-        return Err(Error::config("a % in a URL must be followed by two hex digits other than 00"));
+        return Err(Error::config(
+            "a % in a URL must be followed by two hex digits other than 00",
+        ));
     }
     Ok(decoded)
 }
@@ -101,7 +107,11 @@ fn decode(text: &str) -> Result<Vec<u8>, Error> {
 fn parse_options(text: &str) -> Result<bool, Error> {
     let mut any_fs = false;
     for option in text.split('&').filter(|option| !option.is_empty()) {
-        match option.to_ascii_lowercase().split_once('=').unwrap_or((option, "")) {
+        match option
+            .to_ascii_lowercase()
+            .split_once('=')
+            .unwrap_or((option, ""))
+        {
             ("fs", "any") => any_fs = true,
             ("fs", value) => return Err(invalid_option(text, "fs", value, "any")),
             (name, _) => {
@@ -125,17 +135,35 @@ mod tests {
     #[cfg(unix)]
     #[test]
     fn both_forms_of_absolute_path_name_same_file() {
-        assert_eq!(path("sqlite:/var/lib/locks.db"), Path::new("/var/lib/locks.db"));
-        assert_eq!(path("sqlite:///var/lib/locks.db"), Path::new("/var/lib/locks.db"));
-        assert_eq!(path("sqlite:locks.db"), env::current_dir().unwrap().join("locks.db"));
+        assert_eq!(
+            path("sqlite:/var/lib/locks.db"),
+            Path::new("/var/lib/locks.db")
+        );
+        assert_eq!(
+            path("sqlite:///var/lib/locks.db"),
+            Path::new("/var/lib/locks.db")
+        );
+        assert_eq!(
+            path("sqlite:locks.db"),
+            env::current_dir().unwrap().join("locks.db")
+        );
     }
 
     #[cfg(unix)]
     #[test]
     fn path_is_percent_decoded() {
         assert_eq!(path("sqlite:/a%20b/%3f%25"), Path::new("/a b/?%"));
-        assert_eq!(path("sqlite:/%ff").into_os_string().into_encoded_bytes(), b"/\xff");
-        for url in ["sqlite:/%", "sqlite:/%2", "sqlite:/%zz", "sqlite:/%00", "sqlite:/é%é"] {
+        assert_eq!(
+            path("sqlite:/%ff").into_os_string().into_encoded_bytes(),
+            b"/\xff"
+        );
+        for url in [
+            "sqlite:/%",
+            "sqlite:/%2",
+            "sqlite:/%zz",
+            "sqlite:/%00",
+            "sqlite:/é%é",
+        ] {
             assert!(Config::parse(url).is_err(), "{url}");
         }
     }
@@ -154,7 +182,13 @@ mod tests {
 
     #[test]
     fn url_without_local_file_is_rejected() {
-        for url in ["sqlite://host/a", "sqlite::memory:", "sqlite:/", "sqlite:/a/", "postgres:/a"] {
+        for url in [
+            "sqlite://host/a",
+            "sqlite::memory:",
+            "sqlite:/",
+            "sqlite:/a/",
+            "postgres:/a",
+        ] {
             assert!(Config::parse(url).is_err(), "{url}");
         }
     }
@@ -178,7 +212,11 @@ mod tests {
     #[cfg(windows)]
     #[test]
     fn all_forms_of_drive_path_name_same_file() {
-        for url in [r"sqlite:C:\a b\ö.db", "sqlite:C:/a%20b/%c3%b6.db", "sqlite:///C:/a b/ö.db"] {
+        for url in [
+            r"sqlite:C:\a b\ö.db",
+            "sqlite:C:/a%20b/%c3%b6.db",
+            "sqlite:///C:/a b/ö.db",
+        ] {
             assert_eq!(path(url), Path::new(r"C:\a b\ö.db"));
         }
         assert!(Config::parse("sqlite:C:/%ff").is_err() && Config::parse(r"sqlite:C:\a\").is_err());

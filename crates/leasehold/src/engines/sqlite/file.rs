@@ -37,7 +37,9 @@ impl Files {
     /// Checks the directory and its file system. Creates the directory only for the default path.
     pub(super) fn prepare(config: &Config) -> Result<Files, Error> {
         let configured = &config.path;
-        let parent = configured.parent().expect("the config rejects a path without a file name");
+        let parent = configured
+            .parent()
+            .expect("the config rejects a path without a file name");
         if config.creates_dir {
             create_private_dirs(parent).map_err(|error| default_dir_error(error, parent))?;
         }
@@ -50,8 +52,11 @@ impl Files {
             return Err(missing_dir_error(parent));
         }
         let db = resolve(configured).map_err(|error| io_error(error, configured))?;
-        let files =
-            Files { configured: configured.clone(), wake_dir: with_suffix(&db, "-wake"), db };
+        let files = Files {
+            configured: configured.clone(),
+            wake_dir: with_suffix(&db, "-wake"),
+            db,
+        };
         files.create_wake_dir()?;
         Ok(files)
     }
@@ -74,8 +79,10 @@ impl Files {
                     Runtime::pause(Duration::from_millis(1));
                 }
                 Err(error) => {
-                    return Err(Error::unavailable("another process is opening the lock database")
-                        .caused_by(error));
+                    return Err(
+                        Error::unavailable("another process is opening the lock database")
+                            .caused_by(error),
+                    );
                 }
             }
         }
@@ -86,13 +93,17 @@ impl Files {
     // is safe: the file is new, so no process has it open.
     pub(super) fn create_if_missing(&self, _lock: &OpenLock) -> Result<(), Error> {
         match fs::metadata(&self.db) {
-            Ok(meta) if !meta.is_file() => {
-                Err(Error::config(format!("{} is not a file", self.db.display())))
-            }
+            Ok(meta) if !meta.is_file() => Err(Error::config(format!(
+                "{} is not a file",
+                self.db.display()
+            ))),
             Ok(_) if files::file_info(&self.db).is_ok_and(|meta| meta.hard_links > 1) => {
                 let message =
                     "has several hard links, and SQLite keeps a log for each: give it one name";
-                Err(Error::config(format!("the lock database {} {message}", self.db.display())))
+                Err(Error::config(format!(
+                    "the lock database {} {message}",
+                    self.db.display()
+                )))
             }
             // SQLite removes the index before the WAL, so a lone index belongs to a deleted WAL.
             Ok(_) if !self.has_sidecar("-wal") => self.remove_sidecar("-shm"),
@@ -108,7 +119,9 @@ impl Files {
                 ["-wal", "-shm", "-journal"]
                     .into_iter()
                     .try_for_each(|suffix| self.remove_sidecar(suffix))?;
-                files::create_file(&self.db).map(drop).map_err(|error| io_error(error, &self.db))
+                files::create_file(&self.db)
+                    .map(drop)
+                    .map_err(|error| io_error(error, &self.db))
             }
             Err(error) => Err(io_error(error, &self.db)),
         }
@@ -130,10 +143,14 @@ impl Files {
     pub(super) fn file_ids(&self) -> Option<FileIds> {
         let id = |suffix| match files::OPEN_FILES_CANNOT_MOVE {
             true => Some((0, 0)),
-            false => files::file_info(&with_suffix(&self.db, suffix)).ok().map(|meta| meta.id),
+            false => files::file_info(&with_suffix(&self.db, suffix))
+                .ok()
+                .map(|meta| meta.id),
         };
         // A database that was truncated to zero bytes counts as replaced.
-        let db = files::file_info(&self.configured).ok().filter(|meta| meta.bytes > 0)?;
+        let db = files::file_info(&self.configured)
+            .ok()
+            .filter(|meta| meta.bytes > 0)?;
         Some(FileIds([db.id, id("-wal")?, id("-shm")?]))
     }
 
@@ -144,7 +161,10 @@ impl Files {
         create_private_dirs(&self.wake_dir).map_err(wrap)?;
         if !files::make_private(&self.wake_dir).map_err(wrap)? {
             let message = "belongs to another user: one lock database serves one user";
-            return Err(Error::permission(format!("{} {message}", self.wake_dir.display())));
+            return Err(Error::permission(format!(
+                "{} {message}",
+                self.wake_dir.display()
+            )));
         }
         Ok(())
     }
@@ -180,16 +200,20 @@ fn default_dir_error(error: io::Error, directory: &Path) -> Error {
     };
     let directory = directory.display();
     let variables = user_paths::STATE_VARIABLES;
-    Error::new(kind, format!("{directory} cannot be created: set {variables} or a URL"))
-        .caused_by(error)
+    Error::new(
+        kind,
+        format!("{directory} cannot be created: set {variables} or a URL"),
+    )
+    .caused_by(error)
 }
 
 pub(super) fn io_error(error: io::Error, path: &Path) -> Error {
     let path = path.display();
     let (kind, message) = match error.kind() {
-        IoKind::PermissionDenied | IoKind::ReadOnlyFilesystem => {
-            (ErrorKind::Permission, format!("{path} cannot be used by this user"))
-        }
+        IoKind::PermissionDenied | IoKind::ReadOnlyFilesystem => (
+            ErrorKind::Permission,
+            format!("{path} cannot be used by this user"),
+        ),
         IoKind::StorageFull | IoKind::QuotaExceeded => {
             (ErrorKind::Unavailable, format!("no space left for {path}"))
         }
@@ -197,14 +221,19 @@ pub(super) fn io_error(error: io::Error, path: &Path) -> Error {
         | IoKind::IsADirectory
         | IoKind::AlreadyExists
         | IoKind::InvalidFilename
-        | IoKind::InvalidInput => (ErrorKind::Config, format!("{path} cannot be a lock database")),
+        | IoKind::InvalidInput => (
+            ErrorKind::Config,
+            format!("{path} cannot be a lock database"),
+        ),
         _ => (ErrorKind::Unavailable, format!("{path} cannot be used")),
     };
     Error::new(kind, message).caused_by(error)
 }
 
 fn check_file_system(kind: &FileSystem, directory: &Path) -> Result<(), Error> {
-    let FileSystem::Unsafe(name) = kind else { return Ok(()) };
+    let FileSystem::Unsafe(name) = kind else {
+        return Ok(());
+    };
     let directory = directory.display();
     Err(Error::config(format!(
         "the file system of {directory} is {name}, whose file locks may be unreliable: choose a local one, or add ?fs=any to the URL"
@@ -217,7 +246,9 @@ fn resolve(path: &Path) -> io::Result<PathBuf> {
         Err(error) if error.kind() == IoKind::NotFound => {
             let parent = path.parent();
             let name = path.file_name();
-            let (Some(parent), Some(name)) = (parent, name) else { return Err(error) };
+            let (Some(parent), Some(name)) = (parent, name) else {
+                return Err(error);
+            };
             Ok(files::canonical(parent)?.join(name))
         }
         resolved => resolved,
@@ -242,10 +273,24 @@ mod tests {
         let state = temp.path().join("state");
         let path = state.join("leasehold").join("locks.db");
 
-        Files::prepare(&Config { path, creates_dir: true, any_fs: false }).unwrap();
+        Files::prepare(&Config {
+            path,
+            creates_dir: true,
+            any_fs: false,
+        })
+        .unwrap();
 
-        for dir in [&state, &state.join("leasehold"), &state.join("leasehold/locks.db-wake")] {
-            assert_eq!(fs::metadata(dir).unwrap().mode() & 0o777, 0o700, "{}", dir.display());
+        for dir in [
+            &state,
+            &state.join("leasehold"),
+            &state.join("leasehold/locks.db-wake"),
+        ] {
+            assert_eq!(
+                fs::metadata(dir).unwrap().mode() & 0o777,
+                0o700,
+                "{}",
+                dir.display()
+            );
         }
     }
 
@@ -255,6 +300,9 @@ mod tests {
         let error = check_file_system(&FileSystem::Unsafe("NFS".into()), Path::new("/x"));
         let (kind, message) = error.map_err(|it| (it.kind(), it.to_string())).unwrap_err();
         assert_eq!(kind, ErrorKind::Config);
-        assert!(message.contains("NFS") && message.contains("?fs=any"), "{message}");
+        assert!(
+            message.contains("NFS") && message.contains("?fs=any"),
+            "{message}"
+        );
     }
 }

@@ -81,7 +81,9 @@ impl SqliteEngine {
             return Box::pin(async { Err(worker::closed_error()) });
         }
         Box::pin(async {
-            receiver.await.unwrap_or_else(|_| Err(worker::closed_error().with_unknown_outcome()))
+            receiver
+                .await
+                .unwrap_or_else(|_| Err(worker::closed_error().with_unknown_outcome()))
         })
     }
 }
@@ -94,7 +96,11 @@ impl fmt::Debug for SqliteEngine {
 
 impl Engine for SqliteEngine {
     fn capabilities(&self) -> Capabilities {
-        Capabilities { permits: true, push: true, ..Capabilities::with_queue(NAME, Reach::Host) }
+        Capabilities {
+            permits: true,
+            push: true,
+            ..Capabilities::with_queue(NAME, Reach::Host)
+        }
     }
 
     fn send(&self, request: Request) -> Option<Reply> {

@@ -34,7 +34,14 @@ pub(super) struct JobQueue {
 impl JobQueue {
     pub(super) fn new(runtime: Runtime, events: EventSender, jobs: Receiver<Job>) -> JobQueue {
         let (admitted, heartbeats, heartbeat_order) = Default::default();
-        JobQueue { runtime, events, jobs, admitted, heartbeats, heartbeat_order }
+        JobQueue {
+            runtime,
+            events,
+            jobs,
+            admitted,
+            heartbeats,
+            heartbeat_order,
+        }
     }
 
     /// Waits for the next job whose deadline has not passed. `None` once the engine is dropped.
@@ -66,7 +73,10 @@ impl JobQueue {
             match self.admitted.pop_front() {
                 Some(job) if job.deadline() <= now => job.reject(timeout_error(), &self.events),
                 Some(Job::Request(request)) => {
-                    match locks.iter_mut().find(|lock| lock[0].resource == request.resource) {
+                    match locks
+                        .iter_mut()
+                        .find(|lock| lock[0].resource == request.resource)
+                    {
                         Some(lock) if delays_hand_off(lock, &request) => {
                             deferred.push(Job::Request(request));
                             break;
@@ -88,7 +98,9 @@ impl JobQueue {
 
     /// Puts jobs at the front of the queue.
     pub(super) fn requeue(&mut self, jobs: Vec<Job>) {
-        jobs.into_iter().rev().for_each(|job| self.admitted.push_front(job));
+        jobs.into_iter()
+            .rev()
+            .for_each(|job| self.admitted.push_front(job));
     }
 
     pub(super) fn into_remaining(mut self) -> VecDeque<Job> {
@@ -112,16 +124,22 @@ impl JobQueue {
         }
         let max_jitter = if *tries < 8 { 450 } else { 100 };
         *tries += 1;
-        Runtime::pause(Duration::from_micros(50 + self.runtime.random() % max_jitter));
+        Runtime::pause(Duration::from_micros(
+            50 + self.runtime.random() % max_jitter,
+        ));
         Ok(())
     }
 
     fn reject_expired(&mut self, now: Instant) {
         if self.admitted.iter().any(|job| job.deadline() <= now) {
-            let (expired, admitted): (VecDeque<Job>, VecDeque<Job>) =
-                self.admitted.drain(..).partition(|job| job.deadline() <= now);
+            let (expired, admitted): (VecDeque<Job>, VecDeque<Job>) = self
+                .admitted
+                .drain(..)
+                .partition(|job| job.deadline() <= now);
             self.admitted = admitted;
-            expired.into_iter().for_each(|job| job.reject(timeout_error(), &self.events));
+            expired
+                .into_iter()
+                .for_each(|job| job.reject(timeout_error(), &self.events));
         }
     }
 
@@ -153,13 +171,16 @@ impl JobQueue {
 
     fn admit_heartbeats(&mut self, max: usize) {
         for _ in 0..max {
-            let Some(claim) = self.heartbeat_order.pop_front() else { return };
+            let Some(claim) = self.heartbeat_order.pop_front() else {
+                return;
+            };
             self.admit_heartbeat(claim);
         }
     }
 
     fn admit_heartbeat(&mut self, claim: ClaimId) {
-        self.admitted.extend(self.heartbeats.remove(&claim).map(Job::Request));
+        self.admitted
+            .extend(self.heartbeats.remove(&claim).map(Job::Request));
     }
 }
 
@@ -167,7 +188,9 @@ impl JobQueue {
 /// commit, and should not wait for the insertion of a waiter.
 fn delays_hand_off(batched: &[Request], next: &Request) -> bool {
     matches!(next.operation, Operation::Claim(options) if options.first)
-        && batched.iter().any(|request| matches!(request.operation, Operation::Release(_)))
+        && batched
+            .iter()
+            .any(|request| matches!(request.operation, Operation::Release(_)))
 }
 
 #[cfg(test)]
@@ -190,11 +213,19 @@ mod tests {
         let send = |serial, operation| {
             let name = ResourceName::new("a").unwrap();
             let claim = ClaimId::new(1, serial);
-            sender.send(Job::Request(Request::new(name, claim, terms, operation))).unwrap();
+            sender
+                .send(Job::Request(Request::new(name, claim, terms, operation)))
+                .unwrap();
         };
-        let heartbeat =
-            Operation::Claim(ClaimOptions { no: ReqNo(2), first: false, wait: true, spare: 0 });
-        let release = Operation::Release(ReleaseMode::Own { keep: Duration::ZERO });
+        let heartbeat = Operation::Claim(ClaimOptions {
+            no: ReqNo(2),
+            first: false,
+            wait: true,
+            spare: 0,
+        });
+        let release = Operation::Release(ReleaseMode::Own {
+            keep: Duration::ZERO,
+        });
         (0..1000).for_each(|serial| send(serial, heartbeat));
         send(900, release);
         drop(sender);
@@ -205,7 +236,10 @@ mod tests {
         })
         .collect();
 
-        assert_eq!(order[..3], [(900, heartbeat), (900, release), (0, heartbeat)]);
+        assert_eq!(
+            order[..3],
+            [(900, heartbeat), (900, release), (0, heartbeat)]
+        );
         assert!(order.len() == 1001 && order[2..].is_sorted_by_key(|(serial, _)| *serial));
     }
 }

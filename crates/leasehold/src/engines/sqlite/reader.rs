@@ -38,7 +38,11 @@ impl ReadOnlyEngine {
             return Err(missing_dir_error(parent));
         }
         let boot = runtime::boot_id().map_err(unknown_boot_error)?;
-        let reader = ReadOnlyEngine { path: config.path, runtime: runtime.clone(), boot };
+        let reader = ReadOnlyEngine {
+            path: config.path,
+            runtime: runtime.clone(),
+            boot,
+        };
         reader.read(runtime.now() + OPEN_TIMEOUT, &|_, _| Ok(()))?;
         Ok(reader)
     }
@@ -54,7 +58,9 @@ impl ReadOnlyEngine {
         let (reply, receiver) = oneshot::channel();
         // If no thread can be started, the sender is dropped, which fails the future.
         let _ = Runtime::thread("leasehold-sqlite", move || {
-            let result = reader.read(deadline, &query).map(|result| result.unwrap_or(empty));
+            let result = reader
+                .read(deadline, &query)
+                .map(|result| result.unwrap_or(empty));
             let _ = reply.send(result.map_err(|error| error.with_engine(NAME)));
         });
         Box::pin(async { receiver.await.unwrap_or_else(|_| Err(closed_error())) })
@@ -98,8 +104,12 @@ impl ReadOnlyEngine {
                 path.display()
             ))));
         }
-        let encoded: String =
-            path.as_os_str().as_encoded_bytes().iter().map(|byte| format!("%{byte:02x}")).collect();
+        let encoded: String = path
+            .as_os_str()
+            .as_encoded_bytes()
+            .iter()
+            .map(|byte| format!("%{byte:02x}"))
+            .collect();
         let uri = format!("file:{encoded}?immutable={}", u8::from(is_immutable));
         let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
         let db = Connection::open_with_flags(uri, flags)?;
@@ -108,7 +118,13 @@ impl ReadOnlyEngine {
         if is_new(&db, path)? {
             return Ok(None);
         }
-        Ok(Some(query(Rows(&db), LocalClient { boot: &self.boot, now: now(&self.runtime) })?))
+        Ok(Some(query(
+            Rows(&db),
+            LocalClient {
+                boot: &self.boot,
+                now: now(&self.runtime),
+            },
+        )?))
     }
 }
 
@@ -116,7 +132,10 @@ type Query<'q, T> = dyn Fn(Rows<'_>, LocalClient<'_>) -> SqlResult<T> + 'q;
 
 impl Engine for ReadOnlyEngine {
     fn capabilities(&self) -> Capabilities {
-        Capabilities { permits: true, ..Capabilities::with_queue(NAME, Reach::Host) }
+        Capabilities {
+            permits: true,
+            ..Capabilities::with_queue(NAME, Reach::Host)
+        }
     }
 
     fn send(&self, request: Request) -> Option<Reply> {

@@ -65,7 +65,10 @@ impl Transaction<'_> {
     /// Executes one or more requests for one lock, in order.
     pub(super) fn execute(&self, requests: &[Request]) -> Result<Vec<Executed>> {
         self.apply(&requests[0].resource, requests, |record, now, tokens| {
-            requests.iter().map(|request| execute_request(record, now, request, tokens)).collect()
+            requests
+                .iter()
+                .map(|request| execute_request(record, now, request, tokens))
+                .collect()
         })
     }
 
@@ -74,8 +77,9 @@ impl Transaction<'_> {
         resource: &ResourceName,
         permits: u32,
     ) -> Result<(Option<u32>, Vec<Push>)> {
-        let outcome =
-            self.apply(resource, &[], |record, now, tokens| record.resize(now, permits, tokens))?;
+        let outcome = self.apply(resource, &[], |record, now, tokens| {
+            record.resize(now, permits, tokens)
+        })?;
         Ok((outcome.reply, to_pushes(&outcome)))
     }
 
@@ -126,13 +130,29 @@ impl Transaction<'_> {
         }
         // The capacity comes from the holders, or else from the first waiter.
         let first = waiters.rows.first().map(|row| row.capacity);
-        let capacity = holders.first().map(|row| row.capacity).or(first).unwrap_or(0);
+        let capacity = holders
+            .first()
+            .map(|row| row.capacity)
+            .or(first)
+            .unwrap_or(0);
         let record = Record {
             capacity,
-            holds: holders.iter().map(|row| to_hold_entry(row, local)).collect(),
-            places: waiters.rows.iter().map(|row| to_queue_entry(row, capacity, local)).collect(),
+            holds: holders
+                .iter()
+                .map(|row| to_hold_entry(row, local))
+                .collect(),
+            places: waiters
+                .rows
+                .iter()
+                .map(|row| to_queue_entry(row, capacity, local))
+                .collect(),
         };
-        Ok(LockRows { resource, holders, waiters, record })
+        Ok(LockRows {
+            resource,
+            holders,
+            waiters,
+            record,
+        })
     }
 
     fn write_holders(
@@ -151,8 +171,13 @@ impl Transaction<'_> {
             next += 1;
             let is_resized = record.capacity != lock.record.capacity;
             if new != old || is_resized {
-                let capacity = if is_resized { record.capacity } else { row.capacity };
-                self.rows.update_holder(&self.updated_holder(row, new, capacity))?;
+                let capacity = if is_resized {
+                    record.capacity
+                } else {
+                    row.capacity
+                };
+                self.rows
+                    .update_holder(&self.updated_holder(row, new, capacity))?;
             }
         }
         for new in &record.holds[next..] {
@@ -163,8 +188,11 @@ impl Transaction<'_> {
             // A mutex is stored as one permit of one, whatever the capacity: a version that knows
             // only mutexes would otherwise renew one permit of several.
             let is_mutex = requested == PermitRequest::MUTEX;
-            let (permits, capacity) =
-                if is_mutex { (1, 1) } else { (new.permits, record.capacity) };
+            let (permits, capacity) = if is_mutex {
+                (1, 1)
+            } else {
+                (new.permits, record.capacity)
+            };
             let row = HolderRow {
                 resource: lock.resource.into(),
                 rank: new.token,
@@ -196,7 +224,13 @@ impl Transaction<'_> {
         let permits = new.permits;
         let token = new.token;
         let state = new.state();
-        let mut row = HolderRow { permits, capacity, token, state, ..row.clone() };
+        let mut row = HolderRow {
+            permits,
+            capacity,
+            token,
+            state,
+            ..row.clone()
+        };
         // A lease from another boot keeps the times of that boot's clock.
         if row.origin.is_from(self.local) {
             row.expires_at = instant_nanos(new.lease_end);
@@ -235,9 +269,15 @@ impl Transaction<'_> {
                 self.rows.hide_waiter(row, !row.is_hidden)?;
             }
         }
-        for (new, arrival) in record.places[next..].iter().zip(lock.waiters.last_arrival + 1..) {
+        for (new, arrival) in record.places[next..]
+            .iter()
+            .zip(lock.waiters.last_arrival + 1..)
+        {
             let row = self.waiter_row(lock, new, arrival, requested_permits(new.claim, requests));
-            self.rows.insert_waiter(&WaiterRow { is_hidden: hides_note(new), ..row })?;
+            self.rows.insert_waiter(&WaiterRow {
+                is_hidden: hides_note(new),
+                ..row
+            })?;
         }
         Ok(())
     }
@@ -281,13 +321,32 @@ fn execute_request(
     request: &Request,
     tokens: &mut Tokens,
 ) -> Executed {
-    let Request { claim, want, terms, operation, .. } = *request;
-    let outcome = record.execute(now, &RecordRequest { claim, want, terms, operation }, tokens);
+    let Request {
+        claim,
+        want,
+        terms,
+        operation,
+        ..
+    } = *request;
+    let outcome = record.execute(
+        now,
+        &RecordRequest {
+            claim,
+            want,
+            terms,
+            operation,
+        },
+        tokens,
+    );
     let is_first = matches!(operation, Operation::Claim(options) if options.first);
     let capacity_in_use = record.other_capacity(want).filter(|_| is_first);
     let mut pushes = to_pushes(&outcome);
     pushes.extend(record.waiter_to_notify(operation).map(Push::AskAgain));
-    Executed { reply: outcome.reply.into(), capacity_in_use, pushes }
+    Executed {
+        reply: outcome.reply.into(),
+        capacity_in_use,
+        pushes,
+    }
 }
 
 /// Returns the permits that a claim requests in `requests`, or all permits if it has no request.
@@ -295,12 +354,17 @@ fn requested_permits(claim: ClaimId, requests: &[Request]) -> PermitRequest {
     let is_claim = |request: &&Request| {
         request.claim == claim && matches!(request.operation, Operation::Claim(_))
     };
-    requests.iter().find(is_claim).map_or(PermitRequest::AS_HELD, |request| request.want)
+    requests
+        .iter()
+        .find(is_claim)
+        .map_or(PermitRequest::AS_HELD, |request| request.want)
 }
 
 fn to_pushes<R>(outcome: &Outcome<R>) -> Vec<Push> {
     let revoked = outcome.revoked.iter().copied().map(Push::Revoked);
-    revoked.chain(outcome.grants.iter().copied().map(Push::Granted)).collect()
+    revoked
+        .chain(outcome.grants.iter().copied().map(Push::Granted))
+        .collect()
 }
 
 fn to_hold_entry(row: &HolderRow, local: LocalClient<'_>) -> HoldEntry {
@@ -328,9 +392,10 @@ fn to_queue_entry(row: &WaiterRow, capacity: u32, local: LocalClient<'_>) -> Que
     let (end, margin) = match row.remaining(local) {
         Remaining::Local(_) => (to_instant(row.expires_at), to_duration(row.margin)),
         // It may have expired, so it is never granted.
-        Remaining::Foreign(remaining) | Remaining::Unseen(remaining) => {
-            (to_instant(local.now) + to_duration(remaining), Duration::MAX)
-        }
+        Remaining::Foreign(remaining) | Remaining::Unseen(remaining) => (
+            to_instant(local.now) + to_duration(remaining),
+            Duration::MAX,
+        ),
     };
     let requested = PermitRequest::new(row.permits, row.capacity);
     QueueEntry {

@@ -52,7 +52,9 @@ impl RowOrigin {
         if self.is_from(local) {
             return Remaining::Local(expires_at - local.now);
         }
-        let padded_ttl = ttl.saturating_add(ttl / 100).saturating_add(EXPIRY_MARGIN_NS);
+        let padded_ttl = ttl
+            .saturating_add(ttl / 100)
+            .saturating_add(EXPIRY_MARGIN_NS);
         match &self.first_seen {
             Some((boot, since, version)) if boot == local.boot && *version == self.version => {
                 Remaining::Foreign(since.saturating_add(padded_ttl) - local.now)
@@ -72,8 +74,12 @@ pub(super) struct LocalClient<'a> {
 }
 
 /// The states of a holder, indexed by their stored number.
-const STATES: [HoldState; 4] =
-    [HoldState::Live, HoldState::Detached, HoldState::Cooldown, HoldState::Revoked];
+const STATES: [HoldState; 4] = [
+    HoldState::Live,
+    HoldState::Detached,
+    HoldState::Cooldown,
+    HoldState::Revoked,
+];
 
 /// A row of the table `holder`.
 #[derive(Clone, Debug)]
@@ -111,7 +117,9 @@ impl HolderRow {
 
     fn from_row(row: &Row<'_>) -> Result<HolderRow> {
         let state: i64 = row.get(6)?;
-        let state = usize::try_from(state).ok().and_then(|state| STATES.get(state).copied());
+        let state = usize::try_from(state)
+            .ok()
+            .and_then(|state| STATES.get(state).copied());
         Ok(HolderRow {
             resource: row.get(0)?,
             rank: read_token(row, 1)?,
@@ -160,7 +168,10 @@ impl WaiterRow {
     /// Returns the `permits` column. A hidden row has the capacity added: earlier versions read
     /// more permits than the capacity as all permits.
     fn stored_permits(&self) -> u32 {
-        self.permits.checked_add(self.capacity).filter(|_| self.is_hidden).unwrap_or(self.permits)
+        self.permits
+            .checked_add(self.capacity)
+            .filter(|_| self.is_hidden)
+            .unwrap_or(self.permits)
     }
 
     fn from_row(row: &Row<'_>) -> Result<WaiterRow> {
@@ -171,7 +182,11 @@ impl WaiterRow {
             resource: row.get(0)?,
             arrival: row.get(1)?,
             claim: parse_column(row, 2)?,
-            permits: if is_hidden { permits - capacity } else { permits },
+            permits: if is_hidden {
+                permits - capacity
+            } else {
+                permits
+            },
             capacity,
             is_hidden,
             request_no: ReqNo(row.get(5)?),
@@ -199,12 +214,16 @@ impl Rows<'_> {
 
     pub(super) fn holders_after(self, after: (&str, i64), limit: u32) -> Result<Vec<HolderRow>> {
         let mut statement = self.prepare(include_str!("sql/holders_after.sql"))?;
-        statement.query_map(params![after.0, after.1, limit], HolderRow::from_row)?.collect()
+        statement
+            .query_map(params![after.0, after.1, limit], HolderRow::from_row)?
+            .collect()
     }
 
     pub(super) fn waiters_after(self, after: (&str, i64), limit: u32) -> Result<Vec<WaiterRow>> {
         let mut statement = self.prepare(include_str!("sql/waiters_after.sql"))?;
-        statement.query_map(params![after.0, after.1, limit], WaiterRow::from_row)?.collect()
+        statement
+            .query_map(params![after.0, after.1, limit], WaiterRow::from_row)?
+            .collect()
     }
 
     pub(super) fn first_waiters(self, resource: &str, limit: u32) -> Result<Vec<WaiterRow>> {
@@ -220,7 +239,8 @@ impl Rows<'_> {
     }
 
     pub(super) fn last_arrival(self, resource: &str) -> Result<i64> {
-        self.prepare(include_str!("sql/last_arrival.sql"))?.query_row([resource], |row| row.get(0))
+        self.prepare(include_str!("sql/last_arrival.sql"))?
+            .query_row([resource], |row| row.get(0))
     }
 
     /// Returns the last token, raised so that the next is at least `floor`, the wall clock in µs.
@@ -258,7 +278,10 @@ impl Rows<'_> {
     }
 
     pub(super) fn update_holder(self, row: &HolderRow) -> Result<()> {
-        let state = STATES.iter().zip(0i64..).find(|(state, _)| **state == row.state);
+        let state = STATES
+            .iter()
+            .zip(0i64..)
+            .find(|(state, _)| **state == row.state);
         let values = params![
             row.resource,
             row.rank.as_i64(),
@@ -274,7 +297,10 @@ impl Rows<'_> {
     }
 
     pub(super) fn delete_holder(self, row: &HolderRow) -> Result<()> {
-        self.run(include_str!("sql/delete_holder.sql"), params![row.resource, row.rank.as_i64()])
+        self.run(
+            include_str!("sql/delete_holder.sql"),
+            params![row.resource, row.rank.as_i64()],
+        )
     }
 
     pub(super) fn insert_waiter(self, row: &WaiterRow) -> Result<()> {
@@ -312,7 +338,11 @@ impl Rows<'_> {
     }
 
     pub(super) fn hide_waiter(self, row: &WaiterRow, is_hidden: bool) -> Result<()> {
-        let permits = WaiterRow { is_hidden, ..row.clone() }.stored_permits();
+        let permits = WaiterRow {
+            is_hidden,
+            ..row.clone()
+        }
+        .stored_permits();
         self.run(
             include_str!("sql/set_waiter_permits.sql"),
             params![row.resource, row.arrival, permits],
@@ -320,17 +350,31 @@ impl Rows<'_> {
     }
 
     pub(super) fn delete_waiter(self, row: &WaiterRow) -> Result<()> {
-        self.run(include_str!("sql/delete_waiter.sql"), params![row.resource, row.arrival])
+        self.run(
+            include_str!("sql/delete_waiter.sql"),
+            params![row.resource, row.arrival],
+        )
     }
 
     pub(super) fn mark_holder_seen(self, row: &HolderRow, local: LocalClient<'_>) -> Result<()> {
-        let values =
-            params![row.resource, row.rank.as_i64(), local.boot, local.now, row.origin.version];
+        let values = params![
+            row.resource,
+            row.rank.as_i64(),
+            local.boot,
+            local.now,
+            row.origin.version
+        ];
         self.run(include_str!("sql/watch_holder.sql"), values)
     }
 
     pub(super) fn mark_waiter_seen(self, row: &WaiterRow, local: LocalClient<'_>) -> Result<()> {
-        let values = params![row.resource, row.arrival, local.boot, local.now, row.origin.version];
+        let values = params![
+            row.resource,
+            row.arrival,
+            local.boot,
+            local.now,
+            row.origin.version
+        ];
         self.run(include_str!("sql/watch_waiter.sql"), values)
     }
 
@@ -345,7 +389,11 @@ impl Rows<'_> {
 
 impl RowOrigin {
     pub(super) fn written_by(local: LocalClient<'_>) -> RowOrigin {
-        RowOrigin { boot: local.boot.into(), version: 0, first_seen: None }
+        RowOrigin {
+            boot: local.boot.into(),
+            version: 0,
+            first_seen: None,
+        }
     }
 
     pub(super) fn is_from(&self, local: LocalClient<'_>) -> bool {
@@ -355,7 +403,9 @@ impl RowOrigin {
 
 pub(super) fn to_nanos(duration: Duration) -> Nanos {
     // A quarter of the range, so that the sum of an instant and two durations cannot overflow.
-    Nanos::try_from(duration.as_nanos()).unwrap_or(Nanos::MAX).min(Nanos::MAX / 4)
+    Nanos::try_from(duration.as_nanos())
+        .unwrap_or(Nanos::MAX)
+        .min(Nanos::MAX / 4)
 }
 
 /// Negative values become zero.
@@ -372,13 +422,20 @@ pub(super) fn instant_nanos(instant: Instant) -> Nanos {
 }
 
 fn read_origin(row: &Row<'_>, column: usize) -> Result<RowOrigin> {
-    let first_seen: (Option<String>, Option<Nanos>, Option<i64>) =
-        (row.get(column + 2)?, row.get(column + 3)?, row.get(column + 4)?);
+    let first_seen: (Option<String>, Option<Nanos>, Option<i64>) = (
+        row.get(column + 2)?,
+        row.get(column + 3)?,
+        row.get(column + 4)?,
+    );
     let first_seen = match first_seen {
         (Some(boot), Some(since), Some(version)) => Some((boot, since, version)),
         _ => None,
     };
-    Ok(RowOrigin { boot: row.get(column)?, version: row.get(column + 1)?, first_seen })
+    Ok(RowOrigin {
+        boot: row.get(column)?,
+        version: row.get(column + 1)?,
+        first_seen,
+    })
 }
 
 fn read_token(row: &Row<'_>, column: usize) -> Result<Token> {
@@ -388,7 +445,10 @@ fn read_token(row: &Row<'_>, column: usize) -> Result<Token> {
 }
 
 fn parse_column<T: FromStr>(row: &Row<'_>, column: usize) -> Result<T> {
-    row.get_ref(column)?.as_str()?.parse().map_err(|_| corrupt_column(column, Type::Text))
+    row.get_ref(column)?
+        .as_str()?
+        .parse()
+        .map_err(|_| corrupt_column(column, Type::Text))
 }
 
 fn corrupt_column(column: usize, kind: Type) -> rusqlite::Error {

@@ -133,7 +133,9 @@ impl Store {
         back_off: BackOff<'_>,
         body: impl Fn(Rows<'_>, LocalClient<'_>) -> SqlResult<T>,
     ) -> Result<T, Error> {
-        self.transact(TransactionMode::Read, back_off, &mut |rows, local| body(rows, local))
+        self.transact(TransactionMode::Read, back_off, &mut |rows, local| {
+            body(rows, local)
+        })
     }
 
     fn transact<T>(
@@ -146,7 +148,10 @@ impl Store {
         loop {
             let runtime = self.runtime.clone();
             let boot = self.boot.clone();
-            let local = || LocalClient { boot: &boot, now: now(&runtime) };
+            let local = || LocalClient {
+                boot: &boot,
+                now: now(&runtime),
+            };
             match self.ensure_open()?.attempt(mode, &local, body) {
                 Ok(value) => return Ok(value),
                 Err(AttemptError::Busy) => back_off()?,
@@ -174,7 +179,10 @@ impl Store {
     fn discard_connection(&mut self) {
         if let Some(database) = self.database.take() {
             // The last connection deletes the WAL by name, which may be the new database's by now.
-            database.db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).ok();
+            database
+                .db
+                .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)
+                .ok();
         }
     }
 }
@@ -189,9 +197,15 @@ impl OpenDatabase {
             match connect(&files.db) {
                 Ok(db) => {
                     let Some(file_ids) = files.file_ids() else {
-                        return Err(Error::unavailable("the lock database vanished while opening"));
+                        return Err(Error::unavailable(
+                            "the lock database vanished while opening",
+                        ));
                     };
-                    return Ok(OpenDatabase { db, files, file_ids });
+                    return Ok(OpenDatabase {
+                        db,
+                        files,
+                        file_ids,
+                    });
                 }
                 Err(OpenError::Sql(error)) if is_busy(&error) && runtime.now() < deadline => {
                     Runtime::pause(Duration::from_millis(1))
@@ -208,7 +222,11 @@ impl OpenDatabase {
         local: &dyn Fn() -> LocalClient<'h>,
         body: &mut dyn FnMut(Rows<'_>, LocalClient<'_>) -> SqlResult<T>,
     ) -> Result<T, AttemptError> {
-        let begin = if mode == TransactionMode::Write { "BEGIN IMMEDIATE" } else { "BEGIN" };
+        let begin = if mode == TransactionMode::Write {
+            "BEGIN IMMEDIATE"
+        } else {
+            "BEGIN"
+        };
         self.execute(begin).map_err(|error| self.classify(error))?;
         // Check inside the transaction, so that nothing is written to an already replaced file.
         if self.files.file_ids() != Some(self.file_ids) {
@@ -225,7 +243,9 @@ impl OpenDatabase {
     }
 
     fn commit(&self) -> Result<(), AttemptError> {
-        let Err(error) = self.execute("COMMIT") else { return Ok(()) };
+        let Err(error) = self.execute("COMMIT") else {
+            return Ok(());
+        };
         // If the transaction is still open, it was not committed. Otherwise the outcome is unknown.
         let is_active = !self.db.is_autocommit();
         self.roll_back();
@@ -315,7 +335,9 @@ pub(super) fn is_new(db: &Connection, path: &Path) -> Result<bool, OpenError> {
             "was written by a newer leasehold (schema {newer}, not {SCHEMA}): upgrade this one"
         ))),
         (APPLICATION_ID, _) => Err(reject("has a schema that was never released: move it away")),
-        _ => Err(reject("is the database of another application: choose another path")),
+        _ => Err(reject(
+            "is the database of another application: choose another path",
+        )),
     }
 }
 
@@ -337,9 +359,14 @@ pub(super) fn now(runtime: &Runtime) -> Nanos {
 }
 
 pub(super) fn is_busy(error: &rusqlite::Error) -> bool {
-    let busy =
-        [ErrorCode::DatabaseBusy, ErrorCode::DatabaseLocked, ErrorCode::FileLockingProtocolFailed];
-    error.sqlite_error_code().is_some_and(|code| busy.contains(&code))
+    let busy = [
+        ErrorCode::DatabaseBusy,
+        ErrorCode::DatabaseLocked,
+        ErrorCode::FileLockingProtocolFailed,
+    ];
+    error
+        .sqlite_error_code()
+        .is_some_and(|code| busy.contains(&code))
 }
 
 pub(super) fn sql_error(error: rusqlite::Error, path: &Path) -> Error {
@@ -366,9 +393,10 @@ pub(super) fn sql_error(error: rusqlite::Error, path: &Path) -> Error {
             ErrorKind::Unavailable,
             format!("the lock database {name} cannot be read or written at present"),
         ),
-        _ if is_busy(&error) => {
-            (ErrorKind::Unavailable, format!("the lock database {name} is busy"))
-        }
+        _ if is_busy(&error) => (
+            ErrorKind::Unavailable,
+            format!("the lock database {name} is busy"),
+        ),
         _ => (
             ErrorKind::Config,
             format!(
@@ -389,7 +417,9 @@ fn is_disk_full(code: ErrorCode, path: &Path) -> bool {
 
 fn is_accessible(path: &Path) -> bool {
     let is_denied = |error: io::Error| error.kind() == io::ErrorKind::PermissionDenied;
-    path.ancestors().take(2).all(|path| !files::check_access(path).is_err_and(is_denied))
+    path.ancestors()
+        .take(2)
+        .all(|path| !files::check_access(path).is_err_and(is_denied))
 }
 
 #[cfg(test)]
@@ -398,8 +428,11 @@ mod tests {
     use rusqlite::ffi;
 
     fn kind(code: i32) -> ErrorKind {
-        sql_error(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None), Path::new("/proc"))
-            .kind()
+        sql_error(
+            rusqlite::Error::SqliteFailure(ffi::Error::new(code), None),
+            Path::new("/proc"),
+        )
+        .kind()
     }
 
     #[test]

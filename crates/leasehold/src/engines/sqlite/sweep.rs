@@ -27,7 +27,9 @@ impl Sweep {
             return Ok(());
         }
         self.due_at = local.now + SWEEP_INTERVAL_NS;
-        let result = self.sweep_holders(rows, local).and_then(|()| self.sweep_waiters(rows, local));
+        let result = self
+            .sweep_holders(rows, local)
+            .and_then(|()| self.sweep_waiters(rows, local));
         match result {
             // An unreadable row does not fail the transaction. Requests for its lock report it.
             Err(rusqlite::Error::FromSqlConversionFailure(..)) => Ok(()),
@@ -37,8 +39,10 @@ impl Sweep {
 
     fn sweep_holders(&mut self, rows: Rows<'_>, local: LocalClient<'_>) -> Result<()> {
         let page = rows.holders_after((&self.last_holder.0, self.last_holder.1), ROWS_PER_SWEEP)?;
-        self.last_holder =
-            page.last().map(|row| (row.resource.clone(), row.rank.as_i64())).unwrap_or_default();
+        self.last_holder = page
+            .last()
+            .map(|row| (row.resource.clone(), row.rank.as_i64()))
+            .unwrap_or_default();
         for row in &page {
             match row.row_remaining(local) {
                 remaining if remaining.is_expired() => rows.delete_holder(row)?,
@@ -51,8 +55,10 @@ impl Sweep {
 
     fn sweep_waiters(&mut self, rows: Rows<'_>, local: LocalClient<'_>) -> Result<()> {
         let page = rows.waiters_after((&self.last_waiter.0, self.last_waiter.1), ROWS_PER_SWEEP)?;
-        self.last_waiter =
-            page.last().map(|row| (row.resource.clone(), row.arrival)).unwrap_or_default();
+        self.last_waiter = page
+            .last()
+            .map(|row| (row.resource.clone(), row.arrival))
+            .unwrap_or_default();
         for row in &page {
             match row.remaining(local) {
                 remaining if remaining.is_expired() => rows.delete_waiter(row)?,

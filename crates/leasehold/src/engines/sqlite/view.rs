@@ -18,11 +18,17 @@ pub(super) fn inspect(
 ) -> Result<Inspection> {
     let mut result = Inspection::free(resource);
     let holders = rows.holders(result.resource.as_str())?;
-    result.holders = holders.iter().filter_map(|row| holder_info(row, local)).collect();
+    result.holders = holders
+        .iter()
+        .filter_map(|row| holder_info(row, local))
+        .collect();
     let permits = holders.iter().filter_map(total_permits).max();
     result.permits = permits.filter(|_| !result.holders.is_empty());
     let waiters = rows.first_waiters(result.resource.as_str(), u32::MAX)?;
-    result.waiters = waiters.iter().filter_map(|row| waiter_info(row, local)).collect();
+    result.waiters = waiters
+        .iter()
+        .filter_map(|row| waiter_info(row, local))
+        .collect();
     Ok(result)
 }
 
@@ -34,8 +40,9 @@ pub(super) fn list(rows: Rows<'_>, local: LocalClient<'_>) -> Result<Vec<Inspect
         let chunk = rows.holders_after((&after.0, after.1), CHUNK_SIZE)?;
         let Some(last) = chunk.last() else { break };
         after = (last.resource.clone(), last.rank.as_i64());
-        for (row, info) in
-            chunk.iter().filter_map(|row| holder_info(row, local).map(|info| (row, info)))
+        for (row, info) in chunk
+            .iter()
+            .filter_map(|row| holder_info(row, local).map(|info| (row, info)))
         {
             if let Some(entry) = lock_entry(&mut locks, &row.resource) {
                 entry.holders.push(info);
@@ -48,8 +55,9 @@ pub(super) fn list(rows: Rows<'_>, local: LocalClient<'_>) -> Result<Vec<Inspect
         let chunk = rows.waiters_after((&after.0, after.1), CHUNK_SIZE)?;
         let Some(last) = chunk.last() else { break };
         after = (last.resource.clone(), last.arrival);
-        for (row, info) in
-            chunk.iter().filter_map(|row| waiter_info(row, local).map(|info| (row, info)))
+        for (row, info) in chunk
+            .iter()
+            .filter_map(|row| waiter_info(row, local).map(|info| (row, info)))
         {
             if let Some(entry) = lock_entry(&mut locks, &row.resource) {
                 entry.waiters.push(info);
@@ -92,7 +100,10 @@ fn holder_info(row: &HolderRow, local: LocalClient<'_>) -> Option<ClaimInfo> {
         claim: Some(row.claim),
         permits: Some(row.permits),
         token: Some(row.token),
-        since: row.origin.is_from(local).then(|| to_duration(local.now - row.since)),
+        since: row
+            .origin
+            .is_from(local)
+            .then(|| to_duration(local.now - row.since)),
         lease_left: Some(to_duration(remaining.nanos())),
         about: StoredClient::from_json(row.client_info.as_bytes())
             .map(|client| client.info_for_claim(row.claim)),
@@ -109,7 +120,10 @@ fn waiter_info(row: &WaiterRow, local: LocalClient<'_>) -> Option<ClaimInfo> {
     Some(ClaimInfo {
         claim: Some(row.claim),
         permits: Some(row.permits),
-        since: row.origin.is_from(local).then(|| to_duration(local.now - row.since)),
+        since: row
+            .origin
+            .is_from(local)
+            .then(|| to_duration(local.now - row.since)),
         lease_left: Some(to_duration(remaining.nanos())),
         about: StoredClient::from_json(row.client_info.as_bytes())
             .map(|client| client.info_for_claim(row.claim)),

@@ -37,12 +37,16 @@ impl WakeDir {
         for client in names.filter_map(|name| parse_file_name(&name)) {
             sockets.remove_if_dead(&file_name(client));
         }
-        Ok(WakeDir { path: directory.into(), sockets })
+        Ok(WakeDir {
+            path: directory.into(),
+            sockets,
+        })
     }
 
     /// Sends a message to a client of another process. A lost message costs its waiter one heartbeat.
     pub(super) fn send(&self, push: Push) {
-        self.sockets.send(&file_name(push.claim().client()), encode(push).as_bytes());
+        self.sockets
+            .send(&file_name(push.claim().client()), encode(push).as_bytes());
     }
 
     /// Opens a client's socket, if its path allows one. Its messages go to `events`.
@@ -52,7 +56,9 @@ impl WakeDir {
         runtime: &Runtime,
         events: EventSender,
     ) -> Result<Option<WakeSocket>, Error> {
-        let Some((name, datagrams)) = self.bind(&file_name(client))? else { return Ok(None) };
+        let Some((name, datagrams)) = self.bind(&file_name(client))? else {
+            return Ok(None);
+        };
 
         let (stop, stopped) = oneshot::channel();
         let forward = move |message: &[u8]| {
@@ -64,7 +70,11 @@ impl WakeDir {
             select(pin!(datagrams.receive(forward)), stopped).await;
         });
         let path = self.path.join(file_name(client));
-        Ok(Some(WakeSocket { path, _name: name, _stop: stop }))
+        Ok(Some(WakeSocket {
+            path,
+            _name: name,
+            _stop: stop,
+        }))
     }
 
     /// Returns `None` if the path is too long for a socket address, as is common on macOS. The
@@ -132,7 +142,9 @@ fn file_name(client: u64) -> String {
 }
 
 fn parse_file_name(name: &str) -> Option<u64> {
-    let digits = name.strip_suffix(".sock").filter(|digits| digits.len() == 16)?;
+    let digits = name
+        .strip_suffix(".sock")
+        .filter(|digits| digits.len() == 16)?;
     u64::from_str_radix(digits, 16).ok()
 }
 

@@ -30,10 +30,17 @@ impl QueueWindow {
         let front_len = waiters.len();
         let last = waiters.last().map_or(0, |row| row.arrival);
         if front_len < size as usize {
-            return Ok(QueueWindow { rows: waiters, last_arrival: last, front_len: None });
+            return Ok(QueueWindow {
+                rows: waiters,
+                last_arrival: last,
+                front_len: None,
+            });
         }
         for claim in requesters {
-            waiters.extend(rows.find_waiter(resource, *claim)?.filter(|row| row.arrival > last));
+            waiters.extend(
+                rows.find_waiter(resource, *claim)?
+                    .filter(|row| row.arrival > last),
+            );
         }
         waiters.sort_by_key(|row| row.arrival);
         waiters.dedup_by_key(|row| row.arrival);
@@ -51,13 +58,22 @@ impl QueueWindow {
         now: Instant,
         requesters: &[ClaimId],
     ) -> bool {
-        let Some(front_len) = self.front_len else { return true };
+        let Some(front_len) = self.front_len else {
+            return true;
+        };
         let is_eligible = |entry: &&QueueEntry| {
             entry.end.since(now) >= entry.margin && !requesters.contains(&entry.claim)
         };
         // The release of the n-th cooldown notifies the n-th waiter, which must be known too.
-        let blocker = record.places.iter().skip(record.cooldowns()).find(is_eligible);
-        blocker
-            .is_some_and(|entry| self.rows[..front_len].iter().any(|row| row.claim == entry.claim))
+        let blocker = record
+            .places
+            .iter()
+            .skip(record.cooldowns())
+            .find(is_eligible);
+        blocker.is_some_and(|entry| {
+            self.rows[..front_len]
+                .iter()
+                .any(|row| row.claim == entry.claim)
+        })
     }
 }

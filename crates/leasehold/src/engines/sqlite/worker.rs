@@ -68,7 +68,9 @@ impl Job {
 
 /// Replies to the caller, unless it has dropped the future.
 fn respond<T>(reply: ReplyTo<T>, result: Result<T, Error>) {
-    reply.send(result.map_err(|error| error.with_engine(NAME))).ok();
+    reply
+        .send(result.map_err(|error| error.with_engine(NAME)))
+        .ok();
 }
 
 #[derive(Debug)]
@@ -97,13 +99,29 @@ impl Worker {
         context: Context,
         jobs: Receiver<Job>,
     ) -> Result<Worker, Error> {
-        let Context { world: runtime, client, events, .. } = context;
+        let Context {
+            world: runtime,
+            client,
+            events,
+            ..
+        } = context;
         let queue = JobQueue::new(runtime.clone(), events.clone(), jobs);
         let claims = BTreeSet::new();
         let next_check = Instant::from_nanos(0);
-        let mut notifier = Notifier { runtime, client, events, claims, sockets: None, next_check };
+        let mut notifier = Notifier {
+            runtime,
+            client,
+            events,
+            claims,
+            sockets: None,
+            next_check,
+        };
         notifier.connect(&store)?;
-        Ok(Worker { queue, store, notifier })
+        Ok(Worker {
+            queue,
+            store,
+            notifier,
+        })
     }
 
     /// Runs until the engine is closed or dropped.
@@ -114,7 +132,8 @@ impl Worker {
                 let jobs = self.close();
                 // Reply last, so that everything is removed when the caller gets the reply.
                 respond(reply, Ok(()));
-                jobs.into_iter().for_each(|job| job.reject(closed_error(), &events));
+                jobs.into_iter()
+                    .for_each(|job| job.reject(closed_error(), &events));
                 return;
             }
             self.execute(job);
@@ -127,7 +146,11 @@ impl Worker {
 
     fn execute(&mut self, job: Job) {
         let deadline = job.deadline();
-        let Worker { queue, store, notifier } = self;
+        let Worker {
+            queue,
+            store,
+            notifier,
+        } = self;
         let mut tries = 0;
         let mut back_off = || queue.back_off(deadline, &mut tries);
         match job {
@@ -137,7 +160,9 @@ impl Worker {
             }
             Job::Resize((resource, permits), _, reply) => {
                 let result = store
-                    .write(&mut back_off, |transaction| transaction.resize(&resource, permits))
+                    .write(&mut back_off, |transaction| {
+                        transaction.resize(&resource, permits)
+                    })
                     .map(|(before, pushes)| {
                         notifier.push(pushes);
                         before
@@ -160,18 +185,36 @@ impl Worker {
 
     /// Executes the requests for several locks in one transaction: a commit costs more than a request.
     fn execute_requests(&mut self, locks: Vec<Vec<Request>>) {
-        let Worker { queue, store, notifier } = self;
+        let Worker {
+            queue,
+            store,
+            notifier,
+        } = self;
         let deadlines = locks.iter().flatten().map(|request| request.deadline);
         let deadline = deadlines.fold(Instant::FAR, Instant::min);
         let mut tries = 0;
         let mut back_off = || queue.back_off(deadline, &mut tries);
         let execute = |transaction: &Transaction<'_>| {
-            locks.iter().map(|lock| transaction.execute(lock)).collect::<Result<Vec<_>, _>>()
+            locks
+                .iter()
+                .map(|lock| transaction.execute(lock))
+                .collect::<Result<Vec<_>, _>>()
         };
         match store.write(&mut back_off, execute) {
             Ok(executed) => {
-                let results = locks.into_iter().flatten().zip(executed.into_iter().flatten());
-                for (request, Executed { reply, capacity_in_use: capacity, pushes }) in results {
+                let results = locks
+                    .into_iter()
+                    .flatten()
+                    .zip(executed.into_iter().flatten());
+                for (
+                    request,
+                    Executed {
+                        reply,
+                        capacity_in_use: capacity,
+                        pushes,
+                    },
+                ) in results
+                {
                     if let Some(capacity) = capacity {
                         notifier.events.capacity(request.claim, capacity);
                     }
@@ -181,7 +224,9 @@ impl Worker {
             }
             // The damaged rows of one lock must not fail the requests for others.
             Err(error) if locks.len() > 1 && is_corruption(&error) => {
-                locks.into_iter().for_each(|lock| self.execute_requests(vec![lock]));
+                locks
+                    .into_iter()
+                    .for_each(|lock| self.execute_requests(vec![lock]));
             }
             Err(error) => {
                 // A request that was not executed and has time left gets another transaction.
@@ -233,7 +278,9 @@ impl Notifier {
         if store.take_replaced() || self.is_socket_gone() {
             // If this fails, waiters rely on their heartbeats.
             self.connect(store).ok();
-            self.claims.iter().for_each(|claim| self.events.send(Event::AskAgain(*claim)));
+            self.claims
+                .iter()
+                .for_each(|claim| self.events.send(Event::AskAgain(*claim)));
         }
         self.events.send(request.reply_event(reply));
     }

@@ -98,7 +98,9 @@ impl<'a> Reader<'a> {
     /// Reads a list of strings. Stops at the end of the message, whatever the count says.
     pub(super) fn texts(&mut self) -> Vec<String> {
         let count = self.int();
-        (0..count).map_while(|_| (!self.0.is_empty()).then(|| self.text())).collect()
+        (0..count)
+            .map_while(|_| (!self.0.is_empty()).then(|| self.text()))
+            .collect()
     }
 
     pub(super) fn stat(&mut self) -> Stat {
@@ -108,7 +110,11 @@ impl<'a> Reader<'a> {
         let mtime = self.long();
         let version = self.int();
         self.take(32);
-        Stat { mzxid, mtime, version }
+        Stat {
+            mzxid,
+            mtime,
+            version,
+        }
     }
 }
 
@@ -129,7 +135,11 @@ mod tests {
 
     #[test]
     fn message_round_trips_and_truncation_is_harmless() {
-        let message = Message::default().int(-7).long(1 << 40).flag(true).bytes("ä");
+        let message = Message::default()
+            .int(-7)
+            .long(1 << 40)
+            .flag(true)
+            .bytes("ä");
         let mut reader = Reader(&message.0);
         assert_eq!(
             (reader.int(), reader.long(), reader.flag(), reader.text()),

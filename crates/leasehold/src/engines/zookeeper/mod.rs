@@ -59,7 +59,9 @@ pub(crate) async fn connect_as(
         .map_err(|error| error.with_engine(Zookeeper::NAME))?;
     let root = opener.root.clone();
     let link = Link::new(Arc::new(opener), context.runtime(), claims.clone());
-    link.session().await.map_err(|error| error.with_engine(Zookeeper::NAME))?;
+    link.session()
+        .await
+        .map_err(|error| error.with_engine(Zookeeper::NAME))?;
     let store = Zookeeper {
         link,
         root,
@@ -84,9 +86,17 @@ fn parse_url(
 /// Returns the servers and the root node of a URL, without connecting.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error> {
-    let opener =
-        parse_url(url, CredentialSource::default(), context, Claims::new(context.events.clone()))?;
-    Ok(format!("{} {}", crate::engines::record::link::Opener::endpoint(&opener), opener.root))
+    let opener = parse_url(
+        url,
+        CredentialSource::default(),
+        context,
+        Claims::new(context.events.clone()),
+    )?;
+    Ok(format!(
+        "{} {}",
+        crate::engines::record::link::Opener::endpoint(&opener),
+        opener.root
+    ))
 }
 
 /// Parses `bytes` as every kind of message, with and without a length prefix.
@@ -175,15 +185,29 @@ impl Zookeeper {
         let age = connection.clock.age(&stat, &self.runtime);
         let version = self.cache_version(name, &stat);
         let now = leases::now(&self.runtime);
-        let stored =
-            Stored { version, token_base: version, time_base: now, now, text, blocker: None };
+        let stored = Stored {
+            version,
+            token_base: version,
+            time_base: now,
+            now,
+            text,
+            blocker: None,
+        };
         // The server rounds its clock down to milliseconds.
         let written_at = leader_time(stat.mtime.saturating_add(1));
-        let now = if age.is_zero() { leader_time(stat.mtime) } else { written_at + age };
+        let now = if age.is_zero() {
+            leader_time(stat.mtime)
+        } else {
+            written_at + age
+        };
         self.leases.measure_with_clock(
             name,
             stored,
-            StoreTimes { written: Some(written_at), now, likely_now: now },
+            StoreTimes {
+                written: Some(written_at),
+                now,
+                likely_now: now,
+            },
         )
     }
 
@@ -229,12 +253,18 @@ impl Zookeeper {
         if write_twice {
             writes.push(record.clone());
         }
-        writes.push((record.0, record.1, version.wrapping_add(i32::from(write_twice))));
+        writes.push((
+            record.0,
+            record.1,
+            version.wrapping_add(i32::from(write_twice)),
+        ));
         let stat = loop {
             let result = match &writes[..] {
-                [(path, data, version)] => {
-                    connection.session.write(path, data, *version).await.map_err(|error| (0, error))
-                }
+                [(path, data, version)] => connection
+                    .session
+                    .write(path, data, *version)
+                    .await
+                    .map_err(|error| (0, error)),
                 _ => connection.session.write_all(&writes).await,
             };
             match result {
@@ -251,7 +281,8 @@ impl Zookeeper {
         };
         connection.clock.set(&stat, &self.runtime);
         let write = self.cache_version(name, &stat);
-        self.leases.on_write(name, &text, write, change.time_base.unwrap_or(sent_at));
+        self.leases
+            .on_write(name, &text, write, change.time_base.unwrap_or(sent_at));
         Ok(Write::Done(write))
     }
 }
@@ -270,8 +301,12 @@ impl RecordStore for Zookeeper {
             // A session starts after the writes of earlier sessions, so a read misses none.
             return self.load(name).await.map(Write::Conflict);
         }
-        if let Some(CachedVersion { node_version: count, .. }) =
-            self.cached_version(name).filter(|cached| cached.node_version % 2 == 1)
+        if let Some(CachedVersion {
+            node_version: count,
+            ..
+        }) = self
+            .cached_version(name)
+            .filter(|cached| cached.node_version % 2 == 1)
         {
             return self.put(name, count, change).await;
         }
@@ -292,7 +327,10 @@ impl RecordStore for Zookeeper {
         }
         match node {
             Ok((_, stat)) if stat.version % 2 == 1 => self.put(name, stat.version, change).await,
-            node => self.on_read(name, node, &connection).await.map(Write::Conflict),
+            node => self
+                .on_read(name, node, &connection)
+                .await
+                .map(Write::Conflict),
         }
     }
 
@@ -310,13 +348,20 @@ impl RecordStore for Zookeeper {
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
         let connection = self.link.session().await?;
-        let node = connection.session.read(&self.path(name.as_str()), false).await;
+        let node = connection
+            .session
+            .read(&self.path(name.as_str()), false)
+            .await;
         self.on_read(name, node, &connection).await
     }
 
     async fn subscribe(&self, name: &ResourceName) -> Result<NextChange, Error> {
         let connection = self.link.session().await?;
-        connection.session.watch(&self.path(name.as_str())).await.map_err(to_error)
+        connection
+            .session
+            .watch(&self.path(name.as_str()))
+            .await
+            .map_err(to_error)
     }
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
@@ -344,14 +389,18 @@ impl RecordStore for Zookeeper {
             let first = names.partition_point(|name| name.as_str() <= after);
             names[first..].iter().take(PAGE_SIZE).cloned().collect()
         };
-        let results =
-            join_all(page.iter().map(|name| connection.session.read(&self.path(name), false)))
-                .await;
+        let results = join_all(
+            page.iter()
+                .map(|name| connection.session.read(&self.path(name), false)),
+        )
+        .await;
         connection.refresh_clock(&self.runtime).await?;
         let mut records = Vec::with_capacity(page.len());
         for (name, node) in page.into_iter().zip(results) {
             // Skip invalid names: no Leasehold client wrote them.
-            let Ok(resource) = ResourceName::stored(&name) else { continue };
+            let Ok(resource) = ResourceName::stored(&name) else {
+                continue;
+            };
             let stored = match node {
                 Ok(node) => self.to_stored(&resource, node, &connection),
                 Err(ZooKeeperError::Rejected(code::NO_NODE)) => Stored::absent(),
@@ -364,13 +413,23 @@ impl RecordStore for Zookeeper {
 
     async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {
         let removals = records.iter().map(|&(name, version)| async move {
-            let cached =
-                ResourceName::stored(name).ok().and_then(|name| self.cached_version(&name));
+            let cached = ResourceName::stored(name)
+                .ok()
+                .and_then(|name| self.cached_version(&name));
             let Some(cached) = cached.filter(|cached| cached.write == version) else {
                 return Ok(());
             };
-            let request = Message::default().bytes(self.path(name)).int(cached.node_version);
-            match self.link.session().await?.session.send(opcode::DELETE, request).await {
+            let request = Message::default()
+                .bytes(self.path(name))
+                .int(cached.node_version);
+            match self
+                .link
+                .session()
+                .await?
+                .session
+                .send(opcode::DELETE, request)
+                .await
+            {
                 Ok(_) | Err(ZooKeeperError::Rejected(code::NO_NODE | code::BAD_VERSION)) => Ok(()),
                 Err(error) => Err(to_error(error)),
             }

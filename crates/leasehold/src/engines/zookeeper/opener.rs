@@ -61,7 +61,11 @@ impl LeaderClock {
         let leader_now = leader_time(last.mtime) + elapsed.mul_f64(0.99);
         let age = leader_now.since(leader_time(node.mtime.saturating_add(1)));
         // The leader's clock may have been set back, but a write after ours is younger than ours.
-        if node.mzxid > last.mzxid { age.min(elapsed) } else { age }
+        if node.mzxid > last.mzxid {
+            age.min(elapsed)
+        } else {
+            age
+        }
     }
 }
 
@@ -82,7 +86,11 @@ impl Connection {
 /// Only a write reveals the leader's clock, so a read-only client uses the host's. This affects
 /// what it displays, but no lease.
 fn local_time(runtime: &Runtime) -> Stat {
-    Stat { mzxid: i64::MAX, mtime: (runtime.wall_micros() / 1000).cast_signed(), version: 0 }
+    Stat {
+        mzxid: i64::MAX,
+        mtime: (runtime.wall_micros() / 1000).cast_signed(),
+        version: 0,
+    }
 }
 
 /// Returns the node in which a client receives its notifications.
@@ -118,7 +126,12 @@ impl ZookeeperOpener {
             Error::config("the URL cannot be read: write zookeeper://HOST:PORT,HOST:PORT/PATH or zookeeper://USER:PASSWORD@HOST, and @ : / ? # % of a password as %40 %3A %2F %3F %23 %25")
         })?;
         url.reject_unknown("tls, ca, cert and key")?;
-        if servers.path.split('/').skip(1).any(|node| ["", ".", ".."].contains(&node)) {
+        if servers
+            .path
+            .split('/')
+            .skip(1)
+            .any(|node| ["", ".", ".."].contains(&node))
+        {
             return Err(Error::config(
                 "the path in the URL is not a valid ZooKeeper path: write it without //, /./ and /../",
             ));
@@ -136,7 +149,9 @@ impl ZookeeperOpener {
         };
         #[cfg(not(feature = "tls"))]
         if encrypted {
-            return Err(Error::unsupported("TLS needs the feature tls, which this build lacks"));
+            return Err(Error::unsupported(
+                "TLS needs the feature tls, which this build lacks",
+            ));
         }
         let root = format!("{}/leasehold", servers.path);
         let last_zxid = Arc::new(AtomicI64::new(0));
@@ -168,7 +183,10 @@ impl ZookeeperOpener {
                 tls_error.unwrap_or_else(|| dial_error(error))
             };
             let connector = tokio_rustls::TlsConnector::from(Arc::clone(config));
-            let stream = connector.connect(name, stream).await.map_err(handshake_error)?;
+            let stream = connector
+                .connect(name, stream)
+                .await
+                .map_err(handshake_error)?;
             return self.open_session(stream, host).await;
         }
         self.open_session(stream, host).await
@@ -209,7 +227,9 @@ impl ZookeeperOpener {
         let claims = self.claims.clone();
         let inbox = connection.inbox.clone();
         let work = async move {
-            let Some(inbox) = inbox else { return io_task.await };
+            let Some(inbox) = inbox else {
+                return io_task.await;
+            };
             select(io_task, pin!(listen(&session, &inbox, &changed, &claims))).await;
         };
         Ok((connection, Box::pin(work)))
@@ -226,9 +246,16 @@ impl ZookeeperOpener {
             node_acl = acl_for("auth", "");
         }
         if self.claims.events.is_read_only() {
-            session.send(opcode::SYNC, Message::default().bytes(&self.root)).await?;
+            session
+                .send(opcode::SYNC, Message::default().bytes(&self.root))
+                .await?;
             let clock = LeaderClock(Mutex::new((local_time(&self.runtime), self.runtime.now())));
-            return Ok(Connection { session, acl: node_acl, clock, inbox: None });
+            return Ok(Connection {
+                session,
+                acl: node_acl,
+                clock,
+                inbox: None,
+            });
         }
         let inbox = inbox_path(&self.root, self.client);
         let stat = loop {
@@ -248,7 +275,12 @@ impl ZookeeperOpener {
         };
         session.read(&inbox, true).await?;
         let clock = LeaderClock(Mutex::new((stat, self.runtime.now())));
-        Ok(Connection { session, acl: node_acl, clock, inbox: Some(inbox) })
+        Ok(Connection {
+            session,
+            acl: node_acl,
+            clock,
+            inbox: Some(inbox),
+        })
     }
 
     /// Returns the current login and the earlier ones. The ACL of a node names the password that it
@@ -268,8 +300,12 @@ impl ZookeeperOpener {
     }
 
     async fn create_root(&self, session: &Session, acl: &Message) -> Result<(), ZooKeeperError> {
-        let prefix_ends =
-            self.root.match_indices('/').skip(1).map(|(end, _)| end).chain([self.root.len()]);
+        let prefix_ends = self
+            .root
+            .match_indices('/')
+            .skip(1)
+            .map(|(end, _)| end)
+            .chain([self.root.len()]);
         for end in prefix_ends {
             match session.create(&self.root[..end], "", acl, 0).await {
                 // A user may lack the permission to create an ancestor that already exists.
@@ -287,7 +323,10 @@ impl Opener for ZookeeperOpener {
 
     async fn open(self: &Arc<Self>) -> Result<(Connection, IoTask), Error> {
         let open = |index: usize| self.open_host(&self.servers.hosts[index]);
-        self.servers.login.source.on_login(self.servers.open_first(&self.runtime, open).await)
+        self.servers
+            .login
+            .source
+            .on_login(self.servers.open_first(&self.runtime, open).await)
     }
 
     fn endpoint(&self) -> String {
@@ -300,7 +339,9 @@ async fn listen(session: &Session, inbox: &str, changed: &Notify, claims: &Claim
     let mut last_version = 0;
     loop {
         changed.notified().await;
-        let Ok((text, stat)) = session.read(inbox, true).await else { return };
+        let Ok((text, stat)) = session.read(inbox, true).await else {
+            return;
+        };
         if stat.version == last_version + 1 {
             claims.on_notifications(&text, write_number(&stat));
         } else if stat.version != last_version {

@@ -90,15 +90,26 @@ impl Session {
         let timeout = Duration::from_millis(u64::try_from(reader.int()).unwrap_or(0).max(1));
         let (requests, queue) = mpsc::unbounded_channel();
         let subscribers = Arc::<Subscribers>::default();
-        let session = Session { requests, subscribers: Arc::clone(&subscribers) };
+        let session = Session {
+            requests,
+            subscribers: Arc::clone(&subscribers),
+        };
         let work = async move {
             let (mut input, mut output) = split(stream);
-            let session_io =
-                SessionIo { pending: Mutex::default(), last_zxid, changed, subscribers, runtime };
+            let session_io = SessionIo {
+                pending: Mutex::default(),
+                last_zxid,
+                changed,
+                subscribers,
+                runtime,
+            };
             // The server replies to pings, so a silent server is dead.
             let receiving = session_io.receive(&mut input, timeout * 2 / 3);
-            select(pin!(receiving), pin!(session_io.transmit(&mut output, queue, timeout / 3)))
-                .await;
+            select(
+                pin!(receiving),
+                pin!(session_io.transmit(&mut output, queue, timeout / 3)),
+            )
+            .await;
         };
         Ok((session, work))
     }
@@ -125,7 +136,11 @@ impl Session {
     ) -> impl Future<Output = Result<Stat, ZooKeeperError>> + Send + use<> {
         let created = self.send(
             opcode::CREATE,
-            Message::default().bytes(path).bytes(data).append(acl).int(flags),
+            Message::default()
+                .bytes(path)
+                .bytes(data)
+                .append(acl)
+                .int(flags),
         );
         async move {
             let reply = created.await?;
@@ -152,7 +167,10 @@ impl Session {
     /// Subscribes to the next change of a node, which need not exist yet.
     pub(super) async fn watch(&self, path: &str) -> Result<NextChange, ZooKeeperError> {
         let change = self.subscribers.subscribe(path);
-        match self.send(opcode::EXISTS, Message::default().bytes(path).flag(true)).await {
+        match self
+            .send(opcode::EXISTS, Message::default().bytes(path).flag(true))
+            .await
+        {
             Ok(_) | Err(ZooKeeperError::Rejected(code::NO_NODE)) => Ok(change),
             Err(error) => Err(error),
         }
@@ -166,7 +184,10 @@ impl Session {
         version: i32,
     ) -> Result<Stat, ZooKeeperError> {
         let reply = self
-            .send(opcode::WRITE, Message::default().bytes(path).bytes(data).int(version))
+            .send(
+                opcode::WRITE,
+                Message::default().bytes(path).bytes(data).int(version),
+            )
             .await?;
         Ok(Reader(&reply).stat())
     }
@@ -222,21 +243,25 @@ impl SessionIo {
     ) {
         let mut xid = 0;
         loop {
-            let written =
-                match self.runtime.timeout_at(self.runtime.now() + interval, requests.recv()).await
-                {
-                    Some(Some((op, message, reply))) => {
-                        self.pending.locked().push_back(reply);
-                        xid = (xid + 1) & i32::MAX;
-                        write_message(output, &Message::default().int(xid).int(op).append(&message))
-                            .await
-                    }
-                    Some(None) => return,
-                    None => {
-                        write_message(output, &Message::default().int(PING_XID).int(opcode::PING))
-                            .await
-                    }
-                };
+            let written = match self
+                .runtime
+                .timeout_at(self.runtime.now() + interval, requests.recv())
+                .await
+            {
+                Some(Some((op, message, reply))) => {
+                    self.pending.locked().push_back(reply);
+                    xid = (xid + 1) & i32::MAX;
+                    write_message(
+                        output,
+                        &Message::default().int(xid).int(op).append(&message),
+                    )
+                    .await
+                }
+                Some(None) => return,
+                None => {
+                    write_message(output, &Message::default().int(PING_XID).int(opcode::PING)).await
+                }
+            };
             if written.is_err() {
                 return;
             }
@@ -245,8 +270,10 @@ impl SessionIo {
 
     /// Dispatches incoming messages until none arrives within `timeout`.
     async fn receive(&self, input: &mut (impl AsyncRead + Unpin), timeout: Duration) {
-        while let Some(Ok(message)) =
-            self.runtime.timeout_at(self.runtime.now() + timeout, read_message(input)).await
+        while let Some(Ok(message)) = self
+            .runtime
+            .timeout_at(self.runtime.now() + timeout, read_message(input))
+            .await
         {
             let mut reader = Reader(&message);
             let xid = reader.int();
@@ -283,7 +310,9 @@ async fn write_message(
     output: &mut (impl AsyncWrite + Unpin),
     message: &Message,
 ) -> io::Result<()> {
-    output.write_all(&Message::default().bytes(&message.0).0).await
+    output
+        .write_all(&Message::default().bytes(&message.0).0)
+        .await
 }
 
 pub(super) async fn read_message(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {

@@ -52,13 +52,19 @@ pub struct LeaderChanges {
 impl Election {
     pub(crate) fn new(lock: Lock) -> Election {
         // Each term needs its own claim, so that a change of leader is visible in the store.
-        Election { lock: lock.local_queue(false), resigned: Arc::default() }
+        Election {
+            lock: lock.local_queue(false),
+            resigned: Arc::default(),
+        }
     }
 
     /// Sets options of the underlying lock: `election.with(|lock| lock.ttl(TTL))`. If the leader
     /// crashes, the next candidate takes over after one TTL.
     pub fn with(self, configure: impl FnOnce(Lock) -> Lock) -> Election {
-        Election { lock: configure(self.lock).local_queue(false), ..self }
+        Election {
+            lock: configure(self.lock).local_queue(false),
+            ..self
+        }
     }
 
     /// Waits until this client is the leader, which it remains until the last clone of the guard is
@@ -117,7 +123,12 @@ impl Election {
     /// # Cancel safety
     /// This method is cancel safe: it only reads.
     pub async fn leader(&self) -> Result<Option<ClaimInfo>, Error> {
-        let inspection = self.lock.session().driver().inspect(self.lock.resource()).await?;
+        let inspection = self
+            .lock
+            .session()
+            .driver()
+            .inspect(self.lock.resource())
+            .await?;
         Ok(leader_of(&inspection).cloned())
     }
 
@@ -140,7 +151,10 @@ impl Election {
     /// # }
     /// ```
     pub fn changes(&self) -> LeaderChanges {
-        LeaderChanges { lock: self.lock.clone(), last_seen: None }
+        LeaderChanges {
+            lock: self.lock.clone(),
+            last_seen: None,
+        }
     }
 }
 
@@ -161,7 +175,9 @@ impl LeaderChanges {
     pub async fn next(&mut self) -> Result<Option<ClaimInfo>, Error> {
         loop {
             let driver = self.lock.session().driver();
-            let current = driver.watch(self.lock.resource(), self.last_seen.as_ref()).await?;
+            let current = driver
+                .watch(self.lock.resource(), self.last_seen.as_ref())
+                .await?;
             let leader = leader_of(&current).cloned();
             let previous = self.last_seen.replace(current);
             if previous.is_none_or(|previous| leader_changed(leader_of(&previous), leader.as_ref()))
@@ -184,5 +200,8 @@ fn leader_changed(before: Option<&ClaimInfo>, after: Option<&ClaimInfo>) -> bool
 /// Returns the holder, unless it is revoked or in cooldown.
 fn leader_of(inspection: &Inspection) -> Option<&ClaimInfo> {
     let has_ended = |state: ClaimState| matches!(state, ClaimState::Cooldown | ClaimState::Revoked);
-    inspection.holders.iter().find(|holder| !has_ended(holder.state))
+    inspection
+        .holders
+        .iter()
+        .find(|holder| !has_ended(holder.state))
 }

@@ -82,11 +82,19 @@ impl Lock {
         }
         let spec = PreparedLock::new(session.default_spec(resource, permits));
         let session = Arc::clone(session);
-        Ok(Lock { session, spec, owner: None, invalid_permits: None })
+        Ok(Lock {
+            session,
+            spec,
+            owner: None,
+            invalid_permits: None,
+        })
     }
 
     fn modify(self, change: impl FnOnce(&mut LockSpec)) -> Lock {
-        Lock { spec: self.spec.modify(change), ..self }
+        Lock {
+            spec: self.spec.modify(change),
+            ..self
+        }
     }
 
     pub(super) fn session(&self) -> &Arc<ClientSession> {
@@ -122,10 +130,14 @@ impl Lock {
     /// ```
     pub fn permits(self, permits: u32) -> Lock {
         match PermitRequest::new(permits, self.spec.permits.capacity()) {
-            Some(request) => {
-                Lock { invalid_permits: None, ..self.modify(|spec| spec.permits = request) }
-            }
-            None => Lock { invalid_permits: Some(permits), ..self },
+            Some(request) => Lock {
+                invalid_permits: None,
+                ..self.modify(|spec| spec.permits = request)
+            },
+            None => Lock {
+                invalid_permits: Some(permits),
+                ..self
+            },
         }
     }
 
@@ -288,6 +300,10 @@ impl Lock {
                 format!("the label must be at most {MAX_LABEL_BYTES} bytes, got {length}");
             return Err(Error::config(message).with_resource(self.resource()));
         }
-        Ok(self.session.acquire(&self.spec, self.owner, limit).await?.map(Guard::from_hold))
+        Ok(self
+            .session
+            .acquire(&self.spec, self.owner, limit)
+            .await?
+            .map(Guard::from_hold))
     }
 }

@@ -84,7 +84,9 @@ impl LockSet {
 
     /// Sets options of each lock: `set.with(|lock| lock.ttl(TTL))`.
     pub fn with(self, configure: impl FnMut(Lock) -> Lock) -> LockSet {
-        LockSet { locks: self.locks.into_iter().map(configure).collect() }
+        LockSet {
+            locks: self.locks.into_iter().map(configure).collect(),
+        }
     }
 
     /// Acquires all locks if they are free. `None` if another claim holds one of them.
@@ -122,7 +124,8 @@ impl LockSet {
     /// Dropping the future releases the locks that were acquired so far.
     pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Option<GuardSet>, Error> {
         let deadline = self.now() + timeout;
-        self.acquire_with(|| WaitLimit::For(deadline.since(self.now()))).await
+        self.acquire_with(|| WaitLimit::For(deadline.since(self.now())))
+            .await
     }
 
     /// Takes over detached holds of these locks, whose claims and tokens `fence_for` returns.
@@ -159,15 +162,24 @@ impl LockSet {
 
     async fn acquire_with(&self, limit: impl Fn() -> WaitLimit) -> Result<Option<GuardSet>, Error> {
         // Releases the acquired locks on an early return, or if this future is dropped.
-        let mut partial = PartialLockSet { guards: Vec::with_capacity(self.locks.len()) };
+        let mut partial = PartialLockSet {
+            guards: Vec::with_capacity(self.locks.len()),
+        };
         let (first, others) = self.locks.split_first().expect("a lock set is never empty");
-        let Some(guard) = first.acquire_with(limit()).await? else { return Ok(None) };
+        let Some(guard) = first.acquire_with(limit()).await? else {
+            return Ok(None);
+        };
         partial.guards.push(guard);
         if !others.is_empty() && !Box::pin(partial.acquire_rest(others, limit)).await? {
             return Ok(None);
         }
-        partial.guards.iter().try_for_each(|guard| guard.check(Duration::ZERO))?;
-        Ok(Some(GuardSet { guards: std::mem::take(&mut partial.guards) }))
+        partial
+            .guards
+            .iter()
+            .try_for_each(|guard| guard.check(Duration::ZERO))?;
+        Ok(Some(GuardSet {
+            guards: std::mem::take(&mut partial.guards),
+        }))
     }
 
     fn now(&self) -> Instant {
@@ -193,7 +205,12 @@ impl PartialLockSet {
         for lock in locks {
             let last = self.guards.last().expect("the first lock is held").clone();
             hold_ends.push(async move { last.wait_for_end().await });
-            match select(pin!(lock.acquire_with(limit())), hold_ends.select_next_some()).await {
+            match select(
+                pin!(lock.acquire_with(limit())),
+                hold_ends.select_next_some(),
+            )
+            .await
+            {
                 Either::Left((acquired, _)) => match acquired? {
                     Some(guard) => self.guards.push(guard),
                     None => return Ok(false),
@@ -226,7 +243,11 @@ impl GuardSet {
     pub fn fences(&self) -> Result<Vec<(&str, Fence)>, Error> {
         self.guards.iter().try_for_each(Guard::require_exclusive)?;
 
-        Ok(self.guards.iter().map(|guard| (guard.resource().as_str(), guard.fence())).collect())
+        Ok(self
+            .guards
+            .iter()
+            .map(|guard| (guard.resource().as_str(), guard.fence()))
+            .collect())
     }
 
     /// Checks that at least `min_remaining` of each lease is left. See [`Guard::check`].
@@ -234,7 +255,9 @@ impl GuardSet {
     /// # Errors
     /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if less is left of one, or a hold has ended.
     pub fn check(&self, min_remaining: Duration) -> Result<(), Error> {
-        self.guards.iter().try_for_each(|guard| guard.check(min_remaining))
+        self.guards
+            .iter()
+            .try_for_each(|guard| guard.check(min_remaining))
     }
 
     /// Runs `work` while all holds last. Drops `work` when one of them ends. See [`Guard::run`].

@@ -39,7 +39,9 @@ impl RwLock {
     pub(crate) fn new(session: &Arc<ClientSession>, name: &str) -> Result<RwLock, Error> {
         let one_permit =
             PermitRequest::new(1, PermitRequest::READERS).expect("a read-write lock has a permit");
-        Ok(RwLock { reader: Lock::new(session, name, one_permit)? })
+        Ok(RwLock {
+            reader: Lock::new(session, name, one_permit)?,
+        })
     }
 
     /// Returns the lock for shared read access.

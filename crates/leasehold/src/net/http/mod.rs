@@ -44,7 +44,13 @@ impl HttpRoute {
     pub(crate) fn new(tls: TlsConfig, server: &str) -> HttpRoute {
         let is_local = is_local(server);
         let remedies = &Remedies::IN_URL;
-        HttpRoute { tls, is_local, proxy: None, host: None, remedies }
+        HttpRoute {
+            tls,
+            is_local,
+            proxy: None,
+            host: None,
+            remedies,
+        }
     }
 }
 
@@ -81,7 +87,10 @@ impl Http {
             write_limit_until: Instant::from_nanos(0),
             is_minio: false,
         };
-        Ok(Http { runtime: runtime.clone(), state: Mutex::new(state) })
+        Ok(Http {
+            runtime: runtime.clone(),
+            state: Mutex::new(state),
+        })
     }
 
     pub(crate) fn runtime(&self) -> &Runtime {
@@ -95,7 +104,9 @@ impl Http {
     pub(crate) fn client(&self) -> Result<HttpPool, Error> {
         let state = self.state.locked();
         if self.runtime.now() < state.paused_until {
-            return Err(Error::unavailable(format!("the server {TOO_MANY_REQUESTS}")));
+            return Err(Error::unavailable(format!(
+                "the server {TOO_MANY_REQUESTS}"
+            )));
         }
         Ok(state.client.clone())
     }
@@ -250,13 +261,20 @@ pub(crate) fn tls_config(
     verify: Verify,
     encrypted: bool,
 ) -> Result<TlsConfig, Error> {
-    let roots = if encrypted { ca.into() } else { ca.map_or(Roots::SystemIfAny, Roots::File) };
+    let roots = if encrypted {
+        ca.into()
+    } else {
+        ca.map_or(Roots::SystemIfAny, Roots::File)
+    };
     client_config(roots, verify, None)
 }
 
 /// Returns true if the service rejected a request because of overload or a rate limit.
 pub(crate) fn is_throttled(status: StatusCode) -> bool {
-    matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE)
+    matches!(
+        status,
+        StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
+    )
 }
 
 const TOO_MANY_REQUESTS: &str = "has too many requests, and asks for a pause";
@@ -265,7 +283,11 @@ const TOO_MANY_REQUESTS: &str = "has too many requests, and asks for a pause";
 /// gateway also returns 503 if it loses the server's response.
 pub(crate) fn throttled_error(status: StatusCode) -> Error {
     let error = Error::unavailable(format!("the server {TOO_MANY_REQUESTS}"));
-    if status == StatusCode::TOO_MANY_REQUESTS { error } else { error.with_unknown_outcome() }
+    if status == StatusCode::TOO_MANY_REQUESTS {
+        error
+    } else {
+        error.with_unknown_outcome()
+    }
 }
 
 /// Returns the error for a status that has no specific meaning for the store.
@@ -301,13 +323,16 @@ where
     let task = runtime.spawn_with_output(async move {
         let timed_out = || Err(Error::unavailable("the server does not answer"));
         let mut work = std::pin::pin!(work);
-        let mut result = clock.timeout_at(clock.now() + OPEN_TIMEOUT, &mut work).await;
+        let mut result = clock
+            .timeout_at(clock.now() + OPEN_TIMEOUT, &mut work)
+            .await;
         if result.is_none() && has_responded() {
             result = clock.timeout_at(clock.now() + OPEN_TIMEOUT * 2, work).await;
         }
         result.unwrap_or_else(timed_out)
     });
-    task.await.unwrap_or_else(|| Err(Error::unavailable("the client was closed")))
+    task.await
+        .unwrap_or_else(|| Err(Error::unavailable("the client was closed")))
 }
 
 /// Converts a time of the store's clock. Returns `None` for 0, which stands for a missing header.
@@ -336,7 +361,11 @@ mod tests {
 
     #[test]
     fn local_server_is_detected_by_name_or_address() {
-        for server in ["https://127.0.0.1:6443", "http://localhost:9000", "https://[::1]:1/x"] {
+        for server in [
+            "https://127.0.0.1:6443",
+            "http://localhost:9000",
+            "https://[::1]:1/x",
+        ] {
             assert!(is_local(server), "{server}");
         }
         for server in ["", "https://10.0.0.1", "https://localhost.example.com:6443"] {
@@ -347,7 +376,10 @@ mod tests {
     #[test]
     fn date_header_sets_server_time() {
         let http = http();
-        http.on_response(StatusCode::OK, &headers("Thu, 01 Jan 1970 00:01:40 GMT", None));
+        http.on_response(
+            StatusCode::OK,
+            &headers("Thu, 01 Jan 1970 00:01:40 GMT", None),
+        );
         assert!((from_unix_secs(100)..from_unix_secs(160)).contains(&Some(http.server_time())));
         assert!((100_000_000..160_000_000).contains(&http.server_micros()));
     }

@@ -90,13 +90,20 @@ impl HttpPool {
             HttpPool::Real(client) => Ok(client.execute(request).await?),
             #[cfg(feature = "_simulation")]
             HttpPool::Simulated(pool) => {
-                let body = request.body().and_then(reqwest::Body::as_bytes).unwrap_or_default();
+                let body = request
+                    .body()
+                    .and_then(reqwest::Body::as_bytes)
+                    .unwrap_or_default();
                 let url = request.url().to_string();
                 let response =
                     pool.send(to_simulated(request.method(), url, request.headers(), body));
                 let response = response.await?;
-                let body = response.stream.map_or_else(|| response.body.into(), stream_body);
-                Ok(response_head(response.status, response.headers).body(body)?.into())
+                let body = response
+                    .stream
+                    .map_or_else(|| response.body.into(), stream_body);
+                Ok(response_head(response.status, response.headers)
+                    .body(body)?
+                    .into())
             }
         }
     }
@@ -120,14 +127,24 @@ fn to_simulated(
     body: &[u8],
 ) -> NetworkRequest {
     let text = |value: &http::HeaderValue| value.to_str().unwrap_or_default().to_owned();
-    let headers = headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect();
-    NetworkRequest { method: method.to_string(), target, headers, body: body.to_vec() }
+    let headers = headers
+        .iter()
+        .map(|(name, value)| (name.to_string(), text(value)))
+        .collect();
+    NetworkRequest {
+        method: method.to_string(),
+        target,
+        headers,
+        body: body.to_vec(),
+    }
 }
 
 #[cfg(feature = "_simulation")]
 fn response_head(status: u16, headers: Vec<(&'static str, String)>) -> http::response::Builder {
     let head = http::Response::builder().status(status);
-    headers.into_iter().fold(head, |head, (name, value)| head.header(name, value))
+    headers
+        .into_iter()
+        .fold(head, |head, (name, value)| head.header(name, value))
 }
 
 #[cfg(feature = "_simulation")]

@@ -23,9 +23,14 @@ impl<'a> X509<'a> {
     pub(crate) fn parse(der: &'a [u8]) -> Option<X509<'a>> {
         // Bytes after the certificate are ignored.
         let der = SliceReader::new(der).ok()?.tlv_bytes().ok()?;
-        let tbs_bytes =
-            SliceReader::new(AnyRef::from_der(der).ok()?.value()).ok()?.tlv_bytes().ok()?;
-        Some(X509 { parsed: CertificateInner::from_der(der).ok()?, tbs_bytes })
+        let tbs_bytes = SliceReader::new(AnyRef::from_der(der).ok()?.value())
+            .ok()?
+            .tlv_bytes()
+            .ok()?;
+        Some(X509 {
+            parsed: CertificateInner::from_der(der).ok()?,
+            tbs_bytes,
+        })
     }
 
     /// True for version 1, which has no extensions.
@@ -69,9 +74,17 @@ impl<'a> X509<'a> {
             ext.extn_id == NameConstraints::OID
                 || (ext.critical && ![BasicConstraints::OID, KeyUsage::OID].contains(&ext.extn_id))
         };
-        let max = self.constraints().and_then(|constraints| constraints.path_len_constraint);
+        let max = self
+            .constraints()
+            .and_then(|constraints| constraints.path_len_constraint);
         self.is_ca()
-            && !self.parsed.tbs_certificate().extensions().into_iter().flatten().any(is_limit)
+            && !self
+                .parsed
+                .tbs_certificate()
+                .extensions()
+                .into_iter()
+                .flatten()
+                .any(is_limit)
             && max.is_none_or(|max| count <= usize::from(max))
     }
 
@@ -123,18 +136,26 @@ mod tests {
     /// alone, with `pathlen:2`, with name constraints, and with an unknown critical extension.
     fn certificates() -> Vec<CertificateDer<'static>> {
         let pem = include_bytes!("test_certificates.pem");
-        CertificateDer::pem_slice_iter(pem).map(Result::unwrap).collect()
+        CertificateDer::pem_slice_iter(pem)
+            .map(Result::unwrap)
+            .collect()
     }
 
     #[test]
     fn ca_constraints_are_parsed() {
         let limits = |der: &CertificateDer<'_>| {
             let cert = X509::parse(der).unwrap();
-            (cert.is_ca(), (0..5).filter(|count| cert.allows_path_len(*count)).count())
+            (
+                cert.is_ca(),
+                (0..5).filter(|count| cert.allows_path_len(*count)).count(),
+            )
         };
 
         let actual: Vec<_> = certificates().iter().map(limits).collect();
-        assert_eq!(actual, [(false, 0), (true, 5), (true, 3), (true, 0), (true, 0)]);
+        assert_eq!(
+            actual,
+            [(false, 0), (true, 5), (true, 3), (true, 0), (true, 0)]
+        );
     }
 
     #[test]

@@ -60,10 +60,23 @@ pub(crate) fn client_config(
     identity: Option<(&str, &str)>,
 ) -> Result<Arc<ClientConfig>, Error> {
     let verifier = build_verifier(roots, verify, None)?;
-    let Some((certificate, key)) = identity else { return client_config_from_pem(verifier, None) };
-    let texts = (read_file("certificates", certificate)?, read_file("private key", key)?);
-    let identity =
-        (Pem { text: &texts.0, origin: certificate }, Pem { text: &texts.1, origin: key });
+    let Some((certificate, key)) = identity else {
+        return client_config_from_pem(verifier, None);
+    };
+    let texts = (
+        read_file("certificates", certificate)?,
+        read_file("private key", key)?,
+    );
+    let identity = (
+        Pem {
+            text: &texts.0,
+            origin: certificate,
+        },
+        Pem {
+            text: &texts.1,
+            origin: key,
+        },
+    );
     client_config_from_pem(verifier, Some(identity))
 }
 
@@ -77,10 +90,14 @@ pub(crate) fn client_config_from_pem(
 ) -> Result<Arc<ClientConfig>, Error> {
     let provider = Arc::new(default_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
-    let builder = builder.with_safe_default_protocol_versions().map_err(|error| {
-        Error::unsupported("this build has no TLS version to offer").caused_by(error)
-    })?;
-    let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
+    let builder = builder
+        .with_safe_default_protocol_versions()
+        .map_err(|error| {
+            Error::unsupported("this build has no TLS version to offer").caused_by(error)
+        })?;
+    let builder = builder
+        .dangerous()
+        .with_custom_certificate_verifier(verifier);
     let Some((certificate, key)) = identity else {
         return Ok(Arc::new(builder.with_no_client_auth()));
     };
@@ -89,17 +106,25 @@ pub(crate) fn client_config_from_pem(
         Error::config(format!("the private key in {} cannot be read", key.origin)).caused_by(error)
     })?;
     let mismatch = |error: rustls::Error| {
-        Error::config(format!("the certificate in {} does not match its key", certificate.origin))
-            .caused_by(error)
+        Error::config(format!(
+            "the certificate in {} does not match its key",
+            certificate.origin
+        ))
+        .caused_by(error)
     };
-    let key = provider.key_provider.load_private_key(key).map_err(mismatch)?;
+    let key = provider
+        .key_provider
+        .load_private_key(key)
+        .map_err(mismatch)?;
     // WebPKI cannot parse a version 1 certificate, so only the server can check it.
     let is_v1 = X509::parse(&chain[0]).is_some_and(|certificate| certificate.is_v1());
     let certified = CertifiedKey::new(chain, key);
     if !is_v1 {
         certified.keys_match().map_err(mismatch)?;
     }
-    Ok(Arc::new(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))))
+    Ok(Arc::new(builder.with_client_cert_resolver(Arc::new(
+        SingleCertAndKey::from(certified),
+    ))))
 }
 
 /// Verifies servers against `roots`, and against `name` instead of their host if there is one.
@@ -123,10 +148,17 @@ pub(crate) fn build_verifier(
         Roots::SystemIfAny => {
             system_root_store().map_or_else(|_| empty(), |it| CertificateVerifier::new(it, verify))
         }
-        Roots::File(origin) => from_pem(Pem { text: &read_file("certificates", origin)?, origin })?,
+        Roots::File(origin) => from_pem(Pem {
+            text: &read_file("certificates", origin)?,
+            origin,
+        })?,
         Roots::FileAndSystem(origin) => {
             let text = read_file("certificates", origin)?;
-            from_pem(Pem { text: &text, origin })?.with_authorities(system_roots())
+            from_pem(Pem {
+                text: &text,
+                origin,
+            })?
+            .with_authorities(system_roots())
         }
         Roots::Text(pem) => from_pem(pem)?,
     };
@@ -202,7 +234,11 @@ pub(crate) fn rejection_error(
         Expired, ExpiredContext, NotValidForName, NotValidForNameContext, NotValidYet,
         NotValidYetContext,
     };
-    let Remedies { roots, host, client } = remedies;
+    let Remedies {
+        roots,
+        host,
+        client,
+    } = remedies;
     let reason = match rustls_cause(cause) {
         Some(rustls::Error::InvalidCertificate(invalid)) => match invalid {
             NotValidForName | NotValidForNameContext { .. } => format!(
@@ -220,20 +256,32 @@ pub(crate) fn rejection_error(
     };
     let error = Error::config(format!("no TLS with {address}: {reason}"));
     // For these errors, rustls prints only Rust type names.
-    if is_unsupported_cert(cause) { error } else { error.caused_by(dial::root_cause(cause)) }
+    if is_unsupported_cert(cause) {
+        error
+    } else {
+        error.caused_by(dial::root_cause(cause))
+    }
 }
 
 /// True if WebPKI rejects a certificate for its format, regardless of its issuer.
 pub(crate) fn is_unsupported_cert(error: &(dyn StdError + 'static)) -> bool {
     let cause = rustls_cause(error);
-    matches!(cause, Some(rustls::Error::InvalidCertificate(CertificateError::Other(_))))
+    matches!(
+        cause,
+        Some(rustls::Error::InvalidCertificate(CertificateError::Other(
+            _
+        )))
+    )
 }
 
 /// Parses and queries a certificate, for fuzzing.
 #[cfg(fuzzing)]
 pub(crate) fn read_any(bytes: &[u8]) {
     if let Some(certificate) = X509::parse(bytes) {
-        let _ = (certificate.has_common_name("h"), certificate.allows_path_len(1));
+        let _ = (
+            certificate.has_common_name("h"),
+            certificate.allows_path_len(1),
+        );
     }
 }
 
@@ -254,7 +302,9 @@ fn parse_certs(Pem { text, origin }: Pem<'_>) -> Result<Vec<CertificateDer<'stat
         Error::config(format!("the certificates in {origin} cannot be read")).caused_by(error)
     })?;
     if certs.is_empty() {
-        return Err(Error::config(format!("there is no certificate in {origin}")));
+        return Err(Error::config(format!(
+            "there is no certificate in {origin}"
+        )));
     }
     Ok(certs)
 }
@@ -265,7 +315,10 @@ fn parse_certs(Pem { text, origin }: Pem<'_>) -> Result<Vec<CertificateDer<'stat
 /// # Errors
 /// Config, if the file cannot be used.
 pub(crate) fn signing_certs(file: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let mut certs = parse_certs(Pem { text: &read_file("certificates", file)?, origin: file })?;
+    let mut certs = parse_certs(Pem {
+        text: &read_file("certificates", file)?,
+        origin: file,
+    })?;
     certs.retain(|certificate| {
         X509::parse(certificate).is_some_and(|it| it.is_ca() || it.has_issuer_name(&it))
     });
@@ -276,7 +329,11 @@ pub(crate) fn signing_certs(file: &str) -> Result<Vec<CertificateDer<'static>>, 
 /// set.
 pub(crate) fn system_roots() -> Vec<CertificateDer<'static>> {
     let usable = |root: &CertificateDer<'static>| RootCertStore::empty().add(root.clone()).is_ok();
-    rustls_native_certs::load_native_certs().certs.into_iter().filter(usable).collect()
+    rustls_native_certs::load_native_certs()
+        .certs
+        .into_iter()
+        .filter(usable)
+        .collect()
 }
 
 fn system_root_store() -> Result<RootCertStore, Error> {

@@ -27,7 +27,13 @@ pub(super) struct CertificateVerifier {
 impl CertificateVerifier {
     pub(super) fn new(authorities: RootCertStore, verify: Verify) -> CertificateVerifier {
         let algorithms = default_provider().signature_verification_algorithms;
-        CertificateVerifier { trusted: Vec::new(), authorities, algorithms, verify, name: None }
+        CertificateVerifier {
+            trusted: Vec::new(),
+            authorities,
+            algorithms,
+            verify,
+            name: None,
+        }
     }
 
     /// Trusts the certificates `trusted`, which were read from `file`.
@@ -44,14 +50,21 @@ impl CertificateVerifier {
 
         // An exported trust store has hundreds of certificates, and one odd one must not spoil it.
         for certificate in &trusted {
-            let Some(parsed) = X509::parse(certificate) else { continue };
+            let Some(parsed) = X509::parse(certificate) else {
+                continue;
+            };
             has_usable |= !parsed.is_ca() || authorities.add(certificate.clone()).is_ok();
         }
         if !has_usable {
-            return Err(Error::config(format!("a certificate in {file} cannot be used")));
+            return Err(Error::config(format!(
+                "a certificate in {file} cannot be used"
+            )));
         }
 
-        Ok(CertificateVerifier { trusted, ..CertificateVerifier::new(authorities, verify) })
+        Ok(CertificateVerifier {
+            trusted,
+            ..CertificateVerifier::new(authorities, verify)
+        })
     }
 
     /// Also trusts the certificates that `roots` have signed.
@@ -88,7 +101,10 @@ impl CertificateVerifier {
         now: u64,
     ) -> bool {
         let is_signed = |last: &X509<'_>, count| {
-            let mut trusted = self.trusted.iter().filter_map(|trusted| X509::parse(trusted));
+            let mut trusted = self
+                .trusted
+                .iter()
+                .filter_map(|trusted| X509::parse(trusted));
             trusted.any(|root| self.has_issued(&root, last, count))
         };
         let mut last = certificate;

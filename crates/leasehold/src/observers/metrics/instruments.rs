@@ -87,8 +87,10 @@ impl Instruments {
                 "leasehold_in_doubt_total",
                 "Holds that became in doubt: less than a third of the lease was left",
             ),
-            recovered: scope
-                .counter("leasehold_recovered_total", "Holds that recovered from doubt"),
+            recovered: scope.counter(
+                "leasehold_recovered_total",
+                "Holds that recovered from doubt",
+            ),
             near_max_hold: scope.counter(
                 "leasehold_near_max_hold_total",
                 "Holds that passed four fifths of their max_hold",
@@ -157,9 +159,10 @@ impl Instruments {
                 self.record_hold_end(event.elapsed());
             }
             EventKind::Renewed => self.renewals.increment(1),
-            EventKind::RenewalFailed(error) => {
-                self.renewal_failures.get(error_label(error.kind())).increment(1)
-            }
+            EventKind::RenewalFailed(error) => self
+                .renewal_failures
+                .get(error_label(error.kind()))
+                .increment(1),
             EventKind::InDoubt => self.in_doubt.increment(1),
             EventKind::Recovered => self.recovered.increment(1),
             EventKind::NearMaxHold => self.near_max_hold.increment(1),
@@ -210,8 +213,10 @@ struct MetricScope<'a> {
 
 impl MetricScope<'_> {
     fn counter(&self, name: &'static str, help: &'static str) -> Counter {
-        self.recorder.describe_counter(name.into(), Some(Unit::Count), help.into());
-        self.recorder.register_counter(&self.key(name, None), &METADATA)
+        self.recorder
+            .describe_counter(name.into(), Some(Unit::Count), help.into());
+        self.recorder
+            .register_counter(&self.key(name, None), &METADATA)
     }
 
     fn counters(
@@ -220,16 +225,20 @@ impl MetricScope<'_> {
         help: &'static str,
         (label, values): (&'static str, &[&'static str]),
     ) -> Labelled<Counter> {
-        self.recorder.describe_counter(name.into(), Some(Unit::Count), help.into());
+        self.recorder
+            .describe_counter(name.into(), Some(Unit::Count), help.into());
         let counter = |value| {
-            self.recorder.register_counter(&self.key(name, Some((label, value))), &METADATA)
+            self.recorder
+                .register_counter(&self.key(name, Some((label, value))), &METADATA)
         };
         Labelled::new(values, counter)
     }
 
     fn gauge(&self, name: &'static str, unit: Unit, help: &'static str) -> Gauge {
-        self.recorder.describe_gauge(name.into(), Some(unit), help.into());
-        self.recorder.register_gauge(&self.key(name, None), &METADATA)
+        self.recorder
+            .describe_gauge(name.into(), Some(unit), help.into());
+        self.recorder
+            .register_gauge(&self.key(name, None), &METADATA)
     }
 
     fn histogram(
@@ -238,8 +247,10 @@ impl MetricScope<'_> {
         help: &'static str,
         label: Option<(&'static str, &'static str)>,
     ) -> Histogram {
-        self.recorder.describe_histogram(name.into(), Some(Unit::Seconds), help.into());
-        self.recorder.register_histogram(&self.key(name, label), &METADATA)
+        self.recorder
+            .describe_histogram(name.into(), Some(Unit::Seconds), help.into());
+        self.recorder
+            .register_histogram(&self.key(name, label), &METADATA)
     }
 
     fn histograms(
@@ -248,7 +259,9 @@ impl MetricScope<'_> {
         help: &'static str,
         (label, values): (&'static str, &[&'static str]),
     ) -> Labelled<Histogram> {
-        Labelled::new(values, |value| self.histogram(name, help, Some((label, value))))
+        Labelled::new(values, |value| {
+            self.histogram(name, help, Some((label, value)))
+        })
     }
 
     fn key(&self, name: &'static str, label: Option<(&'static str, &'static str)>) -> Key {
@@ -265,7 +278,9 @@ struct Labelled<T> {
 
 impl<T> Labelled<T> {
     fn new(values: &[&'static str], mut metric: impl FnMut(&'static str) -> T) -> Labelled<T> {
-        Labelled { by_value: values.iter().map(|value| (*value, metric(value))).collect() }
+        Labelled {
+            by_value: values.iter().map(|value| (*value, metric(value))).collect(),
+        }
     }
 
     fn get(&self, value: &str) -> &T {
@@ -284,7 +299,11 @@ struct SuccessRatio {
 impl SuccessRatio {
     fn new(gauge: Gauge) -> SuccessRatio {
         gauge.set(1.0);
-        SuccessRatio { successes: AtomicU64::new(0), failures: AtomicU64::new(0), gauge }
+        SuccessRatio {
+            successes: AtomicU64::new(0),
+            failures: AtomicU64::new(0),
+            gauge,
+        }
     }
 
     fn add_success(&self) {
@@ -301,9 +320,11 @@ impl SuccessRatio {
     }
 
     fn publish(&self) {
-        set_from_sums(&self.gauge, [&self.successes, &self.failures], |good, bad| {
-            good / (good + bad)
-        });
+        set_from_sums(
+            &self.gauge,
+            [&self.successes, &self.failures],
+            |good, bad| good / (good + bad),
+        );
     }
 }
 
@@ -315,11 +336,18 @@ struct MeanDuration {
 
 impl MeanDuration {
     fn new(gauge: Gauge) -> MeanDuration {
-        MeanDuration { nanos: AtomicU64::new(0), count: AtomicU64::new(0), gauge }
+        MeanDuration {
+            nanos: AtomicU64::new(0),
+            count: AtomicU64::new(0),
+            gauge,
+        }
     }
 
     fn add(&self, time: Duration) {
-        self.nanos.fetch_add(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX), Ordering::SeqCst);
+        self.nanos.fetch_add(
+            u64::try_from(time.as_nanos()).unwrap_or(u64::MAX),
+            Ordering::SeqCst,
+        );
         self.count.fetch_add(1, Ordering::SeqCst);
         set_from_sums(&self.gauge, [&self.nanos, &self.count], |nanos, count| {
             nanos / (count * 1e9)

@@ -72,7 +72,10 @@ impl Metrics {
 
     /// Reports to the given recorder.
     pub fn on(recorder: Arc<dyn Recorder + Send + Sync>) -> Metrics {
-        Metrics { recorder: Some(recorder), ..Metrics::new() }
+        Metrics {
+            recorder: Some(recorder),
+            ..Metrics::new()
+        }
     }
 
     /// Groups resources: `group` maps a resource name to the `group` label of all its metrics.
@@ -106,7 +109,11 @@ impl Metrics {
         let full = groups.len() >= MAX_GROUPS - 1;
         drop(groups);
         found.unwrap_or_else(|| {
-            self.add_group(if full { SharedString::const_str(OVERFLOW_GROUP) } else { group })
+            self.add_group(if full {
+                SharedString::const_str(OVERFLOW_GROUP)
+            } else {
+                group
+            })
         })
     }
 

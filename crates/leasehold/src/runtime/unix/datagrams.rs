@@ -38,7 +38,11 @@ impl SocketDir {
         let directory = Arc::new(open(path, flags, Mode::empty())?);
         let send_socket = UnixDatagram::unbound()?;
         send_socket.set_nonblocking(true)?;
-        Ok(SocketDir { path: path.into(), directory, send_socket })
+        Ok(SocketDir {
+            path: path.into(),
+            directory,
+            send_socket,
+        })
     }
 
     /// Sends a message, which may get lost.
@@ -59,7 +63,10 @@ impl SocketDir {
         // gets messages from the owner of the database. If this call fails, waiters poll once per
         // heartbeat.
         fs::set_permissions(&address, Permissions::from_mode(0o666)).ok();
-        let name = SocketName { directory: Arc::clone(&self.directory), name: name.into() };
+        let name = SocketName {
+            directory: Arc::clone(&self.directory),
+            name: name.into(),
+        };
         Ok((name, DatagramReceiver(socket)))
     }
 
@@ -74,7 +81,11 @@ impl SocketDir {
     fn address(&self, name: &str) -> PathBuf {
         let by_descriptor =
             || PathBuf::from(format!("/proc/self/fd/{}", self.directory.as_raw_fd()));
-        let directory = if cfg!(target_os = "linux") { by_descriptor() } else { self.path.clone() };
+        let directory = if cfg!(target_os = "linux") {
+            by_descriptor()
+        } else {
+            self.path.clone()
+        };
         directory.join(name)
     }
 }
@@ -88,7 +99,9 @@ impl Drop for SocketName {
 impl DatagramReceiver {
     /// Passes each message to `on_message`, until this future is dropped.
     pub(crate) async fn receive(self, on_message: impl Fn(&[u8])) {
-        let Ok(socket) = tokio::net::UnixDatagram::from_std(self.0) else { return };
+        let Ok(socket) = tokio::net::UnixDatagram::from_std(self.0) else {
+            return;
+        };
         let mut buffer = [0; MAX_MESSAGE_BYTES];
         loop {
             if let Ok(bytes) = socket.recv(&mut buffer).await {

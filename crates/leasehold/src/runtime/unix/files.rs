@@ -48,7 +48,9 @@ const UNSAFE_FILE_SYSTEMS: [(i64, &str); 12] = [
 pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
     // 32 bits: on some targets the field is signed and narrower.
     #[allow(clippy::unnecessary_cast)]
-    Ok(classify_magic((statfs(directory)?.f_type as i64) & 0xFFFF_FFFF))
+    Ok(classify_magic(
+        (statfs(directory)?.f_type as i64) & 0xFFFF_FFFF,
+    ))
 }
 
 /// Detects the file system of a directory. macOS flags the local ones.
@@ -56,7 +58,11 @@ pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
 pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
     const MNT_LOCAL: u32 = 0x1000;
     let is_local = statfs(directory)?.f_flags & MNT_LOCAL != 0;
-    Ok(if is_local { FileSystem::Local("a local volume".into()) } else { classify_magic(0) })
+    Ok(if is_local {
+        FileSystem::Local("a local volume".into())
+    } else {
+        classify_magic(0)
+    })
 }
 
 fn classify_magic(magic: i64) -> FileSystem {
@@ -68,7 +74,10 @@ fn classify_magic(magic: i64) -> FileSystem {
             FileSystem::Local(format!("magic number 0x{magic:x}"))
         }
         _ => FileSystem::Unsafe(
-            match UNSAFE_FILE_SYSTEMS.iter().find(|(other, _)| *other == magic) {
+            match UNSAFE_FILE_SYSTEMS
+                .iter()
+                .find(|(other, _)| *other == magic)
+            {
                 Some((_, name)) => (*name).into(),
                 None => format!("of an unknown type (0x{magic:x})"),
             },
@@ -103,7 +112,11 @@ pub(crate) fn free_space(path: &Path) -> io::Result<FreeSpace> {
 
 /// Fails unless this user may read and write a file, or create files in a directory.
 pub(crate) fn check_access(path: &Path) -> io::Result<()> {
-    let extra_access = if path.is_dir() { Access::EXEC_OK } else { Access::READ_OK };
+    let extra_access = if path.is_dir() {
+        Access::EXEC_OK
+    } else {
+        Access::READ_OK
+    };
     Ok(access(path, Access::WRITE_OK | extra_access)?)
 }
 
@@ -117,7 +130,11 @@ pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
 
 /// Creates a file that only this user can access.
 pub(crate) fn create_file(path: &Path) -> io::Result<File> {
-    let file = File::options().create_new(true).write(true).mode(0o600).open(path)?;
+    let file = File::options()
+        .create_new(true)
+        .write(true)
+        .mode(0o600)
+        .open(path)?;
     chown_to_parent_owner(&file, path);
     Ok(file)
 }
@@ -125,7 +142,9 @@ pub(crate) fn create_file(path: &Path) -> io::Result<File> {
 /// If running as root, gives a new file to the owner of its directory. `sudo -E` keeps the HOME of
 /// another user, who must be able to use the lock database too.
 fn chown_to_parent_owner(file: impl AsFd, path: &Path) {
-    let Some(Ok(owner)) = path.parent().map(fs::metadata) else { return };
+    let Some(Ok(owner)) = path.parent().map(fs::metadata) else {
+        return;
+    };
     if geteuid().is_root() && owner.uid() != 0 {
         let user = Uid::from_raw(owner.uid());
         let group = Gid::from_raw(owner.gid());

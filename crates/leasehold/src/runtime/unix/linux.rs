@@ -29,7 +29,9 @@ pub(crate) struct Alarm {
 impl Alarm {
     /// Creates an unset alarm.
     pub(crate) fn new() -> io::Result<Alarm> {
-        Ok(Alarm { timer: timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)? })
+        Ok(Alarm {
+            timer: timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?,
+        })
     }
 
     /// Sets the alarm, replacing any previous time.
@@ -40,11 +42,17 @@ impl Alarm {
             tv_sec: (nanos / 1_000_000_000) as _,
             tv_nsec: (nanos % 1_000_000_000) as _,
         };
-        let it_interval = Timespec { tv_sec: 0, tv_nsec: 0 };
+        let it_interval = Timespec {
+            tv_sec: 0,
+            tv_nsec: 0,
+        };
         timerfd_settime(
             &self.timer,
             TimerfdTimerFlags::ABSTIME,
-            &Itimerspec { it_interval, it_value },
+            &Itimerspec {
+                it_interval,
+                it_value,
+            },
         )
         .expect("the timer is open and the time is valid");
     }

@@ -37,7 +37,10 @@ pub(super) fn check_files() -> io::Result<()> {
 }
 
 pub(crate) fn host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
+    rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned()
 }
 
 #[cfg(feature = "redis")]

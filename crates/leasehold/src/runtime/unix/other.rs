@@ -12,5 +12,9 @@ pub(crate) fn boot_id() -> std::io::Result<String> {
         .args(["-n", "kern.bootsessionuuid"])
         .output()?;
     let id = String::from_utf8_lossy(&sysctl.stdout).trim().to_owned();
-    if id.is_empty() { Err(std::io::ErrorKind::Unsupported.into()) } else { Ok(id) }
+    if id.is_empty() {
+        Err(std::io::ErrorKind::Unsupported.into())
+    } else {
+        Ok(id)
+    }
 }

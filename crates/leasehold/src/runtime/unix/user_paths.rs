@@ -61,7 +61,12 @@ mod tests {
     fn state_dir_falls_back_to_home() {
         let resolve = |xdg_value: Option<&str>, home_value: Option<&str>| {
             state_dir(|name| {
-                if name == "HOME" { home_value } else { xdg_value }.map(OsString::from)
+                if name == "HOME" {
+                    home_value
+                } else {
+                    xdg_value
+                }
+                .map(OsString::from)
             })
         };
         assert_eq!(resolve(Some("/s"), Some("/h")).unwrap(), Path::new("/s"));

@@ -36,15 +36,24 @@ pub(crate) struct DatagramReceiver {
 
 impl SocketDir {
     pub(crate) fn open(path: &Path) -> io::Result<SocketDir> {
-        Ok(SocketDir { path: path.into(), send_socket: bind_loopback()? })
+        Ok(SocketDir {
+            path: path.into(),
+            send_socket: bind_loopback()?,
+        })
     }
 
     /// Sends a message, which may get lost.
     pub(crate) fn send(&self, name: &str, message: &[u8]) {
-        let Ok(content) = fs::read(self.path.join(name)) else { return };
-        let Some((port, secret)) = content.split_first_chunk() else { return };
+        let Ok(content) = fs::read(self.path.join(name)) else {
+            return;
+        };
+        let Some((port, secret)) = content.split_first_chunk() else {
+            return;
+        };
         let address = (Ipv4Addr::LOCALHOST, u16::from_be_bytes(*port));
-        self.send_socket.send_to(&[secret, message].concat(), address).ok();
+        self.send_socket
+            .send_to(&[secret, message].concat(), address)
+            .ok();
     }
 
     pub(crate) fn bind(&self, name: &str) -> io::Result<(SocketName, DatagramReceiver)> {
@@ -53,10 +62,17 @@ impl SocketDir {
         let path = self.path.join(name);
         getrandom::fill(&mut secret).expect("the operating system has a random source");
         let mut options = File::options();
-        options.write(true).create(true).truncate(true).custom_flags(FILE_FLAG_DELETE_ON_CLOSE);
+        options
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .custom_flags(FILE_FLAG_DELETE_ON_CLOSE);
         let mut file = options.open(path)?;
         file.write_all(&[&socket.local_addr()?.port().to_be_bytes()[..], &secret].concat())?;
-        Ok((SocketName { _file: file }, DatagramReceiver { socket, secret }))
+        Ok((
+            SocketName { _file: file },
+            DatagramReceiver { socket, secret },
+        ))
     }
 
     /// Does nothing: only a power loss leaves a name without a socket, and that is harmless.
@@ -66,10 +82,14 @@ impl SocketDir {
 impl DatagramReceiver {
     /// Passes each message to `on_message`, until this future is dropped.
     pub(crate) async fn receive(self, on_message: impl Fn(&[u8])) {
-        let Ok(socket) = tokio::net::UdpSocket::from_std(self.socket) else { return };
+        let Ok(socket) = tokio::net::UdpSocket::from_std(self.socket) else {
+            return;
+        };
         let mut buffer = [0; MAX_MESSAGE_BYTES];
         loop {
-            let Ok(bytes) = socket.recv(&mut buffer).await else { continue };
+            let Ok(bytes) = socket.recv(&mut buffer).await else {
+                continue;
+            };
             if let Some(message) = buffer[..bytes].strip_prefix(&self.secret) {
                 on_message(message);
             }
@@ -97,7 +117,10 @@ mod tests {
         let (sender, mut arrived) = unbounded_channel();
         tokio::spawn(datagrams.receive(move |message| sender.send(message.to_vec()).unwrap()));
 
-        folder.send_socket.send_to(b"a message without the secret", address).unwrap();
+        folder
+            .send_socket
+            .send_to(b"a message without the secret", address)
+            .unwrap();
         folder.send("a", b"by name");
 
         assert_eq!(arrived.recv().await.unwrap(), b"by name");

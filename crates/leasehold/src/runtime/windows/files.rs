@@ -25,7 +25,9 @@ pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
         return Ok(share());
     }
     // A link may lead to a share.
-    let Some(drive) = drive_of(&canonical(directory)?) else { return Ok(share()) };
+    let Some(drive) = drive_of(&canonical(directory)?) else {
+        return Ok(share());
+    };
     let root = to_wide(Path::new(&drive));
     // SAFETY: the string is null-terminated.
     Ok(match unsafe { GetDriveTypeW(root.as_ptr()) } {
@@ -37,7 +39,9 @@ pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
 
 /// The root of the drive of an absolute path; `None` for `\\SERVER\SHARE`.
 fn drive_of(path: &Path) -> Option<String> {
-    let Component::Prefix(prefix) = path.components().next()? else { return None };
+    let Component::Prefix(prefix) = path.components().next()? else {
+        return None;
+    };
     let is_share = matches!(prefix.kind(), Prefix::UNC(..) | Prefix::VerbatimUNC(..));
     (!is_share).then(|| format!("{}\\", prefix.as_os_str().display()))
 }
@@ -47,7 +51,9 @@ pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
     // Plain paths are limited to 260 characters, and the files beside this one have longer names.
     const MAX_PLAIN_PATH_LEN: usize = 220;
     let verbatim = fs::canonicalize(path)?;
-    let plain = verbatim.to_str().and_then(|text| text.strip_prefix(r"\\?\"));
+    let plain = verbatim
+        .to_str()
+        .and_then(|text| text.strip_prefix(r"\\?\"));
     let plain =
         plain.filter(|text| text.len() < MAX_PLAIN_PATH_LEN && Path::new(text).is_absolute());
     Ok(plain.map_or_else(|| verbatim.clone(), PathBuf::from))
@@ -56,8 +62,10 @@ pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
 /// Follows symbolic links.
 pub(crate) fn file_info(path: &Path) -> io::Result<FileInfo> {
     // A handle without access rights does not conflict with other processes.
-    let file =
-        File::options().access_mode(0).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)?;
+    let file = File::options()
+        .access_mode(0)
+        .custom_flags(FILE_FLAG_BACKUP_SEMANTICS)
+        .open(path)?;
     let mut info = BY_HANDLE_FILE_INFORMATION::default();
     // SAFETY: the handle is open, and the call writes this structure.
     if unsafe { GetFileInformationByHandle(file.as_raw_handle(), &mut info) } == 0 {
@@ -65,7 +73,10 @@ pub(crate) fn file_info(path: &Path) -> io::Result<FileInfo> {
     }
     let to_u64 = |high: u32, low: u32| u64::from(high) << 32 | u64::from(low);
     Ok(FileInfo {
-        id: (info.dwVolumeSerialNumber.into(), to_u64(info.nFileIndexHigh, info.nFileIndexLow)),
+        id: (
+            info.dwVolumeSerialNumber.into(),
+            to_u64(info.nFileIndexHigh, info.nFileIndexLow),
+        ),
         bytes: to_u64(info.nFileSizeHigh, info.nFileSizeLow),
         hard_links: info.nNumberOfLinks.into(),
     })
@@ -78,13 +89,22 @@ pub(crate) fn free_space(path: &Path) -> io::Result<FreeSpace> {
     if unsafe { GetDiskFreeSpaceExW(directory.as_ptr(), &mut bytes, null_mut(), null_mut()) } == 0 {
         return Err(io::Error::last_os_error());
     }
-    Ok(FreeSpace { bytes, files: None, has_size: true })
+    Ok(FreeSpace {
+        bytes,
+        files: None,
+        has_size: true,
+    })
 }
 
 /// Fails unless this user may read and write a file, or create files in a directory.
 pub(crate) fn check_access(path: &Path) -> io::Result<()> {
     let mut options = File::options();
-    options.read(true).write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path).map(drop)
+    options
+        .read(true)
+        .write(true)
+        .custom_flags(FILE_FLAG_BACKUP_SEMANTICS)
+        .open(path)
+        .map(drop)
 }
 
 pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
@@ -123,10 +143,17 @@ mod tests {
 
     #[test]
     fn network_share_is_distinguished_from_local_drive() {
-        for share in [r"\\server\share\locks", "//server/share", r"\\?\UNC\server\share"] {
+        for share in [
+            r"\\server\share\locks",
+            "//server/share",
+            r"\\?\UNC\server\share",
+        ] {
             assert_eq!(drive_of(Path::new(share)), None, "{share}");
         }
         assert_eq!(drive_of(Path::new("C:/locks")).unwrap(), r"C:\");
-        assert!(matches!(file_system(&std::env::temp_dir()), Ok(FileSystem::Local(_))));
+        assert!(matches!(
+            file_system(&std::env::temp_dir()),
+            Ok(FileSystem::Local(_))
+        ));
     }
 }

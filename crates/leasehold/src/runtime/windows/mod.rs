@@ -69,5 +69,8 @@ pub(crate) type LocalStream = tokio::io::Empty;
 
 #[cfg(feature = "redis")]
 pub(crate) async fn connect_local(_: &std::path::Path) -> io::Result<LocalStream> {
-    Err(io::Error::new(io::ErrorKind::Unsupported, "Unix sockets are not supported on Windows"))
+    Err(io::Error::new(
+        io::ErrorKind::Unsupported,
+        "Unix sockets are not supported on Windows",
+    ))
 }

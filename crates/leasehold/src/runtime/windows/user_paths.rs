@@ -40,7 +40,9 @@ pub(crate) fn state_dir(env: impl Fn(&str) -> Option<OsString>) -> Option<PathBu
     let value = env("LOCALAPPDATA")?;
     // `set NAME=VALUE && program` leaves a trailing space, which would select another lock
     // database.
-    let path = value.to_str().map_or_else(|| PathBuf::from(&value), |text| text.trim_end().into());
+    let path = value
+        .to_str()
+        .map_or_else(|| PathBuf::from(&value), |text| text.trim_end().into());
     Some(path).filter(|path| path.is_absolute())
 }
 
@@ -58,7 +60,10 @@ mod tests {
     fn state_dir_is_local_app_data() {
         let resolve =
             |value: &str| state_dir(|name| (name == "LOCALAPPDATA").then(|| value.into()));
-        assert_eq!(resolve(r"C:\Users\Zoë\Local ").unwrap(), Path::new(r"C:\Users\Zoë\Local"));
+        assert_eq!(
+            resolve(r"C:\Users\Zoë\Local ").unwrap(),
+            Path::new(r"C:\Users\Zoë\Local")
+        );
         assert_eq!(resolve("relative"), None);
     }
 }

@@ -70,9 +70,16 @@ on_each_store! {
 }
 
 fn run_test(test: impl Future<Output = ()>) {
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    runtime.block_on(async { timeout(MAX_WAIT * 2, test).await.expect("the test timed out") });
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap();
+    runtime.block_on(async {
+        timeout(MAX_WAIT * 2, test)
+            .await
+            .expect("the test timed out")
+    });
 }
 
 async fn connect(url: &str) -> Client {
@@ -101,7 +108,10 @@ async fn enqueue(lock: Mutex) -> JoinHandle<Guard> {
 }
 
 async fn granted(task: JoinHandle<Guard>) -> Guard {
-    timeout(MAX_WAIT, task).await.expect("the queued task was not granted").unwrap()
+    timeout(MAX_WAIT, task)
+        .await
+        .expect("the queued task was not granted")
+        .unwrap()
 }
 
 async fn wait_for(description: &str, mut condition: impl AsyncFnMut() -> bool) {
@@ -120,7 +130,10 @@ async fn await_waiters(client: &Client, count: usize) {
 }
 
 async fn await_empty(client: &Client) {
-    wait_for("an empty store", async || client.list().await.unwrap().is_empty()).await;
+    wait_for("an empty store", async || {
+        client.list().await.unwrap().is_empty()
+    })
+    .await;
 }
 
 async fn hold_is_handed_off_in_queue_order(url: &str) {
@@ -137,18 +150,31 @@ async fn hold_is_handed_off_in_queue_order(url: &str) {
         let claim = held.claim();
         assert_eq!(held.release().await.unwrap(), Released::Released);
         held = granted(next).await;
-        assert!(held.token() > before, "each hold has a larger token than the one before");
+        assert!(
+            held.token() > before,
+            "each hold has a larger token than the one before"
+        );
         assert_eq!(held.state(), GuardState::Held);
         same_claim += usize::from(held.claim() == claim);
         let inspection = other.inspect("a").await.unwrap();
-        assert_eq!(inspection.holders[0].claim, Some(held.claim()), "the store has the same claim");
+        assert_eq!(
+            inspection.holders[0].claim,
+            Some(held.claim()),
+            "the store has the same claim"
+        );
     }
     // On a busy machine the first tenure is over before the queue is full, so all claims count.
-    assert!(same_claim >= 16, "only {same_claim} hand-offs stayed in the process");
+    assert!(
+        same_claim >= 16,
+        "only {same_claim} hand-offs stayed in the process"
+    );
     let last = held.token();
     held.release().await.unwrap();
     let next = lock(&other).acquire().await.unwrap();
-    assert!(next.token() > last, "the store's next token exceeds all local ones");
+    assert!(
+        next.token() > last,
+        "the store's next token exceeds all local ones"
+    );
     next.release().await.unwrap();
     await_empty(&other).await;
 }
@@ -177,7 +203,9 @@ async fn without_local_queue_each_task_waits_in_store(url: &str) {
     let queue: Vec<_> = join_all((0..5).map(|_| enqueue(lock(&one).local_queue(false)))).await;
     await_waiters(&one, 5).await;
     held.release().await.unwrap();
-    let all = queue.into_iter().map(|next| async { granted(next).await.release().await.unwrap() });
+    let all = queue
+        .into_iter()
+        .map(|next| async { granted(next).await.release().await.unwrap() });
     assert_eq!(join_all(all).await.len(), 5);
     await_empty(&one).await;
 }
@@ -194,7 +222,9 @@ async fn different_options_use_separate_queues(url: &str) {
     await_waiters(&other, 2).await;
     held.release().await.unwrap();
     // Either queue may reach the store first. All tasks get the lock, one after the other.
-    let all = queue.into_iter().map(|next| async { granted(next).await.release().await.unwrap() });
+    let all = queue
+        .into_iter()
+        .map(|next| async { granted(next).await.release().await.unwrap() });
     assert_eq!(join_all(all).await.len(), 6);
     await_empty(&other).await;
 }
@@ -214,21 +244,30 @@ impl Resource {
             if guard.state() == GuardState::Lost {
                 return;
             }
-            assert!(*last_token < token, "tokens rise: {last_token}, then {token}");
+            assert!(
+                *last_token < token,
+                "tokens rise: {last_token}, then {token}"
+            );
             *last_token = token;
         }
 
         tokio::task::yield_now().await;
 
         let is_alone = *self.last_token.lock().unwrap() == token;
-        assert!(is_alone || guard.state() == GuardState::Lost, "two holders at once");
+        assert!(
+            is_alone || guard.state() == GuardState::Lost,
+            "two holders at once"
+        );
     }
 }
 
 async fn clients_and_tasks_exclude_each_other_fairly(url: &str) {
     let resource = Arc::new(Resource::default());
     let clients = [connect(url).await, connect(url).await, connect(url).await];
-    let turns: Vec<_> = clients.iter().map(|_| Arc::new(AtomicUsize::new(0))).collect();
+    let turns: Vec<_> = clients
+        .iter()
+        .map(|_| Arc::new(AtomicUsize::new(0)))
+        .collect();
     let stopwatch = Arc::new(Stopwatch::start());
     let mut tasks = Vec::new();
     for (client, turns) in clients.iter().zip(&turns) {
@@ -250,7 +289,10 @@ async fn clients_and_tasks_exclude_each_other_fairly(url: &str) {
     for task in tasks {
         timeout(MAX_WAIT, task).await.unwrap().unwrap();
     }
-    let turns: Vec<_> = turns.iter().map(|turns| turns.load(Ordering::SeqCst)).collect();
+    let turns: Vec<_> = turns
+        .iter()
+        .map(|turns| turns.load(Ordering::SeqCst))
+        .collect();
     let min = turns.iter().min().unwrap();
     let max = turns.iter().max().unwrap();
     assert!(min * 3 >= *max, "a client is starved: {turns:?}");
@@ -281,7 +323,10 @@ async fn cancelled_waiter_does_not_leak_grant(url: &str) {
         timeout(MAX_WAIT, task).await.unwrap().unwrap();
     }
     let lock = lock(&clients[0]);
-    let guard = timeout(MAX_WAIT, lock.acquire()).await.expect("a grant was leaked").unwrap();
+    let guard = timeout(MAX_WAIT, lock.acquire())
+        .await
+        .expect("a grant was leaked")
+        .unwrap();
     resource.access(&guard).await;
     guard.release().await.unwrap();
     await_empty(&clients[1]).await;
@@ -308,7 +353,11 @@ async fn queued_acquire_respects_its_timeout(url: &str) {
     let held = lock(&one).acquire().await.unwrap();
     let waiter = enqueue(lock(&one)).await;
     let start = std::time::Instant::now();
-    let timed_out = timeout(MAX_WAIT, lock(&one).acquire_timeout(Duration::from_millis(80))).await;
+    let timed_out = timeout(
+        MAX_WAIT,
+        lock(&one).acquire_timeout(Duration::from_millis(80)),
+    )
+    .await;
     assert!(timed_out.unwrap().unwrap().is_none());
     assert!(start.elapsed() >= Duration::from_millis(80));
     held.release().await.unwrap();
@@ -319,7 +368,12 @@ async fn queued_acquire_respects_its_timeout(url: &str) {
         sleep(Duration::from_millis(30)).await;
         held.release().await.unwrap();
     });
-    acquired.unwrap().expect("it is granted in time").release().await.unwrap();
+    acquired
+        .unwrap()
+        .expect("it is granted in time")
+        .release()
+        .await
+        .unwrap();
     await_empty(&one).await;
 }
 
@@ -344,10 +398,17 @@ async fn fixed_lease_restarts_at_each_hand_off(url: &str) {
         let next = enqueue(fixed_lock()).await;
         let before = held.deadline();
         sleep(Duration::from_millis(20)).await;
-        assert_eq!(held.deadline(), before, "a fixed lease is not renewed while it is held");
+        assert_eq!(
+            held.deadline(),
+            before,
+            "a fixed lease is not renewed while it is held"
+        );
         held.release().await.unwrap();
         held = granted(next).await;
-        assert!(held.deadline() >= before + Duration::from_millis(15), "each hold has a new lease");
+        assert!(
+            held.deadline() >= before + Duration::from_millis(15),
+            "each hold has a new lease"
+        );
     }
     held.release().await.unwrap();
     await_empty(&one).await;
@@ -399,13 +460,20 @@ async fn revoked_hold_is_lost_and_queue_claims_again(url: &str) {
     assert_eq!(other.revoke("a", false).await.unwrap(), 1);
     timeout(MAX_WAIT, second.lost()).await.unwrap();
     assert!(second.cancellation_token().is_cancelled());
-    assert!(!third.is_finished(), "the next task waits until the lost guard is released");
+    assert!(
+        !third.is_finished(),
+        "the next task waits until the lost guard is released"
+    );
     let lost_token = second.token();
     drop(second);
     let third = granted(third).await;
     assert!(third.token() > lost_token);
     third.release().await.unwrap();
-    assert_eq!(losses.load(Ordering::SeqCst), 0, "a released guard reports no loss");
+    assert_eq!(
+        losses.load(Ordering::SeqCst),
+        0,
+        "a released guard reports no loss"
+    );
     assert!(!cancellation.is_cancelled());
     await_empty(&other).await;
 }
@@ -417,7 +485,11 @@ async fn shutdown_fails_queued_tasks(url: &str) {
     let waiters = join_all((0..4).map(|_| enqueue_timeout(lock(&one), MAX_WAIT))).await;
     one.shutdown().await;
     for waiter in waiters {
-        let error = timeout(MAX_WAIT, waiter).await.unwrap().unwrap().unwrap_err();
+        let error = timeout(MAX_WAIT, waiter)
+            .await
+            .unwrap()
+            .unwrap()
+            .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unavailable);
     }
     assert_eq!(held.state(), GuardState::Released);
@@ -450,37 +522,68 @@ impl Observer for EventCounts {
 async fn outcome_of_every_attempt_is_observed(url: &str) {
     let counts = Arc::new(EventCounts::default());
     let observer = Arc::clone(&counts) as Arc<dyn Observer>;
-    let one = Client::builder().observer(observer).connect(url).await.unwrap();
+    let one = Client::builder()
+        .observer(observer)
+        .connect(url)
+        .await
+        .unwrap();
     let held = lock(&one).acquire().await.unwrap();
     let mut queue = Vec::new();
     for _ in 0..20 {
         queue.push(enqueue(lock(&one)).await);
     }
-    assert!(lock(&one).acquire_timeout(Duration::from_millis(50)).await.unwrap().is_none());
-    assert!(timeout(Duration::from_millis(50), lock(&one).acquire()).await.is_err());
+    assert!(
+        lock(&one)
+            .acquire_timeout(Duration::from_millis(50))
+            .await
+            .unwrap()
+            .is_none()
+    );
+    assert!(
+        timeout(Duration::from_millis(50), lock(&one).acquire())
+            .await
+            .is_err()
+    );
     held.release().await.unwrap();
     for next in queue {
         granted(next).await.release().await.unwrap();
     }
     let load = |count: &AtomicUsize| count.load(Ordering::SeqCst);
     let totals = || {
-        [&counts.attempts, &counts.grants, &counts.timeouts, &counts.cancelled, &counts.releases]
-            .map(load)
+        [
+            &counts.attempts,
+            &counts.grants,
+            &counts.timeouts,
+            &counts.cancelled,
+            &counts.releases,
+        ]
+        .map(load)
     };
     wait_for("every event", async || totals() == [23, 21, 1, 1, 21]).await;
     await_empty(&one).await;
-    assert_eq!(totals(), [23, 21, 1, 1, 21], "attempts, grants, timeouts, cancelled, releases");
+    assert_eq!(
+        totals(),
+        [23, 21, 1, 1, 21],
+        "attempts, grants, timeouts, cancelled, releases"
+    );
 }
 
 async fn shutdown_is_observed_as_cancellation(url: &str) {
     let counts = Arc::new(EventCounts::default());
     let observer = Arc::clone(&counts) as Arc<dyn Observer>;
-    let one = Client::builder().observer(observer).connect(url).await.unwrap();
+    let one = Client::builder()
+        .observer(observer)
+        .connect(url)
+        .await
+        .unwrap();
     let other = connect(url).await;
     let held = lock(&one).acquire().await.unwrap();
     let waiters = join_all((0..4).map(|_| enqueue_timeout(lock(&one), MAX_WAIT))).await;
     let direct_waiter = enqueue_timeout(lock(&one).local_queue(false), MAX_WAIT).await;
-    wait_for("a waiter", async || !other.inspect("a").await.unwrap().waiters.is_empty()).await;
+    wait_for("a waiter", async || {
+        !other.inspect("a").await.unwrap().waiters.is_empty()
+    })
+    .await;
     one.shutdown().await;
     let load = |count: &AtomicUsize| count.load(Ordering::SeqCst);
     wait_for("all outcomes", async || {
@@ -509,9 +612,15 @@ async fn uncontended_acquire_and_release_each_wake_task_once(url: &str) {
         let (guard, acquire_polls) = count_polls(lock.acquire()).await;
         let (released, release_polls) = count_polls(guard.unwrap().release()).await;
         assert_eq!(released.unwrap(), Released::Released);
-        max_polls = (max_polls.0.max(acquire_polls), max_polls.1.max(release_polls));
+        max_polls = (
+            max_polls.0.max(acquire_polls),
+            max_polls.1.max(release_polls),
+        );
     }
-    assert!(max_polls.0 <= 2 && max_polls.1 <= 2, "polls to acquire and release: {max_polls:?}");
+    assert!(
+        max_polls.0 <= 2 && max_polls.1 <= 2,
+        "polls to acquire and release: {max_polls:?}"
+    );
 }
 
 async fn connect_memory(store: &MemoryStore) -> Client {
@@ -547,7 +656,14 @@ fn timeout_while_queue_claims_again_reports_busy() {
         let waiter = enqueue_timeout(new_lock(), Duration::from_millis(400)).await;
         store.freeze();
         drop(held);
-        assert!(timeout(MAX_WAIT, waiter).await.unwrap().unwrap().unwrap().is_none());
+        assert!(
+            timeout(MAX_WAIT, waiter)
+                .await
+                .unwrap()
+                .unwrap()
+                .unwrap()
+                .is_none()
+        );
         store.thaw();
     });
 }
@@ -563,7 +679,10 @@ fn timeout_while_store_is_down_reports_unavailable() {
         let held = short_lock().acquire().await.unwrap();
         let waiter = enqueue_timeout(short_lock(), Duration::from_secs(5)).await;
         store.freeze();
-        assert_eq!(kind(timeout(MAX_WAIT, waiter).await.unwrap().unwrap()), ErrorKind::Unavailable);
+        assert_eq!(
+            kind(timeout(MAX_WAIT, waiter).await.unwrap().unwrap()),
+            ErrorKind::Unavailable
+        );
         store.thaw();
         drop(held);
         // The next task should get the lock, but the store issues no token for it.
@@ -571,12 +690,20 @@ fn timeout_while_store_is_down_reports_unavailable() {
         store.fail(Some(leasehold::Error::unavailable("the store is loading")));
         let waiter = enqueue_timeout(lock(&one), Duration::from_secs(2)).await;
         drop(held);
-        assert_eq!(kind(timeout(MAX_WAIT, waiter).await.unwrap().unwrap()), ErrorKind::Unavailable);
+        assert_eq!(
+            kind(timeout(MAX_WAIT, waiter).await.unwrap().unwrap()),
+            ErrorKind::Unavailable
+        );
         // No task has had the lock yet.
-        let waiter =
-            enqueue_timeout(lock(&one).ttl(Duration::from_secs(20)), Duration::from_millis(50))
-                .await;
-        assert_eq!(kind(timeout(MAX_WAIT, waiter).await.unwrap().unwrap()), ErrorKind::Unavailable);
+        let waiter = enqueue_timeout(
+            lock(&one).ttl(Duration::from_secs(20)),
+            Duration::from_millis(50),
+        )
+        .await;
+        assert_eq!(
+            kind(timeout(MAX_WAIT, waiter).await.unwrap().unwrap()),
+            ErrorKind::Unavailable
+        );
         store.fail(None);
     });
 }
@@ -609,11 +736,15 @@ fn expired_hold_is_not_handed_off() {
 fn count_requests(server: &crate::support::redis::RedisServer) -> u64 {
     let stats: String = server.query(&["INFO", "commandstats"]);
     let calls = |name: &str| {
-        let line =
-            stats.lines().find_map(|line| line.strip_prefix(&format!("cmdstat_{name}:calls=")))?;
+        let line = stats
+            .lines()
+            .find_map(|line| line.strip_prefix(&format!("cmdstat_{name}:calls=")))?;
         line.split(',').next()?.parse::<u64>().ok()
     };
-    ["exec", "evalsha", "eval"].into_iter().filter_map(calls).sum()
+    ["exec", "evalsha", "eval"]
+        .into_iter()
+        .filter_map(calls)
+        .sum()
 }
 
 #[test]
@@ -648,8 +779,10 @@ fn tokens_rise_in_queue_when_store_loses_counter() {
     run_test(async {
         let one = connect(&url).await;
         let other = connect(&url).await;
-        let counter =
-            server.keys().into_iter().find(|key| key.contains("counter") || key.contains("token"));
+        let counter = server
+            .keys()
+            .into_iter()
+            .find(|key| key.contains("counter") || key.contains("token"));
         let mut last = 0;
         for round in 0..3 {
             let mut held = lock(&one).acquire().await.unwrap();
@@ -677,7 +810,10 @@ fn tokens_rise_in_queue_when_store_loses_counter() {
                 assert!(held.token().as_u64() > last, "round {round}");
                 last = held.token().as_u64();
                 let _ = held.release().await;
-                held = timeout(MAX_WAIT, lock(client).acquire()).await.unwrap().unwrap();
+                held = timeout(MAX_WAIT, lock(client).acquire())
+                    .await
+                    .unwrap()
+                    .unwrap();
             }
             held.release().await.unwrap();
             server.kill();
@@ -690,14 +826,21 @@ fn tokens_rise_in_queue_when_store_loses_counter() {
 fn driver_resends_request_after_runtime_shutdown() {
     // A request without a connection fails after two seconds.
     let is_fast = delay_after_runtime_shutdown() < Duration::from_millis(1_500);
-    assert!(is_fast, "the second task waited for the reply to the dropped request");
+    assert!(
+        is_fast,
+        "the second task waited for the reply to the dropped request"
+    );
 }
 
 /// Returns how long the second task waits after the first task's runtime has shut down and dropped
 /// their shared request.
 fn delay_after_runtime_shutdown() -> Duration {
     let runtime = || {
-        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()
+        tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .unwrap()
     };
     let first_runtime = runtime();
     let second_runtime = runtime();

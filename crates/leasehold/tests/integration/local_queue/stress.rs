@@ -107,12 +107,16 @@ impl Observer for Attempts {
 async fn acquire_randomly(client: &Client, resource: Option<&Resource>, mut rng: Rng) {
     let policies = [
         lock(client).ttl(Duration::from_millis(400)),
-        lock(client).ttl(Duration::from_millis(500)).renew(Renewal::Off),
+        lock(client)
+            .ttl(Duration::from_millis(500))
+            .renew(Renewal::Off),
         lock(client)
             .ttl(Duration::from_millis(600))
             .full_ttl(true)
             .max_hold(Duration::from_millis(50)),
-        lock(client).ttl(Duration::from_millis(700)).min_hold(Duration::from_millis(2)),
+        lock(client)
+            .ttl(Duration::from_millis(700))
+            .min_hold(Duration::from_millis(2)),
     ];
     let lock = &policies[rng.below(8).saturating_sub(4) as usize];
     let guard = match rng.below(4) {
@@ -120,7 +124,11 @@ async fn acquire_randomly(client: &Client, resource: Option<&Resource>, mut rng:
             .await
             .ok()
             .map(|result| result.unwrap()),
-        1 => lock.acquire_timeout(Duration::from_micros(rng.below(60_000))).await.ok().flatten(),
+        1 => lock
+            .acquire_timeout(Duration::from_micros(rng.below(60_000)))
+            .await
+            .ok()
+            .flatten(),
         _ => Some(lock.acquire().await.unwrap()),
     };
     let Some(guard) = guard else { return };
@@ -166,7 +174,10 @@ fn queues_stay_live_when_store_loses_holders() {
 }
 
 fn run_with_faults(loses_data: bool) {
-    let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(7);
+    let seed = std::env::var("SEED")
+        .ok()
+        .and_then(|seed| seed.parse().ok())
+        .unwrap_or(7);
     run_test(async move {
         let store = MemoryStore::new();
         let attempts = Arc::new(Attempts::default());
@@ -200,13 +211,23 @@ fn run_with_faults(loses_data: bool) {
         inject_faults(&store, Rng(seed * 31 + 5), loses_data).await;
         stop.store(1, Ordering::SeqCst);
         for task in tasks {
-            timeout(MAX_WAIT, task).await.expect("a queue is stuck").unwrap();
+            timeout(MAX_WAIT, task)
+                .await
+                .expect("a queue is stuck")
+                .unwrap();
         }
         await_empty(&clients[0]).await;
         let count = |count: &AtomicUsize| count.load(Ordering::SeqCst);
-        wait_for("outcomes", async || count(&attempts.started) == count(&attempts.ended)).await;
+        wait_for("outcomes", async || {
+            count(&attempts.started) == count(&attempts.ended)
+        })
+        .await;
         assert!(count(&attempts.started) > 100);
-        assert_eq!(count(&attempts.unmatched), 0, "an outcome was reported without an attempt");
+        assert_eq!(
+            count(&attempts.unmatched),
+            0,
+            "an outcome was reported without an attempt"
+        );
     });
 }
 
@@ -225,14 +246,24 @@ fn shutdown_reports_outcome_of_every_attempt() {
         .await;
         one.shutdown().await;
         for waiter in waiters {
-            let error = timeout(MAX_WAIT, waiter).await.unwrap().unwrap().unwrap_err();
+            let error = timeout(MAX_WAIT, waiter)
+                .await
+                .unwrap()
+                .unwrap()
+                .unwrap_err();
             assert_eq!(error.kind(), ErrorKind::Unavailable);
         }
-        assert_eq!(first.acquire().await.unwrap_err().kind(), ErrorKind::Unavailable);
+        assert_eq!(
+            first.acquire().await.unwrap_err().kind(),
+            ErrorKind::Unavailable
+        );
         drop(held);
         let count = |count: &AtomicUsize| count.load(Ordering::SeqCst);
         wait_for("all outcomes", async || count(&attempts.ended) == 5).await;
-        assert_eq!((count(&attempts.started), count(&attempts.unmatched)), (5, 0));
+        assert_eq!(
+            (count(&attempts.started), count(&attempts.unmatched)),
+            (5, 0)
+        );
     });
 }
 
@@ -248,7 +279,10 @@ impl Observer for HoldEndings {
             EventKind::LetGo(_) => "after loss",
             _ => return,
         };
-        self.0.lock().unwrap().push((label.into(), event.release_latency().is_some()));
+        self.0
+            .lock()
+            .unwrap()
+            .push((label.into(), event.release_latency().is_some()));
     }
 }
 
@@ -258,18 +292,31 @@ fn only_release_in_store_reports_latency() {
         let endings = Arc::new(HoldEndings::default());
         let observer = Arc::clone(&endings) as Arc<dyn Observer>;
         let url = "memory:ends_of_holds";
-        let one = Client::builder().observer(observer).connect(url).await.unwrap();
+        let one = Client::builder()
+            .observer(observer)
+            .connect(url)
+            .await
+            .unwrap();
         let held = lock(&one).acquire().await.unwrap();
         let next = enqueue(lock(&one)).await;
         held.release().await.unwrap();
         granted(next).await.release().await.unwrap();
-        let fixed = lock(&one).ttl(Duration::from_millis(400)).renew(Renewal::Off);
+        let fixed = lock(&one)
+            .ttl(Duration::from_millis(400))
+            .renew(Renewal::Off);
         let lost = fixed.acquire().await.unwrap();
         lost.lost().await;
         drop(lost);
-        let expected =
-            [("released", false), ("released", true), ("lost", false), ("after loss", false)];
+        let expected = [
+            ("released", false),
+            ("released", true),
+            ("lost", false),
+            ("after loss", false),
+        ];
         let expected = expected.map(|(label, has_latency)| (label.to_owned(), has_latency));
-        wait_for("the end of each hold", async || *endings.0.lock().unwrap() == expected).await;
+        wait_for("the end of each hold", async || {
+            *endings.0.lock().unwrap() == expected
+        })
+        .await;
     });
 }

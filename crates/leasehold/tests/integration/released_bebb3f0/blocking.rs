@@ -15,7 +15,10 @@ fn semaphore_limits_permits_and_can_be_resized() {
 
     assert!(semaphore.permits(2).try_acquire().unwrap().is_none());
     assert_eq!(client.resize("a", 4).unwrap(), Some(3));
-    assert_eq!((guard.fence().token, guard.fence().claim), (guard.token(), guard.claim()));
+    assert_eq!(
+        (guard.fence().token, guard.fence().claim),
+        (guard.token(), guard.claim())
+    );
 }
 
 #[test]
@@ -33,7 +36,10 @@ fn writer_excludes_readers_until_it_downgrades() {
 #[test]
 fn lock_set_acquires_and_releases_all_locks() {
     let client = Client::connect("memory:").unwrap();
-    let set: LockSet = client.lock_all(["b", "a"]).unwrap().with(|lock| lock.ttl(LONG_TTL));
+    let set: LockSet = client
+        .lock_all(["b", "a"])
+        .unwrap()
+        .with(|lock| lock.ttl(LONG_TTL));
 
     let held: GuardSet = set.acquire().unwrap();
 
@@ -49,14 +55,23 @@ fn lock_set_acquires_and_releases_all_locks() {
 #[test]
 fn election_reports_its_leader() {
     let client = Client::connect("memory:").unwrap();
-    let election: Election = client.election("a").unwrap().with(|lock| lock.ttl(LONG_TTL));
+    let election: Election = client
+        .election("a")
+        .unwrap()
+        .with(|lock| lock.ttl(LONG_TTL));
     let mut changes: LeaderChanges = election.changes();
     assert_eq!(changes.next().unwrap().unwrap(), None);
 
     let term = election.campaign().unwrap();
 
-    assert_eq!(changes.next().unwrap().unwrap().unwrap().claim, Some(term.claim()));
-    assert_eq!(election.leader().unwrap().unwrap().token, Some(term.token()));
+    assert_eq!(
+        changes.next().unwrap().unwrap().unwrap().claim,
+        Some(term.claim())
+    );
+    assert_eq!(
+        election.leader().unwrap().unwrap().token,
+        Some(term.token())
+    );
 }
 
 #[test]

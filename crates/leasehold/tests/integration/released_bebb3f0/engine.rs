@@ -18,10 +18,20 @@ struct OwnEngine(Arc<dyn Engine>);
 
 impl OwnEngine {
     fn open(store: &MemoryStore, context: Context) -> Arc<dyn Engine> {
-        let Context { world, client, about, events: outer } = context;
+        let Context {
+            world,
+            client,
+            about,
+            events: outer,
+        } = context;
         let inner = outer.clone();
         let events = EventSender::new(move |event| inner.send(event)).and_capacity_to(&outer);
-        Arc::new(OwnEngine(store.engine(Context { world, client, about, events })))
+        Arc::new(OwnEngine(store.engine(Context {
+            world,
+            client,
+            about,
+            events,
+        })))
     }
 }
 
@@ -75,9 +85,18 @@ async fn custom_engine_can_watch_resize_and_warn() {
     let client = Client::builder().connect_with(open).await.unwrap();
     let free = client.inspect("a").await.unwrap();
 
-    let _guard = client.semaphore("a", 2).unwrap().ttl(LONG_TTL).acquire().await.unwrap();
+    let _guard = client
+        .semaphore("a", 2)
+        .unwrap()
+        .ttl(LONG_TTL)
+        .acquire()
+        .await
+        .unwrap();
 
-    let held = timeout(TIMEOUT, client.changed("a", &free)).await.unwrap().unwrap();
+    let held = timeout(TIMEOUT, client.changed("a", &free))
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!((held.holders.len(), held.permits), (1, Some(2)));
     assert_eq!(client.resize("a", 3).await.unwrap(), Some(2));
     assert_eq!(client.warnings(), ["it forgets"]);
@@ -125,7 +144,10 @@ macro_rules! are_listed {
 
 #[tokio::test]
 async fn permit_and_reader_suites_are_listed() {
-    let fixture = Fixture(MemoryStore::new(), World::with_thread("released suites").unwrap());
+    let fixture = Fixture(
+        MemoryStore::new(),
+        World::with_thread("released suites").unwrap(),
+    );
 
     are_listed!(&fixture, permits:
         claims_follow_the_number_in_use,

@@ -5,14 +5,23 @@ use leasehold::fence::{Checker, Fence, FencedWrite, RedisFence, SqlFence};
 use leasehold::{ClaimId, Client, ErrorKind, Token};
 
 fn fence(token: u64) -> Fence {
-    Fence { token: Token::new(0, token).unwrap(), claim: ClaimId::new(7, token) }
+    Fence {
+        token: Token::new(0, token).unwrap(),
+        claim: ClaimId::new(7, token),
+    }
 }
 
 #[tokio::test]
 async fn fence_round_trips_through_text() {
     let client = Client::connect("memory:").await.unwrap();
     let guard = client.mutex("a").unwrap().acquire().await.unwrap();
-    assert_eq!(guard.fence(), Fence { token: guard.token(), claim: guard.claim() });
+    assert_eq!(
+        guard.fence(),
+        Fence {
+            token: guard.token(),
+            claim: guard.claim()
+        }
+    );
 
     let text = "17-00000000000000070000000000000011";
     assert_eq!(fence(17).to_string(), text);
@@ -24,7 +33,14 @@ async fn fence_round_trips_through_text() {
 fn sql_fence_rejects_stale_token() {
     let database = rusqlite::Connection::open_in_memory().unwrap();
     let write = |token: u64| {
-        let SqlFence { create_table, sql, resource, token, claim, .. } = fence(token).sql("a");
+        let SqlFence {
+            create_table,
+            sql,
+            resource,
+            token,
+            claim,
+            ..
+        } = fence(token).sql("a");
         database.execute(create_table, []).unwrap();
         database.execute(sql, (resource, token, claim)).is_ok()
     };
@@ -41,8 +57,17 @@ fn sql_fence_rejects_stale_token() {
 fn redis_fence_rejects_stale_token() {
     let server = RedisServer::start();
     let write = |token: u64| {
-        let RedisFence { script, value_key, fence_key, token, claim, .. } = fence(token).redis("a");
-        let args: [&str; 8] = ["EVAL", script, "2", &value_key, &fence_key, &token, &claim, "x"];
+        let RedisFence {
+            script,
+            value_key,
+            fence_key,
+            token,
+            claim,
+            ..
+        } = fence(token).redis("a");
+        let args: [&str; 8] = [
+            "EVAL", script, "2", &value_key, &fence_key, &token, &claim, "x",
+        ];
         server.try_query::<String>(&args).is_ok()
     };
 
@@ -56,7 +81,10 @@ async fn checker_rejects_stale_token() {
         let write: FencedWrite = checker.enter("a", fence(2)).await.unwrap();
         drop(write);
 
-        assert_eq!(checker.enter("a", fence(1)).await.unwrap_err().kind(), ErrorKind::Lost);
+        assert_eq!(
+            checker.enter("a", fence(1)).await.unwrap_err().kind(),
+            ErrorKind::Lost
+        );
         assert!(checker.enter("b", fence(1)).await.is_ok());
     }
 }

@@ -13,7 +13,9 @@ use tokio::time::timeout;
 
 /// Returns true if the lock is granted at once, and releases it.
 async fn is_free(lock: &Lock) -> bool {
-    let Some(guard) = lock.try_acquire().await.unwrap() else { return false };
+    let Some(guard) = lock.try_acquire().await.unwrap() else {
+        return false;
+    };
     guard.release().await.unwrap() == Released::Released
 }
 
@@ -32,8 +34,14 @@ async fn semaphore_limits_permits_and_can_be_resized() {
     guard.downgrade().await.unwrap();
     assert!(is_free(&semaphore.clone().permits(2)).await);
     assert_eq!(client.resize(String::from("a"), 5).await.unwrap(), Some(3));
-    assert_eq!(client.resize("a", 1).await.unwrap_err().kind(), ErrorKind::Config);
-    assert_eq!(client.semaphore("a", 0).unwrap_err().kind(), ErrorKind::Config);
+    assert_eq!(
+        client.resize("a", 1).await.unwrap_err().kind(),
+        ErrorKind::Config
+    );
+    assert_eq!(
+        client.semaphore("a", 0).unwrap_err().kind(),
+        ErrorKind::Config
+    );
 }
 
 /// Sends the permit counts of each capacity event to a channel.
@@ -53,8 +61,20 @@ async fn observer_sees_capacity_mismatch() {
     let builder = Client::builder().observer(Arc::new(Capacities(sender)));
     let client = builder.connect("memory:").await.unwrap();
 
-    let _first = client.semaphore("a", 2).unwrap().ttl(LONG_TTL).acquire().await.unwrap();
-    let _second = client.semaphore("a", 5).unwrap().ttl(LONG_TTL).acquire().await.unwrap();
+    let _first = client
+        .semaphore("a", 2)
+        .unwrap()
+        .ttl(LONG_TTL)
+        .acquire()
+        .await
+        .unwrap();
+    let _second = client
+        .semaphore("a", 5)
+        .unwrap()
+        .ttl(LONG_TTL)
+        .acquire()
+        .await
+        .unwrap();
 
     assert_eq!(receiver.recv_timeout(TIMEOUT).unwrap(), (2, 5));
 }
@@ -75,64 +95,132 @@ async fn writer_excludes_readers_until_it_downgrades() {
 #[tokio::test]
 async fn lock_set_acquires_all_locks_and_reports_loss() {
     let client = Client::connect("memory:").await.unwrap();
-    let set: LockSet = client.lock_all(["b", "a", "b"]).unwrap().with(|lock| lock.ttl(LONG_TTL));
+    let set: LockSet = client
+        .lock_all(["b", "a", "b"])
+        .unwrap()
+        .with(|lock| lock.ttl(LONG_TTL));
     let subset = LockSet::from(client.mutex("b").unwrap());
 
     let held: GuardSet = set.acquire().await.unwrap();
 
     let guards: &[Guard] = held.guards();
-    let names: Vec<&str> = guards.iter().map(|guard| guard.resource().as_str()).collect();
+    let names: Vec<&str> = guards
+        .iter()
+        .map(|guard| guard.resource().as_str())
+        .collect();
     assert_eq!(names, ["a", "b"]);
     held.check(LONG_TTL / 2).unwrap();
     assert_eq!(held.run(async { 7 }).await.unwrap(), 7);
     assert!(subset.try_acquire().await.unwrap().is_none());
-    assert!(set.acquire_timeout(Duration::from_millis(10)).await.unwrap().is_none());
+    assert!(
+        set.acquire_timeout(Duration::from_millis(10))
+            .await
+            .unwrap()
+            .is_none()
+    );
     assert_eq!(held.release().await.unwrap(), vec![Released::Released; 2]);
 
     let held = set.acquire_timeout(TIMEOUT).await.unwrap().unwrap();
     assert_eq!(client.revoke("b", false).await.unwrap(), 1);
-    let lost = timeout(TIMEOUT, held.run(pending::<()>())).await.unwrap().unwrap_err();
+    let lost = timeout(TIMEOUT, held.run(pending::<()>()))
+        .await
+        .unwrap()
+        .unwrap_err();
     assert_eq!(lost.kind(), ErrorKind::Lost);
-    assert_eq!(client.lock_all(Vec::<String>::new()).unwrap_err().kind(), ErrorKind::Config);
+    assert_eq!(
+        client.lock_all(Vec::<String>::new()).unwrap_err().kind(),
+        ErrorKind::Config
+    );
 }
 
 #[tokio::test]
 async fn election_reports_leader_changes_and_resigns() {
-    let client = Client::builder().pid(7_u32).connect("memory:").await.unwrap();
-    let election: Election = client.election("a").unwrap().with(|lock| lock.ttl(LONG_TTL));
+    let client = Client::builder()
+        .pid(7_u32)
+        .connect("memory:")
+        .await
+        .unwrap();
+    let election: Election = client
+        .election("a")
+        .unwrap()
+        .with(|lock| lock.ttl(LONG_TTL));
     let mut changes: LeaderChanges = election.changes();
     assert_eq!(changes.next().await.unwrap(), None);
 
     let term: Guard = election.campaign().await.unwrap();
 
-    let leader = timeout(TIMEOUT, changes.next()).await.unwrap().unwrap().unwrap();
-    assert_eq!((leader.claim, leader.about.unwrap().pid), (Some(term.claim()), 7));
-    assert_eq!(election.leader().await.unwrap().unwrap().token, Some(term.token()));
+    let leader = timeout(TIMEOUT, changes.next())
+        .await
+        .unwrap()
+        .unwrap()
+        .unwrap();
+    assert_eq!(
+        (leader.claim, leader.about.unwrap().pid),
+        (Some(term.claim()), 7)
+    );
+    assert_eq!(
+        election.leader().await.unwrap().unwrap().token,
+        Some(term.token())
+    );
     let first_token = term.token();
     assert_eq!(term.release().await.unwrap(), Released::Released);
-    assert_eq!(timeout(TIMEOUT, changes.next()).await.unwrap().unwrap(), None);
+    assert_eq!(
+        timeout(TIMEOUT, changes.next()).await.unwrap().unwrap(),
+        None
+    );
 
-    assert!(election.run(|term| async move { term.token() }).await.unwrap() > first_token);
+    assert!(
+        election
+            .run(|term| async move { term.token() })
+            .await
+            .unwrap()
+            > first_token
+    );
     let handle = election.clone();
     let resigned = election.run(|_term| async move {
         handle.resign();
         pending::<()>().await;
     });
-    assert_eq!(timeout(TIMEOUT, resigned).await.unwrap().unwrap_err().kind(), ErrorKind::Lost);
+    assert_eq!(
+        timeout(TIMEOUT, resigned)
+            .await
+            .unwrap()
+            .unwrap_err()
+            .kind(),
+        ErrorKind::Lost
+    );
 }
 
 #[tokio::test]
 async fn client_waits_for_change_and_reopens_lock() {
-    let client = Client::builder().pid(None::<u32>).connect("memory:").await.unwrap();
-    let lock: Mutex = client.mutex("a").unwrap().ttl(LONG_TTL).min_hold(LONG_TTL).cohort(false);
+    let client = Client::builder()
+        .pid(None::<u32>)
+        .connect("memory:")
+        .await
+        .unwrap();
+    let lock: Mutex = client
+        .mutex("a")
+        .unwrap()
+        .ttl(LONG_TTL)
+        .min_hold(LONG_TTL)
+        .cohort(false);
     let free = client.inspect("a").await.unwrap();
 
     let guard = lock.acquire().await.unwrap();
 
-    let held = timeout(TIMEOUT, client.changed("a", &free)).await.unwrap().unwrap();
-    assert_eq!(held.holders[0].about.as_ref().unwrap().pid, std::process::id());
+    let held = timeout(TIMEOUT, client.changed("a", &free))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(
+        held.holders[0].about.as_ref().unwrap().pid,
+        std::process::id()
+    );
     assert!(held.has_holders_of(&held) && !held.has_holders_of(&free));
-    assert_eq!(guard.downgrade().await.unwrap_err().kind(), ErrorKind::Config);
+    assert_eq!(
+        guard.downgrade().await.unwrap_err().kind(),
+        ErrorKind::Config
+    );
     assert!(!client.reopen("a").await.unwrap());
     guard.release().await.unwrap();
     assert!(!is_free(&lock).await);

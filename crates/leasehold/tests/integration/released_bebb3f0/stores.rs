@@ -57,7 +57,8 @@ const TLS_URLS: [&str; 7] = [
 ];
 
 fn with_port(url: &str, port: u16) -> String {
-    url.replace("HOST", "127.0.0.1:PORT").replace("PORT", &port.to_string())
+    url.replace("HOST", "127.0.0.1:PORT")
+        .replace("PORT", &port.to_string())
 }
 
 /// Returns a port that refuses connections, and the socket that reserves it.
@@ -71,12 +72,31 @@ fn closed_port() -> (u16, TcpSocket) {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn equivalent_redis_urls_share_one_lock() {
     let server = RedisServer::start();
-    let holder = Client::connect(&with_port("redis://HOST/2", server.port())).await.unwrap();
-    let _guard = holder.mutex("a").unwrap().ttl(LONG_TTL).acquire().await.unwrap();
+    let holder = Client::connect(&with_port("redis://HOST/2", server.port()))
+        .await
+        .unwrap();
+    let _guard = holder
+        .mutex("a")
+        .unwrap()
+        .ttl(LONG_TTL)
+        .acquire()
+        .await
+        .unwrap();
 
     for url in REDIS_URLS {
-        let other = Client::connect(&with_port(url, server.port())).await.unwrap();
-        assert!(other.mutex("a").unwrap().try_acquire().await.unwrap().is_none(), "{url}");
+        let other = Client::connect(&with_port(url, server.port()))
+            .await
+            .unwrap();
+        assert!(
+            other
+                .mutex("a")
+                .unwrap()
+                .try_acquire()
+                .await
+                .unwrap()
+                .is_none(),
+            "{url}"
+        );
     }
 }
 
@@ -89,7 +109,10 @@ async fn urls_of_other_clients_are_accepted() {
     }
     for url in TLS_URLS {
         let error = Client::connect(&with_port(url, port)).await.unwrap_err();
-        assert!(format!("{error:?}").contains("/no/ca.pem"), "{url}: {error:?}");
+        assert!(
+            format!("{error:?}").contains("/no/ca.pem"),
+            "{url}: {error:?}"
+        );
     }
 }
 
@@ -97,20 +120,32 @@ async fn urls_of_other_clients_are_accepted() {
 fn urls_of_other_clients_are_normalized() {
     for (url, normalized) in [
         (" ZK://u:p@a, b/app\r\n", "zookeeper://u:p@a,b/app"),
-        ("valkeys+cluster://a,b?prefix=x", "rediss+cluster://a,b?prefix=x"),
+        (
+            "valkeys+cluster://a,b?prefix=x",
+            "rediss+cluster://a,b?prefix=x",
+        ),
         ("mysql+pymysql://h/app?charset=utf8mb4", "mysql://h/app"),
-        ("redis://:p@s/s@h:1/2?prefix=x", "redis://:p%40s%2Fs@h:1/2?prefix=x"),
+        (
+            "redis://:p@s/s@h:1/2?prefix=x",
+            "redis://:p%40s%2Fs@h:1/2?prefix=x",
+        ),
     ] {
         assert_eq!(clean_url(url).unwrap(), normalized);
     }
-    assert_eq!(clean_url("\"redis://h\"").unwrap_err().kind(), ErrorKind::Config);
+    assert_eq!(
+        clean_url("\"redis://h\"").unwrap_err().kind(),
+        ErrorKind::Config
+    );
 }
 
 /// The CLI's `released_bebb3f0::clouds` covers the other URLs of these engines.
 #[tokio::test]
 async fn s3_and_kubernetes_engines_name_missing_files() {
     let (port, _socket) = closed_port();
-    let url = with_port("s3://b/app?endpoint=HOST&ca=/no/ca.pem&credentials=/no/credentials", port);
+    let url = with_port(
+        "s3://b/app?endpoint=HOST&ca=/no/ca.pem&credentials=/no/credentials",
+        port,
+    );
     let bucket = |context: Context| objects::connect(&url, context);
     let error = Client::builder().connect_with(bucket).await.unwrap_err();
     assert!(format!("{error:?}").contains("/no/ca.pem"), "{error:?}");

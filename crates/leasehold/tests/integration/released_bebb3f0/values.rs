@@ -58,9 +58,19 @@ const _: () = {
     const fn is_value<T: Clone + Debug + Eq + Send + Sync>() {}
     const fn is_key<T: Copy + Eq + Hash>() {}
 
-    is_handle::<(leasehold::Lock, leasehold::RwLock, leasehold::LockSet, leasehold::GuardSet)>();
+    is_handle::<(
+        leasehold::Lock,
+        leasehold::RwLock,
+        leasehold::LockSet,
+        leasehold::GuardSet,
+    )>();
     is_handle::<(leasehold::Election, leasehold::LeaderChanges)>();
-    is_handle::<(blocking::Lock, blocking::RwLock, blocking::LockSet, blocking::GuardSet)>();
+    is_handle::<(
+        blocking::Lock,
+        blocking::RwLock,
+        blocking::LockSet,
+        blocking::GuardSet,
+    )>();
     is_handle::<(blocking::Election, blocking::LeaderChanges)>();
     is_shared::<(Checker, FencedWrite)>();
     is_value::<(Fence, RedisFence, SqlFence)>();

@@ -15,7 +15,10 @@ fn client_inspects_lists_and_revokes_locks() {
     let other = Client::connect_by(builder, "memory:released blocking").unwrap();
     let guard = client.mutex("a").unwrap().ttl(LONG_TTL).acquire().unwrap();
 
-    assert_eq!(other.inspect("a").unwrap().holders[0].claim, Some(guard.claim()));
+    assert_eq!(
+        other.inspect("a").unwrap().holders[0].claim,
+        Some(guard.claim())
+    );
     assert_eq!(other.list().unwrap().len(), 1);
     assert_eq!(other.revoke("a", true).unwrap(), 1);
     client.shutdown();
@@ -44,7 +47,12 @@ fn mutex_accepts_all_options() {
     assert_eq!(lock.resource().as_str(), "a");
     assert_eq!(lock.try_acquire().unwrap().unwrap().token(), guard.token());
     let other = client.mutex("a").unwrap();
-    assert!(other.acquire_timeout(Duration::from_millis(10)).unwrap().is_none());
+    assert!(
+        other
+            .acquire_timeout(Duration::from_millis(10))
+            .unwrap()
+            .is_none()
+    );
     drop(guard);
     assert!(other.acquire_timeout(TIMEOUT).unwrap().is_some());
 }
@@ -54,11 +62,17 @@ fn guard_reports_its_state_and_loss() {
     let client = Client::connect("memory:").unwrap();
     let guard: Guard = client.mutex("a").unwrap().ttl(LONG_TTL).acquire().unwrap();
 
-    assert_eq!((guard.resource().as_str(), guard.state()), ("a", GuardState::Held));
+    assert_eq!(
+        (guard.resource().as_str(), guard.state()),
+        ("a", GuardState::Held)
+    );
     assert!(guard.token().as_i64() > 0 && guard.remaining() > LONG_TTL / 2);
     assert!(guard.deadline() > Instant::from_nanos(0));
     guard.check(Duration::from_secs(1)).unwrap();
-    assert!(guard.transaction_check().is_err(), "a store in memory has no SQL");
+    assert!(
+        guard.transaction_check().is_err(),
+        "a store in memory has no SQL"
+    );
     let clone = guard.clone();
     assert_eq!(clone.release().unwrap(), Released::StillHeld(1));
 
@@ -74,7 +88,13 @@ fn guard_reports_its_state_and_loss() {
 #[test]
 fn detached_hold_can_be_renewed_and_released() {
     let client = Client::connect("memory:").unwrap();
-    let detached = client.mutex("a").unwrap().acquire().unwrap().detach().unwrap();
+    let detached = client
+        .mutex("a")
+        .unwrap()
+        .acquire()
+        .unwrap()
+        .detach()
+        .unwrap();
 
     let claimed: Claimed = client.claimed("a", detached.claim).unwrap();
 

@@ -23,19 +23,33 @@ struct OwnEngine(Arc<dyn Engine>);
 
 impl OwnEngine {
     fn open(store: &MemoryStore, context: Context) -> Arc<dyn Engine> {
-        let Context { world, client, about, events } = context;
+        let Context {
+            world,
+            client,
+            about,
+            events,
+        } = context;
         let events = EventSender::new(move |event| {
             assert!(!event_name(&event).is_empty());
             events.send(event);
         });
-        Arc::new(OwnEngine(store.engine(Context { world, client, about, events })))
+        Arc::new(OwnEngine(store.engine(Context {
+            world,
+            client,
+            about,
+            events,
+        })))
     }
 }
 
 /// The match has no wildcard, because a new variant would break engines that match exhaustively.
 fn event_name(event: &Event) -> &'static str {
     match event {
-        Event::Reply { claim: _, number: _, reply: _ } => "reply",
+        Event::Reply {
+            claim: _,
+            number: _,
+            reply: _,
+        } => "reply",
         Event::Granted(_) => "granted",
         Event::AskAgain(_) => "ask again",
         Event::Revoked(_) => "revoked",
@@ -69,7 +83,11 @@ impl Engine for OwnEngine {
         assert!(claim.client() != 0 && *deadline > Instant::from_nanos(0));
         let is_claim = match operation {
             Operation::Claim(_) => true,
-            Operation::Renew { detached: _, tokens: _ } | Operation::Release(_) => false,
+            Operation::Renew {
+                detached: _,
+                tokens: _,
+            }
+            | Operation::Release(_) => false,
         };
         if is_claim && resource.as_str() == "refused" {
             return Some(request.refuse(Error::permission("this lock is for others")));
@@ -106,7 +124,12 @@ async fn custom_engine_serves_and_rejects_locks() {
 
     let guard = client.mutex("a").unwrap().acquire().await.unwrap();
     assert_eq!(guard.transaction_check().unwrap().sql, "a statement");
-    let error = client.mutex("refused").unwrap().try_acquire().await.unwrap_err();
+    let error = client
+        .mutex("refused")
+        .unwrap()
+        .try_acquire()
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Permission);
     assert_eq!(client.list().await.unwrap().len(), 1);
 }
@@ -126,7 +149,12 @@ fn capabilities_have_stable_defaults() {
 
 #[test]
 fn inspection_types_keep_their_fields_and_json() {
-    let client = ClientInfo { host: "h".into(), pid: 7, program: "p".into(), label: None };
+    let client = ClientInfo {
+        host: "h".into(),
+        pid: 7,
+        program: "p".into(),
+        label: None,
+    };
     // Other versions read this JSON from the store.
     let text = r#"{"host":"h","pid":7,"program":"p"}"#;
     assert_eq!(serde_json::to_string(&client).unwrap(), text);
@@ -134,7 +162,10 @@ fn inspection_types_keep_their_fields_and_json() {
     assert_eq!(ClientInfo::this_process(None).pid, std::process::id());
 
     let mut holder = ClaimInfo::default();
-    assert_eq!((holder.claim, holder.token, holder.since), (None, None, None));
+    assert_eq!(
+        (holder.claim, holder.token, holder.since),
+        (None, None, None)
+    );
     holder.foreign = Some("x".into());
     holder.about = Some(client);
     holder.lease_left = Some(TIMEOUT);
@@ -149,7 +180,11 @@ fn inspection_types_keep_their_fields_and_json() {
         (ClaimState::Revoked, "revoked"),
         (ClaimState::Unreachable, "unreachable"),
     ];
-    assert!(states.iter().all(|(state, name)| serde_json::json!(state) == *name));
+    assert!(
+        states
+            .iter()
+            .all(|(state, name)| serde_json::json!(state) == *name)
+    );
     assert_eq!(lock.holders[0].state, ClaimState::default());
 }
 
@@ -183,10 +218,15 @@ macro_rules! names_of {
 
 #[tokio::test]
 async fn conformance_suites_run_on_custom_engine() {
-    let fixture = Fixture(MemoryStore::new(), World::with_thread("released suites").unwrap());
+    let fixture = Fixture(
+        MemoryStore::new(),
+        World::with_thread("released suites").unwrap(),
+    );
     let names: Vec<&str> = SUITES.iter().map(|(name, _)| *name).collect();
     assert_eq!(leasehold::for_each_suite!(names_of! {}).as_slice(), names);
-    let quick = SUITES.iter().filter(|(name, _)| name.starts_with("idempotence::"));
+    let quick = SUITES
+        .iter()
+        .filter(|(name, _)| name.starts_with("idempotence::"));
     let quick: Vec<Suite> = quick.map(|(_, suite)| *suite).collect();
     assert!(!quick.is_empty());
 
@@ -196,7 +236,9 @@ async fn conformance_suites_run_on_custom_engine() {
     let store: &dyn Store = &fixture;
     let about = ClientInfo::this_process(None);
     let open = |context| async { Ok(store.connect(context).await) };
-    let (requester, _events) = Requester::open((store.world(), 1, about), open).await.unwrap();
+    let (requester, _events) = Requester::open((store.world(), 1, about), open)
+        .await
+        .unwrap();
     assert_eq!(requester.capabilities().name, "own");
 }
 
@@ -212,7 +254,9 @@ async fn runtime_provides_clock_timers_and_threads() {
         task_world.sleep_until(start + tick * 2).await;
         let timed_out = task_world.until(start + tick * 3, pending::<()>()).await;
         let elapsed = task_world.now().since(start);
-        sender.send((task_world.on_driver(), timed_out, elapsed >= tick * 2)).unwrap();
+        sender
+            .send((task_world.on_driver(), timed_out, elapsed >= tick * 2))
+            .unwrap();
     });
     assert_eq!(receiver.recv_timeout(TIMEOUT).unwrap(), (true, None, true));
     assert!(!world.on_driver() && world.wall_micros() > 0);
@@ -230,6 +274,9 @@ async fn runtime_provides_clock_timers_and_threads() {
         sender.send(World::current_thread()).unwrap();
     };
     World::thread("released thread", work).unwrap();
-    assert_ne!(thread_key.recv_timeout(TIMEOUT).unwrap(), World::current_thread());
+    assert_ne!(
+        thread_key.recv_timeout(TIMEOUT).unwrap(),
+        World::current_thread()
+    );
     world.stop();
 }

@@ -22,12 +22,17 @@ fn error_reports_engine_resource_and_cause() {
     let name = ResourceName::new("a").unwrap();
     let cause = std::io::Error::other("the cause");
 
-    let error = Error::new(ErrorKind::Unavailable, "no answer").on("redis").about(&name);
+    let error = Error::new(ErrorKind::Unavailable, "no answer")
+        .on("redis")
+        .about(&name);
     assert!(!error.outcome_unknown());
     let error = error.maybe_done().caused_by(cause);
 
     assert!(error.outcome_unknown());
-    assert_eq!((error.engine(), error.resource()), (Some("redis"), Some(&name)));
+    assert_eq!(
+        (error.engine(), error.resource()),
+        (Some("redis"), Some(&name))
+    );
     assert_eq!(error.source().unwrap().to_string(), "the cause");
     assert_eq!(error.to_string(), "redis: no answer (resource \"a\")");
     assert!(format!("{error:?}").ends_with("the cause"));

@@ -9,22 +9,45 @@ async fn diagnose_returns_findings_for_store() {
     let folder = tempfile::tempdir().unwrap();
     let url = format!("sqlite:{}", folder.path().join("locks.db").display());
 
-    assert!(Client::connect(&url).await.unwrap().list().await.unwrap().is_empty());
+    assert!(
+        Client::connect(&url)
+            .await
+            .unwrap()
+            .list()
+            .await
+            .unwrap()
+            .is_empty()
+    );
 
     let findings: Vec<Finding> = diagnose(&url, None).await.unwrap();
 
-    let integrity = findings.iter().find(|finding| finding.id == "sqlite.integrity").unwrap();
+    let integrity = findings
+        .iter()
+        .find(|finding| finding.id == "sqlite.integrity")
+        .unwrap();
     assert_eq!(integrity.severity, Severity::Ok, "{integrity:?}");
     assert!(diagnose("memory:", None).await.unwrap().is_empty());
 }
 
 #[test]
 fn finding_keeps_its_fields_and_json() {
-    let finding = Finding::danger("a.b", "title", "seen").means("loss").remedy("echo mend");
-    let Finding { id, severity, title, seen, means, remedy } = finding.clone();
+    let finding = Finding::danger("a.b", "title", "seen")
+        .means("loss")
+        .remedy("echo mend");
+    let Finding {
+        id,
+        severity,
+        title,
+        seen,
+        means,
+        remedy,
+    } = finding.clone();
     assert_eq!((id, severity), ("a.b", Severity::Danger));
     assert_eq!((title.as_str(), seen.as_str()), ("title", "seen"));
-    assert_eq!((means.as_deref(), remedy.as_deref()), (Some("loss"), Some("echo mend")));
+    assert_eq!(
+        (means.as_deref(), remedy.as_deref()),
+        (Some("loss"), Some("echo mend"))
+    );
     let json = serde_json::json!({
         "id": "a.b", "severity": "danger", "title": "title", "seen": "seen",
         "means": "loss", "do": "echo mend",
@@ -37,7 +60,12 @@ fn finding_keeps_its_fields_and_json() {
         Finding::warning("a", "t", "s"),
         Finding::found("a", Severity::Danger, "t", "s"),
     ];
-    let severities = [Severity::Ok, Severity::Note, Severity::Warning, Severity::Danger];
+    let severities = [
+        Severity::Ok,
+        Severity::Note,
+        Severity::Warning,
+        Severity::Danger,
+    ];
     assert_eq!(findings.map(|finding| finding.severity), severities);
     assert!(severities.is_sorted());
 }
@@ -48,7 +76,10 @@ fn text_helpers_format_quote_and_redact() {
     assert_eq!(text::humane(Duration::from_secs(185)), "3m 5s");
     assert_eq!(text::quoted("a b"), "'a b'");
     assert_eq!(text::command_line(["echo", "a b"]), "echo 'a b'");
-    assert_eq!(text::leasehold("redis://h", "list", ["a"]), "leasehold list --url redis://h a");
+    assert_eq!(
+        text::leasehold("redis://h", "list", ["a"]),
+        "leasehold list --url redis://h a"
+    );
     assert!(text::has_secret(url) && !text::has_secret("redis://h/1"));
     assert_eq!(text::redacted(url), "redis://…@h/1");
     assert_eq!(text::without_user(url), "redis://h/1");

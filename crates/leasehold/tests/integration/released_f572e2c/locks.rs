@@ -14,26 +14,68 @@ async fn client_inspects_lists_and_revokes_locks() {
     let builder: ClientBuilder = Client::builder()
         .label("checkout".to_owned())
         .program("shop".to_owned())
-        .timing(Timing { drift_ppm: 20_000, margin: Duration::from_millis(5) });
+        .timing(Timing {
+            drift_ppm: 20_000,
+            margin: Duration::from_millis(5),
+        });
     let client: Client = builder.connect("memory:released client").await.unwrap();
     let other = ClientBuilder::default().label(None::<String>);
     let other = other.connect("memory:released client").await.unwrap();
-    let guard = client.mutex("a").unwrap().ttl(LONG_TTL).acquire().await.unwrap();
+    let guard = client
+        .mutex("a")
+        .unwrap()
+        .ttl(LONG_TTL)
+        .acquire()
+        .await
+        .unwrap();
 
     let inspection = other.inspect("a").await.unwrap();
     let info = inspection.holders[0].about.as_ref().unwrap();
-    assert_eq!((info.program.as_str(), info.label.as_deref()), ("shop", Some("checkout")));
+    assert_eq!(
+        (info.program.as_str(), info.label.as_deref()),
+        ("shop", Some("checkout"))
+    );
     assert_eq!(other.list().await.unwrap()[0].resource, *guard.resource());
 
-    let next = client.mutex(String::from("b")).unwrap().ttl(LONG_TTL).acquire().await.unwrap();
+    let next = client
+        .mutex(String::from("b"))
+        .unwrap()
+        .ttl(LONG_TTL)
+        .acquire()
+        .await
+        .unwrap();
     assert_eq!(other.revoke("a", false).await.unwrap(), 1);
     assert_eq!(other.revoke(next.resource(), true).await.unwrap(), 1);
-    assert!(other.mutex("a").unwrap().try_acquire().await.unwrap().is_none());
-    assert!(other.mutex("b").unwrap().try_acquire().await.unwrap().is_some());
+    assert!(
+        other
+            .mutex("a")
+            .unwrap()
+            .try_acquire()
+            .await
+            .unwrap()
+            .is_none()
+    );
+    assert!(
+        other
+            .mutex("b")
+            .unwrap()
+            .try_acquire()
+            .await
+            .unwrap()
+            .is_some()
+    );
 
     client.clone().shutdown().await;
     assert!(client.mutex("c").unwrap().try_acquire().await.is_err());
-    assert!(Client::connect("memory:").await.unwrap().list().await.unwrap().is_empty());
+    assert!(
+        Client::connect("memory:")
+            .await
+            .unwrap()
+            .list()
+            .await
+            .unwrap()
+            .is_empty()
+    );
 }
 
 #[tokio::test]
@@ -61,7 +103,13 @@ async fn mutex_accepts_all_options() {
     assert_eq!(reentered.token(), guard.token(), "its owner enters again");
     let contender = client.mutex("a").unwrap();
     assert!(contender.try_acquire().await.unwrap().is_none());
-    assert!(contender.acquire_timeout(Duration::from_millis(10)).await.unwrap().is_none());
+    assert!(
+        contender
+            .acquire_timeout(Duration::from_millis(10))
+            .await
+            .unwrap()
+            .is_none()
+    );
     drop((guard, reentered));
     assert!(contender.acquire_timeout(TIMEOUT).await.unwrap().is_some());
 }
@@ -69,15 +117,33 @@ async fn mutex_accepts_all_options() {
 #[tokio::test]
 async fn guard_reports_its_state_and_releases() {
     let client = Client::connect("memory:").await.unwrap();
-    let guard: Guard = client.mutex("a").unwrap().ttl(LONG_TTL).acquire().await.unwrap();
+    let guard: Guard = client
+        .mutex("a")
+        .unwrap()
+        .ttl(LONG_TTL)
+        .acquire()
+        .await
+        .unwrap();
 
-    assert_eq!((guard.resource().as_str(), state_name(guard.state())), ("a", "held"));
+    assert_eq!(
+        (guard.resource().as_str(), state_name(guard.state())),
+        ("a", "held")
+    );
     assert!(guard.token().as_i64() > 0);
-    assert_eq!(client.inspect("a").await.unwrap().holders[0].claim, Some(guard.claim()));
+    assert_eq!(
+        client.inspect("a").await.unwrap().holders[0].claim,
+        Some(guard.claim())
+    );
     assert!(guard.deadline() > Instant::from_nanos(0) && guard.remaining() > LONG_TTL / 2);
     guard.check(Duration::from_secs(1)).unwrap();
-    assert_eq!(guard.check(LONG_TTL * 2).unwrap_err().kind(), ErrorKind::Lost);
-    assert_eq!(guard.transaction_check().unwrap_err().kind(), ErrorKind::Unsupported);
+    assert_eq!(
+        guard.check(LONG_TTL * 2).unwrap_err().kind(),
+        ErrorKind::Lost
+    );
+    assert_eq!(
+        guard.transaction_check().unwrap_err().kind(),
+        ErrorKind::Unsupported
+    );
     assert_eq!(guard.run(async { 7 }).await.unwrap(), 7);
     let clone = guard.clone();
     assert_eq!(clone.release().await.unwrap(), Released::StillHeld(1));
@@ -97,7 +163,13 @@ fn state_name(state: GuardState) -> &'static str {
 #[tokio::test]
 async fn guard_reports_loss_after_revocation() {
     let client = Client::connect("memory:").await.unwrap();
-    let guard = client.mutex("a").unwrap().ttl(LONG_TTL).acquire().await.unwrap();
+    let guard = client
+        .mutex("a")
+        .unwrap()
+        .ttl(LONG_TTL)
+        .acquire()
+        .await
+        .unwrap();
     let (sender, loss) = channel();
     guard.on_lost(move |reason| sender.send(reason).unwrap());
     let cancelled = guard.cancellation_token();
@@ -106,11 +178,22 @@ async fn guard_reports_loss_after_revocation() {
     assert_eq!(client.revoke("a", false).await.unwrap(), 1);
 
     assert_eq!(timeout(TIMEOUT, changed).await.unwrap(), GuardState::Lost);
-    assert_eq!(timeout(TIMEOUT, guard.lost()).await.unwrap(), LostWhy::Revoked);
+    assert_eq!(
+        timeout(TIMEOUT, guard.lost()).await.unwrap(),
+        LostWhy::Revoked
+    );
     timeout(TIMEOUT, cancelled.cancelled()).await.unwrap();
     assert_eq!(loss.recv_timeout(TIMEOUT).unwrap(), LostWhy::Revoked);
-    assert_eq!(guard.run(async {}).await.unwrap_err().kind(), ErrorKind::Lost);
-    let reasons = [LostWhy::Ended, LostWhy::Expired, LostWhy::Revoked, LostWhy::Store];
+    assert_eq!(
+        guard.run(async {}).await.unwrap_err().kind(),
+        ErrorKind::Lost
+    );
+    let reasons = [
+        LostWhy::Ended,
+        LostWhy::Expired,
+        LostWhy::Revoked,
+        LostWhy::Store,
+    ];
     assert!(reasons.iter().all(|reason| !reason.to_string().is_empty()));
 }
 
@@ -129,8 +212,16 @@ async fn detached_hold_can_be_renewed_and_released() {
     assert_eq!(claimed.renew(LONG_TTL).await.unwrap(), None);
 
     let next = client.mutex("a").unwrap().acquire().await.unwrap();
-    assert_eq!(claimed.release().await.unwrap(), Released::Taken { by: Some(next.claim()) });
+    assert_eq!(
+        claimed.release().await.unwrap(),
+        Released::Taken {
+            by: Some(next.claim())
+        }
+    );
     let abandoned = client.claimed("a", next.claim()).unwrap();
-    assert_eq!(abandoned.release_abandoned(Duration::ZERO).await.unwrap(), Released::Released);
+    assert_eq!(
+        abandoned.release_abandoned(Duration::ZERO).await.unwrap(),
+        Released::Released
+    );
     assert_ne!(Released::Expired, Released::Gone);
 }

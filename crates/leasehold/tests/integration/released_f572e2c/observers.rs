@@ -13,7 +13,14 @@ struct Words(Mutex<Sender<&'static str>>);
 
 impl Observer for Words {
     fn saw(&self, event: &Observed) {
-        let Observed { resource, claim, after, took, what, .. } = event;
+        let Observed {
+            resource,
+            claim,
+            after,
+            took,
+            what,
+            ..
+        } = event;
         let is_release = matches!(what, What::Released(_));
         assert_eq!((resource.as_str(), claim.to_string().len()), ("a", 32));
         assert!(*after < TIMEOUT && took.is_some() == is_release);
@@ -62,7 +69,10 @@ async fn custom_observer_receives_events_in_order() {
     guard.release().await.unwrap();
 
     let events = [(); 5].map(|()| receiver.recv_timeout(TIMEOUT).unwrap());
-    assert_eq!(events, ["attempt", "granted", "attempt", "held", "released"]);
+    assert_eq!(
+        events,
+        ["attempt", "granted", "attempt", "held", "released"]
+    );
 }
 
 /// The metrics that dashboards and alerts read.
@@ -90,25 +100,57 @@ const METRICS: [&str; 19] = [
 
 #[tokio::test]
 async fn metrics_observer_exports_all_metrics() {
-    let recorder = PrometheusBuilder::new().set_buckets(&Metrics::BUCKETS).unwrap();
+    let recorder = PrometheusBuilder::new()
+        .set_buckets(&Metrics::BUCKETS)
+        .unwrap();
     let recorder = recorder.build_recorder();
     let handle = recorder.handle();
     let recorder = Arc::new(recorder);
-    let group =
-        |name: &ResourceName| name.as_str().split(':').next().unwrap_or_default().to_owned();
+    let group = |name: &ResourceName| {
+        name.as_str()
+            .split(':')
+            .next()
+            .unwrap_or_default()
+            .to_owned()
+    };
     let grouped = Metrics::on(recorder.clone()).by(group);
     let ungrouped = Metrics::on(recorder);
     ungrouped.register();
     Metrics::new().register();
-    let builder = Client::builder().observer(Arc::new(grouped)).observer(Arc::new(Tracing));
-    let client = builder.observer(Arc::new(ungrouped)).connect("memory:").await.unwrap();
+    let builder = Client::builder()
+        .observer(Arc::new(grouped))
+        .observer(Arc::new(Tracing));
+    let client = builder
+        .observer(Arc::new(ungrouped))
+        .connect("memory:")
+        .await
+        .unwrap();
 
-    client.mutex("order:1").unwrap().acquire().await.unwrap().release().await.unwrap();
+    client
+        .mutex("order:1")
+        .unwrap()
+        .acquire()
+        .await
+        .unwrap()
+        .release()
+        .await
+        .unwrap();
 
     let start = Instant::now();
-    while METRICS.iter().any(|name| !handle.render().contains(&format!("\n{name}"))) {
-        assert!(start.elapsed() < TIMEOUT, "one of {METRICS:?} is missing:\n{}", handle.render());
+    while METRICS
+        .iter()
+        .any(|name| !handle.render().contains(&format!("\n{name}")))
+    {
+        assert!(
+            start.elapsed() < TIMEOUT,
+            "one of {METRICS:?} is missing:\n{}",
+            handle.render()
+        );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    assert!(handle.render().contains("leasehold_grants_total{group=\"order\"} 1"));
+    assert!(
+        handle
+            .render()
+            .contains("leasehold_grants_total{group=\"order\"} 1")
+    );
 }

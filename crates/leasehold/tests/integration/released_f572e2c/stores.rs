@@ -76,7 +76,16 @@ async fn engines_can_be_opened_directly() {
     })
     .await;
 
-    let known = ["memory", "sqlite", "redis", "postgres", "mysql", "etcd", "zookeeper", "redlock"];
+    let known = [
+        "memory",
+        "sqlite",
+        "redis",
+        "postgres",
+        "mysql",
+        "etcd",
+        "zookeeper",
+        "redlock",
+    ];
     assert!(known.iter().all(|engine| COMPILED.contains(engine)));
     assert_eq!(servers("redlock://a,b:2,c/3").unwrap()[1], "redis://b:2/3");
 }
@@ -99,17 +108,36 @@ async fn memory_store_can_inject_faults() {
     store.expire(guard.resource());
     assert_eq!(guard.release().await.unwrap(), Released::Gone);
     store.fail(Some(Error::permission("not now")));
-    assert_eq!(lock.try_acquire().await.unwrap_err().kind(), ErrorKind::Permission);
+    assert_eq!(
+        lock.try_acquire().await.unwrap_err().kind(),
+        ErrorKind::Permission
+    );
     store.fail(None);
     store.freeze();
-    let timed_out = lock.acquire_timeout(Duration::from_millis(10)).await.unwrap_err();
+    let timed_out = lock
+        .acquire_timeout(Duration::from_millis(10))
+        .await
+        .unwrap_err();
     assert_eq!(timed_out.kind(), ErrorKind::Unavailable);
     store.thaw();
 
-    let durable = lock.durable(Durability::Replicas(1)).try_acquire().await.unwrap_err();
+    let durable = lock
+        .durable(Durability::Replicas(1))
+        .try_acquire()
+        .await
+        .unwrap_err();
     assert_eq!(durable.kind(), ErrorKind::Unsupported);
     let open = |context: Context| async { Ok(MemoryStore::new().engine(context)) };
-    assert!(Client::builder().connect_with(open).await.unwrap().list().await.unwrap().is_empty());
+    assert!(
+        Client::builder()
+            .connect_with(open)
+            .await
+            .unwrap()
+            .list()
+            .await
+            .unwrap()
+            .is_empty()
+    );
 }
 
 #[tokio::test]
@@ -123,16 +151,33 @@ async fn client_with_fallback_acquires_locks() {
     ];
     for builder in builders {
         let client = builder.connect(first).await.unwrap();
-        let guard = timeout(TIMEOUT, client.mutex("a").unwrap().acquire()).await.unwrap().unwrap();
+        let guard = timeout(TIMEOUT, client.mutex("a").unwrap().acquire())
+            .await
+            .unwrap()
+            .unwrap();
         assert_eq!(guard.release().await.unwrap(), Released::Released);
     }
     let open =
         |context: Context| open_with_fallback(first, (second.into(), Timing::default()), context);
-    assert!(Client::builder().connect_with(open).await.unwrap().list().await.unwrap().is_empty());
+    assert!(
+        Client::builder()
+            .connect_with(open)
+            .await
+            .unwrap()
+            .list()
+            .await
+            .unwrap()
+            .is_empty()
+    );
 
     let local = Client::builder().fallback(Fallback::LocalUnsafe);
     let local = local.connect("redis://127.0.0.1:1").await.unwrap();
-    assert!(timeout(TIMEOUT, local.mutex("a").unwrap().acquire()).await.unwrap().is_ok());
+    assert!(
+        timeout(TIMEOUT, local.mutex("a").unwrap().acquire())
+            .await
+            .unwrap()
+            .is_ok()
+    );
 }
 
 #[tokio::test]
@@ -144,13 +189,29 @@ async fn sqlite_store_supports_transaction_check() {
     let client = Client::builder().connect_with(open).await.unwrap();
     let guard = client.mutex("a").unwrap().acquire().await.unwrap();
 
-    let TransactionCheck { sql, resource, claim, .. } = guard.transaction_check().unwrap();
+    let TransactionCheck {
+        sql,
+        resource,
+        claim,
+        ..
+    } = guard.transaction_check().unwrap();
     let app = rusqlite::Connection::open_in_memory().unwrap();
-    app.execute("ATTACH DATABASE ?1 AS leasehold", [path.to_str()]).unwrap();
+    app.execute("ATTACH DATABASE ?1 AS leasehold", [path.to_str()])
+        .unwrap();
     assert_eq!(app.execute(&sql, [resource, claim]).unwrap(), 1);
 
-    let other = Client::connect(&format!("sqlite://{}", path.display())).await.unwrap();
-    assert!(other.mutex("a").unwrap().try_acquire().await.unwrap().is_none());
+    let other = Client::connect(&format!("sqlite://{}", path.display()))
+        .await
+        .unwrap();
+    assert!(
+        other
+            .mutex("a")
+            .unwrap()
+            .try_acquire()
+            .await
+            .unwrap()
+            .is_none()
+    );
     assert!(default_path().unwrap().ends_with("leasehold/locks.db"));
 }
 
@@ -163,7 +224,9 @@ async fn redis_accepts_custom_connections_and_tls_config() {
         let stream = TcpStream::connect(("127.0.0.1", port)).await?;
         Ok(Box::new(stream) as Box<dyn Stream>)
     };
-    let options = RedisOptions::new().prefix("app:").existing_connections(connect);
+    let options = RedisOptions::new()
+        .prefix("app:")
+        .existing_connections(connect);
     let open = |context: Context| async {
         let engine = RedisEngine::connect("redis://a-name", options, context).await?;
         assert!(engine.warnings().is_empty());

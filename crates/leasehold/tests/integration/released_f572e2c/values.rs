@@ -11,18 +11,36 @@ const TIME_UNIT: Duration = Duration::from_secs(1);
 #[test]
 fn names_are_joined_striped_and_validated() {
     let name = ResourceName::of("order", "123", "pay").unwrap();
-    assert_eq!((name.as_str(), name.to_string().as_str()), ("order:123:pay", name.as_ref()));
-    assert_eq!(name.stripe("buyer 42", 1).unwrap().as_str(), "order:123:pay#0/1");
+    assert_eq!(
+        (name.as_str(), name.to_string().as_str()),
+        ("order:123:pay", name.as_ref())
+    );
+    assert_eq!(
+        name.stripe("buyer 42", 1).unwrap().as_str(),
+        "order:123:pay#0/1"
+    );
     // Every version must map a key to the same stripe.
     let stock = ResourceName::new("stock:7").unwrap();
-    assert_eq!(stock.stripe("buyer 42", 16).unwrap().as_str(), "stock:7#2/16");
+    assert_eq!(
+        stock.stripe("buyer 42", 16).unwrap().as_str(),
+        "stock:7#2/16"
+    );
 
     let bytes = ResourceName::MAX_BYTES + 1;
     let part = String::new();
     for (result, error) in [
         (ResourceName::new(""), NameError::Empty),
-        (ResourceName::new("a\n"), NameError::Control { at: 1, character: '\n' }),
-        (ResourceName::new(&"x".repeat(bytes)), NameError::TooLong { bytes }),
+        (
+            ResourceName::new("a\n"),
+            NameError::Control {
+                at: 1,
+                character: '\n',
+            },
+        ),
+        (
+            ResourceName::new(&"x".repeat(bytes)),
+            NameError::TooLong { bytes },
+        ),
         (ResourceName::of("", "b", "c"), NameError::Part { part }),
         (name.stripe("a", 0), NameError::NoStripes),
     ] {
@@ -35,17 +53,31 @@ fn names_are_joined_striped_and_validated() {
 fn policy_has_defaults_and_checks_limits() {
     let mut policy = HoldPolicy::with_ttl(TIME_UNIT * 4);
     policy.check().unwrap();
-    assert_eq!((policy.beat(), policy.place_life()), (TIME_UNIT, TIME_UNIT * 3));
+    assert_eq!(
+        (policy.beat(), policy.place_life()),
+        (TIME_UNIT, TIME_UNIT * 3)
+    );
     assert_eq!((policy.renew, policy.max_hold), (Renewal::Auto, None));
-    assert_eq!((policy.min_hold, policy.lock_delay), (Duration::ZERO, Duration::ZERO));
+    assert_eq!(
+        (policy.min_hold, policy.lock_delay),
+        (Duration::ZERO, Duration::ZERO)
+    );
     assert_eq!(policy.durability, Durability::Server);
 
     policy.ttl = HoldPolicy::MAX_TTL + TIME_UNIT;
     let at_least = HoldPolicy::MIN_TTL;
     let at_most = HoldPolicy::MAX_TTL;
-    let error = PolicyError { what: "ttl", got: policy.ttl, at_least, at_most };
+    let error = PolicyError {
+        what: "ttl",
+        got: policy.ttl,
+        at_least,
+        at_most,
+    };
     assert_eq!(policy.check(), Err(error));
-    assert!(error.to_string().starts_with("ttl must be at least 400ms"), "{error}");
+    assert!(
+        error.to_string().starts_with("ttl must be at least 400ms"),
+        "{error}"
+    );
 }
 
 /// The matches have no wildcard, because a new variant would break exhaustive matches by users.
@@ -60,8 +92,15 @@ fn policy_enums_can_be_matched_exhaustively() {
         Durability::Replicas(_) => "replicas",
         Durability::Fsync => "disk",
     };
-    assert_eq!([Renewal::default(), Renewal::Off].map(renewal), ["auto", "off"]);
-    let all = [Durability::default(), Durability::Replicas(2), Durability::Fsync];
+    assert_eq!(
+        [Renewal::default(), Renewal::Off].map(renewal),
+        ["auto", "off"]
+    );
+    let all = [
+        Durability::default(),
+        Durability::Replicas(2),
+        Durability::Fsync,
+    ];
     assert_eq!(all.map(durability), ["server", "replicas", "disk"]);
 }
 
@@ -69,12 +108,18 @@ fn policy_enums_can_be_matched_exhaustively() {
 fn instants_and_timing_compute_deadlines() {
     let start = Instant::from_nanos(1_000_000_000);
     assert_eq!((start + TIME_UNIT).since(start), TIME_UNIT);
-    assert_eq!((start + TIME_UNIT).before(TIME_UNIT).as_nanos(), start.as_nanos());
+    assert_eq!(
+        (start + TIME_UNIT).before(TIME_UNIT).as_nanos(),
+        start.as_nanos()
+    );
     assert_eq!(start + Duration::MAX, Instant::FAR);
 
     let Timing { drift_ppm, margin } = Timing::default();
     assert_eq!((drift_ppm, margin), (10_000, Duration::from_millis(2)));
-    let exact = Timing { drift_ppm: 0, margin: Duration::ZERO };
+    let exact = Timing {
+        drift_ppm: 0,
+        margin: Duration::ZERO,
+    };
     assert_eq!(exact.deadline(start, TIME_UNIT), start + TIME_UNIT);
 }
 
@@ -82,7 +127,10 @@ fn instants_and_timing_compute_deadlines() {
 fn token_packs_epoch_and_counter() {
     let token = Token::new(1, 7).unwrap();
     assert_eq!((token.epoch(), token.counter()), (1, 7));
-    assert_eq!((token.as_u64(), token.as_i64()), ((1 << 53) + 7, (1 << 53) + 7));
+    assert_eq!(
+        (token.as_u64(), token.as_i64()),
+        ((1 << 53) + 7, (1 << 53) + 7)
+    );
     assert_eq!(token.to_string(), token.as_u64().to_string());
     assert_eq!(token.after(2), Token::new(1, 9));
     assert!(token > Token::new(0, Token::MAX_COUNTER).unwrap());
@@ -93,12 +141,22 @@ fn claim_ids_permit_requests_and_owners_are_stable() {
     let claim = ClaimId::new(1, 2);
     let text = "00000000000000010000000000000002";
     assert_eq!((claim.client(), claim.serial()), (1, 2));
-    assert_eq!((claim.to_string().as_str(), &claim.digits()[..]), (text, text.as_bytes()));
+    assert_eq!(
+        (claim.to_string().as_str(), &claim.digits()[..]),
+        (text, text.as_bytes())
+    );
     assert_eq!(text.parse(), Ok(claim));
     assert!("x".parse::<ClaimId>().is_err());
 
     let request = Want::new(2, 3).unwrap();
-    assert_eq!((request.permits(), request.capacity(), request.is_exclusive()), (2, 3, false));
+    assert_eq!(
+        (
+            request.permits(),
+            request.capacity(),
+            request.is_exclusive()
+        ),
+        (2, 3, false)
+    );
     assert!(Want::ALL_OF_ONE.is_exclusive());
 
     assert_ne!(Owner::new(), Owner::new());

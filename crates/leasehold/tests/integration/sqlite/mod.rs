@@ -23,7 +23,10 @@ use std::time::{Duration, Instant as StdInstant};
 const MAX_WAIT: Duration = Duration::from_secs(30);
 
 fn renew_request(resource: &str, claim: ClaimId) -> Request {
-    let operation = Operation::Renew { detached: false, tokens: 0 };
+    let operation = Operation::Renew {
+        detached: false,
+        tokens: 0,
+    };
     Request::new(name(resource), claim, long_terms(), operation)
 }
 
@@ -41,9 +44,18 @@ fn child_runs_job() {
 fn processes_exclude_each_other() {
     let db = TestDb::new();
     let mut workers: Vec<Process> = (0..4).map(|_| db.spawn("contend", "2000")).collect();
-    let turns: Vec<u64> = workers.iter_mut().map(|worker| worker.read_number("turns")).collect();
-    assert!(workers.iter_mut().all(Process::wait_success), "no two workers held at once");
-    assert!(turns.iter().all(|turns| *turns > 0), "every worker had a turn: {turns:?}");
+    let turns: Vec<u64> = workers
+        .iter_mut()
+        .map(|worker| worker.read_number("turns"))
+        .collect();
+    assert!(
+        workers.iter_mut().all(Process::wait_success),
+        "no two workers held at once"
+    );
+    assert!(
+        turns.iter().all(|turns| *turns > 0),
+        "every worker had a turn: {turns:?}"
+    );
     db.assert_no_residue();
 }
 
@@ -52,9 +64,15 @@ fn concurrently_created_database_is_shared() {
     for _ in 0..5 {
         let db = TestDb::new();
         let mut workers: Vec<Process> = (0..6).map(|_| db.spawn("try", "a")).collect();
-        let replies: Vec<String> =
-            workers.iter_mut().map(|worker| worker.read_report("reply")).collect();
-        assert_eq!(replies.iter().filter(|reply| *reply == "granted").count(), 1, "{replies:?}");
+        let replies: Vec<String> = workers
+            .iter_mut()
+            .map(|worker| worker.read_report("reply"))
+            .collect();
+        assert_eq!(
+            replies.iter().filter(|reply| *reply == "granted").count(),
+            1,
+            "{replies:?}"
+        );
         assert!(workers.iter_mut().all(Process::wait_success));
     }
 }
@@ -76,8 +94,10 @@ fn kill_at_any_point_does_not_affect_other_processes() {
         assert!(survivor.read_number("turns") > 0);
         assert!(survivor.wait_success(), "no two workers held at once");
     }
-    let integrity: String =
-        db.raw().query_row("PRAGMA integrity_check", [], |row| row.get(0)).unwrap();
+    let integrity: String = db
+        .raw()
+        .query_row("PRAGMA integrity_check", [], |row| row.get(0))
+        .unwrap();
     assert_eq!(integrity, "ok");
 }
 
@@ -107,10 +127,16 @@ async fn release_wakes_waiter_in_other_process() {
     let mut client = db.client();
     let request = as_waiter(client.new_claim("a", long_terms()), ReqNo(7));
     let claim = request.claim;
-    assert!(matches!(client.engine.claim(request).await, Ok(ClaimReply::Queued(_))));
+    assert!(matches!(
+        client.engine.claim(request).await,
+        Ok(ClaimReply::Queued(_))
+    ));
     holder.close_stdin();
     let grant = client.recv_grant().await;
-    assert_eq!((grant.claim, grant.bound), (claim, LeaseSpan::FromClaim(ReqNo(7))));
+    assert_eq!(
+        (grant.claim, grant.bound),
+        (claim, LeaseSpan::FromClaim(ReqNo(7)))
+    );
     assert_eq!(client.release("a", claim).await, ReleaseReply::Released);
 }
 
@@ -121,7 +147,10 @@ async fn revocation_notifies_holder_in_other_process() {
     let claim = holder.read_report("granted").parse().unwrap();
     let client = db.client();
     let request = release_request("a", claim, ReleaseMode::Revoke);
-    assert_eq!(client.engine.release(request).await.unwrap(), ReleaseReply::Released);
+    assert_eq!(
+        client.engine.release(request).await.unwrap(),
+        ReleaseReply::Released
+    );
     assert_eq!(holder.read_report("revoked"), claim.to_string());
 }
 
@@ -131,9 +160,16 @@ async fn inspect_shows_pid_and_label_of_holder() {
     let mut holder = db.spawn("hold", "a");
     holder.read_report("granted");
     let client = db.client();
-    let inspection = client.engine.inspect(name("a"), client.deadline()).await.unwrap();
+    let inspection = client
+        .engine
+        .inspect(name("a"), client.deadline())
+        .await
+        .unwrap();
     let info = inspection.holders[0].client_info().unwrap();
-    assert_eq!((info.pid, info.label.as_deref()), (holder.id(), Some("worker")));
+    assert_eq!(
+        (info.pid, info.label.as_deref()),
+        (holder.id(), Some("worker"))
+    );
 }
 
 #[tokio::test]
@@ -154,10 +190,16 @@ async fn socket_of_killed_waiter_is_removed_on_wake_up() {
 fn no_process_starves_under_file_contention() {
     let db = TestDb::new();
     let mut workers: Vec<Process> = (0..4).map(|_| db.spawn("hammer", "3000")).collect();
-    let cycles: Vec<u64> = workers.iter_mut().map(|worker| worker.read_number("cycles")).collect();
+    let cycles: Vec<u64> = workers
+        .iter_mut()
+        .map(|worker| worker.read_number("cycles"))
+        .collect();
     let mean = cycles.iter().sum::<u64>() / 4;
     println!("cycles in 3 s by four processes: {cycles:?}");
-    assert!(cycles.iter().all(|cycles| cycles * 4 >= mean), "a process starved: {cycles:?}");
+    assert!(
+        cycles.iter().all(|cycles| cycles * 4 >= mean),
+        "a process starved: {cycles:?}"
+    );
 }
 
 #[tokio::test]
@@ -167,15 +209,30 @@ async fn deleted_database_is_reported_as_loss_and_recreated() {
     let mut waiter = db.client();
     let claim = holder.must_claim("a", long_terms()).await;
     let request = as_waiter(waiter.new_claim("a", long_terms()), ReqNo(1));
-    assert!(matches!(waiter.engine.claim(request.clone()).await, Ok(ClaimReply::Queued(_))));
+    assert!(matches!(
+        waiter.engine.claim(request.clone()).await,
+        Ok(ClaimReply::Queued(_))
+    ));
     fs::remove_file(db.path()).unwrap();
     let renewal = renew_request("a", claim);
-    assert_eq!(holder.engine.renew(renewal).await.unwrap(), RenewReply::Lost);
+    assert_eq!(
+        holder.engine.renew(renewal).await.unwrap(),
+        RenewReply::Lost
+    );
     let request = as_waiter(request, ReqNo(2));
-    assert!(matches!(waiter.engine.claim(request).await, Ok(ClaimReply::Granted(_))));
-    assert!(matches!(waiter.events.recv().await, Some(Event::AskAgain(_))), "waiters must retry");
+    assert!(matches!(
+        waiter.engine.claim(request).await,
+        Ok(ClaimReply::Granted(_))
+    ));
+    assert!(
+        matches!(waiter.events.recv().await, Some(Event::AskAgain(_))),
+        "waiters must retry"
+    );
     // Both are on the same new file.
-    assert!(matches!(holder.try_claim("a", long_terms()).await, ClaimReply::Busy(_)));
+    assert!(matches!(
+        holder.try_claim("a", long_terms()).await,
+        ClaimReply::Busy(_)
+    ));
     assert_eq!(db.file_mode(&db.path()), 0o600);
 }
 
@@ -208,7 +265,10 @@ async fn assert_single_holder(db: &TestDb, holder: &Client, claim: ClaimId) {
     let renewal = renew_request("a", claim);
     let is_lost = holder.engine.renew(renewal).await.unwrap() == RenewReply::Lost;
     assert_eq!(is_granted, is_lost, "exactly one of them holds");
-    assert!(matches!(holder.try_claim("a", long_terms()).await, ClaimReply::Busy(_)));
+    assert!(matches!(
+        holder.try_claim("a", long_terms()).await,
+        ClaimReply::Busy(_)
+    ));
     assert_eq!(db.spawn("try", "a").read_report("reply"), "busy");
 }
 
@@ -217,9 +277,17 @@ async fn emptied_database_is_reported_as_loss() {
     let db = TestDb::new();
     let holder = db.client();
     let claim = holder.must_claim("a", long_terms()).await;
-    fs::File::options().write(true).open(db.path()).unwrap().set_len(0).unwrap();
+    fs::File::options()
+        .write(true)
+        .open(db.path())
+        .unwrap()
+        .set_len(0)
+        .unwrap();
     let renewal = renew_request("a", claim);
-    assert_eq!(holder.engine.renew(renewal).await.unwrap(), RenewReply::Lost);
+    assert_eq!(
+        holder.engine.renew(renewal).await.unwrap(),
+        RenewReply::Lost
+    );
     holder.must_claim("a", long_terms()).await;
 }
 
@@ -242,7 +310,12 @@ async fn truncated_file_is_rejected_with_advice() {
     let client = db.client();
     client.must_claim("a", long_terms()).await;
     client.engine.close().await.unwrap();
-    fs::File::options().write(true).open(db.path()).unwrap().set_len(5000).unwrap();
+    fs::File::options()
+        .write(true)
+        .open(db.path())
+        .unwrap()
+        .set_len(5000)
+        .unwrap();
     let error = db.try_open().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Config);
     assert!(error.to_string().contains("move it away"), "{error}");
@@ -253,8 +326,14 @@ async fn damaged_row_is_reported_and_affects_no_other_lock() {
     let db = TestDb::new();
     let client = db.client();
     client.must_claim("a", long_terms()).await;
-    db.raw().execute("UPDATE holder SET claim = 'nobody'", []).unwrap();
-    let error = client.engine.claim(client.new_claim("a", long_terms())).await.unwrap_err();
+    db.raw()
+        .execute("UPDATE holder SET claim = 'nobody'", [])
+        .unwrap();
+    let error = client
+        .engine
+        .claim(client.new_claim("a", long_terms()))
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Config);
     assert!(error.to_string().contains("damaged"), "{error}");
     client.must_claim("b", long_terms()).await;
@@ -273,13 +352,17 @@ async fn damaged_row_is_reported_and_affects_no_other_lock() {
 #[test]
 fn database_of_other_application_is_not_modified() {
     let db = TestDb::new();
-    db.raw().execute_batch("CREATE TABLE orders (id INTEGER PRIMARY KEY)").unwrap();
+    db.raw()
+        .execute_batch("CREATE TABLE orders (id INTEGER PRIMARY KEY)")
+        .unwrap();
     let before = fs::read(db.path()).unwrap();
     let error = db.try_open().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Config);
     assert!(error.to_string().contains("another application"), "{error}");
     assert_eq!(fs::read(db.path()).unwrap(), before);
-    db.raw().execute_batch("DROP TABLE orders; PRAGMA application_id = 7").unwrap();
+    db.raw()
+        .execute_batch("DROP TABLE orders; PRAGMA application_id = 7")
+        .unwrap();
     assert_eq!(db.try_open().unwrap_err().kind(), ErrorKind::Config);
 }
 
@@ -290,7 +373,10 @@ async fn database_of_newer_version_is_rejected() {
     db.raw().execute_batch("PRAGMA user_version = 2").unwrap();
     let error = db.try_open().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Config);
-    assert!(error.to_string().contains("written by a newer leasehold"), "{error}");
+    assert!(
+        error.to_string().contains("written by a newer leasehold"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -299,7 +385,8 @@ fn hard_linked_file_is_rejected() {
     drop(db.try_open().unwrap());
     fs::hard_link(db.path(), db.directory().join("second.db")).unwrap();
     db.eventually("it is refused", || {
-        db.try_open().is_err_and(|error| error.kind() == ErrorKind::Config)
+        db.try_open()
+            .is_err_and(|error| error.kind() == ErrorKind::Config)
     });
 }
 
@@ -335,7 +422,11 @@ async fn created_files_are_private_to_user() {
     }
     fs::set_permissions(db.directory(), Permissions::from_mode(0o755)).unwrap();
     db.client();
-    assert_eq!(db.file_mode(db.directory()), 0o755, "an existing directory keeps its mode");
+    assert_eq!(
+        db.file_mode(db.directory()),
+        0o755,
+        "an existing directory keeps its mode"
+    );
 }
 
 #[tokio::test]
@@ -349,7 +440,9 @@ async fn missing_directory_is_rejected_and_not_created() {
 
     assert_eq!(error.kind(), ErrorKind::Config);
     assert!(
-        error.to_string().contains(&format!("{} does not exist", mistyped.display())),
+        error
+            .to_string()
+            .contains(&format!("{} does not exist", mistyped.display())),
         "{error}"
     );
     assert!(!mistyped.exists());
@@ -368,15 +461,26 @@ async fn nothing_is_left_after_last_release_and_close() {
     first.engine.close().await.unwrap();
     second.engine.close().await.unwrap();
     db.assert_no_residue();
-    let error = first.engine.claim(first.new_claim("a", long_terms())).await.unwrap_err();
-    assert_eq!((error.kind(), error.outcome_unknown()), (ErrorKind::Unavailable, false));
+    let error = first
+        .engine
+        .claim(first.new_claim("a", long_terms()))
+        .await
+        .unwrap_err();
+    assert_eq!(
+        (error.kind(), error.outcome_unknown()),
+        (ErrorKind::Unavailable, false)
+    );
     first.engine.close().await.unwrap();
 }
 
 #[tokio::test]
 async fn wake_ups_work_if_path_exceeds_socket_address_limit() {
     let db = TestDb::new();
-    let path = db.directory().join("long".repeat(20)).join("path".repeat(20)).join("locks.db");
+    let path = db
+        .directory()
+        .join("long".repeat(20))
+        .join("path".repeat(20))
+        .join("locks.db");
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     let holder = db.client_at(&path);
     let mut waiter = db.client_at(&path);
@@ -393,7 +497,10 @@ async fn deleted_socket_is_recreated_and_waiters_retry() {
     let mut client = db.client();
     fs::remove_dir_all(db.wake_dir()).unwrap();
     let claim = client.must_claim("a", long_terms()).await;
-    assert!(matches!(client.events.recv().await, Some(Event::AskAgain(_))));
+    assert!(matches!(
+        client.events.recv().await,
+        Some(Event::AskAgain(_))
+    ));
     assert_eq!(db.socket_count(), 1);
     client.release("a", claim).await;
 }
@@ -412,10 +519,19 @@ async fn busy_database_times_out_as_unavailable_without_effect() {
     let claim = client.engine.claim(claim);
     let release = client.engine.release(release);
     let error = release.await.unwrap_err();
-    assert_eq!((error.kind(), error.outcome_unknown()), (ErrorKind::Unavailable, false));
-    assert!(start.elapsed() < Duration::from_secs(3), "the release waited for the earlier claim");
+    assert_eq!(
+        (error.kind(), error.outcome_unknown()),
+        (ErrorKind::Unavailable, false)
+    );
+    assert!(
+        start.elapsed() < Duration::from_secs(3),
+        "the release waited for the earlier claim"
+    );
     let error = claim.await.unwrap_err();
-    assert_eq!((error.kind(), error.outcome_unknown()), (ErrorKind::Unavailable, false));
+    assert_eq!(
+        (error.kind(), error.outcome_unknown()),
+        (ErrorKind::Unavailable, false)
+    );
     raw.execute_batch("ROLLBACK").unwrap();
     client.must_claim("a", long_terms()).await;
 }
@@ -428,7 +544,9 @@ async fn dropped_claim_leaves_nothing_after_release() {
         let request = client.new_claim("a", long_terms());
         let claim = request.claim;
         drop(client.engine.claim(request));
-        let mode = ReleaseMode::Own { keep: Duration::ZERO };
+        let mode = ReleaseMode::Own {
+            keep: Duration::ZERO,
+        };
         drop(client.engine.release(release_request("a", claim, mode)));
     }
     assert_eq!(client.engine.list(client.deadline()).await.unwrap(), []);
@@ -446,7 +564,10 @@ fn engine_replies_without_runtime() {
     let inspection = block_on(client.engine.inspect(name("a"), client.deadline())).unwrap();
     assert!(inspection.holders.len() <= 1);
     let capabilities = client.engine.capabilities();
-    assert_eq!((capabilities.name, capabilities.reach), ("sqlite", Reach::Host));
+    assert_eq!(
+        (capabilities.name, capabilities.reach),
+        ("sqlite", Reach::Host)
+    );
     assert!(capabilities.queue && capabilities.permits && capabilities.push);
 }
 
@@ -459,7 +580,10 @@ async fn row_of_other_boot_expires_if_unchanged_for_full_ttl() {
     // The row's own expiry time is ignored, since it is from another boot.
     tokio::time::sleep(short_terms().ttl * 2).await;
     let first_seen = client.runtime.now();
-    assert!(matches!(client.try_claim("a", short_terms()).await, ClaimReply::Busy(_)));
+    assert!(matches!(
+        client.try_claim("a", short_terms()).await,
+        ClaimReply::Busy(_)
+    ));
     client.claim_until_granted("a", short_terms()).await;
     assert!(
         client.runtime.now().since(first_seen) >= short_terms().ttl,
@@ -475,7 +599,10 @@ async fn row_of_other_boot_expires_across_short_lived_clients() {
     client.engine.close().await.unwrap();
     db.mark_other_boot("holder");
     let short_lived = db.client();
-    assert!(matches!(short_lived.try_claim("a", short_terms()).await, ClaimReply::Busy(_)));
+    assert!(matches!(
+        short_lived.try_claim("a", short_terms()).await,
+        ClaimReply::Busy(_)
+    ));
     short_lived.engine.close().await.unwrap();
     tokio::time::sleep(short_terms().ttl + Duration::from_millis(50)).await;
     db.client().must_claim("a", short_terms()).await;
@@ -488,9 +615,14 @@ async fn update_restarts_expiry_of_row_of_other_boot() {
     client.must_claim("a", short_terms()).await;
     db.mark_other_boot("holder");
     for _ in 0..8 {
-        assert!(matches!(client.try_claim("a", short_terms()).await, ClaimReply::Busy(_)));
+        assert!(matches!(
+            client.try_claim("a", short_terms()).await,
+            ClaimReply::Busy(_)
+        ));
         tokio::time::sleep(short_terms().ttl / 4).await;
-        db.raw().execute("UPDATE holder SET version = version + 1", []).unwrap();
+        db.raw()
+            .execute("UPDATE holder SET version = version + 1", [])
+            .unwrap();
     }
     client.claim_until_granted("a", short_terms()).await;
 }
@@ -517,19 +649,29 @@ async fn mutex_granted_after_readers_is_stored_with_capacity_one() {
     let db = TestDb::new();
     let reader = db.client();
     let mut mutex = db.client();
-    let read =
-        Request { want: PermitRequest::new(1, 8).unwrap(), ..reader.new_claim("a", long_terms()) };
+    let read = Request {
+        want: PermitRequest::new(1, 8).unwrap(),
+        ..reader.new_claim("a", long_terms())
+    };
     let claim = read.claim;
-    assert!(matches!(reader.engine.claim(read).await, Ok(ClaimReply::Granted(_))));
+    assert!(matches!(
+        reader.engine.claim(read).await,
+        Ok(ClaimReply::Granted(_))
+    ));
     let request = as_waiter(mutex.new_claim("a", long_terms()), ReqNo(1));
-    assert!(matches!(mutex.engine.claim(request).await, Ok(ClaimReply::Queued(_))));
+    assert!(matches!(
+        mutex.engine.claim(request).await,
+        Ok(ClaimReply::Queued(_))
+    ));
 
     reader.release("a", claim).await;
     mutex.recv_grant().await;
 
     let columns = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?));
-    let held: (u32, u32) =
-        db.raw().query_row("SELECT permits, capacity FROM holder", [], columns).unwrap();
+    let held: (u32, u32) = db
+        .raw()
+        .query_row("SELECT permits, capacity FROM holder", [], columns)
+        .unwrap();
     assert_eq!(held, (1, 1));
 }
 
@@ -541,7 +683,10 @@ async fn full_disk_is_unavailable_and_loses_no_lock() {
     let granted = worker.read_number("granted");
     assert!(worker.wait_success());
     let client = db.client();
-    assert_eq!(client.engine.list(client.deadline()).await.unwrap().len() as u64, granted);
+    assert_eq!(
+        client.engine.list(client.deadline()).await.unwrap().len() as u64,
+        granted
+    );
     client.must_claim("one more", long_terms()).await;
 }
 
@@ -552,7 +697,10 @@ async fn symlink_reaches_same_locks() {
     client.must_claim("a", long_terms()).await;
     let link = db.directory().join("link.db");
     std::os::unix::fs::symlink(db.path(), &link).unwrap();
-    assert!(matches!(db.client_at(&link).try_claim("a", long_terms()).await, ClaimReply::Busy(_)));
+    assert!(matches!(
+        db.client_at(&link).try_claim("a", long_terms()).await,
+        ClaimReply::Busy(_)
+    ));
     assert!(!Path::new(&format!("{}-wake", link.display())).exists());
 }
 
@@ -575,13 +723,18 @@ async fn semaphore_serves_thousands_of_tasks() {
             assert!(holders.fetch_add(1, Ordering::SeqCst) < 10);
             tokio::task::yield_now().await;
             holders.fetch_sub(1, Ordering::SeqCst);
-            assert_eq!(guard.release().await.unwrap(), leasehold::Released::Released);
+            assert_eq!(
+                guard.release().await.unwrap(),
+                leasehold::Released::Released
+            );
         });
     }
     db.eventually("a long queue", || db.row_count() > 2500);
     all_permits.release().await.unwrap();
 
-    tokio::time::timeout(MAX_WAIT * 4, tasks.join_all()).await.expect("every task is granted");
+    tokio::time::timeout(MAX_WAIT * 4, tasks.join_all())
+        .await
+        .expect("every task is granted");
     assert_eq!(db.row_count(), 0);
 }
 
@@ -591,23 +744,49 @@ fn request_does_not_read_middle_of_long_queue() {
     let db = TestDb::new();
     let client = db.client();
     let enqueue = |claim| {
-        let options = ClaimOptions { no: ReqNo(1), first: false, wait: true, spare: 0 };
+        let options = ClaimOptions {
+            no: ReqNo(1),
+            first: false,
+            wait: true,
+            spare: 0,
+        };
         let request = Request::new(name("a"), claim, long_terms(), Operation::Claim(options));
-        assert!(matches!(block_on(client.engine.claim(request)), Ok(ClaimReply::Queued(_))));
+        assert!(matches!(
+            block_on(client.engine.claim(request)),
+            Ok(ClaimReply::Queued(_))
+        ));
     };
     let holder = block_on(client.must_claim("a", long_terms()));
     let waiters: Vec<ClaimId> = (0..100).map(|_| client.fresh_claim()).collect();
     waiters.iter().copied().for_each(enqueue);
-    db.raw().execute("UPDATE waiter SET ask = 'unreadable' WHERE arrival = 50", []).unwrap();
+    db.raw()
+        .execute(
+            "UPDATE waiter SET ask = 'unreadable' WHERE arrival = 50",
+            [],
+        )
+        .unwrap();
 
     enqueue(waiters[70]);
     enqueue(client.fresh_claim());
-    assert_eq!(block_on(client.release("a", holder)), ReleaseReply::Released);
+    assert_eq!(
+        block_on(client.release("a", holder)),
+        ReleaseReply::Released
+    );
 
-    let query = |sql: &str| db.raw().query_row(sql, [], |row| row.get::<_, String>(0)).unwrap();
+    let query = |sql: &str| {
+        db.raw()
+            .query_row(sql, [], |row| row.get::<_, String>(0))
+            .unwrap()
+    };
     assert_eq!(query("SELECT claim FROM holder"), waiters[0].to_string());
-    assert_eq!(query("SELECT claim FROM waiter WHERE arrival = 71"), waiters[70].to_string());
-    assert_eq!(query("SELECT count(*) || ' ' || max(arrival) FROM waiter"), "100 101");
+    assert_eq!(
+        query("SELECT claim FROM waiter WHERE arrival = 71"),
+        waiters[70].to_string()
+    );
+    assert_eq!(
+        query("SELECT count(*) || ' ' || max(arrival) FROM waiter"),
+        "100 101"
+    );
 }
 
 #[test]
@@ -617,15 +796,27 @@ fn release_skips_any_number_of_late_waiters() {
     let holder = block_on(client.must_claim("a", long_terms()));
     let waiters: Vec<ClaimId> = (0..100).map(|_| client.fresh_claim()).collect();
     for claim in &waiters {
-        let options = ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 };
+        let options = ClaimOptions {
+            no: ReqNo(1),
+            first: true,
+            wait: true,
+            spare: 0,
+        };
         let request = Request::new(name("a"), *claim, long_terms(), Operation::Claim(options));
         block_on(client.engine.claim(request)).unwrap();
     }
-    db.raw().execute("UPDATE waiter SET margin_ns = 2 * span_ns WHERE arrival < 90", []).unwrap();
+    db.raw()
+        .execute(
+            "UPDATE waiter SET margin_ns = 2 * span_ns WHERE arrival < 90",
+            [],
+        )
+        .unwrap();
 
     block_on(client.release("a", holder));
 
-    let next: String =
-        db.raw().query_row("SELECT claim FROM holder", [], |row| row.get(0)).unwrap();
+    let next: String = db
+        .raw()
+        .query_row("SELECT claim FROM holder", [], |row| row.get(0))
+        .unwrap();
     assert_eq!(next, waiters[89].to_string());
 }

@@ -50,7 +50,12 @@ pub fn short_terms() -> LeaseTerms {
 }
 
 fn terms(ttl: Duration) -> LeaseTerms {
-    LeaseTerms { ttl, lock_delay: Duration::ZERO, place_life: ttl / 4 * 3, place_margin: ttl / 4 }
+    LeaseTerms {
+        ttl,
+        lock_delay: Duration::ZERO,
+        place_life: ttl / 4 * 3,
+        place_margin: ttl / 4,
+    }
 }
 
 pub fn name(text: &str) -> ResourceName {
@@ -125,14 +130,22 @@ impl TestDb {
 
         // The other user may be unable to enter the directories above the test binary.
         let mut command = Command::new("/proc/self/exe");
-        Process::start(self.configure(&mut command, job).uid(NOBODY_ID).gid(NOBODY_ID))
+        Process::start(
+            self.configure(&mut command, job)
+                .uid(NOBODY_ID)
+                .gid(NOBODY_ID),
+        )
     }
 
     /// Starts a job with a file size limit, in `ulimit` blocks. Writes beyond it fail.
     pub fn spawn_limited(&self, job: &str, blocks: u32) -> Process {
         let mut command = Command::new("sh");
         // An ignored signal stays ignored in the program that replaces the shell.
-        command.args(["-c", &format!("trap '' XFSZ; ulimit -f {blocks}; exec \"$@\""), "sh"]);
+        command.args([
+            "-c",
+            &format!("trap '' XFSZ; ulimit -f {blocks}; exec \"$@\""),
+            "sh",
+        ]);
         command.arg(env::current_exe().unwrap());
         Process::start(self.configure(&mut command, job))
     }
@@ -144,7 +157,9 @@ impl TestDb {
     }
 
     fn configure<'c>(&self, command: &'c mut Command, job: &str) -> &'c mut Command {
-        command.args(child::arguments(super::MODULE, "child_runs_job")).args(["--nocapture"]);
+        command
+            .args(child::arguments(super::MODULE, "child_runs_job"))
+            .args(["--nocapture"]);
         command.env(JOB_VAR, job).env(DATABASE_VAR, self.path())
     }
 
@@ -155,8 +170,12 @@ impl TestDb {
     }
 
     pub fn socket_count(&self) -> usize {
-        let names = fs::read_dir(self.wake_dir()).unwrap().map(|entry| entry.unwrap().file_name());
-        names.filter(|name| name.to_string_lossy().ends_with(".sock")).count()
+        let names = fs::read_dir(self.wake_dir())
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name());
+        names
+            .filter(|name| name.to_string_lossy().ends_with(".sock"))
+            .count()
     }
 
     pub fn file_mode(&self, path: &Path) -> u32 {
@@ -165,15 +184,19 @@ impl TestDb {
 
     /// Marks all rows of a table as written during another boot.
     pub fn mark_other_boot(&self, table: &str) {
-        let rows =
-            self.raw().execute(&format!("UPDATE {table} SET boot = 'of old/1'"), []).unwrap();
+        let rows = self
+            .raw()
+            .execute(&format!("UPDATE {table} SET boot = 'of old/1'"), [])
+            .unwrap();
         assert!(rows > 0, "the table {table} is empty");
     }
 
     pub fn assert_no_residue(&self) {
         assert_eq!(self.row_count(), 0, "no holder, no waiter");
         assert_eq!(self.socket_count(), 0, "no socket");
-        let names = fs::read_dir(self.directory()).unwrap().map(|entry| entry.unwrap().file_name());
+        let names = fs::read_dir(self.directory())
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name());
         let mut names: Vec<String> = names.map(|name| name.into_string().unwrap()).collect();
         names.retain(|name| name != "inside");
         names.sort();
@@ -183,7 +206,10 @@ impl TestDb {
     pub fn eventually(&self, description: &str, condition: impl Fn() -> bool) {
         let deadline = self.0.world().now() + MAX_WAIT;
         while !condition() {
-            assert!(self.0.world().now() < deadline, "{description}: not within {MAX_WAIT:?}");
+            assert!(
+                self.0.world().now() < deadline,
+                "{description}: not within {MAX_WAIT:?}"
+            );
             thread::sleep(Duration::from_millis(10));
         }
     }
@@ -195,12 +221,26 @@ pub fn is_root() -> bool {
 
 /// Turns a claim request into request number `req_no` of a waiter.
 pub fn as_waiter(request: Request, req_no: ReqNo) -> Request {
-    let options = ClaimOptions { no: req_no, first: req_no.0 <= 1, wait: true, spare: 0 };
-    Request { number: req_no, operation: Operation::Claim(options), ..request }
+    let options = ClaimOptions {
+        no: req_no,
+        first: req_no.0 <= 1,
+        wait: true,
+        spare: 0,
+    };
+    Request {
+        number: req_no,
+        operation: Operation::Claim(options),
+        ..request
+    }
 }
 
 pub fn release_request(resource: &str, claim: ClaimId, mode: ReleaseMode) -> Request {
-    Request::new(name(resource), claim, long_terms(), Operation::Release(mode))
+    Request::new(
+        name(resource),
+        claim,
+        long_terms(),
+        Operation::Release(mode),
+    )
 }
 
 #[derive(Debug)]
@@ -228,7 +268,12 @@ impl Client {
             .now_or_never()
             .expect("it is opened at once");
         let (engine, events) = opened?;
-        Ok(Client { events, engine, runtime, id })
+        Ok(Client {
+            events,
+            engine,
+            runtime,
+            id,
+        })
     }
 
     pub fn fresh_claim(&self) -> ClaimId {
@@ -242,12 +287,25 @@ impl Client {
 
     /// Returns the first request of a new claim that does not wait.
     pub fn new_claim(&self, resource: &str, terms: LeaseTerms) -> Request {
-        let options = ClaimOptions { no: ReqNo(1), first: true, wait: false, spare: 0 };
-        Request::new(name(resource), self.fresh_claim(), terms, Operation::Claim(options))
+        let options = ClaimOptions {
+            no: ReqNo(1),
+            first: true,
+            wait: false,
+            spare: 0,
+        };
+        Request::new(
+            name(resource),
+            self.fresh_claim(),
+            terms,
+            Operation::Claim(options),
+        )
     }
 
     pub async fn try_claim(&self, resource: &str, terms: LeaseTerms) -> ClaimReply {
-        self.engine.claim(self.new_claim(resource, terms)).await.unwrap()
+        self.engine
+            .claim(self.new_claim(resource, terms))
+            .await
+            .unwrap()
     }
 
     /// Claims a resource that must be free.
@@ -260,14 +318,23 @@ impl Client {
 
     pub async fn claim_until_granted(&self, resource: &str, terms: LeaseTerms) {
         let deadline = self.deadline();
-        while !matches!(self.try_claim(resource, terms).await, ClaimReply::Granted(_)) {
+        while !matches!(
+            self.try_claim(resource, terms).await,
+            ClaimReply::Granted(_)
+        ) {
             assert!(self.runtime.now() < deadline, "{resource} was not granted");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
     pub async fn release(&self, resource: &str, claim: ClaimId) -> ReleaseReply {
-        let request = release_request(resource, claim, ReleaseMode::Own { keep: Duration::ZERO });
+        let request = release_request(
+            resource,
+            claim,
+            ReleaseMode::Own {
+                keep: Duration::ZERO,
+            },
+        );
         self.engine.release(request).await.unwrap()
     }
 
@@ -280,7 +347,10 @@ impl Client {
     }
 
     async fn recv(&mut self, timeout: Duration) -> Option<Event> {
-        tokio::time::timeout(timeout, self.events.recv()).await.ok().flatten()
+        tokio::time::timeout(timeout, self.events.recv())
+            .await
+            .ok()
+            .flatten()
     }
 
     /// Waits for a grant as the driver does. Returns the claim and its deadline on the local clock.
@@ -297,9 +367,11 @@ impl Client {
             let heartbeat = self.runtime.now() + terms.place_margin;
             while let Some(event) = self.recv(heartbeat.since(self.runtime.now())).await {
                 match event {
-                    Event::Granted(Grant { claim, bound: LeaseSpan::FromClaim(n), .. })
-                        if claim == request.claim =>
-                    {
+                    Event::Granted(Grant {
+                        claim,
+                        bound: LeaseSpan::FromClaim(n),
+                        ..
+                    }) if claim == request.claim => {
                         return (claim, send_times[n.0 as usize] + terms.place_life);
                     }
                     _ => {}
@@ -318,14 +390,24 @@ pub struct Process {
 
 impl Process {
     fn start(command: &mut Command) -> Process {
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let stderr = BufReader::new(child.stderr.take().unwrap());
         let (sender, lines) = channel();
         thread::spawn(move || {
-            stderr.lines().map_while(Result::ok).all(|line| sender.send(line).is_ok())
+            stderr
+                .lines()
+                .map_while(Result::ok)
+                .all(|line| sender.send(line).is_ok())
         });
-        Process { child, lines, skipped_lines: Vec::new() }
+        Process {
+            child,
+            lines,
+            skipped_lines: Vec::new(),
+        }
     }
 
     pub fn id(&self) -> u32 {
@@ -337,7 +419,10 @@ impl Process {
         loop {
             let line = self.lines.recv_timeout(MAX_WAIT);
             let line = line.unwrap_or_else(|_| {
-                panic!("the process did not report {key}; it printed {:#?}", self.skipped_lines)
+                panic!(
+                    "the process did not report {key}; it printed {:#?}",
+                    self.skipped_lines
+                )
             });
             if let Some(("", value)) = line.split_once(&format!("> {key} ")) {
                 return value.into();
@@ -385,7 +470,10 @@ pub fn run_job() {
         Ok(client) => client,
         Err(error) => return report("error", &format!("{:?}", error.kind())),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(async {
         match job {
             "open" => report("error", "none"),
@@ -402,7 +490,9 @@ pub fn run_job() {
 
 /// Holds the lock until stdin is closed, and reports revocations meanwhile.
 async fn hold(client: Client, resource: &str) {
-    let claim = client.must_claim(resource, terms_for("forgotten", resource)).await;
+    let claim = client
+        .must_claim(resource, terms_for("forgotten", resource))
+        .await;
     report("granted", &claim.to_string());
     let mut events = client.events;
     thread::spawn(move || {
@@ -413,13 +503,23 @@ async fn hold(client: Client, resource: &str) {
         }
     });
     std::io::stdin().read_to_end(&mut Vec::new()).unwrap();
-    let request = release_request(resource, claim, ReleaseMode::Own { keep: Duration::ZERO });
+    let request = release_request(
+        resource,
+        claim,
+        ReleaseMode::Own {
+            keep: Duration::ZERO,
+        },
+    );
     client.engine.release(request).await.unwrap();
     client.engine.close().await.unwrap();
 }
 
 fn terms_for(short_lived: &str, resource: &str) -> LeaseTerms {
-    if resource == short_lived { short_terms() } else { long_terms() }
+    if resource == short_lived {
+        short_terms()
+    } else {
+        long_terms()
+    }
 }
 
 /// Claims once, and keeps the lock if it gets it.
@@ -452,23 +552,34 @@ async fn fill_disk(client: &Client) {
 /// Queues for the lock, and waits to be killed.
 async fn queue(client: &Client, resource: &str) {
     let request = as_waiter(client.new_claim(resource, long_terms()), ReqNo(1));
-    assert!(matches!(client.engine.claim(request).await.unwrap(), ClaimReply::Queued(_)));
+    assert!(matches!(
+        client.engine.claim(request).await.unwrap(),
+        ClaimReply::Queued(_)
+    ));
     report("queued", "");
     thread::sleep(MAX_WAIT * 10);
 }
 
 /// Takes turns with other processes. Panics if two of them hold the lock at once.
 async fn contend(mut client: Client, path: &Path, duration: Duration) {
-    let witness =
-        File::options().create(true).append(true).open(path.with_file_name("inside")).unwrap();
+    let witness = File::options()
+        .create(true)
+        .append(true)
+        .open(path.with_file_name("inside"))
+        .unwrap();
     let end = client.runtime.now() + duration;
     let mut turns = 0;
     report("ready", "");
     while client.runtime.now() < end {
-        let (claim, deadline) = client.acquire("contended", terms(Duration::from_secs(3))).await;
+        let (claim, deadline) = client
+            .acquire("contended", terms(Duration::from_secs(3)))
+            .await;
         // If the process is killed, the kernel releases this file lock before the lease expires.
         let is_alone = flock(&witness, FlockOperation::NonBlockingLockExclusive).is_ok();
-        assert!(is_alone || client.runtime.now() >= deadline, "another process holds the lock");
+        assert!(
+            is_alone || client.runtime.now() >= deadline,
+            "another process holds the lock"
+        );
         if is_alone {
             tokio::time::sleep(Duration::from_micros(client.runtime.random() % 300)).await;
             flock(&witness, FlockOperation::Unlock).unwrap();

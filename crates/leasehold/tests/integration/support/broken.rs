@@ -101,13 +101,21 @@ impl Store for Fixture {
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
         let client = context.client;
-        let inner = self
-            .store
-            .engine(Context { events: break_events(context.events.clone(), self.flaw), ..context });
+        let inner = self.store.engine(Context {
+            events: break_events(context.events.clone(), self.flaw),
+            ..context
+        });
         let store = self.store.clone();
         let runtime = self.runtime.clone();
         let state = self.state.clone();
-        let broken = BrokenEngine { inner, store, runtime, state, flaw: self.flaw, client };
+        let broken = BrokenEngine {
+            inner,
+            store,
+            runtime,
+            state,
+            flaw: self.flaw,
+            client,
+        };
         Box::pin(async { Arc::new(broken) as Arc<dyn Engine> })
     }
 
@@ -132,7 +140,9 @@ struct BrokenEngine {
 
 impl std::fmt::Debug for BrokenEngine {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("BrokenEngine").field("flaw", &self.flaw).finish_non_exhaustive()
+        f.debug_struct("BrokenEngine")
+            .field("flaw", &self.flaw)
+            .finish_non_exhaustive()
     }
 }
 
@@ -171,9 +181,9 @@ impl Engine for BrokenEngine {
             match flaw {
                 Flaw::ListIsEmpty => list.clear(),
                 Flaw::ListIsUnsorted => list.reverse(),
-                Flaw::HidesWaiters => {
-                    list.iter_mut().for_each(|inspection| inspection.waiters.clear())
-                }
+                Flaw::HidesWaiters => list
+                    .iter_mut()
+                    .for_each(|inspection| inspection.waiters.clear()),
                 _ => {}
             }
             Ok(list)
@@ -186,7 +196,8 @@ impl Engine for BrokenEngine {
         permits: u32,
         deadline: Instant,
     ) -> EngineFuture<Option<u32>> {
-        self.inner.resize(self.mangle_name(&resource), permits, deadline)
+        self.inner
+            .resize(self.mangle_name(&resource), permits, deadline)
     }
 
     fn close(&self) -> EngineFuture<()> {
@@ -214,7 +225,11 @@ fn break_events(events: EventSender, flaw: Flaw) -> EventSender {
         }
         events.send(event);
     });
-    if flaw == Flaw::CapacityIsNotReported { sender } else { sender.and_capacity_to(&outer) }
+    if flaw == Flaw::CapacityIsNotReported {
+        sender
+    } else {
+        sender.and_capacity_to(&outer)
+    }
 }
 
 impl BrokenEngine {
@@ -248,7 +263,11 @@ impl BrokenEngine {
 
     fn broken_claim(&self, mut req: Request) -> Result<ClaimReply, Error> {
         let ttl = req.terms.ttl;
-        self.state.lock().unwrap().last_requests.insert(req.claim, req.clone());
+        self.state
+            .lock()
+            .unwrap()
+            .last_requests
+            .insert(req.claim, req.clone());
         match self.flaw {
             Flaw::GrantsEveryClaim => return Ok(ClaimReply::Granted(self.fake_grant(&req))),
             Flaw::BusyClaimIsQueued => req = with_wait(req, true),
@@ -298,7 +317,13 @@ impl BrokenEngine {
 
     fn broken_renew(&self, mut req: Request) -> Result<RenewReply, Error> {
         let ttl = req.terms.ttl;
-        let last_claim = self.state.lock().unwrap().last_requests.get(&req.claim).cloned();
+        let last_claim = self
+            .state
+            .lock()
+            .unwrap()
+            .last_requests
+            .get(&req.claim)
+            .cloned();
         match self.flaw {
             Flaw::RenewsWithoutOwnerCheck => {
                 if let Some(holder) = self.holder(&req.resource)? {
@@ -306,8 +331,12 @@ impl BrokenEngine {
                 }
             }
             Flaw::RenewalShortens => {
-                let expiry =
-                    self.state.lock().unwrap().expiries.insert(req.claim, self.runtime.now() + ttl);
+                let expiry = self
+                    .state
+                    .lock()
+                    .unwrap()
+                    .expiries
+                    .insert(req.claim, self.runtime.now() + ttl);
                 if expiry.is_some_and(|expiry| expiry < self.runtime.now()) {
                     return Ok(RenewReply::Lost);
                 }
@@ -318,7 +347,9 @@ impl BrokenEngine {
             Flaw::DetachIsForgotten => req.operation = without_detach(req.operation),
             Flaw::RenewalKeepsOnePermit => req.want = PermitRequest::new(1, u32::MAX).unwrap(),
             Flaw::GrantsEveryClaim => {
-                return Ok(RenewReply::Renewed(Renewed::plain(LeaseSpan::FromSend(ttl))));
+                return Ok(RenewReply::Renewed(Renewed::plain(LeaseSpan::FromSend(
+                    ttl,
+                ))));
             }
             _ => {}
         }
@@ -343,11 +374,15 @@ impl BrokenEngine {
                 }))
             }
             (Flaw::RenewalHidesWaiters, RenewReply::Renewed(renewed), _) => {
-                Ok(RenewReply::Renewed(Renewed { others_wait: false, ..renewed }))
+                Ok(RenewReply::Renewed(Renewed {
+                    others_wait: false,
+                    ..renewed
+                }))
             }
-            (_, RenewReply::Renewed(renewed), _) => {
-                Ok(RenewReply::Renewed(Renewed { bound: LeaseSpan::FromSend(ttl), ..renewed }))
-            }
+            (_, RenewReply::Renewed(renewed), _) => Ok(RenewReply::Renewed(Renewed {
+                bound: LeaseSpan::FromSend(ttl),
+                ..renewed
+            })),
             (_, reply, _) => Ok(reply),
         }
     }
@@ -362,12 +397,21 @@ impl BrokenEngine {
             }
             Flaw::WithdrawalIsForgotten => {
                 let inspection = self.snapshot(&req.resource)?;
-                if inspection.waiters.iter().any(|waiter| waiter.claim == Some(req.claim)) {
+                if inspection
+                    .waiters
+                    .iter()
+                    .any(|waiter| waiter.claim == Some(req.claim))
+                {
                     return Ok(ReleaseReply::Released);
                 }
             }
             Flaw::MinHoldIsIgnored if cooldown => {
-                req = releasing(req, ReleaseMode::Own { keep: Duration::ZERO })
+                req = releasing(
+                    req,
+                    ReleaseMode::Own {
+                        keep: Duration::ZERO,
+                    },
+                )
             }
             Flaw::LateReleaseStartsCooldown if cooldown => return self.force_cooldown(req),
             Flaw::RevokeIsImmediate if mode == ReleaseMode::Revoke => {
@@ -395,12 +439,21 @@ impl BrokenEngine {
     }
 
     fn withdraw(&self, req: &Request) -> Result<(), Error> {
-        self.release(releasing(req.clone(), ReleaseMode::Own { keep: Duration::ZERO })).map(|_| ())
+        self.release(releasing(
+            req.clone(),
+            ReleaseMode::Own {
+                keep: Duration::ZERO,
+            },
+        ))
+        .map(|_| ())
     }
 
     fn is_queued(&self, req: &Request) -> Result<bool, Error> {
         let inspection = self.snapshot(&req.resource)?;
-        Ok(inspection.waiters.iter().any(|waiter| waiter.claim == Some(req.claim)))
+        Ok(inspection
+            .waiters
+            .iter()
+            .any(|waiter| waiter.claim == Some(req.claim)))
     }
 
     /// Returns true if another claim holds the resource, with any number of permits.
@@ -416,7 +469,11 @@ impl BrokenEngine {
 
     fn expire_own_holds(&self) {
         let state = self.state.lock().unwrap();
-        for req in state.last_requests.values().filter(|req| req.claim.client() == self.client) {
+        for req in state
+            .last_requests
+            .values()
+            .filter(|req| req.claim.client() == self.client)
+        {
             self.store.expire(&req.resource);
         }
     }
@@ -425,7 +482,12 @@ impl BrokenEngine {
         let mut state = self.state.lock().unwrap();
         state.grants += 1;
         let token = Token::new(0, state.grants).unwrap();
-        Grant { claim: req.claim, token, spare: 0, bound: LeaseSpan::FromSend(req.terms.ttl) }
+        Grant {
+            claim: req.claim,
+            token,
+            spare: 0,
+            bound: LeaseSpan::FromSend(req.terms.ttl),
+        }
     }
 
     fn mangle_name(&self, resource: &ResourceName) -> ResourceName {
@@ -441,7 +503,10 @@ impl BrokenEngine {
 }
 
 fn releasing(request: Request, mode: ReleaseMode) -> Request {
-    Request { operation: Operation::Release(mode), ..request }
+    Request {
+        operation: Operation::Release(mode),
+        ..request
+    }
 }
 
 fn is_blocking(request: &Request) -> bool {
@@ -456,8 +521,13 @@ fn with_wait(mut request: Request, wait: bool) -> Request {
 }
 
 fn without_detach(operation: Operation) -> Operation {
-    let Operation::Renew { tokens, .. } = operation else { return operation };
-    Operation::Renew { detached: false, tokens }
+    let Operation::Renew { tokens, .. } = operation else {
+        return operation;
+    };
+    Operation::Renew {
+        detached: false,
+        tokens,
+    }
 }
 
 impl SharedState {

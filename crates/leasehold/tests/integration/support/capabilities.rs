@@ -47,12 +47,20 @@ enum Feature {
 /// Asserts that the engine of `store` has exactly the capabilities in its row of the table.
 #[tokio::main(flavor = "current_thread")]
 pub async fn assert_match_table(name: &str, store: &dyn Store) {
-    let client = (store.world(), store.world().random(), ClientInfo::this_process(None));
+    let client = (
+        store.world(),
+        store.world().random(),
+        ClientInfo::this_process(None),
+    );
     let open = |context| async move { Ok(store.connect(context).await) };
     let (engine, _) = Requester::open(client, open).await.unwrap();
 
     assert_eq!(engine.capabilities(), expected_capabilities(name));
-    assert_eq!(supports_watch(&*engine).await, has_feature(name, Watch), "`watch` on {name}");
+    assert_eq!(
+        supports_watch(&*engine).await,
+        has_feature(name, Watch),
+        "`watch` on {name}"
+    );
 }
 
 /// An engine with `watch` reports at once that a free lock is not held as the caller believes.
@@ -77,7 +85,10 @@ pub fn applies(suite: Suite, name: &str) -> bool {
         capabilities: expected_capabilities(name),
         runtime: Runtime::with_thread("probe").unwrap(),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
 
     let outcome = catch_unwind(AssertUnwindSafe(|| runtime.block_on(suite(&probe))));
 

@@ -16,13 +16,19 @@ pub const SHARDS: usize = 3;
 impl RedisCluster {
     /// Starts three primaries with `replicas` replicas each. The node timeout is one second.
     pub fn start(replicas: usize) -> RedisCluster {
-        let nodes: Vec<RedisServer> =
-            (0..SHARDS * (1 + replicas)).map(|_| RedisCluster::start_node()).collect();
+        let nodes: Vec<RedisServer> = (0..SHARDS * (1 + replicas))
+            .map(|_| RedisCluster::start_node())
+            .collect();
         let cluster = RedisCluster { nodes };
         for (shard, node) in cluster.nodes[..SHARDS].iter().enumerate() {
             let first = shard * SLOTS / SHARDS;
             let last = (shard + 1) * SLOTS / SHARDS - 1;
-            node.query::<()>(&["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()]);
+            node.query::<()>(&[
+                "CLUSTER",
+                "ADDSLOTSRANGE",
+                &first.to_string(),
+                &last.to_string(),
+            ]);
             node.query::<()>(&["CLUSTER", "SET-CONFIG-EPOCH", &(shard + 1).to_string()]);
         }
         for node in &cluster.nodes[1..] {
@@ -39,12 +45,17 @@ impl RedisCluster {
             let id: String = cluster.nodes[index % SHARDS].query(&["CLUSTER", "MYID"]);
             // The node may not know its primary's slots yet.
             cluster.wait_until_node(node, |node| {
-                redis::cmd("CLUSTER").arg("REPLICATE").arg(&id).exec(&mut node.connection()).is_ok()
+                redis::cmd("CLUSTER")
+                    .arg("REPLICATE")
+                    .arg(&id)
+                    .exec(&mut node.connection())
+                    .is_ok()
             });
         }
         for node in &cluster.nodes[SHARDS..] {
             cluster.wait_until_node(node, |node| {
-                node.query::<String>(&["INFO", "replication"]).contains("master_link_status:up")
+                node.query::<String>(&["INFO", "replication"])
+                    .contains("master_link_status:up")
             });
         }
         cluster.wait_until(|node| {
@@ -71,7 +82,9 @@ impl RedisCluster {
     }
 
     fn wait_until(&self, ready: impl Fn(&RedisServer) -> bool) {
-        self.nodes.iter().for_each(|node| self.wait_until_node(node, &ready));
+        self.nodes
+            .iter()
+            .for_each(|node| self.wait_until_node(node, &ready));
     }
 
     fn wait_until_node(&self, node: &RedisServer, ready: impl Fn(&RedisServer) -> bool) {
@@ -83,8 +96,10 @@ impl RedisCluster {
     }
 
     pub fn url(&self) -> String {
-        let hosts: Vec<String> =
-            self.nodes[..2].iter().map(|node| format!("127.0.0.1:{}", node.port())).collect();
+        let hosts: Vec<String> = self.nodes[..2]
+            .iter()
+            .map(|node| format!("127.0.0.1:{}", node.port()))
+            .collect();
         format!("redis+cluster://{}", hosts.join(","))
     }
 
@@ -93,7 +108,10 @@ impl RedisCluster {
         let names = (0..).map(|suffix| format!("r{number}-{suffix}"));
         let shard_of =
             |name: &String| usize::from(slot(&format!("leasehold:{name}"))) * SHARDS / SLOTS;
-        names.into_iter().find(|name| shard_of(name) == shard).unwrap()
+        names
+            .into_iter()
+            .find(|name| shard_of(name) == shard)
+            .unwrap()
     }
 
     /// Returns each slot range as `node` sees it: first slot, last slot and index of the primary.
@@ -111,13 +129,22 @@ impl RedisCluster {
             .collect();
         let index_of = |primary: &[redis::Value]| {
             let port: u16 = redis::from_redis_value_ref(&primary[1]).unwrap();
-            self.nodes.iter().position(|other| other.port() == port).unwrap()
+            self.nodes
+                .iter()
+                .position(|other| other.port() == port)
+                .unwrap()
         };
-        entries.iter().map(|(first, last, primary)| (*first, *last, index_of(primary))).collect()
+        entries
+            .iter()
+            .map(|(first, last, primary)| (*first, *last, index_of(primary)))
+            .collect()
     }
 
     pub fn primaries(&self) -> std::collections::BTreeSet<usize> {
-        self.slot_ranges(&self.nodes[0]).into_iter().map(|(.., node)| node).collect()
+        self.slot_ranges(&self.nodes[0])
+            .into_iter()
+            .map(|(.., node)| node)
+            .collect()
     }
 
     /// Moves a slot with all its keys, one key at a time, as `redis-cli --cluster reshard` does.
@@ -155,7 +182,10 @@ impl RedisCluster {
             }
         }
         // Update the new owner first. The other nodes would only learn of the move later.
-        let others = self.primaries().into_iter().filter(|node| ![from, to].contains(node));
+        let others = self
+            .primaries()
+            .into_iter()
+            .filter(|node| ![from, to].contains(node));
         for node in [to, from].into_iter().chain(others) {
             self.nodes[node].query::<()>(&["CLUSTER", "SETSLOT", &slot, "NODE", &to_id]);
         }

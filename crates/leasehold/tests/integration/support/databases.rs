@@ -78,8 +78,12 @@ impl Database {
                 let mut connection = $connection.await.unwrap();
                 connection.execute("BEGIN").await.unwrap();
                 for guard in guards {
-                    let TransactionCheck { sql, resource, claim, .. } =
-                        guard.transaction_check().unwrap();
+                    let TransactionCheck {
+                        sql,
+                        resource,
+                        claim,
+                        ..
+                    } = guard.transaction_check().unwrap();
                     let check = sqlx::query(AssertSqlSafe(sql)).bind(resource).bind(claim);
                     check.execute(&mut connection).await.unwrap();
                 }

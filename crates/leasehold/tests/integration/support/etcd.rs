@@ -19,7 +19,11 @@ pub fn open() -> impl Store {
         server.enable_auth("p");
         server
     });
-    Fixture { server, prefix, runtime: Runtime::with_thread("etcd").unwrap() }
+    Fixture {
+        server,
+        prefix,
+        runtime: Runtime::with_thread("etcd").unwrap(),
+    }
 }
 
 struct Fixture {

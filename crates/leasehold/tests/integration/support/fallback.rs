@@ -48,7 +48,11 @@ impl Store for Fixture {
                 events,
             });
             let lock = store.inspect(resource.clone(), Instant::FAR).await.unwrap();
-            lock.holders.iter().chain(&lock.waiters).map(|claim| format!("{claim:?}")).collect()
+            lock.holders
+                .iter()
+                .chain(&lock.waiters)
+                .map(|claim| format!("{claim:?}"))
+                .collect()
         })
     }
 }

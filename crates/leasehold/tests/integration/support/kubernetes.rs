@@ -12,7 +12,10 @@ use std::sync::{Arc, OnceLock};
 pub fn open() -> impl Store {
     static SERVER: OnceLock<KubeServer> = OnceLock::new();
     let server = SERVER.get_or_init(KubeServer::start);
-    Fixture { server, runtime: Runtime::with_thread("kubernetes").unwrap() }
+    Fixture {
+        server,
+        runtime: Runtime::with_thread("kubernetes").unwrap(),
+    }
 }
 
 struct Fixture {
@@ -36,7 +39,11 @@ impl Store for Fixture {
     fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {
         let text = format!("\"leasehold/name\": {:?}", resource.as_str());
         let leases = self.server.leases("default", "GET", "", "");
-        let hits = leases.lines().filter(|line| line.contains(&text)).map(str::to_owned).collect();
+        let hits = leases
+            .lines()
+            .filter(|line| line.contains(&text))
+            .map(str::to_owned)
+            .collect();
         Box::pin(async { hits })
     }
 }

@@ -7,7 +7,10 @@ use leasehold::runtime::Runtime;
 use std::sync::Arc;
 
 pub fn open() -> impl Store {
-    Fixture { store: MemoryStore::new(), runtime: Runtime::with_thread("memory").unwrap() }
+    Fixture {
+        store: MemoryStore::new(),
+        runtime: Runtime::with_thread("memory").unwrap(),
+    }
 }
 
 struct Fixture {

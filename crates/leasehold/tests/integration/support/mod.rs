@@ -1,5 +1,8 @@
 //! Test fixtures, one per engine, and helpers that several test modules share.
-#![cfg_attr(not(feature = "_simulation"), allow(dead_code, reason = "not all engines are built"))]
+#![cfg_attr(
+    not(feature = "_simulation"),
+    allow(dead_code, reason = "not all engines are built")
+)]
 
 pub mod broken;
 pub mod capabilities;

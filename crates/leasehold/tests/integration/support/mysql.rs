@@ -31,7 +31,11 @@ pub fn open() -> impl Store {
     let server = SERVER.get_or_init(MysqlServer::start);
     let database = format!("d{}", NEXT_DATABASE.fetch_add(1, Ordering::Relaxed));
     server.query(&setup_sql(&database));
-    Fixture { server, database, runtime: Runtime::with_thread("mysql").unwrap() }
+    Fixture {
+        server,
+        database,
+        runtime: Runtime::with_thread("mysql").unwrap(),
+    }
 }
 
 struct Fixture {
@@ -47,19 +51,25 @@ impl Store for Fixture {
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
         Box::pin(async move {
-            let connected =
-                mysql::connect(&self.server.url(&self.database).replace("root@", "app@"), context)
-                    .await;
+            let connected = mysql::connect(
+                &self.server.url(&self.database).replace("root@", "app@"),
+                context,
+            )
+            .await;
             connected.unwrap_or_else(|error| panic!("the server must be reachable: {error:?}"))
         })
     }
 
     fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {
-        let name: String = resource.as_str().bytes().map(|byte| format!("{byte:02x}")).collect();
+        let name: String = resource
+            .as_str()
+            .bytes()
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
         let table = format!("{}.leasehold_lock", self.database);
-        let rows = self
-            .server
-            .query(&format!("SELECT body FROM {table} WHERE name = x'{name}' AND body <> ''"));
+        let rows = self.server.query(&format!(
+            "SELECT body FROM {table} WHERE name = x'{name}' AND body <> ''"
+        ));
         Box::pin(async { rows })
     }
 }

@@ -40,7 +40,11 @@ pub fn open() -> impl Store {
         server
     });
     server.query(&setup_sql(&schema));
-    Fixture { server, schema, runtime: Runtime::with_thread("postgres").unwrap() }
+    Fixture {
+        server,
+        schema,
+        runtime: Runtime::with_thread("postgres").unwrap(),
+    }
 }
 
 struct Fixture {

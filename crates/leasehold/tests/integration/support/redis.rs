@@ -12,7 +12,10 @@ use std::sync::Arc;
 
 /// Opens an isolated store on a fresh server.
 pub fn open() -> impl Store {
-    Fixture { server: RedisServer::start(), runtime: Runtime::with_thread("redis").unwrap() }
+    Fixture {
+        server: RedisServer::start(),
+        runtime: Runtime::with_thread("redis").unwrap(),
+    }
 }
 
 struct Fixture {
@@ -47,17 +50,27 @@ impl Store for Fixture {
 /// Calls a script directly, without an engine.
 pub fn call_script(server: &RedisServer, call: &Call) -> redis::Value {
     let mut eval = redis::cmd("EVAL");
-    eval.arg(call.script.source).arg(call.keys().len()).arg(call.keys()).arg(call.args());
-    eval.query(&mut server.connection()).unwrap_or_else(|error| panic!("{call:?}: {error}"))
+    eval.arg(call.script.source)
+        .arg(call.keys().len())
+        .arg(call.keys())
+        .arg(call.args());
+    eval.query(&mut server.connection())
+        .unwrap_or_else(|error| panic!("{call:?}: {error}"))
 }
 
 /// Returns how often each command was called, by clients and by scripts.
 pub fn call_counts(server: &RedisServer) -> HashMap<String, u64> {
     let text: String = server.query(&["INFO", "commandstats"]);
-    let lines =
-        text.lines().filter_map(|line| line.strip_prefix("cmdstat_")?.split_once(":calls="));
+    let lines = text
+        .lines()
+        .filter_map(|line| line.strip_prefix("cmdstat_")?.split_once(":calls="));
     lines
-        .map(|(name, rest)| (name.to_owned(), rest.split(',').next().unwrap().parse().unwrap()))
+        .map(|(name, rest)| {
+            (
+                name.to_owned(),
+                rest.split(',').next().unwrap().parse().unwrap(),
+            )
+        })
         .collect()
 }
 

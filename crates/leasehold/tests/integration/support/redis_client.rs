@@ -15,7 +15,9 @@ use tokio::sync::mpsc::UnboundedReceiver;
 
 /// How long a test waits for an expected reply, event or condition.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
-pub const NO_COOLDOWN: ReleaseMode = ReleaseMode::Own { keep: Duration::ZERO };
+pub const NO_COOLDOWN: ReleaseMode = ReleaseMode::Own {
+    keep: Duration::ZERO,
+};
 
 /// Returns lease terms under which nothing expires during a test.
 pub fn long_terms() -> LeaseTerms {
@@ -54,7 +56,12 @@ impl Client {
     pub async fn open_with(url: &str, options: RedisOptions) -> Result<Client, Error> {
         let runtime = Runtime::with_thread("redis").unwrap();
         let id = runtime.random();
-        let info = ClientInfo { host: "here".into(), pid: 1, program: "test".into(), label: None };
+        let info = ClientInfo {
+            host: "here".into(),
+            pid: 1,
+            program: "test".into(),
+            label: None,
+        };
         let mut opened = None;
         let open = async |context| {
             let redis = RedisEngine::connect(url, options, context).await?;
@@ -62,7 +69,13 @@ impl Client {
         };
         let (engine, events) = Requester::open((&runtime, id, info), open).await?;
         let redis = opened.expect("the closure has opened the engine");
-        Ok(Client { engine, redis, runtime, id, events })
+        Ok(Client {
+            engine,
+            redis,
+            runtime,
+            id,
+            events,
+        })
     }
 
     pub fn new_id(&self) -> ClaimId {
@@ -75,8 +88,16 @@ impl Client {
 
     /// Builds claim request number `no`. A task awaits the first; later ones are driver retries.
     pub fn claim_req(&self, resource: &str, claim: ClaimId, no: u32, wait: bool) -> Request {
-        let options = ClaimOptions { no: ReqNo(no), first: no == 1, wait, spare: 0 };
-        Request { awaited: no == 1, ..self.request(resource, claim, Operation::Claim(options)) }
+        let options = ClaimOptions {
+            no: ReqNo(no),
+            first: no == 1,
+            wait,
+            spare: 0,
+        };
+        Request {
+            awaited: no == 1,
+            ..self.request(resource, claim, Operation::Claim(options))
+        }
     }
 
     pub fn request(&self, resource: &str, claim: ClaimId, operation: Operation) -> Request {
@@ -93,7 +114,9 @@ impl Client {
         no: u32,
         wait: bool,
     ) -> Result<ClaimReply, Error> {
-        self.engine.claim(self.claim_req(resource, claim, no, wait)).await
+        self.engine
+            .claim(self.claim_req(resource, claim, no, wait))
+            .await
     }
 
     /// Sends a new claim, which must be granted immediately.
@@ -116,8 +139,10 @@ impl Client {
         &self,
         holds: &[(ClaimId, Token)],
     ) -> Vec<Result<ReleaseReply, Error>> {
-        let release =
-            async |lock: usize| self.release_with(&lock.to_string(), holds[lock].0, true).await;
+        let release = async |lock: usize| {
+            self.release_with(&lock.to_string(), holds[lock].0, true)
+                .await
+        };
         join_all((0..holds.len()).map(release)).await
     }
 
@@ -143,7 +168,14 @@ impl Client {
         detached: bool,
     ) -> Result<RenewReply, Error> {
         self.engine
-            .renew(self.request(resource, claim, Operation::Renew { detached, tokens: 0 }))
+            .renew(self.request(
+                resource,
+                claim,
+                Operation::Renew {
+                    detached,
+                    tokens: 0,
+                },
+            ))
             .await
     }
 
@@ -184,7 +216,10 @@ impl Client {
 
     /// Waits until the engine has reconnected, which it reports to each of its claims.
     pub async fn recv_reconnect(&mut self) {
-        self.recv("a reconnect", |event| matches!(event, Event::AskAgain(_)).then_some(())).await;
+        self.recv("a reconnect", |event| {
+            matches!(event, Event::AskAgain(_)).then_some(())
+        })
+        .await;
     }
 }
 
@@ -192,7 +227,10 @@ impl Client {
 pub async fn eventually(label: &str, mut condition: impl FnMut() -> bool) {
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "{label}: not within {TIMEOUT:?}");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "{label}: not within {TIMEOUT:?}"
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

@@ -14,7 +14,10 @@ use std::time::Duration;
 
 /// Opens an isolated store on three fresh servers.
 pub fn open() -> impl Store {
-    Fixture { servers: Servers::start(3), runtime: Runtime::with_thread("redlock").unwrap() }
+    Fixture {
+        servers: Servers::start(3),
+        runtime: Runtime::with_thread("redlock").unwrap(),
+    }
 }
 
 struct Fixture {
@@ -29,17 +32,24 @@ impl Store for Fixture {
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
         Box::pin(async move {
-            let channel = Space::new(Space::DEFAULT_PREFIX).unwrap().channel(context.client);
+            let channel = Space::new(Space::DEFAULT_PREFIX)
+                .unwrap()
+                .channel(context.client);
             // The suites use leases of up to several hours.
             let engine = RedlockEngine::connect(&self.servers.url("?max_ttl=24h"), context).await;
             let engine = engine.expect("the servers are reachable");
             // Connecting needs only a majority. A client that lacks the server with the queue would
             // wait on another one at first, and lose its position.
             let is_connected = |server: &RedisServer| {
-                server.query::<(String, u32)>(&["PUBSUB", "NUMSUB", &channel]).1 > 0
+                server
+                    .query::<(String, u32)>(&["PUBSUB", "NUMSUB", &channel])
+                    .1
+                    > 0
             };
-            eventually("every server is connected", || self.servers.0.iter().all(is_connected))
-                .await;
+            eventually("every server is connected", || {
+                self.servers.0.iter().all(is_connected)
+            })
+            .await;
             engine as Arc<dyn Engine>
         })
     }
@@ -68,8 +78,11 @@ impl Servers {
 
     /// Returns the `redlock://` URL of the servers, followed by `options`.
     pub fn url(&self, options: &str) -> String {
-        let hosts: Vec<String> =
-            self.0.iter().map(|server| format!("127.0.0.1:{}", server.port())).collect();
+        let hosts: Vec<String> = self
+            .0
+            .iter()
+            .map(|server| format!("127.0.0.1:{}", server.port()))
+            .collect();
         format!("redlock://{}{options}", hosts.join(","))
     }
 
@@ -77,10 +90,10 @@ impl Servers {
         let QuorumKeys { lock, gate, .. } =
             QuorumKeys::new(&Space::new(Space::DEFAULT_PREFIX).unwrap(), resource);
         let keys = [lock, gate.lock, gate.queue, gate.places];
-        let existing = self
-            .0
-            .iter()
-            .flat_map(|server| keys.iter().filter(|key| server.query::<u32>(&["EXISTS", key]) > 0));
+        let existing = self.0.iter().flat_map(|server| {
+            keys.iter()
+                .filter(|key| server.query::<u32>(&["EXISTS", key]) > 0)
+        });
         existing.cloned().collect()
     }
 }

@@ -16,7 +16,9 @@ pub const TTL: Duration = Duration::from_secs(4);
 
 /// Returns the kind and message of the error with which connecting to `url` must fail.
 pub async fn open_error(url: &str) -> (ErrorKind, String) {
-    let error = Client::connect(url).await.expect_err("the client must not connect");
+    let error = Client::connect(url)
+        .await
+        .expect_err("the client must not connect");
     (error.kind(), error.to_string())
 }
 
@@ -61,15 +63,41 @@ pub async fn until(message: &str, mut condition: impl AsyncFnMut() -> bool) {
 
 /// A dead reader expires although every writing client is too short-lived to time its lease.
 pub async fn expire_dead_reader(url: &str) {
-    let lock = async || Client::connect(url).await.unwrap().rw_lock("prices").unwrap();
-    let dead = lock().await.read().ttl(TTL).acquire().await.unwrap().detach().await.unwrap();
+    let lock = async || {
+        Client::connect(url)
+            .await
+            .unwrap()
+            .rw_lock("prices")
+            .unwrap()
+    };
+    let dead = lock()
+        .await
+        .read()
+        .ttl(TTL)
+        .acquire()
+        .await
+        .unwrap()
+        .detach()
+        .await
+        .unwrap();
     let start = Instant::now();
     let writer = loop {
-        lock().await.read().acquire().await.unwrap().release().await.unwrap();
+        lock()
+            .await
+            .read()
+            .acquire()
+            .await
+            .unwrap()
+            .release()
+            .await
+            .unwrap();
         if let Some(writer) = lock().await.write().try_acquire().await.unwrap() {
             break writer;
         }
-        assert!(start.elapsed() < Duration::from_secs(40), "the dead reader still holds");
+        assert!(
+            start.elapsed() < Duration::from_secs(40),
+            "the dead reader still holds"
+        );
         tokio::time::sleep(Duration::from_millis(300)).await;
     };
     assert!(writer.token() > dead.token);
@@ -85,7 +113,11 @@ pub fn take_turns(url: &str, inject_fault: impl Fn()) {
     let tasks: Vec<_> = (0..4)
         .map(|_| {
             let client = runtime.block_on(Client::connect(url)).unwrap();
-            runtime.spawn(hold_repeatedly(client, Arc::clone(&held), Arc::clone(&stop)))
+            runtime.spawn(hold_repeatedly(
+                client,
+                Arc::clone(&held),
+                Arc::clone(&stop),
+            ))
         })
         .collect();
     for _ in 0..40 {
@@ -118,7 +150,10 @@ async fn hold_repeatedly(client: Client, held: Arc<AtomicBool>, stop: Arc<Atomic
     let mut grants = 0;
     while !stop.load(Ordering::Acquire) {
         let guard = acquire_short(&client, "a").await;
-        assert!(!held.swap(true, Ordering::AcqRel), "two clients hold the lock");
+        assert!(
+            !held.swap(true, Ordering::AcqRel),
+            "two clients hold the lock"
+        );
         tokio::time::sleep(Duration::from_millis(1)).await;
         held.store(false, Ordering::Release);
         // A release whose connection was killed is retried in the background.
@@ -138,10 +173,17 @@ pub async fn freeze(url: &str, signal: impl Fn(Signal)) {
     // The server's last thread stops slightly later.
     tokio::time::sleep(Duration::from_millis(100)).await;
     let start = Stopwatch::start();
-    let result = client.mutex("b").unwrap().acquire_timeout(Duration::from_millis(500)).await;
+    let result = client
+        .mutex("b")
+        .unwrap()
+        .acquire_timeout(Duration::from_millis(500))
+        .await;
     assert!(result.is_err() || result.unwrap().is_none());
     // The request itself would time out after 2 s.
-    assert!(start.elapsed() < Duration::from_millis(1_500), "the caller's timeout must apply");
+    assert!(
+        start.elapsed() < Duration::from_millis(1_500),
+        "the caller's timeout must apply"
+    );
     tokio::time::sleep(TTL).await;
     assert_eq!(guard.state(), GuardState::Lost);
     signal(Signal::CONT);
@@ -178,16 +220,34 @@ pub fn isolate_holder(url: &str, proxy_url: &str, proxy: &Proxy) {
 /// The store executes a renewal, but the connection is reset before the reply. The lock stays held.
 pub async fn lose_reply(url: &str, proxy_url: &str, proxy: &Proxy) {
     let label = "worker of the renewal";
-    let holder = Client::builder().label(label.to_owned()).connect(proxy_url).await.unwrap();
+    let holder = Client::builder()
+        .label(label.to_owned())
+        .connect(proxy_url)
+        .await
+        .unwrap();
     let other = Client::connect(url).await.unwrap();
-    let guard = holder.mutex("a").unwrap().ttl(TTL * 3 / 2).acquire().await.unwrap();
+    let guard = holder
+        .mutex("a")
+        .unwrap()
+        .ttl(TTL * 3 / 2)
+        .acquire()
+        .await
+        .unwrap();
     // Only write requests contain the label.
     proxy.lose_reply_to(label.as_bytes());
     until("no renewal", async || proxy.has_lost_reply()).await;
     // Wait until the lease from that renewal would have expired.
     tokio::time::sleep(TTL * 3 / 2).await;
     assert_eq!(guard.state(), GuardState::Held);
-    assert!(other.mutex("a").unwrap().try_acquire().await.unwrap().is_none());
+    assert!(
+        other
+            .mutex("a")
+            .unwrap()
+            .try_acquire()
+            .await
+            .unwrap()
+            .is_none()
+    );
     guard.release().await.unwrap();
     assert_no_locks(url).await;
 }
@@ -197,13 +257,24 @@ pub async fn survive_restart(url: &str, restart: impl AsyncFnOnce()) {
     let holder = Client::connect(url).await.unwrap();
     let waiter = Client::connect(url).await.unwrap();
     // A server may take seconds to start. The next renewal then shows that the lock is still held.
-    let guard = holder.mutex("a").unwrap().ttl(Duration::from_secs(24)).acquire().await.unwrap();
+    let guard = holder
+        .mutex("a")
+        .unwrap()
+        .ttl(Duration::from_secs(24))
+        .acquire()
+        .await
+        .unwrap();
     let waiting = tokio::spawn(async move { acquire_short(&waiter, "a").await.token() });
-    until("no waiter", async || holder.inspect("a").await.unwrap().waiters.len() == 1).await;
+    until("no waiter", async || {
+        holder.inspect("a").await.unwrap().waiters.len() == 1
+    })
+    .await;
     restart().await;
     let mut shortest = Duration::MAX;
     until("no renewal", async || {
-        let Ok(lock) = holder.inspect("a").await else { return false };
+        let Ok(lock) = holder.inspect("a").await else {
+            return false;
+        };
         let remaining = lock.holders[0].lease_left.unwrap();
         shortest = shortest.min(remaining);
         remaining > shortest + Duration::from_secs(2)
@@ -219,7 +290,13 @@ pub async fn survive_restart(url: &str, restart: impl AsyncFnOnce()) {
 /// While the disk is full, a new claim fails with that cause and an existing lock stays held.
 pub async fn fill_disk(url: &str, fill: impl Fn(), free: impl Fn()) {
     let client = Client::connect(url).await.unwrap();
-    let guard = client.mutex("a").unwrap().ttl(Duration::from_secs(60)).acquire().await.unwrap();
+    let guard = client
+        .mutex("a")
+        .unwrap()
+        .ttl(Duration::from_secs(60))
+        .acquire()
+        .await
+        .unwrap();
     fill();
     let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
     assert!(
@@ -236,14 +313,31 @@ pub async fn fill_disk(url: &str, fill: impl Fn(), free: impl Fn()) {
 /// Requests that miss their deadline do not affect other locks on the same connection.
 pub async fn miss_deadlines(proxy_url: &str, proxy: &Proxy) {
     let client = Client::connect(proxy_url).await.unwrap();
-    let guard = client.mutex("a").unwrap().ttl(TTL * 3 / 2).acquire().await.unwrap();
+    let guard = client
+        .mutex("a")
+        .unwrap()
+        .ttl(TTL * 3 / 2)
+        .acquire()
+        .await
+        .unwrap();
     // This lock occupies the second connection, so the next one shares the first with "a".
-    let _other = client.mutex("b").unwrap().ttl(TTL * 20).acquire().await.unwrap();
+    let _other = client
+        .mutex("b")
+        .unwrap()
+        .ttl(TTL * 20)
+        .acquire()
+        .await
+        .unwrap();
     // With a TTL of 400 ms, a request times out after 100 ms.
     proxy.set_delay(Duration::from_millis(80));
     let start = Instant::now();
     while start.elapsed() < TTL * 7 / 4 {
-        let late = client.mutex("c").unwrap().ttl(Duration::from_millis(400)).try_acquire().await;
+        let late = client
+            .mutex("c")
+            .unwrap()
+            .ttl(Duration::from_millis(400))
+            .try_acquire()
+            .await;
         assert!(late.is_err(), "{late:?}");
         assert_eq!(guard.state(), GuardState::Held);
     }
@@ -274,7 +368,14 @@ pub async fn keep_newer_record(url: &str, write: impl Fn(&str), read: impl Fn() 
     );
     assert_eq!(read().trim_end(), newer.trim_end());
     let listed = client.list().await.unwrap();
-    assert!(listed[0].holders[0].foreign.as_ref().unwrap().contains("newer version"), "{listed:?}");
+    assert!(
+        listed[0].holders[0]
+            .foreign
+            .as_ref()
+            .unwrap()
+            .contains("newer version"),
+        "{listed:?}"
+    );
 }
 
 /// Collects the errors of requests that are retried.
@@ -293,15 +394,26 @@ impl Observer for Failures {
 /// observer is notified. The error's message must contain `code`.
 pub async fn retry_unknown_error(url: &str, code: &str, begin: impl Fn(), end: impl Fn()) {
     let failures = Arc::new(Failures::default());
-    let client = Client::builder().observer(failures.clone()).connect(url).await.unwrap();
+    let client = Client::builder()
+        .observer(failures.clone())
+        .connect(url)
+        .await
+        .unwrap();
     acquire(&client, "a").await.release().await.unwrap();
     begin();
     let error = client.mutex("a").unwrap().try_acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     let lock = client.mutex("a").unwrap().ttl(TTL);
     let waiting = tokio::spawn(async move { lock.acquire().await });
-    until("no request fails", async || !failures.0.lock().unwrap().is_empty()).await;
-    assert!(failures.0.lock().unwrap()[0].contains(code), "{failures:?}", failures = failures.0);
+    until("no request fails", async || {
+        !failures.0.lock().unwrap().is_empty()
+    })
+    .await;
+    assert!(
+        failures.0.lock().unwrap()[0].contains(code),
+        "{failures:?}",
+        failures = failures.0
+    );
     assert!(!waiting.is_finished());
     end();
     waiting.await.unwrap().unwrap().release().await.unwrap();
@@ -314,12 +426,22 @@ pub async fn use_one_connection(url: &str, connections: impl Fn() -> usize) {
     for name in ["a", "b", "deploy:prod", "migrate"] {
         let guard = acquire(&client, name).await;
         let contender = client.mutex(name).unwrap().local_queue(false);
-        assert!(contender.acquire_timeout(Duration::from_secs(2)).await.unwrap().is_none());
+        assert!(
+            contender
+                .acquire_timeout(Duration::from_secs(2))
+                .await
+                .unwrap()
+                .is_none()
+        );
         assert_eq!(connections(), 1, "{name}");
         guard.release().await.unwrap();
     }
     let _guards = [acquire(&client, "a").await, acquire(&client, "b").await];
-    assert_eq!(connections(), 2, "locks that are held together must use separate connections");
+    assert_eq!(
+        connections(),
+        2,
+        "locks that are held together must use separate connections"
+    );
 }
 
 /// Short-lived processes that use each name once do not make the table grow. `add(n)` inserts `n`
@@ -331,7 +453,11 @@ pub async fn sweep_old_names(url: &str, add: impl Fn(u32), count: impl Fn() -> u
     let before = count();
     for run in 0..60 {
         let client = Client::connect(url).await.unwrap();
-        acquire(&client, &format!("upload:{:04}", run * 25)).await.release().await.unwrap();
+        acquire(&client, &format!("upload:{:04}", run * 25))
+            .await
+            .release()
+            .await
+            .unwrap();
         // The sweep runs after the request.
         tokio::time::sleep(Duration::from_millis(50)).await;
         if count() < before / 2 {

@@ -65,10 +65,12 @@ impl Store for Database {
         let conn = self.raw_connection();
         let mut entries = Vec::new();
         for table in ["holder", "waiter"] {
-            let mut query =
-                conn.prepare(&format!("SELECT claim FROM {table} WHERE resource = ?1")).unwrap();
-            let claims =
-                query.query_map([resource.as_str()], |row| row.get::<_, String>(0)).unwrap();
+            let mut query = conn
+                .prepare(&format!("SELECT claim FROM {table} WHERE resource = ?1"))
+                .unwrap();
+            let claims = query
+                .query_map([resource.as_str()], |row| row.get::<_, String>(0))
+                .unwrap();
             entries.extend(claims.map(|claim| format!("{table} {}", claim.unwrap())));
         }
         Box::pin(async { entries })

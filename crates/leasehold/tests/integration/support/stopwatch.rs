@@ -15,8 +15,11 @@ pub struct Stopwatch(Arc<Mutex<Reading>>);
 
 impl Stopwatch {
     pub fn start() -> Stopwatch {
-        let reading =
-            Reading { last_tick: Instant::now(), elapsed: Duration::ZERO, has_stalled: false };
+        let reading = Reading {
+            last_tick: Instant::now(),
+            elapsed: Duration::ZERO,
+            has_stalled: false,
+        };
         let reading = Arc::new(Mutex::new(reading));
 
         let weak = Arc::downgrade(&reading);

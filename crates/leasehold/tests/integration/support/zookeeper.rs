@@ -34,7 +34,11 @@ impl Store for Fixture {
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
         Box::pin(async move {
-            let url = format!("{}{}", self.server.url().replace("//", "//app:right@"), self.path);
+            let url = format!(
+                "{}{}",
+                self.server.url().replace("//", "//app:right@"),
+                self.path
+            );
             zookeeper::connect(&url, context)
                 .await
                 .unwrap_or_else(|error| panic!("the server must be reachable: {error:?}"))
@@ -44,10 +48,20 @@ impl Store for Fixture {
     fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_:".contains(&byte);
         let escape = |byte: u8| {
-            if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }
+            if is_plain(byte) {
+                char::from(byte).to_string()
+            } else {
+                format!("%{byte:02X}")
+            }
         };
         let name: String = resource.as_str().bytes().map(escape).collect();
         let data = self.server.data(&format!("{}/leasehold/{name}", self.path));
-        Box::pin(async { if data.is_empty() { Vec::new() } else { vec![data] } })
+        Box::pin(async {
+            if data.is_empty() {
+                Vec::new()
+            } else {
+                vec![data]
+            }
+        })
     }
 }

@@ -50,18 +50,28 @@ impl Session {
         }
 
         let mut recent = self.recent_detaches.borrow_mut();
-        while recent.front().is_some_and(|it| read_at.since(it.read_at) > UNDO_TIMEOUT) {
+        while recent
+            .front()
+            .is_some_and(|it| read_at.since(it.read_at) > UNDO_TIMEOUT)
+        {
             recent.pop_front();
         }
-        recent.push_back(RecentDetach { hold: request.hold, read_at, locks: Rc::clone(&locks) });
+        recent.push_back(RecentDetach {
+            hold: request.hold,
+            read_at,
+            locks: Rc::clone(&locks),
+        });
 
         let session = Rc::clone(self);
         spawn_local(async move {
             let fingerprint = session.link.key().store.fingerprint();
             match hold.detach(&locks, ttl, &fingerprint).await {
-                Ok(ticket) => {
-                    session.outbox.respond(id, DetachResponse { ticket: ticket.encode() })
-                }
+                Ok(ticket) => session.outbox.respond(
+                    id,
+                    DetachResponse {
+                        ticket: ticket.encode(),
+                    },
+                ),
                 Err(error) => {
                     // Try once before responding, because the client may exit after the response.
                     locks.release(|| false).await;
@@ -87,7 +97,9 @@ impl Session {
 
         let worker = hold.take_worker();
         let locks = hold.to_detached(&self.client());
-        let result = hold.detach(&locks, ttl, &self.link.key().store.fingerprint()).await;
+        let result = hold
+            .detach(&locks, ttl, &self.link.key().store.fingerprint())
+            .await;
 
         // The next worker must not find the ticket busy. After an error, the mutex expires.
         if let Some(worker) = worker {
@@ -95,7 +107,12 @@ impl Session {
         }
 
         match result {
-            Ok(ticket) => self.outbox.respond(id, DetachResponse { ticket: ticket.encode() }),
+            Ok(ticket) => self.outbox.respond(
+                id,
+                DetachResponse {
+                    ticket: ticket.encode(),
+                },
+            ),
             Err(error) => self.outbox.fail(id, error),
         }
     }
@@ -103,8 +120,10 @@ impl Session {
     /// Releases the locks of a recent `detach` whose client did not receive the ticket.
     pub(super) fn undo_detach(self: &Rc<Session>, hold: u64, read_at: Instant) {
         let recent = self.recent_detaches.borrow();
-        let mut undoable =
-            recent.iter().rev().take_while(|it| read_at.since(it.read_at) <= UNDO_TIMEOUT);
+        let mut undoable = recent
+            .iter()
+            .rev()
+            .take_while(|it| read_at.since(it.read_at) <= UNDO_TIMEOUT);
         if let Some(detach) = undoable.find(|detach| detach.hold == hold) {
             self.release_in_background(Rc::clone(&detach.locks));
         }
@@ -128,11 +147,18 @@ fn lost() -> Error {
 /// An invalid name or claim id, or a store error.
 pub(super) async fn free(client: &Client, request: &FreeRequest) -> Result<bool, Error> {
     let to_hold = |(name, claim): (&String, &String)| {
-        client
-            .detached_hold(name, claim.parse().map_err(|error| Error::config(format!("{error}")))?)
+        client.detached_hold(
+            name,
+            claim
+                .parse()
+                .map_err(|error| Error::config(format!("{error}")))?,
+        )
     };
-    let claims =
-        request.claims.iter().map(to_hold).collect::<Result<Vec<DetachedHold>, Error>>()?;
+    let claims = request
+        .claims
+        .iter()
+        .map(to_hold)
+        .collect::<Result<Vec<DetachedHold>, Error>>()?;
     if !instance::has_exited(&request.instance).await {
         return Ok(false);
     }
@@ -145,7 +171,10 @@ pub(super) async fn free(client: &Client, request: &FreeRequest) -> Result<bool,
 
     // A client of 0.3.0 names no worker, and another worker may be using its reservation by now.
     if let Some(first) = locks.claims().first()
-        && first.inspect().await?.is_some_and(|holder| holder.state == ClaimState::Detached)
+        && first
+            .inspect()
+            .await?
+            .is_some_and(|holder| holder.state == ClaimState::Detached)
     {
         return Ok(false);
     }

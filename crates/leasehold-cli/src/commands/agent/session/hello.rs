@@ -22,12 +22,19 @@ pub async fn handshake(
     outbox: &Outbox,
     pid: Option<i32>,
 ) -> Option<(u64, Rc<StoreLink>)> {
-    let (id, request) = input.next(1).await?.map_err(|error| outbox.reject(error)).ok()?;
+    let (id, request) = input
+        .next(1)
+        .await?
+        .map_err(|error| outbox.reject(error))
+        .ok()?;
     let AgentRequest::Hello(hello) = request else {
         outbox.fail(id, Error::config("the first request must be hello"));
         return None;
     };
-    let link = connect(clients, &hello, pid).await.map_err(|error| outbox.fail(id, error)).ok()?;
+    let link = connect(clients, &hello, pid)
+        .await
+        .map_err(|error| outbox.fail(id, error))
+        .ok()?;
     let version = hello.version.min(VERSION);
     let response = HelloResponse {
         version,
@@ -47,7 +54,9 @@ async fn connect(
     pid: Option<i32>,
 ) -> Result<Rc<StoreLink>, Error> {
     if hello.version == 0 {
-        return Err(Error::unsupported("hello must name a protocol version of 1 or higher"));
+        return Err(Error::unsupported(
+            "hello must name a protocol version of 1 or higher",
+        ));
     }
     let link = clients.check_out(clients.key(hello, pid)?);
     let error = if hello.credentials.is_some() {
@@ -56,7 +65,10 @@ async fn connect(
     } else if hello.version == 1 {
         link.try_connect().await.err()
     } else {
-        let error = timeout(URL_CHECK_TIMEOUT, link.try_connect()).await.ok().and_then(Result::err);
+        let error = timeout(URL_CHECK_TIMEOUT, link.try_connect())
+            .await
+            .ok()
+            .and_then(Result::err);
         error.filter(|error| error.kind() != ErrorKind::Unavailable)
     };
     let Some(error) = error else { return Ok(link) };

@@ -78,7 +78,12 @@ impl Session {
         SessionContext { clients, closing }: SessionContext<'_>,
         client: ClientConnection<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
     ) {
-        let ClientConnection { input, output, process: peer, .. } = client;
+        let ClientConnection {
+            input,
+            output,
+            process: peer,
+            ..
+        } = client;
         let (outbox, write) = Outbox::new(output);
         let work = async move {
             let mut input = RequestReader::new(input);
@@ -138,10 +143,14 @@ impl Session {
             AgentRequest::Acquire(_) | AgentRequest::Resume(_) | AgentRequest::Watch(_)
         );
         if starts_claim && self.claims.borrow().contains(id) {
-            return self.outbox.fail(id, Error::config("this id names another lock"));
+            return self
+                .outbox
+                .fail(id, Error::config("this id names another lock"));
         }
         match request {
-            AgentRequest::Hello(_) => self.outbox.fail(id, Error::config("hello was already sent")),
+            AgentRequest::Hello(_) => self
+                .outbox
+                .fail(id, Error::config("hello was already sent")),
             AgentRequest::Acquire(req) => self.acquire(id, req, read_at),
             AgentRequest::Check(req) => self.check(id, &req, read_at),
             AgentRequest::Downgrade(HoldRef { hold }) => self.downgrade(id, hold, read_at),
@@ -153,13 +162,19 @@ impl Session {
             }),
             AgentRequest::Credentials(req) => self.supply_credentials(id, *req),
             AgentRequest::List => self.spawn_call(id, async |client| {
-                Ok(StoreResponse::Locks(client.list().await?.iter().map(LockView::from).collect()))
+                Ok(StoreResponse::Locks(
+                    client.list().await?.iter().map(LockView::from).collect(),
+                ))
             }),
             AgentRequest::Inspect(LockRef { name }) => self.spawn_call(id, async |client| {
-                Ok(StoreResponse::Lock(LockView::from(&client.inspect(name).await?)))
+                Ok(StoreResponse::Lock(LockView::from(
+                    &client.inspect(name).await?,
+                )))
             }),
             AgentRequest::Revoke(LockRef { name }) => self.spawn_call(id, async move |client| {
-                Ok(StoreResponse::Revoked(revoke_holds(client, &name, false).await?))
+                Ok(StoreResponse::Revoked(
+                    revoke_holds(client, &name, false).await?,
+                ))
             }),
             AgentRequest::Resize(ResizeRequest { name, permits }) => {
                 self.spawn_call(id, async move |client| {
@@ -168,7 +183,9 @@ impl Session {
             }
             AgentRequest::Watch(LockRef { name }) => {
                 let task = spawn_local(Rc::clone(self).watch(id, name));
-                self.claims.borrow_mut().insert(id, SessionClaim::Watching(task.abort_handle()));
+                self.claims
+                    .borrow_mut()
+                    .insert(id, SessionClaim::Watching(task.abort_handle()));
             }
         }
     }
@@ -187,12 +204,18 @@ impl Session {
                 let session = Rc::downgrade(self);
                 let task = spawn_local(async move {
                     if let (Ok(()), Some(session)) = (refresh.changed().await, session.upgrade()) {
-                        session.outbox.respond(id, CredentialsResponse { wanted: true });
+                        session
+                            .outbox
+                            .respond(id, CredentialsResponse { wanted: true });
                     }
                 });
-                self.refresh_task.replace(Some(task.abort_handle())).inspect(AbortHandle::abort);
+                self.refresh_task
+                    .replace(Some(task.abort_handle()))
+                    .inspect(AbortHandle::abort);
             }
-            Ok(_) => self.outbox.respond(id, CredentialsResponse { wanted: false }),
+            Ok(_) => self
+                .outbox
+                .respond(id, CredentialsResponse { wanted: false }),
             Err(error) => self.outbox.fail(id, error),
         }
     }
@@ -209,14 +232,16 @@ impl Session {
                 Ok(Some(guards)) => {
                     return session.on_granted(id, AgentHold::new(guards, req), read_at);
                 }
-                Ok(None) => {
-                    session.outbox.respond(id, BusyResponse::new(session.take_mismatches()))
-                }
+                Ok(None) => session
+                    .outbox
+                    .respond(id, BusyResponse::new(session.take_mismatches())),
                 Err(error) => session.outbox.fail(id, error),
             }
             session.claims.borrow_mut().remove(id);
         });
-        self.claims.borrow_mut().insert(id, SessionClaim::Waiting(task.abort_handle()));
+        self.claims
+            .borrow_mut()
+            .insert(id, SessionClaim::Waiting(task.abort_handle()));
         self.reschedule();
     }
 
@@ -231,7 +256,9 @@ impl Session {
             Some(connected) => connected,
             None => {
                 let connected = Box::pin(self.link.connect(wait)).await?;
-                wait = wait.saturating_sub(now().since(read_at)).max(wait.min(MIN_WAIT_TIMEOUT));
+                wait = wait
+                    .saturating_sub(now().since(read_at))
+                    .max(wait.min(MIN_WAIT_TIMEOUT));
                 connected
             }
         };
@@ -243,7 +270,10 @@ impl Session {
     }
 
     fn take_mismatches(&self) -> Vec<CapacityMismatch> {
-        self.link.connected().map(|c| c.mismatches.drain()).unwrap_or_default()
+        self.link
+            .connected()
+            .map(|c| c.mismatches.drain())
+            .unwrap_or_default()
     }
 
     /// Registers a new hold, and sends the grant to the client.
@@ -266,9 +296,15 @@ impl Session {
             token: AsString(first.token()),
             claim: AsString(first.claim()),
             for_ms,
-            tokens: set_guards().map(|it| (it.resource().as_str(), AsString(it.token()))).collect(),
-            claims: set_guards().map(|it| (it.resource().as_str(), AsString(it.claim()))).collect(),
-            resumed: hold.worker().map(|worker| ResumedLock::new(req, worker.id())),
+            tokens: set_guards()
+                .map(|it| (it.resource().as_str(), AsString(it.token())))
+                .collect(),
+            claims: set_guards()
+                .map(|it| (it.resource().as_str(), AsString(it.claim())))
+                .collect(),
+            resumed: hold
+                .worker()
+                .map(|worker| ResumedLock::new(req, worker.id())),
             capacities: self.take_mismatches(),
             warnings: self
                 .link
@@ -277,7 +313,9 @@ impl Session {
                 .unwrap_or_default(),
         };
         self.outbox.respond(id, response);
-        self.claims.borrow_mut().insert(id, SessionClaim::Holding(hold));
+        self.claims
+            .borrow_mut()
+            .insert(id, SessionClaim::Holding(hold));
         self.reschedule();
     }
 
@@ -313,7 +351,11 @@ impl Session {
     fn report_loss(&self, id: u64, hold: &mut AgentHold, reason: HoldLoss) {
         if hold.mark_loss_reported() {
             let code = (self.version > 1).then(|| reason.as_str());
-            self.outbox.send(&LossEvent { lost: id, why: reason.to_string(), reason: code });
+            self.outbox.send(&LossEvent {
+                lost: id,
+                why: reason.to_string(),
+                reason: code,
+            });
             // Monitors detect an expiry themselves, and the other reasons have their own notices.
             if let HoldLoss::MaxHold | HoldLoss::Lease(LossReason::Ended | LossReason::Store) =
                 reason
@@ -331,7 +373,10 @@ impl Session {
 
     /// Keeps one permit of a lock, or of each of several.
     fn downgrade(self: &Rc<Session>, id: u64, hold: u64, read_at: Instant) {
-        let Some(guards) = self.claims.borrow_mut().with_hold(hold, |hold| hold.guards().to_vec())
+        let Some(guards) = self
+            .claims
+            .borrow_mut()
+            .with_hold(hold, |hold| hold.guards().to_vec())
         else {
             return self.outbox.respond(id, LeaseResponse::from(Duration::ZERO));
         };
@@ -343,9 +388,16 @@ impl Session {
             match results.into_iter().find_map(Result::err) {
                 Some(error) => session.outbox.fail(id, error),
                 None => {
-                    session.claims.borrow_mut().with_hold(hold, AgentHold::mark_downgraded);
+                    session
+                        .claims
+                        .borrow_mut()
+                        .with_hold(hold, AgentHold::mark_downgraded);
 
-                    let req = CheckRequest { hold, max_hold_ms: None, min_hold_ms: None };
+                    let req = CheckRequest {
+                        hold,
+                        max_hold_ms: None,
+                        min_hold_ms: None,
+                    };
                     session.check(id, &req, read_at);
                 }
             }
@@ -374,10 +426,16 @@ impl Session {
             HoldEnd::Released
         };
         spawn_local(async move {
-            let sole_claim = if let [guard] = hold.guards() { Some(guard.claim()) } else { None };
+            let sole_claim = if let [guard] = hold.guards() {
+                Some(guard.claim())
+            } else {
+                None
+            };
             let ReleaseResult { was_held, warning } = hold.release(&session.client(), ending).await;
             let reported = if was_held { remaining } else { Duration::ZERO };
-            session.outbox.respond(id, LeaseResponse::from(reported).with_warning(warning));
+            session
+                .outbox
+                .respond(id, LeaseResponse::from(reported).with_warning(warning));
             // Only the release revealed this loss, so monitors do not know of it yet.
             if let Some(claim) = sole_claim.filter(|_| !was_held && !remaining.is_zero()) {
                 session.publish(vec![Notice::Lost(claim)]);
@@ -410,13 +468,17 @@ impl Session {
                 return self.outbox.fail(id, error);
             }
         };
-        self.outbox.respond(id, StoreResponse::Lock(LockView::from(&previous)));
+        self.outbox
+            .respond(id, StoreResponse::Lock(LockView::from(&previous)));
         loop {
             self.outbox.writable().await;
             match client.changed(&name, &previous).await {
                 Ok(lock) => {
                     if holders(&lock) != holders(&previous) {
-                        self.outbox.send(&ChangeEvent { watch: id, lock: LockView::from(&lock) });
+                        self.outbox.send(&ChangeEvent {
+                            watch: id,
+                            lock: LockView::from(&lock),
+                        });
                     }
                     previous = lock;
                 }
@@ -465,5 +527,7 @@ impl Session {
 /// Returns the part of a lock's state whose changes a watch reports.
 fn holders(lock: &Inspection) -> Vec<(Option<ClaimId>, ClaimState, Option<ClientInfo>)> {
     let holders = lock.holders.iter();
-    holders.map(|holder| (holder.claim, holder.state, holder.about.clone())).collect()
+    holders
+        .map(|holder| (holder.claim, holder.state, holder.about.clone()))
+        .collect()
 }

@@ -29,7 +29,9 @@ impl Session {
             session.claims.borrow_mut().remove(id);
         });
 
-        self.claims.borrow_mut().insert(id, SessionClaim::Waiting(task.abort_handle()));
+        self.claims
+            .borrow_mut()
+            .insert(id, SessionClaim::Waiting(task.abort_handle()));
         self.reschedule();
     }
 
@@ -41,11 +43,15 @@ impl Session {
     ) -> Result<Option<AgentHold>, Error> {
         let ticket = Ticket::decode(&resume.ticket)?;
         if self.link.key().store.has_fallback() {
-            return Err(Error::unsupported("with a fallback, a detached lock cannot be resumed"));
+            return Err(Error::unsupported(
+                "with a fallback, a detached lock cannot be resumed",
+            ));
         }
 
-        let request =
-            AcquireRequest { keep_on_failure: resume.keep_on_failure, ..ticket.to_request() };
+        let request = AcquireRequest {
+            keep_on_failure: resume.keep_on_failure,
+            ..ticket.to_request()
+        };
         request.validate(self.version)?;
 
         let deadline = read_at + Duration::from_millis(resume.wait_ms);
@@ -77,11 +83,17 @@ impl Session {
 
         let mut worker =
             TicketWorker::new(client, ticket.id(), request, Rc::clone(&connected.exits))?;
-        if !worker.enter(deadline.since(now())).await.map_err(|error| error.with_resource(&name))? {
+        if !worker
+            .enter(deadline.since(now()))
+            .await
+            .map_err(|error| error.with_resource(&name))?
+        {
             return Ok(None);
         }
 
-        let (guards, worker) = self.resume_reservation(client, ticket, &locks, worker).await?;
+        let (guards, worker) = self
+            .resume_reservation(client, ticket, &locks, worker)
+            .await?;
         match worker.mutex() {
             // The ticket is still valid, so this must not look like a job that is done.
             Some(mutex) if mutex.remaining().is_zero() => {
@@ -117,6 +129,8 @@ impl Session {
         } else {
             ", or is in another store: it was detached with another URL"
         };
-        Err(Error::lost(format!("the detached lock has expired, was released or revoked{hint}")))
+        Err(Error::lost(format!(
+            "the detached lock has expired, was released or revoked{hint}"
+        )))
     }
 }

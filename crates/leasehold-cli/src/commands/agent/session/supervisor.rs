@@ -49,7 +49,11 @@ impl Session {
             self.abandon_overdue(now, is_due.then_some(last_running));
             // An idle connection costs no wake-ups, and a busy one two per second.
             let next = self.claims.borrow().next_deadline().min(next_poll);
-            self.wakes_at.set(if is_idle && is_due { Instant::FAR } else { next });
+            self.wakes_at.set(if is_idle && is_due {
+                Instant::FAR
+            } else {
+                next
+            });
             tokio::select! {
                 () = sleep(self.wakes_at.get().since(now)) => {}
                 () = self.wake.notified() => {}
@@ -84,6 +88,10 @@ impl Session {
     }
 
     pub(super) fn client(&self) -> Client {
-        self.link.connected().expect("a hold comes from a connected client").client.clone()
+        self.link
+            .connected()
+            .expect("a hold comes from a connected client")
+            .client
+            .clone()
     }
 }

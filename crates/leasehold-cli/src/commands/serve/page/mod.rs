@@ -75,7 +75,9 @@ const API_PATHS: [&str; 3] = ["/events", "/doctor", "/release"];
 
 /// Handles all dashboard requests. One handler for all paths keeps the binary small.
 pub async fn handle(State(server): State<Arc<ServerState>>, request: Request) -> Response {
-    route(server, request).await.unwrap_or_else(IntoResponse::into_response)
+    route(server, request)
+        .await
+        .unwrap_or_else(IntoResponse::into_response)
 }
 
 async fn route(server: Arc<ServerState>, request: Request) -> Result<Response, Rejection> {
@@ -142,7 +144,9 @@ fn events(server: Arc<ServerState>, request: &Parts) -> Result<Response, Rejecti
         None => PageView::Overview(RowQuery {
             search: query("search").unwrap_or_default(),
             sort: query("sort").unwrap_or_default(),
-            rows: query("rows").and_then(|rows| rows.parse().ok()).unwrap_or(DEFAULT_ROWS),
+            rows: query("rows")
+                .and_then(|rows| rows.parse().ok())
+                .unwrap_or(DEFAULT_ROWS),
         }),
     };
     peer.disable_timeout();
@@ -151,8 +155,14 @@ fn events(server: Arc<ServerState>, request: &Parts) -> Result<Response, Rejecti
         PageView::Lock(resource) => Box::pin(Arc::clone(&server.watcher).follow(resource.clone())),
     };
     let shutdown = server.watcher.subscribe();
-    let stream =
-        PageStream { server, shutdown, view, follower, sent_view: String::new(), sample: None };
+    let stream = PageStream {
+        server,
+        shutdown,
+        view,
+        follower,
+        sent_view: String::new(),
+        sample: None,
+    };
     let events = unfold(stream, |mut stream| async move {
         let event = stream.next_event().await?;
         Some((Ok::<_, Infallible>(event), stream))
@@ -166,7 +176,11 @@ fn events(server: Arc<ServerState>, request: &Parts) -> Result<Response, Rejecti
 impl PageStream {
     /// Waits for an update and returns it as an event. Returns `None` on shutdown.
     async fn next_event(&mut self) -> Option<String> {
-        let delay = if self.sent_view.is_empty() { Duration::ZERO } else { MIN_EVENT_INTERVAL };
+        let delay = if self.sent_view.is_empty() {
+            Duration::ZERO
+        } else {
+            MIN_EVENT_INTERVAL
+        };
         let updates = async {
             sleep(delay).await;
             timeout(KEEP_ALIVE_INTERVAL, self.shutdown.changed()).await
@@ -227,11 +241,19 @@ async fn findings(server: &ServerState, request: &Parts) -> Result<Response, Rej
             let report = server.check_store().await;
             let text = to_json(&report);
             // Failures are not cached: the store may have recovered by the next request.
-            *cache = report.error.is_none().then(|| (Instant::now(), text.clone()));
+            *cache = report
+                .error
+                .is_none()
+                .then(|| (Instant::now(), text.clone()));
             text
         }
     };
-    Ok((COMMON_HEADERS, [(header::CONTENT_TYPE, "application/json")], text).into_response())
+    Ok((
+        COMMON_HEADERS,
+        [(header::CONTENT_TYPE, "application/json")],
+        text,
+    )
+        .into_response())
 }
 
 /// The store's name, the rules of this server, and the findings of `leasehold doctor`.
@@ -257,7 +279,12 @@ impl ServerState {
         findings.retain(|finding| finding.severity > Severity::Ok);
         let title = self.store.title();
         let allows_release = self.auth.allows_release;
-        DoctorReport { title, allows_release, findings, error }
+        DoctorReport {
+            title,
+            allows_release,
+            findings,
+            error,
+        }
     }
 }
 
@@ -286,7 +313,11 @@ async fn release(server: &ServerState, request: &Parts) -> Result<Response, Reje
         return Err((StatusCode::CONFLICT, reason.into()));
     }
     let names: Vec<String> = holders.iter().map(view::client_text).collect();
-    let from = if names.is_empty() { String::new() } else { format!(" from {}", names.join(", ")) };
+    let from = if names.is_empty() {
+        String::new()
+    } else {
+        format!(" from {}", names.join(", "))
+    };
     let (status, result) = match server.watcher.monitor.revoke(&name, now).await {
         Ok(revoked) if revoked.is_foreign => (StatusCode::CONFLICT, FOREIGN_KEY_MESSAGE.into()),
         Ok(revoked) => (StatusCode::OK, revoked_text(revoked, now).into()),
@@ -304,8 +335,13 @@ async fn release(server: &ServerState, request: &Parts) -> Result<Response, Reje
 impl ServerState {
     fn holders(&self, name: &str) -> Vec<ClaimInfo> {
         let records = self.watcher.records();
-        let lock = ResourceName::new(name).ok().and_then(|name| records.tracker.lock(&name));
-        lock.into_iter().flat_map(|lock| &lock.holds).map(|hold| hold.info.clone()).collect()
+        let lock = ResourceName::new(name)
+            .ok()
+            .and_then(|name| records.tracker.lock(&name));
+        lock.into_iter()
+            .flat_map(|lock| &lock.holds)
+            .map(|hold| hold.info.clone())
+            .collect()
     }
 }
 
@@ -318,8 +354,14 @@ fn json_text(value: &impl Serialize) -> String {
 }
 
 fn query_param(uri: &Uri, key: &str) -> Option<String> {
-    let pairs = uri.query()?.split('&').filter_map(|pair| pair.split_once('='));
-    let value = pairs.filter(|(name, _)| *name == key).map(|(_, value)| value).next()?;
+    let pairs = uri
+        .query()?
+        .split('&')
+        .filter_map(|pair| pair.split_once('='));
+    let value = pairs
+        .filter(|(name, _)| *name == key)
+        .map(|(_, value)| value)
+        .next()?;
     Some(percent_decode_str(value).decode_utf8_lossy().into_owned())
 }
 
@@ -329,7 +371,9 @@ mod tests {
 
     #[test]
     fn query_param_is_percent_decoded() {
-        let uri: Uri = "/events?sort=name&lock=a%26b%3D%E9%8E%96%2F..&rows=".parse().unwrap();
+        let uri: Uri = "/events?sort=name&lock=a%26b%3D%E9%8E%96%2F..&rows="
+            .parse()
+            .unwrap();
 
         assert_eq!(query_param(&uri, "lock").unwrap(), "a&b=鎖/..");
         assert_eq!(query_param(&uri, "rows").unwrap(), "");

@@ -92,7 +92,9 @@ impl Sql {
     /// `schema` must be a name that needs no quotes.
     pub(super) fn new(schema: &str, user: &str) -> Sql {
         let fill = |text: &str| {
-            let text = text.replace("{row}", ROW).replace("{await_turn}", AWAIT_TURN);
+            let text = text
+                .replace("{row}", ROW)
+                .replace("{await_turn}", AWAIT_TURN);
             text.replace("{now}", NOW).replace("{schema}", schema)
         };
         let user = format!("\"{}\"", user.replace('"', "\"\""));
@@ -104,8 +106,14 @@ impl Sql {
                 (fill(include_str!("swap.sql")), SWAP_TYPES.to_vec()),
                 (fill(include_str!("load.sql")), vec![Type::TEXT]),
                 (fill(include_str!("list.sql")), vec![Type::TEXT]),
-                (fill(include_str!("remove.sql")), vec![Type::TEXT_ARRAY, Type::INT8_ARRAY]),
-                (with_timeline(&fill(include_str!("create.sql"))), vec![Type::TEXT; 3]),
+                (
+                    fill(include_str!("remove.sql")),
+                    vec![Type::TEXT_ARRAY, Type::INT8_ARRAY],
+                ),
+                (
+                    with_timeline(&fill(include_str!("create.sql"))),
+                    vec![Type::TEXT; 3],
+                ),
                 (fill(include_str!("batch.sql")), BATCH_TYPES.to_vec()),
                 (fill(include_str!("load_many.sql")), vec![Type::TEXT_ARRAY]),
             ]
@@ -113,7 +121,10 @@ impl Sql {
         Sql {
             statements: statements("$1"),
             unprepared: statements(FIRST_WITH_LOCK_TIMEOUT).map(|(text, _)| text),
-            raise_sequence: fill(concat!(include_str!("alone.sql"), include_str!("floor.sql"))),
+            raise_sequence: fill(concat!(
+                include_str!("alone.sql"),
+                include_str!("floor.sql")
+            )),
             check_hold: fill(include_str!("holds.sql")),
             schema_name: schema.to_owned(),
             schema_ddl: fill(include_str!("schema.sql")),
@@ -125,7 +136,12 @@ impl Sql {
 
     /// The SQL that an administrator runs so that the user can use locks.
     pub(super) fn setup_sql(&self) -> String {
-        format!("{} {} {}", one_line(&self.schema_ddl), one_line(&self.tables_ddl), self.grants)
+        format!(
+            "{} {} {}",
+            one_line(&self.schema_ddl),
+            one_line(&self.tables_ddl),
+            self.grants
+        )
     }
 
     /// Creates the tables, one client at a time: concurrent `IF NOT EXISTS` statements can fail.
@@ -135,12 +151,19 @@ impl Sql {
 
     /// Like [`Sql::create_tables`], but creates the schema first.
     pub(super) fn create_schema(&self) -> String {
-        format!("{}{}{}", include_str!("alone.sql"), self.schema_ddl, self.tables_ddl)
+        format!(
+            "{}{}{}",
+            include_str!("alone.sql"),
+            self.schema_ddl,
+            self.tables_ddl
+        )
     }
 }
 
 /// Makes the statement `create` substitute the timeline for [`TIMELINE_MARKER`].
 fn with_timeline(create: &str) -> String {
     let filled = |value| format!("replace({value}, E'\\x01', ({READ_TIMELINE}))");
-    create.replace("$2", &filled("$2")).replace("$3", &filled("$3"))
+    create
+        .replace("$2", &filled("$2"))
+        .replace("$3", &filled("$3"))
 }

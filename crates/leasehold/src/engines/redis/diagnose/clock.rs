@@ -36,16 +36,30 @@ pub(super) async fn read_clock(
     for _ in 0..3 {
         let sent = server.runtime.now();
         let wall_us = server.runtime.wall_micros().into();
-        let reply = server.request_on(conn, vec![cmd(["TIME"])]).await?.remove(0);
-        let Some(server_us) = parse_time(&reply) else { return Ok(None) };
-        let reading = ClockReading { sent, received: server.runtime.now(), wall_us, server_us };
-        best = best.filter(|best| best.round_trip() <= reading.round_trip()).or(Some(reading));
+        let reply = server
+            .request_on(conn, vec![cmd(["TIME"])])
+            .await?
+            .remove(0);
+        let Some(server_us) = parse_time(&reply) else {
+            return Ok(None);
+        };
+        let reading = ClockReading {
+            sent,
+            received: server.runtime.now(),
+            wall_us,
+            server_us,
+        };
+        best = best
+            .filter(|best| best.round_trip() <= reading.round_trip())
+            .or(Some(reading));
     }
     Ok(best)
 }
 
 fn parse_time(reply: &Reply) -> Option<i128> {
-    let [seconds, micros] = as_list(reply) else { return None };
+    let [seconds, micros] = as_list(reply) else {
+        return None;
+    };
     Some(i128::from(as_number(seconds)?) * 1_000_000 + i128::from(as_number(micros)?))
 }
 
@@ -64,7 +78,9 @@ impl ClockReading {
 
 /// Checks the clock's offset and rate. `readings` are in chronological order.
 pub(super) fn run_checks(server: &Server, readings: &[ClockReading]) -> Vec<Finding> {
-    let Some(first) = readings.first() else { return Vec::new() };
+    let Some(first) = readings.first() else {
+        return Vec::new();
+    };
     vec![check_offset(first), check_rate(readings, server)]
 }
 
@@ -96,7 +112,10 @@ pub(super) async fn check_replicas(server: &Server, primary: &ClockReading) -> O
     let count = replicas.len();
     let readings = join_all(replicas.into_iter().map(|(host, port)| async move {
         let conn = server.open_replica(&host, port).await.ok()?;
-        Some((format!("{host}:{port}"), read_clock(server, &conn).await.ok()??))
+        Some((
+            format!("{host}:{port}"),
+            read_clock(server, &conn).await.ok()??,
+        ))
     }));
     let (base, base_margin) = primary.offset();
     let skews: Vec<(String, i128, i128)> = readings
@@ -104,11 +123,16 @@ pub(super) async fn check_replicas(server: &Server, primary: &ClockReading) -> O
         .into_iter()
         .flatten()
         .map(|(address, reading)| {
-            (address, reading.offset().0 - base, reading.offset().1 + base_margin)
+            (
+                address,
+                reading.offset().0 - base,
+                reading.offset().1 + base_margin,
+            )
         })
         .collect();
-    let Some((address, skew, margin)) =
-        skews.iter().max_by_key(|(_, skew, margin)| skew.abs() - margin)
+    let Some((address, skew, margin)) = skews
+        .iter()
+        .max_by_key(|(_, skew, margin)| skew.abs() - margin)
     else {
         let detail = format!("{count} connected, none of which this host reaches");
         let unreachable = || Finding::note(id, "the clocks of the replicas cannot be seen", detail);
@@ -123,7 +147,11 @@ pub(super) async fn check_replicas(server: &Server, primary: &ClockReading) -> O
         format_us(margin.unsigned_abs())
     );
     if skew.abs() - margin < MAX_REPLICA_SKEW_US {
-        return Some(Finding::ok(id, "the clocks of primary and replicas agree", detail));
+        return Some(Finding::ok(
+            id,
+            "the clocks of primary and replicas agree",
+            detail,
+        ));
     }
     let means = if *skew < 0 {
         "if it takes over, the leases of dead holders expire that much later, and tokens may fall if it lacks the last grants"
@@ -144,13 +172,18 @@ pub(super) async fn check_replicas(server: &Server, primary: &ClockReading) -> O
 fn check_rate(readings: &[ClockReading], server: &Server) -> Finding {
     let id = "redis.clock_rate";
     let pairs = || {
-        readings.iter().enumerate().flat_map(|(i, a)| readings[i + 1..].iter().map(move |b| (a, b)))
+        readings
+            .iter()
+            .enumerate()
+            .flat_map(|(i, a)| readings[i + 1..].iter().map(move |b| (a, b)))
     };
     let worst = pairs()
         .map(|(a, b)| deviation(a, b))
         .max_by_key(|excess| excess.unsigned_abs())
         .unwrap_or(0);
-    let period = readings[readings.len() - 1].received.since(readings[0].sent);
+    let period = readings[readings.len() - 1]
+        .received
+        .since(readings[0].sent);
     if worst == 0 {
         let detail = format!(
             "over {} no reading was off by more than its own round trip and 1 %",
@@ -199,15 +232,21 @@ pub(super) fn check_counter(
     let key = &*server.keys().counter;
     let [value, pttl] = replies else { return None };
     if matches!(value, Reply::Nil) {
-        return Some(Finding::ok(id, "tokens begin at the server's clock", "no counter yet"));
+        return Some(Finding::ok(
+            id,
+            "tokens begin at the server's clock",
+            "no counter yet",
+        ));
     }
     let name = escape_key(key);
     let misused = |detail: String| {
-        Finding::danger(id, "the token counter's key is in use by something else", detail)
-            .means("locks do not work: no token can be issued, so no client can connect")
-            .remedy(
-                server.cli_command(["DEL", key]) + "    # once the client that wrote it is stopped",
-            )
+        Finding::danger(
+            id,
+            "the token counter's key is in use by something else",
+            detail,
+        )
+        .means("locks do not work: no token can be issued, so no client can connect")
+        .remedy(server.cli_command(["DEL", key]) + "    # once the client that wrote it is stopped")
     };
     let counter = match value {
         Reply::Error(code, _) if code == "WRONGTYPE" => {
@@ -239,7 +278,11 @@ pub(super) fn check_counter(
                 .remedy(server.cli_command(["PERSIST", key])),
         );
     }
-    Some(Finding::ok(id, "tokens rise with the server's clock", detail))
+    Some(Finding::ok(
+        id,
+        "tokens rise with the server's clock",
+        detail,
+    ))
 }
 
 fn escape_key(key: &str) -> String {
@@ -271,20 +314,30 @@ mod tests {
     fn clock_jump_is_detected_but_slow_reply_is_not() {
         let zero = Instant::from_nanos(0);
         let deviation_ms = |server_ms| {
-            deviation(&reading(zero, 0, 10, 5), &reading(zero, 1000, 1500, server_ms)) / 1000
+            deviation(
+                &reading(zero, 0, 10, 5),
+                &reading(zero, 1000, 1500, server_ms),
+            ) / 1000
         };
         for plausible in [1000, 1250, 1500] {
             assert_eq!(deviation_ms(plausible), 0, "{plausible}");
         }
         // At most 1500 ms and 1 % may have passed, at least 990 ms less 1 %.
-        assert!((1479..=1480).contains(&deviation_ms(3000)), "{}", deviation_ms(3000));
+        assert!(
+            (1479..=1480).contains(&deviation_ms(3000)),
+            "{}",
+            deviation_ms(3000)
+        );
         assert!(deviation_ms(900) < 0);
     }
 
     #[test]
     fn offset_is_corrected_by_half_round_trip() {
         let zero = Instant::from_nanos(0);
-        let sample = ClockReading { wall_us: 1_000_000, ..reading(zero, 0, 400, 1200) };
+        let sample = ClockReading {
+            wall_us: 1_000_000,
+            ..reading(zero, 0, 400, 1200)
+        };
         assert_eq!(sample.offset(), (0, 200_000));
     }
 }

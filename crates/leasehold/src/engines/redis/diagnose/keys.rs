@@ -40,8 +40,10 @@ impl KeyGroup {
     }
 
     fn describe(&self) -> String {
-        let listed =
-            self.examples.iter().map(|(key, label)| format!("{} ({label})", key.escape_debug()));
+        let listed = self
+            .examples
+            .iter()
+            .map(|(key, label)| format!("{} ({label})", key.escape_debug()));
         let more = if self.count > MAX_EXAMPLES {
             format!(" and {} more", self.count - MAX_EXAMPLES)
         } else {
@@ -55,17 +57,32 @@ impl KeyGroup {
 pub(super) async fn run_checks(server: &Server) -> Result<Vec<Finding>, Error> {
     let Some(scan) = scan_keys(server).await? else {
         let title = "the scan for foreign keys was skipped";
-        let setuser = ["ACL", "SETUSER", &server.user, "+scan", "+type", "+pttl", "+getrange"];
-        let finding =
-            Finding::note("redis.names", title, "SCAN, TYPE, PTTL or GETRANGE is refused")
-                .means("nothing by itself");
+        let setuser = [
+            "ACL",
+            "SETUSER",
+            &server.user,
+            "+scan",
+            "+type",
+            "+pttl",
+            "+getrange",
+        ];
+        let finding = Finding::note(
+            "redis.names",
+            title,
+            "SCAN, TYPE, PTTL or GETRANGE is refused",
+        )
+        .means("nothing by itself");
         return Ok(vec![finding.remedy(server.cli_command(setuser))]);
     };
     let caveat = match &scan.stop_reason {
         Some(reason) => format!("; {reason}, so there may be more"),
         None => String::new(),
     };
-    let scope = format!("{} keys under {:?}{caveat}", scan.total, server.space().prefix());
+    let scope = format!(
+        "{} keys under {:?}{caveat}",
+        scan.total,
+        server.space().prefix()
+    );
     Ok(vec![
         check_expiry(server, &scan, &scope),
         check_types(server, &scan, &scope),
@@ -81,7 +98,9 @@ async fn scan_keys(server: &Server) -> Result<Option<KeyScan>, Error> {
     loop {
         let command = cmd(["SCAN", &cursor, "MATCH", &pattern, "COUNT", SCAN_COUNT]);
         let reply = server.request(command).await?;
-        let [next, keys] = as_list(&reply) else { return Ok(None) };
+        let [next, keys] = as_list(&reply) else {
+            return Ok(None);
+        };
         if !check_batch(server, &mut scan, as_list(keys)).await? {
             return Ok(None);
         }
@@ -113,8 +132,9 @@ async fn check_batch(server: &Server, scan: &mut KeyScan, keys: &[Reply]) -> Res
         Reply::Bytes(bytes) => Some(bytes),
         _ => None,
     });
-    let locks: Vec<&Vec<u8>> =
-        keys.filter(|key| key.strip_prefix(prefix).is_some_and(is_lock)).collect();
+    let locks: Vec<&Vec<u8>> = keys
+        .filter(|key| key.strip_prefix(prefix).is_some_and(is_lock))
+        .collect();
     if locks.is_empty() {
         return Ok(true);
     }
@@ -128,7 +148,10 @@ async fn check_batch(server: &Server, scan: &mut KeyScan, keys: &[Reply]) -> Res
     });
     let replies = server.request_all(requests.collect()).await?;
     for (key, replies) in locks.iter().zip(replies.chunks_exact(3)) {
-        if replies.iter().any(|reply| Denial::from_reply(reply).is_some()) {
+        if replies
+            .iter()
+            .any(|reply| Denial::from_reply(reply).is_some())
+        {
             return Ok(false);
         }
         classify_key(scan, &String::from_utf8_lossy(key), replies);
@@ -147,18 +170,29 @@ fn classify_key(scan: &mut KeyScan, key: &str, replies: &[Reply]) {
         scan.wrong_type.add(key, kind);
         return;
     }
-    let value = if let Reply::Bytes(bytes) = &replies[2] { bytes.as_slice() } else { &[] };
+    let value = if let Reply::Bytes(bytes) = &replies[2] {
+        bytes.as_slice()
+    } else {
+        &[]
+    };
     let is_ours = RecordValue::read(value).is_some()
         || !matches!(Record::read(value), Record::Foreign(_) | Record::Free);
     scan.own_locks += usize::from(is_ours);
     match pttl {
         Some(-1) => scan.no_expiry.add(
             key,
-            if is_ours { "a Leasehold claim".into() } else { "of another client".into() },
+            if is_ours {
+                "a Leasehold claim".into()
+            } else {
+                "of another client".into()
+            },
         ),
         Some(pttl) if !is_ours => scan.foreign.add(
             key,
-            format!("expires in {}", format_duration(Duration::from_millis(pttl.unsigned_abs()))),
+            format!(
+                "expires in {}",
+                format_duration(Duration::from_millis(pttl.unsigned_abs()))
+            ),
         ),
         _ => {}
     }
@@ -184,7 +218,10 @@ fn check_expiry(server: &Server, scan: &KeyScan, scope: &str) -> Finding {
     if scan.no_expiry.count == 0 {
         return Finding::ok(id, "every lock has an expiry", scope);
     }
-    let title = format!("{} keys with lock names have no expiry", scan.no_expiry.count);
+    let title = format!(
+        "{} keys with lock names have no expiry",
+        scan.no_expiry.count
+    );
     Finding::found(id, severity(server), title, format!("{}; of {scope}", scan.no_expiry.describe()))
         .means("locks stay safe; but such a lock stays held until its key is deleted, even if its holder crashes")
         .remedy(delete_command(server, &scan.no_expiry))
@@ -195,7 +232,10 @@ fn check_types(server: &Server, scan: &KeyScan, scope: &str) -> Finding {
     if scan.wrong_type.count == 0 {
         return Finding::ok(id, "all lock keys have the right type", scope);
     }
-    let title = format!("{} keys with lock names have the wrong type", scan.wrong_type.count);
+    let title = format!(
+        "{} keys with lock names have the wrong type",
+        scan.wrong_type.count
+    );
     Finding::found(
         id,
         severity(server),
@@ -208,7 +248,11 @@ fn check_types(server: &Server, scan: &KeyScan, scope: &str) -> Finding {
 
 /// Without a prefix, keys of other programs are expected among ours.
 fn severity(server: &Server) -> Severity {
-    if server.space().prefix().is_empty() { Severity::Note } else { Severity::Warning }
+    if server.space().prefix().is_empty() {
+        Severity::Note
+    } else {
+        Severity::Warning
+    }
 }
 
 fn check_foreign(server: &Server, scan: &KeyScan, scope: &str) -> Finding {
@@ -220,16 +264,27 @@ fn check_foreign(server: &Server, scan: &KeyScan, scope: &str) -> Finding {
             format!("{scope}, {} of them held by us", scan.own_locks),
         );
     }
-    let printable = scan.foreign.examples.iter().filter(|(key, _)| !key.contains('\u{fffd}'));
+    let printable = scan
+        .foreign
+        .examples
+        .iter()
+        .filter(|(key, _)| !key.contains('\u{fffd}'));
     let inspect = printable.map(|(key, _)| {
         let name = key.strip_prefix(server.space().prefix()).unwrap_or(key);
         text::leasehold(&server.url, "inspect", ["--", name])
     });
-    let title = format!("{} locks of other clients are among ours", scan.foreign.count);
+    let title = format!(
+        "{} locks of other clients are among ours",
+        scan.foreign.count
+    );
     let detail = format!("{}; of {scope}", scan.foreign.describe());
     // A user may have chosen another prefix, or none, in order to share these locks.
     let is_default_prefix = server.space().prefix() == Space::DEFAULT_PREFIX;
-    let severity = if is_default_prefix { Severity::Warning } else { Severity::Note };
+    let severity = if is_default_prefix {
+        Severity::Warning
+    } else {
+        Severity::Note
+    };
     Finding::found(id, severity, title, detail)
         .means("Leasehold waits for them as for any holder. Locks stay safe if the other client deletes only keys that it set itself")
         .remedy(inspect.collect::<Vec<_>>().join("\n"))

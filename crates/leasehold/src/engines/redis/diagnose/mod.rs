@@ -47,7 +47,10 @@ async fn check_standalone(
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
     check_server(
-        Target { read_only, ..Target::parse(url, &RedisOptions::new())? },
+        Target {
+            read_only,
+            ..Target::parse(url, &RedisOptions::new())?
+        },
         unique_name(),
         url,
         runtime,
@@ -102,17 +105,24 @@ async fn all_checks(server: &Server) -> Result<Vec<Finding>, Error> {
     let denials = permissions::probe_all(server, &replies).await?;
     let keys = keys::run_checks(server).await?;
     let slow = network::check_slowlog(server).await?;
-    server.runtime.sleep_until(start + MIN_CLOCK_SAMPLE_PERIOD).await;
+    server
+        .runtime
+        .sleep_until(start + MIN_CLOCK_SAMPLE_PERIOD)
+        .await;
     readings.extend(clock::read_clock(server, conn).await?);
     let counter = server.keys().counter;
-    let counter = server.request_all(vec![cmd(["GET", &counter]), cmd(["PTTL", &counter])]).await?;
+    let counter = server
+        .request_all(vec![cmd(["GET", &counter]), cmd(["PTTL", &counter])])
+        .await?;
     let mut findings = replication::run_checks(server);
     findings.extend(storage::run_checks(server));
     findings.extend(storage::check_writes(server, denials.write_result.as_ref()));
     findings.extend(clock::run_checks(server, &readings));
     findings.extend(replica_clocks);
     findings.extend(
-        readings.last().and_then(|reading| clock::check_counter(server, &counter, reading)),
+        readings
+            .last()
+            .and_then(|reading| clock::check_counter(server, &counter, reading)),
     );
     findings.push(latency);
     findings.extend(network::run_checks(server, push.severity == Severity::Ok));

@@ -23,10 +23,14 @@ const MAX_ROUND_TRIP: Duration = Duration::from_millis(250);
 
 /// Checks settings and statistics. `has_pushes` is true if clients can subscribe.
 pub(super) fn run_checks(server: &Server, has_pushes: bool) -> Vec<Finding> {
-    [check_connections(server), check_idle_timeout(server, has_pushes), check_buffer(server)]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        check_connections(server),
+        check_idle_timeout(server, has_pushes),
+        check_buffer(server),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 /// Measures round trips, and claims and releases of the test lock.
@@ -59,7 +63,11 @@ pub(super) async fn check_latency(server: &Server) -> Result<Finding, Error> {
             times.len()
         ),
     };
-    let detail = format!("round trip {}; claim and release {}", summary(&pings), summary(&cycles));
+    let detail = format!(
+        "round trip {}; claim and release {}",
+        summary(&pings),
+        summary(&cycles)
+    );
     let p90 = percentile(&pings, 90);
     if p90 < MAX_ROUND_TRIP {
         return Ok(Finding::ok(id, "the server responds quickly", detail));
@@ -82,7 +90,12 @@ struct Samples {
 
 impl Samples {
     fn new((max_count, limit): (usize, Duration)) -> Samples {
-        Samples { max_count, limit, start: None, times: Vec::new() }
+        Samples {
+            max_count,
+            limit,
+            start: None,
+            times: Vec::new(),
+        }
     }
 
     fn wants_more(&mut self, server: &Server) -> bool {
@@ -93,8 +106,9 @@ impl Samples {
 
     fn add(&mut self, server: &Server, start: Instant) {
         let elapsed = server.runtime.now().since(start);
-        self.times
-            .push(Duration::from_micros(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX)));
+        self.times.push(Duration::from_micros(
+            u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX),
+        ));
     }
 
     fn sorted(mut self) -> Vec<Duration> {
@@ -110,7 +124,9 @@ fn percentile(sorted: &[Duration], percent: usize) -> Duration {
 
 /// Claims and releases the test lock once. Returns false if the server rejects either.
 async fn claim_and_release(server: &Server) -> Result<bool, Error> {
-    let mode = ReleaseMode::Own { keep: Duration::ZERO };
+    let mode = ReleaseMode::Own {
+        keep: Duration::ZERO,
+    };
     let release = release(server.keys(), ClaimId::new(server.client, 1), mode);
     let lock = &release.keys()[0];
     let value = &release.args()[0];
@@ -127,7 +143,9 @@ async fn claim_and_release(server: &Server) -> Result<bool, Error> {
 
 fn check_connections(server: &Server) -> Option<Finding> {
     let id = "redis.connections";
-    let max = server.config_number("maxclients").or_else(|| server.info_number("maxclients"))?;
+    let max = server
+        .config_number("maxclients")
+        .or_else(|| server.info_number("maxclients"))?;
     let used = server.info_number("connected_clients")?;
     let rejected = server.info_number("rejected_connections").unwrap_or(0);
     let detail =
@@ -156,13 +174,20 @@ fn check_idle_timeout(server: &Server, has_pushes: bool) -> Option<Finding> {
         1..=30 => Finding::warning(id, "connections are closed between two renewals", detail),
         _ => Finding::note(id, "idle connections are closed", detail),
     };
-    Some(finding.means(means).remedy(server.config_set("timeout", "0")))
+    Some(
+        finding
+            .means(means)
+            .remedy(server.config_set("timeout", "0")),
+    )
 }
 
 /// `normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60`
 fn check_buffer(server: &Server) -> Option<Finding> {
     let id = "redis.pubsub_buffer";
-    let limits: Vec<&str> = server.config("client-output-buffer-limit")?.split(' ').collect();
+    let limits: Vec<&str> = server
+        .config("client-output-buffer-limit")?
+        .split(' ')
+        .collect();
     let index = limits.iter().position(|word| *word == "pubsub")?;
     let [hard, soft, seconds] = limits.get(index + 1..index + 4)?.try_into().ok()?;
     let size = |text: &str| text.parse::<u64>().ok().filter(|&size| size > 0);
@@ -193,8 +218,10 @@ pub(super) async fn check_push(server: &Server) -> Result<(Finding, [Reply; 2]),
     let (subscriber, hello) = server.open_subscriber(on_push).await?;
     let product = hello.map(|hello| Product::detect(|field| hello_field(&hello, field).is_some()));
     let channel = server.space().channel(server.client);
-    let subscribed =
-        server.request_on(&subscriber, vec![cmd(["SUBSCRIBE", &channel])]).await?.remove(0);
+    let subscribed = server
+        .request_on(&subscriber, vec![cmd(["SUBSCRIBE", &channel])])
+        .await?
+        .remove(0);
     let start = server.runtime.now();
     let published = server.request(cmd(["PUBLISH", &channel, "doctor"])).await?;
     let rejected = |command| {
@@ -206,7 +233,12 @@ pub(super) async fn check_push(server: &Server) -> Result<(Finding, [Reply; 2]),
         .means(impact)
     };
     let finding = if product == Some(Product::Garnet) {
-        Finding::note(id, "pushes are not used", "clients do not subscribe on Garnet").means(impact)
+        Finding::note(
+            id,
+            "pushes are not used",
+            "clients do not subscribe on Garnet",
+        )
+        .means(impact)
     } else if product.is_none() {
         Finding::warning(
             id,
@@ -223,12 +255,18 @@ pub(super) async fn check_push(server: &Server) -> Result<(Finding, [Reply; 2]),
         Finding::warning(id, "the server rejects PUBLISH from a script", error)
             .means(format!("{POLLING_IMPACT}; `release --force --now` fails for a mutex, and `release --force` takes until the holder's next renewal"))
             .remedy("# if the server wants channel and keys in one slot, as ElastiCache Serverless does: stop all clients, then add ?prefix={leasehold}: to the URL, and ~{leasehold}:* &{leasehold}:* to an ACL")
-    } else if Runtime::timeout(Duration::from_secs(2), messages.recv()).await.is_some() {
+    } else if Runtime::timeout(Duration::from_secs(2), messages.recv())
+        .await
+        .is_some()
+    {
         let elapsed = server.runtime.now().since(start);
         Finding::ok(
             id,
             "pushes arrive",
-            format!("a message on a test channel, after {} µs", elapsed.as_micros()),
+            format!(
+                "a message on a test channel, after {} µs",
+                elapsed.as_micros()
+            ),
         )
     } else {
         let receivers = as_number(&published).unwrap_or(0);
@@ -248,7 +286,9 @@ pub(super) const POLLING_IMPACT: &str =
 
 /// Returns the server's error for a `PUBLISH` from a script, if there is one.
 async fn script_publish_error(server: &Server) -> Result<Option<String>, Error> {
-    let reply = server.request(eval_cmd(&probe::publish(server.keys()), true)).await?;
+    let reply = server
+        .request(eval_cmd(&probe::publish(server.keys()), true))
+        .await?;
     Ok(as_text(&reply).filter(|_| matches!(reply, Reply::Bytes(_))))
 }
 
@@ -260,13 +300,22 @@ pub(super) async fn check_slowlog(server: &Server) -> Result<Option<Finding>, Er
         return Ok(None);
     }
     let now = server.runtime.wall_micros() / 1_000_000;
-    let recent = as_list(&reply).iter().filter_map(|entry| parse_slow_entry(entry, now)).max();
+    let recent = as_list(&reply)
+        .iter()
+        .filter_map(|entry| parse_slow_entry(entry, now))
+        .max();
     Ok(Some(match recent {
         Some((us, name)) if us >= 100_000 => {
-            let detail =
-                format!("{name} took {:?} within the last hour", Duration::from_micros(us));
+            let detail = format!(
+                "{name} took {:?} within the last hour",
+                Duration::from_micros(us)
+            );
             let means = "locks stay safe; but meanwhile nothing was granted or renewed: leases shorter than about six times that were in doubt, or lost";
-            let severity = if us >= 1_000_000 { Severity::Warning } else { Severity::Note };
+            let severity = if us >= 1_000_000 {
+                Severity::Warning
+            } else {
+                Severity::Note
+            };
             let inspect = server.cli_command(["SLOWLOG", "GET", "10"]);
             let reset = server.cli_command(["SLOWLOG", "RESET"]);
             Finding::found(id, severity, "a command blocked the server", detail)
@@ -289,6 +338,10 @@ fn parse_slow_entry(entry: &Reply, now: u64) -> Option<(u64, String)> {
     let timestamp = number(1)?;
     let us = number(2)?;
     let name = as_list(entry.get(3)?).first().and_then(as_text)?;
-    let name: String = name.chars().filter(char::is_ascii_alphanumeric).take(24).collect();
+    let name: String = name
+        .chars()
+        .filter(char::is_ascii_alphanumeric)
+        .take(24)
+        .collect();
     (now.abs_diff(timestamp) < 3600).then(|| (us, name.to_ascii_uppercase()))
 }

@@ -32,7 +32,11 @@ const COMMANDS: [CommandProbe; 35] = [
     ("SUBSCRIBE", Waiting, &[]),
     // The scripts ignore a denied `PUBLISH`.
     ("PUBLISH", Waiting, &[]),
-    ("EVALSHA", Locks, &["0000000000000000000000000000000000000000", "1", NO_KEY]),
+    (
+        "EVALSHA",
+        Locks,
+        &["0000000000000000000000000000000000000000", "1", NO_KEY],
+    ),
     ("APPEND", Locks, &[TEXT_KEY, ""]),
     ("DEL", Locks, &[NO_KEY]),
     ("EXISTS", Locks, &[NO_KEY]),
@@ -106,7 +110,9 @@ pub(super) async fn probe_all(server: &Server, pubsub: &[Reply; 2]) -> Result<De
         _ => None,
     };
     let requests = tried.iter().map(|(command, _, arguments)| {
-        let arguments = arguments.iter().map(|argument| key_of(argument).unwrap_or(argument));
+        let arguments = arguments
+            .iter()
+            .map(|argument| key_of(argument).unwrap_or(argument));
         cmd(command.split(' ').chain(arguments))
     });
     let replies = server.request_all(requests.collect()).await?;
@@ -138,13 +144,24 @@ impl Denials {
 async fn probe_write(server: &Server, denials: &mut Denials) -> Result<bool, Error> {
     let lock = server.keys().lock;
     let ttl = KEY_TTL_MS.to_string();
-    let reply =
-        server.request(cmd(["SET", &lock, "a text of leasehold doctor", "PX", &ttl])).await?;
+    let reply = server
+        .request(cmd([
+            "SET",
+            &lock,
+            "a text of leasehold doctor",
+            "PX",
+            &ttl,
+        ]))
+        .await?;
     denials.record("SET", &reply, &lock);
     if Denial::from_reply(&reply).is_some() {
         return Ok(false);
     }
-    let write_result = if let Reply::Error(code, _) = reply { Err(code) } else { Ok(()) };
+    let write_result = if let Reply::Error(code, _) = reply {
+        Err(code)
+    } else {
+        Ok(())
+    };
     let has_text = write_result.is_ok();
     denials.write_result = Some(write_result);
     Ok(has_text)
@@ -155,9 +172,19 @@ async fn probe_keys(server: &Server, denials: &mut Denials) -> Result<(), Error>
     let keys = server.keys();
     let space = server.space();
     let client = space.client(server.client);
-    let all_keys = [keys.lock, keys.queue, keys.places, keys.counter, space.clients(), client];
+    let all_keys = [
+        keys.lock,
+        keys.queue,
+        keys.places,
+        keys.counter,
+        space.clients(),
+        client,
+    ];
     let hash = "0".repeat(40);
-    let requests = all_keys.iter().map(|key| cmd(["EVALSHA", &hash, "1", key])).collect();
+    let requests = all_keys
+        .iter()
+        .map(|key| cmd(["EVALSHA", &hash, "1", key]))
+        .collect();
     for (key, reply) in all_keys.iter().zip(server.request_all(requests).await?) {
         if Denial::from_reply(&reply) == Some(Denial::Key) {
             denials.keys.insert(key.clone());
@@ -185,7 +212,11 @@ pub(super) fn run_checks(server: &Server, denials: &Denials) -> Vec<Finding> {
     let findings =
         [Locks, Waiting, Listing, Optional].map(|it| check_commands(server, it, missing(it)));
     let others = [check_keys(server, denials), check_channels(server, denials)];
-    findings.into_iter().chain(others).chain(report_untried(server, denials)).collect()
+    findings
+        .into_iter()
+        .chain(others)
+        .chain(report_untried(server, denials))
+        .collect()
 }
 
 /// What does not work without the permissions for a purpose.
@@ -221,7 +252,10 @@ fn check_commands(
         return Finding::ok(
             id,
             "no permission is missing",
-            format!("tried as the user {}, all commands are allowed", server.user),
+            format!(
+                "tried as the user {}, all commands are allowed",
+                server.user
+            ),
         );
     }
     let names = |wanted: Denial| {
@@ -236,7 +270,11 @@ fn check_commands(
     let mut details = Vec::new();
     let mut remedy = Vec::new();
     if !forbidden.is_empty() {
-        details.push(format!("refused to the user {}: {}", server.user, forbidden.join(", ")));
+        details.push(format!(
+            "refused to the user {}: {}",
+            server.user,
+            forbidden.join(", ")
+        ));
         let rules = forbidden
             .iter()
             .map(|name| format!("+{}", name.to_ascii_lowercase().replace(' ', "|")));
@@ -244,19 +282,29 @@ fn check_commands(
     }
     if !unknown.is_empty() {
         let unknown = unknown.join(", ");
-        details.push(format!("not known to the server, or to a proxy before it: {unknown}"));
+        details.push(format!(
+            "not known to the server, or to a proxy before it: {unknown}"
+        ));
         remedy.push(format!(
             "# remove the rename-command of {unknown} from the server's configuration, or the proxy"
         ));
     }
     let title = match (forbidden.is_empty(), missing.len()) {
-        (false, 1) => format!("the user {} has no permission for {}", server.user, missing[0].0),
+        (false, 1) => format!(
+            "the user {} has no permission for {}",
+            server.user, missing[0].0
+        ),
         (false, count) => {
-            format!("the user {} has no permission for {count} commands", server.user)
+            format!(
+                "the user {} has no permission for {count} commands",
+                server.user
+            )
         }
         (true, _) => format!("the server does not know {}", unknown.join(", ")),
     };
-    Finding::found(id, severity, title, details.join("; ")).means(means).remedy(remedy.join("\n"))
+    Finding::found(id, severity, title, details.join("; "))
+        .means(means)
+        .remedy(remedy.join("\n"))
 }
 
 fn check_keys(server: &Server, denials: &Denials) -> Finding {
@@ -269,7 +317,11 @@ fn check_keys(server: &Server, denials: &Denials) -> Finding {
             format!("keys of each kind under {pattern}"),
         );
     }
-    let keys: Vec<String> = denials.keys.iter().map(|key| key.replace('\u{1}', "\\x01")).collect();
+    let keys: Vec<String> = denials
+        .keys
+        .iter()
+        .map(|key| key.replace('\u{1}', "\\x01"))
+        .collect();
     Finding::danger(
         id,
         format!("the user {} has no permission for the keys {pattern}", server.user),
@@ -283,12 +335,23 @@ fn check_channels(server: &Server, denials: &Denials) -> Finding {
     let id = "redis.rights.channels";
     let pattern = format!("&{}*", escape_glob(server.space().prefix()));
     if !denials.channels {
-        return Finding::ok(id, "all channels may be used", format!("a channel under {pattern}"));
+        return Finding::ok(
+            id,
+            "all channels may be used",
+            format!("a channel under {pattern}"),
+        );
     }
-    let title = format!("the user {} has no permission for the channels {pattern}", server.user);
-    Finding::warning(id, title, "SUBSCRIBE or PUBLISH is refused on a test channel")
-        .means(POLLING_IMPACT)
-        .remedy(acl_command(server, [pattern]))
+    let title = format!(
+        "the user {} has no permission for the channels {pattern}",
+        server.user
+    );
+    Finding::warning(
+        id,
+        title,
+        "SUBSCRIBE or PUBLISH is refused on a test channel",
+    )
+    .means(POLLING_IMPACT)
+    .remedy(acl_command(server, [pattern]))
 }
 
 fn report_untried(server: &Server, denials: &Denials) -> Option<Finding> {
@@ -300,12 +363,19 @@ fn report_untried(server: &Server, denials: &Denials) -> Option<Finding> {
         Finding::note(
             "redis.rights.untried",
             "some permissions were not checked",
-            format!("the test write failed, so these were skipped: {}", untried.join(", ")),
+            format!(
+                "the test write failed, so these were skipped: {}",
+                untried.join(", ")
+            ),
         )
         .means("nothing by itself; once writing works, these may turn out to be missing too")
         .remedy(format!(
             "# once {} is fixed, again: {}",
-            if server.info("role") == Some("slave") { "the URL" } else { "SET" },
+            if server.info("role") == Some("slave") {
+                "the URL"
+            } else {
+                "SET"
+            },
             text::leasehold(&server.url, "doctor", [""; 0])
         )),
     )

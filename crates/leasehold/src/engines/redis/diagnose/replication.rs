@@ -17,7 +17,11 @@ pub(super) fn run_checks(server: &Server) -> Vec<Finding> {
         check_replicas(server),
         check_min_replicas(server),
     ];
-    findings.into_iter().flatten().chain([check_visibility(server)]).collect()
+    findings
+        .into_iter()
+        .flatten()
+        .chain([check_visibility(server)])
+        .collect()
 }
 
 fn check_version_info(server: &Server) -> Option<Finding> {
@@ -66,7 +70,11 @@ fn check_role(server: &Server) -> Option<Finding> {
 /// Returns the command that checks the same store on another host, without secrets. Database,
 /// prefix and TLS are those of the replica.
 fn doctor_for_primary(url: &str, host: &str, port: &str) -> String {
-    let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+    let host = if host.contains(':') {
+        format!("[{host}]")
+    } else {
+        host.to_owned()
+    };
     let bare = text::without_user(url);
     let bare = Url::parse(&bare);
     let mut options: Vec<&str> = bare.options().collect();
@@ -75,7 +83,10 @@ fn doctor_for_primary(url: &str, host: &str, port: &str) -> String {
         // The URL of a socket has its database as an option.
         _ => {
             let database = options.extract_if(.., |option| option.starts_with("db="));
-            ("redis", database.map(|option| option.replace("db=", "/")).collect())
+            (
+                "redis",
+                database.map(|option| option.replace("db=", "/")).collect(),
+            )
         }
     };
     let primary_url = with_options(&format!("{scheme}://{host}:{port}{path}"), &options);
@@ -93,7 +104,11 @@ fn check_cluster(server: &Server) -> Option<Finding> {
         let coverage = server.config("cluster-require-full-coverage")?;
         let detail = format!("cluster-require-full-coverage {coverage}");
         if coverage == "no" {
-            return Some(Finding::ok(id, "a dead shard stops its own locks only", detail));
+            return Some(Finding::ok(
+                id,
+                "a dead shard stops its own locks only",
+                detail,
+            ));
         }
         return Some(
             Finding::note(id, "one dead shard stops the locks of all shards", detail)
@@ -117,11 +132,21 @@ fn check_replicas(server: &Server) -> Option<Finding> {
     let id = "redis.replicas";
     let count = server.info_number("connected_slaves")?;
     if count == 0 {
-        return Some(Finding::ok(id, "no failover can lose a grant", "no replica"));
+        return Some(Finding::ok(
+            id,
+            "no failover can lose a grant",
+            "no replica",
+        ));
     }
-    let lines: Vec<&str> = (0..count).filter_map(|i| server.info(&format!("slave{i}"))).collect();
-    let examples: Vec<String> =
-        lines.iter().take(3).enumerate().map(|(i, line)| format!("replica {i}: {line}")).collect();
+    let lines: Vec<&str> = (0..count)
+        .filter_map(|i| server.info(&format!("slave{i}")))
+        .collect();
+    let examples: Vec<String> = lines
+        .iter()
+        .take(3)
+        .enumerate()
+        .map(|(i, line)| format!("replica {i}: {line}"))
+        .collect();
     let detail = format!("{count} connected; {}", examples.join("; "));
     if let Some(line) = lines.iter().find(|line| is_behind(line)) {
         let field = |name| replica_field(line, name).unwrap_or("unknown");
@@ -152,12 +177,15 @@ pub(super) fn replica_addresses(server: &Server) -> Vec<(String, u16)> {
 
 /// `ip=10.0.0.2,port=6379,state=online,offset=1234,lag=0`
 fn replica_field<'s>(line: &'s str, name: &str) -> Option<&'s str> {
-    line.split(',').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
+    line.split(',')
+        .find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
 }
 
 /// Returns true if a replica is not fully synced, or was silent for longer than a failover takes.
 fn is_behind(line: &str) -> bool {
-    let lag = replica_field(line, "lag").and_then(|lag| lag.parse::<u64>().ok()).unwrap_or(0);
+    let lag = replica_field(line, "lag")
+        .and_then(|lag| lag.parse::<u64>().ok())
+        .unwrap_or(0);
     replica_field(line, "state").is_some_and(|state| state != "online") || lag > MAX_LAG_SECS
 }
 
@@ -166,7 +194,12 @@ fn check_min_replicas(server: &Server) -> Option<Finding> {
     let count = server.info_number("connected_slaves")?;
     let min = server.config_number("min-replicas-to-write")?;
     let detail = format!("min-replicas-to-write {min}, {count} connected");
-    if count > 0 && min > 0 && server.info("redis_version").is_some_and(ignores_min_replicas) {
+    if count > 0
+        && min > 0
+        && server
+            .info("redis_version")
+            .is_some_and(ignores_min_replicas)
+    {
         return Some(
             Finding::warning(id, "this version ignores min-replicas-to-write in scripts", detail)
                 .means("a primary that was cut off goes on granting. If a replica takes over meanwhile, two may hold the lock while both servers are reachable")
@@ -194,14 +227,20 @@ fn check_min_replicas(server: &Server) -> Option<Finding> {
 
 /// True for Redis 6.0.0 to 6.2.6.
 fn ignores_min_replicas(version: &str) -> bool {
-    let patch = version.strip_prefix("6.2.").and_then(|patch| patch.parse::<u32>().ok());
+    let patch = version
+        .strip_prefix("6.2.")
+        .and_then(|patch| patch.parse::<u32>().ok());
     version.starts_with("6.0.") || patch.is_some_and(|patch| patch < 7)
 }
 
 fn check_visibility(server: &Server) -> Finding {
     let id = "redis.view";
     if server.unreadable.is_empty() {
-        return Finding::ok(id, "all settings can be seen", "INFO and CONFIG GET are allowed");
+        return Finding::ok(
+            id,
+            "all settings can be seen",
+            "INFO and CONFIG GET are allowed",
+        );
     }
     let reasons: Vec<String> = server
         .unreadable
@@ -211,7 +250,12 @@ fn check_visibility(server: &Server) -> Finding {
             _ => format!("{command} is refused to the user {}", server.user),
         })
         .collect();
-    let is_denied = |name| server.unreadable.iter().any(|(command, _)| *command == name);
+    let is_denied = |name| {
+        server
+            .unreadable
+            .iter()
+            .any(|(command, _)| *command == name)
+    };
     let hidden = match (is_denied("INFO"), is_denied("CONFIG GET")) {
         (true, true) => "eviction policy, persistence, replicas, connections, buffers",
         (true, false) => "replicas, connections",
@@ -223,9 +267,18 @@ fn check_visibility(server: &Server) -> Finding {
         format!("{}; not seen: {hidden}", reasons.join(", ")),
     )
     .means("nothing by itself; what is not seen is not checked");
-    let fixable = server.unreadable.iter().filter(|(_, denial)| *denial == Denial::Command);
+    let fixable = server
+        .unreadable
+        .iter()
+        .filter(|(_, denial)| *denial == Denial::Command);
     let rules: Vec<&str> = fixable
-        .map(|(command, _)| if *command == "INFO" { "+info" } else { "+config|get" })
+        .map(|(command, _)| {
+            if *command == "INFO" {
+                "+info"
+            } else {
+                "+config|get"
+            }
+        })
         .collect();
     if rules.is_empty() {
         return finding;
@@ -240,7 +293,10 @@ mod tests {
     #[test]
     fn primary_url_keeps_options_and_hides_password() {
         let command = |url| doctor_for_primary(url, "10.0.0.1", "6380");
-        assert_eq!(command("redis://h"), "leasehold doctor --url redis://10.0.0.1:6380");
+        assert_eq!(
+            command("redis://h"),
+            "leasehold doctor --url redis://10.0.0.1:6380"
+        );
         assert_eq!(
             command("rediss://h:7/3?prefix=x"),
             "leasehold doctor --url 'rediss://10.0.0.1:6380/3?prefix=x'"

@@ -73,7 +73,9 @@ pub(super) enum Denial {
 impl Denial {
     /// Finds the denial in a reply. Any other error means that the command was allowed.
     pub(super) fn from_reply(reply: &Reply) -> Option<Denial> {
-        let Reply::Error(code, detail) = reply else { return None };
+        let Reply::Error(code, detail) = reply else {
+            return None;
+        };
         let detail = detail.to_ascii_lowercase();
         match code.as_str() {
             // Newer servers return this for a command that a script called.
@@ -118,17 +120,29 @@ impl Server {
         };
         server.select_database().await?;
         // Redis 6.2 takes one setting at a time.
-        let settings = SETTINGS.iter().map(|setting| cmd(["CONFIG", "GET", setting]));
-        let requests = [cmd(["ACL", "WHOAMI"]), cmd(["INFO"])].into_iter().chain(settings);
+        let settings = SETTINGS
+            .iter()
+            .map(|setting| cmd(["CONFIG", "GET", setting]));
+        let requests = [cmd(["ACL", "WHOAMI"]), cmd(["INFO"])]
+            .into_iter()
+            .chain(settings);
         let replies = server.request_all(requests.collect()).await?;
         server.user = as_text(&replies[0]).unwrap_or(server.user);
         let results = ["INFO", "CONFIG GET"].into_iter().zip(&replies[1..]);
         let errors = results.filter(|(_, reply)| matches!(reply, Reply::Error(..)));
         server.unreadable = errors
-            .map(|(command, reply)| (command, Denial::from_reply(reply).unwrap_or(Denial::Unknown)))
+            .map(|(command, reply)| {
+                (
+                    command,
+                    Denial::from_reply(reply).unwrap_or(Denial::Unknown),
+                )
+            })
             .collect();
         server.info = parse_info(&replies[1]);
-        merge_hello(&mut server.info, &hello.as_ref().map(to_map).unwrap_or_default());
+        merge_hello(
+            &mut server.info,
+            &hello.as_ref().map(to_map).unwrap_or_default(),
+        );
         server.config = replies[2..].iter().flat_map(to_map).collect();
         Ok(server)
     }
@@ -169,7 +183,10 @@ impl Server {
         port: u16,
     ) -> Result<Arc<Connection>, Error> {
         let address = self.target.address.with_host(host.to_owned(), port);
-        let target = Target { address, ..self.target.clone() };
+        let target = Target {
+            address,
+            ..self.target.clone()
+        };
         Ok(open(&target, &self.runtime, Arc::new(|_| {})).await?.0)
     }
 
@@ -200,8 +217,11 @@ impl Server {
         let to_error = |error: CommandError| error.into_error(self.space());
         let deadline = self.runtime.now() + REPLY_TIMEOUT;
         let values = with_timeout(&self.target, connection.request(&commands, deadline)).await?;
-        let replies: Vec<Reply> =
-            values.map_err(|error| to_error(error.into()))?.into_iter().map(to_reply).collect();
+        let replies: Vec<Reply> = values
+            .map_err(|error| to_error(error.into()))?
+            .into_iter()
+            .map(to_reply)
+            .collect();
         // A server in this state rejects every command.
         let is_unavailable = |reply: &&Reply| matches!(reply, Reply::Error(code, _) if code == "LOADING" || code == "BUSY");
         match replies.iter().find(is_unavailable) {
@@ -254,7 +274,13 @@ impl Server {
             Address::Unix(path) => vec!["-s".into(), path.display().to_string()],
             #[cfg(feature = "tls")]
             Address::Tls(host, port, _) => {
-                vec!["--tls".into(), "-h".into(), host.clone(), "-p".into(), port.to_string()]
+                vec![
+                    "--tls".into(),
+                    "-h".into(),
+                    host.clone(),
+                    "-p".into(),
+                    port.to_string(),
+                ]
             }
             Address::Tcp(host, port) => {
                 vec!["-h".into(), host.clone(), "-p".into(), port.to_string()]
@@ -283,10 +309,14 @@ impl Server {
     /// Removes the keys that were written.
     pub(super) async fn clean_up(&self) {
         let lock = self.keys().lock;
-        let Ok(reply) = self.request(cmd(["DEL", lock.as_str()])).await else { return };
+        let Ok(reply) = self.request(cmd(["DEL", lock.as_str()])).await else {
+            return;
+        };
         if Denial::from_reply(&reply).is_some() {
             // Without the permission to delete, the key can be made to expire at once.
-            let _ = self.request(cmd(["SET", lock.as_str(), "", "XX", "PX", "1"])).await;
+            let _ = self
+                .request(cmd(["SET", lock.as_str(), "", "XX", "PX", "1"]))
+                .await;
         }
     }
 }
@@ -305,22 +335,32 @@ async fn open(
 }
 
 async fn with_timeout<T>(target: &Target, work: impl Future<Output = T>) -> Result<T, Error> {
-    Runtime::timeout(REPLY_TIMEOUT, work).await.ok_or_else(|| timeout_error(target))
+    Runtime::timeout(REPLY_TIMEOUT, work)
+        .await
+        .ok_or_else(|| timeout_error(target))
 }
 
 /// Every user may send `HELLO`, even one that may not send `INFO`.
 fn merge_hello(info: &mut HashMap<String, String>, hello: &HashMap<String, String>) {
     let mut fill = |field: &str, value: Option<&str>| {
         if let Some(value) = value {
-            info.entry(field.to_owned()).or_insert_with(|| value.to_owned());
+            info.entry(field.to_owned())
+                .or_insert_with(|| value.to_owned());
         }
     };
     fill("redis_version", hello.get("version").map(String::as_str));
-    fill("role", hello.get("role").map(|role| if role == "replica" { "slave" } else { role }));
+    fill(
+        "role",
+        hello
+            .get("role")
+            .map(|role| if role == "replica" { "slave" } else { role }),
+    );
     fill("redis_mode", hello.get("mode").map(String::as_str));
     fill(
         "cluster_enabled",
-        hello.get("mode").map(|mode| if mode == "cluster" { "1" } else { "0" }),
+        hello
+            .get("mode")
+            .map(|mode| if mode == "cluster" { "1" } else { "0" }),
     );
 }
 
@@ -348,7 +388,9 @@ pub(super) fn as_list(reply: &Reply) -> &[Reply] {
 fn parse_info(reply: &Reply) -> HashMap<String, String> {
     let text = as_text(reply).unwrap_or_default();
     let lines = text.lines().filter_map(|line| line.split_once(':'));
-    lines.map(|(name, value)| (name.to_owned(), value.trim().to_owned())).collect()
+    lines
+        .map(|(name, value)| (name.to_owned(), value.trim().to_owned()))
+        .collect()
 }
 
 fn to_map(reply: &Reply) -> HashMap<String, String> {

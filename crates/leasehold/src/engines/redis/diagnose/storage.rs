@@ -17,11 +17,15 @@ pub(super) fn run_checks(server: &Server) -> Vec<Finding> {
 }
 
 fn maxmemory(server: &Server) -> Option<u64> {
-    server.config_number("maxmemory").or_else(|| server.info_number("maxmemory"))
+    server
+        .config_number("maxmemory")
+        .or_else(|| server.info_number("maxmemory"))
 }
 
 fn eviction_policy(server: &Server) -> Option<&str> {
-    server.config("maxmemory-policy").or_else(|| server.info("maxmemory_policy"))
+    server
+        .config("maxmemory-policy")
+        .or_else(|| server.info("maxmemory_policy"))
 }
 
 fn check_eviction(server: &Server) -> Option<Finding> {
@@ -74,7 +78,9 @@ fn check_memory(server: &Server) -> Option<Finding> {
     releases still work, so locks stay safe";
     let remedy = raise_maxmemory(server)?;
     Some(if used >= limit {
-        Finding::danger(id, "the server's memory is used up", detail).means(means).remedy(remedy)
+        Finding::danger(id, "the server's memory is used up", detail)
+            .means(means)
+            .remedy(remedy)
     } else if used / 9 >= limit / 10 {
         Finding::warning(id, "the server's memory is nearly used up", detail)
             .means(means)
@@ -93,9 +99,16 @@ fn raise_maxmemory(server: &Server) -> Option<String> {
 fn check_persistence(server: &Server) -> Option<Finding> {
     let id = "redis.persistence";
     let from_info = server.info("aof_enabled").map(|on| on == "1");
-    let aof = server.config("appendonly").map(|on| on == "yes").or(from_info)?;
+    let aof = server
+        .config("appendonly")
+        .map(|on| on == "yes")
+        .or(from_info)?;
     if aof {
-        return Some(Finding::ok(id, "grants are written to a log", "appendonly yes"));
+        return Some(Finding::ok(
+            id,
+            "grants are written to a log",
+            "appendonly yes",
+        ));
     }
     let impact = "two may hold the lock after a restart: locks are granted again, and old holders are notified at their next renewal, up to a third of \
     their TTL later. Tokens keep rising unless the server's clock goes back";
@@ -111,7 +124,9 @@ fn check_persistence(server: &Server) -> Option<Finding> {
             "only snapshots are kept: a crash loses all locks since the last one",
             format!("appendonly no, save points {points:?}"),
         )
-        .means(format!("a clean shutdown keeps all locks. If the server crashes, {impact}")),
+        .means(format!(
+            "a clean shutdown keeps all locks. If the server crashes, {impact}"
+        )),
         None => Finding::warning(
             id,
             "there is no log of grants: a crash forgets locks",
@@ -176,10 +191,11 @@ fn report_write(server: &Server, code: Option<&str>) -> Finding {
         None => Finding::ok(id, "the server takes writes", detail("OK")),
         Some(code @ "READONLY") => rejected("the server takes no writes: it is a replica", code)
             .remedy(server.cli_command(["ROLE"])),
-        Some(code @ "MASTERDOWN") => {
-            rejected("the server takes no writes: it is a replica that lost its primary", code)
-                .remedy(server.cli_command(["ROLE"]))
-        }
+        Some(code @ "MASTERDOWN") => rejected(
+            "the server takes no writes: it is a replica that lost its primary",
+            code,
+        )
+        .remedy(server.cli_command(["ROLE"])),
         Some(code @ "OOM") => {
             let inspect = || server.cli_command(["INFO", "memory"]);
             rejected("the server takes no writes: it is out of memory", code)
@@ -189,10 +205,11 @@ fn report_write(server: &Server, code: Option<&str>) -> Finding {
             rejected("the server takes no writes: it cannot save its data", code)
                 .remedy(server.cli_command(["BGSAVE"]))
         }
-        Some(code @ "NOREPLICAS") => {
-            rejected("the server takes no writes: too few replicas are connected", code)
-                .remedy(server.cli_command(["INFO", "replication"]))
-        }
+        Some(code @ "NOREPLICAS") => rejected(
+            "the server takes no writes: too few replicas are connected",
+            code,
+        )
+        .remedy(server.cli_command(["INFO", "replication"])),
         Some(code @ ("MOVED" | "ASK" | "CLUSTERDOWN" | "CROSSSLOT")) => {
             rejected("the server is a node of a cluster", code)
                 .remedy("# use a redis+cluster:// URL, and check CLUSTER INFO")

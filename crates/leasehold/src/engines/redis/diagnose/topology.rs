@@ -18,7 +18,9 @@ pub(super) async fn check_sentinel(
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
     let target = Target::parse(url, &RedisOptions::new())?;
-    let Address::Sentinel(sentinels) = &target.address else { return Ok(Vec::new()) };
+    let Address::Sentinel(sentinels) = &target.address else {
+        return Ok(Vec::new());
+    };
     let watch = DeadlineWatch::new(runtime.clone());
     let primary = sentinels.find_primary(&watch).await?;
     let id = "sentinel.answer";
@@ -45,8 +47,17 @@ pub(super) async fn check_sentinel(
         });
     }
     findings.extend(
-        check_server(Target { address: primary, read_only, ..target }, unique_name(), url, runtime)
-            .await?,
+        check_server(
+            Target {
+                address: primary,
+                read_only,
+                ..target
+            },
+            unique_name(),
+            url,
+            runtime,
+        )
+        .await?,
     );
     Ok(findings)
 }
@@ -61,8 +72,12 @@ pub(super) async fn check_cluster(
     let key_space = seeds[0].space.clone();
     let client = Runtime::unique_id();
     let about = ClientInfo::this_process(None);
-    let context =
-        Context { world: runtime.clone(), client, about, events: EventSender::new(|_| {}) };
+    let context = Context {
+        world: runtime.clone(),
+        client,
+        about,
+        events: EventSender::new(|_| {}),
+    };
     let cluster = Cluster::new(
         seeds,
         NodeEventInbox::default().client_context(&key_space, &context, |_| false),
@@ -72,7 +87,11 @@ pub(super) async fn check_cluster(
     let missing = cluster.missing_slots();
     let id = "cluster.slots";
     let mut findings = vec![if missing == 0 {
-        Finding::ok(id, "every slot has a node", format!("{} primaries", nodes.len()))
+        Finding::ok(
+            id,
+            "every slot has a node",
+            format!("{} primaries", nodes.len()),
+        )
     } else {
         Finding::danger(id, "slots have no node", format!("{missing} of 16384"))
             .means("locks in these slots are unavailable; with cluster-require-full-coverage, all locks are")
@@ -81,11 +100,25 @@ pub(super) async fn check_cluster(
     for node in nodes {
         let address = format!("{:?}", node.target.address);
         // The test lock must be in a slot of this node.
-        let name = std::iter::repeat_with(unique_name).take(200_000).find(|name| {
-            cluster.owner(key_space.slot_of(name)).is_ok_and(|owner| Arc::ptr_eq(&owner, &node))
-        });
+        let name = std::iter::repeat_with(unique_name)
+            .take(200_000)
+            .find(|name| {
+                cluster
+                    .owner(key_space.slot_of(name))
+                    .is_ok_and(|owner| Arc::ptr_eq(&owner, &node))
+            });
         let Some(name) = name else { continue };
-        match check_server(Target { read_only, ..node.target.clone() }, name, url, runtime).await {
+        match check_server(
+            Target {
+                read_only,
+                ..node.target.clone()
+            },
+            name,
+            url,
+            runtime,
+        )
+        .await
+        {
             Ok(results) => findings.extend(results.into_iter().map(|finding| Finding {
                 title: format!("{address}: {}", finding.title),
                 ..finding

@@ -58,7 +58,9 @@ impl Locks {
             let may_send =
                 caught_up.and_then(|()| match locks.claims().try_resume(&request, &conn) {
                     true => Ok(()),
-                    false => Err(Error::unavailable("superseded by a later request of the claim")),
+                    false => Err(Error::unavailable(
+                        "superseded by a later request of the claim",
+                    )),
                 });
             match may_send {
                 Ok(()) => locks.claim_by_script(request, options, conn, SendKind::Resend),
@@ -114,15 +116,20 @@ impl Locks {
                 Some(_) => self.on_granted(request, conn, lowest + token_offset, 0),
                 None => self.recover_token(request, conn, None),
             },
-            Ok(NativeOutcome::Set(Err(rejection))) => {
-                self.recover_token(request, conn, Some(CommandError::rejected(rejection, "INCR")))
-            }
+            Ok(NativeOutcome::Set(Err(rejection))) => self.recover_token(
+                request,
+                conn,
+                Some(CommandError::rejected(rejection, "INCR")),
+            ),
             Ok(NativeOutcome::Refused(rejection)) => {
                 self.finish_claim(request, conn, Err(CommandError::rejected(rejection, "SET")))
             }
             Ok(NativeOutcome::Held) => {
-                let Operation::Claim(options) = request.operation else { return };
-                self.claims().set_contended(&request.resource, true, self.runtime.now());
+                let Operation::Claim(options) = request.operation else {
+                    return;
+                };
+                self.claims()
+                    .set_contended(&request.resource, true, self.runtime.now());
                 self.claim_by_script(request, options, conn, SendKind::Resend);
             }
             Err(error) => self.finish_claim(request, conn, Err(error)),
@@ -140,7 +147,11 @@ impl Locks {
             self.probe_publish(&conn, &request.resource);
         }
         let call = claim(self.keys(&request), request.claim, request.terms, options);
-        self.run(Script::new(request, conn, call, on_claim_reply), kind, false);
+        self.run(
+            Script::new(request, conn, call, on_claim_reply),
+            kind,
+            false,
+        );
     }
 
     /// Handles a grant. The counter is its token, unless the store has lost its data.
@@ -155,13 +166,22 @@ impl Locks {
             return self.recover_token(request, conn, None);
         };
         let bound = LeaseSpan::FromSend(request.terms.ttl);
-        let grant = Grant { claim: request.claim, token, spare, bound };
+        let grant = Grant {
+            claim: request.claim,
+            token,
+            spare,
+            bound,
+        };
         if request.durability == Durability::Server {
             return self.finish_claim(request, conn, Ok(ClaimReply::Granted(grant)));
         }
         // Show the holder to other clients while the grant is being confirmed.
-        if self.claims().set_state(request.claim, HoldState::Held, Some(token), self.runtime.now())
-        {
+        if self.claims().set_state(
+            request.claim,
+            HoldState::Held,
+            Some(token),
+            self.runtime.now(),
+        ) {
             self.registry_wake.notify_one();
         }
         let locks = Arc::clone(self);
@@ -173,7 +193,11 @@ impl Locks {
                 Err(error) if waits && !error.is_permanent() => LeaseSpan::FromSend(Duration::ZERO),
                 Err(error) => return locks.fail_claim(request, conn, error),
             };
-            locks.finish_claim(request, conn, Ok(ClaimReply::Granted(Grant { bound, ..grant })));
+            locks.finish_claim(
+                request,
+                conn,
+                Ok(ClaimReply::Granted(Grant { bound, ..grant })),
+            );
         });
     }
 
@@ -194,7 +218,11 @@ impl Locks {
         self.runtime.spawn(async move {
             let raised = match incr_error {
                 Some(error) => Err(error.into_error(&locks.space)),
-                None => locks.raise_counter(&conn, &request.resource, request.deadline).await,
+                None => {
+                    locks
+                        .raise_counter(&conn, &request.resource, request.deadline)
+                        .await
+                }
             };
             match (raised, request.operation) {
                 (Ok(()), Operation::Claim(options)) => {
@@ -204,13 +232,19 @@ impl Locks {
                     let call = release(
                         locks.keys(&request),
                         request.claim,
-                        ReleaseMode::Own { keep: Duration::ZERO },
+                        ReleaseMode::Own {
+                            keep: Duration::ZERO,
+                        },
                     );
                     let released = locks.eval(&conn, &call, request.deadline).await;
                     let error = raised.err().unwrap_or_else(|| {
                         Error::unavailable("the store has no valid token for this claim")
                     });
-                    let error = if released.is_ok() { error } else { error.with_unknown_outcome() };
+                    let error = if released.is_ok() {
+                        error
+                    } else {
+                        error.with_unknown_outcome()
+                    };
                     locks.fail_claim(request, conn, error);
                 }
             }
@@ -225,11 +259,15 @@ impl Locks {
         resource: &ResourceName,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let reply = self.eval(conn, &raise(&self.space.keys(resource).counter), deadline).await;
+        let reply = self
+            .eval(conn, &raise(&self.space.keys(resource).counter), deadline)
+            .await;
         let counter = reply
             .and_then(|reply| Ok(counter(reply)?))
             .map_err(|error| error.into_error(&self.space))?;
-        let floor = self.token_floor(resource).fetch_max(counter, Ordering::AcqRel);
+        let floor = self
+            .token_floor(resource)
+            .fetch_max(counter, Ordering::AcqRel);
         if counter < floor {
             let skew = Duration::from_micros(floor - counter);
             return Err(Error::unavailable(format!(
@@ -273,7 +311,9 @@ impl Locks {
         if wake {
             self.registry_wake.notify_one();
         }
-        let Some(change) = stale else { return self.reply(&request, Reply::Claim(Ok(reply))) };
+        let Some(change) = stale else {
+            return self.reply(&request, Reply::Claim(Ok(reply)));
+        };
         // The registry has an older token of this claim. Correct it before replying, so that no
         // client reads the old token once the new one is known.
         let locks = Arc::clone(self);

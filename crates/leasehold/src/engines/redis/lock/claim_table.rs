@@ -71,7 +71,9 @@ impl ClaimTable {
     /// Records that a deferred claim request is about to be sent. Returns false if it must not be
     /// sent, because a later request has superseded it.
     pub(crate) fn try_resume(&mut self, request: &Request, conn: &Arc<Connection>) -> bool {
-        let Some(open) = self.open.get_mut(&request.claim) else { return false };
+        let Some(open) = self.open.get_mut(&request.claim) else {
+            return false;
+        };
         if open.latest != request.number {
             return false;
         }
@@ -115,7 +117,9 @@ impl ClaimTable {
 
     /// Records a renewal or a release. Returns the connections with a claim request in flight.
     pub(crate) fn on_follow_up(&mut self, request: &Request) -> Connections {
-        let Some(open) = self.open.get_mut(&request.claim) else { return Connections::new() };
+        let Some(open) = self.open.get_mut(&request.claim) else {
+            return Connections::new();
+        };
         open.latest = request.number;
         let mut unique = Connections::new();
         for sent_on in open.in_flight.iter().filter(|sent_on| !sent_on.is_closed()) {
@@ -129,13 +133,21 @@ impl ClaimTable {
     /// True if no later request of the claim was passed to the engine.
     pub(crate) fn is_latest(&self, request: &Request) -> bool {
         // A claim made elsewhere, such as an operator's target, has one request at a time.
-        self.open.get(&request.claim).is_none_or(|open| open.latest == request.number)
+        self.open
+            .get(&request.claim)
+            .is_none_or(|open| open.latest == request.number)
     }
 
     /// Records that a claim request on `conn` has its reply, or will never get one.
     pub(crate) fn clear_in_flight(&mut self, claim: ClaimId, conn: &Arc<Connection>) {
-        let Some(open) = self.open.get_mut(&claim) else { return };
-        if let Some(index) = open.in_flight.iter().position(|sent_on| Arc::ptr_eq(sent_on, conn)) {
+        let Some(open) = self.open.get_mut(&claim) else {
+            return;
+        };
+        if let Some(index) = open
+            .in_flight
+            .iter()
+            .position(|sent_on| Arc::ptr_eq(sent_on, conn))
+        {
             open.in_flight.swap_remove(index);
         }
     }
@@ -152,7 +164,11 @@ impl ClaimTable {
     }
 
     pub(crate) fn ids(&self, keep: impl Fn(&ResourceName) -> bool) -> Vec<ClaimId> {
-        self.open.iter().filter(|(_, open)| keep(&open.resource)).map(|(claim, _)| *claim).collect()
+        self.open
+            .iter()
+            .filter(|(_, open)| keep(&open.resource))
+            .map(|(claim, _)| *claim)
+            .collect()
     }
 
     /// False for a claim of another client, and for one that this client has detached.
@@ -166,7 +182,10 @@ impl ClaimTable {
 
     pub(crate) fn is_contended(&self, resource: &ResourceName, now: Instant) -> bool {
         !self.contended.is_empty()
-            && self.contended.get(resource).is_some_and(|at| now.since(*at) < CONTENTION_TTL)
+            && self
+                .contended
+                .get(resource)
+                .is_some_and(|at| now.since(*at) < CONTENTION_TTL)
     }
 
     pub(crate) fn set_contended(&mut self, resource: &ResourceName, value: bool, now: Instant) {
@@ -177,7 +196,8 @@ impl ClaimTable {
             return;
         }
         if self.contended.len() >= MAX_CONTENDED {
-            self.contended.retain(|_, at| now.since(*at) < CONTENTION_TTL);
+            self.contended
+                .retain(|_, at| now.since(*at) < CONTENTION_TTL);
         }
         if self.contended.len() < MAX_CONTENDED {
             self.contended.insert(resource.clone(), now);
@@ -192,7 +212,9 @@ impl ClaimTable {
         token: Option<Token>,
         now: Instant,
     ) -> bool {
-        let Some(open) = self.open.get_mut(&claim) else { return false };
+        let Some(open) = self.open.get_mut(&claim) else {
+            return false;
+        };
         if open.state != Some(state) {
             open.since = now;
         }
@@ -204,7 +226,9 @@ impl ClaimTable {
     /// Returns the entry to write immediately if the registry has an older token of this claim.
     pub(crate) fn take_stale_entry(&mut self, claim: ClaimId, now: Instant) -> Option<Change> {
         let open = self.open.get_mut(&claim)?;
-        let (state, (_, Some(old_token))) = (open.state?, open.registered?) else { return None };
+        let (state, (_, Some(old_token))) = (open.state?, open.registered?) else {
+            return None;
+        };
         if Some(old_token) == open.token {
             return None;
         }
@@ -220,7 +244,11 @@ impl ClaimTable {
 
     /// The longest lifetime of a lease or queue entry; `None` without holders and waiters.
     pub(crate) fn max_lifetime(&self) -> Option<Duration> {
-        self.open.values().filter(|open| open.state.is_some()).map(|open| open.lifetime).max()
+        self.open
+            .values()
+            .filter(|open| open.state.is_some())
+            .map(|open| open.lifetime)
+            .max()
     }
 
     /// Marks a claim's registry entry as outliving the client, so that the registry writer does not
@@ -234,7 +262,9 @@ impl ClaimTable {
 
     /// Removes a finished claim. Returns true if the registry writer must be woken.
     pub(crate) fn remove(&mut self, claim: ClaimId) -> bool {
-        let Some(open) = self.open.remove(&claim) else { return false };
+        let Some(open) = self.open.remove(&claim) else {
+            return false;
+        };
         if open.registered.is_none() {
             return false;
         }
@@ -254,11 +284,26 @@ impl ClaimTable {
             let age = now.since(open.since);
             let token = open.token;
             let resource = open.resource.clone();
-            changes.push(Change { claim: *claim, age, state, token, resource });
+            changes.push(Change {
+                claim: *claim,
+                age,
+                state,
+                token,
+                resource,
+            });
         }
         let lifetime = self.max_lifetime();
-        let entry_count = self.open.values().filter(|open| open.registered.is_some()).count();
-        RegistryDelta { removed: std::mem::take(&mut self.removed), changes, entry_count, lifetime }
+        let entry_count = self
+            .open
+            .values()
+            .filter(|open| open.registered.is_some())
+            .count();
+        RegistryDelta {
+            removed: std::mem::take(&mut self.removed),
+            changes,
+            entry_count,
+            lifetime,
+        }
     }
 
     /// Restores changes that could not be written, so that the next delta contains them again.

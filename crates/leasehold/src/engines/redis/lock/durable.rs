@@ -40,7 +40,11 @@ impl Locks {
         on_done: impl FnOnce(Result<(), Error>) + Send + 'static,
     ) {
         let raise = raise(&self.keys(&request).counter);
-        self.confirm(request, vec![raise], Box::new(move |reply| on_done(reply.map(drop))));
+        self.confirm(
+            request,
+            vec![raise],
+            Box::new(move |reply| on_done(reply.map(drop))),
+        );
     }
 
     /// Runs the script `read`, and passes its reply to `on_done` once what it read is durable.
@@ -52,7 +56,10 @@ impl Locks {
     fn confirm(&self, request: Request, calls: Vec<Call>, on_done: OnConfirmed) {
         match self.servers.node_for(self.slot(&request.resource)) {
             Ok(node) => {
-                let calls = calls.into_iter().map(|call| self.declare_keys(call)).collect();
+                let calls = calls
+                    .into_iter()
+                    .map(|call| self.declare_keys(call))
+                    .collect();
                 node.confirm(request, calls, self.refresh_slots_on_error(on_done))
             }
             Err(error) => on_done(Err(error.with_unknown_outcome())),
@@ -61,7 +68,9 @@ impl Locks {
 
     /// A Cluster node without replicas may have been replaced by one of them.
     fn refresh_slots_on_error(&self, on_done: OnConfirmed) -> OnConfirmed {
-        let Servers::Cluster(cluster) = &self.servers else { return on_done };
+        let Servers::Cluster(cluster) = &self.servers else {
+            return on_done;
+        };
         let cluster = Arc::downgrade(cluster);
 
         Box::new(move |reply| {

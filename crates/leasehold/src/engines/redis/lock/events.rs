@@ -34,7 +34,10 @@ impl NodeEventInbox {
         let channel = space.channel(context.client);
         ClientContext {
             runtime: context.runtime().clone(),
-            subscriber: Subscriber { channel, listener: Arc::new(listener) },
+            subscriber: Subscriber {
+                channel,
+                listener: Arc::new(listener),
+            },
             caller_runtime: CallerRuntime::current(),
             has_connected: Arc::default(),
             topology_stale: Arc::default(),
@@ -49,8 +52,17 @@ impl Locks {
         context: Context,
         inbox: &NodeEventInbox,
     ) -> Arc<Locks> {
-        let Context { world: runtime, client, about, events } = context;
-        let counters = if matches!(servers, Servers::Cluster(_)) { SLOTS } else { 1 };
+        let Context {
+            world: runtime,
+            client,
+            about,
+            events,
+        } = context;
+        let counters = if matches!(servers, Servers::Cluster(_)) {
+            SLOTS
+        } else {
+            1
+        };
         let locks = Arc::new(Locks {
             servers,
             space,
@@ -92,7 +104,9 @@ impl Locks {
         let is_on_node =
             |resource: &ResourceName| self.servers.is_owner(&node, self.space.slot_of(resource));
         let claims = self.claims().ids(is_on_node);
-        claims.into_iter().for_each(|claim| self.events.send(Event::AskAgain(claim)));
+        claims
+            .into_iter()
+            .for_each(|claim| self.events.send(Event::AskAgain(claim)));
     }
 
     pub(crate) fn close(&self) {

@@ -42,11 +42,17 @@ impl Locks {
             return;
         }
         let is_detached = matches!(request.operation, Operation::Renew { .. });
-        let lifetime = if is_detached { lifetime.min(MAX_RECHECK_INTERVAL) } else { lifetime };
+        let lifetime = if is_detached {
+            lifetime.min(MAX_RECHECK_INTERVAL)
+        } else {
+            lifetime
+        };
         let detached = is_detached.then(|| (request.resource.clone(), lifetime));
         let due = self.runtime.now() + lifetime + SWEEP_INTERVAL;
         let mut expiries = self.expiries.locked();
-        expiries.entries.insert(request.claim, Expiry { due, detached });
+        expiries
+            .entries
+            .insert(request.claim, Expiry { due, detached });
         if !std::mem::replace(&mut expiries.is_sweeping, true) {
             self.runtime.spawn(sweep(Arc::clone(self)));
         }
@@ -63,8 +69,12 @@ async fn sweep(locks: Arc<Locks>) {
                 expiries.is_sweeping = false;
                 return;
             }
-            let due = expiries.entries.iter().filter(|(_, expiry)| expiry.due <= now);
-            due.map(|(claim, expiry)| (*claim, expiry.clone())).collect()
+            let due = expiries
+                .entries
+                .iter()
+                .filter(|(_, expiry)| expiry.due <= now);
+            due.map(|(claim, expiry)| (*claim, expiry.clone()))
+                .collect()
         };
         for batch in due.chunks(MAX_CONCURRENCY) {
             remove_ended(&locks, batch).await;
@@ -73,7 +83,11 @@ async fn sweep(locks: Arc<Locks>) {
 }
 
 async fn remove_ended(locks: &Locks, due: &[(ClaimId, Expiry)]) {
-    let checks = join_all(due.iter().map(|(claim, expiry)| has_ended(locks, *claim, expiry))).await;
+    let checks = join_all(
+        due.iter()
+            .map(|(claim, expiry)| has_ended(locks, *claim, expiry)),
+    )
+    .await;
     let mut ended = Vec::new();
     for ((claim, expiry), has_ended) in due.iter().zip(checks) {
         let mut expiries = locks.expiries.locked();
@@ -100,17 +114,30 @@ async fn remove_ended(locks: &Locks, due: &[(ClaimId, Expiry)]) {
 
 /// Returns false if the lock's key still names a detached claim, or cannot be read.
 async fn has_ended(locks: &Locks, claim: ClaimId, expiry: &Expiry) -> bool {
-    let Some((resource, _)) = &expiry.detached else { return true };
-    let Ok(node) = locks.servers.node_for(locks.slot(resource)) else { return false };
+    let Some((resource, _)) = &expiry.detached else {
+        return true;
+    };
+    let Ok(node) = locks.servers.node_for(locks.slot(resource)) else {
+        return false;
+    };
     // Avoid the connection for renewals, which hundreds of reads would delay.
-    let Ok(conn) = node.read_connection().await else { return false };
-    let read =
-        read_lock(locks, &conn, locks.space.keys(resource), locks.runtime.now() + IO_TIMEOUT);
+    let Ok(conn) = node.read_connection().await else {
+        return false;
+    };
+    let read = read_lock(
+        locks,
+        &conn,
+        locks.space.keys(resource),
+        locks.runtime.now() + IO_TIMEOUT,
+    );
     let Ok(view) = read.await else { return false };
     let Record::Foreign(value) = &view.holder.record else {
         return view.holder.record.claim() != Some(claim);
     };
-    let has_permits = permits::inspect(resource, value, view.now_us)
-        .is_some_and(|lock| lock.holders.iter().any(|holder| holder.claim == Some(claim)));
+    let has_permits = permits::inspect(resource, value, view.now_us).is_some_and(|lock| {
+        lock.holders
+            .iter()
+            .any(|holder| holder.claim == Some(claim))
+    });
     !has_permits && VotedFor::read(value).is_none_or(|vote| vote.claim != claim)
 }

@@ -41,7 +41,9 @@ pub(crate) struct Registry {
 
 impl Registry {
     pub(crate) fn client_info(&self, claim: ClaimId) -> Option<ClientInfo> {
-        self.info.as_ref().map(|client| client.info_for_claim(claim))
+        self.info
+            .as_ref()
+            .map(|client| client.info_for_claim(claim))
     }
 }
 
@@ -50,7 +52,10 @@ pub(crate) async fn inspect_lock(
     resource: ResourceName,
     deadline: Instant,
 ) -> Result<Inspection, Error> {
-    let conn = locks.servers.node_for(locks.slot(&resource))?.driver_conn()?;
+    let conn = locks
+        .servers
+        .node_for(locks.slot(&resource))?
+        .driver_conn()?;
     let read = async {
         let view = read_lock(locks, &conn, locks.space.keys(&resource), deadline).await?;
         let claims = view
@@ -66,8 +71,9 @@ pub(crate) async fn inspect_lock(
         };
         Ok((view, registries))
     };
-    let (view, registries) =
-        read.await.map_err(|error: CommandError| error.into_error(&locks.space))?;
+    let (view, registries) = read
+        .await
+        .map_err(|error: CommandError| error.into_error(&locks.space))?;
     Ok(to_inspection(resource, &view, &registries))
 }
 
@@ -83,12 +89,18 @@ pub(crate) async fn list_locks(
     let main = locks.servers.node_for(None)?.read_connection().await?;
     let registries = read_all_registries(locks, &main, timeout).await;
     let registries = registries.map_err(|error| error.into_error(&locks.space))?;
-    let claims = registries.values().flat_map(|registry| registry.claims.values());
+    let claims = registries
+        .values()
+        .flat_map(|registry| registry.claims.values());
     let resources: BTreeSet<ResourceName> = claims.map(|entry| entry.resource.clone()).collect();
     let total = resources.len();
     let views = resources.into_iter().map(|resource| async {
         let read = async {
-            let conn = locks.servers.node_for(locks.slot(&resource))?.read_connection().await?;
+            let conn = locks
+                .servers
+                .node_for(locks.slot(&resource))?
+                .read_connection()
+                .await?;
             let keys = locks.space.keys(&resource);
             let view = read_lock(locks, &conn, keys, runtime.now() + timeout).await;
             view.map_err(|error| error.into_error(&locks.space))
@@ -136,7 +148,11 @@ fn unreachable_lock(resource: ResourceName, registries: &Registries) -> Inspecti
                 ..ClaimInfo::default()
             };
             let is_waiter = entry.state == HoldState::Waiting;
-            if is_waiter { lock.waiters.push(info) } else { lock.holders.push(info) }
+            if is_waiter {
+                lock.waiters.push(info)
+            } else {
+                lock.holders.push(info)
+            }
         }
     }
     lock
@@ -149,7 +165,10 @@ pub(crate) async fn read_lock(
     deadline: Instant,
 ) -> Result<LockView, CommandError> {
     if !locks.rejects_scripts.load(Ordering::Relaxed) {
-        match locks.eval(conn, &inspect(keys.clone(), MAX_WAITERS), deadline).await {
+        match locks
+            .eval(conn, &inspect(keys.clone(), MAX_WAITERS), deadline)
+            .await
+        {
             // A forbidden command inside a script is rejected with ERR.
             Err(error)
                 if locks.events.is_read_only()
@@ -160,7 +179,9 @@ pub(crate) async fn read_lock(
             reply => return Ok(LockView::read(&reply?)?),
         }
     }
-    Ok(LockView::read(&read_without_script(locks, conn, &keys, deadline).await?)?)
+    Ok(LockView::read(
+        &read_without_script(locks, conn, &keys, deadline).await?,
+    )?)
 }
 
 /// Builds the reply of `inspect.lua` from commands of the ACL category `@read`. They are not
@@ -174,7 +195,11 @@ async fn read_without_script(
     let commands = vec![
         cmd("GET").arg(&keys.lock).clone(),
         cmd("PTTL").arg(&keys.lock).clone(),
-        cmd("LRANGE").arg(&keys.queue).arg(0).arg(MAX_WAITERS - 1).clone(),
+        cmd("LRANGE")
+            .arg(&keys.queue)
+            .arg(0)
+            .arg(MAX_WAITERS - 1)
+            .clone(),
         cmd("HGETALL").arg(&keys.places).clone(),
     ];
     let time = conn.request(&[cmd("TIME")], deadline);
@@ -183,7 +208,12 @@ async fn read_without_script(
         return Err(CommandError::Unknown);
     };
     let int_at = |reply: &Reply, index: usize| match reply {
-        Reply::Bytes(text) => str::from_utf8(text).ok()?.split(' ').nth(index)?.parse::<i64>().ok(),
+        Reply::Bytes(text) => str::from_utf8(text)
+            .ok()?
+            .split(' ')
+            .nth(index)?
+            .parse::<i64>()
+            .ok(),
         _ => None,
     };
     let time = match to_replies(time.await)?.pop() {
@@ -197,9 +227,18 @@ async fn read_without_script(
         let left_us = int_at(&entry[1], 1)? - now_us;
         (left_us > 0).then(|| [claim.clone(), Reply::Int(left_us)])
     });
-    let value = if *value == Reply::Nil { Reply::Bytes(Vec::new()) } else { value.clone() };
+    let value = if *value == Reply::Nil {
+        Reply::Bytes(Vec::new())
+    } else {
+        value.clone()
+    };
     let waiters = Reply::List(waiters.flatten().collect());
-    Ok(Reply::List(vec![value, pttl.clone(), Reply::Int(now_us), waiters]))
+    Ok(Reply::List(vec![
+        value,
+        pttl.clone(),
+        Reply::Int(now_us),
+        waiters,
+    ]))
 }
 
 /// Reads the registry entries of these claims, and their clients' info, where they exist.
@@ -223,13 +262,20 @@ pub(crate) async fn read_registries(
         read
     });
     let results = pipeline(locks, conn, commands.collect(), deadline).await?;
-    let registries = clients.into_iter().zip(results).map(|((client, claims), reply)| {
-        let fields =
-            std::iter::once("about".to_owned()).chain(claims.into_iter().map(registry_field));
-        let Reply::List(values) = reply else { return (client, Registry::default()) };
-        let fields = fields.map(|field| Reply::Bytes(field.into_bytes())).zip(values);
-        (client, parse_registry(client, fields))
-    });
+    let registries = clients
+        .into_iter()
+        .zip(results)
+        .map(|((client, claims), reply)| {
+            let fields =
+                std::iter::once("about".to_owned()).chain(claims.into_iter().map(registry_field));
+            let Reply::List(values) = reply else {
+                return (client, Registry::default());
+            };
+            let fields = fields
+                .map(|field| Reply::Bytes(field.into_bytes()))
+                .zip(values);
+            (client, parse_registry(client, fields))
+        });
     Ok(registries.collect())
 }
 
@@ -252,13 +298,19 @@ pub(crate) async fn read_all_registries(
     let clients: Vec<u64> = members.into_iter().filter_map(parse_client).collect();
     let mut results = Vec::with_capacity(clients.len());
     for batch in clients.chunks(REGISTRY_BATCH_SIZE) {
-        let commands = batch.iter().map(|client| key_cmd("HGETALL", &locks.space.client(*client)));
+        let commands = batch
+            .iter()
+            .map(|client| key_cmd("HGETALL", &locks.space.client(*client)));
         let deadline = deadline(REGISTRY_TIMEOUT_FACTOR);
         results.extend(pipeline(locks, conn, commands.collect(), deadline).await?);
     }
     let registries = clients.into_iter().zip(results).map(|(client, reply)| {
-        let Reply::List(items) = reply else { return (client, Registry::default()) };
-        let fields = items.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
+        let Reply::List(items) = reply else {
+            return (client, Registry::default());
+        };
+        let fields = items
+            .chunks_exact(2)
+            .map(|pair| (pair[0].clone(), pair[1].clone()));
         (client, parse_registry(client, fields))
     });
     Ok(registries.collect())
@@ -277,11 +329,16 @@ async fn pipeline(
     let mut redirects = 0;
     loop {
         let replies = to_replies(conn.request(&commands, deadline).await)?;
-        let Some(rejection) = replies.iter().find(|reply| matches!(reply, Reply::Error(..))) else {
+        let Some(rejection) = replies
+            .iter()
+            .find(|reply| matches!(reply, Reply::Error(..)))
+        else {
             return Ok(replies);
         };
         let error = CommandError::rejected(rejection.clone(), "HGETALL");
-        conn = locks.follow_redirect(error, &conn, redirects, deadline).await?;
+        conn = locks
+            .follow_redirect(error, &conn, redirects, deadline)
+            .await?;
         redirects += 1;
     }
 }
@@ -289,7 +346,9 @@ async fn pipeline(
 fn parse_registry(client: u64, fields: impl Iterator<Item = (Reply, Reply)>) -> Registry {
     let mut registry = Registry::default();
     for (field, value) in fields {
-        let (Reply::Bytes(field), Reply::Bytes(value)) = (field, value) else { continue };
+        let (Reply::Bytes(field), Reply::Bytes(value)) = (field, value) else {
+            continue;
+        };
         if field == b"about" {
             registry.info = StoredClient::from_json(&value);
         } else if let Some(claim) = registry_claim(client, &field)
@@ -314,28 +373,39 @@ fn to_inspection(resource: ResourceName, view: &LockView, registries: &Registrie
     let ttl = view.holder.left;
     let holder = match &view.holder.record {
         Record::Free => None,
-        Record::Held(claim, delay) if ttl.is_some_and(|left| left <= *delay) => {
-            Some(ClaimInfo { state: ClaimState::Cooldown, ..describe(*claim, ttl) })
-        }
+        Record::Held(claim, delay) if ttl.is_some_and(|left| left <= *delay) => Some(ClaimInfo {
+            state: ClaimState::Cooldown,
+            ..describe(*claim, ttl)
+        }),
         Record::Held(claim, _) => Some(describe(*claim, ttl)),
-        Record::Cooldown(claim) => {
-            Some(ClaimInfo { state: ClaimState::Cooldown, ..describe(*claim, ttl) })
-        }
-        Record::Revoked(claim) => {
-            Some(ClaimInfo { state: ClaimState::Revoked, ..describe(*claim, ttl) })
-        }
+        Record::Cooldown(claim) => Some(ClaimInfo {
+            state: ClaimState::Cooldown,
+            ..describe(*claim, ttl)
+        }),
+        Record::Revoked(claim) => Some(ClaimInfo {
+            state: ClaimState::Revoked,
+            ..describe(*claim, ttl)
+        }),
         Record::Foreign(value) => {
             let foreign = Some(String::from_utf8_lossy(value).into_owned());
-            Some(ClaimInfo { foreign, lease_left: ttl, ..ClaimInfo::default() })
+            Some(ClaimInfo {
+                foreign,
+                lease_left: ttl,
+                ..ClaimInfo::default()
+            })
         }
     };
-    let waiters = view
-        .waiters
-        .iter()
-        .map(|waiter| ClaimInfo { token: None, ..describe(waiter.claim, Some(waiter.left)) });
+    let waiters = view.waiters.iter().map(|waiter| ClaimInfo {
+        token: None,
+        ..describe(waiter.claim, Some(waiter.left))
+    });
     let holders = holder.into_iter().collect();
     let waiters = waiters.collect();
-    Inspection { holders, waiters, ..Inspection::free(resource) }
+    Inspection {
+        holders,
+        waiters,
+        ..Inspection::free(resource)
+    }
 }
 
 /// Describes a claim from the registries. `now_us` is the server's time.
@@ -357,7 +427,11 @@ pub(crate) fn claim_info(
         token: entry.and_then(|entry| entry.token),
         since: entry.map(age),
         about: registry.and_then(|registry| registry.client_info(claim)),
-        state: if detached { ClaimState::Detached } else { ClaimState::Live },
+        state: if detached {
+            ClaimState::Detached
+        } else {
+            ClaimState::Live
+        },
         ..ClaimInfo::default()
     }
 }

@@ -79,7 +79,15 @@ impl Script {
         call: Call,
         handler: fn(&Arc<Locks>, Script, Result<WireReply, CommandError>),
     ) -> Script {
-        Script { request, conn, call, handler, fanout: None, redirects: 0, asking: false }
+        Script {
+            request,
+            conn,
+            call,
+            handler,
+            fanout: None,
+            redirects: 0,
+            asking: false,
+        }
     }
 }
 
@@ -96,7 +104,11 @@ impl Locks {
     pub(crate) fn client_info(&self) -> String {
         let labelled = self.events.labels().append_all(&self.base_info);
         let info = labelled.unwrap_or_else(|| self.base_info.clone());
-        self.events.monitoring().usage.append_report(&info).unwrap_or(info)
+        self.events
+            .monitoring()
+            .usage
+            .append_report(&info)
+            .unwrap_or(info)
     }
 
     pub(crate) fn claims(&self) -> MutexGuard<'_, ClaimTable> {
@@ -115,12 +127,12 @@ impl Locks {
         if self.is_for_permits(&request) {
             return self.send_to_permits(request);
         }
-        let conn =
-            self.servers.node_for(self.slot(&request.resource)).and_then(|node| {
-                match request.operation {
-                    Operation::Renew { .. } => node.driver_conn(),
-                    _ => node.connection(request.awaited),
-                }
+        let conn = self
+            .servers
+            .node_for(self.slot(&request.resource))
+            .and_then(|node| match request.operation {
+                Operation::Renew { .. } => node.driver_conn(),
+                _ => node.connection(request.awaited),
             });
         match (request.operation, conn) {
             (Operation::Release(mode), conn) => return self.release(request, mode, conn),
@@ -159,7 +171,9 @@ impl Locks {
 
     pub(crate) fn reply(&self, request: &Request, reply: Reply) {
         let reply = map_error(reply, |error| {
-            error.with_engine(super::NAME).with_resource(&request.resource)
+            error
+                .with_engine(super::NAME)
+                .with_resource(&request.resource)
         });
         self.events.send(request.reply_event(reply));
     }
@@ -260,10 +274,15 @@ impl Locks {
         let mut by_source = false;
         let mut redirects = 0;
         loop {
-            match single_reply(conn.request(&[eval_cmd(call, by_source)], deadline).await, name) {
+            match single_reply(
+                conn.request(&[eval_cmd(call, by_source)], deadline).await,
+                name,
+            ) {
                 Err(error) if error.has_code("NOSCRIPT") && !by_source => by_source = true,
                 Err(error) => {
-                    conn = self.follow_redirect(error, &conn, redirects, deadline).await?;
+                    conn = self
+                        .follow_redirect(error, &conn, redirects, deadline)
+                        .await?;
                     setup(&conn);
                     redirects += 1;
                 }
@@ -278,18 +297,32 @@ impl Locks {
         request: &Request,
         life: Duration,
     ) -> Result<(), CommandError> {
-        let conn = &self.servers.main_conn().map_err(|_| CommandError::NotSent)?;
+        let conn = &self
+            .servers
+            .main_conn()
+            .map_err(|_| CommandError::NotSent)?;
         if request.claim.client() == self.client {
             // The client may exit before the registry writer has stored its info.
-            let header = ClientRegistry { client: self.client, life, about: &self.client_info() };
+            let header = ClientRegistry {
+                client: self.client,
+                life,
+                about: &self.client_info(),
+            };
             let call = leasehold_wire::registry(&self.space, header, &[], &[]);
             self.eval(conn, &call, request.deadline).await?;
         }
         // Mark it first, so that the registry writer does not overwrite it with an ordinary entry.
         let token = self.claims().mark_detached(request.claim);
         self.unregister_after(request, life);
-        let hold = Detach { claim: request.claim, life, token, resource: request.resource.clone() };
-        self.eval(conn, &detach(&self.space, &hold), request.deadline).await.map(|_| ())
+        let hold = Detach {
+            claim: request.claim,
+            life,
+            token,
+            resource: request.resource.clone(),
+        };
+        self.eval(conn, &detach(&self.space, &hold), request.deadline)
+            .await
+            .map(|_| ())
     }
 
     /// Removes a claim from the registry of its client, which may have exited.
@@ -299,20 +332,28 @@ impl Locks {
         self.runtime.spawn(async move {
             if let Ok(conn) = locks.servers.main_conn() {
                 // A failure is harmless: a hold is only shown if the lock's key names it.
-                let _ = locks.eval(&conn, &call, locks.runtime.now() + IO_TIMEOUT).await;
+                let _ = locks
+                    .eval(&conn, &call, locks.runtime.now() + IO_TIMEOUT)
+                    .await;
             }
         });
     }
 }
 
 pub(crate) fn to_blocker(state: &LockState) -> Blocker {
-    Blocker { by: state.record.claim(), lease_left: state.left }
+    Blocker {
+        by: state.record.claim(),
+        lease_left: state.left,
+    }
 }
 
 fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, CommandError>) {
     let Script { request, conn, .. } = script;
     let (others_wait, tokens) = match reply.and_then(|reply| Ok(RenewOutcome::read(&reply)?)) {
-        Ok(RenewOutcome::Renewed { others_wait, tokens }) => (others_wait, tokens),
+        Ok(RenewOutcome::Renewed {
+            others_wait,
+            tokens,
+        }) => (others_wait, tokens),
         Ok(RenewOutcome::Lost) => {
             // Another client's claim may be in a permit record. The request does not show that.
             let may_have_permits =
@@ -321,7 +362,9 @@ fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
                 true => locks.send_to_permits(request.clone()),
                 false => Some(Reply::Renew(Ok(RenewReply::Lost))),
             };
-            return reply.into_iter().for_each(|reply| locks.reply(&request, reply));
+            return reply
+                .into_iter()
+                .for_each(|reply| locks.reply(&request, reply));
         }
         Ok(RenewOutcome::Free) => {
             locks.reply(&request, Reply::Renew(Ok(RenewReply::Lost)));
@@ -331,9 +374,19 @@ fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
             return locks.reply(&request, request.refuse(error.into_error(&locks.space)));
         }
     };
-    let Operation::Renew { detached, tokens: wanted } = request.operation else { return };
+    let Operation::Renew {
+        detached,
+        tokens: wanted,
+    } = request.operation
+    else {
+        return;
+    };
     let block = locks.token_block(&request.resource, tokens);
-    let renewed = Renewed { bound: LeaseSpan::FromSend(request.terms.ttl), block, others_wait };
+    let renewed = Renewed {
+        bound: LeaseSpan::FromSend(request.terms.ttl),
+        block,
+        others_wait,
+    };
     let durable = request.durability != Durability::Server;
     if !detached && !durable && (block.is_some() || wanted == 0) {
         return locks.reply(&request, Reply::Renew(Ok(RenewReply::Renewed(renewed))));
@@ -342,10 +395,16 @@ fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
     locks.runtime.clone().spawn(async move {
         if block.is_none() && wanted > 0 {
             // If this fails, the next renewal that requests tokens retries.
-            let _ = locks.raise_counter(&conn, &request.resource, request.deadline).await;
+            let _ = locks
+                .raise_counter(&conn, &request.resource, request.deadline)
+                .await;
         }
         let life = request.terms.ttl + request.terms.lock_delay;
-        let stored = if detached { locks.register_detached(&request, life).await } else { Ok(()) };
+        let stored = if detached {
+            locks.register_detached(&request, life).await
+        } else {
+            Ok(())
+        };
         if let Err(error) = stored {
             return locks.reply(&request, request.refuse(error.into_error(&locks.space)));
         }
@@ -364,8 +423,10 @@ impl Locks {
         resource: &ResourceName,
         (last, count): (u64, u32),
     ) -> Option<Block> {
-        let first =
-            self.valid_token(resource, last.checked_sub(u64::from(count).checked_sub(1)?)?)?;
+        let first = self.valid_token(
+            resource,
+            last.checked_sub(u64::from(count).checked_sub(1)?)?,
+        )?;
         Some(Block { first, count })
     }
 
@@ -374,14 +435,30 @@ impl Locks {
         // The renewal's reply may have been late, and an overdue request closes its connection.
         request.deadline = request.deadline.max(self.runtime.now() + IO_TIMEOUT);
         let dummy = ClaimId::new(self.client, self.runtime.random());
-        let call = release(self.keys(&request), dummy, ReleaseMode::Own { keep: Duration::ZERO });
+        let call = release(
+            self.keys(&request),
+            dummy,
+            ReleaseMode::Own {
+                keep: Duration::ZERO,
+            },
+        );
         let handler = |_: &Arc<Locks>, _: Script, _: Result<WireReply, CommandError>| {};
-        self.run(Script::new(request, conn, call, handler), SendKind::First, false);
+        self.run(
+            Script::new(request, conn, call, handler),
+            SendKind::First,
+            false,
+        );
     }
 }
 
 pub(crate) fn reject(request: &Request, error: Error) -> Option<Reply> {
-    Some(request.refuse(error.with_engine(super::NAME).with_resource(&request.resource)))
+    Some(
+        request.refuse(
+            error
+                .with_engine(super::NAME)
+                .with_resource(&request.resource),
+        ),
+    )
 }
 
 pub(crate) fn key_cmd(name: &str, key: &str) -> Cmd {

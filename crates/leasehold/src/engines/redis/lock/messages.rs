@@ -15,13 +15,25 @@ impl Locks {
             Some(Push::Granted { claim, .. }) if self.has_permits(claim) => {
                 self.events.send(Event::AskAgain(claim))
             }
-            Some(Push::Granted { claim, ask: request_no, counter, spare }) => {
+            Some(Push::Granted {
+                claim,
+                ask: request_no,
+                counter,
+                spare,
+            }) => {
                 // A finished claim needs no grant.
-                let Some(resource) = self.claims().resource(claim) else { return };
+                let Some(resource) = self.claims().resource(claim) else {
+                    return;
+                };
                 match self.valid_token(&resource, counter) {
                     Some(token) => {
                         let bound = LeaseSpan::FromClaim(request_no);
-                        self.on_pushed_grant(Grant { claim, token, spare, bound });
+                        self.on_pushed_grant(Grant {
+                            claim,
+                            token,
+                            spare,
+                            bound,
+                        });
                     }
                     // The store has lost its counter, so this grant is invalid. The waiter claims
                     // again once the counter has been raised.
@@ -43,7 +55,9 @@ impl Locks {
         if wake {
             self.registry_wake.notify_one();
         }
-        let Some(mut request) = durable else { return self.events.send(Event::Granted(grant)) };
+        let Some(mut request) = durable else {
+            return self.events.send(Event::Granted(grant));
+        };
         request.deadline = now + request.terms.place_margin;
         let events = self.events.clone();
         self.when_durable(request, move |confirmed| {
@@ -61,8 +75,9 @@ impl Locks {
             let server = locks.servers.node_for(locks.slot(&resource));
             if let Ok(conn) = server.and_then(|server| server.driver_conn()) {
                 // If this fails, the reply to the next request reports it.
-                let _ =
-                    locks.raise_counter(&conn, &resource, locks.runtime.now() + IO_TIMEOUT).await;
+                let _ = locks
+                    .raise_counter(&conn, &resource, locks.runtime.now() + IO_TIMEOUT)
+                    .await;
             }
             locks.events.send(Event::AskAgain(claim));
         });

@@ -46,7 +46,11 @@ impl Locks {
         let command = eval_cmd(&probe::publish(self.space.keys(resource)), true);
         let locks = Arc::clone(self);
         let on_reply = Box::new(move |values| {
-            let Notifications { is_probed, is_rejected, .. } = &locks.notifications;
+            let Notifications {
+                is_probed,
+                is_rejected,
+                ..
+            } = &locks.notifications;
             match single_reply(values, "EVAL") {
                 Ok(reply) => is_rejected.store(reply != Reply::Int(1), Ordering::Release),
                 // Without `EVAL`, another probe would fail too.
@@ -54,7 +58,10 @@ impl Locks {
                 Err(_) => is_probed.store(false, Ordering::Release),
             }
         });
-        if conn.send(&[command], self.runtime.now() + IO_TIMEOUT, on_reply).is_err() {
+        if conn
+            .send(&[command], self.runtime.now() + IO_TIMEOUT, on_reply)
+            .is_err()
+        {
             self.notifications.is_probed.store(false, Ordering::Release);
         }
     }

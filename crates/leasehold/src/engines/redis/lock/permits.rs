@@ -40,8 +40,14 @@ pub(crate) fn start(locks: &Arc<Locks>, context: &Context) {
 
 /// Reads the holders and waiters of a record. `None` if `value` is not one, or has a newer format.
 pub(crate) fn inspect(resource: &ResourceName, value: &[u8], now_us: u64) -> Option<Inspection> {
-    let stored = to_stored(FoundRecord { left: None, value: value.to_vec(), now_us });
-    text::inspect(resource.clone(), &stored).ok().filter(|_| stored.blocker.is_none())
+    let stored = to_stored(FoundRecord {
+        left: None,
+        value: value.to_vec(),
+        now_us,
+    });
+    text::inspect(resource.clone(), &stored)
+        .ok()
+        .filter(|_| stored.blocker.is_none())
 }
 
 impl Locks {
@@ -58,7 +64,9 @@ impl Locks {
     }
 
     pub(crate) fn has_permits(&self, claim: ClaimId) -> bool {
-        self.permits.get().is_some_and(|permits| permits.claims.contains(claim))
+        self.permits
+            .get()
+            .is_some_and(|permits| permits.claims.contains(claim))
     }
 
     pub(crate) fn handle_record_message(&self, message: &[u8]) {
@@ -75,8 +83,15 @@ impl Locks {
     }
 
     pub(crate) fn send_to_permits(self: &Arc<Locks>, request: Request) -> Option<Reply> {
-        let Some(engine) = self.permits.get().map(|permits| Arc::clone(&permits.engine)) else {
-            return reject(&request, Error::unsupported("more than one permit per resource"));
+        let Some(engine) = self
+            .permits
+            .get()
+            .map(|permits| Arc::clone(&permits.engine))
+        else {
+            return reject(
+                &request,
+                Error::unsupported("more than one permit per resource"),
+            );
         };
         let detach_for = match request.operation {
             Operation::Claim(_) => {
@@ -107,10 +122,15 @@ impl Locks {
             }
             _ => None,
         };
-        let Some(life) = detach_for else { return engine.send(request) };
+        let Some(life) = detach_for else {
+            return engine.send(request);
+        };
         let locks = Arc::clone(self);
         self.runtime.spawn(async move {
-            let reply = match (locks.register_detached(&request, life).await, request.operation) {
+            let reply = match (
+                locks.register_detached(&request, life).await,
+                request.operation,
+            ) {
                 // A hold must not be detached if other processes cannot find it.
                 (Err(error), Operation::Renew { .. }) => {
                     Some(request.refuse(error.into_error(&locks.space)))
@@ -163,7 +183,10 @@ impl Locks {
                 }
                 permits.engine.send(request.clone())
             }
-            None => reject(&request, Error::unsupported("more than one permit per resource")),
+            None => reject(
+                &request,
+                Error::unsupported("more than one permit per resource"),
+            ),
         };
         drop(claims);
         if let Some(reply) = reply {
@@ -191,9 +214,12 @@ impl RedisRecords {
         locks.probe_publish(&conn, name);
         let call = locks.declare_keys(call(&locks));
         let raise = |conn: &_| locks.init_slot(conn, name);
-        let reply =
-            locks.eval_with_setup(&conn, &call, locks.runtime.now() + IO_TIMEOUT, raise).await;
-        reply.and_then(|reply| Ok(parse(&reply)?)).map_err(|error| error.into_error(&locks.space))
+        let reply = locks
+            .eval_with_setup(&conn, &call, locks.runtime.now() + IO_TIMEOUT, raise)
+            .await;
+        reply
+            .and_then(|reply| Ok(parse(&reply)?))
+            .map_err(|error| error.into_error(&locks.space))
     }
 
     /// Enters the mutex queue, or refreshes the claim's entry. Returns `None` if the claim was
@@ -204,24 +230,32 @@ impl RedisRecords {
         options: ClaimOptions,
     ) -> Result<Option<ClaimReply>, Error> {
         // The record's token replaces that of the mutex grant.
-        let options = ClaimOptions { spare: 0, ..options };
+        let options = ClaimOptions {
+            spare: 0,
+            ..options
+        };
         loop {
             let call =
                 |locks: &Locks| claim(locks.keys(request), request.claim, request.terms, options);
-            return Ok(match self.call(&request.resource, call, ClaimOutcome::read).await? {
-                ClaimOutcome::Again => continue,
-                ClaimOutcome::Queued(holder) => Some(ClaimReply::Queued(to_blocker(&holder))),
-                ClaimOutcome::Stale => Some(ClaimReply::Stale),
-                ClaimOutcome::Granted { .. } => None,
-                ClaimOutcome::Busy(_) => {
-                    // Do not wait for the whole request to succeed. On a slow network, this extra
-                    // round trip could make every retry time out.
-                    if let Some(permits) = self.locks()?.permits.get() {
-                        permits.claims.on_left_foreign_queue(request.claim);
+            return Ok(
+                match self
+                    .call(&request.resource, call, ClaimOutcome::read)
+                    .await?
+                {
+                    ClaimOutcome::Again => continue,
+                    ClaimOutcome::Queued(holder) => Some(ClaimReply::Queued(to_blocker(&holder))),
+                    ClaimOutcome::Stale => Some(ClaimReply::Stale),
+                    ClaimOutcome::Granted { .. } => None,
+                    ClaimOutcome::Busy(_) => {
+                        // Do not wait for the whole request to succeed. On a slow network, this extra
+                        // round trip could make every retry time out.
+                        if let Some(permits) = self.locks()?.permits.get() {
+                            permits.claims.on_left_foreign_queue(request.claim);
+                        }
+                        None
                     }
-                    None
-                }
-            });
+                },
+            );
         }
     }
 
@@ -233,11 +267,16 @@ impl RedisRecords {
     ) -> Result<Option<ReleaseReply>, Error> {
         loop {
             let call = |locks: &Locks| release(locks.keys(request), request.claim, mode);
-            return Ok(match self.call(&request.resource, call, ReleaseOutcome::read).await? {
-                ReleaseOutcome::Again => continue,
-                ReleaseOutcome::Released => Some(ReleaseReply::Released),
-                ReleaseOutcome::Absent | ReleaseOutcome::Taken(_) => None,
-            });
+            return Ok(
+                match self
+                    .call(&request.resource, call, ReleaseOutcome::read)
+                    .await?
+                {
+                    ReleaseOutcome::Again => continue,
+                    ReleaseOutcome::Released => Some(ReleaseReply::Released),
+                    ReleaseOutcome::Absent | ReleaseOutcome::Taken(_) => None,
+                },
+            );
         }
     }
 }
@@ -256,14 +295,25 @@ impl RecordStore for RedisRecords {
     const HAS_FOREIGN_QUEUE: bool = true;
 
     fn notifies(&self) -> bool {
-        self.0.upgrade().is_some_and(|locks| locks.notifications.are_delivered())
+        self.0
+            .upgrade()
+            .is_some_and(|locks| locks.notifications.are_delivered())
     }
 
     async fn create(&self, name: &ResourceName, text: &str, entry: &str) -> Result<Write, Error> {
         // The fifth field of a queue entry is its lifetime.
-        let micros = entry.split(' ').nth(4).and_then(|life| life.parse().ok()).unwrap_or(0);
+        let micros = entry
+            .split(' ')
+            .nth(4)
+            .and_then(|life| life.parse().ok())
+            .unwrap_or(0);
         let place_life = Duration::from_micros(micros);
-        let new = NewRecord { text, life: record_ttl(text), place: entry, place_life };
+        let new = NewRecord {
+            text,
+            life: record_ttl(text),
+            place: entry,
+            place_life,
+        };
         let call = |locks: &Locks| create(locks.space.keys(name), new);
         let outcome = self.call(name, call, RecordOutcome::read).await?;
         Ok(match outcome {
@@ -274,9 +324,21 @@ impl RecordStore for RedisRecords {
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
-        let Change { version, time_base, valid_for, text, notifications } = change;
+        let Change {
+            version,
+            time_base,
+            valid_for,
+            text,
+            notifications,
+        } = change;
         let base_us = time_base.map(|base| base.as_nanos() / 1000);
-        let new = RecordSwap { write: version, base_us, valid_for, text, life: record_ttl(text) };
+        let new = RecordSwap {
+            write: version,
+            base_us,
+            valid_for,
+            text,
+            life: record_ttl(text),
+        };
         let messages = notifications.iter().map(|notification| RecordMessage {
             client: notification.client,
             text: &notification.message,
@@ -294,12 +356,14 @@ impl RecordStore for RedisRecords {
 
     async fn send_to_foreign_queue(&self, request: &Request) -> Result<Option<Reply>, Error> {
         Ok(match request.operation {
-            Operation::Claim(options) => {
-                self.join_mutex_queue(request, options).await?.map(|reply| Reply::Claim(Ok(reply)))
-            }
-            Operation::Release(mode) => {
-                self.leave_mutex_queue(request, mode).await?.map(|reply| Reply::Release(Ok(reply)))
-            }
+            Operation::Claim(options) => self
+                .join_mutex_queue(request, options)
+                .await?
+                .map(|reply| Reply::Claim(Ok(reply))),
+            Operation::Release(mode) => self
+                .leave_mutex_queue(request, mode)
+                .await?
+                .map(|reply| Reply::Release(Ok(reply))),
             Operation::Renew { .. } => None,
         })
     }
@@ -307,11 +371,19 @@ impl RecordStore for RedisRecords {
     async fn load_durable(&self, request: &Request) -> Result<Stored, Error> {
         let locks = self.locks()?;
         let (sender, confirmed) = tokio::sync::oneshot::channel();
-        let empty =
-            NewRecord { text: "", life: Duration::ZERO, place: "", place_life: Duration::ZERO };
+        let empty = NewRecord {
+            text: "",
+            life: Duration::ZERO,
+            place: "",
+            place_life: Duration::ZERO,
+        };
         let read = create(locks.keys(request), empty);
         // The receiver may have been dropped.
-        locks.read_durably(request.clone(), read, Box::new(|reply| drop(sender.send(reply))));
+        locks.read_durably(
+            request.clone(),
+            read,
+            Box::new(|reply| drop(sender.send(reply))),
+        );
         let reply = confirmed.await.unwrap_or_else(|_| Err(closed_error()))?;
         Ok(match RecordOutcome::read(&reply) {
             Ok(RecordOutcome::Found(found)) => to_stored(found),
@@ -341,8 +413,13 @@ impl RecordStore for RedisRecords {
 /// The time from a record's base until its last lease or queue entry expires.
 fn record_ttl(text: &str) -> Duration {
     const BASE: Instant = Instant::from_nanos(1 << 60);
-    let Ok(record) = Record::read(text, BASE, 1) else { return Duration::ZERO };
-    let holds = record.holds.iter().map(|hold| hold.lease_end + hold.lock_delay);
+    let Ok(record) = Record::read(text, BASE, 1) else {
+        return Duration::ZERO;
+    };
+    let holds = record
+        .holds
+        .iter()
+        .map(|hold| hold.lease_end + hold.lock_delay);
     let ends = holds.chain(record.places.iter().map(|entry| entry.end));
     ends.max().map_or(Duration::ZERO, |end| end.since(BASE))
 }
@@ -351,15 +428,34 @@ fn to_stored(found: FoundRecord) -> Stored {
     let instant = |micros: u64| Instant::from_nanos(micros.saturating_mul(1000));
     let now = instant(found.now_us);
     if found.value.is_empty() && found.left == Some(Duration::ZERO) {
-        return Stored { now, time_base: now, ..Stored::absent() };
+        return Stored {
+            now,
+            time_base: now,
+            ..Stored::absent()
+        };
     }
     let Some(value) = RecordValue::read(&found.value) else {
         let holder = LockValue::read(&found.value).claim();
-        let blocker = Some(Blocker { by: holder, lease_left: found.left });
-        return Stored { version: Stored::FOREIGN_VERSION, now, blocker, ..Stored::absent() };
+        let blocker = Some(Blocker {
+            by: holder,
+            lease_left: found.left,
+        });
+        return Stored {
+            version: Stored::FOREIGN_VERSION,
+            now,
+            blocker,
+            ..Stored::absent()
+        };
     };
     let version = value.write;
     let token_base = value.token_base;
     let time_base = instant(value.base_us);
-    Stored { version, token_base, time_base, now, text: value.text.to_owned(), blocker: None }
+    Stored {
+        version,
+        token_base,
+        time_base,
+        now,
+        text: value.text.to_owned(),
+        blocker: None,
+    }
 }

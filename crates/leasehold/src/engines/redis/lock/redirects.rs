@@ -33,7 +33,9 @@ impl Locks {
                 return (script.handler)(&locks, script, Err(CommandError::NotSent));
             };
             if matches!(script.request.operation, Operation::Claim(_)) {
-                locks.claims().reroute(script.request.claim, &script.conn, &next.conn);
+                locks
+                    .claims()
+                    .reroute(script.request.claim, &script.conn, &next.conn);
             }
             script.conn = next.conn;
             script.asking = next.asking;
@@ -54,7 +56,12 @@ impl Locks {
         let Some((cluster, redirect)) = self.servers.on_rejection(conn, &error) else {
             return Err(error);
         };
-        let rejected = Redirected { conn, redirects, follows_ask: false, deadline };
+        let rejected = Redirected {
+            conn,
+            redirects,
+            follows_ask: false,
+            deadline,
+        };
         let next = cluster.follow(&redirect, rejected).await;
         next.map(|next| next.conn).ok_or(CommandError::NotSent)
     }
@@ -71,13 +78,17 @@ impl Locks {
         let locks = Arc::clone(self);
         let resource = resource.clone();
         let sent_on = Arc::clone(conn);
-        let on_reply = Box::new(move |values| match single_reply(values, "raise").map(counter) {
-            Ok(Ok(counter)) => {
-                locks.token_floor(&resource).fetch_max(counter, Ordering::AcqRel);
-            }
-            // The next request raises it.
-            _ => sent_on.forget_slot(locks.slot(&resource)),
-        });
+        let on_reply = Box::new(
+            move |values| match single_reply(values, "raise").map(counter) {
+                Ok(Ok(counter)) => {
+                    locks
+                        .token_floor(&resource)
+                        .fetch_max(counter, Ordering::AcqRel);
+                }
+                // The next request raises it.
+                _ => sent_on.forget_slot(locks.slot(&resource)),
+            },
+        );
         // If this cannot be sent, neither can the request that follows it.
         let _ = conn.send(&[raise], self.runtime.now() + IO_TIMEOUT, on_reply);
     }

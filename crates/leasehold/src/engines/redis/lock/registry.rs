@@ -32,7 +32,9 @@ pub(crate) async fn run_writer(locks: Arc<Locks>) {
     loop {
         let woken = pin!(locks.registry_wake.notified());
         let counts = pin!(usage.changed.notified());
-        runtime.timeout_at(refresh_at.min(usage.report_due()), select(woken, counts)).await;
+        runtime
+            .timeout_at(refresh_at.min(usage.report_due()), select(woken, counts))
+            .await;
         if let Some(last) = last_write {
             runtime.sleep_until(last + WRITE_INTERVAL).await;
         }
@@ -81,7 +83,10 @@ async fn write_delta(
     let space = &locks.space;
     let Some(max_ttl) = max_ttl else {
         let call = forget(space, locks.client, None);
-        return locks.eval(conn, &call, locks.runtime.now() + IO_TIMEOUT).await.map(|_| None);
+        return locks
+            .eval(conn, &call, locks.runtime.now() + IO_TIMEOUT)
+            .await
+            .map(|_| None);
     };
     let info = locks.client_info();
     let mut removed = delta.removed.as_slice();
@@ -93,12 +98,21 @@ async fn write_delta(
         }
         let to_remove = take_batch(&mut removed);
         let to_write = take_batch(&mut changes);
-        let header =
-            ClientRegistry { client: locks.client, life: registry_ttl(max_ttl), about: &info };
+        let header = ClientRegistry {
+            client: locks.client,
+            life: registry_ttl(max_ttl),
+            about: &info,
+        };
         let call = registry(space, header, to_remove, to_write);
-        let reply = locks.eval(conn, &call, locks.runtime.now() + IO_TIMEOUT).await?;
+        let reply = locks
+            .eval(conn, &call, locks.runtime.now() + IO_TIMEOUT)
+            .await?;
         if removed.is_empty() && changes.is_empty() {
-            return Ok(Some(leasehold_wire::counter(reply)?.try_into().unwrap_or(usize::MAX)));
+            return Ok(Some(
+                leasehold_wire::counter(reply)?
+                    .try_into()
+                    .unwrap_or(usize::MAX),
+            ));
         }
     }
 }
@@ -111,7 +125,11 @@ fn take_batch<'a, T>(rest: &mut &'a [T]) -> &'a [T] {
 
 pub(crate) async fn write_entry(locks: &Locks, change: Change, deadline: Instant) {
     let life = registry_ttl(locks.claims().max_lifetime().unwrap_or_default());
-    let header = ClientRegistry { client: locks.client, life, about: &locks.client_info() };
+    let header = ClientRegistry {
+        client: locks.client,
+        life,
+        about: &locks.client_info(),
+    };
     let call = registry(&locks.space, header, &[], &[change]);
     let written = match locks.servers.main_conn() {
         Ok(conn) => locks.eval(&conn, &call, deadline).await.is_ok(),
@@ -125,12 +143,20 @@ pub(crate) async fn write_entry(locks: &Locks, change: Change, deadline: Instant
 
 /// Removes entries immediately. Returns false on failure.
 pub(crate) async fn remove(locks: &Locks, claims: &[ClaimId]) -> bool {
-    let (Ok(conn), false) = (locks.servers.main_conn(), locks.is_closing()) else { return false };
+    let (Ok(conn), false) = (locks.servers.main_conn(), locks.is_closing()) else {
+        return false;
+    };
     // The script never shortens a registry's TTL.
-    let header =
-        ClientRegistry { client: locks.client, life: WRITE_INTERVAL, about: &locks.client_info() };
+    let header = ClientRegistry {
+        client: locks.client,
+        life: WRITE_INTERVAL,
+        about: &locks.client_info(),
+    };
     let call = registry(&locks.space, header, claims, &[]);
-    locks.eval(&conn, &call, locks.runtime.now() + IO_TIMEOUT).await.is_ok()
+    locks
+        .eval(&conn, &call, locks.runtime.now() + IO_TIMEOUT)
+        .await
+        .is_ok()
 }
 
 /// The longest lease, plus the time until the next write.
@@ -143,8 +169,14 @@ pub(crate) async fn deregister(locks: &Locks) -> Result<(), Error> {
     if locks.events.is_read_only() {
         return Ok(());
     }
-    let Ok(conn) = locks.servers.main_conn() else { return Ok(()) };
+    let Ok(conn) = locks.servers.main_conn() else {
+        return Ok(());
+    };
     let call = forget(&locks.space, locks.client, None);
-    let reply = locks.eval(&conn, &call, locks.runtime.now() + IO_TIMEOUT).await;
-    reply.map(|_| ()).map_err(|error| error.into_error(&locks.space))
+    let reply = locks
+        .eval(&conn, &call, locks.runtime.now() + IO_TIMEOUT)
+        .await;
+    reply
+        .map(|_| ())
+        .map_err(|error| error.into_error(&locks.space))
 }

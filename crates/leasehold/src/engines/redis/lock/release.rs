@@ -16,7 +16,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-const NO_COOLDOWN: ReleaseMode = ReleaseMode::Own { keep: Duration::ZERO };
+const NO_COOLDOWN: ReleaseMode = ReleaseMode::Own {
+    keep: Duration::ZERO,
+};
 
 impl Locks {
     /// Sends the release after each claim request that has no reply yet, on that request's
@@ -39,8 +41,16 @@ impl Locks {
             && !claims.is_contended(&request.resource, self.runtime.now());
         drop(claims);
 
-        let driver = || self.servers.node_for(self.slot(&request.resource))?.driver_conn();
-        let extra = if conns.is_empty() { conn } else { driver().or(conn) };
+        let driver = || {
+            self.servers
+                .node_for(self.slot(&request.resource))?
+                .driver_conn()
+        };
+        let extra = if conns.is_empty() {
+            conn
+        } else {
+            driver().or(conn)
+        };
         match extra {
             Ok(extra) if !conns.iter().any(|conn| Arc::ptr_eq(conn, &extra)) => conns.push(extra),
             Err(error) if conns.is_empty() => return reject(&request, error),
@@ -87,11 +97,21 @@ impl Locks {
 
     fn release_by_script(self: &Arc<Locks>, conns: &Connections, request: Request, call: Call) {
         let fanout = (conns.len() > 1).then(|| {
-            Arc::new(Fanout { pending: AtomicU64::new(conns.len() as u64), best: Mutex::default() })
+            Arc::new(Fanout {
+                pending: AtomicU64::new(conns.len() as u64),
+                best: Mutex::default(),
+            })
         });
         for (conn, (request, call)) in conns.iter().zip(repeat_n((request, call), conns.len())) {
             let script = Script::new(request, Arc::clone(conn), call, on_released);
-            self.run(Script { fanout: fanout.clone(), ..script }, SendKind::First, false);
+            self.run(
+                Script {
+                    fanout: fanout.clone(),
+                    ..script
+                },
+                SendKind::First,
+                false,
+            );
         }
         if conns.len() > 1 {
             // The claim was written, so write its release too, even if the caller's runtime exits.
@@ -119,7 +139,9 @@ fn on_released(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, Comm
         // The claim may be in the record. An operator's request does not show that.
         Ok(ReleaseOutcome::Taken(state)) if locks.is_record(&state.record) => {
             let reply = locks.send_to_permits(request.clone());
-            return reply.into_iter().for_each(|reply| locks.reply(&request, reply));
+            return reply
+                .into_iter()
+                .for_each(|reply| locks.reply(&request, reply));
         }
         Ok(ReleaseOutcome::Taken(state)) => ReleaseReply::Taken(to_blocker(&state)),
         Err(error) => {
@@ -130,7 +152,9 @@ fn on_released(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, Comm
 }
 
 fn finish_release(locks: &Arc<Locks>, request: Request, reply: ReleaseReply) {
-    let Operation::Release(mode) = request.operation else { return };
+    let Operation::Release(mode) = request.operation else {
+        return;
+    };
     match (reply, mode) {
         (ReleaseReply::Released, ReleaseMode::Own { keep }) if !keep.is_zero() => {
             // Lets `list` find the `min_hold` cooldown. A failure here does not fail the release.
@@ -174,6 +198,10 @@ impl Fanout {
         if best.as_ref().is_none_or(|best| rank(best) < rank(&outcome)) {
             *best = Some(outcome);
         }
-        if self.pending.fetch_sub(1, Ordering::AcqRel) == 1 { best.take() } else { None }
+        if self.pending.fetch_sub(1, Ordering::AcqRel) == 1 {
+            best.take()
+        } else {
+            None
+        }
     }
 }

@@ -33,7 +33,10 @@ pub(crate) async fn watch(
     wait_for_change(&locks.runtime, previous, || async {
         let change = subscribe(locks, resource).await?;
         let deadline = locks.runtime.now() + IO_TIMEOUT;
-        Ok((change, inspect::inspect_lock(locks, resource.clone(), deadline).await?))
+        Ok((
+            change,
+            inspect::inspect_lock(locks, resource.clone(), deadline).await?,
+        ))
     })
     .await
 }
@@ -51,18 +54,30 @@ async fn subscribe(locks: &Locks, resource: &ResourceName) -> Result<NextChange,
     let connection = node.read_connection().await?;
     let key = locks.space.keys(resource).lock;
     let change = connection.next_invalidation(&key);
-    let args: [&[&str]; 3] =
-        [&["CLIENT", "TRACKING", "ON", "OPTIN"], &["CLIENT", "CACHING", "YES"], &["EXISTS", &key]];
+    let args: [&[&str]; 3] = [
+        &["CLIENT", "TRACKING", "ON", "OPTIN"],
+        &["CLIENT", "CACHING", "YES"],
+        &["EXISTS", &key],
+    ];
     let commands = args.map(|args| cmd(args[0]).arg(&args[1..]).clone());
-    let results = to_replies(connection.request(&commands, locks.runtime.now() + IO_TIMEOUT).await);
+    let results = to_replies(
+        connection
+            .request(&commands, locks.runtime.now() + IO_TIMEOUT)
+            .await,
+    );
     let results = results.map_err(|error| error.into_error(&locks.space))?;
-    match results.iter().find(|reply| matches!(reply, Reply::Error(..))) {
+    match results
+        .iter()
+        .find(|reply| matches!(reply, Reply::Error(..)))
+    {
         None => Ok(change),
         Some(Reply::Error(code, _)) if code == "NOPERM" || code == "ERR" => {
             locks.rejects_tracking.store(true, Ordering::Relaxed);
             Err(unsupported())
         }
         // The server is loading, or a Cluster has moved the slot.
-        Some(_) => Err(Error::unavailable("the server cannot currently track the key")),
+        Some(_) => Err(Error::unavailable(
+            "the server cannot currently track the key",
+        )),
     }
 }

@@ -31,15 +31,22 @@ impl Quorum {
             open.latest = request.number;
             now < open.may_hold_until
         };
-        let contended = self.members[0].locks.claims().is_contended(&request.resource, now);
+        let contended = self.members[0]
+            .locks
+            .claims()
+            .is_contended(&request.resource, now);
         // A claim whose last reply was lost may hold the lock, and must not wait behind itself.
         if options.wait && !may_hold && (!options.first || contended) {
             let quorum = Arc::clone(self);
             return self.runtime.spawn(async move {
-                quorum.claim_by_gate(request, options, Blocker::default()).await
+                quorum
+                    .claim_by_gate(request, options, Blocker::default())
+                    .await
             });
         }
-        let Some(mut votes) = self.request_votes(&request, options.spare) else { return };
+        let Some(mut votes) = self.request_votes(&request, options.spare) else {
+            return;
+        };
         let quorum = Arc::clone(self);
         self.spawn_handler(request.awaited, async move {
             let outcome = votes.outcome(&quorum, &request).await;
@@ -49,9 +56,11 @@ impl Quorum {
             }
             // The rest may need a timer, which the caller's runtime may lack.
             let runtime = quorum.runtime.clone();
-            runtime.spawn(
-                async move { quorum.continue_claim(request, options, votes, outcome).await },
-            );
+            runtime.spawn(async move {
+                quorum
+                    .continue_claim(request, options, votes, outcome)
+                    .await
+            });
         });
     }
 
@@ -83,7 +92,10 @@ impl Quorum {
         let holder = match self.acquire_gate(&request, options).await {
             Err(error) => return self.fail_claim(&request, error),
             // Only the claim that holds the gate needs to know when the lock becomes free.
-            Ok(false) => Blocker { lease_left: None, ..holder },
+            Ok(false) => Blocker {
+                lease_left: None,
+                ..holder
+            },
             Ok(true) => {
                 let Some(mut votes) = self.request_votes(&request, options.spare) else {
                     return self.fail_claim(&request, superseded());
@@ -128,7 +140,10 @@ impl Quorum {
                     return None;
                 }
                 Ok(RoundOutcome::TooLow) => None,
-                Ok(RoundOutcome::Split { insists: true, rival }) => Some((rival, true)),
+                Ok(RoundOutcome::Split {
+                    insists: true,
+                    rival,
+                }) => Some((rival, true)),
                 Ok(RoundOutcome::Held(holder) | RoundOutcome::Split { rival: holder, .. }) => {
                     Some((holder, self.was_just_released(request.claim)))
                 }
@@ -138,7 +153,9 @@ impl Quorum {
                     votes.withdraw(self, request);
                     return Some(holder);
                 }
-                self.runtime.sleep(Duration::from_millis(1 << round.min(4))).await;
+                self.runtime
+                    .sleep(Duration::from_millis(1 << round.min(4)))
+                    .await;
             }
             if self.runtime.now() >= request.deadline {
                 self.fail_claim(request, RequestError::unanswered());
@@ -163,18 +180,31 @@ impl Quorum {
             );
         };
         // Let the next waiter try.
-        if let Some(leaving) = self.leave_gate(request, ReleaseMode::Own { keep: Duration::ZERO }) {
+        if let Some(leaving) = self.leave_gate(
+            request,
+            ReleaseMode::Own {
+                keep: Duration::ZERO,
+            },
+        ) {
             self.runtime.spawn(async move {
                 leaving.await;
             });
             if request.number == ReqNo(1) {
                 let now = self.runtime.now();
-                self.members[0].locks.claims().set_contended(&request.resource, false, now);
+                self.members[0]
+                    .locks
+                    .claims()
+                    .set_contended(&request.resource, false, now);
             }
         }
         self.register(request, HoldState::Held, Some(token));
         let bound = LeaseSpan::FromSend(request.terms.ttl);
-        let grant = Grant { claim: request.claim, token, spare: votes.spare, bound };
+        let grant = Grant {
+            claim: request.claim,
+            token,
+            spare: votes.spare,
+            bound,
+        };
         self.reply(request, Reply::Claim(Ok(ClaimReply::Granted(grant))));
     }
 

@@ -22,7 +22,9 @@ pub(super) struct Config {
 /// # Errors
 /// The URL is invalid.
 pub fn servers(url: &str) -> Result<Vec<String>, Error> {
-    Ok(Config::parse(url).map_err(|error| error.with_engine(NAME))?.urls)
+    Ok(Config::parse(url)
+        .map_err(|error| error.with_engine(NAME))?
+        .urls)
 }
 
 impl Config {
@@ -37,15 +39,22 @@ impl Config {
         let max_ttl = hosts
             .take_option("max_ttl")?
             .map_or(Ok(DEFAULT_MAX_TTL), |text| parse_max_ttl(&url, text))?;
-        let urls: Vec<String> =
-            hosts.names.iter().map(|host| hosts.server_url(host, hosts.path)).collect();
+        let urls: Vec<String> = hosts
+            .names
+            .iter()
+            .map(|host| hosts.server_url(host, hosts.path))
+            .collect();
         let options = &options.with_outer_options(&["max_ttl"]);
         let targets = urls
             .iter()
             .map(|url| Target::parse(url, options))
             .collect::<Result<Vec<Target>, Error>>()?;
         check_hosts(&hosts.names, &targets)?;
-        Ok(Config { targets, urls, max_ttl })
+        Ok(Config {
+            targets,
+            urls,
+            max_ttl,
+        })
     }
 }
 
@@ -56,13 +65,16 @@ fn check_hosts(hosts: &[&str], targets: &[Target]) -> Result<(), Error> {
             hosts.iter().filter(|host| !host.is_empty()).count()
         )));
     }
-    let mut addresses: Vec<String> =
-        targets.iter().map(|target| format!("{:?}", target.address)).collect();
+    let mut addresses: Vec<String> = targets
+        .iter()
+        .map(|target| format!("{:?}", target.address))
+        .collect();
     addresses.sort();
     match addresses.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(pair) => {
-            Err(Error::config(format!("the URL names {} twice: each server has one vote", pair[0])))
-        }
+        Some(pair) => Err(Error::config(format!(
+            "the URL names {} twice: each server has one vote",
+            pair[0]
+        ))),
         None => Ok(()),
     }
 }
@@ -76,8 +88,11 @@ fn parse_max_ttl(url: &str, text: &str) -> Result<Duration, Error> {
         "h" => Some(3_600_000),
         _ => None,
     };
-    let millis =
-        text[..digits].parse::<u64>().ok().zip(ms).and_then(|(count, ms)| count.checked_mul(ms));
+    let millis = text[..digits]
+        .parse::<u64>()
+        .ok()
+        .zip(ms)
+        .and_then(|(count, ms)| count.checked_mul(ms));
     let ttl = millis
         .map(Duration::from_millis)
         .filter(|ttl| (HoldPolicy::MIN_TTL..=HoldPolicy::MAX_TTL).contains(ttl));
@@ -100,8 +115,11 @@ mod tests {
         let config =
             Config::parse("redlock://me:p%40ss@a,b:7001,[::1]:7002/3?prefix=app%3A&max_ttl=90s")
                 .unwrap();
-        let addresses: Vec<String> =
-            config.targets.iter().map(|target| format!("{:?}", target.address)).collect();
+        let addresses: Vec<String> = config
+            .targets
+            .iter()
+            .map(|target| format!("{:?}", target.address))
+            .collect();
         assert_eq!(addresses, ["a:6379", "b:7001", "::1:7002"]);
         assert!(
             config
@@ -109,14 +127,27 @@ mod tests {
                 .iter()
                 .all(|target| target.user.as_deref() == Some("me") && target.db == 3)
         );
-        assert!(config.targets.iter().all(|target| target.space.prefix() == "app:"));
+        assert!(
+            config
+                .targets
+                .iter()
+                .all(|target| target.space.prefix() == "app:")
+        );
         assert_eq!(config.max_ttl, Duration::from_secs(90));
-        assert_eq!(Config::parse("redlock://a,b,c").unwrap().max_ttl, DEFAULT_MAX_TTL);
+        assert_eq!(
+            Config::parse("redlock://a,b,c").unwrap().max_ttl,
+            DEFAULT_MAX_TTL
+        );
     }
 
     #[test]
     fn too_few_or_duplicate_servers_are_rejected() {
-        for url in ["redlock://a", "redlock://a,b", "redlock://", "redlock://a,,b"] {
+        for url in [
+            "redlock://a",
+            "redlock://a,b",
+            "redlock://",
+            "redlock://a,,b",
+        ] {
             assert!(error_of(url).contains("three or more"), "{url}");
         }
         assert_eq!(

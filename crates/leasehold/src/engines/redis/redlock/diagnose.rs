@@ -33,17 +33,24 @@ pub(crate) async fn diagnose(
     let urls = config.urls.clone();
     let addrs: Vec<String> = config.targets.iter().map(addr_of).collect();
     // Checking the votes creates the quorum if it is new, which is a write.
-    let mut findings = if read_only { Vec::new() } else { check_votes(config, runtime).await };
+    let mut findings = if read_only {
+        Vec::new()
+    } else {
+        check_votes(config, runtime).await
+    };
     findings.extend((urls.len() % 2 == 0).then(|| even_count_finding(urls.len())));
     for (addr, url) in addrs.iter().zip(&urls) {
         // An unreachable server already has a finding.
-        let found = single::diagnose(url, runtime, read_only).await.unwrap_or_default();
+        let found = single::diagnose(url, runtime, read_only)
+            .await
+            .unwrap_or_default();
         let found = found
             .into_iter()
             .filter(|finding| !SKIPPED_CHECKS.iter().any(|id| finding.id.starts_with(id)));
-        findings.extend(
-            found.map(|finding| Finding { title: format!("{addr}: {}", finding.title), ..finding }),
-        );
+        findings.extend(found.map(|finding| Finding {
+            title: format!("{addr}: {}", finding.title),
+            ..finding
+        }));
     }
     Ok(findings)
 }
@@ -51,18 +58,33 @@ pub(crate) async fn diagnose(
 async fn check_votes(config: Config, runtime: &Runtime) -> Vec<Finding> {
     let client = Runtime::unique_id();
     let about = ClientInfo::this_process(None);
-    let context =
-        Context { world: runtime.clone(), client, about, events: EventSender::new(|_| {}) };
+    let context = Context {
+        world: runtime.clone(),
+        client,
+        about,
+        events: EventSender::new(|_| {}),
+    };
     let quorum = Quorum::new(config, &context);
     // A failure to connect shows in the server's vote.
-    join_all(quorum.members.iter().map(|member| member.node.keep_connected())).await;
+    join_all(
+        quorum
+            .members
+            .iter()
+            .map(|member| member.node.keep_connected()),
+    )
+    .await;
     membership::refresh(&quorum, membership::REPLY_TIMEOUT).await;
-    let errors: Vec<Option<Error>> =
-        quorum.members.iter().map(|member| member.voter(false).err()).collect();
+    let errors: Vec<Option<Error>> = quorum
+        .members
+        .iter()
+        .map(|member| member.voter(false).err())
+        .collect();
     quorum.close();
     let has_majority = errors.iter().flatten().count() <= (errors.len() - 1) / 2;
     let members = quorum.members.iter().zip(&errors);
-    members.map(|(member, error)| to_finding(&member.addr, error.as_ref(), has_majority)).collect()
+    members
+        .map(|(member, error)| to_finding(&member.addr, error.as_ref(), has_majority))
+        .collect()
 }
 
 fn to_finding(addr: &str, error: Option<&Error>, has_majority: bool) -> Finding {
@@ -85,7 +107,10 @@ fn to_finding(addr: &str, error: Option<&Error>, has_majority: bool) -> Finding 
 fn even_count_finding(servers: usize) -> Finding {
     Finding::note(
         "redlock.even",
-        format!("{servers} servers tolerate no more failures than {}", servers - 1),
+        format!(
+            "{servers} servers tolerate no more failures than {}",
+            servers - 1
+        ),
         "an even number",
     )
 }

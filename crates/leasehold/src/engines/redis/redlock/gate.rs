@@ -43,7 +43,11 @@ impl Quorum {
         };
         let now = self.runtime.now();
         if let Some(open) = self.claims().get_mut(&claim) {
-            let time = if is_grant { &mut open.gate.held_at } else { &mut open.gate.freed_at };
+            let time = if is_grant {
+                &mut open.gate.held_at
+            } else {
+                &mut open.gate.freed_at
+            };
             *time = Some(now);
         }
         self.events.send(Event::AskAgain(claim));
@@ -54,7 +58,9 @@ impl Quorum {
     pub(super) fn gate_server(&self, resource: &ResourceName) -> Option<usize> {
         let rank = |i: &usize| {
             let conn = self.members[*i].node.driver_conn().ok();
-            let run_id = conn.and_then(|conn| conn.run_id().map(str::to_owned)).unwrap_or_default();
+            let run_id = conn
+                .and_then(|conn| conn.run_id().map(str::to_owned))
+                .unwrap_or_default();
             (slot(&format!("{run_id}{resource}")), run_id)
         };
         let reachable =
@@ -68,13 +74,16 @@ impl Quorum {
         request: &Request,
         options: ClaimOptions,
     ) -> Result<bool, Error> {
-        let server = self.gate_server(&request.resource).ok_or_else(|| self.unreachable_error())?;
+        let server = self
+            .gate_server(&request.resource)
+            .ok_or_else(|| self.unreachable_error())?;
         let member = &self.members[server];
         let conn = member.node.driver_conn()?;
         let pending = {
             let mut claims = self.claims();
-            let Some(open) =
-                claims.get_mut(&request.claim).filter(|open| open.latest == request.number)
+            let Some(open) = claims
+                .get_mut(&request.claim)
+                .filter(|open| open.latest == request.number)
             else {
                 return Err(superseded());
             };
@@ -85,7 +94,9 @@ impl Quorum {
             }
             // The gate moves when a server returns or fails. A queue entry left on the old server
             // would delay the claims that queue there later.
-            let mode = ReleaseMode::Own { keep: Duration::ZERO };
+            let mode = ReleaseMode::Own {
+                keep: Duration::ZERO,
+            };
             if let Some(previous) = open.gate.server.replace(server).filter(|at| *at != server)
                 && let Some(leaving) = self.leave_gate_at(previous, request, mode)
             {
@@ -101,7 +112,9 @@ impl Quorum {
                 request.deadline,
             )
         };
-        let reply = pending.await.and_then(|reply| Ok(ClaimOutcome::read(&reply)?));
+        let reply = pending
+            .await
+            .and_then(|reply| Ok(ClaimOutcome::read(&reply)?));
         let is_granted = match reply.map_err(|error| error.into_error(&self.space)) {
             Ok(reply) => matches!(reply, ClaimOutcome::Granted { .. }),
             // The server can't write, for example because its memory is full, so it orders no
@@ -117,7 +130,10 @@ impl Quorum {
 
     /// True if the lock was just released, so a server that voted no may soon vote yes.
     pub(super) fn was_just_released(&self, claim: ClaimId) -> bool {
-        let freed_at = self.claims().get(&claim).and_then(|open| open.gate.freed_at);
+        let freed_at = self
+            .claims()
+            .get(&claim)
+            .and_then(|open| open.gate.freed_at);
         freed_at.is_some_and(|at| self.runtime.now().since(at) < MAX_RELEASE_SKEW)
     }
 
@@ -134,7 +150,9 @@ impl Quorum {
             None => self.gate_server(&request.resource),
         };
         let mode = match mode {
-            ReleaseMode::Own { .. } => ReleaseMode::Own { keep: Duration::ZERO },
+            ReleaseMode::Own { .. } => ReleaseMode::Own {
+                keep: Duration::ZERO,
+            },
             ReleaseMode::Revoke | ReleaseMode::RevokeNow => ReleaseMode::RevokeNow,
         };
         self.leave_gate_at(server?, request, mode)
@@ -147,19 +165,27 @@ impl Quorum {
         mode: ReleaseMode,
     ) -> Option<impl Future<Output = bool> + Send + use<>> {
         let member = &self.members[server];
-        let call =
-            release(QuorumKeys::new(&self.space, &request.resource).gate, request.claim, mode);
+        let call = release(
+            QuorumKeys::new(&self.space, &request.resource).gate,
+            request.claim,
+            mode,
+        );
         let conn = member.node.driver_conn().ok()?;
         let pending = eval_on(member, &conn, call, self.cleanup_deadline(request));
         Some(async move {
-            let outcome = pending.await.and_then(|reply| Ok(ReleaseOutcome::read(&reply)?));
+            let outcome = pending
+                .await
+                .and_then(|reply| Ok(ReleaseOutcome::read(&reply)?));
             matches!(outcome, Ok(ReleaseOutcome::Released))
         })
     }
 
     fn unreachable_error(&self) -> Error {
-        let errors: Vec<Error> =
-            self.members.iter().filter_map(|member| member.voter(false).err()).collect();
+        let errors: Vec<Error> = self
+            .members
+            .iter()
+            .filter_map(|member| member.voter(false).err())
+            .collect();
         self.no_majority(&errors)
     }
 }

@@ -35,15 +35,27 @@ impl View {
 
     /// The claim that holds the gate, then those that wait for it.
     fn waiters(&self) -> impl Iterator<Item = (ClaimId, Option<Duration>)> {
-        let first = self.gate.holder.record.claim().map(|claim| (claim, self.gate.holder.left));
-        first
-            .into_iter()
-            .chain(self.gate.waiters.iter().map(|waiter| (waiter.claim, Some(waiter.left))))
+        let first = self
+            .gate
+            .holder
+            .record
+            .claim()
+            .map(|claim| (claim, self.gate.holder.left));
+        first.into_iter().chain(
+            self.gate
+                .waiters
+                .iter()
+                .map(|waiter| (waiter.claim, Some(waiter.left))),
+        )
     }
 }
 
 fn parse_vote(state: &LockState) -> Option<VotedFor> {
-    if let Record::Foreign(value) = &state.record { VotedFor::read(value) } else { None }
+    if let Record::Foreign(value) = &state.record {
+        VotedFor::read(value)
+    } else {
+        None
+    }
 }
 
 pub(super) async fn inspect_lock(
@@ -56,10 +68,18 @@ pub(super) async fn inspect_lock(
         let conn = member.node.driver_conn()?;
         let view = read_view(&member, &conn, name, deadline).await?;
         let registries = read_registries(&member.locks, &conn, view.claims(), deadline).await;
-        Ok((view, registries.map_err(|error| error.into_error(&quorum.space))?))
+        Ok((
+            view,
+            registries.map_err(|error| error.into_error(&quorum.space))?,
+        ))
     });
     let (views, registries): (Vec<View>, Vec<Registries>) = reads.await?.into_iter().unzip();
-    Ok(merge_views(quorum, resource, &views, &merge_registries(registries)))
+    Ok(merge_views(
+        quorum,
+        resource,
+        &views,
+        &merge_registries(registries),
+    ))
 }
 
 pub(super) async fn list_locks(
@@ -75,7 +95,9 @@ pub(super) async fn list_locks(
             .map_err(|error| error.into_error(&quorum.space))
     });
     let registries = &merge_registries(registries.await?);
-    let claims = registries.values().flat_map(|registry| registry.claims.values());
+    let claims = registries
+        .values()
+        .flat_map(|registry| registry.claims.values());
     let resources: BTreeSet<ResourceName> = claims.map(|entry| entry.resource.clone()).collect();
     let inspections = resources.into_iter().map(|resource| async {
         let name = &resource;
@@ -87,8 +109,10 @@ pub(super) async fn list_locks(
         let views = views.await?;
         Ok::<_, Error>(merge_views(quorum, resource, &views, registries))
     });
-    let locks: Vec<Inspection> =
-        stream::iter(inspections).buffered(MAX_CONCURRENCY).try_collect().await?;
+    let locks: Vec<Inspection> = stream::iter(inspections)
+        .buffered(MAX_CONCURRENCY)
+        .try_collect()
+        .await?;
     let is_used = |lock: &Inspection| !lock.holders.is_empty() || !lock.waiters.is_empty();
     Ok(locks.into_iter().filter(is_used).collect())
 }
@@ -104,7 +128,8 @@ async fn read_view(
     let lock = read_lock(&member.locks, conn, space.keys(resource), deadline);
     let gate = read_lock(&member.locks, conn, keys.gate, deadline);
     let (lock, gate) = futures_util::future::join(lock, gate).await;
-    lock.and_then(|lock| Ok(View { lock, gate: gate? })).map_err(|error| error.into_error(space))
+    lock.and_then(|lock| Ok(View { lock, gate: gate? }))
+        .map_err(|error| error.into_error(space))
 }
 
 /// Calls `read` for each server. Fails unless at least a majority succeeds.
@@ -116,8 +141,11 @@ async fn gather<T, F>(
 where
     F: Future<Output = Result<T, Error>>,
 {
-    let mut pending: FuturesUnordered<F> =
-        quorum.members.iter().map(|member| read(Arc::clone(member))).collect();
+    let mut pending: FuturesUnordered<F> = quorum
+        .members
+        .iter()
+        .map(|member| read(Arc::clone(member)))
+        .collect();
     let mut results = Vec::new();
     let mut errors = Vec::new();
     while let Some(Some(reply)) = quorum.runtime.timeout_at(deadline, pending.next()).await {
@@ -129,7 +157,11 @@ where
             deadline = deadline.min(quorum.runtime.now() + STRAGGLER_TIMEOUT);
         }
     }
-    if results.len() < quorum.majority() { Err(quorum.no_majority(&errors)) } else { Ok(results) }
+    if results.len() < quorum.majority() {
+        Err(quorum.no_majority(&errors))
+    } else {
+        Ok(results)
+    }
 }
 
 /// Merges the registries of all servers. A detached claim is marked as such on a majority, so a
@@ -163,7 +195,10 @@ fn merge_views(
         ..claim_info(registries, &resource, claim, now_us)
     };
     let holder = find_holder(quorum, views).map(|(record, left)| {
-        match parse_vote(&LockState { record: record.clone(), left }) {
+        match parse_vote(&LockState {
+            record: record.clone(),
+            left,
+        }) {
             Some(vote) => {
                 let info = describe(vote.claim, left);
                 let expired = left.is_some_and(|left| left <= vote.lock_delay);
@@ -177,7 +212,11 @@ fn merge_views(
                 // servers have voted again, or until the client has registered a new token.
                 let ballot = Token::new(0, vote.ballot);
                 let token = ballot.filter(|_| info.token.is_none_or(|known| Some(known) == ballot));
-                ClaimInfo { state, token, ..info }
+                ClaimInfo {
+                    state,
+                    token,
+                    ..info
+                }
             }
             None => {
                 let foreign = if let Record::Foreign(value) = record {
@@ -185,29 +224,48 @@ fn merge_views(
                 } else {
                     String::new()
                 };
-                ClaimInfo { foreign: Some(foreign), lease_left: left, ..ClaimInfo::default() }
+                ClaimInfo {
+                    foreign: Some(foreign),
+                    lease_left: left,
+                    ..ClaimInfo::default()
+                }
             }
         }
     });
     let mut waiters: Vec<ClaimInfo> = Vec::new();
     for (claim, left) in views.iter().flat_map(View::waiters) {
-        let is_listed = holder.iter().chain(&waiters).any(|info| info.claim == Some(claim));
+        let is_listed = holder
+            .iter()
+            .chain(&waiters)
+            .any(|info| info.claim == Some(claim));
         if !is_listed {
-            waiters.push(ClaimInfo { token: None, ..describe(claim, left) });
+            waiters.push(ClaimInfo {
+                token: None,
+                ..describe(claim, left)
+            });
         }
     }
     let holders = holder.into_iter().collect();
-    Inspection { holders, waiters, ..Inspection::free(resource) }
+    Inspection {
+        holders,
+        waiters,
+        ..Inspection::free(resource)
+    }
 }
 
 /// Returns the value that a majority of the servers may have, and its remaining lease there.
 fn find_holder<'a>(quorum: &Quorum, views: &'a [View]) -> Option<(&'a Record, Option<Duration>)> {
     let missing = quorum.members.len() - views.len();
     let mut records: BTreeMap<Option<ClaimId>, Vec<&LockState>> = BTreeMap::new();
-    for state in
-        views.iter().map(|view| &view.lock.holder).filter(|state| state.record != Record::Free)
+    for state in views
+        .iter()
+        .map(|view| &view.lock.holder)
+        .filter(|state| state.record != Record::Free)
     {
-        records.entry(parse_vote(state).map(|vote| vote.claim)).or_default().push(state);
+        records
+            .entry(parse_vote(state).map(|vote| vote.claim))
+            .or_default()
+            .push(state);
     }
     let mut states = records
         .into_values()

@@ -25,9 +25,15 @@ pub(super) struct Member {
 impl Member {
     pub(super) fn new(node: Arc<Node>, locks: Arc<Locks>) -> Member {
         let addr = addr_of(&node.target);
-        let membership =
-            Mutex::new(Err(Error::unavailable(format!("{addr} did not answer in time"))));
-        Member { node, locks, addr, membership }
+        let membership = Mutex::new(Err(Error::unavailable(format!(
+            "{addr} did not answer in time"
+        ))));
+        Member {
+            node,
+            locks,
+            addr,
+            membership,
+        }
     }
 
     pub(super) fn set_membership(&self, membership: Result<Arc<Membership>, Error>) {
@@ -37,7 +43,10 @@ impl Member {
     /// Returns the connection for a request that counts towards a majority, and the membership
     /// record under which the server votes. The error explains why it does not vote.
     pub(super) fn voter(&self, awaited: bool) -> Result<(Arc<Connection>, Arc<Membership>), Error> {
-        let conn = self.node.connection(awaited).map_err(|error| self.with_addr(error))?;
+        let conn = self
+            .node
+            .connection(awaited)
+            .map_err(|error| self.with_addr(error))?;
         let membership = self.membership.locked().clone()?;
         // No connection survives a restart, but the record may. So the record is valid only for the
         // run id for which it was written.
@@ -54,7 +63,11 @@ impl Member {
             return error;
         }
         let named = Error::new(error.kind(), format!("{}: {text}", self.addr));
-        if error.outcome_unknown() { named.with_unknown_outcome() } else { named }
+        if error.outcome_unknown() {
+            named.with_unknown_outcome()
+        } else {
+            named
+        }
     }
 }
 

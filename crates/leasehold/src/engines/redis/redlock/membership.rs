@@ -51,7 +51,10 @@ struct Status {
 
 impl Status {
     fn names_of(&self, quorum: &str) -> impl Iterator<Item = &str> {
-        self.names.strip_prefix(quorum).unwrap_or_default().split_ascii_whitespace()
+        self.names
+            .strip_prefix(quorum)
+            .unwrap_or_default()
+            .split_ascii_whitespace()
     }
 }
 
@@ -76,7 +79,9 @@ pub(super) async fn maintain(quorum: Weak<Quorum>) {
         let runtime = strong.runtime.clone();
         let changed = Arc::clone(&strong.members_changed);
         drop(strong);
-        runtime.timeout_at(runtime.now() + next, changed.notified()).await;
+        runtime
+            .timeout_at(runtime.now() + next, changed.notified())
+            .await;
     }
 }
 
@@ -85,24 +90,33 @@ pub(super) async fn maintain(quorum: Weak<Quorum>) {
 pub(super) fn connect_all(
     quorum: &Arc<Quorum>,
 ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-    let connecting = quorum.members.iter().map(Arc::clone).map(|member| async move {
-        let connected = member.node.keep_connected().await;
-        connected.map_err(|error| {
-            // A connection error already names the server.
-            if error.to_string().contains(REPLICA_ERROR.trim_start_matches("the server")) {
-                replica_error(&member.addr)
-            } else {
-                member.with_addr(error)
-            }
-        })
-    });
+    let connecting = quorum
+        .members
+        .iter()
+        .map(Arc::clone)
+        .map(|member| async move {
+            let connected = member.node.keep_connected().await;
+            connected.map_err(|error| {
+                // A connection error already names the server.
+                if error
+                    .to_string()
+                    .contains(REPLICA_ERROR.trim_start_matches("the server"))
+                {
+                    replica_error(&member.addr)
+                } else {
+                    member.with_addr(error)
+                }
+            })
+        });
     let connecting: FuturesUnordered<_> = connecting.collect();
     let runtime = quorum.runtime.clone();
     let quorum = Arc::clone(quorum);
     let is_ready =
         runtime.spawn_with_output(async move { wait_until_ready(&quorum, connecting).await });
     async {
-        is_ready.await.unwrap_or_else(|| Err(Error::unavailable("the driver thread has exited")))
+        is_ready
+            .await
+            .unwrap_or_else(|| Err(Error::unavailable("the driver thread has exited")))
     }
 }
 
@@ -130,12 +144,16 @@ where
                 .collect()
         } else {
             refresh(quorum, STRAGGLER_TIMEOUT).await;
-            members.filter_map(|member| member.voter(false).err()).collect()
+            members
+                .filter_map(|member| member.voter(false).err())
+                .collect()
         };
         let is_last = connected.is_none() || connecting.is_empty();
         // Which server is misconfigured only shows once all have been compared.
         if is_last
-            && let Some(fatal) = errors.iter().find(|error| error.kind() != ErrorKind::Unavailable)
+            && let Some(fatal) = errors
+                .iter()
+                .find(|error| error.kind() != ErrorKind::Unavailable)
         {
             return Err(fatal.clone());
         }
@@ -150,7 +168,11 @@ where
             // A known member may be frozen, so it only gets as long again as the majority took.
             let elapsed = quorum.runtime.now().since(start);
             let is_known = quorum.all_known.load(Ordering::Relaxed);
-            let grace = if is_known { elapsed.min(STRAGGLER_TIMEOUT) } else { STRAGGLER_TIMEOUT };
+            let grace = if is_known {
+                elapsed.min(STRAGGLER_TIMEOUT)
+            } else {
+                STRAGGLER_TIMEOUT
+            };
             deadline = deadline.min(quorum.runtime.now() + grace);
         }
     }
@@ -178,7 +200,9 @@ pub(super) async fn refresh(quorum: &Arc<Quorum>, grace: Duration) -> Duration {
             }
         }
         if !written {
-            quorum.all_known.store(all_known(quorum, &actions, &statuses), Ordering::Relaxed);
+            quorum
+                .all_known
+                .store(all_known(quorum, &actions, &statuses), Ordering::Relaxed);
             record_names(quorum, &actions, &statuses).await;
             return update_members(quorum, actions, statuses);
         }
@@ -236,12 +260,18 @@ fn all_known(
     statuses: &[Option<Result<Status, Error>>],
 ) -> bool {
     let names =
-        actions.iter().zip(statuses).filter_map(|(action, status)| match (action, status) {
-            (Action::Votes(record), Some(Ok(status))) => Some(status.names_of(&record.quorum)),
-            _ => None,
-        });
+        actions
+            .iter()
+            .zip(statuses)
+            .filter_map(|(action, status)| match (action, status) {
+                (Action::Votes(record), Some(Ok(status))) => Some(status.names_of(&record.quorum)),
+                _ => None,
+            });
     let names: BTreeSet<&str> = names.flatten().collect();
-    quorum.members.iter().all(|member| names.contains(&*member.addr))
+    quorum
+        .members
+        .iter()
+        .all(|member| names.contains(&*member.addr))
 }
 
 /// Stores the names of the quorum's servers on each of its members that lacks some.
@@ -250,7 +280,9 @@ async fn record_names(
     actions: &[Action],
     statuses: &[Option<Result<Status, Error>>],
 ) {
-    let all_vote = actions.iter().all(|action| matches!(action, Action::Votes(_)));
+    let all_vote = actions
+        .iter()
+        .all(|action| matches!(action, Action::Votes(_)));
 
     for ((member, action), status) in quorum.members.iter().zip(actions).zip(statuses) {
         let Some(Ok(status)) = status else { continue };
@@ -261,15 +293,23 @@ async fn record_names(
         // The URL names the quorum only if all of its servers vote. Until then, the names are
         // copied from the other members: a server that was flushed between the writes of its names
         // and its record would otherwise keep the others out once they lose their data too.
-        let names =
-            if all_vote { member_addrs(quorum) } else { stored_names(statuses, &record.quorum) };
+        let names = if all_vote {
+            member_addrs(quorum)
+        } else {
+            stored_names(statuses, &record.quorum)
+        };
         write_names(member, status, &record.quorum, names).await;
     }
 }
 
 /// The names that any server stores for the quorum `id`.
 fn stored_names<'a>(statuses: &'a [Option<Result<Status, Error>>], id: &'a str) -> Vec<&'a str> {
-    statuses.iter().flatten().flatten().flat_map(|status| status.names_of(id)).collect()
+    statuses
+        .iter()
+        .flatten()
+        .flatten()
+        .flat_map(|status| status.names_of(id))
+        .collect()
 }
 
 fn member_addrs(quorum: &Quorum) -> Vec<&str> {
@@ -278,14 +318,21 @@ fn member_addrs(quorum: &Quorum) -> Vec<&str> {
 
 /// Adds to the names that a server stores for the quorum `id`.
 async fn write_names(member: &Member, status: &Status, id: &str, names: Vec<&str>) {
-    let Ok(conn) = member.node.driver_conn() else { return };
+    let Ok(conn) = member.node.driver_conn() else {
+        return;
+    };
     let all: BTreeSet<&str> = status.names_of(id).chain(names).collect();
     if all.len() > status.names_of(id).count() {
         let mut set = cmd("SET");
-        let names = all.into_iter().fold(id.to_owned(), |names, name| names + " " + name);
+        let names = all
+            .into_iter()
+            .fold(id.to_owned(), |names, name| names + " " + name);
         set.arg(names_key(&member.locks.space)).arg(names);
         // If this fails, the next refresh finds the names missing.
-        drop(conn.request(&[set], member.locks.runtime.now() + REPLY_TIMEOUT).await);
+        drop(
+            conn.request(&[set], member.locks.runtime.now() + REPLY_TIMEOUT)
+                .await,
+        );
     }
 }
 
@@ -295,9 +342,18 @@ async fn write(
     new: &Membership,
     deadline: Instant,
 ) -> bool {
-    let Ok(conn) = member.node.driver_conn() else { return false };
+    let Ok(conn) = member.node.driver_conn() else {
+        return false;
+    };
     // If another client wrote first, the next read shows its record.
-    eval_on(member, &conn, join(&member.locks.space, expected, new), deadline).await.is_ok()
+    eval_on(
+        member,
+        &conn,
+        join(&member.locks.space, expected, new),
+        deadline,
+    )
+    .await
+    .is_ok()
 }
 
 /// Reads each server's status; `None` for those that did not reply in time.
@@ -314,13 +370,19 @@ async fn read_all(quorum: &Arc<Quorum>, grace: Duration) -> Vec<Option<Result<St
     let mut statuses: Vec<Option<Result<Status, Error>>> = (0..count).map(|_| None).collect();
     while let Some(Some((i, status))) = runtime.timeout_at(deadline, pending.next()).await {
         if let Ok(status) = &status {
-            quorum.ballots.locked().observe(runtime.now(), status.time_us);
+            quorum
+                .ballots
+                .locked()
+                .observe(runtime.now(), status.time_us);
         }
         statuses[i] = Some(status);
         let received = || statuses.iter().flatten().flatten();
         // Creating a quorum needs all servers. One that already votes need not wait for the rest.
         let has_started = received().any(|status| {
-            status.record.as_ref().is_some_and(|record| record.state != MemberState::New)
+            status
+                .record
+                .as_ref()
+                .is_some_and(|record| record.state != MemberState::New)
         });
         if has_started && received().count() >= quorum.majority() {
             deadline = deadline.min(runtime.now() + grace);
@@ -330,7 +392,9 @@ async fn read_all(quorum: &Arc<Quorum>, grace: Duration) -> Vec<Option<Result<St
 }
 
 async fn read_status(member: &Member, deadline: Instant) -> Result<Status, Error> {
-    let Member { node, locks, addr, .. } = member;
+    let Member {
+        node, locks, addr, ..
+    } = member;
     let conn = node.driver_conn()?;
     let mut get = cmd("GET");
     get.arg(membership_key(&locks.space));
@@ -338,7 +402,10 @@ async fn read_status(member: &Member, deadline: Instant) -> Result<Status, Error
     get_max.arg(ballots_key(&locks.space)).arg("largest");
     let mut get_names = cmd("GET");
     get_names.arg(names_key(&locks.space));
-    let values = conn.request(&[get, cmd("TIME"), cmd("ROLE"), get_max, get_names], deadline);
+    let values = conn.request(
+        &[get, cmd("TIME"), cmd("ROLE"), get_max, get_names],
+        deadline,
+    );
     let results = to_replies(values.await)
         .map_err(|error| member.with_addr(error.into_error(&locks.space)))?;
     let [record, time, role, max_token, names] = results.as_slice() else {
@@ -368,11 +435,19 @@ async fn read_status(member: &Member, deadline: Instant) -> Result<Status, Error
     };
     let time_us = parse_time(time).unwrap_or(0);
     let max_token = parse_u64(max_token).unwrap_or(0);
-    Ok(Status { run: run.to_owned(), time_us, max_token, record, names })
+    Ok(Status {
+        run: run.to_owned(),
+        time_us,
+        max_token,
+        record,
+        names,
+    })
 }
 
 fn replica_error(addr: &str) -> Error {
-    Error::config(format!("{addr} is a replica: redlock needs independent primaries"))
+    Error::config(format!(
+        "{addr} is a replica: redlock needs independent primaries"
+    ))
 }
 
 fn format_error(addr: &str) -> Error {
@@ -382,7 +457,9 @@ fn format_error(addr: &str) -> Error {
 }
 
 fn parse_time(reply: &Reply) -> Option<u64> {
-    let Reply::List(parts) = reply else { return None };
+    let Reply::List(parts) = reply else {
+        return None;
+    };
     Some(parse_u64(parts.first()?)? * 1_000_000 + parse_u64(parts.get(1)?)?)
 }
 
@@ -394,8 +471,10 @@ fn parse_u64(reply: &Reply) -> Option<u64> {
 }
 
 fn plan(quorum: &Quorum, statuses: &[Option<Result<Status, Error>>]) -> Vec<Action> {
-    let available: Vec<Option<Status>> =
-        statuses.iter().map(|status| status.as_ref()?.as_ref().ok().cloned()).collect();
+    let available: Vec<Option<Status>> = statuses
+        .iter()
+        .map(|status| status.as_ref()?.as_ref().ok().cloned())
+        .collect();
     plan_all(&member_addrs(quorum), quorum.max_ttl, &available)
 }
 
@@ -403,12 +482,18 @@ fn plan(quorum: &Quorum, statuses: &[Option<Result<Status, Error>>]) -> Vec<Acti
 /// non-voting record, then all vote. So while none votes, a server without a record is new.
 fn plan_all(addrs: &[&str], max_ttl: Duration, statuses: &[Option<Status>]) -> Vec<Action> {
     let in_use = || {
-        let records = statuses.iter().flatten().filter_map(|status| status.record.as_ref());
+        let records = statuses
+            .iter()
+            .flatten()
+            .filter_map(|status| status.record.as_ref());
         records.filter(|record| record.state != MemberState::New)
     };
     // Follow the most common quorum: one server of another quorum does not make the rest wrong.
-    let active = in_use()
-        .max_by_key(|record| in_use().filter(|other| other.quorum == record.quorum).count());
+    let active = in_use().max_by_key(|record| {
+        in_use()
+            .filter(|other| other.quorum == record.quorum)
+            .count()
+    });
     // Clocks count too: a forgotten ballot was drawn from one of them, a whole lease ago.
     let max_token = statuses
         .iter()
@@ -416,7 +501,11 @@ fn plan_all(addrs: &[&str], max_ttl: Duration, statuses: &[Option<Status>]) -> V
         .map(|status| status.max_token.max(status.time_us))
         .max()
         .unwrap_or(0);
-    let mut clocks: Vec<u64> = statuses.iter().flatten().map(|status| status.time_us).collect();
+    let mut clocks: Vec<u64> = statuses
+        .iter()
+        .flatten()
+        .map(|status| status.time_us)
+        .collect();
     clocks.sort_unstable();
     let names_of = |quorum| {
         statuses
@@ -454,27 +543,41 @@ fn plan_all(addrs: &[&str], max_ttl: Duration, statuses: &[Option<Status>]) -> V
         match active {
             Some(quorum) => {
                 let nodes = addrs.len();
-                let active = ActiveQuorum { quorum, nodes, max_ttl, max_token, clocks: &clocks };
+                let active = ActiveQuorum {
+                    quorum,
+                    nodes,
+                    max_ttl,
+                    max_token,
+                    clocks: &clocks,
+                };
                 active.decide(addrs[i], status)
             }
             None => plan_creation(statuses, max_ttl, status),
         }
     };
-    let actions = statuses
-        .iter()
-        .enumerate()
-        .map(|(i, status)| status.as_ref().map_or(Action::Unknown, |status| decide(i, status)));
+    let actions = statuses.iter().enumerate().map(|(i, status)| {
+        status
+            .as_ref()
+            .map_or(Action::Unknown, |status| decide(i, status))
+    });
     actions.collect()
 }
 
 fn plan_creation(statuses: &[Option<Status>], max_ttl: Duration, status: &Status) -> Action {
-    let runs: BTreeSet<&str> =
-        statuses.iter().flatten().map(|status| status.run.as_str()).collect();
+    let runs: BTreeSet<&str> = statuses
+        .iter()
+        .flatten()
+        .map(|status| status.run.as_str())
+        .collect();
     if runs.len() < statuses.len() {
         return Action::Unknown;
     }
     // All clients of these servers derive the same id, so they can create the quorum concurrently.
-    let quorum = runs.iter().map(|run| run.get(..8).unwrap_or(run)).collect::<Vec<_>>().join("-");
+    let quorum = runs
+        .iter()
+        .map(|run| run.get(..8).unwrap_or(run))
+        .collect::<Vec<_>>()
+        .join("-");
     let record = |run: &str, state| Membership {
         quorum: quorum.clone(),
         nodes: statuses.len(),
@@ -508,7 +611,13 @@ struct ActiveQuorum<'a> {
 
 impl ActiveQuorum<'_> {
     fn decide(&self, addr: &str, status: &Status) -> Action {
-        let ActiveQuorum { quorum: active, nodes, max_ttl, max_token, clocks } = *self;
+        let ActiveQuorum {
+            quorum: active,
+            nodes,
+            max_ttl,
+            max_token,
+            clocks,
+        } = *self;
         if active.nodes != nodes {
             return Action::Reject(format!(
                 "the quorum of {addr} has {} servers, and the URL names {nodes}: all clients must name the same servers",
@@ -522,7 +631,11 @@ impl ActiveQuorum<'_> {
                 max_ttl.as_millis()
             ));
         }
-        let with_state = |state| Membership { run: status.run.clone(), state, ..active.clone() };
+        let with_state = |state| Membership {
+            run: status.run.clone(),
+            state,
+            ..active.clone()
+        };
         // One lease, the drift between two clocks, and the rounding of a server's clock.
         let quarantine = max_ttl + max_ttl / 100 + Duration::from_secs(1);
         // A server's clock is often set just after it starts. With these ranks, a minority of wrong
@@ -531,9 +644,11 @@ impl ActiveQuorum<'_> {
         let now_us = || clocks[clocks.len() - majority(nodes)];
         match &status.record {
             // It has never voted. Under another run id it may have, and returned with older data.
-            Some(Membership { state: MemberState::New, run, .. }) if *run == status.run => {
-                Action::Write(with_state(MemberState::Votes(0)))
-            }
+            Some(Membership {
+                state: MemberState::New,
+                run,
+                ..
+            }) if *run == status.run => Action::Write(with_state(MemberState::Votes(0))),
             Some(record) if record.quorum != active.quorum => Action::Reject(format!(
                 "{addr} belongs to another quorum than the other servers in the URL"
             )),
@@ -543,14 +658,14 @@ impl ActiveQuorum<'_> {
                 Action::Votes(record.clone())
             }
             _ if clocks.len() < majority(nodes) => Action::Wait(quarantine),
-            Some(Membership { state: MemberState::Quarantined(until_us), run, .. })
-                if *run == status.run =>
-            {
-                match until_us.saturating_sub(now_us()) {
-                    0 => Action::Write(with_state(MemberState::Votes(max_token))),
-                    left_us => Action::Wait(Duration::from_micros(left_us)),
-                }
-            }
+            Some(Membership {
+                state: MemberState::Quarantined(until_us),
+                run,
+                ..
+            }) if *run == status.run => match until_us.saturating_sub(now_us()) {
+                0 => Action::Write(with_state(MemberState::Votes(max_token))),
+                left_us => Action::Wait(Duration::from_micros(left_us)),
+            },
             _ => {
                 let quarantine_us = u64::try_from(quarantine.as_micros()).unwrap_or(u64::MAX);
                 Action::Write(with_state(MemberState::Quarantined(
@@ -615,7 +730,10 @@ mod tests {
             for _ in 0..8 {
                 let snapshot = self.0.clone();
                 let actions = self.plan();
-                if !actions.iter().any(|action| matches!(action, Action::Write(_))) {
+                if !actions
+                    .iter()
+                    .any(|action| matches!(action, Action::Write(_)))
+                {
                     return actions;
                 }
                 self.apply(&snapshot, &actions);
@@ -625,7 +743,12 @@ mod tests {
 
         fn created() -> Servers {
             let mut servers = Servers::new();
-            assert!(servers.settle().iter().all(|action| matches!(action, Action::Votes(_))));
+            assert!(
+                servers
+                    .settle()
+                    .iter()
+                    .all(|action| matches!(action, Action::Votes(_)))
+            );
             servers.set_names("a b c");
             servers
         }
@@ -651,7 +774,10 @@ mod tests {
                 servers.apply(&snapshot, &actions);
             }
             assert!(
-                servers.settle().iter().all(|action| matches!(action, Action::Votes(_))),
+                servers
+                    .settle()
+                    .iter()
+                    .all(|action| matches!(action, Action::Votes(_))),
                 "after {first_writes} records"
             );
         }
@@ -661,9 +787,17 @@ mod tests {
     fn quorum_is_created_once_all_servers_reply() {
         let mut servers = Servers::new();
         let last = servers.0[2].take();
-        assert_eq!(servers.plan(), [Action::Unknown, Action::Unknown, Action::Unknown]);
+        assert_eq!(
+            servers.plan(),
+            [Action::Unknown, Action::Unknown, Action::Unknown]
+        );
         servers.0[2] = last;
-        assert!(servers.settle().iter().all(|action| matches!(action, Action::Votes(_))));
+        assert!(
+            servers
+                .settle()
+                .iter()
+                .all(|action| matches!(action, Action::Votes(_)))
+        );
     }
 
     #[test]
@@ -673,10 +807,14 @@ mod tests {
         for lose_data in [flushed, restarted] {
             let mut servers = Servers::created();
             lose_data(servers.0[1].as_mut().unwrap());
-            let Action::Wait(left) = servers.settle()[1] else { panic!("it must not vote") };
+            let Action::Wait(left) = servers.settle()[1] else {
+                panic!("it must not vote")
+            };
             assert!(left > MAX_TTL);
             servers.advance(left);
-            let Action::Votes(record) = &servers.settle()[1] else { panic!("still quarantined") };
+            let Action::Votes(record) = &servers.settle()[1] else {
+                panic!("still quarantined")
+            };
             assert_eq!(
                 record.state,
                 MemberState::Votes(servers.0[1].as_ref().unwrap().time_us),
@@ -693,17 +831,26 @@ mod tests {
             let restarted = servers.0[0].as_mut().unwrap();
             restarted.run = "r9".to_owned();
             restarted.time_us = 0;
-            servers.0[1..].iter_mut().skip(others).for_each(|server| *server = None);
+            servers.0[1..]
+                .iter_mut()
+                .skip(others)
+                .for_each(|server| *server = None);
             assert!(matches!(servers.settle()[0], Action::Wait(_)));
             servers.0[0].as_mut().unwrap().time_us = u64::MAX / 2;
-            assert!(matches!(servers.settle()[0], Action::Wait(_)), "with {others} others");
+            assert!(
+                matches!(servers.settle()[0], Action::Wait(_)),
+                "with {others} others"
+            );
         }
     }
 
     #[test]
     fn two_of_five_late_clocks_do_not_shorten_quarantine() {
         let mut status = Servers::created().0[0].take().unwrap();
-        let active = Membership { nodes: 5, ..status.record.take().unwrap() };
+        let active = Membership {
+            nodes: 5,
+            ..status.record.take().unwrap()
+        };
         let now = 1_000_000_000_000;
         let clocks = [0, 0, now];
         let quorum = ActiveQuorum {
@@ -714,7 +861,10 @@ mod tests {
             clocks: &clocks,
         };
         let action = quorum.decide("a", &status);
-        let Action::Write(Membership { state: MemberState::Quarantined(until), .. }) = action
+        let Action::Write(Membership {
+            state: MemberState::Quarantined(until),
+            ..
+        }) = action
         else {
             panic!("{action:?}")
         };
@@ -726,9 +876,13 @@ mod tests {
         let mut servers = Servers::created();
         servers.0[0].as_mut().unwrap().max_token = u64::MAX / 2;
         servers.0[1].as_mut().unwrap().record = None;
-        let Action::Wait(left) = servers.settle()[1] else { panic!("it must not vote") };
+        let Action::Wait(left) = servers.settle()[1] else {
+            panic!("it must not vote")
+        };
         servers.advance(left);
-        let Action::Votes(record) = &servers.settle()[1] else { panic!("still quarantined") };
+        let Action::Votes(record) = &servers.settle()[1] else {
+            panic!("still quarantined")
+        };
         assert_eq!(record.state, MemberState::Votes(u64::MAX / 2));
     }
 
@@ -750,19 +904,36 @@ mod tests {
             let actions = servers.plan();
             actions
                 .into_iter()
-                .find_map(
-                    |action| if let Action::Reject(reason) = action { Some(reason) } else { None },
-                )
+                .find_map(|action| {
+                    if let Action::Reject(reason) = action {
+                        Some(reason)
+                    } else {
+                        None
+                    }
+                })
                 .unwrap()
         };
         let twice = rejection(&|servers| servers.0[2] = servers.0[0].clone());
-        assert_eq!(twice, "a and c are the same server: each server has one vote");
+        assert_eq!(
+            twice,
+            "a and c are the same server: each server has one vote"
+        );
         let other = rejection(&|servers| {
-            servers.0[2].as_mut().unwrap().record.as_mut().unwrap().quorum = "x".to_owned()
+            servers.0[2]
+                .as_mut()
+                .unwrap()
+                .record
+                .as_mut()
+                .unwrap()
+                .quorum = "x".to_owned()
         });
         assert!(other.starts_with("c belongs to another quorum"));
         let wrong_count = rejection(&|servers| {
-            servers.0.iter_mut().flatten().for_each(|it| it.record.as_mut().unwrap().nodes = 5)
+            servers
+                .0
+                .iter_mut()
+                .flatten()
+                .for_each(|it| it.record.as_mut().unwrap().nodes = 5)
         });
         assert!(wrong_count.contains("has 5 servers, and the URL names 3"));
         // It has no record, as if it had lost its data.

@@ -110,15 +110,23 @@ impl RedlockEngine {
         let options = RedisOptions::with_credentials(credentials);
         let config = Config::parse_with(url, &options).map_err(|error| error.with_engine(NAME))?;
         // Dropping the engine stops the background tasks, even if this future is dropped.
-        let engine = Arc::new(RedlockEngine { quorum: Quorum::new(config, &context) });
+        let engine = Arc::new(RedlockEngine {
+            quorum: Quorum::new(config, &context),
+        });
         let quorum = &engine.quorum;
-        membership::connect_all(quorum).await.map_err(|error| error.with_engine(NAME))?;
+        membership::connect_all(quorum)
+            .await
+            .map_err(|error| error.with_engine(NAME))?;
         if context.events.is_read_only() {
             return Ok(engine);
         }
-        quorum.runtime.spawn(membership::maintain(Arc::downgrade(quorum)));
+        quorum
+            .runtime
+            .spawn(membership::maintain(Arc::downgrade(quorum)));
         for member in &quorum.members {
-            quorum.runtime.spawn(registry::run_writer(Arc::clone(&member.locks)));
+            quorum
+                .runtime
+                .spawn(registry::run_writer(Arc::clone(&member.locks)));
         }
         Ok(engine)
     }
@@ -126,8 +134,15 @@ impl RedlockEngine {
 
 impl fmt::Debug for RedlockEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let addrs: Vec<&String> = self.quorum.members.iter().map(|member| &member.addr).collect();
-        f.debug_struct("RedlockEngine").field("servers", &addrs).finish_non_exhaustive()
+        let addrs: Vec<&String> = self
+            .quorum
+            .members
+            .iter()
+            .map(|member| &member.addr)
+            .collect();
+        f.debug_struct("RedlockEngine")
+            .field("servers", &addrs)
+            .finish_non_exhaustive()
     }
 }
 
@@ -139,7 +154,10 @@ impl Drop for RedlockEngine {
 
 impl Engine for RedlockEngine {
     fn capabilities(&self) -> Capabilities {
-        Capabilities { queue: true, ..Capabilities::new(NAME, Reach::Network) }
+        Capabilities {
+            queue: true,
+            ..Capabilities::new(NAME, Reach::Network)
+        }
     }
 
     fn send(&self, request: Request) -> Option<Reply> {
@@ -168,7 +186,9 @@ impl Engine for RedlockEngine {
     fn list(&self, deadline: Instant) -> EngineFuture<Vec<Inspection>> {
         let quorum = Arc::clone(&self.quorum);
         Box::pin(async move {
-            inspect::list_locks(&quorum, deadline).await.map_err(|error| error.with_engine(NAME))
+            inspect::list_locks(&quorum, deadline)
+                .await
+                .map_err(|error| error.with_engine(NAME))
         })
     }
 
@@ -180,15 +200,21 @@ impl Engine for RedlockEngine {
             .iter()
             .for_each(|member| member.locks.closing.store(true, Ordering::Release));
         let closed = self.quorum.runtime.spawn_with_output(async move {
-            let cleanup =
-                join_all(quorum.members.iter().map(|member| registry::deregister(&member.locks)));
+            let cleanup = join_all(
+                quorum
+                    .members
+                    .iter()
+                    .map(|member| registry::deregister(&member.locks)),
+            );
 
             // A server that has lost the script gets a release only after the others have replied.
             let cleanup = futures_util::future::join(cleanup, quorum.pending_releases.write());
 
             // On a server that does not reply, this client's registry expires by itself.
-            let _ =
-                quorum.runtime.timeout_at(quorum.runtime.now() + DISCONNECT_TIMEOUT, cleanup).await;
+            let _ = quorum
+                .runtime
+                .timeout_at(quorum.runtime.now() + DISCONNECT_TIMEOUT, cleanup)
+                .await;
             quorum.close();
         });
         Box::pin(async move {
@@ -259,13 +285,17 @@ impl Quorum {
     }
 
     fn reply(&self, request: &Request, reply: Reply) {
-        let reply =
-            map_error(reply, |error| error.with_engine(NAME).with_resource(&request.resource));
+        let reply = map_error(reply, |error| {
+            error.with_engine(NAME).with_resource(&request.resource)
+        });
         self.events.send(request.reply_event(reply));
     }
 
     fn report_failure(&self, request: &Request, i: usize) {
-        self.events.send(Event::ServerFailed(request.claim, Arc::from(&*self.members[i].addr)));
+        self.events.send(Event::ServerFailed(
+            request.claim,
+            Arc::from(&*self.members[i].addr),
+        ));
     }
 
     /// Shows the claim in the registry of each server.
@@ -276,27 +306,41 @@ impl Quorum {
             return;
         }
         for member in &self.members {
-            if member.locks.claims().register(request, state, token, self.runtime.now()) {
+            if member
+                .locks
+                .claims()
+                .register(request, state, token, self.runtime.now())
+            {
                 member.locks.registry_wake.notify_one();
             }
         }
     }
 
     fn new(config: Config, context: &Context) -> Arc<Quorum> {
-        let Config { targets, max_ttl, .. } = config;
+        let Config {
+            targets, max_ttl, ..
+        } = config;
         let space = targets[0].space.clone();
         Arc::new_cyclic(|quorum: &Weak<Quorum>| {
             let new_member = |target: Target| {
                 let quorum = quorum.clone();
                 let listener = move |event: &NodeEvent| {
-                    quorum.upgrade().is_some_and(|quorum| quorum.handle_event(event))
+                    quorum
+                        .upgrade()
+                        .is_some_and(|quorum| quorum.handle_event(event))
                 };
                 let inbox = NodeEventInbox::default();
                 let space = target.space.clone();
-                let target = Target { read_only: context.events.is_read_only(), ..target };
+                let target = Target {
+                    read_only: context.events.is_read_only(),
+                    ..target
+                };
                 let node = Node::new(target, inbox.client_context(&space, context, listener));
                 let servers = Servers::One(Arc::clone(&node));
-                Arc::new(Member::new(node, Locks::new(space, servers, context.clone(), &inbox)))
+                Arc::new(Member::new(
+                    node,
+                    Locks::new(space, servers, context.clone(), &inbox),
+                ))
             };
             Quorum {
                 members: targets.into_iter().map(new_member).collect(),
@@ -333,18 +377,32 @@ impl Quorum {
             texts.join("; ")
         );
         let is_common = |error: &&Error| {
-            errors.iter().filter(|other| other.kind() == error.kind()).count() >= self.majority()
+            errors
+                .iter()
+                .filter(|other| other.kind() == error.kind())
+                .count()
+                >= self.majority()
         };
         let error = Error::new(
-            errors.iter().find(is_common).map_or(ErrorKind::Unavailable, Error::kind),
+            errors
+                .iter()
+                .find(is_common)
+                .map_or(ErrorKind::Unavailable, Error::kind),
             message,
         );
-        if errors.iter().any(Error::outcome_unknown) { error.with_unknown_outcome() } else { error }
+        if errors.iter().any(Error::outcome_unknown) {
+            error.with_unknown_outcome()
+        } else {
+            error
+        }
     }
 
     /// Records contention, so that this client's claims queue at the gate for a while.
     fn mark_contended(&self, resource: &ResourceName) {
-        self.members[0].locks.claims().set_contended(resource, true, self.runtime.now());
+        self.members[0]
+            .locks
+            .claims()
+            .set_contended(resource, true, self.runtime.now());
     }
 
     fn is_closed(&self) -> bool {

@@ -138,12 +138,20 @@ impl Tally {
     /// One released vote suffices, since any majority includes a server that granted the lock.
     fn agreed_reply(&self, majority: usize) -> Option<ReleaseReply> {
         let is_common = |holder: &&Blocker| {
-            self.holders.iter().filter(|other| other.by == holder.by).count() >= majority
+            self.holders
+                .iter()
+                .filter(|other| other.by == holder.by)
+                .count()
+                >= majority
         };
         if self.released > 0 {
             return Some(ReleaseReply::Released);
         }
-        let taken = self.holders.iter().find(is_common).map(|holder| ReleaseReply::Taken(*holder));
+        let taken = self
+            .holders
+            .iter()
+            .find(is_common)
+            .map(|holder| ReleaseReply::Taken(*holder));
         taken.or((self.free >= majority).then_some(ReleaseReply::Absent))
     }
 
@@ -164,11 +172,18 @@ impl Tally {
     async fn await_stragglers(&mut self, quorum: &Quorum) -> Result<ReleaseReply, Error> {
         let outcome = quorum
             .runtime
-            .timeout_at(quorum.runtime.now() + STRAGGLER_TIMEOUT, self.outcome(quorum, true))
+            .timeout_at(
+                quorum.runtime.now() + STRAGGLER_TIMEOUT,
+                self.outcome(quorum, true),
+            )
             .await
             .flatten();
         outcome.unwrap_or_else(|| {
-            Ok(self.holders.first().copied().map_or(ReleaseReply::Absent, ReleaseReply::Taken))
+            Ok(self
+                .holders
+                .first()
+                .copied()
+                .map_or(ReleaseReply::Absent, ReleaseReply::Taken))
         })
     }
 }

@@ -24,18 +24,24 @@ impl Quorum {
     pub(super) fn broadcast(&self, request: &Request, call: &Call, only_voters: bool) -> Replies {
         let replies = self.members.iter().enumerate().map(|(i, member)| {
             let conn = match member.voter(request.awaited) {
-                Err(_) if !only_voters => {
-                    member.node.connection(request.awaited).map_err(|error| member.with_addr(error))
-                }
+                Err(_) if !only_voters => member
+                    .node
+                    .connection(request.awaited)
+                    .map_err(|error| member.with_addr(error)),
                 conn => conn.map(|(conn, _)| conn),
             };
             // A release or a registry entry may safely arrive late.
-            let deadline =
-                if only_voters { request.deadline } else { self.cleanup_deadline(request) };
+            let deadline = if only_voters {
+                request.deadline
+            } else {
+                self.cleanup_deadline(request)
+            };
             let sent = conn.map(|conn| eval_on(member, &conn, call.clone(), deadline));
             let member = Arc::clone(member);
             let reply = async move {
-                sent?.await.map_err(|error| member.with_addr(error.into_error(&member.locks.space)))
+                sent?
+                    .await
+                    .map_err(|error| member.with_addr(error.into_error(&member.locks.space)))
             };
             Box::pin(async move { (i, reply.await) }) as Pin<Box<dyn Future<Output = _> + Send>>
         });
@@ -56,7 +62,9 @@ impl Quorum {
         let quorum = Arc::clone(self);
         self.runtime.spawn(async move {
             let mut missing = Vec::new();
-            let mut reply = quorum.tally_renewal(&request, &mut replies, &mut missing).await;
+            let mut reply = quorum
+                .tally_renewal(&request, &mut replies, &mut missing)
+                .await;
             let is_held = matches!(reply, Ok(RenewReply::Renewed(_)));
             if detached && is_held {
                 let life = request.terms.ttl + request.terms.lock_delay;
@@ -75,8 +83,10 @@ impl Quorum {
         for i in missing {
             self.regain_vote(request, i).await;
         }
-        while let Some(Some((i, reply))) =
-            self.runtime.timeout_at(request.deadline, replies.next()).await
+        while let Some(Some((i, reply))) = self
+            .runtime
+            .timeout_at(request.deadline, replies.next())
+            .await
         {
             if matches!(reply, Ok(WireReply::Int(0))) {
                 self.regain_vote(request, i).await;
@@ -141,11 +151,20 @@ impl Quorum {
         life: Duration,
     ) -> Result<(), Error> {
         // Mark it first, so that the registry writers do not overwrite it with an ordinary entry.
-        let tokens =
-            self.members.iter().map(|member| member.locks.claims().mark_detached(request.claim));
+        let tokens = self
+            .members
+            .iter()
+            .map(|member| member.locks.claims().mark_detached(request.claim));
         let token = tokens.collect::<Vec<_>>().into_iter().flatten().next();
-        self.members.iter().for_each(|member| member.locks.unregister_after(request, life));
-        let hold = Detach { claim: request.claim, life, token, resource: request.resource.clone() };
+        self.members
+            .iter()
+            .for_each(|member| member.locks.unregister_after(request, life));
+        let hold = Detach {
+            claim: request.claim,
+            life,
+            token,
+            resource: request.resource.clone(),
+        };
         let mut replies = self.broadcast(request, &detach(&self.space, &hold), false);
         let mut written = 0;
         let mut errors = Vec::new();

@@ -41,31 +41,52 @@ impl Quorum {
     pub(super) fn request_votes(&self, request: &Request, spare: u32) -> Option<VoteRound> {
         let keys = QuorumKeys::new(&self.space, &request.resource);
         let mut claims = self.claims();
-        let open = claims.get_mut(&request.claim).filter(|open| open.latest == request.number)?;
+        let open = claims
+            .get_mut(&request.claim)
+            .filter(|open| open.latest == request.number)?;
         let now = self.runtime.now();
         // Read the memberships first, since the ballot must be larger than those in their records.
-        let voters: Vec<_> =
-            self.members.iter().map(|member| member.voter(request.awaited)).collect();
+        let voters: Vec<_> = self
+            .members
+            .iter()
+            .map(|member| member.voter(request.awaited))
+            .collect();
         let ballot = self.ballots.locked().draw(now, 1 + spare);
         open.ballot = Some(ballot);
         open.may_hold_until = now + request.terms.ttl;
-        let replies = self.members.iter().zip(voters).enumerate().map(|(i, (member, voter))| {
-            let member = Arc::clone(member);
-            let sent = voter.map(|(conn, membership)| {
-                let vote_request =
-                    VoteRequest { claim: request.claim, terms: request.terms, ballot, spare };
-                let call = vote(&keys, vote_request, &membership);
-                eval_on(&member, &conn, call, request.deadline)
+        let replies = self
+            .members
+            .iter()
+            .zip(voters)
+            .enumerate()
+            .map(|(i, (member, voter))| {
+                let member = Arc::clone(member);
+                let sent = voter.map(|(conn, membership)| {
+                    let vote_request = VoteRequest {
+                        claim: request.claim,
+                        terms: request.terms,
+                        ballot,
+                        spare,
+                    };
+                    let call = vote(&keys, vote_request, &membership);
+                    eval_on(&member, &conn, call, request.deadline)
+                });
+                let result = async move {
+                    let reply = sent?.await.and_then(|reply| Ok(VoteReply::read(&reply)?));
+                    reply.map_err(|error| member.with_addr(error.into_error(&member.locks.space)))
+                };
+                Box::pin(async move { (i, result.await) }) as PendingVote
             });
-            let result = async move {
-                let reply = sent?.await.and_then(|reply| Ok(VoteReply::read(&reply)?));
-                reply.map_err(|error| member.with_addr(error.into_error(&member.locks.space)))
-            };
-            Box::pin(async move { (i, result.await) }) as PendingVote
-        });
         let round = Round::new(request.claim, self.members.len());
         let replies = replies.collect();
-        Some(VoteRound { ballot, spare, round, replies, errors: Vec::new(), opposed: Vec::new() })
+        Some(VoteRound {
+            ballot,
+            spare,
+            round,
+            replies,
+            errors: Vec::new(),
+            opposed: Vec::new(),
+        })
     }
 
     /// Requests one server's vote for a claim that a majority of the others has just renewed. This
@@ -73,7 +94,9 @@ impl Quorum {
     /// which names the largest ballot, withdraws it even while it is still in flight.
     pub(super) async fn regain_vote(&self, request: &Request, i: usize) {
         let member = &self.members[i];
-        let Ok((conn, membership)) = member.voter(false) else { return };
+        let Ok((conn, membership)) = member.voter(false) else {
+            return;
+        };
         let sent = {
             let mut claims = self.claims();
             let ballot = self.ballots.locked().draw(self.runtime.now(), 1);
@@ -84,8 +107,12 @@ impl Quorum {
                 _ => return,
             }
             let keys = QuorumKeys::new(&self.space, &request.resource);
-            let vote_request =
-                VoteRequest { claim: request.claim, terms: request.terms, ballot, spare: 0 };
+            let vote_request = VoteRequest {
+                claim: request.claim,
+                terms: request.terms,
+                ballot,
+                spare: 0,
+            };
             let call = vote(&keys, vote_request, &membership);
             eval_on(member, &conn, call, self.cleanup_deadline(request))
         };
@@ -131,7 +158,10 @@ impl VoteRound {
                 vote
             }
             Ok(VoteReply::TooLow(largest)) => {
-                quorum.ballots.locked().observe(quorum.runtime.now(), largest);
+                quorum
+                    .ballots
+                    .locked()
+                    .observe(quorum.runtime.now(), largest);
                 Vote::TooLow
             }
             Ok(VoteReply::Stale) => return Err(RoundError::Stale),
@@ -140,7 +170,8 @@ impl VoteRound {
             }
             Ok(VoteReply::NoMember) => {
                 quorum.members_changed.notify_one();
-                self.errors.push(Error::unavailable(format!("{addr} has lost its data")));
+                self.errors
+                    .push(Error::unavailable(format!("{addr} has lost its data")));
                 Vote::Missing
             }
             Err(error) => {
@@ -156,7 +187,10 @@ impl VoteRound {
     pub(super) async fn drain(mut self, quorum: &Quorum, request: &Request) {
         while let Some((i, reply)) = self.replies.next().await {
             if let Err(RoundError::NameConflict(_)) = self.record_reply(quorum, request, i, reply) {
-                quorum.name_conflicts.locked().insert(request.resource.clone(), i);
+                quorum
+                    .name_conflicts
+                    .locked()
+                    .insert(request.resource.clone(), i);
                 quorum.events.send(Event::Revoked(request.claim));
             }
         }
@@ -169,8 +203,10 @@ impl VoteRound {
 
     /// Withdraws this round's votes, including those still in flight.
     pub(super) fn withdraw(&self, quorum: &Quorum, request: &Request) {
-        if let Some(open) =
-            quorum.claims().get_mut(&request.claim).filter(|open| open.ballot == Some(self.ballot))
+        if let Some(open) = quorum
+            .claims()
+            .get_mut(&request.claim)
+            .filter(|open| open.ballot == Some(self.ballot))
         {
             open.may_hold_until = quorum.runtime.now();
         }
@@ -179,12 +215,25 @@ impl VoteRound {
             &keys,
             request.claim,
             Some(self.ballot),
-            ReleaseMode::Own { keep: Duration::ZERO },
+            ReleaseMode::Own {
+                keep: Duration::ZERO,
+            },
         );
-        let may_vote = quorum.members.iter().enumerate().filter(|(i, _)| !self.opposed.contains(i));
+        let may_vote = quorum
+            .members
+            .iter()
+            .enumerate()
+            .filter(|(i, _)| !self.opposed.contains(i));
         for (_, member) in may_vote {
-            let Ok(conn) = member.node.connection(request.awaited) else { continue };
-            let sent = eval_on(member, &conn, call.clone(), quorum.cleanup_deadline(request));
+            let Ok(conn) = member.node.connection(request.awaited) else {
+                continue;
+            };
+            let sent = eval_on(
+                member,
+                &conn,
+                call.clone(),
+                quorum.cleanup_deadline(request),
+            );
             // Poll the reply, since the script may have to be resent with its source.
             quorum.runtime.spawn(async move { drop(sent.await) });
         }

@@ -116,7 +116,9 @@ impl Batch {
             self.features.delete_command.is_none() && self.script != ScriptState::Rejected;
 
         if releases.len() > 1 && uses_script {
-            let holds = releases.iter().map(|it| (self.space.lock(&it.resource), it.claim));
+            let holds = releases
+                .iter()
+                .map(|it| (self.space.lock(&it.resource), it.claim));
             eval_cmd(&release_batch(holds), self.script == ScriptState::Missing)
                 .write_packed_command(output);
             expect(1, Recipients::Releases(releases));
@@ -128,15 +130,24 @@ impl Batch {
 
         if !self.claims.is_empty() {
             let command_count = self.encode_claims(output);
-            expect(command_count, Recipients::Claims(std::mem::take(&mut self.claims)));
+            expect(
+                command_count,
+                Recipients::Claims(std::mem::take(&mut self.claims)),
+            );
         }
     }
 
     fn encode_release(&mut self, request: PlainRelease, output: &mut Vec<u8>) -> Recipients {
-        let PlainRelease { resource, claim, on_reply } = request;
+        let PlainRelease {
+            resource,
+            claim,
+            on_reply,
+        } = request;
 
         let Some(delete_command) = self.features.delete_command else {
-            let mode = ReleaseMode::Own { keep: Duration::ZERO };
+            let mode = ReleaseMode::Own {
+                keep: Duration::ZERO,
+            };
             eval_cmd(&release(self.space.keys(&resource), claim, mode), false)
                 .write_packed_command(output);
             return Recipients::One(on_reply);
@@ -147,20 +158,36 @@ impl Batch {
             DeleteIfEqual::DelIfEq => restart(&mut self.command, "DELIFEQ", &lock),
             DeleteIfEqual::DelEx => restart(&mut self.command, "DELEX", &lock).arg("IFEQ"),
         };
-        command.arg(lock_value(claim, Duration::ZERO)).write_packed_command(output);
+        command
+            .arg(lock_value(claim, Duration::ZERO))
+            .write_packed_command(output);
         Recipients::NativeRelease(on_reply)
     }
 
     /// Returns the number of commands.
     fn encode_claims(&mut self, output: &mut Vec<u8>) -> usize {
-        let Batch { claims, space, command, .. } = self;
+        let Batch {
+            claims,
+            space,
+            command,
+            ..
+        } = self;
         // Only a Cluster has several counters, and there each claim is sent alone.
         let counter = space.counter_of(&claims[0].resource);
 
-        for FirstClaim { resource, claim, terms, .. } in claims.iter() {
+        for FirstClaim {
+            resource,
+            claim,
+            terms,
+            ..
+        } in claims.iter()
+        {
             let native = NativeClaim::with_keys(space.lock(resource), &counter, *claim, *terms);
             let set = restart(command, "SET", &native.lock).arg(&native.value);
-            set.arg("NX").arg("PX").arg(native.px_ms).write_packed_command(output);
+            set.arg("NX")
+                .arg("PX")
+                .arg(native.px_ms)
+                .write_packed_command(output);
         }
 
         let increment = match claims.len() {
@@ -234,7 +261,11 @@ fn part_of(values: &Values, select: impl FnOnce(&[Value]) -> Vec<Value>) -> Valu
 }
 
 fn release_reply(is_released: bool) -> Vec<Value> {
-    vec![if is_released { Value::Int(1) } else { Value::Nil }]
+    vec![if is_released {
+        Value::Int(1)
+    } else {
+        Value::Nil
+    }]
 }
 
 /// Selects the replies for one of `count` claims.

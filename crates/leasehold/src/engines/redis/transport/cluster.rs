@@ -79,14 +79,23 @@ pub(crate) struct NextHop {
 
 impl Redirect {
     pub(crate) fn from_error(error: &CommandError) -> Option<Redirect> {
-        let CommandError::Rejected { code, detail, .. } = error else { return None };
+        let CommandError::Rejected { code, detail, .. } = error else {
+            return None;
+        };
         // A Cluster that prefers host names reports a node without one as `?`.
         let addr = || {
             let (_, addr) = detail.split_once(' ')?;
-            Some(if addr.starts_with("?:") { String::new() } else { addr.trim().to_owned() })
+            Some(if addr.starts_with("?:") {
+                String::new()
+            } else {
+                addr.trim().to_owned()
+            })
         };
         match code.as_str() {
-            "MOVED" => Some(Redirect::Moved(detail.split(' ').next()?.parse().ok()?, addr()?)),
+            "MOVED" => Some(Redirect::Moved(
+                detail.split(' ').next()?.parse().ok()?,
+                addr()?,
+            )),
             "ASK" => Some(Redirect::Migrating(addr()?)),
             "TRYAGAIN" => Some(Redirect::Migrating(String::new())),
             _ => None,
@@ -105,7 +114,9 @@ impl Cluster {
             ));
         }
         if hosts.names.contains(&"") {
-            return Err(Error::config("the URL has an empty host between its commas"));
+            return Err(Error::config(
+                "the URL has an empty host between its commas",
+            ));
         }
         let target = |host: &&str| {
             let target = Target::parse(&hosts.server_url(host, ""), options)?;
@@ -114,15 +125,28 @@ impl Cluster {
                     "existing connections only work with a single server, not with a cluster",
                 ));
             }
-            Ok(Target { space: target.space.on_cluster(), in_cluster: true, ..target })
+            Ok(Target {
+                space: target.space.on_cluster(),
+                in_cluster: true,
+                ..target
+            })
         };
         hosts.names.iter().map(target).collect()
     }
 
     pub(crate) fn new(seeds: Vec<Target>, client: ClientContext) -> Arc<Cluster> {
         let main_slot = slot(&seeds[0].space.clients());
-        let map = Mutex::new(SlotMap { nodes: FxHashMap::default(), owners: SlotOwners::new() });
-        Arc::new(Cluster { seeds, client, main_slot, map, closed: AtomicBool::new(false) })
+        let map = Mutex::new(SlotMap {
+            nodes: FxHashMap::default(),
+            owners: SlotOwners::new(),
+        });
+        Arc::new(Cluster {
+            seeds,
+            client,
+            main_slot,
+            map,
+            closed: AtomicBool::new(false),
+        })
     }
 
     /// Discovers the nodes, connects to them, and follows later changes in the background. Fails if
@@ -138,14 +162,19 @@ impl Cluster {
             drop(cluster);
             refresh_slots(weak).await;
         });
-        connected.await.unwrap_or_else(|_| Err(Error::unavailable("the driver thread has exited")))
+        connected
+            .await
+            .unwrap_or_else(|_| Err(Error::unavailable("the driver thread has exited")))
     }
 
     async fn discover_nodes(&self) -> Result<(), Error> {
         let connecting = self.apply_slots(self.read_slots().await?);
         let connected = join_all(connecting.iter().map(Node::keep_connected)).await;
         // A dead node affects only its own locks.
-        let failed = connected.iter().filter(|connected| connected.is_err()).count();
+        let failed = connected
+            .iter()
+            .filter(|connected| connected.is_err())
+            .count();
         match connected.into_iter().find(Result::is_err) {
             Some(Err(error)) if failed == connecting.len() => {
                 Err(self.unreachable_error(error, &connecting))
@@ -157,8 +186,11 @@ impl Cluster {
     /// Returns the error for when a seed has named the slot owners, but none of them is reachable.
     fn unreachable_error(&self, error: Error, nodes: &[Arc<Node>]) -> Error {
         let addr_of = |target: &Target| format!("{:?}", target.address);
-        let is_in_url =
-            |node: &Arc<Node>| self.seeds.iter().any(|seed| addr_of(seed) == addr_of(&node.target));
+        let is_in_url = |node: &Arc<Node>| {
+            self.seeds
+                .iter()
+                .any(|seed| addr_of(seed) == addr_of(&node.target))
+        };
         if error.kind() != ErrorKind::Unavailable || nodes.iter().any(is_in_url) {
             return error;
         }
@@ -206,7 +238,12 @@ impl Cluster {
         redirect: &Redirect,
         request: Redirected<'_>,
     ) -> Option<NextHop> {
-        let Redirected { conn, redirects, follows_ask, deadline } = request;
+        let Redirected {
+            conn,
+            redirects,
+            follows_ask,
+            deadline,
+        } = request;
         let runtime = &self.client.runtime;
         let (addr, asking) = match redirect {
             Redirect::Moved(slot, addr) => {
@@ -218,9 +255,14 @@ impl Cluster {
             }
             Redirect::Migrating(addr) if follows_ask && !addr.is_empty() => (addr, true),
             _ => {
-                runtime.sleep(RETRY_DELAY * 2u32.pow(redirects.min(6))).await;
-                return Some(NextHop { conn: Arc::clone(conn), asking: false })
-                    .filter(|_| runtime.now() < deadline);
+                runtime
+                    .sleep(RETRY_DELAY * 2u32.pow(redirects.min(6)))
+                    .await;
+                return Some(NextHop {
+                    conn: Arc::clone(conn),
+                    asking: false,
+                })
+                .filter(|_| runtime.now() < deadline);
             }
         };
         // A newly discovered node is not connected yet.
@@ -249,7 +291,11 @@ impl Cluster {
     /// Returns the node at `host:port`, and starts to connect if it is new.
     fn node(&self, addr: &str) -> Option<Arc<Node>> {
         let (host, port) = addr.rsplit_once(':')?;
-        let host = if host.is_empty() { self.seeds[0].address.host()? } else { host };
+        let host = if host.is_empty() {
+            self.seeds[0].address.host()?
+        } else {
+            host
+        };
         let (node, is_new) =
             self.add_node(&mut self.map.locked(), host.to_owned(), port.parse().ok()?);
         if is_new {
@@ -269,7 +315,10 @@ impl Cluster {
             return (Arc::clone(node), false);
         }
         let seed = &self.seeds[0];
-        let target = Target { address: seed.address.with_host(host, port), ..seed.clone() };
+        let target = Target {
+            address: seed.address.with_host(host, port),
+            ..seed.clone()
+        };
         let node = Node::new(target, self.client.clone());
         map.nodes.insert(addr, Arc::clone(&node));
         (node, true)
@@ -286,8 +335,11 @@ impl Cluster {
             added.extend(is_new.then_some(node));
         }
         let owns_slots = |node: &Arc<Node>| owners.iter().any(|owner| Arc::ptr_eq(owner, node));
-        let removed: Vec<Arc<Node>> =
-            map.nodes.extract_if(|_, node| !owns_slots(node)).map(|(_, node)| node).collect();
+        let removed: Vec<Arc<Node>> = map
+            .nodes
+            .extract_if(|_, node| !owns_slots(node))
+            .map(|(_, node)| node)
+            .collect();
         map.owners = owners;
         drop(map);
         // Closing fails their pending requests, whose callbacks lock the map.
@@ -298,13 +350,23 @@ impl Cluster {
     /// Queries all nodes concurrently. The first that is not cut off from the others wins.
     async fn read_slots(&self) -> Result<Vec<SlotRange>, Error> {
         let nodes: Vec<Arc<Node>> = self.map.locked().nodes.values().cloned().collect();
-        let known = nodes.iter().filter_map(|node| Some((node.driver_conn().ok()?, &node.target)));
+        let known = nodes
+            .iter()
+            .filter_map(|node| Some((node.driver_conn().ok()?, &node.target)));
         let queries = known.map(|(conn, target)| async move {
             query_node(&self.client.runtime, &conn, target).await
         });
         match first_up(queries.collect()).await {
             Ok(ranges) => Ok(ranges),
-            Err(_) => first_up(self.seeds.iter().map(|seed| self.query_seed(seed)).collect()).await,
+            Err(_) => {
+                first_up(
+                    self.seeds
+                        .iter()
+                        .map(|seed| self.query_seed(seed))
+                        .collect(),
+                )
+                .await
+            }
         }
     }
 
@@ -316,9 +378,15 @@ impl Cluster {
             let (conn, _) = handshake::open(seed, &watch, None, deadline).await?;
             query_node(runtime, &conn, seed).await
         };
-        let timed_out =
-            || Err(Error::unavailable(format!("{:?} did not answer in time", seed.address)));
-        dial::with_stall_timeout(runtime, IO_TIMEOUT, query).await.unwrap_or_else(timed_out)
+        let timed_out = || {
+            Err(Error::unavailable(format!(
+                "{:?} did not answer in time",
+                seed.address
+            )))
+        };
+        dial::with_stall_timeout(runtime, IO_TIMEOUT, query)
+            .await
+            .unwrap_or_else(timed_out)
     }
 
     pub(crate) fn request_refresh(&self) {
@@ -341,7 +409,9 @@ impl Drop for Cluster {
 impl fmt::Debug for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nodes: Vec<String> = self.map.locked().nodes.keys().cloned().collect();
-        f.debug_struct("Cluster").field("nodes", &nodes).finish_non_exhaustive()
+        f.debug_struct("Cluster")
+            .field("nodes", &nodes)
+            .finish_non_exhaustive()
     }
 }
 
@@ -377,7 +447,10 @@ async fn query_node(
     let cluster = |name: &str| cmd("CLUSTER").arg(name).clone();
     let deadline = runtime.now() + IO_TIMEOUT;
     let result = runtime
-        .timeout_at(deadline, conn.request(&[cluster("INFO"), cluster("SLOTS")], deadline))
+        .timeout_at(
+            deadline,
+            conn.request(&[cluster("INFO"), cluster("SLOTS")], deadline),
+        )
         .await;
     let timed_out = || Error::unavailable(format!("{:?} did not answer in time", target.address));
     let mut results = to_replies(result.ok_or_else(timed_out)?)
@@ -391,28 +464,40 @@ async fn query_node(
     };
     if ranges.is_empty() {
         let address = &target.address;
-        return Err(Error::unavailable(format!("{address:?} reports no node that has slots")));
+        return Err(Error::unavailable(format!(
+            "{address:?} reports no node that has slots"
+        )));
     }
     for range in &mut ranges {
-        range.host = range.host.take().or_else(|| target.address.host().map(str::to_owned));
+        range.host = range
+            .host
+            .take()
+            .or_else(|| target.address.host().map(str::to_owned));
     }
     let is_down = |info: &Reply| matches!(info, Reply::Bytes(text) if String::from_utf8_lossy(text).contains("cluster_state:fail"));
-    Ok(SlotReport { ranges, is_up: !results.iter().any(is_down) })
+    Ok(SlotReport {
+        ranges,
+        is_up: !results.iter().any(is_down),
+    })
 }
 
 /// Keeps the slot map up to date until the client closes.
 async fn refresh_slots(weak: Weak<Cluster>) {
     let mut interval = DEGRADED_REFRESH_INTERVAL;
     loop {
-        let Some(cluster) =
-            weak.upgrade().filter(|cluster| !cluster.closed.load(Ordering::Acquire))
+        let Some(cluster) = weak
+            .upgrade()
+            .filter(|cluster| !cluster.closed.load(Ordering::Acquire))
         else {
             return;
         };
         let runtime = cluster.client.runtime.clone();
         // Dropping the engine closes the cluster, which ends this wait.
         runtime
-            .timeout_at(runtime.now() + interval, cluster.client.topology_stale.notified())
+            .timeout_at(
+                runtime.now() + interval,
+                cluster.client.topology_stale.notified(),
+            )
             .await;
         if let Ok(ranges) = cluster.read_slots().await
             && !cluster.closed.load(Ordering::Acquire)
@@ -425,6 +510,10 @@ async fn refresh_slots(weak: Weak<Cluster>) {
             }
         }
         runtime.sleep(MIN_REFRESH_INTERVAL).await;
-        interval = if cluster.is_degraded() { DEGRADED_REFRESH_INTERVAL } else { REFRESH_INTERVAL };
+        interval = if cluster.is_degraded() {
+            DEGRADED_REFRESH_INTERVAL
+        } else {
+            REFRESH_INTERVAL
+        };
     }
 }

@@ -40,11 +40,17 @@ impl RedisOptions {
     }
 
     pub(crate) fn with_credentials(credentials: CredentialSource) -> RedisOptions {
-        RedisOptions { credentials, ..RedisOptions::default() }
+        RedisOptions {
+            credentials,
+            ..RedisOptions::default()
+        }
     }
 
     pub(crate) fn with_outer_options(&self, names: &'static [&'static str]) -> RedisOptions {
-        RedisOptions { outer_options: names, ..self.clone() }
+        RedisOptions {
+            outer_options: names,
+            ..self.clone()
+        }
     }
 
     /// Sets the prefix of all keys (default `leasehold:`). A `?prefix=` in the URL takes
@@ -85,7 +91,9 @@ impl RedisOptions {
 
 impl fmt::Debug for RedisOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RedisOptions").field("prefix", &self.prefix).finish_non_exhaustive()
+        f.debug_struct("RedisOptions")
+            .field("prefix", &self.prefix)
+            .finish_non_exhaustive()
     }
 }
 
@@ -186,7 +194,9 @@ impl Target {
             && !parts.has_slashes()
             && has_host
         {
-            return Err(Error::config("the URL is missing //: write redis://HOST:PORT"));
+            return Err(Error::config(
+                "the URL is missing //: write redis://HOST:PORT",
+            ));
         }
         let invalid =
             |error| Error::config(format!("the URL cannot be read: {error}; {ESCAPE_HINT}"));
@@ -203,7 +213,9 @@ impl Target {
         };
         let is_unix = url.scheme() == "redis+unix";
         if !is_unix && has_stray_at_sign(&url) {
-            return Err(Error::config(format!("the URL has an @ after its host: {ESCAPE_HINT}")));
+            return Err(Error::config(format!(
+                "the URL has an @ after its host: {ESCAPE_HINT}"
+            )));
         }
         let query = Query::parse(&url, known, options.outer_options)?;
         let db = match query.get("db") {
@@ -237,10 +249,20 @@ impl Target {
     /// Returns the target with the credentials for a new connection.
     pub(crate) async fn with_current_login(&self, is_sentinel: bool) -> Target {
         let fresh = self.credentials.current().await;
-        let fresh = if is_sentinel { fresh.and_then(|it| Some(*it.sentinel?)) } else { fresh };
-        let Some(fresh) = fresh else { return self.clone() };
+        let fresh = if is_sentinel {
+            fresh.and_then(|it| Some(*it.sentinel?))
+        } else {
+            fresh
+        };
+        let Some(fresh) = fresh else {
+            return self.clone();
+        };
         let (user, password) = fresh.with_default_user(self.user.as_deref());
-        Target { user, password: password.map(Secret), ..self.clone() }
+        Target {
+            user,
+            password: password.map(Secret),
+            ..self.clone()
+        }
     }
 }
 
@@ -260,24 +282,42 @@ impl<'a> Hosts<'a> {
     pub(crate) fn parse(url: &'a str, tls_scheme: &str) -> Result<Hosts<'a>, Error> {
         let url = Some(crate::url::Url::parse(url)).filter(|url| url.has_slashes());
         let url = url.unwrap_or_default();
-        let (hosts, path) =
-            url.address.split_at(url.address.find(['/', '#']).unwrap_or(url.address.len()));
-        if url.login.is_some_and(|login| login.contains(['/', '?', '#']))
+        let (hosts, path) = url
+            .address
+            .split_at(url.address.find(['/', '#']).unwrap_or(url.address.len()));
+        if url
+            .login
+            .is_some_and(|login| login.contains(['/', '?', '#']))
             || path.contains('@')
             || url.query.is_some_and(|query| query.contains('@'))
         {
-            return Err(Error::config(format!("the URL has an @ after its hosts: {ESCAPE_HINT}")));
+            return Err(Error::config(format!(
+                "the URL has an @ after its hosts: {ESCAPE_HINT}"
+            )));
         }
-        let options = url.options().map(|option| option.split_once('=').unwrap_or((option, "")));
+        let options = url
+            .options()
+            .map(|option| option.split_once('=').unwrap_or((option, "")));
         let mut options: Vec<_> = options.collect();
         // `#insecure` is not part of a primary's name. In a Redlock path, it ends the URL.
         let is_insecure = has_insecure_mark(path) && tls_scheme != "redlocks";
-        let path = path.split('#').next().filter(|_| is_insecure).unwrap_or(path);
-        if url.opt_out().is_some_and(|(verify, _)| verify == Verify::Nothing) {
+        let path = path
+            .split('#')
+            .next()
+            .filter(|_| is_insecure)
+            .unwrap_or(path);
+        if url
+            .opt_out()
+            .is_some_and(|(verify, _)| verify == Verify::Nothing)
+        {
             options.insert(0, ("skip_verify", "true"));
         }
         Ok(Hosts {
-            scheme: if url.scheme_name() == tls_scheme { "rediss" } else { "redis" },
+            scheme: if url.scheme_name() == tls_scheme {
+                "rediss"
+            } else {
+                "redis"
+            },
             login: url.login,
             names: hosts.split(',').collect(),
             path,
@@ -296,11 +336,20 @@ impl<'a> Hosts<'a> {
 
     /// Returns one server's URL, with the shared login and the remaining options.
     pub(crate) fn server_url(&self, host: &str, path: &str) -> String {
-        let options: Vec<String> =
-            self.options.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let options: Vec<String> = self
+            .options
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect();
         let separator = if options.is_empty() { "" } else { "?" };
-        let login = self.login.map_or(String::new(), |login| format!("{login}@"));
-        format!("{}://{login}{host}{path}{separator}{}", self.scheme, options.join("&"))
+        let login = self
+            .login
+            .map_or(String::new(), |login| format!("{login}@"));
+        format!(
+            "{}://{login}{host}{path}{separator}{}",
+            self.scheme,
+            options.join("&")
+        )
     }
 }
 
@@ -325,8 +374,15 @@ fn parse_address(url: &Url, query: &Query, options: &RedisOptions) -> Result<Add
         }
         return Ok(Address::Unix(PathBuf::from(path)));
     }
-    let host = decode(url.host_str().filter(|host| !host.is_empty()).unwrap_or("localhost"))?;
-    let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+    let host = decode(
+        url.host_str()
+            .filter(|host| !host.is_empty())
+            .unwrap_or("localhost"),
+    )?;
+    let host = host
+        .trim_start_matches('[')
+        .trim_end_matches(']')
+        .to_owned();
     let port = url.port().unwrap_or(6379);
     if url.scheme() == "rediss" {
         return tls_address(host, port, query, options);
@@ -343,7 +399,9 @@ fn tls_address(
 ) -> Result<Address, Error> {
     let [ca, certificate, key] = ["ca", "cert", "key"].map(|name| query.get(name));
     if certificate.is_some() != key.is_some() {
-        return Err(Error::config("a client certificate needs both options, cert and key"));
+        return Err(Error::config(
+            "a client certificate needs both options, cert and key",
+        ));
     }
     let identity = certificate.as_deref().zip(key.as_deref());
     let config = match &options.tls {
@@ -355,19 +413,25 @@ fn tls_address(
 
 #[cfg(not(feature = "tls"))]
 fn tls_address(_: String, _: u16, _: &Query, _: &RedisOptions) -> Result<Address, Error> {
-    Err(Error::unsupported("rediss:// needs the feature tls, which this build lacks"))
+    Err(Error::unsupported(
+        "rediss:// needs the feature tls, which this build lacks",
+    ))
 }
 
 fn parse_database(url: &Url, text: &str) -> Result<u32, Error> {
     if text.is_empty() {
         return Ok(0);
     }
-    text.parse().map_err(|_| invalid_option(url.as_str(), "database", text, "a number from 0"))
+    text.parse()
+        .map_err(|_| invalid_option(url.as_str(), "database", text, "a number from 0"))
 }
 
 fn parse_credentials(url: &Url, query: &Query) -> Result<(Option<String>, Option<Secret>), Error> {
-    let user =
-        if url.username().is_empty() { query.get("user") } else { Some(decode(url.username())?) };
+    let user = if url.username().is_empty() {
+        query.get("user")
+    } else {
+        Some(decode(url.username())?)
+    };
     let password = match url.password() {
         Some(password) => Some(decode(password)?),
         None => query.get("password"),
@@ -389,8 +453,14 @@ fn canonical_name(key: &str) -> &str {
         "ssl_certfile" => "cert",
         "ssl_keyfile" => "key",
         _ => {
-            let mut known = TLS_OPTIONS.iter().chain(UNIX_OPTIONS).chain(&["ssl", "tls"]).copied();
-            known.find(|known| is_same_option(known, key)).unwrap_or(key)
+            let mut known = TLS_OPTIONS
+                .iter()
+                .chain(UNIX_OPTIONS)
+                .chain(&["ssl", "tls"])
+                .copied();
+            known
+                .find(|known| is_same_option(known, key))
+                .unwrap_or(key)
         }
     }
 }
@@ -419,7 +489,9 @@ impl Query {
                 )));
             }
             if TLS_OPTIONS.contains(&name) && !known.contains(&name) && url.scheme() == "redis" {
-                return Err(Error::config(format!("the option {name} needs TLS, as in rediss://")));
+                return Err(Error::config(format!(
+                    "the option {name} needs TLS, as in rediss://"
+                )));
             }
             if !known.contains(&name) {
                 if is_verify_setting("true") && is_verify_setting("false") {
@@ -432,11 +504,17 @@ impl Query {
             }
             pairs.push((name.to_owned(), value.into_owned()));
         }
-        Ok(Query { pairs, verify: Verify::All })
+        Ok(Query {
+            pairs,
+            verify: Verify::All,
+        })
     }
 
     fn get(&self, name: &str) -> Option<String> {
-        self.pairs.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone())
+        self.pairs
+            .iter()
+            .find(|(known, _)| known == name)
+            .map(|(_, value)| value.clone())
     }
 }
 
@@ -468,7 +546,10 @@ mod tests {
     fn socket_url_takes_database_and_user_as_options() {
         let target = parse("redis+unix:///run/redis.sock?db=2&user=u&password=p&prefix=").unwrap();
         assert_eq!(format!("{:?}", target.address), "/run/redis.sock");
-        assert_eq!((target.db, target.user.as_deref(), target.space.prefix()), (2, Some("u"), ""));
+        assert_eq!(
+            (target.db, target.user.as_deref(), target.space.prefix()),
+            (2, Some("u"), "")
+        );
         assert!(parse("redis+unix://run/redis.sock").is_err());
     }
 
@@ -483,7 +564,10 @@ mod tests {
             message("redis://h?foo=1"),
             "the option \"foo\" of the URL is unknown; valid ones are prefix, db"
         );
-        assert_eq!(message("redis://h?ca=x"), "the option ca needs TLS, as in rediss://");
+        assert_eq!(
+            message("redis://h?ca=x"),
+            "the option ca needs TLS, as in rediss://"
+        );
         assert!(message("rediss://h?sslaccept=x").contains("is unknown"));
         assert!(message("redis://h?SSL=true").contains("write rediss://"));
         assert!(message("redis::hunter2@h:1").contains("write redis://HOST"));
@@ -494,7 +578,10 @@ mod tests {
             message("rodis://h"),
             "the URL scheme \"rodis\" is unknown; valid ones are redis://, rediss://, redis+unix://, redis+sentinel:// and redis+cluster://"
         );
-        assert_eq!(message("redis://h/x"), "invalid database \"x\": expected a number from 0");
+        assert_eq!(
+            message("redis://h/x"),
+            "invalid database \"x\": expected a number from 0"
+        );
         assert!(message("redis://h?prefix=%7Ba").contains("{tag}"));
         assert!(message("redis://h?prefix=a&prefix=b").contains("twice"));
     }
@@ -503,7 +590,10 @@ mod tests {
     fn password_is_never_shown() {
         let url = "redis://me:hunter2@localhost/0";
         let debug = format!("{:?}", parse(url).unwrap());
-        assert!(debug.contains("me") && !debug.contains("hunter2"), "{debug}");
+        assert!(
+            debug.contains("me") && !debug.contains("hunter2"),
+            "{debug}"
+        );
         let broken = [
             "redis://me:7/hunter2@h",
             "redis://me:7?hunter2@h",

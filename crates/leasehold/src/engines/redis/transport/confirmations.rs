@@ -91,9 +91,15 @@ impl Node {
     /// Runs `calls`, the last of which must write, and confirms that their effect is durable.
     pub(crate) fn confirm(self: &Arc<Node>, request: Request, calls: Vec<Call>, then: OnConfirmed) {
         let confirmations = &self.confirmations;
-        confirmations.waiting.locked().push((Unconfirmed { request, calls }, then));
+        confirmations
+            .waiting
+            .locked()
+            .push((Unconfirmed { request, calls }, then));
         if !confirmations.started.swap(true, Ordering::AcqRel) {
-            self.runtime.spawn(run_confirmations(Arc::downgrade(self), Arc::clone(confirmations)));
+            self.runtime.spawn(run_confirmations(
+                Arc::downgrade(self),
+                Arc::clone(confirmations),
+            ));
         }
         confirmations.changed.notify_one();
         if self.is_closed() {
@@ -105,17 +111,27 @@ impl Node {
         let now = self.runtime.now();
         let deadlines = batch.iter().map(|item| item.request.deadline);
         // Each claim needs its reply before its caller times out.
-        let deadline = deadlines.filter(|deadline| *deadline > now).min().unwrap_or(now);
+        let deadline = deadlines
+            .filter(|deadline| *deadline > now)
+            .min()
+            .unwrap_or(now);
         let confirmed = async {
             let conn = self.lazy_conn(ConnKind::Durability).await?;
             self.write_and_wait(&conn, &batch, deadline).await
         };
-        let confirmed = self.runtime.timeout_at(deadline + MAX_REPLY_DELAY, confirmed).await;
+        let confirmed = self
+            .runtime
+            .timeout_at(deadline + MAX_REPLY_DELAY, confirmed)
+            .await;
         let confirmed = confirmed.unwrap_or_else(|| {
-            Err(Error::unavailable("the server did not confirm in time that the lock is durable"))
+            Err(Error::unavailable(
+                "the server did not confirm in time that the lock is durable",
+            ))
         });
         let results = confirmed.unwrap_or_else(|error| vec![Err(error); batch.len()]);
-        self.confirmations.is_lagging.store(results.iter().any(Result::is_err), Ordering::Relaxed);
+        self.confirmations
+            .is_lagging
+            .store(results.iter().any(Result::is_err), Ordering::Relaxed);
         for (then, confirmed) in callbacks.into_iter().zip(results) {
             then(confirmed.map_err(Error::with_unknown_outcome));
         }
@@ -133,7 +149,8 @@ impl Node {
         match batch[0].request.durability {
             Durability::Server => Ok(batch.iter().map(|_| Ok(Reply::Nil)).collect()),
             Durability::Replicas(required) => {
-                self.wait_for_replicas(conn, batch, required, timeout.min(MAX_REPLICA_LAG)).await
+                self.wait_for_replicas(conn, batch, required, timeout.min(MAX_REPLICA_LAG))
+                    .await
             }
             Durability::Fsync => self.wait_for_disk(conn, batch, timeout).await,
         }
@@ -190,7 +207,10 @@ impl Node {
         let (written, [wait_reply, setting]) =
             self.split_replies(conn, batch, conn.request(&commands, deadline).await)?;
         if matches!(wait_reply, Reply::Error(..)) {
-            return Err(waitaof_error(CommandError::rejected(wait_reply, "WAITAOF"), space));
+            return Err(waitaof_error(
+                CommandError::rejected(wait_reply, "WAITAOF"),
+                space,
+            ));
         }
         let check_fsync = |(item, written): (&Unconfirmed, Result<Reply, Error>)| {
             check_appendfsync(&setting, item.request.terms.ttl).and(written)
@@ -224,7 +244,9 @@ impl Node {
             return Err(Error::unavailable(REPLICA_ERROR));
         }
         let rest = written.split_off(written.len().saturating_sub(N));
-        let rest = rest.try_into().map_err(|_| CommandError::Unknown.into_error(space))?;
+        let rest = rest
+            .try_into()
+            .map_err(|_| CommandError::Unknown.into_error(space))?;
         let mut written = written.into_iter();
         let claim_result = |item: &Unconfirmed| {
             first_reply(written.by_ref().take(item.calls.len()).collect(), space)
@@ -235,13 +257,23 @@ impl Node {
 
 /// Sends the scripts' source, since the server may not have them cached.
 fn write_commands(batch: &[Unconfirmed]) -> Vec<Cmd> {
-    batch.iter().flat_map(|item| &item.calls).map(|call| eval_cmd(call, true)).collect()
+    batch
+        .iter()
+        .flat_map(|item| &item.calls)
+        .map(|call| eval_cmd(call, true))
+        .collect()
 }
 
 /// Returns the first of one claim's replies, unless the server rejected any of its scripts.
 fn first_reply(replies: Vec<Reply>, space: &Space) -> Result<Reply, Error> {
-    let Some(rejection) = replies.iter().find(|reply| matches!(reply, Reply::Error(..))) else {
-        return replies.into_iter().next().ok_or_else(|| CommandError::Unknown.into_error(space));
+    let Some(rejection) = replies
+        .iter()
+        .find(|reply| matches!(reply, Reply::Error(..)))
+    else {
+        return replies
+            .into_iter()
+            .next()
+            .ok_or_else(|| CommandError::Unknown.into_error(space));
     };
     let error = CommandError::rejected(rejection.clone(), "EVAL");
     Err(match Redirect::from_error(&error) {
@@ -253,7 +285,9 @@ fn first_reply(replies: Vec<Reply>, space: &Space) -> Result<Reply, Error> {
 /// Checks whether `appendfsync` lets a lock reach the disk in time. Without permission to read the
 /// setting, a failed wait reveals the problem instead.
 fn check_appendfsync(setting: &Reply, ttl: Duration) -> Result<(), Error> {
-    let Reply::List(pair) = setting else { return Ok(()) };
+    let Reply::List(pair) = setting else {
+        return Ok(());
+    };
     match pair.last() {
         Some(Reply::Bytes(policy)) if policy == b"no" => Err(Error::config(
             "the server never syncs to disk: set appendfsync to always or everysec",
@@ -271,14 +305,18 @@ fn check_appendfsync(setting: &Reply, ttl: Duration) -> Result<(), Error> {
 /// Builds `WAIT` or `WAITAOF`. The timeout is at least 1 ms, since zero means forever.
 fn wait_cmd(command: &str, counts: &[u64], timeout: Duration) -> Cmd {
     let mut wait = cmd(command);
-    wait.arg(counts).arg(u64::try_from(timeout.as_millis()).unwrap_or(0).max(1));
+    wait.arg(counts)
+        .arg(u64::try_from(timeout.as_millis()).unwrap_or(0).max(1));
     wait
 }
 
 fn connected_replicas(info: &Reply) -> Option<u32> {
-    let Reply::Bytes(text) = info else { return None };
+    let Reply::Bytes(text) = info else {
+        return None;
+    };
     let text = String::from_utf8_lossy(text);
-    text.lines().find_map(|line| line.strip_prefix("connected_slaves:")?.trim().parse().ok())
+    text.lines()
+        .find_map(|line| line.strip_prefix("connected_slaves:")?.trim().parse().ok())
 }
 
 /// True if the reply to `WAITAOF` counts the server's own disk.
@@ -287,7 +325,9 @@ fn is_on_disk(wait_reply: &Reply) -> bool {
 }
 
 fn waitaof_error(error: CommandError, space: &Space) -> Error {
-    let CommandError::Rejected { detail, .. } = &error else { return error.into_error(space) };
+    let CommandError::Rejected { detail, .. } = &error else {
+        return error.into_error(space);
+    };
     let detail = detail.to_ascii_lowercase();
     if detail.starts_with("unknown command") {
         return Error::unsupported(

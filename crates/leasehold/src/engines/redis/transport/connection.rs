@@ -55,7 +55,11 @@ pub(crate) struct DeadlineWatch {
 
 impl DeadlineWatch {
     pub(crate) fn new(runtime: Runtime) -> Arc<DeadlineWatch> {
-        Arc::new(DeadlineWatch { runtime, is_active: AtomicBool::new(false), wake: Notify::new() })
+        Arc::new(DeadlineWatch {
+            runtime,
+            is_active: AtomicBool::new(false),
+            wake: Notify::new(),
+        })
     }
 
     fn start(&self) {
@@ -110,7 +114,11 @@ impl Connection {
         shared_socket: bool,
         on_push: OnPush,
     ) -> Arc<Connection> {
-        let io = Mutex::new(Some(Io { socket, parser: Parser::new(), outgoing: Vec::new() }));
+        let io = Mutex::new(Some(Io {
+            socket,
+            parser: Parser::new(),
+            outgoing: Vec::new(),
+        }));
         let shared = Arc::new(Shared {
             io,
             queue: Mutex::default(),
@@ -188,7 +196,11 @@ impl Connection {
         push(&mut queue, request, Timing { deadline, reads });
 
         let write_now = queue.has_lone_request() && self.0.shared_socket;
-        let waker = if write_now { queue.waker.clone() } else { queue.waker.take() };
+        let waker = if write_now {
+            queue.waker.clone()
+        } else {
+            queue.waker.take()
+        };
         drop(queue);
 
         self.0.watch.start();
@@ -202,9 +214,14 @@ impl Connection {
     /// Writes a lone request on the calling thread, which saves a task switch. Returns false if the
     /// connection's task must do it.
     fn try_write_inline(&self, waker: &Waker) -> bool {
-        let Ok(mut io) = self.0.io.try_lock() else { return false };
+        let Ok(mut io) = self.0.io.try_lock() else {
+            return false;
+        };
         let Some(io) = &mut *io else { return false };
-        matches!(io.poll_write(&self.0, &mut Context::from_waker(waker)), Poll::Ready(Ok(())))
+        matches!(
+            io.poll_write(&self.0, &mut Context::from_waker(waker)),
+            Poll::Ready(Ok(()))
+        )
     }
 
     /// Writes buffered requests from any thread: the connection's task may never run again.
@@ -222,15 +239,29 @@ impl Connection {
         deadline: Instant,
     ) -> impl Future<Output = Values> + Send + use<> {
         let (sender, receiver) = oneshot::channel();
-        let sent = self.send(commands, deadline, Box::new(|reply| drop(sender.send(reply))));
-        let error = if sent.is_ok() { NoReply::Unknown } else { NoReply::NotSent };
+        let sent = self.send(
+            commands,
+            deadline,
+            Box::new(|reply| drop(sender.send(reply))),
+        );
+        let error = if sent.is_ok() {
+            NoReply::Unknown
+        } else {
+            NoReply::NotSent
+        };
         drop(sent);
         async move { receiver.await.unwrap_or(Err(error)) }
     }
 
     /// The earliest time at which the connection counts as stalled; `None` if nothing is pending.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let earliest = self.0.queue.locked().timings().map(|pending| pending.deadline).min()?;
+        let earliest = self
+            .0
+            .queue
+            .locked()
+            .timings()
+            .map(|pending| pending.deadline)
+            .min()?;
         Some(earliest + self.tolerance())
     }
 
@@ -261,9 +292,10 @@ impl Connection {
     }
 
     pub(crate) fn set_round_trip(&self, round_trip: Duration) {
-        self.0
-            .tolerance_us
-            .store(4 * u64::try_from(round_trip.as_micros()).unwrap_or(0), Ordering::Relaxed);
+        self.0.tolerance_us.store(
+            4 * u64::try_from(round_trip.as_micros()).unwrap_or(0),
+            Ordering::Relaxed,
+        );
     }
 
     /// Completes the handshake, which calls this once.
@@ -348,7 +380,9 @@ impl Drop for Connection {
 impl Shared {
     fn on_invalidation(&self, message: &[Value]) {
         // A flush names no keys.
-        let [Value::Array(keys)] = message else { return self.trackers.notify_all() };
+        let [Value::Array(keys)] = message else {
+            return self.trackers.notify_all();
+        };
         for key in keys {
             if let Value::BulkString(key) = key {
                 self.trackers.notify(&String::from_utf8_lossy(key));
@@ -368,7 +402,9 @@ impl Shared {
 
 impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connection").field("closed", &self.is_closed()).finish_non_exhaustive()
+        f.debug_struct("Connection")
+            .field("closed", &self.is_closed())
+            .finish_non_exhaustive()
     }
 }
 
@@ -394,12 +430,18 @@ impl Io {
 
     /// Reads one value. The parser keeps the first part of a value until the rest arrives.
     fn poll_read(&mut self, shared: &Shared, cx: &mut Context<'_>) -> Poll<io::Result<Value>> {
-        let mut reader =
-            Reader { socket: &mut self.socket, reads: &shared.reads, cx, would_block: false };
+        let mut reader = Reader {
+            socket: &mut self.socket,
+            reads: &shared.reads,
+            cx,
+            would_block: false,
+        };
         match self.parser.parse_value(&mut reader) {
             Err(_) if reader.would_block => Poll::Pending,
             Err(error) => {
-                shared.garbled.fetch_or(!error.is_io_error(), Ordering::Relaxed);
+                shared
+                    .garbled
+                    .fetch_or(!error.is_io_error(), Ordering::Relaxed);
                 Poll::Ready(Err(io::Error::other(error)))
             }
             Ok(value) => Poll::Ready(Ok(value)),
@@ -418,8 +460,9 @@ struct Reader<'a, 'b> {
 impl Read for Reader<'_, '_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut buffer = ReadBuf::new(buffer);
-        self.would_block =
-            Pin::new(&mut *self.socket).poll_read(self.cx, &mut buffer)?.is_pending();
+        self.would_block = Pin::new(&mut *self.socket)
+            .poll_read(self.cx, &mut buffer)?
+            .is_pending();
         match buffer.filled().len() {
             0 if self.would_block => Err(ErrorKind::WouldBlock.into()),
             0 => Err(ErrorKind::UnexpectedEof.into()),
@@ -467,13 +510,20 @@ impl ConnectionTask {
             if self.completed.len() > 1 {
                 poll_fn(|cx| poll_yield(&mut self.yielded, cx)).await;
             }
-            self.deliver(self.completed.len().div_ceil(2).max(MIN_DELIVERIES_PER_WRITE));
+            self.deliver(
+                self.completed
+                    .len()
+                    .div_ceil(2)
+                    .max(MIN_DELIVERIES_PER_WRITE),
+            );
         }
     }
 
     fn deliver(&mut self, max: usize) {
         for _ in 0..max {
-            let Some(delivery) = self.completed.pop_front() else { return };
+            let Some(delivery) = self.completed.pop_front() else {
+                return;
+            };
             delivery.run();
         }
     }
@@ -494,9 +544,10 @@ impl ConnectionTask {
         let mut pushes = Vec::new();
         let end = loop {
             match io.poll_read(shared, cx) {
-                Poll::Ready(Ok(Value::Push { kind: PushKind::Invalidate, data })) => {
-                    shared.on_invalidation(&data)
-                }
+                Poll::Ready(Ok(Value::Push {
+                    kind: PushKind::Invalidate,
+                    data,
+                })) => shared.on_invalidation(&data),
                 Poll::Ready(Ok(Value::Push { kind, data })) if !is_reply(&kind) => {
                     pushes.push(PushInfo { kind, data })
                 }
@@ -527,7 +578,10 @@ fn poll_yield(yielded: &mut bool, cx: &mut Context<'_>) -> Poll<()> {
 
 fn is_reply(kind: &PushKind) -> bool {
     use PushKind::{PSubscribe, PUnsubscribe, SSubscribe, SUnsubscribe, Subscribe, Unsubscribe};
-    matches!(kind, Subscribe | Unsubscribe | PSubscribe | PUnsubscribe | SSubscribe | SUnsubscribe)
+    matches!(
+        kind,
+        Subscribe | Unsubscribe | PSubscribe | PUnsubscribe | SSubscribe | SUnsubscribe
+    )
 }
 
 #[cfg(test)]
@@ -583,7 +637,10 @@ mod tests {
             tokio::task::yield_now().await;
         }
         assert_eq!(first.await.unwrap(), [Value::BulkString(b"1".to_vec())]);
-        assert!(matches!(second.await.unwrap()[..], [Value::Int(2), Value::ServerError(_)]));
+        assert!(matches!(
+            second.await.unwrap()[..],
+            [Value::Int(2), Value::ServerError(_)]
+        ));
     }
 
     #[tokio::test]
@@ -634,7 +691,10 @@ mod tests {
         let [first, _second] = replies;
         first.await.unwrap();
         assert!(!connection.is_stalled(later), "data has arrived since");
-        assert!(connection.is_stalled(later + MAX_READ_GAP), "and then nothing more");
+        assert!(
+            connection.is_stalled(later + MAX_READ_GAP),
+            "and then nothing more"
+        );
         connection.close();
         assert_eq!(overdue.await, Err(NoReply::Unknown));
     }
@@ -661,9 +721,15 @@ mod tests {
         server.write_all(b":1\r\n").await.unwrap();
         drop(server);
         let [first, second] = replies;
-        assert_eq!((first.await, second.await), (Ok(vec![Value::Int(1)]), Err(NoReply::Unknown)));
+        assert_eq!(
+            (first.await, second.await),
+            (Ok(vec![Value::Int(1)]), Err(NoReply::Unknown))
+        );
         connection.closed().await;
-        assert_eq!(connection.request(&get("c"), Instant::FAR).await, Err(NoReply::NotSent));
+        assert_eq!(
+            connection.request(&get("c"), Instant::FAR).await,
+            Err(NoReply::NotSent)
+        );
     }
 
     #[tokio::test]
@@ -685,7 +751,9 @@ mod tests {
     #[cfg(unix)]
     async fn read_after(close: fn(&Connection)) -> io::Result<usize> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let client = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let client = tokio::net::TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
         let (mut server, _) = listener.accept().await.unwrap();
         close(&open(Box::new(client), true).0);
         server.read(&mut [0]).await
@@ -700,7 +768,11 @@ mod tests {
             read_after(Connection::abort).await.unwrap_err().kind(),
             ErrorKind::ConnectionReset
         );
-        assert_eq!(read_after(Connection::close).await.unwrap(), 0, "a release must be delivered");
+        assert_eq!(
+            read_after(Connection::close).await.unwrap(),
+            0,
+            "a release must be delivered"
+        );
     }
 
     #[cfg(unix)]
@@ -708,13 +780,17 @@ mod tests {
     async fn other_thread_can_close_while_runtime_is_blocked() {
         let (client, mut server) = std::os::unix::net::UnixStream::pair().unwrap();
         client.set_nonblocking(true).unwrap();
-        let (connection, _) =
-            open(Box::new(tokio::net::UnixStream::from_std(client).unwrap()), true);
+        let (connection, _) = open(
+            Box::new(tokio::net::UnixStream::from_std(client).unwrap()),
+            true,
+        );
         let (sender, outcome) = mpsc::channel();
         let on_reply = Box::new(move |reply| sender.send(reply).unwrap());
         assert!(connection.send(&get("a"), Instant::FAR, on_reply).is_ok());
         // This blocks the only thread of the runtime.
-        std::thread::spawn(move || connection.close()).join().unwrap();
+        std::thread::spawn(move || connection.close())
+            .join()
+            .unwrap();
         assert_eq!(outcome.try_recv().unwrap(), Err(NoReply::Unknown));
         std::io::Read::read_to_end(&mut server, &mut Vec::new()).unwrap();
     }

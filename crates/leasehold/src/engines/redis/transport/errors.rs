@@ -192,9 +192,12 @@ fn rejection_error(code: &str, detail: &str, name: &'static str, space: &Space) 
         {
             permission_error(code, detail, name, space)
         }
-        "ERR" if detail.to_ascii_lowercase().starts_with("unknown command") => Error::unsupported(
-            format!("the server, or a proxy before it, does not know {}", wire_command(name)),
-        ),
+        "ERR" if detail.to_ascii_lowercase().starts_with("unknown command") => {
+            Error::unsupported(format!(
+                "the server, or a proxy before it, does not know {}",
+                wire_command(name)
+            ))
+        }
         "ERR" if detail.starts_with("max number of clients") => {
             unavailable("the server has too many clients")
         }
@@ -216,8 +219,14 @@ fn rejection_error(code: &str, detail: &str, name: &'static str, space: &Space) 
 /// Returns the error for an immediate revocation that cannot notify the holder.
 fn no_publish_error(detail: &str) -> Error {
     let lower = detail.to_ascii_lowercase();
-    let is_forbidden = ["permission", "the user executing"].iter().any(|it| lower.contains(it));
-    let kind = if is_forbidden { ErrorKind::Permission } else { ErrorKind::Unsupported };
+    let is_forbidden = ["permission", "the user executing"]
+        .iter()
+        .any(|it| lower.contains(it));
+    let kind = if is_forbidden {
+        ErrorKind::Permission
+    } else {
+        ErrorKind::Unsupported
+    };
     let text = error_text("", detail);
     Error::new(
         kind,
@@ -230,7 +239,11 @@ fn no_publish_error(detail: &str) -> Error {
 const MAX_SHOWN_CHARS: usize = 300;
 
 pub(super) fn error_text(code: &str, detail: &str) -> String {
-    format!("{code} {detail}").trim().chars().take(MAX_SHOWN_CHARS).collect()
+    format!("{code} {detail}")
+        .trim()
+        .chars()
+        .take(MAX_SHOWN_CHARS)
+        .collect()
 }
 
 /// Returns the text of an error for the command `name`. A server may echo the arguments of a login,
@@ -245,7 +258,9 @@ fn redacted_text(name: &str, code: &str, detail: &str) -> String {
     if !matches!(name, "HELLO" | "AUTH") {
         return error_text(code, detail);
     }
-    let phrase = HARMLESS.into_iter().find(|phrase| detail.starts_with(phrase));
+    let phrase = HARMLESS
+        .into_iter()
+        .find(|phrase| detail.starts_with(phrase));
     error_text(code, phrase.unwrap_or_default())
 }
 
@@ -265,12 +280,18 @@ fn permission_error(code: &str, detail: &str, name: &'static str, space: &Space)
         let denied = text.split('\'').nth(1).unwrap_or(wire_command(name));
         format!("the command {}", denied.to_ascii_uppercase())
     };
-    Error::permission(format!("the user has no permission for {missing} ({text:?})"))
+    Error::permission(format!(
+        "the user has no permission for {missing} ({text:?})"
+    ))
 }
 
 /// Returns the command that is actually sent: `EVALSHA` for a script's name.
 fn wire_command(name: &'static str) -> &'static str {
-    if scripts().any(|script| script.name == name) { "EVALSHA" } else { name }
+    if scripts().any(|script| script.name == name) {
+        "EVALSHA"
+    } else {
+        name
+    }
 }
 
 pub(crate) fn to_reply(value: Value) -> Reply {
@@ -286,7 +307,10 @@ pub(crate) fn to_reply(value: Value) -> Reply {
             Reply::List(items.into_iter().map(to_reply).collect())
         }
         Value::Map(pairs) => Reply::List(
-            pairs.into_iter().flat_map(|(key, value)| [to_reply(key), to_reply(value)]).collect(),
+            pairs
+                .into_iter()
+                .flat_map(|(key, value)| [to_reply(key), to_reply(value)])
+                .collect(),
         ),
         Value::Attribute { data, .. } => to_reply(*data),
         Value::Push { data, .. } => Reply::List(data.into_iter().map(to_reply).collect()),
@@ -317,11 +341,22 @@ mod tests {
             ),
             ("upstream", "failure", "upstream failure"),
             ("ERR", "Connection timed out", "ERR Connection timed out"),
-            ("ERR", "no such thing as leasehold:a", "ERR no such thing as leasehold:a"),
+            (
+                "ERR",
+                "no such thing as leasehold:a",
+                "ERR no such thing as leasehold:a",
+            ),
         ] {
             let later = rejected(code, detail).into_error(&target.space);
-            assert_eq!((later.kind(), later.outcome_unknown()), (ErrorKind::Unavailable, true));
-            assert!(later.to_string().ends_with(&format!("replied to EVALSHA with {expected:?}")));
+            assert_eq!(
+                (later.kind(), later.outcome_unknown()),
+                (ErrorKind::Unavailable, true)
+            );
+            assert!(
+                later
+                    .to_string()
+                    .ends_with(&format!("replied to EVALSHA with {expected:?}"))
+            );
             assert_eq!(
                 rejected(code, detail).while_connecting(&target).kind(),
                 ErrorKind::Unsupported
@@ -334,8 +369,16 @@ mod tests {
         let space = Space::new("p:").unwrap();
         for (code, detail, expected) in [
             ("ERR", "no user with password hunter", "\"ERR\""),
-            ("ERR", "invalid password 'hunter'", "\"ERR invalid password\""),
-            ("NOPERM", "not allowed: AUTH 'hunter'", "the command AUTH (\"NOPERM\")"),
+            (
+                "ERR",
+                "invalid password 'hunter'",
+                "\"ERR invalid password\"",
+            ),
+            (
+                "NOPERM",
+                "not allowed: AUTH 'hunter'",
+                "the command AUTH (\"NOPERM\")",
+            ),
         ] {
             let error = CommandError::rejected(Reply::error(code, detail), "AUTH");
 
@@ -372,9 +415,17 @@ mod tests {
         }
         assert_eq!(translate("WRONGTYPE", "").0, ErrorKind::Config);
         for (code, detail, missing) in [
-            ("NOPERM", "this user has no permissions to run the 'set' command", "the command SET"),
+            (
+                "NOPERM",
+                "this user has no permissions to run the 'set' command",
+                "the command SET",
+            ),
             ("NOPERM", "No permissions to access a key", "the keys ~p:*"),
-            ("NOPERM", "No permissions to access a channel", "the channels &p:*"),
+            (
+                "NOPERM",
+                "No permissions to access a channel",
+                "the channels &p:*",
+            ),
             (
                 "ERR",
                 "The user executing the script can't run this command",
@@ -383,10 +434,19 @@ mod tests {
         ] {
             let (kind, message) = translate(code, detail);
             assert_eq!(kind, ErrorKind::Permission);
-            assert!(message.contains(&format!("no permission for {missing}")), "{message}");
-            assert!(message.ends_with(&format!("(\"{code} {detail}\")")), "{message}");
+            assert!(
+                message.contains(&format!("no permission for {missing}")),
+                "{message}"
+            );
+            assert!(
+                message.ends_with(&format!("(\"{code} {detail}\")")),
+                "{message}"
+            );
         }
-        let unknown = translate("ERR", "unknown command 'EVALSHA', with args beginning with: ");
+        let unknown = translate(
+            "ERR",
+            "unknown command 'EVALSHA', with args beginning with: ",
+        );
         assert_eq!(
             unknown,
             (

@@ -28,7 +28,9 @@ impl DeleteIfEqual {
 
     /// Reads the reply to [`DeleteIfEqual::QUERY`].
     pub(super) fn from_reply(reply: Reply) -> Option<DeleteIfEqual> {
-        let Reply::List(infos) = reply else { return None };
+        let Reply::List(infos) = reply else {
+            return None;
+        };
 
         match infos[..] {
             [Reply::List(_), ..] => Some(DeleteIfEqual::DelIfEq),

@@ -51,14 +51,23 @@ pub(crate) async fn open(
     let target = &target.with_current_login(false).await;
     let attempt = |address| async move {
         let connection = connect(target, watch, on_push, address).await?;
-        let handshaker = Handshaker { target, connection: &connection, runtime, deadline };
+        let handshaker = Handshaker {
+            target,
+            connection: &connection,
+            runtime,
+            deadline,
+        };
         let started = runtime.now();
         let hello = handshaker.close_on_error(handshaker.authenticate(watch, address).await)?;
         connection.set_round_trip(runtime.now().since(started));
         let handshake = handshaker.close_on_error(handshaker.run(hello, subscriber).await)?;
         Ok((connection, handshake))
     };
-    let opened = first_ok(runtime, resolve(target).await?.into_iter().map(attempt).collect()).await;
+    let opened = first_ok(
+        runtime,
+        resolve(target).await?.into_iter().map(attempt).collect(),
+    )
+    .await;
     target.credentials.on_login(opened)
 }
 
@@ -74,11 +83,20 @@ pub(crate) async fn open_authenticated(
     let on_push = &on_push;
     let attempt = |address| async move {
         let connection = connect(target, watch, on_push, address).await?;
-        let handshaker = Handshaker { target, connection: &connection, runtime, deadline };
+        let handshaker = Handshaker {
+            target,
+            connection: &connection,
+            runtime,
+            deadline,
+        };
         let hello = handshaker.close_on_error(handshaker.authenticate(watch, address).await)?;
         Ok((connection, hello))
     };
-    first_ok(runtime, resolve(target).await?.into_iter().map(attempt).collect()).await
+    first_ok(
+        runtime,
+        resolve(target).await?.into_iter().map(attempt).collect(),
+    )
+    .await
 }
 
 /// Connects to a sentinel, whose announcements go to `on_push`.
@@ -98,8 +116,12 @@ pub(crate) async fn open_sentinel(
         )));
     }
     if hello.is_some() {
-        let handshaker =
-            Handshaker { target, connection: &connection, runtime: &watch.runtime, deadline };
+        let handshaker = Handshaker {
+            target,
+            connection: &connection,
+            runtime: &watch.runtime,
+            deadline,
+        };
         handshaker.close_on_error(handshaker.subscribe("+switch-master").await)?;
     }
     Ok(connection)
@@ -115,11 +137,18 @@ async fn connect(
     let socket = opened.map_err(|error| connect_error(error).while_connecting(target))?;
     // A user-provided stream must not be used outside its own task.
     let shared_socket = !matches!(target.address, Address::Custom(_));
-    Ok(Connection::new(socket, Arc::clone(watch), shared_socket, Arc::clone(on_push)))
+    Ok(Connection::new(
+        socket,
+        Arc::clone(watch),
+        shared_socket,
+        Arc::clone(on_push),
+    ))
 }
 
 async fn resolve(target: &Target) -> Result<Vec<Option<SocketAddr>>, Error> {
-    socket::resolve(target).await.map_err(|error| connect_error(error).while_connecting(target))
+    socket::resolve(target)
+        .await
+        .map_err(|error| connect_error(error).while_connecting(target))
 }
 
 /// Returns the first successful attempt. An unresponsive address does not hold up the next.
@@ -136,7 +165,9 @@ where
     };
     let attempts: Vec<_> = attempts.into_iter().map(attempt).collect();
     let no_address = || Err(Error::unavailable("the host has no address"));
-    dial::first_success(runtime, attempts).await.unwrap_or_else(no_address)?
+    dial::first_success(runtime, attempts)
+        .await
+        .unwrap_or_else(no_address)?
 }
 
 fn connect_error(error: io::Error) -> CommandError {
@@ -144,7 +175,13 @@ fn connect_error(error: io::Error) -> CommandError {
 }
 
 fn message_payload(push: PushInfo) -> Option<Vec<u8>> {
-    let PushInfo { kind: PushKind::Message, data } = push else { return None };
+    let PushInfo {
+        kind: PushKind::Message,
+        data,
+    } = push
+    else {
+        return None;
+    };
     match data.into_iter().nth(1)? {
         Value::BulkString(message) => Some(message),
         _ => None,
@@ -190,7 +227,11 @@ impl Handshaker<'_> {
 
         // This also rejects a proxy that spreads the keys over shards, so no batch crosses them.
         let should_raise = !self.target.in_cluster && !self.target.read_only;
-        let counter = if should_raise { Some(self.raise_counter().await?) } else { None };
+        let counter = if should_raise {
+            Some(self.raise_counter().await?)
+        } else {
+            None
+        };
 
         let can_subscribe = hello.is_some() && product != Product::Garnet;
         let subscribed = match subscriber {
@@ -204,9 +245,14 @@ impl Handshaker<'_> {
             is_subscribed: subscribed,
             delete_command,
         };
-        self.connection.prepare_for_locks(self.target.space.clone(), features);
+        self.connection
+            .prepare_for_locks(self.target.space.clone(), features);
 
-        Ok(Handshake { counter, subscribed, warnings: eviction_warnings(&results[1]) })
+        Ok(Handshake {
+            counter,
+            subscribed,
+            warnings: eviction_warnings(&results[1]),
+        })
     }
 
     /// Authenticates, and switches to RESP3 if the server supports it, since messages need it.
@@ -220,7 +266,10 @@ impl Handshaker<'_> {
         let password = password.as_ref().map(|secret| secret.0.as_str());
         let mut hello = command(&["HELLO", "3"]);
         if let Some(password) = password {
-            hello.arg("AUTH").arg(user.as_deref().unwrap_or("default")).arg(password);
+            hello
+                .arg("AUTH")
+                .arg(user.as_deref().unwrap_or("default"))
+                .arg(password);
         }
         let reply = match self.send(&[hello]).await {
             Err(CommandError::Unknown) if self.closes_on_hello(watch, address).await => {
@@ -236,12 +285,19 @@ impl Handshaker<'_> {
                     || code == "NOAUTH" && password.is_none()
                     || detail.starts_with("max number of clients") =>
             {
-                Err(CommandError::Rejected { code, detail, name: "HELLO" })
+                Err(CommandError::Rejected {
+                    code,
+                    detail,
+                    name: "HELLO",
+                })
             }
             // A proxy that does not know HELLO may still support locks.
             Reply::Error(..) => {
-                let args =
-                    ["AUTH"].into_iter().chain(user.as_deref()).chain(password).collect::<Vec<_>>();
+                let args = ["AUTH"]
+                    .into_iter()
+                    .chain(user.as_deref())
+                    .chain(password)
+                    .collect::<Vec<_>>();
                 rest.extend(password.map(|_| command(&args)));
                 let results = self.send(&rest).await?;
                 match results.into_iter().nth(1) {
@@ -269,7 +325,9 @@ impl Handshaker<'_> {
             return false;
         }
         let on_push: OnPush = Arc::new(|_| {});
-        let Ok(second) = connect(self.target, watch, &on_push, address).await else { return false };
+        let Ok(second) = connect(self.target, watch, &on_push, address).await else {
+            return false;
+        };
         let probe = |args| second.request(&[command(args)], self.deadline);
         probe(&["PING"]).await.is_ok() && probe(&["HELLO", "3"]).await.is_err()
     }
@@ -283,14 +341,22 @@ impl Handshaker<'_> {
         }
         if self.target.in_cluster {
             let is_node = mode.is_none_or(|mode| mode == "cluster");
-            return if is_node { Ok(()) } else { Err(CommandError::NotCluster) };
+            return if is_node {
+                Ok(())
+            } else {
+                Err(CommandError::NotCluster)
+            };
         }
         // Other clients detect a replica on their first write. It may lack the latest locks.
         let role = hello.and_then(|hello| hello_field(hello, "role"));
         if self.target.read_only && role.as_deref() == Some("replica") {
             let code = "READONLY".to_owned();
             let detail = String::new();
-            return Err(CommandError::Rejected { code, detail, name: "HELLO" });
+            return Err(CommandError::Rejected {
+                code,
+                detail,
+                name: "HELLO",
+            });
         }
         let space = &self.target.space;
         // A prefix with a hash tag puts all keys into one slot.
@@ -308,8 +374,10 @@ impl Handshaker<'_> {
     /// Raises the token counter, and checks in the same round trip that all keys are on its server.
     async fn raise_counter(&self) -> Result<u64, CommandError> {
         let space = &self.target.space;
-        let calls: Vec<Call> =
-            [raise(space.counter())].into_iter().chain(probe::shards(space)).collect();
+        let calls: Vec<Call> = [raise(space.counter())]
+            .into_iter()
+            .chain(probe::shards(space))
+            .collect();
         let mut probes = self.eval_all(&calls).await?;
         let raised = match probes.remove(0) {
             rejection @ Reply::Error(..) => {
@@ -328,17 +396,28 @@ impl Handshaker<'_> {
 
     /// Calls scripts in one round trip, or in two if the server has not loaded them.
     async fn eval_all(&self, calls: &[Call]) -> Result<Vec<Reply>, CommandError> {
-        let commands =
-            |by_source| calls.iter().map(|call| eval_cmd(call, by_source)).collect::<Vec<_>>();
+        let commands = |by_source| {
+            calls
+                .iter()
+                .map(|call| eval_cmd(call, by_source))
+                .collect::<Vec<_>>()
+        };
         let results = self.send(&commands(false)).await?;
         let is_unknown =
             |reply: &Reply| matches!(reply, Reply::Error(code, _) if code == "NOSCRIPT");
-        if results.iter().any(is_unknown) { self.send(&commands(true)).await } else { Ok(results) }
+        if results.iter().any(is_unknown) {
+            self.send(&commands(true)).await
+        } else {
+            Ok(results)
+        }
     }
 
     /// Returns false if the server rejects it. Waiters then find their grants by polling.
     async fn subscribe(&self, channel: &str) -> Result<bool, CommandError> {
-        Ok(!matches!(self.send(&[command(&["SUBSCRIBE", channel])]).await?[..], [Reply::Error(..)]))
+        Ok(!matches!(
+            self.send(&[command(&["SUBSCRIBE", channel])]).await?[..],
+            [Reply::Error(..)]
+        ))
     }
 
     async fn send(&self, commands: &[Cmd]) -> Result<Vec<Reply>, CommandError> {
@@ -358,7 +437,11 @@ impl Handshaker<'_> {
         result.map_err(|error| {
             let is_garbled = self.connection.is_garbled();
             self.connection.close();
-            let error = if is_garbled { CommandError::NotRedis } else { error };
+            let error = if is_garbled {
+                CommandError::NotRedis
+            } else {
+                error
+            };
             error.while_connecting(self.target)
         })
     }
@@ -373,8 +456,12 @@ fn command(args: &[&str]) -> Cmd {
 /// Rejects servers older than 6.0. One that hides its version passes, and fails later if too old.
 pub(crate) fn check_version(version: Option<&str>) -> Result<(), CommandError> {
     let version = version.unwrap_or_default();
-    let mut numbers = version.split('.').map_while(|number| number.parse::<u32>().ok());
-    let Some(major) = numbers.next() else { return Ok(()) };
+    let mut numbers = version
+        .split('.')
+        .map_while(|number| number.parse::<u32>().ok());
+    let Some(major) = numbers.next() else {
+        return Ok(());
+    };
     if (major, numbers.next().unwrap_or(0)) < MIN_VERSION {
         return Err(CommandError::TooOld(version.to_owned()));
     }
@@ -382,7 +469,9 @@ pub(crate) fn check_version(version: Option<&str>) -> Result<(), CommandError> {
 }
 
 pub(crate) fn hello_field(reply: &Reply, field: &str) -> Option<String> {
-    let Reply::List(items) = reply else { return None };
+    let Reply::List(items) = reply else {
+        return None;
+    };
     items.chunks(2).find_map(|pair| match pair {
         [Reply::Bytes(key), Reply::Bytes(value)] if key == field.as_bytes() => {
             Some(String::from_utf8_lossy(value).into_owned())
@@ -392,15 +481,20 @@ pub(crate) fn hello_field(reply: &Reply, field: &str) -> Option<String> {
 }
 
 fn info_field(reply: &Reply, field: &str) -> Option<String> {
-    let Reply::Bytes(text) = reply else { return None };
+    let Reply::Bytes(text) = reply else {
+        return None;
+    };
     let text = String::from_utf8_lossy(text);
     let mut lines = text.lines().filter_map(|line| line.split_once(':'));
-    lines.find(|(name, _)| *name == field).map(|(_, value)| value.trim().to_owned())
+    lines
+        .find(|(name, _)| *name == field)
+        .map(|(_, value)| value.trim().to_owned())
 }
 
 fn eviction_warnings(memory: &Reply) -> Vec<String> {
-    let limit =
-        info_field(memory, "maxmemory").and_then(|limit| limit.parse::<u64>().ok()).unwrap_or(0);
+    let limit = info_field(memory, "maxmemory")
+        .and_then(|limit| limit.parse::<u64>().ok())
+        .unwrap_or(0);
     let policy = info_field(memory, "maxmemory_policy").unwrap_or_default();
     if limit == 0 || policy.is_empty() || policy == "noeviction" {
         return Vec::new();

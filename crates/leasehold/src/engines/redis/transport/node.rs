@@ -92,7 +92,11 @@ impl Links {
     }
 
     fn connections(&self) -> Vec<Arc<Connection>> {
-        self.open.iter().flatten().map(|link| Arc::clone(&link.connection)).collect()
+        self.open
+            .iter()
+            .flatten()
+            .map(|link| Arc::clone(&link.connection))
+            .collect()
     }
 }
 
@@ -120,8 +124,13 @@ enum ConnectFailure {
 
 impl Node {
     pub(crate) fn new(target: Target, client: ClientContext) -> Arc<Node> {
-        let ClientContext { runtime, subscriber, caller_runtime, has_connected, topology_stale } =
-            client;
+        let ClientContext {
+            runtime,
+            subscriber,
+            caller_runtime,
+            has_connected,
+            topology_stale,
+        } = client;
         Arc::new(Node {
             target,
             watch: DeadlineWatch::new(runtime.clone()),
@@ -160,11 +169,15 @@ impl Node {
     }
 
     fn spawn_watchers(self: &Arc<Node>) {
-        self.runtime.spawn(watch_deadlines(Arc::downgrade(self), Arc::clone(&self.watch)));
+        self.runtime.spawn(watch_deadlines(
+            Arc::downgrade(self),
+            Arc::clone(&self.watch),
+        ));
         if let Address::Sentinel(sentinels) = &self.target.address {
             let sentinels = Arc::clone(sentinels);
             let watch = Arc::clone(&self.watch);
-            self.runtime.spawn(sentinel::follow(Arc::downgrade(self), sentinels, watch));
+            self.runtime
+                .spawn(sentinel::follow(Arc::downgrade(self), sentinels, watch));
         }
     }
 
@@ -176,9 +189,16 @@ impl Node {
         retry_forever: bool,
     ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
         let (sender, result) = oneshot::channel();
-        self.runtime.spawn(maintain_connection(Arc::downgrade(self), kind, retry_forever, sender));
+        self.runtime.spawn(maintain_connection(
+            Arc::downgrade(self),
+            kind,
+            retry_forever,
+            sender,
+        ));
         async {
-            result.await.unwrap_or_else(|_| Err(Error::unavailable("the driver thread has exited")))
+            result
+                .await
+                .unwrap_or_else(|_| Err(Error::unavailable("the driver thread has exited")))
         }
     }
 
@@ -186,7 +206,9 @@ impl Node {
     pub(crate) fn connection(&self, awaited: bool) -> Result<Arc<Connection>, Error> {
         if awaited && self.is_on_caller_runtime() {
             let links = self.links.locked();
-            let caller = links.get(ConnKind::Caller).filter(|link| !link.connection.is_closed());
+            let caller = links
+                .get(ConnKind::Caller)
+                .filter(|link| !link.connection.is_closed());
             if let Some(caller) = caller.filter(|_| !self.is_closed()) {
                 return Ok(Arc::clone(&caller.connection));
             }
@@ -221,15 +243,21 @@ impl Node {
         kind: ConnKind,
     ) -> Result<Arc<Connection>, Error> {
         let node = Arc::clone(self);
-        let opened =
-            self.runtime.spawn_with_output(async move { node.open_if_closed(kind).await }).await;
+        let opened = self
+            .runtime
+            .spawn_with_output(async move { node.open_if_closed(kind).await })
+            .await;
         opened.unwrap_or_else(|| Err(Error::unavailable("the driver thread has exited")))
     }
 
     async fn open_if_closed(&self, kind: ConnKind) -> Result<Arc<Connection>, Error> {
         // Many tasks may need it at the same time.
         let _guard = self.opening.lock().await;
-        let existing = self.links.locked().get(kind).map(|link| Arc::clone(&link.connection));
+        let existing = self
+            .links
+            .locked()
+            .get(kind)
+            .map(|link| Arc::clone(&link.connection));
         if let Some(existing) = existing.filter(|connection| !connection.is_closed()) {
             return Ok(existing);
         }
@@ -247,7 +275,9 @@ impl Node {
     }
 
     fn is_on_caller_runtime(&self) -> bool {
-        self.caller_runtime.as_ref().is_some_and(CallerRuntime::is_current)
+        self.caller_runtime
+            .as_ref()
+            .is_some_and(CallerRuntime::is_current)
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -257,7 +287,10 @@ impl Node {
     pub(crate) fn close(&self) {
         self.closed.cancel();
         let links = std::mem::take(&mut *self.links.locked());
-        links.connections().iter().for_each(|connection| connection.close());
+        links
+            .connections()
+            .iter()
+            .for_each(|connection| connection.close());
         self.watch.wake.notify_one();
         self.confirmations.close();
     }
@@ -267,7 +300,12 @@ impl Node {
         let primary = format!("{primary:?}");
         let mut links = self.links.locked();
         let mut old = Vec::new();
-        for link in links.open.iter_mut().flatten().filter(|link| link.server != primary) {
+        for link in links
+            .open
+            .iter_mut()
+            .flatten()
+            .filter(|link| link.server != primary)
+        {
             // The link stays until it is replaced. The next poll must not restart that attempt.
             link.server.clone_from(&primary);
             old.push(Arc::clone(&link.connection));
@@ -286,8 +324,10 @@ impl Node {
         // Clear the flag before checking, so that a request sent afterwards starts the next check.
         self.watch.is_active.store(false, Ordering::Release);
         let connections = self.links.locked().connections();
-        let stalled: Vec<bool> =
-            connections.iter().map(|connection| connection.is_stalled(now)).collect();
+        let stalled: Vec<bool> = connections
+            .iter()
+            .map(|connection| connection.is_stalled(now))
+            .collect();
         if stalled.contains(&true) {
             let suspects = connections.iter().zip(stalled);
             suspects
@@ -296,7 +336,10 @@ impl Node {
                 })
                 .for_each(|(connection, _)| connection.abort());
         }
-        let next = connections.iter().filter_map(|connection| connection.next_deadline()).min()?;
+        let next = connections
+            .iter()
+            .filter_map(|connection| connection.next_deadline())
+            .min()?;
         self.watch.is_active.store(true, Ordering::Release);
         Some(next.clamp(now + MIN_CHECK_INTERVAL, now + MAX_CHECK_INTERVAL))
     }
@@ -308,7 +351,10 @@ impl Node {
         };
         let located = sentinels.find_primary(&self.watch).await;
         let address = located.map_err(ConnectFailure::Error)?;
-        Ok(Target { address, ..self.target.clone() })
+        Ok(Target {
+            address,
+            ..self.target.clone()
+        })
     }
 
     async fn open(&self, kind: ConnKind) -> Result<(Link, Handshake), ConnectFailure> {
@@ -343,9 +389,15 @@ impl Node {
             matches!(kind, ConnKind::Caller | ConnKind::Driver).then(|| self.subscriber.clone());
         let opening =
             async move { handshake::open(&target, &watch, subscriber.as_ref(), deadline).await };
-        let Some(caller) = self.caller_runtime.as_ref().filter(|_| kind == ConnKind::Caller) else {
+        let Some(caller) = self
+            .caller_runtime
+            .as_ref()
+            .filter(|_| kind == ConnKind::Caller)
+        else {
             let opened = dial::with_stall_timeout(&self.runtime, IO_TIMEOUT, opening).await;
-            let opened = opened.unwrap_or(Err(timed_out)).map_err(ConnectFailure::Error)?;
+            let opened = opened
+                .unwrap_or(Err(timed_out))
+                .map_err(ConnectFailure::Error)?;
             self.links.locked().handshake_duration = self.runtime.now().since(started);
             return Ok(opened);
         };
@@ -403,7 +455,9 @@ impl Drop for Node {
 
 impl fmt::Debug for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Node").field("target", &self.target).finish_non_exhaustive()
+        f.debug_struct("Node")
+            .field("target", &self.target)
+            .finish_non_exhaustive()
     }
 }
 
@@ -453,9 +507,16 @@ async fn maintain_connection(
                 }
             }
         }
-        let delay = weak.upgrade().map(|node| node.reconnect_delay(failures)).unwrap_or_default();
+        let delay = weak
+            .upgrade()
+            .map(|node| node.reconnect_delay(failures))
+            .unwrap_or_default();
         let sleep = pin!(runtime.sleep(delay));
-        select(select(sleep, pin!(primary_moved.notified())), pin!(closed.cancelled())).await;
+        select(
+            select(sleep, pin!(primary_moved.notified())),
+            pin!(closed.cancelled()),
+        )
+        .await;
     }
 }
 
@@ -463,8 +524,9 @@ async fn maintain_connection(
 async fn watch_deadlines(weak: Weak<Node>, watch: Arc<DeadlineWatch>) {
     loop {
         watch.wake.notified().await;
-        while let Some(next) =
-            weak.upgrade().and_then(|node| node.close_stalled(watch.runtime.now()))
+        while let Some(next) = weak
+            .upgrade()
+            .and_then(|node| node.close_stalled(watch.runtime.now()))
         {
             watch.runtime.sleep_until(next).await;
         }

@@ -58,7 +58,10 @@ impl RequestQueue {
     }
 
     pub(super) fn timings(&self) -> impl Iterator<Item = Timing> {
-        self.pending.iter().map(|pending| pending.timing).chain(self.batch_timing)
+        self.pending
+            .iter()
+            .map(|pending| pending.timing)
+            .chain(self.batch_timing)
     }
 
     /// Adds a request that cannot be combined. It ends the batch, so it overtakes no request.
@@ -79,11 +82,17 @@ impl RequestQueue {
     /// Lets `add` put a request into the batch.
     pub(super) fn push_to_batch(&mut self, timing: Timing, add: impl FnOnce(&mut Batch)) {
         self.add_deadline(timing.deadline);
-        if self.batch_timing.is_none_or(|earliest| timing.deadline < earliest.deadline) {
+        if self
+            .batch_timing
+            .is_none_or(|earliest| timing.deadline < earliest.deadline)
+        {
             self.batch_timing = Some(timing);
         }
 
-        let batch = self.batch.as_mut().expect("locks use a connection only after its handshake");
+        let batch = self
+            .batch
+            .as_mut()
+            .expect("locks use a connection only after its handshake");
         add(batch);
         if batch.is_full() {
             self.encode_batch();
@@ -99,7 +108,8 @@ impl RequestQueue {
             && let Some(batch) = &mut self.batch
         {
             batch.encode(&mut self.unsent, |command_count, recipients| {
-                self.pending.push_back(PendingRequest::new(timing, command_count, recipients));
+                self.pending
+                    .push_back(PendingRequest::new(timing, command_count, recipients));
             });
         }
     }
@@ -112,7 +122,10 @@ impl RequestQueue {
     ) -> io::Result<()> {
         // The runtime was blocked past a deadline. A claim sent now could arrive after its own
         // release on another connection.
-        if self.unsent_deadline.is_some_and(|deadline| deadline <= now()) {
+        if self
+            .unsent_deadline
+            .is_some_and(|deadline| deadline <= now())
+        {
             return Err(ErrorKind::TimedOut.into());
         }
 
@@ -137,7 +150,9 @@ impl RequestQueue {
 
         oldest.values.push(value);
         if oldest.values.len() == oldest.command_count
-            && let Some(PendingRequest { values, recipients, .. }) = self.pending.pop_front()
+            && let Some(PendingRequest {
+                values, recipients, ..
+            }) = self.pending.pop_front()
         {
             recipients.split(Ok(values), |delivery| completed.push_back(delivery));
         }
@@ -146,7 +161,13 @@ impl RequestQueue {
 
     /// Rejects all later requests, and returns a queue with the current ones.
     pub(super) fn close(&mut self) -> RequestQueue {
-        std::mem::replace(self, RequestQueue { is_closed: true, ..RequestQueue::default() })
+        std::mem::replace(
+            self,
+            RequestQueue {
+                is_closed: true,
+                ..RequestQueue::default()
+            },
+        )
     }
 
     /// Reports an unknown outcome to each request, and lets the connection's task exit.
@@ -154,7 +175,9 @@ impl RequestQueue {
         self.encode_batch();
 
         for pending in self.pending {
-            pending.recipients.split(Err(NoReply::Unknown), Delivery::run);
+            pending
+                .recipients
+                .split(Err(NoReply::Unknown), Delivery::run);
         }
         self.waker.into_iter().for_each(Waker::wake);
     }
@@ -183,7 +206,10 @@ mod tests {
     use std::sync::mpsc;
     use std::time::Duration;
 
-    const TIMING: Timing = Timing { deadline: Instant::FAR, reads: 0 };
+    const TIMING: Timing = Timing {
+        deadline: Instant::FAR,
+        reads: 0,
+    };
     const REDIS: ServerFeatures = ServerFeatures {
         keeps_order: true,
         may_batch: true,
@@ -201,14 +227,25 @@ mod tests {
         fn new(features: ServerFeatures) -> Fixture {
             let batch = Some(Batch::new(Space::new("").unwrap(), features));
             let (sender, replies) = mpsc::channel();
-            Fixture { queue: RequestQueue { batch, ..RequestQueue::default() }, sender, replies }
+            Fixture {
+                queue: RequestQueue {
+                    batch,
+                    ..RequestQueue::default()
+                },
+                sender,
+                replies,
+            }
         }
 
         /// `+a` claims the lock `a`, `-a` releases it, and `?a` is another request for it.
         fn send(&mut self, requests: &str) {
             let ttl = Duration::from_secs(1);
-            let terms =
-                LeaseTerms { ttl, lock_delay: Duration::ZERO, place_life: ttl, place_margin: ttl };
+            let terms = LeaseTerms {
+                ttl,
+                lock_delay: Duration::ZERO,
+                place_life: ttl,
+                place_margin: ttl,
+            };
 
             for (kind, name) in requests.split_whitespace().map(|it| it.split_at(1)) {
                 let resource = ResourceName::new(name).unwrap();
@@ -217,17 +254,29 @@ mod tests {
                 let report = move |values, offset| sender.send((values, offset)).unwrap();
 
                 if kind == "+" {
-                    let request = FirstClaim { resource, claim, terms, on_reply: Box::new(report) };
-                    self.queue.push_to_batch(TIMING, |batch| batch.claims.push(request));
+                    let request = FirstClaim {
+                        resource,
+                        claim,
+                        terms,
+                        on_reply: Box::new(report),
+                    };
+                    self.queue
+                        .push_to_batch(TIMING, |batch| batch.claims.push(request));
                     continue;
                 }
 
                 let on_reply = Box::new(move |values| report(values, 0));
                 if kind == "-" {
-                    let request = PlainRelease { resource, claim, on_reply };
-                    self.queue.push_to_batch(TIMING, |batch| batch.releases.push(request));
+                    let request = PlainRelease {
+                        resource,
+                        claim,
+                        on_reply,
+                    };
+                    self.queue
+                        .push_to_batch(TIMING, |batch| batch.releases.push(request));
                 } else {
-                    self.queue.push(&[redis::cmd("PTTL").arg(name).clone()], TIMING, on_reply);
+                    self.queue
+                        .push(&[redis::cmd("PTTL").arg(name).clone()], TIMING, on_reply);
                 }
             }
         }
@@ -236,7 +285,9 @@ mod tests {
         fn write(&mut self, requests: &str) -> String {
             self.send(requests);
             let mut bytes = Vec::new();
-            self.queue.take_unsent(&mut bytes, || Instant::from_nanos(0)).unwrap();
+            self.queue
+                .take_unsent(&mut bytes, || Instant::from_nanos(0))
+                .unwrap();
 
             let describe = |command| {
                 let args: Vec<String> = redis::from_redis_value(command).unwrap();
@@ -256,7 +307,10 @@ mod tests {
             }
 
             completed.into_iter().for_each(Delivery::run);
-            self.replies.try_iter().map(|(values, offset)| (values.unwrap(), offset)).collect()
+            self.replies
+                .try_iter()
+                .map(|(values, offset)| (values.unwrap(), offset))
+                .collect()
         }
     }
 
@@ -267,19 +321,44 @@ mod tests {
 
     #[test]
     fn commands_keep_the_order_that_tokens_need() {
-        let unsubscribed = ServerFeatures { is_subscribed: false, ..REDIS };
-        let cluster = ServerFeatures { may_batch: false, ..REDIS };
-        let redis_8 = ServerFeatures { delete_command: Some(DeleteIfEqual::DelEx), ..REDIS };
+        let unsubscribed = ServerFeatures {
+            is_subscribed: false,
+            ..REDIS
+        };
+        let cluster = ServerFeatures {
+            may_batch: false,
+            ..REDIS
+        };
+        let redis_8 = ServerFeatures {
+            delete_command: Some(DeleteIfEqual::DelEx),
+            ..REDIS
+        };
 
         for (features, requests, commands) in [
             (REDIS, "+a", "SET a, INCR"),
             (REDIS, "-a", "EVALSHA 4"),
             (REDIS, "+a -x +b -y", "EVALSHA 2, SET a, SET b, INCRBY 2"),
-            (REDIS, "+a +b ?a +c", "SET a, SET b, INCRBY 2, PTTL a, SET c, INCR"),
+            (
+                REDIS,
+                "+a +b ?a +c",
+                "SET a, SET b, INCRBY 2, PTTL a, SET c, INCR",
+            ),
             (REDIS, "+a ?x -x", "SET a, INCR, PTTL x, EVALSHA 4"),
-            (unsubscribed, "+a +b", "SET a, SET b, INCRBY 2, GET a, GET b"),
-            (cluster, "+a +b -x -y", "SET a, INCR, SET b, INCR, EVALSHA 4, EVALSHA 4"),
-            (redis_8, "+a -x +b -y", "DELEX x, DELEX y, SET a, SET b, INCRBY 2"),
+            (
+                unsubscribed,
+                "+a +b",
+                "SET a, SET b, INCRBY 2, GET a, GET b",
+            ),
+            (
+                cluster,
+                "+a +b -x -y",
+                "SET a, INCR, SET b, INCR, EVALSHA 4, EVALSHA 4",
+            ),
+            (
+                redis_8,
+                "+a -x +b -y",
+                "DELEX x, DELEX y, SET a, SET b, INCRBY 2",
+            ),
         ] {
             assert_eq!(Fixture::new(features).write(requests), commands);
         }
@@ -294,7 +373,10 @@ mod tests {
 
     #[test]
     fn each_request_gets_its_own_replies() {
-        let mut fixture = Fixture::new(ServerFeatures { is_subscribed: false, ..REDIS });
+        let mut fixture = Fixture::new(ServerFeatures {
+            is_subscribed: false,
+            ..REDIS
+        });
         fixture.write("-x -y +a +b");
 
         let replies = fixture.receive("*1\r\n:2\r\n_\r\n+OK\r\n:11\r\n:7\r\n:8\r\n");
@@ -302,7 +384,10 @@ mod tests {
         assert_eq!(replies[..2], [(vec![Int(1)], 0), (vec![Nil], 0)]);
         assert_eq!(
             replies[2..],
-            [(vec![Nil, Int(10), Int(7)], 0), (vec![Okay, Int(10), Int(8)], 1)]
+            [
+                (vec![Nil, Int(10), Int(7)], 0),
+                (vec![Okay, Int(10), Int(8)], 1)
+            ]
         );
     }
 
@@ -316,15 +401,21 @@ mod tests {
 
         fixture.queue.close().fail();
 
-        let outcomes: Vec<_> = fixture.replies.try_iter().map(|(values, _)| values).collect();
+        let outcomes: Vec<_> = fixture
+            .replies
+            .try_iter()
+            .map(|(values, _)| values)
+            .collect();
         assert_eq!(outcomes, vec![Err(NoReply::Unknown); 6]);
     }
 
     #[test]
     fn error_of_script_decides_how_next_batch_is_sent() {
-        for (code, next) in
-            [("NOSCRIPT", "EVAL 2"), ("BUSY", "EVALSHA 2"), ("CROSSSLOT", "EVALSHA 4, EVALSHA 4")]
-        {
+        for (code, next) in [
+            ("NOSCRIPT", "EVAL 2"),
+            ("BUSY", "EVALSHA 2"),
+            ("CROSSSLOT", "EVALSHA 4, EVALSHA 4"),
+        ] {
             let mut fixture = Fixture::new(REDIS);
             fixture.write("-x -y");
 

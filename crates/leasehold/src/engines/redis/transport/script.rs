@@ -10,7 +10,12 @@ use std::sync::LazyLock;
 /// The SHA-1 of each script, by name.
 static HASHES: LazyLock<FxHashMap<&'static str, String>> = LazyLock::new(|| {
     scripts()
-        .map(|script| (script.name, redis::Script::new(script.source).get_hash().to_owned()))
+        .map(|script| {
+            (
+                script.name,
+                redis::Script::new(script.source).get_hash().to_owned(),
+            )
+        })
         .collect()
 });
 
@@ -24,7 +29,11 @@ pub(crate) fn eval_cmd(call: &Call, by_source: bool) -> Cmd {
     let texts = call.keys().iter().chain(call.args());
     let size = 16 + script.len() + texts.map(String::len).sum::<usize>();
     let mut cmd = Cmd::with_capacity(3 + call.keys().len() + call.args().len(), size);
-    cmd.arg(command).arg(script).arg(call.keys().len()).arg(call.keys()).arg(call.args());
+    cmd.arg(command)
+        .arg(script)
+        .arg(call.keys().len())
+        .arg(call.keys())
+        .arg(call.args());
     cmd
 }
 

@@ -44,10 +44,19 @@ impl Sentinels {
     pub(crate) fn parse_url(url: &str, options: &RedisOptions) -> Result<Target, Error> {
         let mut hosts = Hosts::parse(url, "rediss+sentinel")?;
         let options = &options.with_outer_options(&["sentinel_user", "sentinel_password"]);
-        let user = hosts.take_option("sentinel_user")?.map(decode).transpose()?;
-        let password = hosts.take_option("sentinel_password")?.map(decode).transpose()?.map(Secret);
+        let user = hosts
+            .take_option("sentinel_user")?
+            .map(decode)
+            .transpose()?;
+        let password = hosts
+            .take_option("sentinel_password")?
+            .map(decode)
+            .transpose()?
+            .map(Secret);
         if user.is_some() && password.is_none() {
-            return Err(Error::config("the URL has a sentinel_user but no sentinel_password"));
+            return Err(Error::config(
+                "the URL has a sentinel_user but no sentinel_password",
+            ));
         }
         let (name, db) = hosts
             .path
@@ -62,7 +71,9 @@ impl Sentinels {
         let mut sentinels = Vec::new();
         for host in &hosts.names {
             if host.is_empty() {
-                return Err(Error::config("the URL has an empty host between its commas"));
+                return Err(Error::config(
+                    "the URL has an empty host between its commas",
+                ));
             }
             let port = if has_port(host) { "" } else { ":26379" };
             let mut target =
@@ -74,7 +85,10 @@ impl Sentinels {
             }
             target.user = user.clone();
             target.password = password.clone();
-            sentinels.push(Sentinel { target, connection: Mutex::default() });
+            sentinels.push(Sentinel {
+                target,
+                connection: Mutex::default(),
+            });
         }
         let server = Target::parse(&hosts.server_url("primary", &format!("/{db}")), options)?;
         let address = Address::Sentinel(Arc::new(Sentinels {
@@ -96,7 +110,9 @@ impl Sentinels {
         while let Some((index, reply)) = queries.next().await {
             let primary = reply.as_ref().ok().cloned().flatten();
             replies.push((index, reply));
-            let Some((host, port)) = primary else { continue };
+            let Some((host, port)) = primary else {
+                continue;
+            };
             let agrees = |(_, reply): &&(usize, Result<PrimaryAddr, Error>)| matches!(reply, Ok(Some((other, other_port))) if *other == host && *other_port == port);
             if replies.iter().filter(agrees).count() > self.sentinels.len() / 2 {
                 // The primary speaks TLS if the sentinels do.
@@ -114,7 +130,9 @@ impl Sentinels {
         let queries = (0..self.sentinels.len()).map(|index| self.spawn_query(index, watch));
         let replies = futures_util::future::join_all(queries).await.into_iter();
         let addr_of = |index: usize| format!("{:?}", self.sentinels[index].target.address);
-        replies.map(|(index, reply)| (addr_of(index), reply)).collect()
+        replies
+            .map(|(index, reply)| (addr_of(index), reply))
+            .collect()
     }
 
     /// Queries one sentinel in its own task, so a slow one still connects after the others decided.
@@ -128,13 +146,21 @@ impl Sentinels {
         let reply = watch.runtime.clone().spawn_with_output(async move {
             let sentinel = &sentinels.sentinels[index];
             let timed_out = || {
-                Error::unavailable(format!("{:?} did not answer in time", sentinel.target.address))
+                Error::unavailable(format!(
+                    "{:?} did not answer in time",
+                    sentinel.target.address
+                ))
             };
             let deadline = watch.runtime.now() + dial::MAX_CONNECT_DURATION;
             let query = sentinel.query(&sentinels, &watch, deadline);
             let reply = dial::with_stall_timeout(&watch.runtime, IO_TIMEOUT, query).await;
             if reply.is_none() {
-                sentinel.connection.locked().take().into_iter().for_each(|conn| conn.abort());
+                sentinel
+                    .connection
+                    .locked()
+                    .take()
+                    .into_iter()
+                    .for_each(|conn| conn.abort());
             }
             reply.unwrap_or_else(|| Err(timed_out()))
         });
@@ -196,8 +222,11 @@ impl Sentinel {
         watch: &Arc<DeadlineWatch>,
         deadline: Instant,
     ) -> Result<PrimaryAddr, Error> {
-        let existing =
-            self.connection.locked().clone().filter(|connection| !connection.is_closed());
+        let existing = self
+            .connection
+            .locked()
+            .clone()
+            .filter(|connection| !connection.is_closed());
         let connection = match existing {
             Some(connection) => connection,
             None => {
@@ -214,12 +243,16 @@ impl Sentinel {
         command.arg("GET-MASTER-ADDR-BY-NAME").arg(&sentinels.name);
         let reply = single_reply(connection.request(&[command], deadline).await, "SENTINEL")
             .map_err(|error| error.while_connecting(&self.target))?;
-        let Reply::List(fields) = reply else { return Ok(None) };
+        let Reply::List(fields) = reply else {
+            return Ok(None);
+        };
         let text = |field: &Reply| match field {
             Reply::Bytes(text) => String::from_utf8(text.clone()).ok(),
             _ => None,
         };
-        let [host, port] = &fields[..] else { return Ok(None) };
+        let [host, port] = &fields[..] else {
+            return Ok(None);
+        };
         Ok(text(host).zip(text(port).and_then(|port| port.parse().ok())))
     }
 }
@@ -232,7 +265,8 @@ impl fmt::Debug for Sentinels {
 
 fn has_port(host: &str) -> bool {
     // The digits after the last colon of `[::1]` are followed by a bracket.
-    host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+    host.rsplit_once(':')
+        .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
 }
 
 /// Disconnects from an old primary as soon as most sentinels name another server. It may still be
@@ -240,7 +274,12 @@ fn has_port(host: &str) -> bool {
 pub(crate) async fn follow(node: Weak<Node>, sentinels: Arc<Sentinels>, watch: Arc<DeadlineWatch>) {
     let runtime = watch.runtime.clone();
     loop {
-        runtime.timeout_at(runtime.now() + POLL_INTERVAL, sentinels.announced.notified()).await;
+        runtime
+            .timeout_at(
+                runtime.now() + POLL_INTERVAL,
+                sentinels.announced.notified(),
+            )
+            .await;
         if node.upgrade().is_none_or(|node| node.is_closed()) {
             return;
         }

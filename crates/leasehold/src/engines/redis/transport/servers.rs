@@ -36,7 +36,8 @@ impl Servers {
     }
 
     pub(crate) fn is_owner(&self, node: &Arc<Node>, slot: Option<u16>) -> bool {
-        self.node_for(slot).is_ok_and(|owner| Arc::ptr_eq(&owner, node))
+        self.node_for(slot)
+            .is_ok_and(|owner| Arc::ptr_eq(&owner, node))
     }
 
     /// Reacts to a rejection that reveals a topology change. Returns the redirect if another
@@ -50,7 +51,9 @@ impl Servers {
             // The next connection resolves the address again, which leads to the new primary.
             conn.close_with_reason(REPLICA_ERROR);
         }
-        let Servers::Cluster(cluster) = self else { return None };
+        let Servers::Cluster(cluster) = self else {
+            return None;
+        };
         if error.has_code("CLUSTERDOWN") {
             // Another node may know which replica has taken over.
             cluster.request_refresh();

@@ -9,8 +9,14 @@ use crate::url::{Url, is_same_option, with_options};
 use leasehold_wire::{Reply, Space};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-const ESCAPED_IN_PREFIX: &AsciiSet =
-    &CONTROLS.add(b' ').add(b'#').add(b'%').add(b'&').add(b'\'').add(b'+').add(b'@');
+const ESCAPED_IN_PREFIX: &AsciiSet = &CONTROLS
+    .add(b' ')
+    .add(b'#')
+    .add(b'%')
+    .add(b'&')
+    .add(b'\'')
+    .add(b'+')
+    .add(b'@');
 
 /// Fails if the probes' replies show a sharded endpoint, or a rejection other than for permissions.
 /// `min_counter` is the counter before the probes, which never decreases on one server. Older
@@ -31,7 +37,14 @@ pub(super) fn check_probes(probes: Vec<Reply>, min_counter: u64) -> Result<(), C
 /// True for the errors with which services reject keys on several shards.
 pub(super) fn is_cross_slot(code: &str, detail: &str) -> bool {
     let detail = detail.to_ascii_lowercase();
-    let phrases = ["crossslot", "cross slot", "cross-slot", "same slot", "same shard", "same node"];
+    let phrases = [
+        "crossslot",
+        "cross slot",
+        "cross-slot",
+        "same slot",
+        "same shard",
+        "same node",
+    ];
     code == "CROSSSLOT" || phrases.iter().any(|phrase| detail.contains(phrase))
 }
 
@@ -55,7 +68,11 @@ pub(super) fn to_error(rejection: Option<&str>, space: &Space, url: Option<&str>
         Some(url) => format!("use the URL '{}'", with_prefix(url, &option)),
     };
     let has_login = url.is_some_and(|url| Url::parse(url).login.is_some());
-    let login = if has_login { ", with your login in place of the …" } else { "" };
+    let login = if has_login {
+        ", with your login in place of the …"
+    } else {
+        ""
+    };
     Error::unsupported(format!(
         "the server spreads keys over shards and {symptom}: {remedy}{login}; that prefix selects other locks, so stop all clients before you switch; if an ACL limits the user, grant ~{prefix}* &{prefix}*"
     ))
@@ -93,7 +110,10 @@ mod tests {
             ("redis://h", "redis://h?prefix={leasehold}:"),
             ("redis://h?prefix=app:&db=2", "redis://h?db=2&prefix={app}:"),
             ("redis://h/1?prefix=", "redis://h/1?prefix={leasehold}:"),
-            ("redis://h?Prefix=a%26b}", "redis://h?prefix={leasehold}:a%26b}"),
+            (
+                "redis://h?Prefix=a%26b}",
+                "redis://h?prefix={leasehold}:a%26b}",
+            ),
             ("redis://u:secret@h#x", "redis://…@h?prefix={leasehold}:#x"),
         ] {
             let space = Target::parse(url, &RedisOptions::new()).unwrap().space;

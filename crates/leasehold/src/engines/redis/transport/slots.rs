@@ -11,7 +11,9 @@ pub(super) struct SlotOwners<T> {
 
 impl<T: Clone> SlotOwners<T> {
     pub(super) fn new() -> SlotOwners<T> {
-        SlotOwners { ranges: BTreeMap::from([(0, None), (SLOTS, None)]) }
+        SlotOwners {
+            ranges: BTreeMap::from([(0, None), (SLOTS, None)]),
+        }
     }
 
     pub(super) fn get(&self, slot: u16) -> Option<&T> {
@@ -39,7 +41,10 @@ impl<T: Clone> SlotOwners<T> {
 
     pub(super) fn count_unowned(&self) -> usize {
         let ranges = self.ranges.iter().zip(self.ranges.keys().skip(1));
-        ranges.filter(|((_, owner), _)| owner.is_none()).map(|((first, _), end)| end - first).sum()
+        ranges
+            .filter(|((_, owner), _)| owner.is_none())
+            .map(|((first, _), end)| end - first)
+            .sum()
     }
 
     fn owner_at(&self, slot: usize) -> Option<&T> {
@@ -55,16 +60,28 @@ mod tests {
     fn later_range_replaces_overlapped_slots() {
         let mut owners = SlotOwners::new();
         let mut expected = vec![None; SLOTS];
-        let ranges = [(10, 99), (200, 16_383), (50, 50), (0, 10), (40, 300), (16_383, 16_383)];
+        let ranges = [
+            (10, 99),
+            (200, 16_383),
+            (50, 50),
+            (0, 10),
+            (40, 300),
+            (16_383, 16_383),
+        ];
         for (owner, (first, last)) in ranges.into_iter().enumerate() {
             owners.assign((first, last), owner);
             owners.assign((16_384, 16_384), 9);
 
             expected[first.into()..=last.into()].fill(Some(owner));
             assert!(
-                (0..16_384).map(|slot| owners.get(slot)).eq(expected.iter().map(Option::as_ref))
+                (0..16_384)
+                    .map(|slot| owners.get(slot))
+                    .eq(expected.iter().map(Option::as_ref))
             );
-            assert_eq!(owners.count_unowned(), expected.iter().filter(|it| it.is_none()).count());
+            assert_eq!(
+                owners.count_unowned(),
+                expected.iter().filter(|it| it.is_none()).count()
+            );
         }
         assert_eq!(owners.iter().copied().collect::<Vec<_>>(), [3, 0, 4, 1, 5]);
     }

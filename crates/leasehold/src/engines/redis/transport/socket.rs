@@ -46,7 +46,11 @@ pub(crate) async fn resolve(target: &Target) -> io::Result<Vec<Option<SocketAddr
         Address::Tls(host, port, _) => (host, *port),
         _ => return Ok(vec![None]),
     };
-    Ok(dial::resolve(host, port).await?.into_iter().map(Some).collect())
+    Ok(dial::resolve(host, port)
+        .await?
+        .into_iter()
+        .map(Some)
+        .collect())
 }
 
 /// Opens a stream to the target, at an address from [`resolve`].

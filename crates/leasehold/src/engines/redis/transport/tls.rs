@@ -16,7 +16,9 @@ pub(crate) async fn handshake(
     socket: TcpStream,
 ) -> io::Result<Box<dyn Socket>> {
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    Ok(Box::new(TlsConnector::from(config).connect(name, socket).await?))
+    Ok(Box::new(
+        TlsConnector::from(config).connect(name, socket).await?,
+    ))
 }
 
 impl Socket for TlsStream<TcpStream> {

@@ -18,7 +18,9 @@ const QUICK_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs all content checks, or none if the file does not exist yet.
 pub(super) fn check_all(path: &Path, runtime: &Runtime) -> Vec<Finding> {
-    let Ok(path) = crate::runtime::system::files::canonical(path) else { return Vec::new() };
+    let Ok(path) = crate::runtime::system::files::canonical(path) else {
+        return Vec::new();
+    };
     // Opening anything but a regular file, such as a pipe, could wait forever.
     if !path.is_file() {
         return Vec::new();
@@ -73,10 +75,16 @@ fn check_schema(path: &Path) -> (Finding, bool) {
         } else {
             format!("schema {version}, but this version supports {SCHEMA}")
         };
-        let finding =
-            Finding::danger(id, "the file is not a lock database of this version", observed)
-                .means("locks do not work: the file is rejected")
-                .remedy(format!("file {}    # choose another path, or move it away", quoted(path)));
+        let finding = Finding::danger(
+            id,
+            "the file is not a lock database of this version",
+            observed,
+        )
+        .means("locks do not work: the file is rejected")
+        .remedy(format!(
+            "file {}    # choose another path, or move it away",
+            quoted(path)
+        ));
         return (finding, false);
     }
     let is_wal_mode = header[18] == 2 && header[19] == 2;
@@ -90,7 +98,10 @@ fn check_schema(path: &Path) -> (Finding, bool) {
         Finding::ok(
             id,
             "the file is a lock database",
-            format!("schema {version}, WAL mode, read by SQLite {}", rusqlite::version()),
+            format!(
+                "schema {version}, WAL mode, read by SQLite {}",
+                rusqlite::version()
+            ),
         ),
         true,
     )
@@ -119,7 +130,11 @@ fn check_wal(path: &Path) -> Finding {
             .means("its content is lost: if it had holds, two may hold the lock until their next renewal, and tokens depend on the wall clock")
             .remedy(format!("fuser -v {}    # who has it open? It is fixed when the next client opens it", quoted(path)));
     }
-    Finding::ok(id, "the log and its index belong to the lock database", observed)
+    Finding::ok(
+        id,
+        "the log and its index belong to the lock database",
+        observed,
+    )
 }
 
 /// Checks every page, with a timeout. Changes nothing.
@@ -127,8 +142,10 @@ fn check_integrity(path: &Path, runtime: &Runtime) -> Finding {
     let id = "sqlite.integrity";
     let started = runtime.now();
     let backup = quoted(&with_suffix(path, ".damaged"));
-    let move_away =
-        format!("mv {} {backup}    # once it is not in use: a new one is created", quoted(path));
+    let move_away = format!(
+        "mv {} {backup}    # once it is not in use: a new one is created",
+        quoted(path)
+    );
     match quick_check(path) {
         Ok(lines) if lines == ["ok"] => {
             Finding::ok(id, "the lock database is intact", format!("quick_check: ok, in {:?}", whole_micros(runtime.now().since(started))))
@@ -187,8 +204,12 @@ fn quick_check(path: &Path) -> rusqlite::Result<Vec<String>> {
 
 /// Opens the database so that closing it changes nothing: no checkpoint, no file removed.
 fn open(path: &Path, is_unused: bool) -> rusqlite::Result<Connection> {
-    let name: String =
-        path.display().to_string().replace('%', "%25").replace('?', "%3f").replace('#', "%23");
+    let name: String = path
+        .display()
+        .to_string()
+        .replace('%', "%25")
+        .replace('?', "%3f")
+        .replace('#', "%23");
     let flags = OpenFlags::SQLITE_OPEN_NO_MUTEX | OpenFlags::SQLITE_OPEN_URI;
     let (option, access) = match is_unused {
         true => ("?immutable=1", OpenFlags::SQLITE_OPEN_READ_ONLY),

@@ -27,7 +27,11 @@ pub(super) fn check_all(config: &Config, url: &str) -> Result<Vec<Finding>, Erro
         Err(error) => {
             let path = config.path.display().to_string();
             let is_denied = error.kind() == ErrorKind::PermissionDenied;
-            let kind = if is_denied { Error::permission } else { Error::config };
+            let kind = if is_denied {
+                Error::permission
+            } else {
+                Error::config
+            };
             return Err(kind(path).caused_by(error));
         }
     };
@@ -79,19 +83,28 @@ fn check_missing(config: &Config, directory: &Path) -> Finding {
     };
     if fs::symlink_metadata(&config.path).is_ok() {
         let target = fs::read_link(&config.path).unwrap_or_default();
-        let observed =
-            format!("{} points to the missing {}", config.path.display(), target.display());
+        let observed = format!(
+            "{} points to the missing {}",
+            config.path.display(),
+            target.display()
+        );
         return danger("the lock database is a broken symbolic link", observed)
             .remedy(command(&["rm"], &config.path));
     }
     if let Some(leftover) = unusable_leftover(&config.path) {
-        return danger("a leftover file blocks the lock database", leftover.display().to_string())
-            .remedy(command(&["ls", "-ld"], &leftover));
+        return danger(
+            "a leftover file blocks the lock database",
+            leftover.display().to_string(),
+        )
+        .remedy(command(&["ls", "-ld"], &leftover));
     }
     let missing = config.path.parent().filter(|parent| !parent.exists());
     if let Some(parent) = missing.filter(|_| !config.creates_dir) {
-        return danger("the directory of the lock database does not exist", observed)
-            .remedy(command(&["mkdir", "-p"], parent) + "    # or correct the URL");
+        return danger(
+            "the directory of the lock database does not exist",
+            observed,
+        )
+        .remedy(command(&["mkdir", "-p"], parent) + "    # or correct the URL");
     }
     if files::check_access(directory).is_ok() {
         let title = match missing {
@@ -113,11 +126,13 @@ fn check_missing(config: &Config, directory: &Path) -> Finding {
 
 /// Finds a WAL, an index or a socket directory that a new lock database could not use.
 fn unusable_leftover(path: &Path) -> Option<PathBuf> {
-    [("-wal", false), ("-shm", false), ("-wake", true)].into_iter().find_map(|(suffix, is_dir)| {
-        let sibling = file::with_suffix(path, suffix);
-        let is_usable = sibling.is_dir() == is_dir && files::check_access(&sibling).is_ok();
-        (sibling.exists() && !is_usable).then_some(sibling)
-    })
+    [("-wal", false), ("-shm", false), ("-wake", true)]
+        .into_iter()
+        .find_map(|(suffix, is_dir)| {
+            let sibling = file::with_suffix(path, suffix);
+            let is_usable = sibling.is_dir() == is_dir && files::check_access(&sibling).is_ok();
+            (sibling.exists() && !is_usable).then_some(sibling)
+        })
 }
 
 fn check_file_system(config: &Config, directory: &Path) -> Finding {
@@ -132,7 +147,11 @@ fn check_file_system(config: &Config, directory: &Path) -> Finding {
 fn rate_file_system(kind: &FileSystem, any_fs: bool, directory: &Path) -> Finding {
     let id = "sqlite.file_system";
     let dir = directory.display();
-    let suffix = if any_fs { ", accepted because of ?fs=any" } else { "" };
+    let suffix = if any_fs {
+        ", accepted because of ?fs=any"
+    } else {
+        ""
+    };
     match kind {
         FileSystem::Unsafe(name) => Finding::danger(id, "the file system is not known to be local", format!("{dir} is {name}{suffix}"))
             .means("its locks and memory maps may not be shared by all who open the file: two may hold the lock, and the file may be damaged")
@@ -151,11 +170,17 @@ fn rate_file_system(kind: &FileSystem, any_fs: bool, directory: &Path) -> Findin
 fn check_ancestors(directory: &Path, parent_exists: bool, (uid, gid): (u32, u32)) -> Finding {
     let id = "sqlite.directory";
     for dir in directory.ancestors() {
-        let Some(meta) = files::ownership(dir) else { continue };
+        let Some(meta) = files::ownership(dir) else {
+            continue;
+        };
         let mode = meta.mode;
         let is_sticky = meta.mode & 0o1000 != 0;
-        let observed =
-            format!("{} has mode {:04o}, owner {}", dir.display(), mode & 0o7777, meta.user);
+        let observed = format!(
+            "{} has mode {:04o}, owner {}",
+            dir.display(),
+            mode & 0o7777,
+            meta.user
+        );
         let impact = "a user who may write there can replace the file while it is in use: two may hold the lock until the next renewal";
         if mode & 0o002 != 0 && !is_sticky {
             return Finding::danger(id, "any user may replace the lock database", observed)
@@ -178,12 +203,18 @@ fn check_ancestors(directory: &Path, parent_exists: bool, (uid, gid): (u32, u32)
                 .remedy("export LEASEHOLD_URL=sqlite:$HOME/.local/state/leasehold/locks.db    # a directory of this user");
         }
     }
-    Finding::ok(id, "no other user may replace the lock database", directory.display().to_string())
+    Finding::ok(
+        id,
+        "no other user may replace the lock database",
+        directory.display().to_string(),
+    )
 }
 
 fn check_space(directory: &Path) -> Finding {
     let id = "sqlite.space";
-    let FreeSpace { bytes: free, files, .. } = match files::free_space(directory) {
+    let FreeSpace {
+        bytes: free, files, ..
+    } = match files::free_space(directory) {
         Ok(space) => space,
         Err(error) => {
             return Finding::warning(id, "the free space is unknown", error.to_string())
@@ -191,13 +222,19 @@ fn check_space(directory: &Path) -> Finding {
         }
     };
     let no_inodes = files.is_some_and(|files| files < 16);
-    let files =
-        files.map_or_else(|| "any number of files".into(), |files| format!("{files} files"));
+    let files = files.map_or_else(
+        || "any number of files".into(),
+        |files| format!("{files} files"),
+    );
     let observed = format!("{} MB and {files} free", free >> 20);
     let impact = "locks stay safe, but once the space is used up nothing is granted, renewed or released, and all leases expire";
     let remedy = command(&["df", "-h"], directory) + "\n" + &command(&["df", "-i"], directory);
     let finding = rate_space(free, no_inodes, observed);
-    if finding.severity == Severity::Ok { finding } else { finding.means(impact).remedy(remedy) }
+    if finding.severity == Severity::Ok {
+        finding
+    } else {
+        finding.means(impact).remedy(remedy)
+    }
 }
 
 fn rate_space(free: u64, no_inodes: bool, observed: String) -> Finding {
@@ -206,22 +243,32 @@ fn rate_space(free: u64, no_inodes: bool, observed: String) -> Finding {
         return Finding::danger(id, "there is no space left for the lock database", observed);
     }
     if free < 64 << 20 {
-        return Finding::warning(id, "there is little space left for the lock database", observed);
+        return Finding::warning(
+            id,
+            "there is little space left for the lock database",
+            observed,
+        );
     }
     Finding::ok(id, "there is space for the lock database", observed)
 }
 
 fn database_files(path: &Path) -> Vec<(PathBuf, Metadata)> {
     let path = resolve_links(path);
-    let paths =
-        ["", "-wal", "-shm", "-wake"].into_iter().map(|suffix| file::with_suffix(&path, suffix));
-    paths.filter_map(|path| fs::symlink_metadata(&path).ok().map(|meta| (path, meta))).collect()
+    let paths = ["", "-wal", "-shm", "-wake"]
+        .into_iter()
+        .map(|suffix| file::with_suffix(&path, suffix));
+    paths
+        .filter_map(|path| fs::symlink_metadata(&path).ok().map(|meta| (path, meta)))
+        .collect()
 }
 
 fn owners(path: &Path) -> Vec<(PathBuf, Ownership)> {
     let with_owner =
         |(path, _): (PathBuf, Metadata)| files::ownership(&path).map(|meta| (path, meta));
-    database_files(path).into_iter().filter_map(with_owner).collect()
+    database_files(path)
+        .into_iter()
+        .filter_map(with_owner)
+        .collect()
 }
 
 fn check_owner(config: &Config, url: &str, uid: u32) -> Finding {
@@ -234,7 +281,11 @@ fn check_owner(config: &Config, url: &str, uid: u32) -> Finding {
             format!("owner {uid}, {} files", parts.len()),
         );
     };
-    let observed = format!("{} belongs to user {}, this is user {uid}", path.display(), meta.user);
+    let observed = format!(
+        "{} belongs to user {}, this is user {uid}",
+        path.display(),
+        meta.user
+    );
     if uid == 0 {
         return Finding::warning(id, "another user owns the lock database", observed)
         .means("side files that root creates lock the owner out: locks then do not work for the owner")
@@ -284,8 +335,10 @@ fn check_mode(config: &Config) -> Finding {
 }
 
 fn check_writable(config: &Config, directory: &Path) -> Finding {
-    let parts: Vec<PathBuf> =
-        database_files(&config.path).into_iter().map(|(path, _)| path).collect();
+    let parts: Vec<PathBuf> = database_files(&config.path)
+        .into_iter()
+        .map(|(path, _)| path)
+        .collect();
     rate_permissions(&parts, directory, |path| files::check_access(path).is_ok())
 }
 
@@ -326,7 +379,11 @@ fn check_single_file(config: &Config, meta: &Metadata) -> Finding {
             .means("locks do not work: SQLite keeps a log for each name, which would damage the file, so Leasehold rejects it")
             .remedy(format!("find / -xdev -samefile {}", quoted(&config.path)));
     }
-    Finding::ok(id, "the lock database has no other hard links", config.path.display().to_string())
+    Finding::ok(
+        id,
+        "the lock database has no other hard links",
+        config.path.display().to_string(),
+    )
 }
 
 fn check_size(config: &Config, meta: &Metadata) -> Finding {
@@ -336,19 +393,28 @@ fn check_size(config: &Config, meta: &Metadata) -> Finding {
         .iter()
         .find(|(path, _)| path.as_os_str().as_encoded_bytes().ends_with(b"-wal"))
         .map_or(0, |(_, meta)| meta.len());
-    let observed = format!("database {} kB, log {} kB", meta.len() >> 10, wal_size >> 10);
+    let observed = format!(
+        "database {} kB, log {} kB",
+        meta.len() >> 10,
+        wal_size >> 10
+    );
     let impact = "locks stay safe, but every claim takes longer, and the disk may fill up";
     if wal_size > MAX_WAL_SIZE {
-        return Finding::warning(id, "the log of the lock database is never cleared", observed)
-            .means(impact)
-            .remedy(
-                command(&["fuser", "-v"], &config.path) + "    # find the long-running reader",
-            );
+        return Finding::warning(
+            id,
+            "the log of the lock database is never cleared",
+            observed,
+        )
+        .means(impact)
+        .remedy(command(&["fuser", "-v"], &config.path) + "    # find the long-running reader");
     }
     if meta.len() > MAX_DB_SIZE {
-        return Finding::warning(id, "the lock database is large", observed).means(impact).remedy(
-            format!("sqlite3 {} VACUUM    # while it is not in use", quoted(&config.path)),
-        );
+        return Finding::warning(id, "the lock database is large", observed)
+            .means(impact)
+            .remedy(format!(
+                "sqlite3 {} VACUUM    # while it is not in use",
+                quoted(&config.path)
+            ));
     }
     Finding::ok(id, "the lock database is small", observed)
 }
@@ -370,7 +436,11 @@ mod tests {
         let severity = |kind| rate(kind, false).severity;
         let local = FileSystem::Local(String::new());
         assert_eq!(
-            (severity(local), severity(FileSystem::InMemory), severity(FileSystem::Overlay)),
+            (
+                severity(local),
+                severity(FileSystem::InMemory),
+                severity(FileSystem::Overlay)
+            ),
             (Severity::Ok, Severity::Warning, Severity::Note)
         );
     }
@@ -379,7 +449,10 @@ mod tests {
     fn unwritable_file_or_directory_is_danger() {
         let parts = [PathBuf::from("/d/a.db"), PathBuf::from("/d/a.db-wal")];
         let directory = Path::new("/d");
-        assert_eq!(rate_permissions(&parts, directory, |_| true).severity, Severity::Ok);
+        assert_eq!(
+            rate_permissions(&parts, directory, |_| true).severity,
+            Severity::Ok
+        );
         for denied in ["/d/a.db", "/d/a.db-wal", "/d"] {
             let finding = rate_permissions(&parts, directory, |path| path != Path::new(denied));
             assert_eq!(

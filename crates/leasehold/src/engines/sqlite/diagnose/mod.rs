@@ -36,7 +36,9 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
     });
     let timeout_error = || {
         let secs = DIAGNOSE_TIMEOUT.as_secs();
-        Error::unavailable(format!("the file system of {path} did not answer within {secs} s"))
+        Error::unavailable(format!(
+            "the file system of {path} did not answer within {secs} s"
+        ))
     };
     checked
         .await
@@ -61,7 +63,10 @@ mod tests {
 
     #[tokio::test]
     async fn slow_work_times_out_without_blocking_caller() {
-        assert_eq!(run_with_timeout(Duration::from_secs(30), || 7).await, Some(7));
+        assert_eq!(
+            run_with_timeout(Duration::from_secs(30), || 7).await,
+            Some(7)
+        );
         let (sender, receiver) = channel::<()>();
         assert_eq!(
             run_with_timeout(Duration::from_millis(20), move || receiver.recv().is_err()).await,

@@ -13,8 +13,11 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use std::fs;
 use std::path::PathBuf;
 
-const ESCAPED_IN_PATH: &AsciiSet =
-    &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.');
+const ESCAPED_IN_PATH: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'/')
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.');
 
 /// A lock database in a directory of its own, on the real one's file system. Dropping it deletes the
 /// directory.
@@ -42,7 +45,10 @@ impl TempDatabase {
         let file = directory.join("locks.db");
         let path = percent_encode(file.as_os_str().as_encoded_bytes(), ESCAPED_IN_PATH);
         let options = if config.any_fs { "?fs=any" } else { "" };
-        Ok(Some(TempDatabase { url: format!("sqlite:{path}{options}"), directory }))
+        Ok(Some(TempDatabase {
+            url: format!("sqlite:{path}{options}"),
+            directory,
+        }))
     }
 
     pub(crate) fn url(&self) -> &str {
