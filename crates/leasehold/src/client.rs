@@ -104,7 +104,8 @@ impl Client {
     /// # async fn main() -> Result<(), leasehold::Error> {
     /// let client = leasehold::Client::connect("memory:").await?; // or redis://localhost
     /// let downloads = client.semaphore("downloads", 2)?;
-    /// let (_one, _other) = (downloads.acquire().await?, downloads.acquire().await?);
+    /// let _one = downloads.acquire().await?;
+    /// let _other = downloads.acquire().await?;
     /// assert!(downloads.try_acquire().await?.is_none()); // in any process
     /// # Ok(())
     /// # }

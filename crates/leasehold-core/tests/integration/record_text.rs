@@ -140,8 +140,10 @@ proptest! {
     #[test]
     fn record_behaves_the_same_after_round_trip(steps in steps()) {
         let mut now = Instant::from_nanos(1_800_000_000_000_000_000);
-        let (mut record, mut tokens) = (Record::default(), Tokens::default());
-        let (mut copy, mut copied_tokens) = (Record::default(), Tokens::default());
+        let mut record = Record::default();
+        let mut tokens = Tokens::default();
+        let mut copy = Record::default();
+        let mut copied_tokens = Tokens::default();
         for step in &steps {
             if let Step::Advance { ms } = step {
                 now = now + Duration::from_millis(*ms);

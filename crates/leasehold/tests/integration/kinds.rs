@@ -36,7 +36,8 @@ macro_rules! store_tests {
         fn $store() {
             let store = crate::support::$store::open();
             runtime().block_on(async {
-                let (one, two) = (connect(&store).await, connect(&store).await);
+                let one = connect(&store).await;
+                let two = connect(&store).await;
                 check_semaphore(&one, &two).await;
                 check_rw_lock(&one, &two).await;
                 // On object storage, a waiter polls every 2 s.

@@ -37,7 +37,8 @@ macro_rules! sell {
 /// Checks that a sale under the lock commits, and that a sale after its loss fails.
 macro_rules! check_transactions {
     ($url:expr, $pool:expr) => {
-        let (url, pool) = ($url, $pool);
+        let url = $url;
+        let pool = $pool;
         sqlx::query("CREATE TABLE stock (pieces int)")
             .execute(&pool)
             .await

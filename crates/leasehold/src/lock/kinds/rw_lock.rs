@@ -20,7 +20,8 @@ use std::sync::Arc;
 /// let client = leasehold::Client::connect("memory:").await?; // or redis://localhost
 /// let prices = client.rw_lock("prices")?;
 ///
-/// let (one, other) = (prices.read().acquire().await?, prices.read().acquire().await?);
+/// let one = prices.read().acquire().await?;
+/// let other = prices.read().acquire().await?;
 /// assert!(prices.write().try_acquire().await?.is_none());
 /// drop((one, other));
 ///
