@@ -130,5 +130,6 @@ fn parse_seconds(text: &str) -> Result<Duration, String> {
     if !(0.05..=600.0).contains(&number) {
         return Err("at least 0.05 and at most 600".into());
     }
+
     Ok(Duration::from_secs_f64(number))
 }

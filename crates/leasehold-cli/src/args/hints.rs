@@ -92,6 +92,7 @@ pub fn usage_hint(argv: &[OsString], error: &clap::Error) -> Option<String> {
 fn missing_dashes_hint(argv: &[OsString]) -> Option<String> {
     // More than any realistic number of options and lock names.
     const MAX_ARGS: usize = 50;
+
     let subcommand = argv
         .get(1)?
         .to_str()
@@ -99,6 +100,7 @@ fn missing_dashes_hint(argv: &[OsString]) -> Option<String> {
     if argv.iter().any(|arg| arg == "--") {
         return None;
     }
+
     let is_command = |index: &usize| {
         let before = argv[..*index].iter().cloned();
         let fixed = before.chain([OsString::from("--"), argv[*index].clone()]);
@@ -108,6 +110,7 @@ fn missing_dashes_hint(argv: &[OsString]) -> Option<String> {
     let index = (3..argv.len().min(MAX_ARGS))
         .filter(|index| !is_option(index))
         .find(is_command)?;
+
     let first = || printable(&argv[index].to_string_lossy()) + " …";
     let command = shell_command(&argv[index..]).unwrap_or_else(first);
     Some(format!(
@@ -121,6 +124,7 @@ fn foreign_option_hint(argv: &[OsString], error: &clap::Error) -> Option<String>
     else {
         return None;
     };
+
     let cli = Cli::command();
     let command = cli.find_subcommand(argv.get(1)?)?;
     let has_option = |option: &str| {
@@ -128,6 +132,7 @@ fn foreign_option_hint(argv: &[OsString], error: &clap::Error) -> Option<String>
             .get_arguments()
             .any(|arg| arg.get_long() == Some(option))
     };
+
     let hint = FOREIGN_OPTIONS
         .iter()
         .find(|(names, option, _)| names.contains(&given.as_str()) && has_option(option))?
@@ -141,6 +146,7 @@ fn foreign_command_hint(argv: &[OsString], error: &clap::Error) -> Option<String
     if error.kind() != ErrorKind::InvalidSubcommand || is_mistyped {
         return None;
     }
+
     let given = argv.get(1)?.to_str()?;
     if let Some((_, hint)) = FOREIGN_COMMANDS
         .iter()
@@ -148,6 +154,7 @@ fn foreign_command_hint(argv: &[OsString], error: &clap::Error) -> Option<String
     {
         return Some(format!("there is no command {given}: {hint}"));
     }
+
     let has_command = argv.iter().any(|arg| arg == "--");
     has_command.then(|| "put `run` before the name: leasehold run NAME -- COMMAND".to_owned())
 }
@@ -158,6 +165,7 @@ fn claim_or_force_hint(argv: &[OsString], error: &clap::Error) -> Option<String>
     else {
         return None;
     };
+
     let is_release = argv.get(1).is_some_and(|arg| arg == "release");
     let lacks_claim = missing
         .iter()
@@ -190,6 +198,7 @@ fn shell_command(argv: &[OsString]) -> Option<String> {
     if !is_shell_line && !BUILTINS.contains(&first) {
         return None;
     }
+
     let rest = argv[1..].iter().map(|arg| quoted(&arg.to_string_lossy()));
     let line: Vec<String> = std::iter::once(first.to_owned()).chain(rest).collect();
     Some(printable(&format!(

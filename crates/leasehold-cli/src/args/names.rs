@@ -60,6 +60,7 @@ fn names_to_check(command: &Command) -> &[String] {
         Command::Resize(args) => (std::slice::from_ref(&args.name), &args.store),
         _ => return &[],
     };
+
     if store.quiet { &[] } else { names }
 }
 
@@ -117,6 +118,7 @@ impl CommandLine<'_> {
             let assigned = word.split_once('=').filter(|_| word.starts_with("--"));
             assigned.map_or(word, |(_, value)| value)
         }
+
         let start = self.words[..=at]
             .iter()
             .rposition(|word| value(word).starts_with(QUOTES))?;
@@ -143,6 +145,7 @@ impl CommandLine<'_> {
         {
             return None;
         }
+
         let adjacent = (at..)
             .take_while(|next| names.contains(next))
             .take(names.len() - 1);
@@ -152,6 +155,7 @@ impl CommandLine<'_> {
             .take(8)
             .filter(|time| parse_duration(time).is_ok())
             .last()?;
+
         Some(format!("{option} \"{time}\""))
     }
 

@@ -24,11 +24,13 @@ fn parse_with_hint(text: &str, hint: &str) -> Result<Duration, String> {
     if is_number && text.parse::<f64>().is_ok_and(|number| number != 0.0) {
         return Err(format!("a time needs a unit: {text}s, {text}ms or {text}m"));
     }
+
     // Otherwise `5M` would be five months.
     let lowercase = text.to_lowercase();
     if lowercase != text && humantime::parse_duration(&lowercase).is_ok() {
         return Err(format!("units must be lower case: {lowercase}"));
     }
+
     humantime::parse_duration(text).map_err(|_| hint.into())
 }
 
@@ -69,6 +71,7 @@ pub fn parse_wait(text: &str) -> Result<Wait, String> {
     if keywords.iter().any(|word| text.eq_ignore_ascii_case(word)) {
         return Ok(Wait::Forever);
     }
+
     parse_with_hint(
         text,
         "write `forever`, `0s` to try once, or a time such as 10s or 5m",

@@ -22,6 +22,7 @@ pub fn run_checks(store: &Store, read_only: bool) -> Result<Vec<Finding>, Fault>
         true => runtime.block_on(diagnose_read_only(&url, store.fallback()))?,
         false => runtime.block_on(diagnose(&url, store.fallback()))?,
     };
+
     findings.extend(host::checks());
     Ok(findings)
 }

@@ -45,6 +45,7 @@ impl Report {
             Severity::Warning => exit::WARNING,
             Severity::Danger => exit::DANGER,
         };
+
         Report {
             store: format!("{store:?}"),
             checks,
@@ -76,6 +77,7 @@ impl Report {
             (Detail::Plain, Severity::Warning | Severity::Danger) => Severity::Note,
             _ => Severity::Warning,
         };
+
         let mut shown: Vec<&Finding> = self
             .checks
             .iter()
@@ -83,6 +85,7 @@ impl Report {
             .collect();
         // Most severe first. The sort is stable, so ties keep their order.
         shown.sort_by_key(|check| std::cmp::Reverse(check.severity));
+
         let mut text = String::new();
         if detail != Detail::Quiet || !shown.is_empty() {
             let _ = writeln!(text, "{}", self.summary(detail));
@@ -90,6 +93,7 @@ impl Report {
         for check in &shown {
             text += &format_finding(check);
         }
+
         text + &self.footer(&shown)
     }
 
@@ -102,6 +106,7 @@ impl Report {
                 .count();
             (count > 0).then(|| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }))
         };
+
         let checks = self.checks.len();
         let notes = count_text(Severity::Note, "note");
         if self.worst < Severity::Warning {
@@ -113,6 +118,7 @@ impl Report {
             let notes = notes.map_or(String::new(), |notes| format!(", {notes}{hint}"));
             return format!("nothing found · {checks} checks{notes}");
         }
+
         let parts = [
             count_text(Severity::Danger, "danger"),
             count_text(Severity::Warning, "warning"),
@@ -132,6 +138,7 @@ impl Report {
                     .is_some_and(|text| text.contains(needle))
             })
         };
+
         let mut text = String::new();
         if any_remedy_has("CONFIG SET") {
             text += "\nCONFIG SET lasts until the server restarts; CONFIG REWRITE keeps it, if the server has a file of its own.\n";
@@ -143,6 +150,7 @@ impl Report {
         if any_remedy_has("ACL SETUSER") {
             text += "\nACL SETUSER lasts until the server restarts; ACL SAVE or CONFIG REWRITE keeps it.\n";
         }
+
         text
     }
 }
@@ -151,6 +159,7 @@ fn format_finding(check: &Finding) -> String {
     if check.severity == Severity::Ok {
         return wrap(&format!("ok       {}: ", check.id), &check.seen, 9);
     }
+
     let label = match check.severity {
         Severity::Danger => "DANGER",
         Severity::Warning => "WARNING",
@@ -161,6 +170,7 @@ fn format_finding(check: &Finding) -> String {
     if let Some(means) = &check.means {
         text += &wrap("  means  ", means, 9);
     }
+
     // Commands are never wrapped, so that users can paste them.
     for (index, line) in check
         .remedy
@@ -174,6 +184,7 @@ fn format_finding(check: &Finding) -> String {
             if index == 0 { "  do     " } else { "         " }
         );
     }
+
     text
 }
 
@@ -182,6 +193,7 @@ fn wrap(prefix: &str, text: &str, indent: usize) -> String {
     let mut words = text.split(' ');
     let mut output = String::new();
     let mut line = prefix.to_owned() + words.next().unwrap_or_default();
+
     for word in words {
         if line.chars().count() + 1 + word.chars().count() > MAX_LINE_WIDTH {
             let _ = writeln!(output, "{line}");
@@ -190,6 +202,7 @@ fn wrap(prefix: &str, text: &str, indent: usize) -> String {
             line.extend([" ", word]);
         }
     }
+
     output + &line + "\n"
 }
 

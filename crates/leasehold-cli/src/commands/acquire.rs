@@ -34,12 +34,14 @@ pub fn acquire(args: Acquire) -> Result<Code, Fault> {
     let result = try_acquire(&args);
     let waiting = args.waiting.to_options();
     let is_busy = matches!(&result, Err(fault) if fault.code == exit::BUSY);
+
     let output = match result.map_err(|fault| waiting.apply_busy_exit(fault)) {
         Ok(output) => output,
         Err(fault) => {
             if !args.json {
                 fail_eval(fault.code)?;
             }
+
             let is_hidden = is_busy && waiting.hides_busy(args.store.quiet);
             return if is_hidden {
                 Ok(fault.code)
@@ -48,11 +50,13 @@ pub fn acquire(args: Acquire) -> Result<Code, Fault> {
             };
         }
     };
+
     let text = if args.json {
         to_json(&output)
     } else {
         format!("claim={}\ntoken={}\n", output.claim, output.token)
     };
+
     // A closed pipe is an error too: without the claim id, the lock could not be released.
     if let Err(error) = write_all(&text) {
         let is_released = block_on(release(&output)).is_ok();
@@ -64,6 +68,7 @@ pub fn acquire(args: Acquire) -> Result<Code, Fault> {
         let message = format!("the claim could not be printed ({error}), {outcome}");
         return Err(Fault::new(exit::UNAVAILABLE, message));
     }
+
     Ok(exit::OK)
 }
 
@@ -84,6 +89,7 @@ pub fn fail_eval(code: Code) -> Result<(), Fault> {
     if !os::files::is_output_piped() {
         return Ok(());
     }
+
     // With `--busy-exit 0` the script itself must exit, successfully.
     print(&if code == exit::OK {
         "exit 0\n".into()
@@ -94,11 +100,13 @@ pub fn fail_eval(code: Code) -> Result<(), Fault> {
 
 fn try_acquire(args: &Acquire) -> Result<AcquireOutput, Fault> {
     signals::block(&signals::FORWARDED).map_err(os_fault)?;
+
     let store = Store::choose(&args.store.to_options())?;
     if store.fallback().is_some() {
         let message = "with a fallback, a lock cannot outlive its process; put the steps into one `leasehold run`";
         return Err(Fault::usage(message));
     }
+
     let detached = block_on(acquire_and_detach(args, &store))?;
     Ok(AcquireOutput {
         name: detached.resource.to_string(),
@@ -124,6 +132,7 @@ async fn acquire_and_detach(args: &Acquire, store: &Store) -> Result<Detached, F
         is_candidate: false,
         quiet: args.store.quiet,
     };
+
     let mut client = LockClient::new(&request, store);
     let guard = match client.acquire(&args.name, &signals).await {
         Ok(guard) => guard,
@@ -132,6 +141,7 @@ async fn acquire_and_detach(args: &Acquire, store: &Store) -> Result<Detached, F
             return Err(fault);
         }
     };
+
     let limit = client
         .time_left()
         .unwrap_or(Duration::MAX)
@@ -142,6 +152,7 @@ async fn acquire_and_detach(args: &Acquire, store: &Store) -> Result<Detached, F
         Ok(detached.map_err(|_| client.timeout_fault(&args.name))??)
     };
     let detached = unless_signalled(&signals, detaching).await;
+
     client.disconnect().await;
     detached
 }

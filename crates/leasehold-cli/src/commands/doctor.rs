@@ -20,6 +20,7 @@ pub fn doctor(args: Doctor) -> Result<Code, Fault> {
         }
         Err(fault) => return Err(fault),
     };
+
     let detail = match (args.store.quiet, args.verbose) {
         (true, _) => Detail::Quiet,
         (_, true) => Detail::Verbose,

@@ -15,11 +15,13 @@ pub fn inspect(args: Inspect) -> Result<Code, Fault> {
     let lock = request_once(store.connect_read_only(), async |client| {
         client.inspect(&args.name).await
     })?;
+
     print_as(
         args.json,
         &LockView::from(&lock),
         &view::inspect_table(&lock),
     )?;
+
     let is_free = lock.holders.is_empty() && lock.waiters.is_empty();
     if is_free && !args.store.quiet && args.name.contains(['*', '?']) {
         print_message(format_args!(
@@ -27,5 +29,6 @@ pub fn inspect(args: Inspect) -> Result<Code, Fault> {
             quoted(&args.name)
         ));
     }
+
     Ok(exit::OK)
 }

@@ -17,6 +17,7 @@ pub fn list(args: List) -> Result<Code, Fault> {
     if let Some(pattern) = &args.pattern {
         locks.retain(|lock| glob_match(pattern, lock.resource.as_str()));
     }
+
     if args.json {
         print_json(&locks.iter().map(LockView::from).collect::<Vec<_>>())?;
     } else if locks.is_empty() {
@@ -29,5 +30,6 @@ pub fn list(args: List) -> Result<Code, Fault> {
     } else {
         print(&view::list_table(&locks))?;
     }
+
     Ok(exit::OK)
 }

@@ -14,6 +14,7 @@ pub fn man(args: args::Man) -> Result<Code, Fault> {
         clap_mangen::generate_to(Cli::command(), &dir).map_err(to_fault)?;
         return Ok(exit::OK);
     }
+
     let mut text = Vec::new();
     Man::new(Cli::command())
         .render(&mut text)

@@ -42,6 +42,7 @@ pub fn execute(command: Command) -> Code {
         Command::Completions(args) => completions::completions(args),
         Command::Man(args) => man::man(args),
     };
+
     result.unwrap_or_else(|fault| {
         print_message(fault.message);
         fault.code

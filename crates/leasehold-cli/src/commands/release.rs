@@ -34,6 +34,7 @@ fn release_claim(args: &Release, claim_id: &str) -> Result<Code, Fault> {
     let claim = parse_claim(claim_id)?;
     let releasing = async |client: &Client| client.detached_hold(name, claim)?.release().await;
     let released = with_client(&args.store.to_options(), releasing)?;
+
     let taken_by = match released {
         Released::Taken { by: id } => id.map(|id| id.to_string()),
         _ => None,
@@ -45,6 +46,7 @@ fn release_claim(args: &Release, claim_id: &str) -> Result<Code, Fault> {
         holds: None,
     };
     print_as(args.json, &output, &(describe(&released) + "\n"))?;
+
     Ok(if released == Released::Released {
         exit::OK
     } else {
@@ -58,6 +60,7 @@ fn force_release(args: &Release) -> Result<Code, Fault> {
     let revoked = with_client(&args.store.to_options(), async |client| {
         revoke(client, name, now).await
     })?;
+
     if args.json {
         let status = if revoked.is_foreign {
             "foreign"
@@ -73,6 +76,7 @@ fn force_release(args: &Release) -> Result<Code, Fault> {
     } else if !revoked.is_foreign {
         print(&format!("{}\n", revoked_text(revoked, now)))?;
     }
+
     if revoked.is_foreign {
         return Err(Fault::usage(format!(
             "{} was not revoked: {FOREIGN_KEY_MESSAGE}",

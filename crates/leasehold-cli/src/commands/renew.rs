@@ -27,6 +27,7 @@ pub fn renew(args: Renew) -> Result<Code, Fault> {
     let remaining = with_client(&args.store.to_options(), async |client| {
         extend(client, &args, claim).await
     })?;
+
     let (status, text) = match remaining {
         Some(remaining) => (
             "renewed",
@@ -42,6 +43,7 @@ pub fn renew(args: Renew) -> Result<Code, Fault> {
         lease_left_ms,
     };
     print_as(args.json, &output, &text)?;
+
     Ok(if remaining.is_some() {
         exit::OK
     } else {
@@ -54,7 +56,9 @@ async fn extend(client: &Client, args: &Renew, claim: ClaimId) -> Result<Option<
     let before = client.inspect(&args.name).await?;
     let holder = latest_hold(&before, claim);
     let ttl = args.ttl.unwrap_or_else(|| recorded_ttl(holder));
+
     let renewed = client.detached_hold(&args.name, claim)?.renew(ttl).await?;
+
     // The store never shortens a lease.
     let remaining = holder
         .and_then(|holder| holder.lease_left)

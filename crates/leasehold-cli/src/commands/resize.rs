@@ -24,6 +24,7 @@ pub fn resize(args: Resize) -> Result<Code, Fault> {
             before => (before, 0),
         })
     })?;
+
     if args.json {
         print_json(&ResizeOutput {
             name: args.name.clone(),
@@ -31,6 +32,7 @@ pub fn resize(args: Resize) -> Result<Code, Fault> {
             before,
         })?;
     }
+
     // The waiters may want permits, with their own capacity. Not every store reports that.
     if waiters > 0 {
         let message = format!(
@@ -41,6 +43,7 @@ pub fn resize(args: Resize) -> Result<Code, Fault> {
             message,
         });
     }
+
     if !args.json {
         print(&match before {
             Some(before) => format!("{permits} permits, {before} before\n"),

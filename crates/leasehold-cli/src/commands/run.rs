@@ -14,6 +14,7 @@ pub fn run(args: Run) -> Code {
     } else {
         Renewal::Auto
     };
+
     run::run(&RunPlan {
         names: args.names,
         claim: args.claim,

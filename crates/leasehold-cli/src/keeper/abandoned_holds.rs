@@ -25,21 +25,26 @@ pub fn release(holds: &[HeldLock], is_done: bool, deadline: Instant) {
     let (Some(first), Ok(runtime)) = (holds.first(), new_runtime()) else {
         return;
     };
+
     let cooldown_end = Instant::from_nanos(if is_done { first.cooldown_end_ns } else { 0 });
     let starts_cooldown = now() < cooldown_end;
     let retry_until = if starts_cooldown { deadline } else { now() };
+
     let are_released = runtime.block_on(async {
         let Some(client) = connect(&first.store, retry_until).await else {
             return false;
         };
+
         let are_released = release_all(&client, holds, cooldown_end, retry_until).await;
         if let (false, Some(_)) = (is_done, are_released) {
             let claims = holds.iter().filter_map(|hold| hold.claim.parse().ok());
             notices::post(&client, claims.map(Notice::Abandoned).collect()).await;
         }
+
         disconnect(client).await;
         are_released == Some(true)
     });
+
     if starts_cooldown && !are_released {
         print_message(format_args!("warning: {}", cooldown_warning(&first.name)));
     }
@@ -64,18 +69,21 @@ async fn release_all(
 ) -> Option<bool> {
     let mut are_released = true;
     let mut timeouts = 0;
+
     for hold in holds {
         let cooldown = cooldown_end
             .since(now())
             .max(Duration::from_millis(hold.delay_ms));
         let limit = RELEASE_TIMEOUT.max(retry_until.since(now()));
         let released = timeout(limit, release_claim(client, hold, cooldown)).await;
+
         are_released &= released == Ok(Some(Released::Released));
         timeouts = if released.is_err() { timeouts + 1 } else { 0 };
         if timeouts == MAX_TIMEOUTS_IN_A_ROW {
             break;
         }
     }
+
     (timeouts == 0).then_some(are_released)
 }
 

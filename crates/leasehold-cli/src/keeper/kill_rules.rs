@@ -121,6 +121,7 @@ impl TreeRules {
         if !self.is_bound_to_lease() {
             return None;
         }
+
         match self.stage {
             TreeStage::Watching => {
                 self.terminate(now, now + self.times.grace, !self.awaits_leftovers)
@@ -182,6 +183,7 @@ impl TreeRules {
                 self.kill_leftovers(now)
             }
             TreeStage::Watching if self.is_bound_to_lease() && now >= self.term_at() => {
+                // `kill_at` already leaves the grace period, so no earlier limit is needed.
                 self.terminate(now, Instant::FAR, true)
             }
             TreeStage::Watching if !self.is_detached && now >= self.timeout_at => {
@@ -260,10 +262,12 @@ impl TreeRules {
     }
 
     fn terminate(&mut self, now: Instant, kill_by: Instant, lost: bool) -> Option<TreeAction> {
+        // No time is left for a grace period, for example after the host was suspended.
         if now >= kill_by.min(self.kill_at()) {
             self.stage = TreeStage::Killing { lost };
             return Some(TreeAction::Kill);
         }
+
         self.stage = TreeStage::Terminating { kill_by, lost };
         Some(TreeAction::Terminate)
     }
@@ -275,6 +279,7 @@ impl TreeRules {
     // No process may run when the lease expires, so the kill precedes the deadline by `reserve`,
     // even if that shortens the grace period.
     fn kill_at(&self) -> Instant {
+        // With `--on-lost warn`, the lease must not shorten the grace period of a timeout.
         if self.is_timed_out && !self.kill_on_loss {
             return Instant::FAR;
         }

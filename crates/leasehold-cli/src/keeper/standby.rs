@@ -57,6 +57,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
             return crate::output::exit::USAGE.into();
         }
     };
+
     // No command has run, so neither `--min-hold` nor `--lock-delay` applies.
     let holds = std::iter::from_fn(|| json_lines::decode_next::<HeldLock>(&mut received));
     let holds: Vec<_> = holds
@@ -65,6 +66,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
             ..hold
         })
         .collect();
+
     abandoned_holds::release(&holds, false, crate::os::now());
     ExitCode::SUCCESS
 }
@@ -72,6 +74,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
 fn read_until_parent_dies(args: &[OsString]) -> io::Result<Vec<u8>> {
     let mut socket = child_process::parent_link(args.first().ok_or(ErrorKind::InvalidInput)?)?;
     signals::block_all()?;
+
     let mut received = Vec::new();
     socket.read_to_end(&mut received)?;
     Ok(received)

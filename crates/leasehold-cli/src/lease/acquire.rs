@@ -87,6 +87,7 @@ impl<'a> LockClient<'a> {
             outages: Arc::clone(&outages),
             fatal: sender,
         });
+
         let started = now();
         let deadline = Instant::FAR;
         LockClient {
@@ -119,10 +120,12 @@ impl<'a> LockClient<'a> {
                 "warning: {cause} the name, so this is a different lock from {intended}"
             ));
         }
+
         // A single attempt has no timeout here, since a distant store replies late.
         let is_one_attempt = self.request.waiting.wait == Wait::For(Duration::ZERO);
         let time_left = self.time_left().filter(|_| !is_one_attempt);
         self.deadline = time_left.map_or(Instant::FAR, |left| now() + left + MAX_OVERRUN);
+
         let with_timeout = async {
             let waiting = timeout(self.deadline.since(now()), self.connect_and_wait(name));
             waiting
@@ -156,8 +159,10 @@ impl<'a> LockClient<'a> {
         if request.skips_cooldown {
             client.reopen(name).await?;
         }
+
         // Discard the failures of an earlier lock, which was granted after all.
         while self.fatal.try_recv().is_ok() {}
+
         let is_too_short = |left| !is_first && left < MIN_WAIT_TIME;
         let time_left = self.time_left();
         let acquiring = async {
@@ -167,6 +172,7 @@ impl<'a> LockClient<'a> {
                 Some(left) => lock.acquire_timeout(left).await,
             }
         };
+
         let granted = tokio::select! {
             granted = report_wait(request, name, &client, acquiring) => granted?,
             never = post_blocked(&client, BLOCKED_NOTICE_DELAY[usize::from(is_first)]), if !request.is_candidate => match never {},
@@ -175,6 +181,8 @@ impl<'a> LockClient<'a> {
         if let Some(guard) = granted {
             return Ok(guard);
         }
+
+        // The holder only improves the message, so a failed lookup does not change the exit code.
         let reason = match timeout(INSPECT_TIMEOUT, client.inspect(name)).await {
             Ok(Ok(inspection)) => view::holder_text(&inspection),
             _ => "held by another client".into(),
@@ -193,9 +201,11 @@ impl<'a> LockClient<'a> {
         if let Some(client) = &self.client {
             return Ok(client.clone());
         }
+
         let mut backoff = Duration::from_millis(100);
         let mut attempt_timeout = Duration::MAX;
         let mut last_error = None;
+
         loop {
             let is_first = last_error.is_none();
             let attempt = timeout(attempt_timeout, self.store.connect_with(self.builder())).await;
@@ -204,18 +214,23 @@ impl<'a> LockClient<'a> {
                     self.print_store_warnings(&client);
                     return Ok(self.client.insert(client).clone());
                 }
+
+                // After a timeout, the error of the previous attempt says more about the cause.
                 (Ok(Err(error)), _) | (Err(_), Some(error)) => error,
                 (Err(_), None) => return Err(self.timeout_fault(name)),
             };
+
             let time_left = self.time_left().unwrap_or(Duration::MAX);
             let is_transient = error.kind() == ErrorKind::Unavailable && !is_fatal(&error);
             if !is_transient || time_left.is_zero() {
                 return Err(error.into());
             }
+
             if is_first && !self.request.quiet {
                 let reason = Fault::from(error.clone()).message;
                 print_message(format_args!("waiting for the store: {reason}"));
             }
+
             sleep(backoff.min(time_left)).await;
             // The last attempt may start at the timeout, and finishes within the overrun.
             attempt_timeout = time_left
@@ -233,6 +248,7 @@ impl<'a> LockClient<'a> {
             quiet,
             ..
         } = self.request;
+
         let builder = Client::builder()
             .label(waiting.label.clone())
             .program(program.clone());
@@ -370,9 +386,11 @@ async fn report_wait<T>(
                 inspection.unwrap_or_else(|error| Fault::from(error).message)
             ));
         }
+
         warn_of_deadlock(request, name, client).await;
         post_nesting(client).await
     };
+
     tokio::select! {
         output = work => output,
         never = reporting => match never {},
@@ -394,6 +412,7 @@ async fn post_nesting(client: &Client) -> Infallible {
         let runs = nested::blocked_runs();
         // One check is not enough: a script may be between two of its commands.
         if runs != previous_runs {
+            // The posted notices are out of date, and they last as long as their guards.
             posted.clear();
         } else if posted.is_empty() && !runs.is_empty() {
             let inside = runs.iter().take(MAX_NOTICES).copied().map(Notice::Inside);
@@ -401,9 +420,11 @@ async fn post_nesting(client: &Client) -> Infallible {
                 posted.extend(client.publish_notice(notice).await.ok().flatten());
             }
         }
+
         previous_runs = runs;
         sleep(NESTING_INTERVAL).await;
     }
+
     pending().await
 }
 
@@ -416,6 +437,7 @@ fn wait_reason(request: &LockRequest, lock: &Inspection) -> String {
         .holders
         .iter()
         .all(|holder| holder.client_info().is_some_and(is_own));
+
     match request.lock.durability() {
         Durability::Replicas(_) if is_free => "too few replicas have confirmed it".into(),
         Durability::Fsync if is_free => "the server's disk does not have it yet".into(),
@@ -430,12 +452,14 @@ async fn warn_of_deadlock(request: &LockRequest, name: &str, client: &Client) {
     if outer_locks.is_empty() {
         return;
     }
+
     sleep(
         HoldPolicy::with_ttl(request.lock.ttl())
             .heartbeat_interval()
             .saturating_sub(WAIT_MESSAGE_DELAY),
     )
     .await;
+
     let Ok(inspection) = client.inspect(name).await else {
         return;
     };

@@ -39,8 +39,10 @@ impl Resumption<'_> {
             ttl,
             outer,
         } = self;
+
         let inspection = client.inspect(name).await?;
         let holder = latest_hold(&inspection, claim);
+
         // Another run uses this claim. Unless it waits for us, it could release the lock while our
         // command still runs.
         let is_running = |holder: &ClaimInfo| {
@@ -52,6 +54,7 @@ impl Resumption<'_> {
             let reason = "is held by an active `leasehold run`; --claim takes a lock from `leasehold acquire`";
             return Err(Fault::usage(format!("{name} {reason}")));
         }
+
         let ttl = ttl.unwrap_or_else(|| recorded_ttl(holder));
         let Some(guard) = client.detached_hold(name, claim)?.resume(ttl).await? else {
             let message =
@@ -61,6 +64,7 @@ impl Resumption<'_> {
                 message,
             });
         };
+
         Ok(Lease {
             name: name.into(),
             claim: claim.to_string(),

@@ -21,6 +21,7 @@ pub fn build_lock(client: &Client, name: &str, options: &LockOptions) -> Result<
             client.semaphore(name, capacity)?.permits(count)
         }
     };
+
     let lock = lock
         .ttl(options.ttl())
         .renew(options.renew)
@@ -41,6 +42,7 @@ impl Observer for CapacityWarning {
         let EventKind::Capacity { in_use, wanted } = *event.kind() else {
             return;
         };
+
         if !self
             .reported
             .lock()
@@ -48,12 +50,14 @@ impl Observer for CapacityWarning {
         {
             return;
         }
+
         let name = event.resource.as_str();
         if [in_use, wanted].map(u64::from).contains(&RW_LOCK_PERMITS) {
             return print_message(format_args!(
                 "warning: {name} is in use as another kind of lock: choose another name, or use either --shared or --permits everywhere"
             ));
         }
+
         print_message(format_args!(
             "warning: {name} is in use with {in_use} permits, not {wanted}, so {in_use} applies; to change it: leasehold resize {} {wanted}",
             quoted(name)

@@ -101,6 +101,7 @@ pub fn encode_variables(held: &[OuterLock]) -> Vec<(String, String)> {
             None => lists.push(entry),
         }
     }
+
     lists
         .iter()
         .enumerate()
@@ -129,10 +130,13 @@ impl OuterRun {
                     .as_ref()
                     .is_none_or(|hash| *hash == store.context_hash())
         };
+
         let held = outer_locks()
             .iter()
             .rfind(|held| held.name == name && is_in_store(held))?
             .clone();
+
+        // The entry alone proves nothing. Only a keeper among our ancestors guards this process.
         let keeper = tree::ancestors(own_pid())
             .into_iter()
             .find(|&pid| tree::is_keeper_of(pid, &held.claim))?;
@@ -145,6 +149,7 @@ impl OuterRun {
         // Skip runs nested in one of those, and commands that a keeper has only just forked.
         let has_joined =
             |pid: &Pid| tree::ancestors(*pid).into_iter().find(is_keeper) == Some(self.keeper);
+
         let others = tree::descendants(self.keeper)
             .into_iter()
             .filter(|pid| *pid != own_keeper);
@@ -183,6 +188,8 @@ pub fn blocked_runs() -> Vec<ClaimId> {
             .iter()
             .any(|&pid| tree::is_keeper_of(pid, &held.claim))
     };
+
+    // The claims of one run are adjacent in the list, and have the same client.
     let mut runs: Vec<&OuterLock> = outer_locks().iter().collect();
     runs.dedup_by_key(|held| held.claim.parse().ok().map(|claim: ClaimId| claim.client()));
     runs.into_iter()
@@ -199,6 +206,7 @@ pub async fn wait_for_inner_runs(keeper: Pid, claims: &[String]) {
         let uses_claim = |pid| claims.iter().any(|claim| tree::is_keeper_of(pid, claim));
         let is_used = tree::descendants(keeper).into_iter().any(uses_claim);
         misses = if is_used { 0 } else { misses + 1 };
+
         if misses < 2 {
             sleep(if is_used {
                 POLL_INTERVAL

@@ -145,7 +145,10 @@ impl LeaseSet {
         let Some((position, change)) = self.changes.next().await else {
             return pending().await;
         };
+
         let name = self.leases[&position].name.clone();
+
+        // Inserting the lease again starts the wait for its next change.
         if let LeaseChange::Renewed(deadline) = change
             && let Some(lease) = self.leases.remove(&position)
         {

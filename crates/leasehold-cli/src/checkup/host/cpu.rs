@@ -33,6 +33,7 @@ fn find_limit(root: &Path, cgroups: &str) -> Option<CpuLimit> {
         let mut parts = line.splitn(3, ':').skip(1);
         let controllers = parts.next()?;
         let path = parts.next()?.trim_start_matches('/');
+
         if controllers.is_empty() {
             directories.extend([root.join(path), root.join("unified").join(path)]);
         } else if controllers.split(',').any(|controller| controller == "cpu") {
@@ -45,6 +46,7 @@ fn find_limit(root: &Path, cgroups: &str) -> Option<CpuLimit> {
         }
     }
     directories.push(root.to_owned());
+
     directories
         .iter()
         .find_map(|directory| read_limit(directory))
@@ -57,6 +59,7 @@ fn read_limit(directory: &Path) -> Option<CpuLimit> {
         .filter_map(|line| line.split_once(' '))
         .filter_map(|(name, value)| Some((name, value.parse().ok()?)))
         .collect();
+
     let periods = *fields.get("nr_periods")?;
     let throttled = *fields.get("nr_throttled")?;
     Some(CpuLimit {
@@ -74,10 +77,13 @@ fn read_quota(directory: &Path) -> Option<f64> {
             .parse::<f64>()
             .ok()
     };
+
+    // cgroup v2 has both numbers in one file, and v1 has a file for each.
     if let Ok(text) = fs::read_to_string(directory.join("cpu.max")) {
         let (quota, period) = text.trim().split_once(' ')?;
         return Some(quota.parse::<f64>().ok()? / period.parse::<f64>().ok()?);
     }
+
     let quota = read_number("cpu.cfs_quota_us").filter(|&quota| quota > 0.0)?;
     Some(quota / read_number("cpu.cfs_period_us")?)
 }
@@ -92,6 +98,7 @@ fn evaluate(cpus: usize, limit: Option<&CpuLimit>) -> Finding {
             format!("{cpus} processors; no cgroup limit found"),
         );
     };
+
     let allowed = limit.cpus.map_or("no limit".into(), |cpus| {
         format!("limited to {cpus:.2} of them")
     });
@@ -99,6 +106,7 @@ fn evaluate(cpus: usize, limit: Option<&CpuLimit>) -> Finding {
         "{cpus} processors, {allowed}; throttled in {} of {} periods",
         limit.throttled, limit.periods
     );
+
     let percent = if limit.periods < MIN_PERIODS {
         0
     } else {
@@ -109,6 +117,7 @@ fn evaluate(cpus: usize, limit: Option<&CpuLimit>) -> Finding {
         5..=24 => Finding::note(id, "a CPU limit throttles this process at times", observed),
         _ => Finding::warning(id, "a CPU limit throttles this process", observed),
     };
+
     finding
         .means("locks stay safe: a loss is detected locally at the lease deadline; but a throttled process renews late, loses short leases, and `leasehold run` may kill late")
         .remedy("docker update --cpus 2 NAME    # or raise limits.cpu of the pod, or CPUQuota= of the unit")

@@ -34,12 +34,14 @@ fn check_clock() -> Finding {
             .means("lease deadlines cannot be detected in time on this host: two clients may hold the lock")
             .remedy("uname -r    # Linux 3.15 or newer is needed")
     };
+
     let now = |clock| Duration::try_from(clock_gettime(clock)).unwrap_or_default();
     let boot_start = now(ClockId::Boottime);
     let mono_start = now(ClockId::Monotonic);
     std::thread::sleep(Duration::from_millis(20));
     let mono_end = now(ClockId::Monotonic);
     let boot_end = now(ClockId::Boottime);
+
     let advanced = boot_end.saturating_sub(boot_start);
     let elapsed = mono_end.saturating_sub(mono_start);
     // The boot clock's interval encloses the monotonic one, and a suspend only lengthens it.
@@ -48,9 +50,11 @@ fn check_clock() -> Finding {
             "CLOCK_BOOTTIME moved by {advanced:?} in {elapsed:?}"
         ));
     }
+
     if let Err(error) = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC) {
         return broken(format!("no timerfd of CLOCK_BOOTTIME: {error}"));
     }
+
     let suspended = boot_end.saturating_sub(mono_end).as_secs();
     let observed = format!("CLOCK_BOOTTIME has counted {suspended} s of suspend since the boot");
     Finding::ok(id, "the clock that counts suspend works", observed)
@@ -67,6 +71,7 @@ fn evaluate_rate(ppm: i64) -> Finding {
     let id = "host.clock_rate";
     let observed =
         format!("the rate is adjusted by {ppm} ppm; leases tolerate {MAX_DRIFT_PPM} ppm");
+
     let finding = match ppm.unsigned_abs() {
         0..=1000 => return Finding::ok(id, "the clocks run at their natural rate", observed),
         1001..=9999 => Finding::warning(id, "the clock rate is strongly adjusted", observed),
@@ -76,6 +81,7 @@ fn evaluate_rate(ppm: i64) -> Finding {
             observed,
         ),
     };
+
     finding
         .means("leases assume that the clock rates of holder and store differ by 1 % at most: with a slower clock here, a holder detects an expiry too late")
         .remedy("adjtimex --print    # tick should be 10000, frequency within ±500 ppm; chronyc tracking shows the time source")
@@ -86,11 +92,13 @@ fn check_sync() -> Finding {
     let Ok(correction) = os::clock_correction() else {
         return not_visible(id);
     };
+
     if !correction.unsynchronised {
         let error = Duration::from_micros(correction.max_error_us.unsigned_abs());
         let observed = format!("synchronised, at most {error:?} off");
         return Finding::ok(id, "the time of day is synchronised", observed);
     }
+
     // Only a lock file's lowest token depends on this clock. VMs are often synchronised externally.
     let observed = "the kernel's clock is marked unsynchronised";
     Finding::note(id, "the clock is not synchronised", observed)
@@ -117,10 +125,12 @@ fn check_namespace() -> Finding {
         .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
         .filter(|line| !line.ends_with(" 0 0"))
         .collect();
+
     if shifted.is_empty() {
         let observed = "no time namespace with an offset";
         return Finding::ok(id, "the clocks are those of the host", observed);
     }
+
     Finding::note(id, "this is a time namespace of its own", shifted.join(", "))
         .means("locks stay safe; of a sqlite: store that is shared with others, a dead holder's lock is free only one TTL and 1 % after it was first seen")
 }
@@ -129,18 +139,22 @@ fn check_namespace() -> Finding {
 fn check_processes() -> Finding {
     let id = "host.processes";
     let mut missing = Vec::new();
+
     if set_child_subreaper(Some(getpid())).is_err() {
         missing.push("no child subreaper");
     }
     let _ = set_child_subreaper(None);
+
     let death_signal = parent_process_death_signal().and_then(set_parent_process_death_signal);
     if death_signal.is_err() {
         missing.push("no parent-death signal");
     }
+
     let pid = getpid().as_raw_nonzero();
     if !Path::new(&format!("/proc/self/task/{pid}/children")).exists() {
         missing.push("no /proc/PID/task/TID/children");
     }
+
     if missing.is_empty() {
         let observed = "subreaper, parent-death signal, /proc";
         return Finding::ok(
@@ -149,6 +163,7 @@ fn check_processes() -> Finding {
             observed,
         );
     }
+
     Finding::warning(id, "leasehold run cannot terminate the whole process tree", missing.join(", "))
         .means("background processes of a command under `leasehold run` may outlive the lease, and overlap with the next holder")
         .remedy("mount | grep '^proc'    # /proc must be mounted, and the kernel needs CONFIG_PROC_CHILDREN")

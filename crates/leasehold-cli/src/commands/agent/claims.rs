@@ -72,13 +72,16 @@ impl SessionClaims {
         let Some(SessionClaim::Holding(hold)) = self.by_id.get_mut(&id) else {
             return None;
         };
+
         let before = deadline_key(id, hold);
         let result = update(hold);
         let after = deadline_key(id, hold);
+
         if before != after {
             before.map(|deadline| self.by_deadline.remove(&deadline));
             self.by_deadline.extend(after);
         }
+
         Some(result)
     }
 

@@ -56,6 +56,7 @@ impl ClientPool {
             store.url_file = None;
         }
         store.fallback = hello.fallback.clone().or(store.fallback);
+
         let store = Store::choose_any(&store).map_err(|fault| Error::config(fault.message))?;
         // All processes of one agent share one in-memory store, even if the URL is the agent's own.
         let store = if store.url() == "memory:" {
@@ -63,15 +64,18 @@ impl ClientPool {
         } else {
             store
         };
+
         let store = if hello.no_fallback {
             store.without_fallback()
         } else {
             store
         };
+
         // Processes in some containers are invisible to the agent: use the id that they report.
         let peer_pid = pid
             .and_then(|pid| u32::try_from(pid).ok())
             .filter(|pid| *pid > 0);
+
         let program = hello.program.clone();
         let label = hello.label.clone();
         let credentials_id = hello.credentials.clone();
@@ -97,6 +101,7 @@ impl ClientPool {
             link: Rc::new(StoreLink::new(key.clone())),
             sessions: 0,
         };
+
         let pooled = clients.entry(key).or_insert_with_key(new_entry);
         pooled.sessions += 1;
         Rc::clone(&pooled.link)
@@ -108,12 +113,15 @@ impl ClientPool {
         let Some(pooled) = clients.get_mut(key) else {
             return;
         };
+
         pooled.sessions -= 1;
         if pooled.sessions == 0 {
             let pool = Rc::clone(self);
             let key = key.clone();
             spawn_local(async move {
                 sleep(IDLE_TIMEOUT).await;
+
+                // The process may have opened another session meanwhile.
                 if let Some(unused) = pool.take_unused(&key) {
                     disconnect(unused).await;
                 }

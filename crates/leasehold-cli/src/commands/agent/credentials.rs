@@ -56,6 +56,9 @@ impl SuppliedCredentials {
     pub fn current(&self) -> Result<Credentials, Box<dyn StdError + Send + Sync>> {
         let mut state = self.state();
         let before = state.updated;
+
+        // The send fails if no `credentials` request is pending. The client then cannot be asked
+        // for fresh ones, so only the first ones are worth waiting for.
         let is_requested =
             before.is_none_or(|at| at.elapsed() > MAX_AGE) && self.refresh.send(()).is_ok();
         if is_requested || before.is_none() {
@@ -64,6 +67,7 @@ impl SuppliedCredentials {
                 .wait_timeout_while(state, SUPPLY_TIMEOUT, |s| s.updated == before);
             state = result.unwrap_or_else(PoisonError::into_inner).0;
         }
+
         Ok(state
             .last
             .clone()

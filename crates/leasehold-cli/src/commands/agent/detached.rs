@@ -55,6 +55,7 @@ impl DetachedLocks {
         let retry_if = |error: &Error| {
             error.kind() == ErrorKind::Unavailable && now() < deadline && may_retry()
         };
+
         join_all(
             self.claims
                 .iter()

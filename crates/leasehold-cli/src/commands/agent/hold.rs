@@ -171,6 +171,8 @@ impl AgentHold {
         if time_left.is_zero() {
             return time_left;
         }
+
+        // The client may work until this deadline, so the agent must not abandon the hold before.
         self.client_deadline = self.last_check + time_left;
         self.client_deadline.since(request_read_at)
     }
@@ -195,12 +197,15 @@ impl AgentHold {
         if now < self.client_deadline {
             return None;
         }
+
         if now >= self.max_hold_end {
             return Some(HoldLoss::MaxHold);
         }
+
         if now.since(last_running) > self.request.ttl() {
             return Some(HoldLoss::Stopped);
         }
+
         let max_silence = self
             .request
             .silence_ms
@@ -244,6 +249,7 @@ impl AgentHold {
             )),
             Some(_) => None,
         };
+
         ReleaseResult {
             was_held: was_held.unwrap_or(true),
             warning,
@@ -310,6 +316,8 @@ impl AgentHold {
         store_fingerprint: &str,
     ) -> Result<Ticket, Error> {
         HoldPolicy::with_ttl(ttl).check()?;
+
+        // `Guard::detach` needs the last clone of each guard, so the set must be dropped first.
         let AgentHold {
             guards: set,
             request,
@@ -318,24 +326,28 @@ impl AgentHold {
         } = self;
         let guards = set.guards().to_vec();
         drop(set);
+
         let ticket = Ticket::new(
             &guards,
             &request,
             min_hold_end.since(now()),
             store_fingerprint,
         )?;
+
         let detach = async |(guard, hold): (Guard, &DetachedHold)| {
             guard.detach().await?;
             hold.renew(ttl)
                 .await?
                 .ok_or_else(|| Error::lost(LossReason::Store.to_string()))
         };
+
         let detached = try_join_all(guards.into_iter().zip(locks.claims()).map(detach));
         let unconfirmed =
             |_| Error::unavailable("the store did not confirm that the lock is detached");
         timeout(DETACH_TIMEOUT, detached)
             .await
             .map_err(unconfirmed)??;
+
         Ok(ticket)
     }
 
@@ -372,6 +384,8 @@ impl AgentHold {
             }
             return;
         }
+
+        // `lock_delay` must not shorten a `min_hold_ms` cooldown that is still running.
         let cooldown = lock_delay.max(self.min_hold_end.since(now()));
         let release = async |guard: &Guard| {
             let hold = client.hold_of(guard.resource(), guard.claim());
@@ -383,6 +397,7 @@ impl AgentHold {
                     .await;
             }
         };
+
         join_all(self.guards().iter().map(release)).await;
     }
 }
@@ -397,6 +412,7 @@ pub async fn abandon_all(holds: Vec<AgentHold>, client: Client) {
         .flat_map(AgentHold::guards)
         .filter(|guard| !guard.remaining().is_zero());
     let abandoned = held.map(|guard| Notice::Abandoned(guard.claim())).collect();
+
     // Concurrently, so that a lock that the store cannot release now does not delay the others.
     join_all(holds.into_iter().map(|hold| hold.abandon(&client))).await;
     notices::post(&client, abandoned).await;

@@ -26,6 +26,7 @@ pub async fn has_exited(instance: &str) -> bool {
     let Some(pid) = visible_pid(instance).filter(|_| id() != Some(instance)) else {
         return false;
     };
+
     let exited = async {
         while process_state(pid) != ProcessState::Exited {
             sleep(POLL_INTERVAL).await;
@@ -47,6 +48,7 @@ fn pid_scope() -> Option<String> {
     if !cfg!(target_os = "linux") {
         return Some(String::new());
     }
+
     let namespace = std::fs::read_link("/proc/self/ns/pid").ok()?;
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     Some(stable_hash(&format!("{boot}{}", namespace.display())))

@@ -42,10 +42,15 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
             self.line.shrink_to(RETAINED_CAPACITY);
             let mut limited = (&mut self.input).take(MAX_LINE_BYTES as u64);
             limited.read_until(b'\n', &mut self.line).await.ok()?;
+
+            // A line that has no newline and is below the limit was cut off by the end of the
+            // stream.
             let is_complete = self.line.ends_with(b"\n");
             if !is_complete && self.line.len() < MAX_LINE_BYTES {
                 return None;
             }
+
+            // An oversized line arrives in several pieces, and only the first is reported.
             match (
                 std::mem::replace(&mut self.is_skipping, !is_complete),
                 is_complete,
@@ -105,9 +110,12 @@ impl Outbox {
     /// Sends a message as one line of JSON.
     pub fn send(&self, message: &impl Serialize) {
         let mut lines = self.0.lines.borrow_mut();
+
+        // If there are lines already, the writer was notified of the first one.
         if lines.is_empty() {
             self.0.has_lines.notify_one();
         }
+
         serde_json::to_writer(&mut *lines, message).expect("all messages have a JSON form");
         lines.push(b'\n');
     }
@@ -132,8 +140,10 @@ impl WriteBuffer {
     async fn write(self: Rc<Self>, mut output: impl AsyncWrite + Unpin) {
         let mut lines = Vec::new();
         loop {
+            // The lines are moved out, so that `send` can append while the write is in progress.
             std::mem::swap(&mut lines, &mut self.lines.borrow_mut());
             self.drained.notify_waiters();
+
             if !lines.is_empty() {
                 let _ = output.write_all(&lines).await;
                 let _ = output.flush().await;

@@ -147,6 +147,7 @@ impl StoreLink {
     /// An error that retries cannot fix, or the last error once `limit` has passed.
     pub async fn connect(self: &Rc<StoreLink>, limit: Duration) -> Result<&ConnectedClient, Error> {
         let started = Instant::now();
+
         // Even a healthy store may take longer for its first reply than a short wait allows.
         let is_first = self.last_error.borrow().is_none();
         let first_limit = if is_first {
@@ -154,14 +155,18 @@ impl StoreLink {
         } else {
             limit
         };
+
         // A zero wait means one attempt, as it does for a lock. The attempt has its own timeouts.
         let first_limit = if limit.is_zero() {
             Duration::MAX
         } else {
             first_limit
         };
+
         let first = timeout(first_limit, self.try_connect()).await;
         let mut result = first.unwrap_or_else(|_| Err(self.error()));
+
+        // The result is kept outside of this future, so that the last error survives the timeout.
         let retries = async {
             while result
                 .as_ref()
@@ -188,6 +193,7 @@ impl StoreLink {
             .pid(*pid)
             .program(program.clone());
         let (builder, mismatches) = MismatchQueue::attach(builder);
+
         let result = if credentials_id.is_some() {
             let supplied = Arc::clone(&self.credentials);
             store
@@ -196,6 +202,7 @@ impl StoreLink {
         } else {
             store.connect_with(builder).await
         };
+
         match result {
             Ok(client) => drop(self.connected.set(ConnectedClient {
                 store_warnings: RefCell::new(store.warnings_with(&client)),
@@ -208,6 +215,7 @@ impl StoreLink {
             })),
             Err(error) => drop(self.last_error.replace(Some(error))),
         }
+
         self.is_connecting.set(false);
         self.attempt_done.notify_waiters();
     }

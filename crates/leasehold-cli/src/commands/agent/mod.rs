@@ -44,20 +44,24 @@ pub fn agent(args: Agent) -> Result<Code, Fault> {
             r"on Windows, --detach needs --socket \\.\pipe\NAME",
         ));
     }
+
     if args.detach && listener::detach().map_err(os_fault)? {
         return Ok(exit::OK);
     }
+
     if args.socket.is_none() && !io::stdin().is_terminal() && !io::stdout().is_terminal() {
         // Signals to the client's process group, including SIGKILL and SIGSTOP, then reach only the
         // client, and the agent survives to release its locks.
         service::leave_group();
     }
+
     // Each client needs a file descriptor, and its connections to the store need several more.
     service::raise_file_limit();
 
     if cfg!(target_os = "linux") {
         name_process();
     }
+
     block_on(serve(args))
 }
 
@@ -77,12 +81,15 @@ async fn serve(args: Agent) -> Result<Code, Fault> {
     // No signal may terminate the process: a signal to a whole process group also reaches the
     // agent, while its clients still need their locks.
     let signal = service::agent_shutdown_signal().map_err(os_fault)?;
+
     if args.store.url.is_some() || args.store.url_file.is_some() {
         check_url(&Store::choose_any(&args.store.to_options())?).await?;
     }
+
     let server = Rc::new(AgentServer::new(args.store.to_options()));
     let code = Cell::new(exit::OK);
     let shutdown = async { code.set(Code::from_shutdown(signal.await)) };
+
     let bind = |path: &Path| {
         let to_fault = |error| Fault::usage(format!("--socket {}: {error}", path.display()));
         AgentListener::bind(path, args.mode).map_err(to_fault)
@@ -92,6 +99,7 @@ async fn serve(args: Agent) -> Result<Code, Fault> {
         None => args.socket.as_deref().map(bind).transpose()?,
         inherited => inherited,
     };
+
     match listener {
         Some(listener) if args.socket.is_some() && !args.detach => {
             serve_shared(&server, listener, args.store.quiet, shutdown).await;
@@ -104,6 +112,7 @@ async fn serve(args: Agent) -> Result<Code, Fault> {
         }
         None => serve_stdio(&server).await?,
     }
+
     server.clients.close().await;
     Ok(code.get())
 }
@@ -128,8 +137,10 @@ async fn serve_shared(
             print_message(text);
         }
     };
+
     log("serving the programs of this host");
     server.accept(&mut listener, false, shutdown).await;
+
     drop(listener);
     log("accepting no new clients; exiting once the last lock is released");
     server.close_idle();
@@ -143,6 +154,7 @@ async fn serve_stdio(server: &Rc<AgentServer>) -> Result<(), Fault> {
             "reading requests as lines of JSON until Ctrl-D; `leasehold agent --help` has details",
         );
     }
+
     let streams = StandardStreams::new().map_err(stdio_fault)?;
     let client = streams.connection().map_err(stdio_fault)?;
     Session::serve(server.context(), client).await;

@@ -262,6 +262,7 @@ pub fn parse(line: &[u8], version: u64) -> Result<(u64, AgentRequest), ParseErro
         let id = head.id.ok_or_else(|| de::Error::missing_field("id"))?;
         Ok((id, head.parse_body(line, version)?))
     });
+
     result.map_err(|error| ParseError {
         id: head.id,
         message: error.to_string(),
@@ -349,6 +350,8 @@ impl<'a> RequestHead<'a> {
             .as_ref()
             .ok_or_else(|| de::Error::missing_field("do"))?;
         let verb = AgentVerb::deserialize(StrDeserializer::new(verb))?;
+
+        // An ignored field could be a misspelled option, or one that only a newer agent enforces.
         if let Some(allowed) = verb.allowed_fields(version)
             && let Some(unknown) = self
                 .fields
@@ -357,6 +360,7 @@ impl<'a> RequestHead<'a> {
         {
             return Err(de::Error::unknown_field(&unknown.0, allowed));
         }
+
         Ok(match verb {
             AgentVerb::Hello => AgentRequest::Hello(serde_json::from_slice(line)?),
             AgentVerb::Acquire => AgentRequest::Acquire(serde_json::from_slice(line)?),
@@ -446,6 +450,7 @@ impl AcquireRequest {
             }
             _ => return Ok(()),
         };
+
         Err(Error::config(msg))
     }
 
@@ -458,6 +463,7 @@ impl AcquireRequest {
         if self.names.is_empty() {
             return Ok(self.lock(client, &self.name)?.into());
         }
+
         let locks = self.names.iter().map(|name| self.lock(client, name));
         LockSet::new(locks.collect::<Result<Vec<_>, _>>()?)
     }

@@ -63,16 +63,20 @@ impl AgentServer {
     fn serve(self: &Rc<AgentServer>, client: AcceptedConnection, same_user_only: bool) {
         let server = Rc::clone(self);
         server.sessions.set(server.sessions.get() + 1);
+
         spawn_local(async move {
             if let Some(user) = client.foreign_to_uid.filter(|_| same_user_only) {
                 let error = Error::permission(format!("this agent serves user {user} only"));
                 let (outbox, write) = Outbox::new(client.output);
                 outbox.fail(1, error);
+
+                // `write` completes only once the outbox is dropped.
                 drop(outbox);
                 write.await;
             } else {
                 Session::serve(server.context(), client).await;
             }
+
             server.sessions.set(server.sessions.get() - 1);
             server.session_ended.notify_one();
         });

@@ -84,7 +84,10 @@ impl Ticket {
             .iter()
             .map(|guard| (guard.resource().to_string(), identify(guard)))
             .collect();
+
+        // `false` sorts first, so this moves the client's first lock to the front.
         locks.sort_by_key(|(name, _)| name != request.first_name());
+
         let options = TicketOptions {
             store: short_hash(fingerprint).into(),
             is_set: !request.names.is_empty(),
@@ -115,6 +118,7 @@ impl Ticket {
     pub fn decode(text: &str) -> Result<Ticket, Error> {
         let text = text.replace(|c: char| c.is_whitespace() || c == '\u{feff}', "");
         let text = text.trim_matches(['"', '\'', '`', '“', '”', '‘', '’']);
+
         let reason = match text.strip_prefix(PREFIX).map(|rest| rest.rsplit_once('.')) {
             Some(Some((body, checksum))) if checksum == short_hash(&stable_hash(body)) => {
                 match Ticket::decode_body(body) {
@@ -130,12 +134,14 @@ impl Ticket {
             None if text.starts_with(&PREFIX.to_uppercase()) => "its letter case was changed",
             None => "expected the string that detach returns, which starts with `lh1.`",
         };
+
         Err(Error::config(format!("invalid ticket: {reason}")))
     }
 
     fn decode_body(body: &str) -> Option<Ticket> {
         let (locks, options): TicketJson<TicketOptions> =
             serde_json::from_slice(&URL_SAFE_NO_PAD.decode(body).ok()?).ok()?;
+
         let max_locks = if options.is_set { MAX_LOCKS } else { 1 };
         let parse_lock = |(name, claim, token): (String, String, u64)| {
             let epoch = u16::try_from(token >> Token::MAX_COUNTER.count_ones()).ok()?;
@@ -149,6 +155,7 @@ impl Ticket {
             ))
         };
         let locks: Vec<_> = locks.into_iter().map(parse_lock).collect::<Option<_>>()?;
+
         (1..=max_locks)
             .contains(&locks.len())
             .then_some(Ticket { locks, options })

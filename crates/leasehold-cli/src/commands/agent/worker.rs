@@ -101,6 +101,9 @@ impl TicketWorker {
                 self.has_left = true;
                 Ok(false)
             }
+
+            // A user whose permissions cover only its own lock names continues without the mutex.
+            // The grant then carries a warning.
             Err(error) if error.kind() == ErrorKind::Permission => Ok(true),
             Err(error) => Err(error),
         }
@@ -303,6 +306,7 @@ impl WorkerId {
         if let Some(mutex) = &mutex {
             mutex.release_abandoned(Duration::ZERO).await?;
         }
+
         Ok(was_held)
     }
 }

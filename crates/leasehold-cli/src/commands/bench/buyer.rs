@@ -43,6 +43,7 @@ fn parent_socket(args: &[OsString]) -> io::Result<StdStream> {
     let [fd] = args else {
         return Err(ErrorKind::InvalidInput.into());
     };
+
     let socket = child_process::parent_link(fd)?;
     // The parent handles the signals that a terminal sends to the whole process group.
     signals::block(&signals::FORWARDED)?;
@@ -58,6 +59,7 @@ async fn serve(socket: StdStream) -> Result<(), Fault> {
     let Some(setup) = read_message::<BuyerSetup>(&mut lines).await else {
         return Ok(());
     };
+
     let (to_parent, messages) = unbounded_channel();
     let write_task = tokio::task::spawn_local(write_messages(writer, messages));
     if let Err(fault) = run_buyers(&setup, &mut lines, &to_parent).await {
@@ -66,6 +68,8 @@ async fn serve(socket: StdStream) -> Result<(), Fault> {
             message: fault.message,
         });
     }
+
+    // The write task ends once all senders are gone, so the parent receives the last message.
     drop(to_parent);
     let _ = write_task.await;
     Ok(())
@@ -81,6 +85,7 @@ async fn run_buyers(
     let ttl = Duration::from_millis(setup.ttl_ms);
     let lock = BenchLock::open(&store, setup.protocol, &setup.name, ttl).await?;
     let _ = to_parent.send(BuyerMessage::Up);
+
     let mut result = Ok(());
     if read_message(lines).await == Some(ShopMessage::Open) {
         let mut buyers = JoinSet::new();
@@ -95,11 +100,13 @@ async fn run_buyers(
             };
             buyers.spawn_local(run_buyer(lock.clone(), shop));
         }
+
         tokio::select! {
             () = read_replies(lines, &inboxes) => {}
             Err(fault) = join_tasks(buyers) => result = Err(fault),
         }
     }
+
     lock.close().await;
     result
 }
@@ -109,6 +116,7 @@ async fn run_buyer(lock: BenchLock, mut shop: ShopConnection) -> Result<(), Faul
         let requested_at = os::now();
         let hold = lock.acquire().await?;
         let entered_ns = os::now().as_nanos();
+
         let mut in_stock = true;
         if hold.is_held() {
             let waited_ns = entered_ns.saturating_sub(requested_at.as_nanos());
@@ -119,12 +127,14 @@ async fn run_buyer(lock: BenchLock, mut shop: ShopConnection) -> Result<(), Faul
                 proof: hold.proof(),
             };
             in_stock = shop.try_buy(entry, &hold).await;
+
             let until_ns = os::now().min(hold.deadline()).as_nanos();
             shop.send(BuyerMessage::Left {
                 buyer: shop.buyer,
                 until_ns,
             });
         }
+
         hold.release().await?;
         if !in_stock {
             return Ok(());
@@ -155,10 +165,12 @@ impl ShopConnection {
         if stock == 0 {
             return false;
         }
+
         sleep(THINK_DELAY).await;
         if !hold.is_held() {
             return true;
         }
+
         // No lock can close the gap between this check and the sale. The parent injects faults
         // here.
         self.send(BuyerMessage::Ready { buyer });
@@ -166,6 +178,7 @@ impl ShopConnection {
             self.send(BuyerMessage::Sell { buyer, item: stock });
             self.replies.recv().await;
         }
+
         true
     }
 }

@@ -44,6 +44,7 @@ impl BuyerProcesses {
             processes: Vec::new(),
             messages,
         };
+
         for index in 0..count as usize {
             let (process, socket) = spawn(setup)?;
             let (reader, writer) = socket.into_split();
@@ -54,6 +55,7 @@ impl BuyerProcesses {
                 exited: false,
             });
         }
+
         Ok(children)
     }
 
@@ -102,8 +104,11 @@ impl BuyerProcesses {
     pub async fn shutdown(mut self) {
         for child in &mut self.processes {
             child.writer = None;
+
+            // A paused process would never see that its socket is closed.
             child.signal(Signal::CONT);
         }
+
         let all_exited = async {
             while !self.processes.iter_mut().all(BuyerProcess::has_exited) {
                 sleep(Duration::from_millis(5)).await;
@@ -151,6 +156,7 @@ fn spawn(setup: &BuyerSetup) -> io::Result<(Child, UnixStream)> {
     let mask = SigSet::thread_get_mask()?;
     let input = os::open_dev_null()?;
     let output = os::open_dev_null()?;
+
     child_process::start(SUBCOMMAND, setup, |command| {
         // The buyers exit with this process, even if it is killed.
         os::before_exec(command, mask, || {});

@@ -26,6 +26,7 @@ pub async fn measure(
     let ttl = context.ttl;
     let name = unique_name(":one");
     let check = SharedOverlapCheck::new(anomalies);
+
     let task_check = check.clone();
     let work = async move |worker: Worker| {
         let task = ContendedTask {
@@ -33,20 +34,25 @@ pub async fn measure(
             check: task_check,
             waits: Rc::default(),
         };
+
         let mut running = JoinSet::new();
         for _ in (0..tasks).filter(|task| task % clients == worker.number) {
             running.spawn_local(task.clone().run(worker.client.mutex(&name)?.ttl(ttl)));
         }
+
         Ok((join_tasks(running).await?, task.waits.take()))
     };
+
     let (results, elapsed) = run_workers(context, "one lock for all", clients, work).await?;
     check.finish();
+
     let mut grants = Vec::new();
     let mut waits = Durations::default();
     for (task_grants, task_waits) in &results {
         grants.extend(task_grants);
         waits.merge(task_waits);
     }
+
     let hand_offs = grants.iter().sum();
     Ok(Contended {
         hand_offs,
@@ -73,6 +79,7 @@ impl ContendedTask {
                 guard = lock.acquire() => guard?,
                 () = self.phase.grace_expired() => break,
             };
+
             // Tasks that are still waiting at the end get the lock too, but are not counted.
             let counted = u64::from(!self.phase.is_finished());
             if counted > 0 {
@@ -80,13 +87,16 @@ impl ContendedTask {
                     .borrow_mut()
                     .record(os::now().since(requested_at));
             }
+
             if let Some(hold_id) = self.check.enter(&guard) {
                 grants += counted;
                 self.check.leave(hold_id, &guard);
             }
+
             // An unconfirmed release is retried in the background.
             let _ = guard.release().await;
         }
+
         Ok(grants)
     }
 }

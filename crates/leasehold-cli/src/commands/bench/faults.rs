@@ -45,6 +45,7 @@ impl FaultPlan {
             .zip(1..)
             .map(|(fault, number)| (number * stock / (count + 1), fault))
             .collect();
+
         FaultPlan {
             pending,
             paused: Vec::new(),

@@ -32,6 +32,7 @@ pub async fn measure(
         released_ns: AtomicU64::new(0),
         latencies: StdMutex::default(),
     });
+
     let name = unique_name(":pass");
     let ttl = context.ttl;
     let shared = Arc::clone(&test);
@@ -48,8 +49,10 @@ pub async fn measure(
             () = phase.grace_expired() => Ok(()),
         }
     };
+
     run_workers(context, "hand-offs between two clients", 2, work).await?;
     test.check.finish();
+
     let latencies = test
         .latencies
         .lock()
@@ -77,12 +80,14 @@ impl HandOffTest {
         while !phase.is_finished() {
             let guard = lock.acquire().await?;
             let hold_id = self.check.enter(&guard);
+
             self.released_ns.store(0, Ordering::SeqCst);
             self.may_acquire.add_permits(1);
             while client.inspect(lock.resource()).await?.waiters.is_empty() {
                 sleep(Duration::from_millis(1)).await;
             }
             sleep(RELEASE_DELAY).await;
+
             if let Some(hold_id) = hold_id {
                 self.check.leave(hold_id, &guard);
             }
@@ -91,6 +96,7 @@ impl HandOffTest {
             let _ = guard.release().await;
             take_permit(&self.taker_released).await;
         }
+
         self.may_acquire.close();
         Ok(())
     }
@@ -101,6 +107,7 @@ impl HandOffTest {
             let guard = lock.acquire().await?;
             let granted_at = os::now();
             let released_ns = self.released_ns.load(Ordering::SeqCst);
+
             // A grant before the release means that the lease was lost, which is counted elsewhere.
             if released_ns > 0 {
                 let latency = granted_at.since(Instant::from_nanos(released_ns));
@@ -109,12 +116,14 @@ impl HandOffTest {
                     .unwrap_or_else(PoisonError::into_inner)
                     .record(latency);
             }
+
             if let Some(hold_id) = self.check.enter(&guard) {
                 self.check.leave(hold_id, &guard);
             }
             let _ = guard.release().await;
             self.taker_released.add_permits(1);
         }
+
         Ok(())
     }
 }

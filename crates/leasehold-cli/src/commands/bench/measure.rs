@@ -22,6 +22,7 @@ pub async fn measure(context: BenchContext<'_>) -> Result<MeasureReport, Fault> 
     let BenchContext {
         args, store, ttl, ..
     } = context;
+
     // Without a name, every client would have its own in-memory store.
     let shared = if store.url() == "memory:" {
         Store::from_url(format!("memory:{}", unique_name("")))
@@ -32,10 +33,12 @@ pub async fn measure(context: BenchContext<'_>) -> Result<MeasureReport, Fault> 
         store: &shared,
         ..context
     };
+
     let anomalies = Arc::default();
     let uncontended = uncontended::measure(context, &anomalies).await?;
     let contended = contended::measure(context, &anomalies).await?;
     let hand_off = hand_off::measure(context, &anomalies).await?;
+
     Ok(MeasureReport {
         store: format!("{store:?}"),
         tasks: args.load.tasks,
@@ -90,11 +93,13 @@ impl SharedOverlapCheck {
     pub fn enter(&self, guard: &Guard) -> Option<u64> {
         let mut check = self.lock();
         let now = os::now();
+
         // Check after reading the clock: a guard that holds now also held then.
         if guard.check(Duration::ZERO).is_err() {
             self.anomalies.add_lost();
             return None;
         }
+
         Some(check.enter(now, Some(guard.token().as_u64())))
     }
 

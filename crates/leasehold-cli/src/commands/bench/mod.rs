@@ -32,12 +32,14 @@ use std::time::Duration;
 /// Measures or verifies, and prints the results.
 pub fn bench(args: Bench) -> Result<Code, Fault> {
     signals::block(&signals::FORWARDED).map_err(os_fault)?;
+
     let store = Store::choose_any(&args.store.to_options())?;
     if store.fallback().is_some() {
         return Err(Fault::usage(
             "bench measures a single store: remove the fallback",
         ));
     }
+
     let ttl = args.ttl.unwrap_or(if args.verify {
         verify::DEFAULT_TTL
     } else {
@@ -46,6 +48,7 @@ pub fn bench(args: Bench) -> Result<Code, Fault> {
     HoldPolicy::with_ttl(ttl)
         .check()
         .map_err(|error| Fault::usage(format!("--ttl: {error}")))?;
+
     block_on(async {
         let signals = Signals::open().map_err(os_fault)?;
         let context = BenchContext {
@@ -54,6 +57,7 @@ pub fn bench(args: Bench) -> Result<Code, Fault> {
             signals: &signals,
             ttl,
         };
+
         let is_ok = if args.verify {
             let report = verify::verify(context).await?;
             print_as(args.json, &report, &report.to_text())?;
@@ -63,6 +67,7 @@ pub fn bench(args: Bench) -> Result<Code, Fault> {
             print_as(args.json, &report, &report.to_text())?;
             report.is_ok()
         };
+
         Ok(if is_ok { exit::OK } else { exit::VIOLATED })
     })
 }

@@ -27,10 +27,12 @@ impl OverlapCheck {
         for other in &mut self.open {
             other.later_starts.push(at);
         }
+
         if token.is_some() && token <= self.max_token {
             self.out_of_order += 1;
         }
         self.max_token = self.max_token.max(token);
+
         self.last_id += 1;
         self.open.push(OpenHold {
             id: self.last_id,
@@ -44,6 +46,7 @@ impl OverlapCheck {
         let Some(index) = self.open.iter().position(|hold| hold.id == id) else {
             return;
         };
+
         let hold = self.open.swap_remove(index);
         self.overlaps += hold.later_starts.iter().filter(|at| **at < until).count() as u64;
     }
@@ -63,6 +66,7 @@ pub struct BelievedHold {
 /// Checks these holds against each other.
 pub fn check_holds(mut holds: Vec<BelievedHold>) -> OverlapCheck {
     holds.sort_by_key(|hold| hold.from);
+
     let mut check = OverlapCheck::default();
     let mut open: Vec<(Instant, u64)> = Vec::new();
     for hold in holds {
@@ -75,6 +79,7 @@ pub fn check_holds(mut holds: Vec<BelievedHold>) -> OverlapCheck {
         });
         open.push((hold.until, check.enter(hold.from, hold.token)));
     }
+
     for (until, id) in open {
         check.leave(id, until);
     }

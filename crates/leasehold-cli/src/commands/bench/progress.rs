@@ -12,6 +12,7 @@ pub fn progress_bar(args: &Bench, length: u64, label: &str) -> ProgressBar {
     } else {
         ProgressDrawTarget::hidden()
     };
+
     let style = ProgressStyle::with_template("{msg:40} {wide_bar} {percent:>3}%")
         .expect("the template is well formed");
     ProgressBar::with_draw_target(Some(length), target)

@@ -44,6 +44,7 @@ impl BenchLock {
             let lock = client.mutex(name)?.ttl(ttl);
             return Ok(BenchLock::Leasehold(client, lock));
         }
+
         let (scheme, servers) = match protocol {
             Protocol::Redlock => ("redlock://", "three or more Redis servers"),
             _ => ("redis://", "a Redis server"),
@@ -55,6 +56,7 @@ impl BenchLock {
                 protocol.name()
             )));
         }
+
         let urls = match protocol {
             Protocol::Redlock => servers_of(store.url())?,
             _ => vec![store.url().to_owned()],
@@ -63,6 +65,7 @@ impl BenchLock {
         for url in urls {
             connections.push(connect(&url).await.map_err(to_fault)?);
         }
+
         let key = format!("leasehold:{name}");
         Ok(BenchLock::Textbook(TextbookLock {
             connections,
@@ -179,13 +182,17 @@ impl TextbookLock {
                         .map_err(to_fault)?,
                 );
             }
+
             // As published: the holder has the TTL minus the time that the requests took.
             if votes > self.connections.len() / 2 && os::now().since(started) < self.ttl {
                 return Ok(value);
             }
+
+            // The keys of a failed attempt would block others until their TTL expires.
             if votes > 0 {
                 self.release(&value).await?;
             }
+
             // Add jitter: clients that need a majority of servers must not poll in lockstep.
             let jitter = value
                 .bytes()
@@ -207,6 +214,7 @@ impl TextbookLock {
     ) -> Result<bool, RedisError> {
         let mut connection = connection.clone();
         let ttl_ms = millis(self.ttl);
+
         if matches!(self.protocol, Protocol::SetNxEx | Protocol::Redlock) {
             let mut set = cmd("SET");
             set.arg(&self.key)
@@ -217,6 +225,7 @@ impl TextbookLock {
             let reply: Option<String> = set.query_async(&mut connection).await?;
             return Ok(reply.is_some());
         }
+
         let is_acquired: bool = cmd("SETNX")
             .arg(&self.key)
             .arg(value)
@@ -229,6 +238,7 @@ impl TextbookLock {
                 .query_async(&mut connection)
                 .await?;
         }
+
         Ok(is_acquired)
     }
 
@@ -236,6 +246,7 @@ impl TextbookLock {
         if !matches!(self.protocol, Protocol::SetNxEx | Protocol::Redlock) {
             return self.delete().await;
         }
+
         let script = include_str!("lua/delete_own.lua");
         self.on_each_server(cmd("EVAL").arg(script).arg(1).arg(&self.key).arg(value))
             .await
@@ -264,6 +275,7 @@ impl TextbookLock {
 fn to_fault(error: RedisError) -> Fault {
     let rejected = |subject| Fault::new(exit::PERMISSION, format!("the server rejected {subject}"));
     let unavailable = |message| Fault::new(exit::UNAVAILABLE, message);
+
     match (error.kind(), error.code()) {
         (ErrorKind::InvalidClientConfig, _) => Fault::usage("invalid URL"),
         (ErrorKind::Server(ServerErrorKind::NoPerm), _) => rejected("a command for this user"),

@@ -79,6 +79,7 @@ impl MeasureReport {
             row("wait in line", &self.contended.wait_us),
             row("hand-off", &self.hand_off.latency_us),
         ]);
+
         let verdict = match (self.is_ok(), self.lost) {
             (false, _) => format!(
                 "VIOLATED: {} overlaps, {} tokens out of order",
@@ -89,6 +90,7 @@ impl MeasureReport {
                 "no two held at once, every token increased; {lost} leases were lost because the store or this host was too slow"
             ),
         };
+
         format!(
             "{}, {} tasks, {} clients, ttl {}\n\n\
              a lock for each task   {:.0} cycles/s\n\
@@ -226,6 +228,7 @@ impl VerifyReport {
             ]
         };
         let rows: Vec<_> = self.runs[0].rows(self.stock).into_iter().map(row).collect();
+
         let note = match self.runs.get(1) {
             Some(run) if run.oversold > 0 => {
                 "\nWithout the token check, a holder that was paused between its last check of the lock and its sale\n\
@@ -233,6 +236,7 @@ impl VerifyReport {
             }
             _ => "",
         };
+
         let VerifyReport {
             store,
             processes,

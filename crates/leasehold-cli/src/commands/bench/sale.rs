@@ -98,10 +98,12 @@ impl Sale {
             (process, message) = self.children.next_message() => self.on_message(process, message)?,
             () = tokio::time::sleep(TICK_INTERVAL) => {}
         }
+
         let now = os::now();
         // A longer gap is not the buyers' fault: this process was stopped, or the host slept.
         self.stalled_for += now.since(self.checked_at).min(TICK_INTERVAL * 5);
         self.checked_at = now;
+
         self.resume_paused(now);
         Ok(self.outcome())
     }
@@ -213,10 +215,12 @@ impl Sale {
         if self.shop.oversold > 0 {
             return Some(SaleOutcome::Oversold);
         }
+
         // A buyer that still holds the lock may sell an item that is not in stock.
         if self.shop.stock() == 0 && self.holders.is_empty() {
             return Some(SaleOutcome::SoldOut);
         }
+
         (self.stalled_for > self.stall_timeout()).then_some(SaleOutcome::Stuck)
     }
 
@@ -230,12 +234,15 @@ impl Sale {
     pub async fn finish(mut self, outcome: SaleOutcome) -> SaleReport {
         let now = os::now();
         let elapsed = now.since(self.opened_at.unwrap_or(now));
+
         self.end_holds(now, |_| true);
         self.children.shutdown().await;
+
         let check = check_holds(self.past_holds);
         let shop = self.shop;
         let is_exact =
             outcome == SaleOutcome::SoldOut && shop.sold == self.stock && shop.oversold == 0;
+
         SaleReport {
             ok: is_exact && check.overlaps == 0 && check.out_of_order == 0,
             mode: self.mode,

@@ -90,6 +90,7 @@ impl Shop {
         else {
             return Err(StaleToken);
         };
+
         self.stock = item - 1;
         self.sold += 1;
         match entry {
@@ -102,6 +103,7 @@ impl Shop {
                     .get_or_insert(DoubleSale { item, buyers });
             }
         }
+
         Ok(())
     }
 
@@ -109,6 +111,7 @@ impl Shop {
         let (true, Some(proof)) = (self.checks_tokens, proof) else {
             return Ok(());
         };
+
         // An equal token of another claim means that the store lost its counter.
         let is_valid = self
             .newest
@@ -118,6 +121,7 @@ impl Shop {
             self.fenced += 1;
             return Err(StaleToken);
         }
+
         self.newest = Some(proof.clone());
         Ok(())
     }

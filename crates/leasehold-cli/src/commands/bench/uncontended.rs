@@ -26,6 +26,7 @@ pub async fn measure(
     let ttl = context.ttl;
     let prefix = unique_name(":own:");
     let anomalies = Arc::clone(anomalies);
+
     let work = async move |worker: Worker| {
         let cycle = CycleTask {
             phase: worker.phase,
@@ -33,20 +34,25 @@ pub async fn measure(
             anomalies,
             times: Rc::default(),
         };
+
         let mut running = JoinSet::new();
         for task in (0..tasks).filter(|task| task % clients == worker.number) {
             let lock = worker.client.mutex(format!("{prefix}{task}"))?.ttl(ttl);
             running.spawn_local(cycle.clone().run(lock));
         }
+
         join_tasks(running).await?;
         Ok(cycle.times.take())
     };
+
     let (results, elapsed) = run_workers(context, "a lock for each task", clients, work).await?;
+
     let mut total = CycleTimes::default();
     for times in &results {
         total.acquire.merge(&times.acquire);
         total.release.merge(&times.release);
     }
+
     let cycles = total.release.count();
     Ok(Uncontended {
         cycles,
@@ -80,10 +86,12 @@ impl CycleTask {
                 () = self.phase.grace_expired() => break,
             };
             let granted_at = os::now();
+
             let token = guard.token().as_u64();
             if token <= std::mem::replace(&mut self.last_token, token) {
                 self.anomalies.add_out_of_order();
             }
+
             let release_start = os::now();
             let result = guard.release().await;
             let released_at = os::now();
@@ -91,10 +99,12 @@ impl CycleTask {
                 self.anomalies.add_lost();
                 continue;
             }
+
             let mut times = self.times.borrow_mut();
             times.acquire.record(granted_at.since(requested_at));
             times.release.record(released_at.since(release_start));
         }
+
         Ok(())
     }
 }

@@ -26,6 +26,7 @@ pub async fn verify(context: BenchContext<'_>) -> Result<VerifyReport, Fault> {
         args, store, ttl, ..
     } = context;
     check_args(&args.sale, store)?;
+
     let protocol = args.sale.protocol;
     let is_leasehold = protocol == Protocol::Leasehold;
     let mut runs = vec![
@@ -50,6 +51,7 @@ pub async fn verify(context: BenchContext<'_>) -> Result<VerifyReport, Fault> {
             .await?,
         );
     }
+
     Ok(VerifyReport {
         store: format!("{store:?}"),
         processes: args.sale.processes,
@@ -68,6 +70,7 @@ fn check_args(args: &SaleArgs, store: &Store) -> Result<(), Fault> {
             "--verify needs a store that processes can share, and memory: lives in one process",
         ));
     }
+
     let faults = args.kill.saturating_add(args.pause);
     if faults >= args.processes {
         let message = format!(
@@ -78,6 +81,7 @@ fn check_args(args: &SaleArgs, store: &Store) -> Result<(), Fault> {
         );
         return Err(Fault::usage(message));
     }
+
     Ok(())
 }
 
@@ -85,6 +89,7 @@ async fn run_sale(context: BenchContext<'_>, mode: SaleMode) -> Result<SaleRepor
     let name = unique_name("");
     // Detect an unreachable store before any process is started.
     let lock = BenchLock::open(context.store, mode.protocol, &name, context.ttl).await?;
+
     let (result, last_kill) = drive_sale(context, mode, &name).await;
     let result = match (result, &lock) {
         // If the store is down, report that instead of blaming the lock for the stall.
@@ -95,6 +100,7 @@ async fn run_sale(context: BenchContext<'_>, mode: SaleMode) -> Result<SaleRepor
             .map_err(Fault::from),
         (result, _) => result,
     };
+
     tokio::select! {
         () = clean_up(&lock, context.ttl, last_kill) => {}
         signal = context.signals.next_terminating() => return Err(interrupted(signal)),
@@ -125,6 +131,7 @@ async fn drive_sale(
         Ok(children) => children,
         Err(error) => return (Err(os_fault(error)), None),
     };
+
     let mut sale = Sale::new(children, sale_args, mode, ttl);
     let bar = progress_bar(args, sale_args.stock, &mode.to_string());
     let result = loop {
@@ -138,6 +145,7 @@ async fn drive_sale(
         }
     };
     bar.finish_and_clear();
+
     let last_kill = sale.last_kill();
     let report = sale
         .finish(*result.as_ref().unwrap_or(&SaleOutcome::Stuck))
@@ -173,5 +181,6 @@ async fn purge_dead_clients(client: &Client, lock: &Mutex) -> Result<(), leaseho
     {
         sleep(Duration::from_millis(5)).await;
     }
+
     guard.release().await.map(|_| ())
 }

@@ -72,23 +72,27 @@ pub async fn run_workers<T: Send + 'static>(
 ) -> Result<(Vec<T>, Duration), Fault> {
     let (phase_tx, phase_rx) = watch::channel(Phase::Starting);
     let ready = Arc::new(Semaphore::new(0));
+
     let mut workers = JoinSet::new();
     for number in 0..count {
         let store = context.store.clone();
         let mut phase = PhaseSignal(phase_rx.clone());
         let ready = Arc::clone(&ready);
         let work = work.clone();
+
         let run = async move || {
             // The connection for claims belongs to the runtime that opens it.
             let client = store.connect(Some("leasehold bench")).await?;
             ready.add_permits(1);
             phase.started().await;
+
             let result = work(Worker {
                 number,
                 client: client.clone(),
                 phase,
             })
             .await;
+
             // A client that waits while the store is down gets no error, but its results are
             // worthless. So check that the store responds.
             let probe = client.inspect("leasehold-bench:end").await;
@@ -96,13 +100,17 @@ pub async fn run_workers<T: Send + 'static>(
             probe?;
             result
         };
+
         workers.spawn_blocking(move || block_on(run()));
     }
+
+    // The clock starts once all clients are connected, so that connecting is not measured.
     let measuring = async {
         let _ = ready.acquire_many(count).await;
         phase_tx.send_replace(Phase::Running);
         show_progress(context, label).await
     };
+
     let measured = tokio::select! {
         elapsed = measuring => Ok(elapsed),
         Some(joined) = workers.join_next() => Err(match joined {
@@ -111,6 +119,8 @@ pub async fn run_workers<T: Send + 'static>(
         }),
         signal = context.signals.next_terminating() => Err(interrupted(signal)),
     };
+
+    // The clients must stop after an error too, so this precedes the `?`.
     phase_tx.send_replace(Phase::Finished);
     let elapsed = measured?;
     Ok((join_tasks(workers).await?, elapsed))
@@ -121,6 +131,7 @@ async fn show_progress(context: BenchContext<'_>, label: &str) -> Duration {
     let started = os::now();
     let total = context.args.load.seconds;
     let bar = progress_bar(context.args, view::millis(total), label);
+
     loop {
         let elapsed = os::now().since(started);
         bar.set_position(view::millis(elapsed));
@@ -128,6 +139,7 @@ async fn show_progress(context: BenchContext<'_>, label: &str) -> Duration {
             bar.finish_and_clear();
             return elapsed;
         }
+
         sleep(PROGRESS_INTERVAL.min(total - elapsed)).await;
     }
 }

@@ -41,6 +41,7 @@ impl AuthPolicy {
             .iter()
             .chain(&names)
             .filter(|name| !name.is_empty());
+
         Ok(AuthPolicy {
             hosts: hosts.map(|name| normalize_host(name)).collect(),
             token: args.token_file.as_deref().map(read_token).transpose()?,
@@ -55,11 +56,13 @@ impl AuthPolicy {
     pub fn check_host(&self, headers: &HeaderMap) -> Result<(), Rejection> {
         let host = header_str(headers, HOST.as_str()).unwrap_or_default();
         let name = strip_port(host);
+
         let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
         let is_known = |name: &str| name == "localhost" || self.hosts.iter().any(|it| it == name);
         if is_address || is_known(&name.to_ascii_lowercase()) {
             return Ok(());
         }
+
         let msg = format!(
             "the dashboard does not accept the host name {name:?}; use an IP address, or start `leasehold serve` with --page-host"
         );
@@ -73,12 +76,14 @@ impl AuthPolicy {
     pub fn check_data(&self, peer: &Peer, headers: &HeaderMap) -> Result<(), Rejection> {
         self.check_host(headers)?;
         check_origin(headers)?;
+
         let is_proxied = PROXY_HEADERS.iter().any(|name| headers.contains_key(*name));
         let is_local = peer.address.ip().to_canonical().is_loopback() && !is_proxied;
         // A local proxy may not identify itself, so a configured token is always required.
         if is_local && self.token.is_none() {
             return Ok(());
         }
+
         self.check_token(headers)
     }
 
@@ -89,10 +94,12 @@ impl AuthPolicy {
     pub fn check_release(&self, headers: &HeaderMap) -> Result<(), Rejection> {
         self.check_host(headers)?;
         check_origin(headers)?;
+
         if !self.allows_release {
             let msg = "start `leasehold serve` with --allow-release to force-release locks here";
             return Err((StatusCode::FORBIDDEN, msg.into()));
         }
+
         self.check_token(headers)
     }
 
@@ -102,6 +109,7 @@ impl AuthPolicy {
                 "start `leasehold serve` with --token-file to open the dashboard to other hosts";
             return Err((StatusCode::FORBIDDEN, msg.into()));
         };
+
         let bearer = || {
             headers
                 .get(AUTHORIZATION)?
@@ -118,6 +126,7 @@ impl AuthPolicy {
             Some(_) => "wrong token",
             None => "the dashboard needs its token, in the header X-Leasehold-Token",
         };
+
         // A 401 makes a browser forget its basic-auth password for a proxy.
         let is_browser = headers.contains_key(TOKEN_HEADER);
         Err((
@@ -138,6 +147,7 @@ fn check_origin(headers: &HeaderMap) -> Result<(), Rejection> {
         let authority = origin.split_once("://").map(|(_, authority)| authority);
         authority.is_some_and(|authority| authority.eq_ignore_ascii_case(host))
     };
+
     let fetch_site = header_str(headers, "sec-fetch-site").unwrap_or("none");
     if !["none", "same-origin"].contains(&fetch_site) {
         return Err((
@@ -145,6 +155,7 @@ fn check_origin(headers: &HeaderMap) -> Result<(), Rejection> {
             "cross-site requests are not allowed".into(),
         ));
     }
+
     let origin = header_str(headers, ORIGIN.as_str()).unwrap_or_default();
     if headers.contains_key(ORIGIN) && !is_same_origin(origin) {
         let msg = format!(
@@ -152,6 +163,7 @@ fn check_origin(headers: &HeaderMap) -> Result<(), Rejection> {
         );
         return Err((StatusCode::FORBIDDEN, msg));
     }
+
     Ok(())
 }
 
@@ -182,9 +194,11 @@ fn constant_time_eq(given: &[u8], token: &str) -> bool {
 
 fn read_token(file: &Path) -> Result<String, Fault> {
     let invalid = |msg: &str| Fault::usage(format!("--token-file {}: {msg}", file.display()));
+
     let mut line = String::new();
     let read = leasehold::open_text(file, 1).and_then(|mut text| text.read_line(&mut line));
     read.map_err(|error| invalid(&error.to_string()))?;
+
     let token = line.split('\r').next().unwrap_or_default().trim();
     if token.chars().count() < MIN_TOKEN_CHARS {
         return Err(invalid(&format!(
@@ -196,6 +210,7 @@ fn read_token(file: &Path) -> Result<String, Fault> {
             "the token is sent in an HTTP header, so use only ASCII letters, digits and punctuation",
         ));
     }
+
     Ok(token.into())
 }
 

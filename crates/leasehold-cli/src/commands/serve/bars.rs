@@ -51,6 +51,7 @@ impl ClaimBar {
     pub fn new(role: ClaimRole, tracked: &TrackedClaim) -> ClaimBar {
         let info = &tracked.info;
         let client = info.client_info();
+
         ClaimBar {
             role,
             from: millis(tracked.began),
@@ -109,6 +110,7 @@ impl ClaimBar {
             }
             .into();
         };
+
         // The process that acquired a detached lock has exited.
         let pid = if self.state == ClaimState::Detached {
             String::new()
@@ -119,6 +121,7 @@ impl ClaimBar {
             .label
             .as_ref()
             .map_or(String::new(), |label| format!(" {label:?}"));
+
         format!("{}{pid} on {}{label}", printable(program), printable(host))
     }
 

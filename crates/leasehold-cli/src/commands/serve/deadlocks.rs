@@ -54,16 +54,19 @@ impl DeadlockDetector {
             .notices
             .iter()
             .filter_map(|(notice, info)| Some((notice, info.claim?.client())));
+
         let posters = notices
             .clone()
             .filter(|(notice, _)| **notice == Notice::Blocked);
         let mut blocked: HashMap<_, _> = posters.map(|(_, id)| (id, vec![id])).collect();
+
         for (notice, id) in notices {
             // Earlier versions post this alone, also for a run in the background.
             if let (Notice::Inside(outer), Some(clients)) = (notice, blocked.get_mut(&id)) {
                 clients.push(outer.client());
             }
         }
+
         DeadlockDetector { blocked }
     }
 
@@ -86,6 +89,7 @@ impl DeadlockDetector {
                 let Some(clients) = client_id(waiter).and_then(|id| self.blocked.get(&id)) else {
                     continue;
                 };
+
                 for &blocked in clients {
                     graph
                         .blocking
@@ -101,6 +105,7 @@ impl DeadlockDetector {
                 });
             }
         }
+
         graph.retain_stuck();
         graph.cycles()
     }
@@ -123,6 +128,7 @@ impl<'h> WaitGraph<'h> {
     /// Returns a stuck holder that prevents this grant, and the index of the holder's own wait.
     fn blocker(&self, index: usize) -> Option<(&'h TrackedClaim, usize)> {
         let LongWait { lock, waiter, .. } = self.waits[index];
+
         let if_stuck = |holder: &'h TrackedClaim| {
             let is_alive = matches!(holder.info.state, ClaimState::Live | ClaimState::Detached)
                 && !holder.has_stopped_renewing();
@@ -134,6 +140,8 @@ impl<'h> WaitGraph<'h> {
             };
             Some((holder, *self.blocking.get(&owner)?.iter().find(blocks)?))
         };
+
+        // The waiter is stuck only if the permits of the stuck holders alone leave too few for it.
         let permits = |claim: &TrackedClaim| claim.info.permits.unwrap_or(1);
         let mut stuck = lock.holds.iter().filter_map(if_stuck).peekable();
         let first = *stuck.peek()?;
@@ -146,6 +154,7 @@ impl<'h> WaitGraph<'h> {
         // For each wait: the start of the first walk that reached it, and its position in that
         // walk.
         let mut visited = vec![None; self.waits.len()];
+
         for start in (0..self.waits.len()).filter(|&index| self.waits[index].is_stuck) {
             let mut index = start;
             let mut path = Vec::new();
@@ -161,6 +170,8 @@ impl<'h> WaitGraph<'h> {
                 });
                 index = next;
             }
+
+            // A walk that runs into an earlier walk has found no new cycle.
             if let Some((_, entry)) = visited[index].filter(|&(walk, _)| walk == start) {
                 let mut cycle = path.split_off(entry);
                 let first = (0..cycle.len()).min_by_key(|&index| cycle[index].resource.as_str());
@@ -168,6 +179,7 @@ impl<'h> WaitGraph<'h> {
                 cycles.push(cycle);
             }
         }
+
         cycles
     }
 }

@@ -52,6 +52,7 @@ impl History {
         for claim in ended {
             self.push(claim.resource.to_string(), ClaimBar::from_ended(claim));
         }
+
         // A service may use each name only once, so the number of names is unbounded.
         if self.locks.len() > MAX_LOCKS + MAX_LOCKS / 4 {
             self.evict_locks();
@@ -84,12 +85,14 @@ impl History {
                     continue;
                 };
                 visited.push(bar.claim.clone());
+
                 if !bar.is_loss() {
                     bar.set_ending(ending);
                     amended.push((name.clone(), bar.clone()));
                 }
             }
         }
+
         amended
     }
 
@@ -97,6 +100,7 @@ impl History {
     pub fn expire(&mut self, now: Duration) {
         let oldest = millis(now.saturating_sub(MAX_AGE));
         let quota = self.quota();
+
         self.locks.retain(|_, bars| {
             while bars
                 .front()
@@ -104,6 +108,7 @@ impl History {
             {
                 bars.pop_front();
             }
+
             trim(bars, quota, &mut self.complete_since);
             !bars.is_empty()
         });
@@ -119,6 +124,7 @@ impl History {
         let bars = self.bars(name).filter(|bar| bar.role == role);
         let mut times: Vec<u64> = bars.map(ClaimBar::duration_ms).collect();
         times.sort_unstable();
+
         let rank = |percent: usize| times.get((times.len() * percent).div_ceil(100).max(1) - 1);
         Some(DurationStats {
             count: times.len(),
@@ -147,6 +153,7 @@ impl History {
         let ordered = sorted_by(ranks.collect(), |it| {
             (it.0.map(Option::unwrap_or_default), it.1)
         });
+
         let evicted = ordered
             .iter()
             .rev()

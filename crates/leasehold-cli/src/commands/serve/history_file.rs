@@ -53,6 +53,7 @@ impl HistoryFile {
             path: path.to_owned(),
             has_failed: false,
         };
+
         let mut json = Vec::new();
         let result = match leasehold::open_text(path, MAX_FILE_MIB) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -66,14 +67,17 @@ impl HistoryFile {
         if json.is_empty() {
             return Ok((file, SavedState::default()));
         }
+
         let mut data: StoredHistory = serde_json::from_slice(&json)
             .map_err(|error| invalid(format!("not a Leasehold history file ({error})")))?;
         data.troubles.append(&mut data.other_troubles);
+
         let outage = data
             .troubles
             .iter()
             .find(|it| it.kind == IncidentKind::StoreDown && it.is_now);
         let outage = outage.map(|it| [it.from, it.to].map(Duration::from_millis));
+
         let StoredHistory {
             locks,
             troubles,
@@ -86,6 +90,7 @@ impl HistoryFile {
             ..History::default()
         };
         let incidents = Incidents::from_saved(troubles);
+
         Ok((
             file,
             SavedState {
@@ -105,6 +110,7 @@ impl HistoryFile {
         let locks = Cow::Borrowed(&records.history.locks);
         let samples = records.samples.clone();
         let open_holds = records.open_holds();
+
         let stored = StoredHistory {
             locks,
             troubles,
@@ -121,6 +127,7 @@ impl HistoryFile {
         let written =
             tokio::task::spawn_blocking(move || write_file(&path, &json, Some(FILE_MODE))).await;
         let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
+
         if let Err(error) = &written
             && !self.has_failed
         {

@@ -132,16 +132,20 @@ impl Incidents {
     /// Records all incidents that a poll shows. Those that it does not show have ended.
     pub fn update(&mut self, now: Duration, observed: Vec<Observation>) {
         observed.into_iter().for_each(|it| self.record(now, it));
+
         let at = millis(now);
         let oldest = millis(now.saturating_sub(MAX_AGE));
         self.entries.retain(|_, entry| {
             let has_ended = entry.is_now && entry.to != at;
             entry.is_now &= !has_ended;
+
+            // An outage lasts until this first successful poll, not until the last failed one.
             if has_ended && entry.kind == IncidentKind::StoreDown {
                 entry.to = at;
             }
             entry.to >= oldest
         });
+
         self.evict_excess();
     }
 
@@ -153,6 +157,7 @@ impl Incidents {
             since,
             text,
         } = observation;
+
         let at = millis(if kind.is_instant() { since } else { now });
         let from = millis(since);
         let entry = self
@@ -168,11 +173,13 @@ impl Incidents {
                 text: String::new(),
                 more: 0,
             });
+
         if !entry.is_now && at.saturating_sub(entry.to) > millis(MAX_GAP) {
             entry.from = from;
             entry.times = 0;
             entry.more = 0;
         }
+
         entry.times += u32::from(!entry.is_now);
         entry.to = at;
         entry.text = text;
@@ -207,6 +214,7 @@ impl Incidents {
         if self.entries.len() <= MAX_PER_KIND {
             return;
         }
+
         let mut kinds: BTreeMap<IncidentKind, (usize, &Incident, u32)> = BTreeMap::new();
         let mut excess = Vec::new();
         for item in self.sorted() {
@@ -216,11 +224,13 @@ impl Incidents {
                 *last = item;
                 continue;
             }
+
             excess.push(map_key(item.kind, &item.name, item.from));
             if item.is_now == last.is_now && item.to + millis(MAX_GROUP_GAP) > last.to {
                 *omitted += item.count();
             }
         }
+
         let counts: Vec<_> = kinds
             .into_values()
             .map(|(_, last, omitted)| (map_key(last.kind, &last.name, last.from), omitted))
@@ -230,6 +240,7 @@ impl Incidents {
                 .entry(key)
                 .and_modify(|last| last.more += omitted);
         }
+
         excess.iter().for_each(|key| drop(self.entries.remove(key)));
     }
 }
@@ -275,6 +286,7 @@ pub fn group_similar<'t>(incidents: &[&'t Incident]) -> Vec<IncidentGroup<'t>> {
                 && item.kind != IncidentKind::StoreDown
                 && item.to + millis(MAX_GROUP_GAP) > group.earliest_end
         };
+
         match groups.iter_mut().rev().find(is_similar) {
             Some(group) => {
                 group.count += item.count();
@@ -292,6 +304,7 @@ pub fn group_similar<'t>(incidents: &[&'t Incident]) -> Vec<IncidentGroup<'t>> {
             }),
         }
     }
+
     groups
 }
 

@@ -49,12 +49,14 @@ impl Listener for LimitedListener {
 
     async fn accept(&mut self) -> (LimitedConnection, SocketAddr) {
         let (stream, address) = Listener::accept(&mut self.listener).await;
+
         self.connections.retain(|sender| !sender.is_closed());
         if self.connections.len() >= self.capacity {
             // Evict the oldest. If new connections waited instead, stalled ones could block them
             // all.
             self.connections.pop_front();
         }
+
         let (sender, evicted) = oneshot::channel();
         self.connections.push_back(sender);
         let timer = Box::pin(sleep(REQUEST_TIMEOUT));
@@ -124,6 +126,7 @@ impl LimitedConnection {
         if self.peer.is_unlimited.load(Ordering::Relaxed) {
             self.timer.as_mut().reset(Instant::now() + REQUEST_TIMEOUT);
         }
+
         // A future that has completed must not be polled again.
         self.is_closed = self.is_closed
             || self.timer.as_mut().poll(cx).is_ready()
@@ -145,11 +148,13 @@ impl AsyncRead for LimitedConnection {
         let this = self.get_mut();
         let before = buffer.filled().len();
         let read = Pin::new(&mut this.stream).poll_read(cx, buffer);
+
         // Only a request's first bytes reset the timer, so sending slowly does not extend it.
         if read.is_ready() && buffer.filled().len() > before && std::mem::take(&mut this.responded)
         {
             this.timer.as_mut().reset(Instant::now() + REQUEST_TIMEOUT);
         }
+
         this.check_timeout(cx)?;
         read
     }

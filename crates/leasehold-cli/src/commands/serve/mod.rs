@@ -61,6 +61,7 @@ fn check_address(listen: &str) -> Result<(), Fault> {
     if is_complete {
         return Ok(());
     }
+
     Err(Fault::usage(format!(
         "--listen {listen}: expected an address and a port, such as 127.0.0.1:9464 for this host only, or 0.0.0.0:9464 for all hosts"
     )))
@@ -68,15 +69,18 @@ fn check_address(listen: &str) -> Result<(), Fault> {
 
 async fn run(args: Serve, access: AuthPolicy, store: Store) -> Result<Code, Fault> {
     let signal = shutdown_signal().map_err(os_fault)?;
+
     let invalid = |error| Fault::usage(format!("--listen {}: {error}", args.listen));
     let listener = TcpListener::bind(&args.listen).await.map_err(invalid)?;
     let address = listener.local_addr().map_err(invalid)?;
+
     let monitor = StoreMonitor::start(store.clone()).await?;
     let (watcher, file) = Watcher::new(monitor, args.pattern, args.history.as_deref())?;
     if !args.store.quiet {
         print_message(format_args!("serving http://{address}/metrics"));
         print_message(format_args!("the dashboard is at http://{address}/"));
     }
+
     let server = ServerState {
         watcher: Arc::clone(&watcher),
         max_locks: args.max,
@@ -84,11 +88,13 @@ async fn run(args: Serve, access: AuthPolicy, store: Store) -> Result<Code, Faul
         store,
         cached_findings: Mutex::default(),
     };
+
     let (notify, notified) = tokio::sync::oneshot::channel();
     let graceful = async move { notified.await.unwrap_or_default() };
     let service = routes(server).into_make_service_with_connect_info::<Peer>();
     let serving =
         axum::serve(LimitedListener::new(listener), service).with_graceful_shutdown(graceful);
+
     let mut code = exit::OK;
     let shutdown = async {
         code = Code::from_shutdown(signal.await);
@@ -97,16 +103,21 @@ async fn run(args: Serve, access: AuthPolicy, store: Store) -> Result<Code, Faul
         let _ = notify.send(());
         sleep(SHUTDOWN_TIMEOUT).await;
     };
+
     let server_task = async {
         let result = tokio::select! {
             result = serving => result,
             () = shutdown => Ok(()),
         };
+
+        // If serving fails, no signal stops the watcher, and the `join` below would never end.
         watcher.shutdown();
         result
     };
+
     let (result, ()) = join(server_task, watcher.run(file)).await;
     result.map_err(os_fault)?;
+
     watcher.monitor.disconnect().await;
     Ok(code)
 }
@@ -124,6 +135,7 @@ async fn metrics(State(server): State<Arc<ServerState>>) -> Response {
     if let Ok(Some(locks)) = &mut scrape.locks {
         locks.retain(|lock| server.watcher.is_shown(lock.resource.as_str()));
     }
+
     let now = server.watcher.clock.now();
     let text = store_metrics::to_text(scrape, &server.watcher.records(), server.max_locks, now)
         + &server.watcher.monitor.process_metrics();

@@ -59,6 +59,7 @@ impl StoreMonitor {
         ));
         observer.register();
         let exporter = recorder.handle();
+
         let counter = |name: &'static str, help: &'static str| {
             with_local_recorder(&*recorder, || {
                 describe_counter!(name, help);
@@ -73,9 +74,11 @@ impl StoreMonitor {
             "leasehold_store_scrape_errors_total",
             "Store queries that failed",
         );
+
         let state = Arc::new(Mutex::new(Err("not connected yet".into())));
         let (sender, first_attempt) = tokio::sync::oneshot::channel();
         tokio::spawn(connect(store.clone(), observer, Arc::clone(&state), sender));
+
         match timeout(STARTUP_TIMEOUT, first_attempt).await {
             Ok(Ok(Some(fault))) => Err(fault),
             _ => Ok(StoreMonitor {
@@ -98,10 +101,12 @@ impl StoreMonitor {
             self.check_health().await.map(|()| None)
         };
         let locks = locks.await;
+
         self.scrapes.increment(1);
         if locks.is_err() {
             self.failures.increment(1);
         }
+
         Scrape {
             locks,
             duration: start.elapsed(),
@@ -114,6 +119,7 @@ impl StoreMonitor {
     /// The error message, if the store is unreachable or rejects the request.
     pub async fn revoke(&self, name: &str, now: bool) -> Result<RevokeOutcome, String> {
         self.client()?;
+
         // The shared client is read-only, so this needs another one.
         let revoking = async {
             let client = self.store.connect(None).await?;
@@ -169,6 +175,7 @@ async fn connect(
 ) {
     let mut first_attempt = Some(first_attempt);
     let mut delay = Duration::from_millis(100);
+
     loop {
         let builder = Client::builder().read_only(true).observer(observer.clone());
         let error = match store.connect_with(builder).await {
@@ -179,6 +186,7 @@ async fn connect(
             }
             Err(error) => error,
         };
+
         let fatal = error.kind() != ErrorKind::Unavailable;
         let fault = Fault::from(error);
         if let Some(first_attempt) = first_attempt.take() {
@@ -189,6 +197,7 @@ async fn connect(
             }
             print_message(format_args!("waiting for the store: {}", fault.message));
         }
+
         *lock(&state) = Err(fault.message);
         sleep(delay).await;
         delay = (delay * 2).min(MAX_RETRY_DELAY);

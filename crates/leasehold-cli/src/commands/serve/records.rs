@@ -106,6 +106,7 @@ impl Records {
     pub fn update(&mut self, snapshot: &Snapshot) {
         let ended = self.tracker.update(snapshot);
         let now = snapshot.time.received;
+
         if let Some((previous, _)) = self.last_poll.filter(|_| self.tracker.has_lost_data()) {
             // An inspection of one lock may have seen the data loss first.
             let is_new = |bar: &ClaimBar| bar.to > Some(millis(previous.received));
@@ -113,15 +114,18 @@ impl Records {
                 is_new(bar).then(|| ClaimEnd::Lost.due_to(EndCause::DataLoss))
             });
         }
+
         self.end_saved_holds(snapshot);
         self.add_ended(now, &ended);
         self.apply_late_notices(snapshot);
+
         let has_gap = self.last_poll.is_none() || self.down.is_some();
         self.history.mark_incomplete(if has_gap {
             now
         } else {
             now.saturating_sub(MAX_AGE)
         });
+
         self.detector = DeadlockDetector::new(snapshot);
         let mut observed = self.observations(now);
         let cycles = self.detector.cycles(&self.tracker, now);
@@ -131,10 +135,12 @@ impl Records {
             .map(|cycle| cycle.iter().map(to_step).collect())
             .collect();
         self.incidents.update(now, observed);
+
         let (held, waiting) = self.tracker.totals();
         let sample = self.samples.current(now);
         sample.held = sample.held.max(held);
         sample.waiting = sample.waiting.max(waiting);
+
         self.last_poll = Some((snapshot.time, snapshot.round_trip));
         self.down = None;
         self.saved_outage = None;
@@ -149,12 +155,14 @@ impl Records {
 
     /// Records that a poll sent at `requested` failed at `now`. The locks keep their last state.
     pub fn on_failure(&mut self, requested: Duration, now: Duration, reason: String) {
+        // An outage that began before a restart of `serve` keeps its original start.
         let saved = self
             .saved_outage
             .take()
             .filter(|&[_, end]| end + MAX_GAP > requested);
         let start = saved.map_or(requested, |[start, _]| start);
         let since = self.down.as_ref().map_or(start, |(since, _)| *since);
+
         let kind = IncidentKind::StoreDown;
         let name = String::new();
         self.incidents.record(
@@ -166,6 +174,7 @@ impl Records {
                 text: reason.clone(),
             },
         );
+
         self.down = Some((since, reason));
         self.progress = None;
         self.tracker.on_failure();
@@ -208,6 +217,7 @@ impl Records {
     pub fn open_holds(&self) -> Vec<(String, ClaimBar)> {
         let mut open = self.saved_holds.clone();
         let last_seen = self.last_poll.map(|(time, _)| millis(time.received));
+
         for (resource, lock) in self.tracker.locks() {
             for hold in lock
                 .holds
@@ -219,6 +229,7 @@ impl Records {
                 open.push((resource.to_string(), bar));
             }
         }
+
         open
     }
 
@@ -227,16 +238,19 @@ impl Records {
         if self.saved_holds.is_empty() {
             return;
         }
+
         let now = snapshot.time.received;
         let holders = snapshot.locks.iter().flat_map(|lock| &lock.holders);
         let held: HashSet<_> = holders
             .map(|it| it.claim.map(|claim| claim.to_string()))
             .collect();
         let endings = notice_endings(snapshot.notices.iter().map(|(notice, _)| *notice));
+
         for (name, mut bar) in std::mem::take(&mut self.saved_holds) {
             if held.contains(&bar.claim) {
                 continue;
             }
+
             let ending = bar
                 .claim
                 .as_ref()
@@ -244,6 +258,7 @@ impl Records {
                 .copied();
             bar.set_ending(ending.unwrap_or(ClaimEnd::Unknown.into()));
             self.record_ending(now, name.clone(), &bar);
+
             if ending.is_none() {
                 let holder = bar.client_text();
                 let text = format!("ended while the dashboard was down; holder: {holder}");
@@ -259,6 +274,7 @@ impl Records {
                     },
                 );
             }
+
             self.history.push(name, bar);
         }
     }
@@ -273,6 +289,7 @@ impl Records {
                 );
             }
         }
+
         self.history.add(ended);
     }
 
@@ -280,12 +297,14 @@ impl Records {
     fn apply_late_notices(&mut self, snapshot: &Snapshot) {
         let notices = snapshot.notices.iter().map(|(notice, _)| *notice).collect();
         let previous = std::mem::replace(&mut self.notices, notices);
+
         let is_late = |notice: &Notice| {
             let mut holders = snapshot.locks.iter().flat_map(|lock| &lock.holders);
             Ending::from_notice(*notice)
                 .is_some_and(|(claim, _)| !holders.any(|it| it.claim == Some(claim)))
         };
         let endings = notice_endings(self.notices.difference(&previous).copied().filter(is_late));
+
         if !endings.is_empty() {
             self.amend(snapshot.time.received, &|bar| {
                 endings.get(bar.claim.as_ref()?).copied()
@@ -312,7 +331,9 @@ impl Records {
             Some((_, count)) => *count += 1,
             None => self.endings.push((ending, 1)),
         }
+
         self.samples.current(now).lost += u64::from(bar.is_loss());
+
         if let Some((kind, summary)) = incident_for(ending) {
             let since = bar.to.map_or(now, Duration::from_millis);
             let text = format!("{summary}; holder: {}", bar.client_text());
@@ -340,6 +361,7 @@ impl Records {
                     text,
                 })
             };
+
             // The candidates of an election wait for as long as its leader is healthy.
             let may_stand_by = !lock.waits.is_empty()
                 && lock.permits.is_none()
@@ -351,6 +373,7 @@ impl Records {
                     format!("{} waiters", lock.waits.len()),
                 );
             }
+
             if let Some(idle) = lock
                 .idle_since
                 .filter(|&idle| idle + MAX_NORMAL_DELAY <= now)
@@ -358,10 +381,12 @@ impl Records {
                 let text = "the lock is free, but the first waiter has not acquired it".into();
                 add(IncidentKind::SlowHandOver, idle, text);
             }
+
             if let Some(hold) = lock.holds.iter().find(|hold| hold.has_stopped_renewing()) {
                 let text = format!("{} has stopped renewing", view::client_text(&hold.info));
                 add(IncidentKind::NotRenewing, now, text);
             }
+
             let active = lock
                 .holds
                 .iter()
@@ -379,6 +404,7 @@ impl Records {
                 add(IncidentKind::HeldLong, hold.began, text);
             }
         }
+
         found
     }
 
@@ -392,6 +418,7 @@ impl Records {
             .filter(|bar| bar.role == ClaimRole::Holds && !bar.is_loss());
         let mut times: Vec<u64> = holds.map(ClaimBar::duration_ms).collect();
         times.sort_unstable();
+
         let count = reported.holds.max(times.len() as u64);
         let polled = times
             .into_iter()
@@ -445,6 +472,7 @@ fn observe_deadlock(cycle: &[WaitEdge]) -> Observation {
         "the holders wait in a cycle: {}",
         names.collect::<Vec<_>>().join(" → ")
     );
+
     Observation {
         kind: IncidentKind::Deadlock,
         name: cycle[0].resource.to_string(),

@@ -41,6 +41,7 @@ impl KeeperHandle {
         // If the keeper dies, the command's orphans become our children instead of those of init.
         os::adopt_orphans()?;
         let spared = tree::children_of(getpid());
+
         let (process, stream) = child_process::start(SUBCOMMAND, setup, |keeper| {
             let env = env.iter().map(|(key, value)| (key, value));
             keeper
@@ -50,6 +51,7 @@ impl KeeperHandle {
                 .envs(env)
                 .process_group(0);
         })?;
+
         let received = Vec::new();
         let unsent = Vec::new();
         let target = SignalTarget::Nothing;
@@ -99,6 +101,7 @@ impl KeeperHandle {
                 }
                 return Some(event);
             }
+
             let interest = if self.unsent.is_empty() {
                 Interest::READABLE
             } else {
@@ -112,6 +115,7 @@ impl KeeperHandle {
             if ready.is_writable() {
                 self.flush();
             }
+
             let mut bytes = [0; 1024];
             match self.stream.try_read(&mut bytes) {
                 Ok(0) => return None,
@@ -131,6 +135,9 @@ impl KeeperHandle {
     pub async fn clean_up(mut self) -> usize {
         let _ = self.process.kill();
         let _ = self.process.wait();
+
+        // One round is not enough: a process may fork meanwhile, and a killed one stays a child
+        // until it is reaped.
         loop {
             let count = tree::kill_all(getpid(), &self.spared);
             self.target.signal(Signal::KILL);
@@ -138,11 +145,13 @@ impl KeeperHandle {
             for child in tree::children_of(getpid()).difference(&self.spared) {
                 let _ = waitpid(Some(*child), WaitOptions::NOHANG);
             }
+
             if (tree::children_of(getpid()).is_subset(&self.spared) && self.target.is_gone())
                 || (count.unkillable > 0 && count.signalled == count.unkillable)
             {
                 return count.unkillable;
             }
+
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }

@@ -86,14 +86,17 @@ fn start(args: &[OsString]) -> io::Result<Keeper> {
     let (Some([fd, ..]), Some(command @ [_, ..])) = (parts.next(), parts.next()) else {
         return Err(ErrorKind::InvalidInput.into());
     };
+
     let mut socket = child_process::parent_link(fd)?;
     let setup = read_setup(&mut socket)?;
+
     // Block all signals: one sent to the whole cgroup must not stop the keeper before the tree.
     signals::block_all()?;
     let signals = SignalFile::open(&[libc::SIGCHLD])?;
     os::adopt_orphans()?;
     let timer = PollTimer::new()?;
     socket.set_nonblocking(true)?;
+
     let job = Pid::from_raw(setup.job_group);
     let terminal = Terminal::inspect(job, setup.is_group_leader);
     let rules = TreeRules::new(
@@ -101,6 +104,7 @@ fn start(args: &[OsString]) -> io::Result<Keeper> {
         setup.kill_on_loss,
         Instant::from_nanos(setup.deadline_ns),
     );
+
     let mut keeper = Keeper {
         socket,
         signals,
@@ -120,11 +124,13 @@ fn start(args: &[OsString]) -> io::Result<Keeper> {
         received: Vec::new(),
         holds: setup.holds.clone(),
     };
+
     keeper.launch(command, &setup, job);
     Ok(keeper)
 }
 
 fn read_setup(socket: &mut UnixStream) -> io::Result<KeeperSetup> {
+    // One byte at a time, because a buffered read could consume the requests that follow.
     let mut line = Vec::new();
     let mut byte = [0];
     while socket.read(&mut byte)? == 1 && byte[0] != b'\n' {
@@ -140,12 +146,14 @@ impl Keeper {
             self.mark_exited();
             return;
         }
+
         let mut command = Command::new(&argv[0]);
         command.args(&argv[1..]);
         let group = job
             .filter(|_| self.terminal.role == TerminalRole::Shared)
             .map_or(0, |job| job.as_raw_nonzero().get());
         command.process_group(group);
+
         let tty = self.terminal.foreground_fd();
         let niceness = self.niceness;
         let pid_variables = service_manager::variables_naming_parent();
@@ -159,6 +167,7 @@ impl Keeper {
                 let _ = tcsetpgrp(tty, group);
             }
         });
+
         match command.spawn() {
             Ok(child) => {
                 self.child = Pid::from_child(&child);
@@ -167,6 +176,7 @@ impl Keeper {
                         .max_runtime
                         .map_or(Instant::FAR, |duration| now() + duration),
                 );
+
                 let is_shared = self.terminal.role == TerminalRole::Shared;
                 self.target = SignalTarget::for_command(self.child);
                 if let SignalTarget::Group(group) = self.target {
@@ -197,21 +207,28 @@ impl Keeper {
             if self.rules.is_finished(tree_is_empty) || self.only_unkillable_remain() {
                 break tree_is_empty;
             }
+
             self.wait_for_event();
+
+            // Requests come before the clock, so that a renewal that has arrived still counts.
             self.receive();
             let action = self.rules.tick(now());
+
             // Set the mark before any process is signalled, since it may react with an inner run.
             if self.rules.is_lease_over() && !self.is_marked_lost {
                 tree::signal_loss_to_nested();
                 self.is_marked_lost = true;
             }
+
             self.perform(action);
             if self.rules.is_killing() {
                 self.kill_round();
             }
         };
+
         self.terminal.reclaim(self.child, self.was_killed);
         self.send(KeeperEvent::TreeExited(self.rules.was_lost()));
+
         // `leasehold` may have been killed while the last processes exited.
         self.receive();
         if self.rules.may_release(now(), tree_is_empty) {
@@ -227,13 +244,17 @@ impl Keeper {
             timeout = Some(Duration::from_millis(10));
         }
         let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
+
         let mut fds = vec![readable(self.signals.as_fd())];
         fds.extend(self.timer.fd().map(readable));
         // A closed connection is always readable.
         if !self.rules.is_hung_up() {
             fds.push(readable(self.socket.as_fd()));
         }
+
         let _ = poll(&mut fds, timeout.as_ref());
+
+        // SIGCHLD only serves to wake the poll: `reap` finds out what happened.
         while self.signals.next().is_some() {}
     }
 
@@ -248,6 +269,7 @@ impl Keeper {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(_) => self.on_hangup(),
             }
+
             while let Some(request) = json_lines::decode_next(&mut self.received) {
                 self.handle(request);
             }
@@ -284,6 +306,7 @@ impl Keeper {
                 None
             }
         };
+
         self.perform(action);
     }
 
@@ -295,6 +318,7 @@ impl Keeper {
                 } else if self.rules.was_lost() {
                     self.send(KeeperEvent::Terminating);
                 }
+
                 self.signal_tree(Signal::TERM);
                 // A stopped process handles SIGTERM only after it is continued.
                 self.signal_tree(Signal::CONT);
@@ -310,6 +334,7 @@ impl Keeper {
         let denied = self.target.signal(Signal::KILL) && !self.has_exited;
         let previous =
             std::mem::replace(&mut self.unkillable, count.unkillable + usize::from(denied));
+
         // While the lease is renewed, the keeper waits for these processes, however long they run.
         if previous == 0 && self.unkillable > 0 {
             self.send(KeeperEvent::Unkillable(
@@ -328,6 +353,7 @@ impl Keeper {
         let Some(signal) = Signal::from_named_raw(number) else {
             return;
         };
+
         let terminates = matches!(
             signal,
             Signal::INT | Signal::TERM | Signal::HUP | Signal::QUIT
@@ -336,6 +362,7 @@ impl Keeper {
             self.signal_tree(signal);
             Ok(())
         } else if terminates && self.terminal.role == TerminalRole::Shared {
+            // The command has no group of its own, and the job's group includes other processes.
             self.signal_tree(signal);
             test_kill_process(self.child)
         } else if terminates || signal == Signal::TSTP {
@@ -343,10 +370,13 @@ impl Keeper {
         } else {
             kill_process(self.child, signal)
         };
+
         // This happens with `leasehold run NAME -- sudo COMMAND`, for example.
         if terminates && signal_target::is_denied(sent, self.child) {
             self.send(KeeperEvent::Unkillable(1));
         }
+
+        // A stopped process handles the signal only after it is continued.
         if terminates && self.is_stopped {
             self.signal_tree(Signal::CONT);
         }
@@ -388,11 +418,13 @@ impl Keeper {
             self.has_completed_job = !self.rules.is_lease_over()
                 && !self.rules.is_timed_out()
                 && CommandOutcome::Exited(code).has_completed_job(failure_is_done);
+
             self.mark_exited();
             self.send(KeeperEvent::Exited(code));
         } else if let Some(signal) = status.terminating_signal() {
             self.mark_exited();
             self.was_killed = true;
+
             let in_foreground = self.terminal.keys_reach(self.child);
             let borrowed = self.terminal.is_lent(self.child);
             self.send(KeeperEvent::Killed {

@@ -14,6 +14,7 @@ pub fn variables_naming_parent() -> Vec<&'static CStr> {
     let Some(parent) = getppid() else {
         return Vec::new();
     };
+
     let parent = parent.as_raw_nonzero().to_string();
     let names_parent = |name: &&CStr| {
         let value = std::env::var_os(OsStr::from_bytes(name.to_bytes()));

@@ -45,6 +45,7 @@ impl Terminal {
         )
         .ok();
         let is_active = tty.as_ref().is_some_and(|tty| has_foreground(tty, job));
+
         // A script or a pipeline is signalled, stopped and continued as a whole, so its command
         // stays in its group.
         let is_sole_job =
@@ -55,10 +56,13 @@ impl Terminal {
             (true, false) => TerminalRole::OnDemand,
             (false, _) => TerminalRole::Background,
         };
+
+        // A command that is killed cannot undo its changes, such as raw mode, so `reclaim` does.
         let modes = tty
             .as_ref()
             .filter(|_| is_active)
             .and_then(|tty| tcgetattr(tty).ok());
+
         Terminal {
             tty,
             job,
@@ -121,12 +125,15 @@ impl Terminal {
     /// Reclaims the foreground from `group`. After a kill, also restores the terminal's modes.
     pub fn reclaim(&self, group: Pid, killed: bool) {
         let Some(tty) = &self.tty else { return };
+
+        // If another job has the foreground by now, the modes are that job's.
         let is_ours = [Some(group), self.job, os::own_group()]
             .into_iter()
             .any(|group| has_foreground(tty, group));
         if let Some(modes) = self.modes.as_ref().filter(|_| killed && is_ours) {
             let _ = tcsetattr(tty, OptionalActions::Now, modes);
         }
+
         if let Some(job) = self
             .job
             .filter(|_| self.role != TerminalRole::Shared && has_foreground(tty, Some(group)))

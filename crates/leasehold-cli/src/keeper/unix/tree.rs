@@ -63,6 +63,7 @@ pub fn signal_all(root: Pid, signal: Signal, spared: &HashSet<Pid>) -> SignalCou
                 Err(_) => {}
             },
         );
+
         if seen.len() == seen_before {
             break;
         }
@@ -95,6 +96,7 @@ pub fn descendant_names(root: Pid) -> Vec<String> {
             names.push(name.to_owned());
         }
     });
+
     names
 }
 
@@ -109,6 +111,7 @@ pub fn ancestors(pid: Pid) -> Vec<Pid> {
             child = last;
             last = parent;
         }
+
         // If an ancestor exited meanwhile, its child has a new parent, so start again.
         if found.is_empty() || parent_of(child) == Some(last) {
             return found;
@@ -120,11 +123,13 @@ pub fn ancestors(pid: Pid) -> Vec<Pid> {
 /// without another child, and the runs of those keepers. Any other program may be at work.
 pub fn waiting_ancestors() -> Vec<Pid> {
     const SHELLS: [&str; 6] = ["sh", "ash", "bash", "dash", "ksh", "zsh"];
+
     let mut is_above_keeper = false;
     let waits = |pid: &Pid| {
         let read = |name| fs::read(format!("/proc/{}/{name}", pid.as_raw_nonzero()));
         let [command_line, stat] = ["cmdline", "stat"]
             .map(|name| String::from_utf8_lossy(&read(name).unwrap_or_default()).into_owned());
+
         let mut args = command_line.split('\0');
         let program = args
             .next()
@@ -134,9 +139,12 @@ pub fn waiting_ancestors() -> Vec<Pid> {
         let is_asleep = stat
             .rsplit_once(") ")
             .is_some_and(|(_, state)| state.starts_with('S'));
+
+        // The walk goes upwards, and the parent of a keeper is its run.
         let is_run = std::mem::replace(&mut is_above_keeper, is_keeper);
         is_run || (is_keeper || is_asleep && SHELLS.contains(&program)) && children(*pid).len() == 1
     };
+
     ancestors(getpid()).into_iter().take_while(waits).collect()
 }
 
@@ -165,16 +173,19 @@ pub fn signal_loss_to_nested() {
 pub fn is_keeper_of(pid: Pid, claim: &str) -> bool {
     let file = |name: &str| format!("/proc/{}/{name}", pid.as_raw_nonzero());
     let read = |name: &str| fs::read(file(name)).unwrap_or_default();
+
     let is_ours = fs::metadata(file("")).is_ok_and(|found| found.uid() == geteuid().as_raw());
     let variable = format!("LEASEHOLD_CLAIM={claim}");
     let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
     let keeper_network = network(&pid.as_raw_nonzero().to_string());
+
     // `__keeper FD CLAIM…`: the claims of all its locks but the first.
     let command_line = read("cmdline");
     let mut args = command_line
         .split(|byte| *byte == 0)
         .skip(1)
         .take_while(|field| *field != b"--");
+
     is_ours
         && keeper_network.is_some()
         && keeper_network == network("self")
@@ -199,6 +210,9 @@ fn walk(root: Pid, seen: &mut HashSet<Pid>, spared: &HashSet<Pid>, visit: &mut i
             if spared.contains(&child) {
                 continue;
             }
+
+            // A process that an earlier walk has seen may have new children, so it is still
+            // searched.
             if seen.insert(child) {
                 visit(child);
             }
@@ -214,6 +228,7 @@ fn children(parent: Pid) -> Vec<Pid> {
     let Ok(tasks) = fs::read_dir(format!("/proc/{}/task", parent.as_raw_nonzero())) else {
         return Vec::new();
     };
+
     let mut found = Vec::new();
     for task in tasks.flatten() {
         match fs::read_to_string(task.path().join("children")) {
@@ -226,6 +241,7 @@ fn children(parent: Pid) -> Vec<Pid> {
             Err(_) => {}
         }
     }
+
     found
 }
 
@@ -238,6 +254,7 @@ fn scan_children(parent: Pid) -> Vec<Pid> {
         .filter_map(|entry| parse_pid(entry.file_name().to_str()?))
         .filter_map(|child| Some((child, parent_of(child)?)))
         .collect();
+
     parents
         .into_iter()
         .filter(|(_, ppid)| *ppid == parent)
@@ -250,6 +267,7 @@ fn parent_of(child: Pid) -> Option<Pid> {
     if !is_visible() {
         return None;
     }
+
     let stat = fs::read_to_string(format!("/proc/{}/stat", child.as_raw_nonzero())).ok()?;
     // The name may contain any character, so count from the last parenthesis: state, then parent.
     parse_pid(stat.rsplit_once(')')?.1.split_whitespace().nth(1)?)

@@ -40,19 +40,23 @@ impl KeeperHandle {
                     .args(command)
                     .envs(env.iter().map(|(key, value)| (key, value)));
             })?;
+
         let markers = KeeperMarkers::create(process.id(), claims(setup, env))?;
         markers.job.assign(&process)?;
+
         // These pipes block, so each has a thread.
         let (requests, unsent) = channel();
         let (sender, events) = unbounded_channel();
         Builder::new().spawn(move || {
             read_messages(BufReader::new(input), |event| _ = sender.send(event));
         })?;
+
         // The keeper starts nothing before its setup, so all its descendants are in the job.
         let lines = [encode(setup)]
             .into_iter()
             .chain(unsent.into_iter().map(|request| encode(&request)));
         Builder::new().spawn(move || { lines }.try_for_each(|line| output.write_all(&line)))?;
+
         Ok(KeeperHandle {
             process,
             markers,

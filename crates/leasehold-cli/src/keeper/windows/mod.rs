@@ -83,8 +83,10 @@ fn start(args: &[OsString]) -> io::Result<Keeper> {
     let argv = Some(argv)
         .filter(|argv| !argv.is_empty())
         .ok_or(ErrorKind::InvalidInput)?;
+
     signals::block_all()?;
     signals::allow_ctrl_c();
+
     let ProcessLink {
         input,
         output: events,
@@ -93,10 +95,14 @@ fn start(args: &[OsString]) -> io::Result<Keeper> {
     let mut setup_line = String::new();
     requests.read_line(&mut setup_line)?;
     let setup: KeeperSetup = serde_json::from_str(&setup_line)?;
+
     let own_claim = std::env::var("LEASEHOLD_CLAIM").ok();
     let markers = KeeperMarkers::create(os::own_pid(), setup.more_claims.iter().chain(&own_claim))?;
     let job = JobObject::create(None)?;
+
+    // If the keeper is killed, its handle closes, and the system kills the tree.
     job.kill_on_close(true)?;
+
     let (sender, inputs) = channel();
     let forwarder = sender.clone();
     Builder::new().spawn(move || {
@@ -106,8 +112,10 @@ fn start(args: &[OsString]) -> io::Result<Keeper> {
         });
         let _ = forwarder.send(KeeperInput::HungUp);
     })?;
+
     // On a busy machine, a keeper with normal priority could be late for the kill.
     os::raise_priority();
+
     let rules = TreeRules::new(
         setup.times,
         setup.kill_on_loss,
@@ -126,6 +134,7 @@ fn start(args: &[OsString]) -> io::Result<Keeper> {
         has_exited,
         is_done,
     };
+
     keeper.launch(argv)?;
     Ok(keeper)
 }
@@ -174,6 +183,7 @@ impl Keeper {
                     .max_runtime
                     .map_or(Instant::FAR, |duration| now() + duration);
                 self.rules.set_timeout(limit);
+
                 self.send(KeeperEvent::Shared);
                 self.watch_exit(child)?;
             }
@@ -191,6 +201,7 @@ impl Keeper {
                 self.mark_exited();
             }
         }
+
         Ok(())
     }
 
@@ -214,19 +225,24 @@ impl Keeper {
             if self.rules.is_finished(tree_is_empty) {
                 break tree_is_empty;
             }
+
             let max_wait = if self.has_exited {
                 POLL_INTERVAL
             } else {
                 MAX_WAIT_TIME
             };
             self.receive(self.rules.next_tick().since(now()).min(max_wait));
+
+            // Inputs come before the clock, so that a renewal that has arrived still counts.
             let action = self.rules.tick(now());
             self.perform(action);
         };
+
         // Remaining processes may continue, because of `--leave-tree` or `--on-lost warn`.
         let _ = self.job.kill_on_close(false);
         self.markers.signal_loss_to_nested();
         self.send(KeeperEvent::TreeExited(self.rules.was_lost()));
+
         // `leasehold` may have been killed while the last processes exited.
         self.receive(Duration::ZERO);
         if self.rules.may_release(now(), tree_is_empty) {
@@ -267,6 +283,7 @@ impl Keeper {
         if self.rules.is_lease_over() {
             self.markers.signal_loss_to_nested();
         }
+
         match action {
             Some(TreeAction::Terminate | TreeAction::TimeOut) => {
                 if action == Some(TreeAction::TimeOut) {
@@ -279,6 +296,7 @@ impl Keeper {
             Some(TreeAction::Kill) => self.send(KeeperEvent::Killing),
             None => {}
         }
+
         if self.rules.is_killing() {
             self.job.terminate();
         }
@@ -290,6 +308,7 @@ impl Keeper {
         self.is_done = !self.rules.is_lease_over()
             && !self.rules.is_timed_out()
             && CommandOutcome::Exited(code).has_completed_job(failure_is_done);
+
         self.mark_exited();
         self.send(KeeperEvent::Exited(code));
     }

@@ -39,6 +39,8 @@ pub fn ancestors(pid: Pid) -> Vec<Pid> {
         .into_iter()
         .map(|(keeper, _)| (descendants(keeper), keeper));
     let mut enclosing: Vec<_> = trees.filter(|(tree, _)| tree.contains(&pid)).collect();
+
+    // An outer job contains the processes of its inner jobs, so the smallest is the innermost.
     enclosing.sort_by_key(|(tree, _)| tree.len());
     enclosing.into_iter().map(|(_, keeper)| keeper).collect()
 }
@@ -71,6 +73,7 @@ pub fn descendant_names(keeper: Pid) -> Vec<String> {
     let names = processes()
         .into_iter()
         .filter(|(pid, _)| pids.contains(pid));
+
     // The system starts one for each console.
     names
         .map(|(_, name)| name)

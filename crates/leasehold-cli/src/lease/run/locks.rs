@@ -36,8 +36,10 @@ pub async fn acquire_all(
 ) -> Result<(), Fault> {
     let plan = run.plan;
     let started = now();
+
     // The `--min-hold` cooldown applies only once the command has finished its job.
     report.skips_cooldown = plan.request.lock.min_hold.is_some();
+
     // Every client acquires locks in the order of their names, so clients cannot deadlock.
     let positions: BTreeMap<&String, usize> = plan
         .names
@@ -46,12 +48,14 @@ pub async fn acquire_all(
         .rev()
         .map(|(position, name)| (name, position))
         .collect();
+
     let mut standby = None;
     let mut previous = None;
     for (name, position) in positions {
         if let Some(hold) = &previous {
             add_to_standby(&mut standby, hold);
         }
+
         let acquired = tokio::select! {
             acquired = acquire_one(&mut run, name, report) => acquired,
             (fault, reason) = wait_for_loss(set, name) => {
@@ -59,11 +63,13 @@ pub async fn acquire_all(
                 Err(fault)
             }
         };
+
         report.waited = Some(now().since(started));
         let lease = acquired?;
         previous = held_lock(plan, run.client.store, &lease);
         set.insert(position, lease);
     }
+
     record_grant(report, set);
     Ok(())
 }
@@ -81,6 +87,7 @@ async fn acquire_one(
     let lock = &plan.request.lock;
     let outer = find_outer_run(plan, name, client)?;
     report.joined |= outer.is_some();
+
     let (claim_text, ttl) = match (&outer, &plan.claim) {
         (Some(outer), _) if outer.held.kill_on_loss => return Ok(joined_lease(outer.clone())),
         // With `--on-lost warn`, the outer keeper terminates nothing, so watch the lease here.
@@ -101,6 +108,7 @@ async fn acquire_one(
             });
         }
     };
+
     let resuming = async {
         let connected = client.connect(name).await?;
         let resumption = Resumption {

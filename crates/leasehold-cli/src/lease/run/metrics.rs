@@ -24,10 +24,12 @@ fn format_metrics(report: &RunReport) -> String {
     let lost = report.lost.is_some();
     let success = granted && !lost && report.exit_code == Some(exit::OK);
     let flag = |is_set: bool| if is_set { 1.0 } else { 0.0 };
+
     let now = SystemTime::now().duration_since(UNIX_EPOCH).ok();
     let [waited, held, now] =
         [report.waited, report.held, now].map(|time| time.unwrap_or_default().as_secs_f64());
     let code = report.exit_code.map_or(0.0, |code| i32::from(code).into());
+
     let name = [label("name", &report.name)];
     let set = |metric, help, value| set_gauge(metric, help, &name, value);
     render_metrics(|| {
@@ -38,6 +40,7 @@ fn format_metrics(report: &RunReport) -> String {
         );
         let help = "1 if others held the lock until the end of the last run's wait";
         set("leasehold_run_refused", help, flag(report.was_busy));
+
         set(
             "leasehold_run_lost",
             "1 if the last run lost its lock",
@@ -45,6 +48,7 @@ fn format_metrics(report: &RunReport) -> String {
         );
         let help = "1 if the last run was granted its lock, kept it, and its command exited 0";
         set("leasehold_run_success", help, flag(success));
+
         set(
             "leasehold_run_wait_seconds",
             "How long the last run waited for its lock",
@@ -55,6 +59,7 @@ fn format_metrics(report: &RunReport) -> String {
             "How long the last run held its lock",
             held,
         );
+
         set(
             "leasehold_run_exit_code",
             "The exit code of the last run",

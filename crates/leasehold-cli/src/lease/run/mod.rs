@@ -43,6 +43,7 @@ pub fn run(plan: &RunPlan) -> Code {
         report.error = Some(fault.message);
         fault.code
     });
+
     report.exit_code = Some(code);
     write_files(plan, &report);
     code
@@ -50,9 +51,11 @@ pub fn run(plan: &RunPlan) -> Code {
 
 fn try_run(plan: &RunPlan, report: &mut RunReport) -> Result<Code, Fault> {
     plan.validate()?;
+
     let mask = signals::block(&signals::FORWARDED).map_err(os_fault)?;
     // While the command has the terminal, `stty tostop` would stop us for background output.
     signals::block(&signals::BACKGROUND_OUTPUT).map_err(os_fault)?;
+
     let store = Store::choose(&plan.store)?;
     block_on(async {
         loop {
@@ -60,6 +63,7 @@ fn try_run(plan: &RunPlan, report: &mut RunReport) -> Result<Code, Fault> {
             if !(plan.request.is_candidate && report.should_campaign_again(code)) {
                 return Ok(code);
             }
+
             *report = RunReport::new(&plan.names);
         }
     })
@@ -72,6 +76,7 @@ fn write_files(plan: &RunPlan, report: &RunReport) {
             print_message(format_args!("{option} {}: {error}", file.display()));
         }
     };
+
     if let Some(file) = &plan.report {
         report_error(
             "--report",
@@ -79,6 +84,7 @@ fn write_files(plan: &RunPlan, report: &RunReport) {
             write_file(file, to_json(report).as_bytes(), None),
         );
     }
+
     if let Some(file) = &plan.metrics_file {
         report_error("--metrics-file", file, metrics::write(report, file));
     }
@@ -93,6 +99,7 @@ async fn run_locked(
     let signals = Signals::open().map_err(os_fault)?;
     let mut client = LockClient::new(&plan.request, store);
     let mut leases = LeaseSet::default();
+
     let acquisition = locks::Acquisition {
         plan,
         client: &mut client,
@@ -100,11 +107,13 @@ async fn run_locked(
     };
     let acquired = locks::acquire_all(acquisition, &mut leases, report).await;
     let cooldown_end = os::now() + plan.request.lock.min_hold.unwrap_or_default();
+
     let started =
         acquired.and_then(|()| start_keeper(plan, store, mask, &leases).map_err(os_fault));
     let keeper = match started {
         Ok(keeper) => keeper,
         Err(fault) => {
+            // Some of the locks may be held already.
             tokio::select! {
                 has_replied = release_leases(leases, &client, report, cooldown_end) => if has_replied {
                     client.abort().await;
@@ -114,7 +123,9 @@ async fn run_locked(
             return Err(fault);
         }
     };
+
     warn_of_parallel_runs(plan, &leases, keeper.pid());
+
     let mut running = RunningCommand {
         plan,
         signals: &signals,
@@ -125,13 +136,16 @@ async fn run_locked(
     };
     let code = running.wait(keeper).await;
     let RunningCommand { leases, .. } = running;
+
     let releasing = async {
+        // The notices need the guards, which the release consumes.
         let notices = exit_notices(plan, &leases, report, code);
         if release_leases(leases, &client, report, cooldown_end).await {
             post_notices(&client, notices).await;
             client.disconnect().await;
         }
     };
+
     tokio::select! {
         // A signal that is already pending must not keep the release from starting.
         biased;
@@ -150,16 +164,19 @@ fn warn_of_parallel_runs(plan: &RunPlan, set: &LeaseSet, keeper: Pid) {
     if plan.store.quiet {
         return;
     }
+
     let (count, capacity) = match plan.request.lock.share {
         Share::Reader => return,
         Share::Permits(permits) => (permits.count, permits.capacity),
         Share::Mutex | Share::Writer => (1, 1),
     };
+
     for lease in set.iter() {
         let (LeaseSource::Outer(outer) | LeaseSource::Resumed(_, Some(outer))) = &lease.source
         else {
             continue;
         };
+
         let admitted = outer.held.partial_permits().unwrap_or(capacity) / count;
         if outer.parallel_runs(keeper) >= admitted.max(1) as usize {
             print_message(format_args!(
@@ -176,8 +193,10 @@ fn start_keeper(
     mask: Vec<i32>,
     set: &LeaseSet,
 ) -> io::Result<KeeperHandle> {
+    // The command must end before any of its leases does, so the shortest one sets the times.
     let shortest_ttl = set.iter().map(|lease| lease.ttl).min().unwrap_or_default();
     let (job_group, is_group_leader) = os::shell_job();
+
     let setup = KeeperSetup {
         deadline_ns: set.next_deadline().1.as_nanos(),
         times: KillTimes::for_ttl(
@@ -195,6 +214,7 @@ fn start_keeper(
             .collect(),
         more_claims: set.claims().split_off(1),
     };
+
     KeeperHandle::start(&setup, &plan.command, &command_env(plan, store, set))
 }
 
@@ -208,6 +228,7 @@ fn command_env(plan: &RunPlan, store: &Store, set: &LeaseSet) -> Vec<(String, St
         ttl_ms: millis(lease.ttl),
         kill_on_loss: plan.kill_on_loss,
     };
+
     let is_new = |lease: &&Lease| !matches!(lease.source, LeaseSource::Outer(_));
     let mut held = nested::outer_locks().to_vec();
     held.extend(set.iter().filter(is_new).map(entry));
@@ -215,6 +236,7 @@ fn command_env(plan: &RunPlan, store: &Store, set: &LeaseSet) -> Vec<(String, St
     if plan.names.len() == 1 && is_new(&set.first()) {
         held.extend(entry(set.first()).legacy_entry(store));
     }
+
     let mut variables = nested::encode_variables(&held);
     variables.extend([
         ("LEASEHOLD_NAME".into(), set.first().name.clone()),

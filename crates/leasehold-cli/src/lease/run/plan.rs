@@ -55,22 +55,27 @@ impl RunPlan {
         for name in &self.names {
             ResourceName::new(name).map_err(|error| Fault::usage(error.to_string()))?;
         }
+
+        // The shell splits `--permits 1 / 5`, so the slash arrives as a lock name.
         let has_permits = matches!(self.request.lock.share, Share::Permits(_));
         if has_permits && self.names.iter().any(|name| name == "/") {
             return Err(Fault::usage(
                 "write the permits without spaces, such as --permits 1/5",
             ));
         }
+
         if self.claim.is_some() && self.names.len() > 1 {
             return Err(Fault::usage(
                 "--claim is for one lock: nest one run for each lock",
             ));
         }
+
         if self.report.is_some() && self.report == self.metrics_file {
             return Err(Fault::usage(
                 "--report and --metrics-file must be different files",
             ));
         }
+
         // A detached hold's TTL is not known yet. Its grace period is capped at a third later.
         let max_grace = KillTimes::max_grace(self.request.lock.ttl());
         if self.claim.is_none()
@@ -80,6 +85,7 @@ impl RunPlan {
                 "--grace must be at most {max_grace:?}, a third of the TTL, got {grace:?}: a healthy run would be terminated"
             )));
         }
+
         Ok(())
     }
 }
@@ -87,6 +93,7 @@ impl RunPlan {
 /// Returns the holder's program name: the command without its arguments, which may be secret.
 pub fn program_name(argv: &[OsString]) -> String {
     let command = argv[0].to_string_lossy();
+
     // A quoted `PASSWORD=x job` cannot be started, but others would see its name during the wait.
     let is_separator = |c: char| c.is_whitespace() || c == '=';
     let command = match Path::new(&argv[0]).exists() {
@@ -97,6 +104,7 @@ pub fn program_name(argv: &[OsString]) -> String {
             .next()
             .unwrap_or_default(),
     };
+
     let name = Path::new(command).file_name().unwrap_or(command.as_ref());
     name.to_string_lossy().into_owned()
 }

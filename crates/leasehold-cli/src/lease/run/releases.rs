@@ -54,6 +54,7 @@ pub async fn release_leases(
 ) -> bool {
     report.record_hold_end(now());
     let state = &*report;
+
     let starts_cooldown = !report.skips_cooldown && report.lost.is_none() && now() < cooldown_end;
     let with_cooldown = |lease: Lease| {
         let is_pending = starts_cooldown && matches!(lease.source, LeaseSource::Own(_));
@@ -66,6 +67,7 @@ pub async fn release_leases(
     let leases = Vec::from_iter(set.into_leases().map(with_cooldown));
     let releases =
         stream::iter(leases).map(|(source, cooldown)| release(source, client, state, cooldown));
+
     // After the first release without a reply, the remaining locks are left to expire.
     let timed_out = Cell::new(false);
     let replies = releases
@@ -79,12 +81,14 @@ pub async fn release_leases(
         .into_iter()
         .flatten()
         .chain(timed_out.get().then_some("failed"));
+
     // Report the last of the most significant results: failed or lost, then released, then kept.
     report.release = labels.max_by_key(|label| match *label {
         "joined" | "kept" => 0,
         "released" => 1,
         _ => 2,
     });
+
     !timed_out.get()
 }
 
@@ -95,6 +99,7 @@ pub fn exit_notices(plan: &RunPlan, set: &LeaseSet, report: &RunReport, code: Co
         LeaseSource::Own(guard) => Some(guard),
         _ => None,
     });
+
     if report.lost.is_some() {
         // The lost lock may be that of an outer run.
         let owns_all = set
@@ -102,6 +107,7 @@ pub fn exit_notices(plan: &RunPlan, set: &LeaseSet, report: &RunReport, code: Co
             .all(|lease| matches!(lease.source, LeaseSource::Own(_)));
         return notices::for_loss(guards.filter(|guard| owns_all || guard.remaining().is_zero()));
     }
+
     let has_failed = ![exit::OK, Code::CTRL_C, Code::CTRL_C_FOR_JOB].contains(&code);
     let was_killed = match report.command {
         Some(CommandOutcome::Killed(signal)) => signal != SIGPIPE,
@@ -111,9 +117,11 @@ pub fn exit_notices(plan: &RunPlan, set: &LeaseSet, report: &RunReport, code: Co
         }
         _ => false,
     };
+
     let has_crashed =
         (plan.request.is_candidate || was_killed) && has_failed && !report.was_signalled;
     let has_crashed = has_crashed || report.timed_out;
+
     guards
         .filter(|_| has_crashed)
         .map(|guard| Notice::Abandoned(guard.claim()))
@@ -148,8 +156,10 @@ async fn release(
         }
         LeaseSource::Outer(_) => return Some("joined"),
     };
+
     let outages = &client.outages;
     let client = client.connected_client()?;
+
     // The library retries the release that starts a cooldown for as long as the lease lasts.
     let limit = RELEASE_TIMEOUT
         + if cooldown.0.is_some() {
@@ -165,10 +175,12 @@ async fn release(
             release_guard(client, guard, outages).await
         }
     };
+
     let result = timeout(limit, releasing).await;
     if matches!(result, Ok(Ok(Released::Released))) {
         cooldown.0 = None;
     }
+
     match result {
         Ok(Ok(released)) => {
             if released != Released::Released && report.lost.is_none() {
@@ -200,10 +212,12 @@ async fn release_guard(
     let name = guard.resource().clone();
     let claim = guard.claim();
     let deadline = guard.deadline();
+
     match guard.release().await {
         Err(error) if is_outage(&error, outages) => {}
         reply => return reply,
     }
+
     let is_holder =
         |info: &ClaimInfo| info.claim == Some(claim) && info.state != ClaimState::Cooldown;
     loop {
@@ -216,6 +230,7 @@ async fn release_guard(
                 Released::Expired
             });
         }
+
         sleep(RETRY_DELAY).await;
     }
 }

@@ -62,12 +62,14 @@ impl RunningCommand<'_> {
     pub async fn wait(&mut self, mut keeper: KeeperHandle) -> Code {
         let pid = keeper.pid();
         let claims = self.leases.claims();
+
         loop {
             let needs_cleanup = self.report.command.is_some()
                 && !self.state.leftovers_handled
                 && !self.report.timed_out
                 && self.plan.leftovers != Leftovers::Await;
             let leftover_delay = self.state.leftover_deadline.map(|at| at.since(os::now()));
+
             tokio::select! {
                 // A Ctrl-C from before the command's start has not reached it. So signals must be
                 // handled before `KeeperEvent::Shared`, which turns their forwarding off.
@@ -122,6 +124,7 @@ impl RunningCommand<'_> {
             KeeperEvent::Shared => self.state.shares_group = true,
             KeeperEvent::Stopped => {
                 signals::suspend(true);
+
                 // We were continued, or were never stopped because no shell could continue us. The
                 // pause leaves time for the stop.
                 sleep(Duration::from_millis(100)).await;
@@ -148,6 +151,7 @@ impl RunningCommand<'_> {
                 let limit = format_duration(self.plan.max_runtime.unwrap_or_default());
                 let reason = format!("--max-runtime {limit} is reached");
                 print_message(format_args!("{reason}: terminating the command"));
+
                 self.report.timed_out = true;
                 self.report.error = Some(reason);
             }
@@ -203,6 +207,7 @@ impl RunningCommand<'_> {
             print_message("ending the command");
             return;
         }
+
         let reason = self.expiry_reason();
         let (name, deadline) = self.leases.next_deadline();
         let left = format_duration(deadline.since(os::now()));
@@ -229,6 +234,7 @@ impl RunningCommand<'_> {
     ) {
         match change {
             LeaseChange::Renewed(_) => {
+                // The command needs all its locks, so the keeper gets the earliest deadline.
                 keeper.send(KeeperRequest::Renewed(
                     self.leases.next_deadline().1.as_nanos(),
                 ));
@@ -236,12 +242,14 @@ impl RunningCommand<'_> {
             LeaseChange::Lost(reason) => {
                 self.report.record_hold_end(os::now());
                 keeper.send(KeeperRequest::Lost);
+
                 let suffix = if self.plan.kill_on_loss {
                     ""
                 } else {
                     ", and the command continues without it"
                 };
                 print_message(format_args!("lost the lock {name}: {reason}{suffix}"));
+
                 let is_only_lock = self.plan.names.len() == 1;
                 self.report.lost = Some(if is_only_lock {
                     reason
@@ -255,10 +263,12 @@ impl RunningCommand<'_> {
     fn forward_signal(&mut self, received: ReceivedSignal, keeper: &mut KeeperHandle) {
         self.report.was_signalled |= received.is_terminating();
         self.state.interrupted |= received.signal == signals::INTERRUPT && !received.from_terminal;
+
         // In a shared group, the terminal has already signalled the command itself.
         if !(self.state.shares_group && received.from_terminal) {
             keeper.send(KeeperRequest::Signal(received.signal));
         }
+
         if self.state.shares_group && received.is_suspend() {
             signals::suspend(false);
         }
@@ -266,6 +276,8 @@ impl RunningCommand<'_> {
 
     fn on_tree_exit(&mut self, lost: bool) -> Code {
         self.report.ended_at = Some(timestamp());
+
+        // A command that fails after a signal was interrupted, so its job is not done.
         let failure_is_done = !self.plan.reopen_on_failure && !self.report.was_signalled;
         let is_done = !lost
             && !self.report.timed_out
@@ -274,12 +286,14 @@ impl RunningCommand<'_> {
                 .command
                 .is_some_and(|outcome| outcome.has_completed_job(failure_is_done));
         self.report.skips_cooldown &= !is_done;
+
         if lost && self.report.command.is_none() && !self.state.is_terminating {
             print_message(format_args!(
                 "the lease of {} was too close to its expiry to start the command",
                 self.leases.next_deadline().0
             ));
         }
+
         if !self.state.leftovers.is_empty() && !self.plan.store.quiet {
             // `elect` has no such option.
             let hint = if self.plan.request.is_candidate {
@@ -289,6 +303,8 @@ impl RunningCommand<'_> {
             };
             print_message(leftovers_text(&self.state.leftovers) + hint);
         }
+
+        // A terminated command may still exit with 0, so a loss or a timeout takes precedence.
         match self.report.command {
             _ if lost => exit::LOST,
             _ if self.report.timed_out => exit::TIMED_OUT,
@@ -306,12 +322,14 @@ impl RunningCommand<'_> {
         self.report
             .lost
             .get_or_insert_with(|| "the keeper was killed".into());
+
         let unkillable = keeper.clean_up().await;
         if unkillable > 0 {
             print_message(format_args!(
                 "{unkillable} of the command's processes cannot be killed by this user"
             ));
         }
+
         self.report.ended_at = Some(timestamp());
         exit::LOST
     }
@@ -319,6 +337,7 @@ impl RunningCommand<'_> {
 
 fn leftovers_text(names: &[String]) -> String {
     const MAX_NAMES: usize = 5;
+
     let shown = names
         .iter()
         .take(MAX_NAMES)
@@ -331,6 +350,7 @@ fn leftovers_text(names: &[String]) -> String {
     } else {
         "processes"
     };
+
     format!(
         "terminated {} {processes} that the command left running: {shown}{more}",
         names.len()

@@ -34,6 +34,7 @@ impl Session {
             }
             return self.outbox.fail(id, lost());
         };
+
         let is_lost = self.time_left(request.hold, &mut hold, read_at).is_zero();
         let ttl = Duration::from_millis(request.ttl_ms);
 
@@ -49,6 +50,8 @@ impl Session {
             return self.outbox.fail(id, lost());
         }
 
+        // A client that stops waiting for the ticket sends a `release`. Without this record, the
+        // locks would stay until `ttl` expires, with no ticket to resume them.
         let mut recent = self.recent_detaches.borrow_mut();
         while recent
             .front()
@@ -159,9 +162,12 @@ pub(super) async fn free(client: &Client, request: &FreeRequest) -> Result<bool,
         .iter()
         .map(to_hold)
         .collect::<Result<Vec<DetachedHold>, Error>>()?;
+
+    // An agent that still runs may still be using these claims.
     if !instance::has_exited(&request.instance).await {
         return Ok(false);
     }
+
     let cooldown = Duration::from_millis(request.min_hold_ms).min(HoldPolicy::MAX_TTL);
     let locks = DetachedLocks::from_claims(claims, now() + cooldown);
 
@@ -178,5 +184,6 @@ pub(super) async fn free(client: &Client, request: &FreeRequest) -> Result<bool,
     {
         return Ok(false);
     }
+
     locks.release_once().await
 }

@@ -31,10 +31,12 @@ pub async fn handshake(
         outbox.fail(id, Error::config("the first request must be hello"));
         return None;
     };
+
     let link = connect(clients, &hello, pid)
         .await
         .map_err(|error| outbox.fail(id, error))
         .ok()?;
+
     let version = hello.version.min(VERSION);
     let response = HelloResponse {
         version,
@@ -45,6 +47,7 @@ pub async fn handshake(
         detach: version > 1 && !link.key().store.has_fallback(),
     };
     outbox.respond(id, response);
+
     Some((version, link))
 }
 
@@ -58,6 +61,7 @@ async fn connect(
             "hello must name a protocol version of 1 or higher",
         ));
     }
+
     let link = clients.check_out(clients.key(hello, pid)?);
     let error = if hello.credentials.is_some() {
         // The credentials follow in a later request.
@@ -69,8 +73,12 @@ async fn connect(
             .await
             .ok()
             .and_then(Result::err);
+
+        // An outage is no reason to reject the session: later requests connect again.
         error.filter(|error| error.kind() != ErrorKind::Unavailable)
     };
+
+    // No session follows an error, so nothing else would check the link in.
     let Some(error) = error else { return Ok(link) };
     clients.check_in(link.key());
     Err(error)

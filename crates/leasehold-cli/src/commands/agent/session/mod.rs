@@ -85,6 +85,7 @@ impl Session {
             ..
         } = client;
         let (outbox, write) = Outbox::new(output);
+
         let work = async move {
             let mut input = RequestReader::new(input);
             if let Some((version, link)) =
@@ -94,15 +95,20 @@ impl Session {
                 let session = Rc::new(Session::new(version, link, outbox, sender));
                 let supervisor = Rc::clone(&session).supervise(closing, peer, losses);
                 let mut supervisor = spawn_local(supervisor);
+
+                // The connection can stay open when the session must end: a forked child has
+                // inherited it, or the agent is shutting down.
                 tokio::select! {
                     () = session.read_requests(&mut input) => supervisor.abort(),
                     _ = &mut supervisor => {}
                 }
+
                 session.refresh_task.take().inspect(AbortHandle::abort);
                 session.close().await;
                 clients.check_in(session.link.key());
             }
         };
+
         tokio::join!(work, write);
     }
 
@@ -132,6 +138,7 @@ impl Session {
                 Ok((id, request)) => self.handle_request(id, request, now()),
                 Err(error) => self.outbox.reject(error),
             }
+
             // Backpressure for a client that does not read its responses. It keeps its locks.
             self.outbox.writable().await;
         }
@@ -147,6 +154,7 @@ impl Session {
                 .outbox
                 .fail(id, Error::config("this id names another lock"));
         }
+
         match request {
             AgentRequest::Hello(_) => self
                 .outbox
@@ -195,10 +203,13 @@ impl Session {
         let should_wait = req.wait;
         let result = self.link.credentials().and_then(|supplied| {
             let credentials = req.into_credentials(&self.link.key().store)?;
+
+            // Subscribe first, so that a refresh right after the supply is not missed.
             let refresh = supplied.subscribe();
             supplied.supply(credentials);
             Ok(refresh)
         });
+
         match result {
             Ok(mut refresh) if should_wait => {
                 let session = Rc::downgrade(self);
@@ -224,6 +235,7 @@ impl Session {
         if let Err(error) = req.validate(self.version) {
             return self.outbox.fail(id, error);
         }
+
         let session = Rc::clone(self);
         let task = spawn_local(async move {
             let result = session.wait_for_grant(&req, read_at).await;
@@ -239,6 +251,8 @@ impl Session {
             }
             session.claims.borrow_mut().remove(id);
         });
+
+        // The task runs on this thread, so it cannot complete before its wait is registered.
         self.claims
             .borrow_mut()
             .insert(id, SessionClaim::Waiting(task.abort_handle()));
@@ -262,6 +276,7 @@ impl Session {
                 connected
             }
         };
+
         let locks = req.locks(client)?;
         if req.wait_ms.is_none() {
             return locks.acquire().await.map(Some);
@@ -282,16 +297,21 @@ impl Session {
         let for_ms = millis(hold.report_lease(read_at));
         let guards = hold.guards();
         let req = hold.request();
+
         for guard in hold.leases() {
             let losses = self.losses.clone();
             guard.on_lost(move |reason| losses.send((id, reason)).unwrap_or_default());
         }
+
+        // The guards are sorted by name, but `token` and `claim` belong to the name that the client
+        // listed first.
         let first_name = req.names.first();
         let first = guards
             .iter()
             .find(|guard| first_name.is_some_and(|it| it == guard.resource().as_str()));
         let first = first.unwrap_or(&guards[0]);
         let set_guards = || guards.iter().filter(|_| first_name.is_some());
+
         let response = GrantResponse {
             token: AsString(first.token()),
             claim: AsString(first.claim()),
@@ -312,6 +332,7 @@ impl Session {
                 .map(|it| it.take_warnings(guards, req))
                 .unwrap_or_default(),
         };
+
         self.outbox.respond(id, response);
         self.claims
             .borrow_mut()
@@ -321,14 +342,17 @@ impl Session {
 
     fn check(&self, id: u64, req: &CheckRequest, read_at: Instant) {
         let remaining = self.claims.borrow_mut().with_hold(req.hold, |hold| {
+            // This comes first because it can fail, and a failed request must change nothing.
             if let Some(ms) = req.min_hold_ms {
                 hold.set_min_hold(Duration::from_millis(ms))?;
             }
             if let Some(ms) = req.max_hold_ms {
                 hold.set_max_hold(Duration::from_millis(ms));
             }
+
             Ok(self.time_left(req.hold, hold, read_at))
         });
+
         match remaining.unwrap_or(Ok(Duration::ZERO)) {
             Ok(remaining) => self.outbox.respond(id, LeaseResponse::from(remaining)),
             Err(error) => self.outbox.fail(id, error),
@@ -356,6 +380,7 @@ impl Session {
                 why: reason.to_string(),
                 reason: code,
             });
+
             // Monitors detect an expiry themselves, and the other reasons have their own notices.
             if let HoldLoss::MaxHold | HoldLoss::Lease(LossReason::Ended | LossReason::Store) =
                 reason
@@ -380,11 +405,13 @@ impl Session {
         else {
             return self.outbox.respond(id, LeaseResponse::from(Duration::ZERO));
         };
+
         let session = Rc::clone(self);
         spawn_local(async move {
             let results = join_all(guards.iter().map(|guard| guard.downgrade())).await;
             // Drop before responding: a `release` that follows must really release the lock.
             drop(guards);
+
             match results.into_iter().find_map(Result::err) {
                 Some(error) => session.outbox.fail(id, error),
                 None => {
@@ -414,6 +441,7 @@ impl Session {
             self.cancel(hold_id, removed);
             return self.outbox.respond(id, LeaseResponse::from(Duration::ZERO));
         };
+
         let remaining = self.time_left(hold_id, &mut hold, read_at);
         let session = Rc::clone(self);
         hold.worker().inspect(|worker| worker.announce_exit());
@@ -425,17 +453,20 @@ impl Session {
         } else {
             HoldEnd::Released
         };
+
         spawn_local(async move {
             let sole_claim = if let [guard] = hold.guards() {
                 Some(guard.claim())
             } else {
                 None
             };
+
             let ReleaseResult { was_held, warning } = hold.release(&session.client(), ending).await;
             let reported = if was_held { remaining } else { Duration::ZERO };
             session
                 .outbox
                 .respond(id, LeaseResponse::from(reported).with_warning(warning));
+
             // Only the release revealed this loss, so monitors do not know of it yet.
             if let Some(claim) = sole_claim.filter(|_| !was_held && !remaining.is_zero()) {
                 session.publish(vec![Notice::Lost(claim)]);
@@ -468,9 +499,12 @@ impl Session {
                 return self.outbox.fail(id, error);
             }
         };
+
         self.outbox
             .respond(id, StoreResponse::Lock(LockView::from(&previous)));
+
         loop {
+            // While the client does not read, changes are skipped instead of buffered.
             self.outbox.writable().await;
             match client.changed(&name, &previous).await {
                 Ok(lock) => {
@@ -514,9 +548,11 @@ impl Session {
                 SessionClaim::Waiting(task) | SessionClaim::Watching(task) => task.abort(),
             }
         }
+
         if !holds.is_empty() {
             abandon_all(holds, self.client()).await;
         }
+
         // A client often exits right after a loss, and disconnecting would cancel its notice.
         if let Some(task) = self.notice_task.take() {
             let _ = task.await;

@@ -94,6 +94,7 @@ impl Session {
         let (guards, worker) = self
             .resume_reservation(client, ticket, &locks, worker)
             .await?;
+
         match worker.mutex() {
             // The ticket is still valid, so this must not look like a job that is done.
             Some(mutex) if mutex.remaining().is_zero() => {
@@ -102,6 +103,7 @@ impl Session {
             Some(_) => {}
             None => connected.warn_of_denied_ticket_mutex(),
         }
+
         Ok(Some((guards, worker)))
     }
 

@@ -28,12 +28,14 @@ impl Session {
     ) {
         let mut last_running = now();
         let mut next_poll = now();
+
         loop {
             let now = now();
             let is_idle = self.claims.borrow().is_empty();
             if *closing.borrow_and_update() && is_idle {
                 return;
             }
+
             let is_due = now >= next_poll;
             if is_due {
                 let was_idle = self.wakes_at.get() == Instant::FAR;
@@ -41,12 +43,17 @@ impl Session {
                     // Only a forked child keeps the connection open. A client of version 1 may have
                     // passed it on deliberately.
                     Some(ProcessState::Exited) if peer.is_client && self.version > 1 => return,
+
+                    // `last_running` is stale after an idle period, so the count starts now in that
+                    // case.
                     Some(ProcessState::Stopped) if !was_idle => {}
                     _ => last_running = now,
                 }
                 next_poll = now + POLL_INTERVAL;
             }
+
             self.abandon_overdue(now, is_due.then_some(last_running));
+
             // An idle connection costs no wake-ups, and a busy one two per second.
             let next = self.claims.borrow().next_deadline().min(next_poll);
             self.wakes_at.set(if is_idle && is_due {
@@ -54,6 +61,7 @@ impl Session {
             } else {
                 next
             });
+
             tokio::select! {
                 () = sleep(self.wakes_at.get().since(now)) => {}
                 () = self.wake.notified() => {}
@@ -79,6 +87,7 @@ impl Session {
         let mut claims = self.claims.borrow_mut();
         let overdue =
             last_running.map_or_else(|| claims.past_max_hold(now), |at| claims.overdue(now, at));
+
         for (id, reason) in overdue {
             if let Some(SessionClaim::Holding(mut hold)) = claims.remove(id) {
                 self.report_loss(id, &mut hold, reason);

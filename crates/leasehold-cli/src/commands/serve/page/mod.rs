@@ -88,6 +88,7 @@ async fn route(server: Arc<ServerState>, request: Request) -> Result<Response, R
     if file.is_none() && !API_PATHS.contains(&path) {
         return Err((StatusCode::NOT_FOUND, String::new()));
     }
+
     let is_allowed = match &request.method {
         &Method::POST => path == "/release",
         method => path != "/release" && [Method::GET, Method::HEAD].contains(method),
@@ -95,6 +96,7 @@ async fn route(server: Arc<ServerState>, request: Request) -> Result<Response, R
     if !is_allowed {
         return Err((StatusCode::METHOD_NOT_ALLOWED, String::new()));
     }
+
     match (path, file) {
         ("/events", _) => events(server, &request),
         ("/doctor", _) => findings(&server, &request).await,
@@ -132,6 +134,7 @@ struct PageStream {
 fn events(server: Arc<ServerState>, request: &Parts) -> Result<Response, Rejection> {
     let peer = peer(request);
     server.auth.check_data(peer, &request.headers)?;
+
     let query = |key| query_param(&request.uri, key);
     let view = match query("lock") {
         Some(name) => {
@@ -149,11 +152,13 @@ fn events(server: Arc<ServerState>, request: &Parts) -> Result<Response, Rejecti
                 .unwrap_or(DEFAULT_ROWS),
         }),
     };
+
     peer.disable_timeout();
     let follower: Pin<Box<dyn Future<Output = Infallible> + Send>> = match &view {
         PageView::Overview(_) => Box::pin(pending()),
         PageView::Lock(resource) => Box::pin(Arc::clone(&server.watcher).follow(resource.clone())),
     };
+
     let shutdown = server.watcher.subscribe();
     let stream = PageStream {
         server,
@@ -167,6 +172,7 @@ fn events(server: Arc<ServerState>, request: &Parts) -> Result<Response, Rejecti
         let event = stream.next_event().await?;
         Some((Ok::<_, Infallible>(event), stream))
     });
+
     // Otherwise nginx buffers small events.
     let unbuffered = (HeaderName::from_static("x-accel-buffering"), "no");
     let headers = [(header::CONTENT_TYPE, "text/event-stream"), unbuffered];
@@ -185,6 +191,7 @@ impl PageStream {
             sleep(delay).await;
             timeout(KEEP_ALIVE_INTERVAL, self.shutdown.changed()).await
         };
+
         let changed = tokio::select! {
             changed = updates => changed,
             never = &mut self.follower => match never {},
@@ -197,6 +204,7 @@ impl PageStream {
         if *self.shutdown.borrow_and_update() {
             return None;
         }
+
         let (store, view) = self.render();
         let mut event = format!("data: {{\"store\":{store}");
         if view != self.sent_view {
@@ -205,6 +213,7 @@ impl PageStream {
         if let Some(samples) = self.changed_samples() {
             event.extend([",\"samples\":", &samples]);
         }
+
         self.sent_view = view;
         Some(event + "}\n\n")
     }
@@ -234,6 +243,8 @@ async fn findings(server: &ServerState, request: &Parts) -> Result<Response, Rej
     let peer = peer(request);
     server.auth.check_data(peer, &request.headers)?;
     peer.disable_timeout();
+
+    // The lock is held during the checks, so that concurrent requests do not run them in parallel.
     let mut cache = server.cached_findings.lock().await;
     let text = match &*cache {
         Some((at, text)) if at.elapsed() < FINDINGS_TTL => text.clone(),
@@ -248,6 +259,7 @@ async fn findings(server: &ServerState, request: &Parts) -> Result<Response, Rej
             text
         }
     };
+
     Ok((
         COMMON_HEADERS,
         [(header::CONTENT_TYPE, "application/json")],
@@ -276,6 +288,7 @@ impl ServerState {
             Ok(Err(fault)) => (Vec::new(), Some(fault.message)),
             Err(error) => (Vec::new(), Some(error.to_string())),
         };
+
         findings.retain(|finding| finding.severity > Severity::Ok);
         let title = self.store.title();
         let allows_release = self.auth.allows_release;
@@ -291,11 +304,13 @@ impl ServerState {
 /// Force-releases a lock and writes the audit log. With `now`, it can be granted again at once.
 async fn release(server: &ServerState, request: &Parts) -> Result<Response, Rejection> {
     server.auth.check_release(&request.headers)?;
+
     let query = |key| query_param(&request.uri, key).unwrap_or_default();
     let name = query("name");
     let person = query("by");
     let now = query("now") == "true";
     let person = person.trim();
+
     if person.is_empty() || person.chars().count() > MAX_PERSON_CHARS {
         return Err(bad_request(format!(
             "enter your name for the audit log: {MAX_PERSON_CHARS} characters at most"
@@ -304,6 +319,7 @@ async fn release(server: &ServerState, request: &Parts) -> Result<Response, Reje
     if !server.watcher.is_shown(&name) {
         return Err(bad_request("this server does not show this lock".into()));
     }
+
     // The confirmation dialog may have been open for minutes, so the holder may have changed.
     let expected = query("holders");
     let holders = server.holders(&name);
@@ -312,23 +328,27 @@ async fn release(server: &ServerState, request: &Parts) -> Result<Response, Reje
         let reason = "the lock has another holder now, so it was not released";
         return Err((StatusCode::CONFLICT, reason.into()));
     }
+
     let names: Vec<String> = holders.iter().map(view::client_text).collect();
     let from = if names.is_empty() {
         String::new()
     } else {
         format!(" from {}", names.join(", "))
     };
+
     let (status, result) = match server.watcher.monitor.revoke(&name, now).await {
         Ok(revoked) if revoked.is_foreign => (StatusCode::CONFLICT, FOREIGN_KEY_MESSAGE.into()),
         Ok(revoked) => (StatusCode::OK, revoked_text(revoked, now).into()),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
     };
+
     print_message(format_args!(
         "{} {person:?} at {} force-releases the lock {name:?}{}{from}: {result}",
         timestamp(),
         peer(request).address,
         if now { " at once" } else { "" },
     ));
+
     Ok((status, result).into_response())
 }
 
