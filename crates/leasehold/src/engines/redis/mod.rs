@@ -39,6 +39,7 @@ pub(crate) fn destination(url: &str) -> Result<String, Error> {
     } else {
         vec![Target::parse(url, &options)?]
     };
+
     let describe = |target: &Target| format!("{:?}/{}", target.address, target.db);
     Ok(targets.iter().map(describe).collect::<Vec<_>>().join(", "))
 }
@@ -86,6 +87,7 @@ impl RedisEngine {
     ) -> Result<Arc<RedisEngine>, Error> {
         let with_name = |error: Error| error.with_engine(NAME);
         let url = &clean_url(url).map_err(with_name)?;
+
         let inbox = NodeEventInbox::default();
         let permits_context = context.clone();
         let (space, servers) = if Url::parse(url).scheme() == Some(Scheme::RedisCluster) {
@@ -103,23 +105,27 @@ impl RedisEngine {
                 redacted_url: Some(shown_url),
                 ..target
             };
+
             let client = inbox.client_context(&target.space, &context, |_| false);
             (
                 target.space.clone(),
                 Servers::One(Node::new(target, client)),
             )
         };
+
         // Dropping the engine stops the background tasks, even if this future is dropped.
         let engine = Arc::new(RedisEngine {
             locks: Locks::new(space, servers, context, &inbox),
         });
         lock::permits::start(&engine.locks, &permits_context);
         engine.locks.events.monitoring().usage.enable();
+
         engine.locks.servers.connect().await.map_err(with_name)?;
         engine
             .locks
             .runtime
             .spawn(lock::registry::run_writer(Arc::clone(&engine.locks)));
+
         Ok(engine)
     }
 
@@ -158,6 +164,7 @@ impl Engine for RedisEngine {
         // On a Cluster, each slot has its own counter.
         let one_token_order = self.locks.token_floors.len() == 1;
         let with_queue = Capabilities::with_queue(NAME, Reach::Network);
+
         Capabilities {
             permits: true,
             push,
@@ -236,8 +243,11 @@ impl Engine for RedisEngine {
 
     fn close(&self) -> EngineFuture<()> {
         let locks = Arc::clone(&self.locks);
+
+        // Stop the registry writer first, or it could recreate the registry after its removal.
         self.locks.closing.store(true, Ordering::Release);
         let permits = self.permits().close();
+
         Box::pin(async move {
             permits.await?;
             let result = lock::registry::deregister(&locks).await;

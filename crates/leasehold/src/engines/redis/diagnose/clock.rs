@@ -43,6 +43,7 @@ pub(super) async fn read_clock(
         let Some(server_us) = parse_time(&reply) else {
             return Ok(None);
         };
+
         let reading = ClockReading {
             sent,
             received: server.runtime.now(),
@@ -53,6 +54,7 @@ pub(super) async fn read_clock(
             .filter(|best| best.round_trip() <= reading.round_trip())
             .or(Some(reading));
     }
+
     Ok(best)
 }
 
@@ -94,9 +96,11 @@ fn check_offset(reading: &ClockReading) -> Finding {
         format_us(skew.unsigned_abs()),
         format_us(margin.unsigned_abs())
     );
+
     if min_skew < 1_000_000 {
         return Finding::ok(id, "the server's clock agrees with this host's", detail);
     }
+
     Finding::warning(id, "the server's clock and this host's differ", detail)
         .means(
             "one of the two is not synchronised. Leases do not compare clocks, so locks stay safe as long as neither is stepped; a step \
@@ -110,6 +114,7 @@ pub(super) async fn check_replicas(server: &Server, primary: &ClockReading) -> O
     let id = "redis.replica_clocks";
     let replicas = replica_addresses(server);
     let count = replicas.len();
+
     let readings = join_all(replicas.into_iter().map(|(host, port)| async move {
         let conn = server.open_replica(&host, port).await.ok()?;
         Some((
@@ -117,6 +122,7 @@ pub(super) async fn check_replicas(server: &Server, primary: &ClockReading) -> O
             read_clock(server, &conn).await.ok()??,
         ))
     }));
+
     let (base, base_margin) = primary.offset();
     let skews: Vec<(String, i128, i128)> = readings
         .await
@@ -130,6 +136,7 @@ pub(super) async fn check_replicas(server: &Server, primary: &ClockReading) -> O
             )
         })
         .collect();
+
     let Some((address, skew, margin)) = skews
         .iter()
         .max_by_key(|(_, skew, margin)| skew.abs() - margin)
@@ -140,12 +147,14 @@ pub(super) async fn check_replicas(server: &Server, primary: &ClockReading) -> O
             "nothing by itself; a replica with a wrong clock endangers locks once it takes over";
         return (count > 0).then(|| unreachable().means(means));
     };
+
     let direction = if *skew < 0 { "behind" } else { "ahead of" };
     let detail = format!(
         "{address} is {} {direction} the primary, ± {}",
         format_us(skew.unsigned_abs()),
         format_us(margin.unsigned_abs())
     );
+
     if skew.abs() - margin < MAX_REPLICA_SKEW_US {
         return Some(Finding::ok(
             id,
@@ -153,6 +162,7 @@ pub(super) async fn check_replicas(server: &Server, primary: &ClockReading) -> O
             detail,
         ));
     }
+
     let means = if *skew < 0 {
         "if it takes over, the leases of dead holders expire that much later, and tokens may fall if it lacks the last grants"
     } else {
@@ -161,6 +171,7 @@ pub(super) async fn check_replicas(server: &Server, primary: &ClockReading) -> O
     };
     let remedy =
         "timedatectl timesync-status || chronyc tracking    # on both hosts: which one is wrong?";
+
     Some(
         Finding::warning(id, "the clocks of primary and replicas differ", detail)
             .means(means)
@@ -181,9 +192,11 @@ fn check_rate(readings: &[ClockReading], server: &Server) -> Finding {
         .map(|(a, b)| deviation(a, b))
         .max_by_key(|excess| excess.unsigned_abs())
         .unwrap_or(0);
+
     let period = readings[readings.len() - 1]
         .received
         .since(readings[0].sent);
+
     if worst == 0 {
         let detail = format!(
             "over {} no reading was off by more than its own round trip and 1 %",
@@ -191,12 +204,14 @@ fn check_rate(readings: &[ClockReading], server: &Server) -> Finding {
         );
         return Finding::ok(id, "the server's clock runs at this host's rate", detail);
     }
+
     let direction = if worst < 0 { "lost" } else { "gained" };
     let detail = format!(
         "over {} it {direction} at least {} on this host's steady clock",
         format_duration(period),
         format_us(worst.unsigned_abs())
     );
+
     Finding::danger(id, "the server's clock jumped, or runs at another rate", detail)
         .means(
             "leases assume that clock rates differ by at most 1 %. A fast clock expires leases early, so the lock is granted again while \
@@ -209,10 +224,14 @@ fn check_rate(readings: &[ClockReading], server: &Server) -> Finding {
 /// it lost.
 fn deviation(a: &ClockReading, b: &ClockReading) -> i128 {
     let elapsed = b.server_us - a.server_us;
+
+    // The server read its clock at some point between each request and its reply, which bounds the
+    // time that really passed.
     let min = b.sent.since(a.received).as_micros() as i128;
     let max = b.received.since(a.sent).as_micros() as i128;
     let min = min - min * MAX_DRIFT_PPM / 1_000_000 - 1;
     let max = max + max * MAX_DRIFT_PPM / 1_000_000 + 1;
+
     if elapsed > max {
         elapsed - max
     } else if elapsed < min {
@@ -231,6 +250,7 @@ pub(super) fn check_counter(
     let id = "redis.counter";
     let key = &*server.keys().counter;
     let [value, pttl] = replies else { return None };
+
     if matches!(value, Reply::Nil) {
         return Some(Finding::ok(
             id,
@@ -238,6 +258,7 @@ pub(super) fn check_counter(
             "no counter yet",
         ));
     }
+
     let name = escape_key(key);
     let misused = |detail: String| {
         Finding::danger(
@@ -248,6 +269,7 @@ pub(super) fn check_counter(
         .means("locks do not work: no token can be issued, so no client can connect")
         .remedy(server.cli_command(["DEL", key]) + "    # once the client that wrote it is stopped")
     };
+
     let counter = match value {
         Reply::Error(code, _) if code == "WRONGTYPE" => {
             return Some(misused(format!("{name} is not a string")));
@@ -258,12 +280,14 @@ pub(super) fn check_counter(
             None => return Some(misused(format!("{name} is not a number"))),
         },
     };
+
     let skew = counter - reading.server_us;
     let detail = format!(
         "the counter is {} {} the server's clock",
         format_us(skew.unsigned_abs()),
         if skew > 0 { "ahead of" } else { "behind" }
     );
+
     if skew > 1_000_000 {
         return Some(
             Finding::warning(id, "the server's clock went back since it gave tokens", detail)
@@ -271,6 +295,7 @@ pub(super) fn check_counter(
                 .remedy("# keep the data (see redis.persistence) until the clock has caught up"),
         );
     }
+
     if as_number(pttl).is_some_and(|pttl| pttl >= 0) {
         return Some(
             Finding::warning(id, "the token counter has an expiry", detail)
@@ -278,6 +303,7 @@ pub(super) fn check_counter(
                 .remedy(server.cli_command(["PERSIST", key])),
         );
     }
+
     Some(Finding::ok(
         id,
         "tokens rise with the server's clock",

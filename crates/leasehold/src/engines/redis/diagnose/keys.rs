@@ -49,6 +49,7 @@ impl KeyGroup {
         } else {
             String::new()
         };
+
         listed.collect::<Vec<_>>().join(", ") + &more
     }
 }
@@ -74,6 +75,7 @@ pub(super) async fn run_checks(server: &Server) -> Result<Vec<Finding>, Error> {
         .means("nothing by itself");
         return Ok(vec![finding.remedy(server.cli_command(setuser))]);
     };
+
     let caveat = match &scan.stop_reason {
         Some(reason) => format!("; {reason}, so there may be more"),
         None => String::new(),
@@ -83,6 +85,7 @@ pub(super) async fn run_checks(server: &Server) -> Result<Vec<Finding>, Error> {
         scan.total,
         server.space().prefix()
     );
+
     Ok(vec![
         check_expiry(server, &scan, &scope),
         check_types(server, &scan, &scope),
@@ -95,6 +98,7 @@ async fn scan_keys(server: &Server) -> Result<Option<KeyScan>, Error> {
     let mut scan = KeyScan::default();
     let mut cursor = "0".to_owned();
     let pattern = format!("{}*", escape_glob(server.space().prefix()));
+
     loop {
         let command = cmd(["SCAN", &cursor, "MATCH", &pattern, "COUNT", SCAN_COUNT]);
         let reply = server.request(command).await?;
@@ -104,10 +108,12 @@ async fn scan_keys(server: &Server) -> Result<Option<KeyScan>, Error> {
         if !check_batch(server, &mut scan, as_list(keys)).await? {
             return Ok(None);
         }
+
         cursor = as_text(next).unwrap_or_default();
         if cursor == "0" {
             return Ok(Some(scan));
         }
+
         if scan.total >= SCAN_LIMIT.0 || server.runtime.now().since(start) >= SCAN_LIMIT.1 {
             let reason = if scan.total >= SCAN_LIMIT.0 {
                 "the scan reached its limit"
@@ -123,6 +129,7 @@ async fn scan_keys(server: &Server) -> Result<Option<KeyScan>, Error> {
 /// Classifies each key that may be a lock. Returns false if the server denies a command.
 async fn check_batch(server: &Server, scan: &mut KeyScan, keys: &[Reply]) -> Result<bool, Error> {
     let prefix = server.space().prefix().as_bytes();
+
     // Our other keys contain U+0001, after this prefix or after the prefix of clients with a
     // fallback. `leasehold doctor` may run several times at once.
     let is_lock = |name: &[u8]| {
@@ -138,6 +145,7 @@ async fn check_batch(server: &Server, scan: &mut KeyScan, keys: &[Reply]) -> Res
     if locks.is_empty() {
         return Ok(true);
     }
+
     let requests = locks.iter().flat_map(|key| {
         [
             cmd([&b"TYPE"[..], key]),
@@ -147,6 +155,7 @@ async fn check_batch(server: &Server, scan: &mut KeyScan, keys: &[Reply]) -> Res
         ]
     });
     let replies = server.request_all(requests.collect()).await?;
+
     for (key, replies) in locks.iter().zip(replies.chunks_exact(3)) {
         if replies
             .iter()
@@ -156,20 +165,25 @@ async fn check_batch(server: &Server, scan: &mut KeyScan, keys: &[Reply]) -> Res
         }
         classify_key(scan, &String::from_utf8_lossy(key), replies);
     }
+
     Ok(true)
 }
 
 fn classify_key(scan: &mut KeyScan, key: &str, replies: &[Reply]) {
     let kind = as_text(&replies[0]).unwrap_or_default();
     let pttl = as_number(&replies[1]);
+
+    // The key was deleted or has expired since the scan returned it.
     if kind == "none" || pttl == Some(-2) {
         return;
     }
+
     scan.total += 1;
     if kind != "string" {
         scan.wrong_type.add(key, kind);
         return;
     }
+
     let value = if let Reply::Bytes(bytes) = &replies[2] {
         bytes.as_slice()
     } else {
@@ -178,6 +192,7 @@ fn classify_key(scan: &mut KeyScan, key: &str, replies: &[Reply]) {
     let is_ours = RecordValue::read(value).is_some()
         || !matches!(Record::read(value), Record::Foreign(_) | Record::Free);
     scan.own_locks += usize::from(is_ours);
+
     match pttl {
         Some(-1) => scan.no_expiry.add(
             key,
@@ -206,9 +221,11 @@ fn delete_command(server: &Server, group: &KeyGroup) -> String {
         .map(|(key, _)| key.clone())
         .filter(|key| !key.contains('\u{fffd}'))
         .collect();
+
     if keys.is_empty() {
         return "# their names are not UTF-8: find them with redis-cli --scan, and delete them from a program".to_owned();
     }
+
     server.cli_command(["DEL".to_owned()].into_iter().chain(keys))
         + "    # if nobody uses them any more"
 }
@@ -218,6 +235,7 @@ fn check_expiry(server: &Server, scan: &KeyScan, scope: &str) -> Finding {
     if scan.no_expiry.count == 0 {
         return Finding::ok(id, "every lock has an expiry", scope);
     }
+
     let title = format!(
         "{} keys with lock names have no expiry",
         scan.no_expiry.count
@@ -232,6 +250,7 @@ fn check_types(server: &Server, scan: &KeyScan, scope: &str) -> Finding {
     if scan.wrong_type.count == 0 {
         return Finding::ok(id, "all lock keys have the right type", scope);
     }
+
     let title = format!(
         "{} keys with lock names have the wrong type",
         scan.wrong_type.count
@@ -264,6 +283,7 @@ fn check_foreign(server: &Server, scan: &KeyScan, scope: &str) -> Finding {
             format!("{scope}, {} of them held by us", scan.own_locks),
         );
     }
+
     let printable = scan
         .foreign
         .examples
@@ -278,6 +298,7 @@ fn check_foreign(server: &Server, scan: &KeyScan, scope: &str) -> Finding {
         scan.foreign.count
     );
     let detail = format!("{}; of {scope}", scan.foreign.describe());
+
     // A user may have chosen another prefix, or none, in order to share these locks.
     let is_default_prefix = server.space().prefix() == Space::DEFAULT_PREFIX;
     let severity = if is_default_prefix {
@@ -285,6 +306,7 @@ fn check_foreign(server: &Server, scan: &KeyScan, scope: &str) -> Finding {
     } else {
         Severity::Note
     };
+
     Finding::found(id, severity, title, detail)
         .means("Leasehold waits for them as for any holder. Locks stay safe if the other client deletes only keys that it set itself")
         .remedy(inspect.collect::<Vec<_>>().join("\n"))

@@ -70,6 +70,7 @@ async fn check_server(
     if read_only {
         return read_only_checks(&server).await;
     }
+
     let result = all_checks(&server).await;
     // Clean up after an error, too. A key that cannot be removed now expires by itself.
     server.clean_up().await;
@@ -99,21 +100,25 @@ async fn all_checks(server: &Server) -> Result<Vec<Finding>, Error> {
         Some(primary) => clock::check_replicas(server, primary).await,
         None => None,
     };
+
     let latency = network::check_latency(server).await?;
     let (push, replies) = network::check_push(server).await?;
     readings.extend(clock::read_clock(server, conn).await?);
     let denials = permissions::probe_all(server, &replies).await?;
     let keys = keys::run_checks(server).await?;
     let slow = network::check_slowlog(server).await?;
+
     server
         .runtime
         .sleep_until(start + MIN_CLOCK_SAMPLE_PERIOD)
         .await;
     readings.extend(clock::read_clock(server, conn).await?);
+
     let counter = server.keys().counter;
     let counter = server
         .request_all(vec![cmd(["GET", &counter]), cmd(["PTTL", &counter])])
         .await?;
+
     let mut findings = replication::run_checks(server);
     findings.extend(storage::run_checks(server));
     findings.extend(storage::check_writes(server, denials.write_result.as_ref()));
@@ -130,5 +135,6 @@ async fn all_checks(server: &Server) -> Result<Vec<Finding>, Error> {
     findings.extend(permissions::run_checks(server, &denials));
     findings.extend(keys);
     findings.extend(slow);
+
     Ok(findings)
 }

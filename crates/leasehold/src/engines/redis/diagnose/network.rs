@@ -38,12 +38,14 @@ pub(super) async fn check_latency(server: &Server) -> Result<Finding, Error> {
     let id = "redis.latency";
     let mut pings = Samples::new(PING_LIMIT);
     let mut cycles = Samples::new(CYCLE_LIMIT);
+
     while pings.wants_more(server) {
         let start = server.runtime.now();
         // Any reply completes a round trip, even an error.
         server.request(cmd(["PING"])).await?;
         pings.add(server, start);
     }
+
     while cycles.wants_more(server) {
         let start = server.runtime.now();
         if !claim_and_release(server).await? {
@@ -51,6 +53,7 @@ pub(super) async fn check_latency(server: &Server) -> Result<Finding, Error> {
         }
         cycles.add(server, start);
     }
+
     let pings = pings.sorted();
     let cycles = cycles.sorted();
     let summary = |times: &[Duration]| match times {
@@ -68,10 +71,12 @@ pub(super) async fn check_latency(server: &Server) -> Result<Finding, Error> {
         summary(&pings),
         summary(&cycles)
     );
+
     let p90 = percentile(&pings, 90);
     if p90 < MAX_ROUND_TRIP {
         return Ok(Finding::ok(id, "the server responds quickly", detail));
     }
+
     Ok(Finding::warning(id, "the server responds slowly", detail)
         .means(format!(
             "locks stay safe; but timely renewals need a TTL of at least {:?}, and every claim and hand-off takes a slow round trip",
@@ -130,14 +135,17 @@ async fn claim_and_release(server: &Server) -> Result<bool, Error> {
     let release = release(server.keys(), ClaimId::new(server.client, 1), mode);
     let lock = &release.keys()[0];
     let value = &release.args()[0];
+
     let claim = cmd(["SET", lock, value, "NX", "PX", &KEY_TTL_MS.to_string()]);
     if server.request(claim).await? != Reply::Ok {
         return Ok(false);
     }
+
     let mut reply = server.request(eval_cmd(&release, false)).await?;
     if matches!(&reply, Reply::Error(code, _) if code == "NOSCRIPT") {
         reply = server.request(eval_cmd(&release, true)).await?;
     }
+
     Ok(as_number(&reply) == Some(1))
 }
 
@@ -150,9 +158,11 @@ fn check_connections(server: &Server) -> Option<Finding> {
     let rejected = server.info_number("rejected_connections").unwrap_or(0);
     let detail =
         format!("{used} of {max} connections in use, {rejected} refused since the server started");
+
     if used * 10 < max * 9 {
         return Some(Finding::ok(id, "there is room for connections", detail));
     }
+
     Some(
         Finding::warning(id, "the server has almost no connections left", detail)
         .means("locks stay safe; but a client that has to reconnect is rejected and cannot renew, so its leases expire")
@@ -165,6 +175,7 @@ fn check_idle_timeout(server: &Server, has_pushes: bool) -> Option<Finding> {
     let seconds = server.config_number("timeout")?;
     let detail = format!("timeout {seconds}");
     let means = "locks stay safe; but the next claim or renewal finds its connection closed, and has to connect first";
+
     let finding = match seconds {
         0 => return Some(Finding::ok(id, "idle connections stay open", detail)),
         // The idle timeout does not apply to subscribers, and all our clients subscribe.
@@ -174,6 +185,7 @@ fn check_idle_timeout(server: &Server, has_pushes: bool) -> Option<Finding> {
         1..=30 => Finding::warning(id, "connections are closed between two renewals", detail),
         _ => Finding::note(id, "idle connections are closed", detail),
     };
+
     Some(
         finding
             .means(means)
@@ -190,12 +202,14 @@ fn check_buffer(server: &Server) -> Option<Finding> {
         .collect();
     let index = limits.iter().position(|word| *word == "pubsub")?;
     let [hard, soft, seconds] = limits.get(index + 1..index + 4)?.try_into().ok()?;
+
     let size = |text: &str| text.parse::<u64>().ok().filter(|&size| size > 0);
     let detail = format!("client-output-buffer-limit pubsub {hard} {soft} {seconds}");
     let min_size = [size(hard), size(soft)].into_iter().flatten().min();
     if min_size.is_none_or(|min_size| min_size >= 256 * 1024) {
         return Some(Finding::ok(id, "subscribers have room for pushes", detail));
     }
+
     Some(
         Finding::warning(id, "subscribers have little room for pushes", detail)
             .means("locks stay safe; but a client that is notified of many grants at once is disconnected, and has to reconnect and retry")
@@ -208,6 +222,7 @@ fn check_buffer(server: &Server) -> Option<Finding> {
 pub(super) async fn check_push(server: &Server) -> Result<(Finding, [Reply; 2]), Error> {
     let id = "redis.push";
     let impact = POLLING_IMPACT;
+
     let (sender, mut messages) = mpsc::unbounded_channel();
     let on_push = Arc::new(move |push: PushInfo| {
         if push.kind == PushKind::Message {
@@ -217,6 +232,7 @@ pub(super) async fn check_push(server: &Server) -> Result<(Finding, [Reply; 2]),
     });
     let (subscriber, hello) = server.open_subscriber(on_push).await?;
     let product = hello.map(|hello| Product::detect(|field| hello_field(&hello, field).is_some()));
+
     let channel = server.space().channel(server.client);
     let subscribed = server
         .request_on(&subscriber, vec![cmd(["SUBSCRIBE", &channel])])
@@ -224,6 +240,7 @@ pub(super) async fn check_push(server: &Server) -> Result<(Finding, [Reply; 2]),
         .remove(0);
     let start = server.runtime.now();
     let published = server.request(cmd(["PUBLISH", &channel, "doctor"])).await?;
+
     let rejected = |command| {
         Finding::note(
             id,
@@ -232,6 +249,7 @@ pub(super) async fn check_push(server: &Server) -> Result<(Finding, [Reply; 2]),
         )
         .means(impact)
     };
+
     let finding = if product == Some(Product::Garnet) {
         Finding::note(
             id,
@@ -278,6 +296,7 @@ pub(super) async fn check_push(server: &Server) -> Result<(Finding, [Reply; 2]),
         .means(impact)
         .remedy(server.cli_command(["CLIENT", "LIST", "TYPE", "pubsub"]))
     };
+
     Ok((finding, [subscribed, published]))
 }
 
@@ -299,11 +318,13 @@ pub(super) async fn check_slowlog(server: &Server) -> Result<Option<Finding>, Er
     if matches!(reply, Reply::Error(..)) {
         return Ok(None);
     }
+
     let now = server.runtime.wall_micros() / 1_000_000;
     let recent = as_list(&reply)
         .iter()
         .filter_map(|entry| parse_slow_entry(entry, now))
         .max();
+
     Ok(Some(match recent {
         Some((us, name)) if us >= 100_000 => {
             let detail = format!(
@@ -316,6 +337,7 @@ pub(super) async fn check_slowlog(server: &Server) -> Result<Option<Finding>, Er
             } else {
                 Severity::Note
             };
+
             let inspect = server.cli_command(["SLOWLOG", "GET", "10"]);
             let reset = server.cli_command(["SLOWLOG", "RESET"]);
             Finding::found(id, severity, "a command blocked the server", detail)
@@ -338,10 +360,12 @@ fn parse_slow_entry(entry: &Reply, now: u64) -> Option<(u64, String)> {
     let timestamp = number(1)?;
     let us = number(2)?;
     let name = as_list(entry.get(3)?).first().and_then(as_text)?;
+
     let name: String = name
         .chars()
         .filter(char::is_ascii_alphanumeric)
         .take(24)
         .collect();
+
     (now.abs_diff(timestamp) < 3600).then(|| (us, name.to_ascii_uppercase()))
 }

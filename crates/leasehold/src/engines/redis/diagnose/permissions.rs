@@ -97,6 +97,8 @@ pub(super) async fn probe_all(server: &Server, pubsub: &[Reply; 2]) -> Result<De
     for (command, reply) in ["SUBSCRIBE", "PUBLISH"].into_iter().zip(pubsub) {
         denials.record(command, reply, "");
     }
+
+    // Some probes are only harmless on a key that holds a string, so they need the test write.
     let has_text = probe_write(server, &mut denials).await?;
     let lock = server.keys().lock;
     let no_key = format!("{lock}:none");
@@ -104,6 +106,7 @@ pub(super) async fn probe_all(server: &Server, pubsub: &[Reply; 2]) -> Result<De
         .iter()
         .partition(|(_, _, arguments)| has_text || !arguments.contains(&TEXT_KEY));
     denials.untried = untried.iter().map(|(command, ..)| *command).collect();
+
     let key_of = |argument: &str| match argument {
         NO_KEY => Some(no_key.as_str()),
         TEXT_KEY => Some(lock.as_str()),
@@ -116,10 +119,12 @@ pub(super) async fn probe_all(server: &Server, pubsub: &[Reply; 2]) -> Result<De
         cmd(command.split(' ').chain(arguments))
     });
     let replies = server.request_all(requests.collect()).await?;
+
     for ((command, _, arguments), reply) in tried.into_iter().zip(&replies) {
         let key = arguments.iter().find_map(|argument| key_of(argument));
         denials.record(command, reply, key.unwrap_or_default());
     }
+
     probe_keys(server, &mut denials).await?;
     Ok(denials)
 }
@@ -153,10 +158,12 @@ async fn probe_write(server: &Server, denials: &mut Denials) -> Result<bool, Err
             &ttl,
         ]))
         .await?;
+
     denials.record("SET", &reply, &lock);
     if Denial::from_reply(&reply).is_some() {
         return Ok(false);
     }
+
     let write_result = if let Reply::Error(code, _) = reply {
         Err(code)
     } else {
@@ -180,6 +187,7 @@ async fn probe_keys(server: &Server, denials: &mut Denials) -> Result<(), Error>
         space.clients(),
         client,
     ];
+
     let hash = "0".repeat(40);
     let requests = all_keys
         .iter()
@@ -190,6 +198,7 @@ async fn probe_keys(server: &Server, denials: &mut Denials) -> Result<(), Error>
             denials.keys.insert(key.clone());
         }
     }
+
     Ok(())
 }
 
@@ -201,6 +210,7 @@ pub(super) fn run_checks(server: &Server, denials: &Denials) -> Vec<Finding> {
             "EVAL" | "SCRIPT LOAD" if needs_scripts => wanted == Locks,
             _ => *purpose == wanted,
         };
+
         let mut missing: Vec<_> = COMMANDS
             .into_iter()
             .filter(is_wanted)
@@ -209,6 +219,7 @@ pub(super) fn run_checks(server: &Server, denials: &Denials) -> Vec<Finding> {
         missing.sort_by_key(|(name, _)| *name);
         missing
     };
+
     let findings =
         [Locks, Waiting, Listing, Optional].map(|it| check_commands(server, it, missing(it)));
     let others = [check_keys(server, denials), check_channels(server, denials)];
@@ -258,6 +269,7 @@ fn check_commands(
             ),
         );
     }
+
     let names = |wanted: Denial| {
         missing
             .iter()
@@ -267,6 +279,7 @@ fn check_commands(
     };
     let forbidden = names(Denial::Command);
     let unknown = names(Denial::Unknown);
+
     let mut details = Vec::new();
     let mut remedy = Vec::new();
     if !forbidden.is_empty() {
@@ -280,6 +293,7 @@ fn check_commands(
             .map(|name| format!("+{}", name.to_ascii_lowercase().replace(' ', "|")));
         remedy.push(acl_command(server, rules));
     }
+
     if !unknown.is_empty() {
         let unknown = unknown.join(", ");
         details.push(format!(
@@ -289,6 +303,7 @@ fn check_commands(
             "# remove the rename-command of {unknown} from the server's configuration, or the proxy"
         ));
     }
+
     let title = match (forbidden.is_empty(), missing.len()) {
         (false, 1) => format!(
             "the user {} has no permission for {}",
@@ -302,6 +317,7 @@ fn check_commands(
         }
         (true, _) => format!("the server does not know {}", unknown.join(", ")),
     };
+
     Finding::found(id, severity, title, details.join("; "))
         .means(means)
         .remedy(remedy.join("\n"))
@@ -317,6 +333,7 @@ fn check_keys(server: &Server, denials: &Denials) -> Finding {
             format!("keys of each kind under {pattern}"),
         );
     }
+
     let keys: Vec<String> = denials
         .keys
         .iter()
@@ -341,6 +358,7 @@ fn check_channels(server: &Server, denials: &Denials) -> Finding {
             format!("a channel under {pattern}"),
         );
     }
+
     let title = format!(
         "the user {} has no permission for the channels {pattern}",
         server.user
@@ -358,6 +376,7 @@ fn report_untried(server: &Server, denials: &Denials) -> Option<Finding> {
     if denials.untried.is_empty() {
         return None;
     }
+
     let untried: Vec<&str> = denials.untried.iter().copied().collect();
     Some(
         Finding::note(

@@ -17,6 +17,7 @@ pub(super) fn run_checks(server: &Server) -> Vec<Finding> {
         check_replicas(server),
         check_min_replicas(server),
     ];
+
     findings
         .into_iter()
         .flatten()
@@ -31,6 +32,7 @@ fn check_version_info(server: &Server) -> Option<Finding> {
         Some(version) => format!("Valkey {version}, compatible with Redis {compatible}"),
         None => format!("Redis {compatible}"),
     };
+
     Some(if check_version(Some(compatible)).is_err() {
         Finding::danger(id, "the server is too old", detail)
             .means("locks do not work: Leasehold rejects it when connecting, since its scripts need Redis 6.0")
@@ -49,10 +51,12 @@ fn check_role(server: &Server) -> Option<Finding> {
                 .remedy(server.cli_command(["SENTINEL", "MASTERS"])),
         );
     }
+
     let role = server.info("role")?;
     if role == "master" {
         return Some(Finding::ok(id, "the server is a primary", "role master"));
     }
+
     let host = server.info("master_host").unwrap_or("HOST");
     let port = server.info("master_port").unwrap_or("PORT");
     let link = server.info("master_link_status").unwrap_or("unknown");
@@ -75,6 +79,7 @@ fn doctor_for_primary(url: &str, host: &str, port: &str) -> String {
     } else {
         host.to_owned()
     };
+
     let bare = text::without_user(url);
     let bare = Url::parse(&bare);
     let mut options: Vec<&str> = bare.options().collect();
@@ -89,6 +94,7 @@ fn doctor_for_primary(url: &str, host: &str, port: &str) -> String {
             )
         }
     };
+
     let primary_url = with_options(&format!("{scheme}://{host}:{port}{path}"), &options);
     let hint = if text::has_secret(url) {
         "    # put the user and the password of the current URL before the host"
@@ -110,12 +116,14 @@ fn check_cluster(server: &Server) -> Option<Finding> {
                 detail,
             ));
         }
+
         return Some(
             Finding::note(id, "one dead shard stops the locks of all shards", detail)
                 .means("locks stay safe, but are unavailable while any slot has no node")
                 .remedy(server.config_set("cluster-require-full-coverage", "no")),
         );
     }
+
     Some(match server.info("cluster_enabled")? {
         "0" => Finding::ok(id, "the server is not a cluster node", "cluster_enabled 0"),
         other => Finding::danger(
@@ -138,6 +146,7 @@ fn check_replicas(server: &Server) -> Option<Finding> {
             "no replica",
         ));
     }
+
     let lines: Vec<&str> = (0..count)
         .filter_map(|i| server.info(&format!("slave{i}")))
         .collect();
@@ -148,6 +157,7 @@ fn check_replicas(server: &Server) -> Option<Finding> {
         .map(|(i, line)| format!("replica {i}: {line}"))
         .collect();
     let detail = format!("{count} connected; {}", examples.join("; "));
+
     if let Some(line) = lines.iter().find(|line| is_behind(line)) {
         let field = |name| replica_field(line, name).unwrap_or("unknown");
         return Some(
@@ -159,6 +169,7 @@ fn check_replicas(server: &Server) -> Option<Finding> {
                 .remedy(text::command_line(["redis-cli", "-h", field("ip"), "-p", field("port"), "INFO", "replication"])),
         );
     }
+
     Some(Finding::note(id, "a failover can lose a grant", detail).means(
         "replication is asynchronous. If a replica that lacks a grant takes over, two may hold the lock until the old holder's next renewal, and \
         tokens may fall if its clock is behind; a resource that compares claim ids too stays safe. Without a failover nothing is lost",
@@ -194,6 +205,7 @@ fn check_min_replicas(server: &Server) -> Option<Finding> {
     let count = server.info_number("connected_slaves")?;
     let min = server.config_number("min-replicas-to-write")?;
     let detail = format!("min-replicas-to-write {min}, {count} connected");
+
     if count > 0
         && min > 0
         && server
@@ -206,6 +218,7 @@ fn check_min_replicas(server: &Server) -> Option<Finding> {
                 .remedy("# install Redis 6.2.7 or newer, or Valkey"),
         );
     }
+
     if count == 0 || min > 0 {
         return Some(Finding::ok(
             id,
@@ -213,6 +226,7 @@ fn check_min_replicas(server: &Server) -> Option<Finding> {
             detail,
         ));
     }
+
     let remedy = server.config_set("min-replicas-to-write", "1");
     Some(
         Finding::warning(id, "a primary that was cut off from its replicas goes on granting", detail)
@@ -242,6 +256,7 @@ fn check_visibility(server: &Server) -> Finding {
             "INFO and CONFIG GET are allowed",
         );
     }
+
     let reasons: Vec<String> = server
         .unreadable
         .iter()
@@ -250,6 +265,7 @@ fn check_visibility(server: &Server) -> Finding {
             _ => format!("{command} is refused to the user {}", server.user),
         })
         .collect();
+
     let is_denied = |name| {
         server
             .unreadable
@@ -261,12 +277,14 @@ fn check_visibility(server: &Server) -> Finding {
         (true, false) => "replicas, connections",
         _ => "save points, appendfsync, min-replicas-to-write, timeout, buffers of subscribers",
     };
+
     let finding = Finding::note(
         id,
         "some settings cannot be seen",
         format!("{}; not seen: {hidden}", reasons.join(", ")),
     )
     .means("nothing by itself; what is not seen is not checked");
+
     let fixable = server
         .unreadable
         .iter()
@@ -283,6 +301,7 @@ fn check_visibility(server: &Server) -> Finding {
     if rules.is_empty() {
         return finding;
     }
+
     finding.remedy(server.cli_command(["ACL", "SETUSER", &server.user].into_iter().chain(rules)))
 }
 

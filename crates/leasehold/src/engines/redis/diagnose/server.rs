@@ -76,6 +76,7 @@ impl Denial {
         let Reply::Error(code, detail) = reply else {
             return None;
         };
+
         let detail = detail.to_ascii_lowercase();
         match code.as_str() {
             // Newer servers return this for a command that a script called.
@@ -119,6 +120,7 @@ impl Server {
             client: Runtime::unique_id(),
         };
         server.select_database().await?;
+
         // Redis 6.2 takes one setting at a time.
         let settings = SETTINGS
             .iter()
@@ -127,6 +129,7 @@ impl Server {
             .into_iter()
             .chain(settings);
         let replies = server.request_all(requests.collect()).await?;
+
         server.user = as_text(&replies[0]).unwrap_or(server.user);
         let results = ["INFO", "CONFIG GET"].into_iter().zip(&replies[1..]);
         let errors = results.filter(|(_, reply)| matches!(reply, Reply::Error(..)));
@@ -138,12 +141,14 @@ impl Server {
                 )
             })
             .collect();
+
         server.info = parse_info(&replies[1]);
         merge_hello(
             &mut server.info,
             &hello.as_ref().map(to_map).unwrap_or_default(),
         );
         server.config = replies[2..].iter().flat_map(to_map).collect();
+
         Ok(server)
     }
 
@@ -152,6 +157,7 @@ impl Server {
         if database == 0 {
             return Ok(());
         }
+
         match self.request(cmd(["SELECT", &database.to_string()])).await? {
             Reply::Error(code, _) if code == "NOPERM" => Err(Error::permission(format!(
                 "the user has no permission for the command SELECT: ACL SETUSER {} +select",
@@ -222,6 +228,7 @@ impl Server {
             .into_iter()
             .map(to_reply)
             .collect();
+
         // A server in this state rejects every command.
         let is_unavailable = |reply: &&Reply| matches!(reply, Reply::Error(code, _) if code == "LOADING" || code == "BUSY");
         match replies.iter().find(is_unavailable) {
@@ -287,12 +294,14 @@ impl Server {
             }
             Address::Custom(_) | Address::Sentinel(_) => Vec::new(),
         };
+
         let mut line = vec!["redis-cli".to_owned()];
         line.extend(endpoint);
         if self.target.db != 0 {
             line.extend(["-n".into(), self.target.db.to_string()]);
         }
         line.extend(args.into_iter().map(|arg| arg.as_ref().to_owned()));
+
         text::command_line(line)
     }
 
@@ -312,6 +321,7 @@ impl Server {
         let Ok(reply) = self.request(cmd(["DEL", lock.as_str()])).await else {
             return;
         };
+
         if Denial::from_reply(&reply).is_some() {
             // Without the permission to delete, the key can be made to expire at once.
             let _ = self
@@ -348,6 +358,7 @@ fn merge_hello(info: &mut HashMap<String, String>, hello: &HashMap<String, Strin
                 .or_insert_with(|| value.to_owned());
         }
     };
+
     fill("redis_version", hello.get("version").map(String::as_str));
     fill(
         "role",

@@ -32,6 +32,7 @@ fn check_eviction(server: &Server) -> Option<Finding> {
     let id = "redis.eviction";
     let policy = eviction_policy(server)?;
     let limit = maxmemory(server)?;
+
     let evicted = server.info("evicted_keys").unwrap_or("unknown");
     let limit_text = if limit == 0 {
         "no maxmemory".into()
@@ -39,9 +40,11 @@ fn check_eviction(server: &Server) -> Option<Finding> {
         format!("maxmemory {}", format_bytes(limit))
     };
     let detail = format!("maxmemory-policy {policy}, {limit_text}, evicted keys so far: {evicted}");
+
     if policy == "noeviction" {
         return Some(Finding::ok(id, "no key is evicted", detail));
     }
+
     let scope = if policy.starts_with("volatile") {
         "every lock has a TTL, which is what this policy evicts"
     } else {
@@ -59,6 +62,7 @@ fn check_eviction(server: &Server) -> Option<Finding> {
             third of its TTL later. Tokens keep rising unless the server's clock goes back"
         ))
     };
+
     Some(finding.remedy(server.config_set("maxmemory-policy", "noeviction")))
 }
 
@@ -73,10 +77,12 @@ fn check_memory(server: &Server) -> Option<Finding> {
             format!("{} used, no maxmemory", format_bytes(used)),
         ));
     }
+
     let detail = format!("{} of {} used", format_bytes(used), format_bytes(limit));
     let means = "unless keys are evicted, claims are rejected with OOM, so free locks are not granted. Renewals and \
     releases still work, so locks stay safe";
     let remedy = raise_maxmemory(server)?;
+
     Some(if used >= limit {
         Finding::danger(id, "the server's memory is used up", detail)
             .means(means)
@@ -103,6 +109,7 @@ fn check_persistence(server: &Server) -> Option<Finding> {
         .config("appendonly")
         .map(|on| on == "yes")
         .or(from_info)?;
+
     if aof {
         return Some(Finding::ok(
             id,
@@ -110,6 +117,7 @@ fn check_persistence(server: &Server) -> Option<Finding> {
             "appendonly yes",
         ));
     }
+
     let impact = "two may hold the lock after a restart: locks are granted again, and old holders are notified at their next renewal, up to a third of \
     their TTL later. Tokens keep rising unless the server's clock goes back";
     let finding = match server.config("save") {
@@ -134,6 +142,7 @@ fn check_persistence(server: &Server) -> Option<Finding> {
         )
         .means(impact),
     };
+
     Some(finding.remedy(server.config_set("appendonly", "yes")))
 }
 
@@ -142,6 +151,7 @@ fn check_fsync(server: &Server) -> Option<Finding> {
     if server.config("appendonly")? != "yes" {
         return None;
     }
+
     let mode = server.config("appendfsync")?;
     let detail = format!("appendfsync {mode}");
     let finding = match mode {
@@ -151,6 +161,7 @@ fn check_fsync(server: &Server) -> Option<Finding> {
         _ => Finding::warning(id, "a crash of the host may forget the last half minute of grants", detail)
             .means("two may hold the lock after a crash of the server's host, if it was granted since the system last wrote, until the next renewal"),
     };
+
     Some(finding.remedy(server.config_set("appendfsync", "always")))
 }
 
@@ -159,10 +170,12 @@ fn check_disk(server: &Server) -> Option<Finding> {
     let id = "redis.disk";
     let snapshot = server.info("rdb_last_bgsave_status")?;
     let log = server.info("aof_last_write_status")?;
+
     let detail = format!("last snapshot {snapshot}, last write to the log {log}");
     if snapshot == "ok" && log == "ok" {
         return Some(Finding::ok(id, "the server can write to its disk", detail));
     }
+
     Some(
         Finding::warning(id, "the server cannot write to its disk", detail)
             .means("a restart loses what was not written, so two may hold the lock; and the server may reject all writes with MISCONF")
@@ -187,6 +200,7 @@ fn report_write(server: &Server, code: Option<&str>) -> Finding {
         Finding::danger(id, title, detail(code))
             .means("locks do not work: nothing is granted until the server takes writes again")
     };
+
     match code {
         None => Finding::ok(id, "the server takes writes", detail("OK")),
         Some(code @ "READONLY") => rejected("the server takes no writes: it is a replica", code)

@@ -21,8 +21,10 @@ pub(super) async fn check_sentinel(
     let Address::Sentinel(sentinels) = &target.address else {
         return Ok(Vec::new());
     };
+
     let watch = DeadlineWatch::new(runtime.clone());
     let primary = sentinels.find_primary(&watch).await?;
+
     let id = "sentinel.answer";
     let majority = format!("{primary:?}");
     let mut findings = Vec::new();
@@ -46,6 +48,7 @@ pub(super) async fn check_sentinel(
             .means("if half of them do not respond, no client can connect, and no failover happens"),
         });
     }
+
     findings.extend(
         check_server(
             Target {
@@ -78,11 +81,13 @@ pub(super) async fn check_cluster(
         about,
         events: EventSender::new(|_| {}),
     };
+
     let cluster = Cluster::new(
         seeds,
         NodeEventInbox::default().client_context(&key_space, &context, |_| false),
     );
     cluster.connect().await?;
+
     let nodes = cluster.primaries();
     let missing = cluster.missing_slots();
     let id = "cluster.slots";
@@ -97,6 +102,7 @@ pub(super) async fn check_cluster(
             .means("locks in these slots are unavailable; with cluster-require-full-coverage, all locks are")
             .remedy("redis-cli --cluster fix HOST:PORT")
     }];
+
     for node in nodes {
         let address = format!("{:?}", node.target.address);
         // The test lock must be in a slot of this node.
@@ -108,6 +114,7 @@ pub(super) async fn check_cluster(
                     .is_ok_and(|owner| Arc::ptr_eq(&owner, &node))
             });
         let Some(name) = name else { continue };
+
         match check_server(
             Target {
                 read_only,
@@ -135,6 +142,7 @@ pub(super) async fn check_cluster(
             ),
         }
     }
+
     cluster.close();
     Ok(findings)
 }

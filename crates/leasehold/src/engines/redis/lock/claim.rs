@@ -29,6 +29,9 @@ impl Locks {
     ) {
         let now = self.runtime.now();
         let mut claims = self.claims();
+
+        // While the replicas or the disk lag, a grant would block other clients and then fail its
+        // confirmation. So a durable claim that no server knows yet is held back.
         if request.durability != Durability::Server
             && self.is_lagging(&request.resource)
             && claims.try_defer(&request, now)
@@ -36,9 +39,14 @@ impl Locks {
             drop(claims);
             return self.claim_after_catch_up(request, options, conn);
         }
+
+        // Record the connection before sending, so that a release can follow the claim on it.
         claims.on_send(&request, &conn, now);
         let contended = claims.is_contended(&request.resource, now);
         drop(claims);
+
+        // `SET NX` does not extend its owner's lease, so only a first request can use it. On a
+        // contended lock it would probably fail, and cost an extra round trip.
         if options.first && !contended && conn.features().keeps_order {
             self.claim_natively(request, conn);
         } else {
@@ -54,6 +62,7 @@ impl Locks {
         conn: Arc<Connection>,
     ) {
         let locks = Arc::clone(self);
+
         self.when_caught_up(request.clone(), move |caught_up| {
             let may_send =
                 caught_up.and_then(|()| match locks.claims().try_resume(&request, &conn) {
@@ -62,6 +71,7 @@ impl Locks {
                         "superseded by a later request of the claim",
                     )),
                 });
+
             match may_send {
                 Ok(()) => locks.claim_by_script(request, options, conn, SendKind::Resend),
                 Err(error) => locks.fail_claim(request, conn, error),
@@ -83,6 +93,7 @@ impl Locks {
                 locks.on_native_reply(request, sent_on, values, token_offset)
             }),
         };
+
         conn.send_claim(claim, deadline);
     }
 
@@ -97,6 +108,8 @@ impl Locks {
         let outcome =
             to_replies(values).and_then(|replies| Ok(NativeOutcome::read(&replies, &value)?));
 
+        // The rejection may be a Cluster's redirect. The retry uses the script, which is also
+        // correct if the `SET` has succeeded and only the `INCR` was rejected.
         if let Ok(NativeOutcome::Set(Err(rejection)) | NativeOutcome::Refused(rejection)) = &outcome
         {
             let error = CommandError::rejected(rejection.clone(), "SET");
@@ -128,6 +141,8 @@ impl Locks {
                 let Operation::Claim(options) = request.operation else {
                     return;
                 };
+
+                // `SET NX` neither names the holder nor queues the claim. The script does both.
                 self.claims()
                     .set_contended(&request.resource, true, self.runtime.now());
                 self.claim_by_script(request, options, conn, SendKind::Resend);
@@ -146,6 +161,7 @@ impl Locks {
         if options.wait {
             self.probe_publish(&conn, &request.resource);
         }
+
         let call = claim(self.keys(&request), request.claim, request.terms, options);
         self.run(
             Script::new(request, conn, call, on_claim_reply),
@@ -165,6 +181,7 @@ impl Locks {
         let Some(token) = self.valid_token(&request.resource, counter) else {
             return self.recover_token(request, conn, None);
         };
+
         let bound = LeaseSpan::FromSend(request.terms.ttl);
         let grant = Grant {
             claim: request.claim,
@@ -172,9 +189,11 @@ impl Locks {
             spare,
             bound,
         };
+
         if request.durability == Durability::Server {
             return self.finish_claim(request, conn, Ok(ClaimReply::Granted(grant)));
         }
+
         // Show the holder to other clients while the grant is being confirmed.
         if self.claims().set_state(
             request.claim,
@@ -184,6 +203,7 @@ impl Locks {
         ) {
             self.registry_wake.notify_one();
         }
+
         let locks = Arc::clone(self);
         self.when_durable(request.clone(), move |confirmed| {
             let waits = matches!(request.operation, Operation::Claim(options) if options.wait);
@@ -193,6 +213,7 @@ impl Locks {
                 Err(error) if waits && !error.is_permanent() => LeaseSpan::FromSend(Duration::ZERO),
                 Err(error) => return locks.fail_claim(request, conn, error),
             };
+
             locks.finish_claim(
                 request,
                 conn,
@@ -215,6 +236,7 @@ impl Locks {
         incr_error: Option<CommandError>,
     ) {
         let locks = Arc::clone(self);
+
         self.runtime.spawn(async move {
             let raised = match incr_error {
                 Some(error) => Err(error.into_error(&locks.space)),
@@ -224,11 +246,14 @@ impl Locks {
                         .await
                 }
             };
+
             match (raised, request.operation) {
                 (Ok(()), Operation::Claim(options)) => {
                     locks.claim_by_script(request, options, conn, SendKind::Resend)
                 }
                 (raised, _) => {
+                    // The store has granted the lock, but no task will get it. Without a release,
+                    // it would block other clients until its lease expires.
                     let call = release(
                         locks.keys(&request),
                         request.claim,
@@ -237,6 +262,7 @@ impl Locks {
                         },
                     );
                     let released = locks.eval(&conn, &call, request.deadline).await;
+
                     let error = raised.err().unwrap_or_else(|| {
                         Error::unavailable("the store has no valid token for this claim")
                     });
@@ -265,6 +291,9 @@ impl Locks {
         let counter = reply
             .and_then(|reply| Ok(counter(reply)?))
             .map_err(|error| error.into_error(&self.space))?;
+
+        // The script returns at least the server's time, so a counter below the previous floor
+        // means that this clock went back.
         let floor = self
             .token_floor(resource)
             .fetch_max(counter, Ordering::AcqRel);
@@ -274,6 +303,7 @@ impl Locks {
                 "the store's clock went back by {skew:?}, so fencing tokens would decrease"
             )));
         }
+
         Ok(())
     }
 
@@ -287,6 +317,7 @@ impl Locks {
             Ok(reply) => reply,
             Err(error) => return self.fail_claim(request, conn, error.into_error(&self.space)),
         };
+
         let now = self.runtime.now();
         let mut claims = self.claims();
         claims.clear_in_flight(request.claim, &conn);
@@ -297,6 +328,8 @@ impl Locks {
             ClaimReply::Queued(_) => claims.set_state(request.claim, HoldState::Waiting, None, now),
             ClaimReply::Busy(_) | ClaimReply::Stale => false,
         };
+
+        // This decides whether the next claims and releases of this lock try the fast path.
         match reply {
             ClaimReply::Queued(_) | ClaimReply::Busy(_) => {
                 claims.set_contended(&request.resource, true, now)
@@ -306,14 +339,18 @@ impl Locks {
             }
             _ => {}
         }
+
         let stale = claims.take_stale_entry(request.claim, now);
         drop(claims);
+
         if wake {
             self.registry_wake.notify_one();
         }
+
         let Some(change) = stale else {
             return self.reply(&request, Reply::Claim(Ok(reply)));
         };
+
         // The registry has an older token of this claim. Correct it before replying, so that no
         // client reads the old token once the new one is known.
         let locks = Arc::clone(self);
@@ -331,10 +368,13 @@ impl Locks {
 
 fn on_claim_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, CommandError>) {
     let reply = match reply.and_then(|reply| Ok(ClaimOutcome::read(&reply)?)) {
+        // The script removes a limited number of expired queue entries per call.
         Ok(ClaimOutcome::Again) => return locks.run(script, SendKind::Resend, false),
         Ok(ClaimOutcome::Granted { counter, spare }) => {
             return locks.on_granted(script.request, script.conn, counter, spare);
         }
+
+        // A semaphore or a read-write lock is using this name.
         Ok(ClaimOutcome::Busy(holder)) if locks.is_record(&holder.record) => {
             return locks.join_record(script.request, &script.conn);
         }
@@ -346,5 +386,6 @@ fn on_claim_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
         Ok(ClaimOutcome::Stale) => Ok(ClaimReply::Stale),
         Err(error) => Err(error),
     };
+
     locks.finish_claim(script.request, script.conn, reply);
 }

@@ -77,6 +77,7 @@ impl ClaimTable {
         if open.latest != request.number {
             return false;
         }
+
         open.was_sent = true;
         open.in_flight.push(Arc::clone(conn));
         true
@@ -96,10 +97,12 @@ impl ClaimTable {
             durable_request: None,
             registered: None,
         });
+
         open.latest = request.number;
         if request.durability != Durability::Server {
             open.durable_request = Some(Box::new(request.clone()));
         }
+
         open
     }
 
@@ -121,12 +124,14 @@ impl ClaimTable {
             return Connections::new();
         };
         open.latest = request.number;
+
         let mut unique = Connections::new();
         for sent_on in open.in_flight.iter().filter(|sent_on| !sent_on.is_closed()) {
             if !unique.iter().any(|other| Arc::ptr_eq(other, sent_on)) {
                 unique.push(Arc::clone(sent_on));
             }
         }
+
         unique
     }
 
@@ -143,6 +148,7 @@ impl ClaimTable {
         let Some(open) = self.open.get_mut(&claim) else {
             return;
         };
+
         if let Some(index) = open
             .in_flight
             .iter()
@@ -195,6 +201,9 @@ impl ClaimTable {
             }
             return;
         }
+
+        // If the map stays full, the lock is not recorded. That only costs its requests a round
+        // trip, since the fast path falls back to the script.
         if self.contended.len() >= MAX_CONTENDED {
             self.contended
                 .retain(|_, at| now.since(*at) < CONTENTION_TTL);
@@ -215,11 +224,14 @@ impl ClaimTable {
         let Some(open) = self.open.get_mut(&claim) else {
             return false;
         };
+
         if open.state != Some(state) {
             open.since = now;
         }
         open.state = Some(state);
         open.token = token.or(open.token);
+
+        // If the table was dirty already, the writer has yet to run, and will see this change too.
         open.registered != Some((state, open.token)) && !std::mem::replace(&mut self.is_dirty, true)
     }
 
@@ -232,6 +244,7 @@ impl ClaimTable {
         if Some(old_token) == open.token {
             return None;
         }
+
         open.registered = Some((state, open.token));
         Some(Change {
             claim,
@@ -268,18 +281,21 @@ impl ClaimTable {
         if open.registered.is_none() {
             return false;
         }
+
         self.removed.push(claim);
         !std::mem::replace(&mut self.is_dirty, true)
     }
 
     pub(crate) fn take_delta(&mut self, now: Instant, all: bool) -> RegistryDelta {
         self.is_dirty = false;
+
         let mut changes = Vec::new();
         for (claim, open) in &mut self.open {
             let Some(state) = open.state else { continue };
             if !all && open.registered == Some((state, open.token)) {
                 continue;
             }
+
             open.registered = Some((state, open.token));
             let age = now.since(open.since);
             let token = open.token;
@@ -292,12 +308,14 @@ impl ClaimTable {
                 resource,
             });
         }
+
         let lifetime = self.max_lifetime();
         let entry_count = self
             .open
             .values()
             .filter(|open| open.registered.is_some())
             .count();
+
         RegistryDelta {
             removed: std::mem::take(&mut self.removed),
             changes,

@@ -21,11 +21,15 @@ impl Locks {
         if request.durability == Durability::Server {
             return on_done(Ok(()));
         }
+
+        // After a failover, the confirmation may reach another server than the one that granted the
+        // lock. The renewal proves that this server has the grant.
         let renewal = renew(self.keys(&request), request.claim, request.terms, 0);
         let check_held = |reply: Reply| match RenewOutcome::read(&reply) {
             Ok(RenewOutcome::Renewed { .. }) => Ok(()),
             _ => Err(lost_before_durable()),
         };
+
         self.confirm(
             request,
             vec![renewal],
@@ -39,6 +43,7 @@ impl Locks {
         request: Request,
         on_done: impl FnOnce(Result<(), Error>) + Send + 'static,
     ) {
+        // `WAIT` needs a preceding write, and raising the counter is a harmless one.
         let raise = raise(&self.keys(&request).counter);
         self.confirm(
             request,

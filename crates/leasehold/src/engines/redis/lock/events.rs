@@ -31,6 +31,7 @@ impl NodeEventInbox {
                 locks.handle_event(event);
             }
         };
+
         let channel = space.channel(context.client);
         ClientContext {
             runtime: context.runtime().clone(),
@@ -58,11 +59,13 @@ impl Locks {
             about,
             events,
         } = context;
+
         let counters = if matches!(servers, Servers::Cluster(_)) {
             SLOTS
         } else {
             1
         };
+
         let locks = Arc::new(Locks {
             servers,
             space,
@@ -83,6 +86,7 @@ impl Locks {
             closing: AtomicBool::new(false),
             permits: OnceLock::new(),
         });
+
         inbox.0.get_or_init(|| Arc::downgrade(&locks));
         locks
     }
@@ -92,13 +96,17 @@ impl Locks {
             NodeEvent::Message(message) => return self.handle_message(&message),
             NodeEvent::Connected(node, handshake) => (node, handshake),
         };
+
         if let Some(counter) = handshake.counter {
             self.token_floors[0].fetch_max(counter, Ordering::AcqRel);
         }
         self.notifications.on_connect(handshake.subscribed);
         *self.warnings.locked() = handshake.warnings;
+
+        // The server may have restarted or failed over, and lost this client's registry.
         self.registry_stale.store(true, Ordering::Release);
         self.registry_wake.notify_one();
+
         // Messages may have been missed. Collect the ids first: sending an event may finish a
         // claim, which locks the claim table.
         let is_on_node =

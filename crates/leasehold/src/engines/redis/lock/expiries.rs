@@ -41,6 +41,7 @@ impl Locks {
         if request.claim.client() != self.client {
             return;
         }
+
         let is_detached = matches!(request.operation, Operation::Renew { .. });
         let lifetime = if is_detached {
             lifetime.min(MAX_RECHECK_INTERVAL)
@@ -49,6 +50,7 @@ impl Locks {
         };
         let detached = is_detached.then(|| (request.resource.clone(), lifetime));
         let due = self.runtime.now() + lifetime + SWEEP_INTERVAL;
+
         let mut expiries = self.expiries.locked();
         expiries
             .entries
@@ -62,6 +64,7 @@ impl Locks {
 async fn sweep(locks: Arc<Locks>) {
     while !locks.is_closing() {
         locks.runtime.sleep(SWEEP_INTERVAL).await;
+
         let now = locks.runtime.now();
         let due: Vec<(ClaimId, Expiry)> = {
             let mut expiries = locks.expiries.locked();
@@ -69,6 +72,7 @@ async fn sweep(locks: Arc<Locks>) {
                 expiries.is_sweeping = false;
                 return;
             }
+
             let due = expiries
                 .entries
                 .iter()
@@ -76,6 +80,7 @@ async fn sweep(locks: Arc<Locks>) {
             due.map(|(claim, expiry)| (*claim, expiry.clone()))
                 .collect()
         };
+
         for batch in due.chunks(MAX_CONCURRENCY) {
             remove_ended(&locks, batch).await;
         }
@@ -88,6 +93,7 @@ async fn remove_ended(locks: &Locks, due: &[(ClaimId, Expiry)]) {
             .map(|(claim, expiry)| has_ended(locks, *claim, expiry)),
     )
     .await;
+
     let mut ended = Vec::new();
     for ((claim, expiry), has_ended) in due.iter().zip(checks) {
         let mut expiries = locks.expiries.locked();
@@ -95,15 +101,19 @@ async fn remove_ended(locks: &Locks, due: &[(ClaimId, Expiry)]) {
         let Some(entry) = expiries.entries.get_mut(claim).filter(|it| *it == expiry) else {
             continue;
         };
+
         match &expiry.detached {
             Some((_, interval)) if !has_ended => entry.due = locks.runtime.now() + *interval,
             _ => ended.push((*claim, expiry)),
         }
     }
+
+    // If the removal fails, the entries stay due, and the next sweep retries it.
     let claims: Vec<ClaimId> = ended.iter().map(|(claim, _)| *claim).collect();
     if claims.is_empty() || !registry::remove(locks, &claims).await {
         return;
     }
+
     let entries = &mut locks.expiries.locked().entries;
     for (claim, expiry) in ended {
         if entries.get(&claim) == Some(expiry) {
@@ -117,13 +127,16 @@ async fn has_ended(locks: &Locks, claim: ClaimId, expiry: &Expiry) -> bool {
     let Some((resource, _)) = &expiry.detached else {
         return true;
     };
+
     let Ok(node) = locks.servers.node_for(locks.slot(resource)) else {
         return false;
     };
+
     // Avoid the connection for renewals, which hundreds of reads would delay.
     let Ok(conn) = node.read_connection().await else {
         return false;
     };
+
     let read = read_lock(
         locks,
         &conn,
@@ -131,9 +144,12 @@ async fn has_ended(locks: &Locks, claim: ClaimId, expiry: &Expiry) -> bool {
         locks.runtime.now() + IO_TIMEOUT,
     );
     let Ok(view) = read.await else { return false };
+
     let Record::Foreign(value) = &view.holder.record else {
         return view.holder.record.claim() != Some(claim);
     };
+
+    // The value is not a mutex's, but it may be a record with permits, or a Redlock vote.
     let has_permits = permits::inspect(resource, value, view.now_us).is_some_and(|lock| {
         lock.holders
             .iter()

@@ -18,8 +18,10 @@ pub(crate) async fn read(locks: &Locks, deadline: Instant) -> Result<String, Err
     if !locks.rejects_info.load(Ordering::Relaxed) {
         commands.extend(["server", "commandstats"].map(|part| cmd("INFO").arg(part).clone()));
     }
+
     let connection = locks.servers.node_for(None)?.read_connection().await?;
     let results = to_replies(connection.request(&commands, deadline).await);
+
     let mut generation = String::new();
     for reply in results.map_err(|error| error.into_error(&locks.space))? {
         match reply {
@@ -36,5 +38,6 @@ pub(crate) async fn read(locks: &Locks, deadline: Instant) -> Result<String, Err
             _ => {}
         }
     }
+
     Ok(generation)
 }

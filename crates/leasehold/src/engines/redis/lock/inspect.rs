@@ -56,6 +56,7 @@ pub(crate) async fn inspect_lock(
         .servers
         .node_for(locks.slot(&resource))?
         .driver_conn()?;
+
     let read = async {
         let view = read_lock(locks, &conn, locks.space.keys(&resource), deadline).await?;
         let claims = view
@@ -64,13 +65,16 @@ pub(crate) async fn inspect_lock(
             .claim()
             .into_iter()
             .chain(view.waiters.iter().map(|waiter| waiter.claim));
+
         let registries = match locks.servers.main_conn() {
             Ok(main) => read_registries(locks, &main, claims, deadline).await?,
-            // They are on another Cluster node. Show the lock without client info.
+            // The registries are on an unreachable Cluster node. Show the lock without client info.
             Err(_) => Registries::new(),
         };
+
         Ok((view, registries))
     };
+
     let (view, registries) = read
         .await
         .map_err(|error: CommandError| error.into_error(&locks.space))?;
@@ -84,16 +88,20 @@ pub(crate) async fn list_locks(
 ) -> Result<(Vec<Inspection>, Usage), Error> {
     let progress = &locks.events.monitoring().list_progress;
     *progress.locked() = (0, 0);
+
     let runtime = &locks.runtime;
     let timeout = deadline.since(locks.runtime.now());
     let main = locks.servers.node_for(None)?.read_connection().await?;
     let registries = read_all_registries(locks, &main, timeout).await;
     let registries = registries.map_err(|error| error.into_error(&locks.space))?;
+
+    // The registries name the locks in use, so no scan of the keyspace is needed.
     let claims = registries
         .values()
         .flat_map(|registry| registry.claims.values());
     let resources: BTreeSet<ResourceName> = claims.map(|entry| entry.resource.clone()).collect();
     let total = resources.len();
+
     let views = resources.into_iter().map(|resource| async {
         let read = async {
             let conn = locks
@@ -107,6 +115,7 @@ pub(crate) async fn list_locks(
         };
         (read.await, resource)
     });
+
     let mut views = stream::iter(views).buffered(MAX_CONCURRENCY);
     let mut inspections = Vec::new();
     while let Some((view, resource)) = views.next().await {
@@ -118,6 +127,8 @@ pub(crate) async fn list_locks(
         });
         *progress.locked() = (inspections.len(), total);
     }
+
+    // A registry lags behind its client, so some of these locks are free by now.
     inspections.retain(|lock| !lock.holders.is_empty() || !lock.waiters.is_empty());
     Ok((inspections, collect_usage(&registries)))
 }
@@ -140,6 +151,7 @@ fn unreachable_lock(resource: ResourceName, registries: &Registries) -> Inspecti
             if entry.resource != lock.resource {
                 continue;
             }
+
             let info = ClaimInfo {
                 claim: Some(*claim),
                 token: entry.token,
@@ -147,6 +159,7 @@ fn unreachable_lock(resource: ResourceName, registries: &Registries) -> Inspecti
                 state: ClaimState::Unreachable,
                 ..ClaimInfo::default()
             };
+
             let is_waiter = entry.state == HoldState::Waiting;
             if is_waiter {
                 lock.waiters.push(info)
@@ -155,6 +168,7 @@ fn unreachable_lock(resource: ResourceName, registries: &Registries) -> Inspecti
             }
         }
     }
+
     lock
 }
 
@@ -179,6 +193,7 @@ pub(crate) async fn read_lock(
             reply => return Ok(LockView::read(&reply?)?),
         }
     }
+
     Ok(LockView::read(
         &read_without_script(locks, conn, &keys, deadline).await?,
     )?)
@@ -202,11 +217,13 @@ async fn read_without_script(
             .clone(),
         cmd("HGETALL").arg(&keys.places).clone(),
     ];
+
     let time = conn.request(&[cmd("TIME")], deadline);
     let results = pipeline(locks, conn, commands, deadline).await?;
     let [value, pttl, Reply::List(queue), Reply::List(entries)] = &results[..] else {
         return Err(CommandError::Unknown);
     };
+
     let int_at = |reply: &Reply, index: usize| match reply {
         Reply::Bytes(text) => str::from_utf8(text)
             .ok()?
@@ -216,17 +233,20 @@ async fn read_without_script(
             .ok(),
         _ => None,
     };
+
     let time = match to_replies(time.await)?.pop() {
         Some(Reply::List(time)) if time.len() == 2 => int_at(&time[0], 0).zip(int_at(&time[1], 0)),
         _ => None,
     };
     let local_time = || locks.runtime.wall_micros().cast_signed();
     let now_us = time.map_or_else(local_time, |(seconds, micros)| seconds * 1_000_000 + micros);
+
     let waiters = queue.iter().filter_map(|claim| {
         let entry = entries.chunks_exact(2).find(|pair| pair[0] == *claim)?;
         let left_us = int_at(&entry[1], 1)? - now_us;
         (left_us > 0).then(|| [claim.clone(), Reply::Int(left_us)])
     });
+
     let value = if *value == Reply::Nil {
         Reply::Bytes(Vec::new())
     } else {
@@ -253,6 +273,7 @@ pub(crate) async fn read_registries(
         by_client.entry(claim.client()).or_default().push(claim);
     }
     let clients: Vec<(u64, Vec<ClaimId>)> = by_client.into_iter().collect();
+
     let commands = clients.iter().map(|(client, claims)| {
         let mut read = cmd("HMGET");
         read.arg(locks.space.client(*client)).arg("about");
@@ -262,6 +283,7 @@ pub(crate) async fn read_registries(
         read
     });
     let results = pipeline(locks, conn, commands.collect(), deadline).await?;
+
     let registries = clients
         .into_iter()
         .zip(results)
@@ -276,6 +298,7 @@ pub(crate) async fn read_registries(
                 .zip(values);
             (client, parse_registry(client, fields))
         });
+
     Ok(registries.collect())
 }
 
@@ -285,17 +308,20 @@ pub(crate) async fn read_all_registries(
     timeout: Duration,
 ) -> Result<Registries, CommandError> {
     let deadline = |factor| locks.runtime.now() + timeout * factor;
+
     let mut range = cmd("ZRANGE");
     range.arg(locks.space.clients()).arg(0).arg(-1);
     let Some(Reply::List(members)) = pipeline(locks, conn, vec![range], deadline(1)).await?.pop()
     else {
         return Ok(Registries::new());
     };
+
     let parse_client = |member: Reply| match member {
         Reply::Bytes(text) => u64::from_str_radix(std::str::from_utf8(&text).ok()?, 16).ok(),
         _ => None,
     };
     let clients: Vec<u64> = members.into_iter().filter_map(parse_client).collect();
+
     let mut results = Vec::with_capacity(clients.len());
     for batch in clients.chunks(REGISTRY_BATCH_SIZE) {
         let commands = batch
@@ -304,6 +330,7 @@ pub(crate) async fn read_all_registries(
         let deadline = deadline(REGISTRY_TIMEOUT_FACTOR);
         results.extend(pipeline(locks, conn, commands.collect(), deadline).await?);
     }
+
     let registries = clients.into_iter().zip(results).map(|(client, reply)| {
         let Reply::List(items) = reply else {
             return (client, Registry::default());
@@ -313,6 +340,7 @@ pub(crate) async fn read_all_registries(
             .map(|pair| (pair[0].clone(), pair[1].clone()));
         (client, parse_registry(client, fields))
     });
+
     Ok(registries.collect())
 }
 
@@ -325,6 +353,7 @@ async fn pipeline(
     if commands.is_empty() {
         return Ok(Vec::new());
     }
+
     let mut conn = Arc::clone(conn);
     let mut redirects = 0;
     loop {
@@ -335,6 +364,7 @@ async fn pipeline(
         else {
             return Ok(replies);
         };
+
         let error = CommandError::rejected(rejection.clone(), "HGETALL");
         conn = locks
             .follow_redirect(error, &conn, redirects, deadline)
@@ -349,6 +379,7 @@ fn parse_registry(client: u64, fields: impl Iterator<Item = (Reply, Reply)>) -> 
         let (Reply::Bytes(field), Reply::Bytes(value)) = (field, value) else {
             continue;
         };
+
         if field == b"about" {
             registry.info = StoredClient::from_json(&value);
         } else if let Some(claim) = registry_claim(client, &field)
@@ -357,6 +388,7 @@ fn parse_registry(client: u64, fields: impl Iterator<Item = (Reply, Reply)>) -> 
             registry.claims.insert(claim, entry);
         }
     }
+
     registry
 }
 
@@ -366,13 +398,18 @@ fn to_inspection(resource: ResourceName, view: &LockView, registries: &Registrie
     {
         return lock;
     }
+
     let describe = |claim, lease_left| ClaimInfo {
         lease_left,
         ..claim_info(registries, &resource, claim, view.now_us)
     };
+
     let ttl = view.holder.left;
     let holder = match &view.holder.record {
         Record::Free => None,
+
+        // The key outlives the lease by the lock delay. Once only that is left, the lease has
+        // expired.
         Record::Held(claim, delay) if ttl.is_some_and(|left| left <= *delay) => Some(ClaimInfo {
             state: ClaimState::Cooldown,
             ..describe(*claim, ttl)
@@ -395,10 +432,12 @@ fn to_inspection(resource: ResourceName, view: &LockView, registries: &Registrie
             })
         }
     };
+
     let waiters = view.waiters.iter().map(|waiter| ClaimInfo {
         token: None,
         ..describe(waiter.claim, Some(waiter.left))
     });
+
     let holders = holder.into_iter().collect();
     let waiters = waiters.collect();
     Inspection {
@@ -422,6 +461,7 @@ pub(crate) fn claim_info(
     let age = |entry: &RegistryEntry| {
         Duration::from_millis((now_us / 1000).saturating_sub(entry.since_ms))
     };
+
     ClaimInfo {
         claim: Some(claim),
         token: entry.and_then(|entry| entry.token),

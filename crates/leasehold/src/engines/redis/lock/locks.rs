@@ -127,6 +127,9 @@ impl Locks {
         if self.is_for_permits(&request) {
             return self.send_to_permits(request);
         }
+
+        // Renewals always use the driver's connection, which works even while the caller's runtime
+        // is blocked.
         let conn = self
             .servers
             .node_for(self.slot(&request.resource))
@@ -134,7 +137,9 @@ impl Locks {
                 Operation::Renew { .. } => node.driver_conn(),
                 _ => node.connection(request.awaited),
             });
+
         match (request.operation, conn) {
+            // A release gets the error too: it can still use a connection that carries its claim.
             (Operation::Release(mode), conn) => return self.release(request, mode, conn),
             (_, Err(error)) => return reject(&request, error),
             (Operation::Claim(options), Ok(conn)) => self.claim(request, options, conn),
@@ -145,6 +150,7 @@ impl Locks {
                 self.run(script, SendKind::First, false);
             }
         }
+
         None
     }
 
@@ -185,11 +191,13 @@ impl Locks {
         } else {
             self.init_slot(&script.conn, &script.request.resource);
         }
+
         let locks = Arc::clone(self);
         let conn = Arc::clone(&script.conn);
         let deadline = script.request.deadline;
         let resend = (kind == SendKind::Resend).then(|| script.request.clone());
         let on_reply = Box::new(move |values| locks.on_script_reply(script, values, by_source));
+
         match resend {
             None => self.submit(&conn, &commands, deadline, on_reply),
             Some(request) => self.resubmit(&conn, &commands, &request, on_reply),
@@ -203,6 +211,7 @@ impl Locks {
         by_source: bool,
     ) {
         match single_reply(values, script.call.script.name) {
+            // The server has not cached the script, so it executed nothing, and a resend is safe.
             Err(error) if error.has_code("NOSCRIPT") && !by_source => {
                 self.run(script, SendKind::Resend, true)
             }
@@ -244,6 +253,8 @@ impl Locks {
             Some(on_reply)
         };
         drop(claims);
+
+        // The callback may lock the claim table, so it runs only after the mutex is released.
         if let Some(on_reply) = unsent {
             on_reply(Err(NoReply::Unknown));
         }
@@ -268,8 +279,10 @@ impl Locks {
         setup: impl Fn(&Arc<Connection>),
     ) -> Result<WireReply, CommandError> {
         let name = call.script.name;
+
         // The originating request may be overdue, and an overdue request closes its connection.
         let deadline = deadline.max(self.runtime.now() + IO_TIMEOUT);
+
         let mut conn = Arc::clone(conn);
         let mut by_source = false;
         let mut redirects = 0;
@@ -301,6 +314,7 @@ impl Locks {
             .servers
             .main_conn()
             .map_err(|_| CommandError::NotSent)?;
+
         if request.claim.client() == self.client {
             // The client may exit before the registry writer has stored its info.
             let header = ClientRegistry {
@@ -311,9 +325,11 @@ impl Locks {
             let call = leasehold_wire::registry(&self.space, header, &[], &[]);
             self.eval(conn, &call, request.deadline).await?;
         }
+
         // Mark it first, so that the registry writer does not overwrite it with an ordinary entry.
         let token = self.claims().mark_detached(request.claim);
         self.unregister_after(request, life);
+
         let hold = Detach {
             claim: request.claim,
             life,
@@ -329,6 +345,7 @@ impl Locks {
     pub(crate) fn unregister_claim(self: &Arc<Locks>, claim: ClaimId) {
         let locks = Arc::clone(self);
         let call = forget(&self.space, claim.client(), Some(claim));
+
         self.runtime.spawn(async move {
             if let Ok(conn) = locks.servers.main_conn() {
                 // A failure is harmless: a hold is only shown if the lock's key names it.
@@ -355,18 +372,21 @@ fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
             tokens,
         }) => (others_wait, tokens),
         Ok(RenewOutcome::Lost) => {
-            // Another client's claim may be in a permit record. The request does not show that.
+            // A request for another client's claim does not say which kind of claim it names, so
+            // the claim may still be in a record with permits.
             let may_have_permits =
                 locks.permits.get().is_some() && locks.claims().resource(request.claim).is_none();
             let reply = match may_have_permits {
                 true => locks.send_to_permits(request.clone()),
                 false => Some(Reply::Renew(Ok(RenewReply::Lost))),
             };
+
             return reply
                 .into_iter()
                 .for_each(|reply| locks.reply(&request, reply));
         }
         Ok(RenewOutcome::Free) => {
+            // The renewal script never grants, so the next waiter needs a separate request.
             locks.reply(&request, Reply::Renew(Ok(RenewReply::Lost)));
             return locks.grant_next(request, conn);
         }
@@ -374,6 +394,7 @@ fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
             return locks.reply(&request, request.refuse(error.into_error(&locks.space)));
         }
     };
+
     let Operation::Renew {
         detached,
         tokens: wanted,
@@ -381,24 +402,31 @@ fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
     else {
         return;
     };
+
     let block = locks.token_block(&request.resource, tokens);
     let renewed = Renewed {
         bound: LeaseSpan::FromSend(request.terms.ttl),
         block,
         others_wait,
     };
+
     let durable = request.durability != Durability::Server;
-    if !detached && !durable && (block.is_some() || wanted == 0) {
+    let has_wanted_tokens = block.is_some() || wanted == 0;
+    if !detached && !durable && has_wanted_tokens {
         return locks.reply(&request, Reply::Renew(Ok(RenewReply::Renewed(renewed))));
     }
+
+    // The remaining cases need further round trips before the reply.
     let locks = Arc::clone(locks);
     locks.runtime.clone().spawn(async move {
+        // The counter is missing or below the floor, as after a loss of data.
         if block.is_none() && wanted > 0 {
             // If this fails, the next renewal that requests tokens retries.
             let _ = locks
                 .raise_counter(&conn, &request.resource, request.deadline)
                 .await;
         }
+
         let life = request.terms.ttl + request.terms.lock_delay;
         let stored = if detached {
             locks.register_detached(&request, life).await
@@ -408,6 +436,7 @@ fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
         if let Err(error) = stored {
             return locks.reply(&request, request.refuse(error.into_error(&locks.space)));
         }
+
         let replier = Arc::clone(&locks);
         locks.when_durable(request.clone(), move |confirmed| {
             let reply = confirmed.map(|()| RenewReply::Renewed(renewed));
@@ -434,6 +463,7 @@ impl Locks {
     pub(crate) fn grant_next(self: &Arc<Locks>, mut request: Request, conn: Arc<Connection>) {
         // The renewal's reply may have been late, and an overdue request closes its connection.
         request.deadline = request.deadline.max(self.runtime.now() + IO_TIMEOUT);
+
         let dummy = ClaimId::new(self.client, self.runtime.random());
         let call = release(
             self.keys(&request),
@@ -442,6 +472,7 @@ impl Locks {
                 keep: Duration::ZERO,
             },
         );
+
         let handler = |_: &Arc<Locks>, _: Script, _: Result<WireReply, CommandError>| {};
         self.run(
             Script::new(request, conn, call, handler),

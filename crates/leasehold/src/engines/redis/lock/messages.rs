@@ -25,8 +25,11 @@ impl Locks {
                 let Some(resource) = self.claims().resource(claim) else {
                     return;
                 };
+
                 match self.valid_token(&resource, counter) {
                     Some(token) => {
+                        // The grant expires when the queue entry would have, so its lease counts
+                        // from the request that last refreshed that entry.
                         let bound = LeaseSpan::FromClaim(request_no);
                         self.on_pushed_grant(Grant {
                             claim,
@@ -52,12 +55,17 @@ impl Locks {
         let wake = claims.set_state(claim, HoldState::Held, Some(grant.token), now);
         let durable = claims.durable_request(claim);
         drop(claims);
+
         if wake {
             self.registry_wake.notify_one();
         }
+
         let Some(mut request) = durable else {
             return self.events.send(Event::Granted(grant));
         };
+
+        // The stored request may be overdue by now. The server grants only a queue entry that has
+        // at least this margin left.
         request.deadline = now + request.terms.place_margin;
         let events = self.events.clone();
         self.when_durable(request, move |confirmed| {
@@ -79,6 +87,7 @@ impl Locks {
                     .raise_counter(&conn, &resource, locks.runtime.now() + IO_TIMEOUT)
                     .await;
             }
+
             locks.events.send(Event::AskAgain(claim));
         });
     }

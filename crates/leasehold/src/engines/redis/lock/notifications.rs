@@ -43,6 +43,7 @@ impl Locks {
         if self.events.is_read_only() || self.notifications.is_probed.swap(true, Ordering::AcqRel) {
             return;
         }
+
         let command = eval_cmd(&probe::publish(self.space.keys(resource)), true);
         let locks = Arc::clone(self);
         let on_reply = Box::new(move |values| {
@@ -58,6 +59,7 @@ impl Locks {
                 Err(_) => is_probed.store(false, Ordering::Release),
             }
         });
+
         if conn
             .send(&[command], self.runtime.now() + IO_TIMEOUT, on_reply)
             .is_err()
@@ -72,13 +74,15 @@ impl Locks {
             matches!(holder.record, Record::Foreign(_)) && !self.is_record(&holder.record);
         // The waiter retries anyway when the lease expires.
         let expires_soon = holder.left.is_some_and(|left| left <= POLL_INTERVAL);
-        if expires_soon || !is_foreign && self.notifications.are_delivered() {
+        if expires_soon || (!is_foreign && self.notifications.are_delivered()) {
             return;
         }
+
         let locks = Arc::clone(self);
         let request = request.clone();
         self.runtime.spawn(async move {
             locks.runtime.sleep(POLL_INTERVAL).await;
+
             // A later request has its own timer.
             let is_latest = locks.claims().is_latest(&request);
             if is_latest {

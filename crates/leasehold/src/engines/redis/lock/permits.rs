@@ -73,6 +73,7 @@ impl Locks {
         let (Some(permits), Ok(text)) = (self.permits.get(), std::str::from_utf8(message)) else {
             return;
         };
+
         match Notification::parse(text) {
             // The claim's next request gets its reply once the grant is durable.
             Some(Event::Granted(grant)) if self.claims().durable_request(grant.claim).is_some() => {
@@ -93,6 +94,7 @@ impl Locks {
                 Error::unsupported("more than one permit per resource"),
             );
         };
+
         let detach_for = match request.operation {
             Operation::Claim(_) => {
                 // Register the claim so that `list` finds the lock. The details are in the record.
@@ -101,6 +103,7 @@ impl Locks {
                 if self.claims().register(&request, state, None, now) {
                     self.registry_wake.notify_one();
                 }
+
                 let is_durable = request.durability != Durability::Server;
                 if is_durable
                     && self.is_lagging(&request.resource)
@@ -109,6 +112,7 @@ impl Locks {
                     self.claim_permits_once_durable(engine, request);
                     return None;
                 }
+
                 None
             }
             Operation::Renew { detached: true, .. } => {
@@ -122,9 +126,12 @@ impl Locks {
             }
             _ => None,
         };
+
         let Some(life) = detach_for else {
             return engine.send(request);
         };
+
+        // The hold or its cooldown outlives this client, and so must its registry entry.
         let locks = Arc::clone(self);
         self.runtime.spawn(async move {
             let reply = match (
@@ -141,6 +148,7 @@ impl Locks {
                 locks.reply(&request, reply);
             }
         });
+
         None
     }
 
@@ -150,8 +158,10 @@ impl Locks {
         let locks = Arc::clone(self);
         let (sender, confirmed) = tokio::sync::oneshot::channel();
         self.when_caught_up(request.clone(), |result| drop(sender.send(result)));
+
         self.runtime.spawn(async move {
             let confirmed = confirmed.await.unwrap_or_else(|_| Err(closed_error()));
+
             // Sent under this lock, so that the claim cannot follow its own release.
             let claims = locks.claims();
             let reply = match confirmed {
@@ -162,6 +172,7 @@ impl Locks {
                 Err(error) => Some(request.refuse(error)),
             };
             drop(claims);
+
             if let Some(reply) = reply {
                 locks.reply(&request, reply);
             }
@@ -173,6 +184,7 @@ impl Locks {
         let now = self.runtime.now();
         let mut claims = self.claims();
         claims.clear_in_flight(request.claim, conn);
+
         // Send while holding the mutex that any later request of the claim takes before it is sent:
         // a claim must never follow its own release.
         let reply = match self.permits.get() {
@@ -189,6 +201,7 @@ impl Locks {
             ),
         };
         drop(claims);
+
         if let Some(reply) = reply {
             self.reply(&request, reply);
         }
@@ -210,13 +223,16 @@ impl RedisRecords {
     ) -> Result<T, Error> {
         let locks = self.locks()?;
         let conn = locks.servers.node_for(locks.slot(name))?.driver_conn()?;
+
         locks.init_slot(&conn, name);
         locks.probe_publish(&conn, name);
+
         let call = locks.declare_keys(call(&locks));
         let raise = |conn: &_| locks.init_slot(conn, name);
         let reply = locks
             .eval_with_setup(&conn, &call, locks.runtime.now() + IO_TIMEOUT, raise)
             .await;
+
         reply
             .and_then(|reply| Ok(parse(&reply)?))
             .map_err(|error| error.into_error(&locks.space))
@@ -234,6 +250,7 @@ impl RedisRecords {
             spare: 0,
             ..options
         };
+
         loop {
             let call =
                 |locks: &Locks| claim(locks.keys(request), request.claim, request.terms, options);
@@ -308,12 +325,14 @@ impl RecordStore for RedisRecords {
             .and_then(|life| life.parse().ok())
             .unwrap_or(0);
         let place_life = Duration::from_micros(micros);
+
         let new = NewRecord {
             text,
             life: record_ttl(text),
             place: entry,
             place_life,
         };
+
         let call = |locks: &Locks| create(locks.space.keys(name), new);
         let outcome = self.call(name, call, RecordOutcome::read).await?;
         Ok(match outcome {
@@ -331,6 +350,7 @@ impl RecordStore for RedisRecords {
             text,
             notifications,
         } = change;
+
         let base_us = time_base.map(|base| base.as_nanos() / 1000);
         let new = RecordSwap {
             write: version,
@@ -344,6 +364,7 @@ impl RecordStore for RedisRecords {
             text: &notification.message,
             token: notification.token_offset,
         });
+
         let call = |locks: &Locks| swap(locks.space.keys(name), new, messages);
         let outcome = self.call(name, call, RecordOutcome::read).await?;
         Ok(match outcome {
@@ -371,6 +392,7 @@ impl RecordStore for RedisRecords {
     async fn load_durable(&self, request: &Request) -> Result<Stored, Error> {
         let locks = self.locks()?;
         let (sender, confirmed) = tokio::sync::oneshot::channel();
+
         let empty = NewRecord {
             text: "",
             life: Duration::ZERO,
@@ -378,12 +400,14 @@ impl RecordStore for RedisRecords {
             place_life: Duration::ZERO,
         };
         let read = create(locks.keys(request), empty);
+
         // The receiver may have been dropped.
         locks.read_durably(
             request.clone(),
             read,
             Box::new(|reply| drop(sender.send(reply))),
         );
+
         let reply = confirmed.await.unwrap_or_else(|_| Err(closed_error()))?;
         Ok(match RecordOutcome::read(&reply) {
             Ok(RecordOutcome::Found(found)) => to_stored(found),
@@ -416,6 +440,7 @@ fn record_ttl(text: &str) -> Duration {
     let Ok(record) = Record::read(text, BASE, 1) else {
         return Duration::ZERO;
     };
+
     let holds = record
         .holds
         .iter()
@@ -427,6 +452,8 @@ fn record_ttl(text: &str) -> Duration {
 fn to_stored(found: FoundRecord) -> Stored {
     let instant = |micros: u64| Instant::from_nanos(micros.saturating_mul(1000));
     let now = instant(found.now_us);
+
+    // A missing key has no time left, unlike a foreign client's empty string.
     if found.value.is_empty() && found.left == Some(Duration::ZERO) {
         return Stored {
             now,
@@ -434,6 +461,8 @@ fn to_stored(found: FoundRecord) -> Stored {
             ..Stored::absent()
         };
     }
+
+    // Any value but a record belongs to a mutex or to a foreign client, and blocks the lock.
     let Some(value) = RecordValue::read(&found.value) else {
         let holder = LockValue::read(&found.value).claim();
         let blocker = Some(Blocker {
@@ -447,6 +476,7 @@ fn to_stored(found: FoundRecord) -> Stored {
             ..Stored::absent()
         };
     };
+
     let version = value.write;
     let token_base = value.token_base;
     let time_base = instant(value.base_us);

@@ -32,11 +32,14 @@ impl Locks {
             let Some(next) = cluster.follow(&redirect, rejected).await else {
                 return (script.handler)(&locks, script, Err(CommandError::NotSent));
             };
+
+            // A later release must follow the claim on its new connection.
             if matches!(script.request.operation, Operation::Claim(_)) {
                 locks
                     .claims()
                     .reroute(script.request.claim, &script.conn, &next.conn);
             }
+
             script.conn = next.conn;
             script.asking = next.asking;
             script.redirects += 1;
@@ -56,6 +59,7 @@ impl Locks {
         let Some((cluster, redirect)) = self.servers.on_rejection(conn, &error) else {
             return Err(error);
         };
+
         let rejected = Redirected {
             conn,
             redirects,
@@ -73,6 +77,7 @@ impl Locks {
         {
             return;
         }
+
         // Send the source, since the server may not have the script cached.
         let raise = eval_cmd(&raise(&self.space.keys(resource).counter), true);
         let locks = Arc::clone(self);
@@ -85,10 +90,11 @@ impl Locks {
                         .token_floor(&resource)
                         .fetch_max(counter, Ordering::AcqRel);
                 }
-                // The next request raises it.
+                // The next request in this slot tries again to raise the counter.
                 _ => sent_on.forget_slot(locks.slot(&resource)),
             },
         );
+
         // If this cannot be sent, neither can the request that follows it.
         let _ = conn.send(&[raise], self.runtime.now() + IO_TIMEOUT, on_reply);
     }

@@ -29,18 +29,22 @@ pub(crate) async fn run_writer(locks: Arc<Locks>) {
     let mut refresh_at = Instant::FAR;
     let mut last_write = None;
     let usage = &locks.events.monitoring().usage;
+
     loop {
         let woken = pin!(locks.registry_wake.notified());
         let counts = pin!(usage.changed.notified());
         runtime
             .timeout_at(refresh_at.min(usage.report_due()), select(woken, counts))
             .await;
+
+        // The changes of one interval share a write, and most short holds are never written at all.
         if let Some(last) = last_write {
             runtime.sleep_until(last + WRITE_INTERVAL).await;
         }
         if locks.is_closing() {
             return;
         }
+
         let now = runtime.now();
         let has_counts = usage.update_report(now);
         let Ok(conn) = locks.servers.main_conn() else {
@@ -48,18 +52,23 @@ pub(crate) async fn run_writer(locks: Arc<Locks>) {
             refresh_at = Instant::FAR;
             continue;
         };
+
         let write_all = locks.registry_stale.swap(false, Ordering::AcqRel);
         let delta = locks.claims().take_delta(now, write_all);
         let is_due = now >= refresh_at && delta.lifetime.is_some();
-        if delta.removed.is_empty() && delta.changes.is_empty() && !is_due && !has_counts {
+        let is_unchanged = delta.removed.is_empty() && delta.changes.is_empty();
+        if is_unchanged && !is_due && !has_counts {
             refresh_at = delta.lifetime.map_or(Instant::FAR, |_| refresh_at);
             continue;
         }
+
         last_write = Some(now);
         refresh_at = delta.lifetime.map_or(Instant::FAR, |life| now + life / 3);
         let max_ttl = delta.lifetime.max(has_counts.then_some(MIN_USAGE_TTL));
+
         match write_delta(&locks, &conn, &delta, max_ttl).await {
-            // One field is the client info, so entries are missing.
+            // A complete registry has one field per entry, and one for the client info. With fewer
+            // fields, the server has lost entries.
             Ok(Some(fields)) if fields <= delta.entry_count => {
                 locks.registry_stale.store(true, Ordering::Release);
                 refresh_at = now + WRITE_INTERVAL;
@@ -81,6 +90,8 @@ async fn write_delta(
     max_ttl: Option<Duration>,
 ) -> Result<Option<usize>, CommandError> {
     let space = &locks.space;
+
+    // There is no holder, waiter or count left to show.
     let Some(max_ttl) = max_ttl else {
         let call = forget(space, locks.client, None);
         return locks
@@ -88,14 +99,17 @@ async fn write_delta(
             .await
             .map(|_| None);
     };
+
     let info = locks.client_info();
     let mut removed = delta.removed.as_slice();
     let mut changes = delta.changes.as_slice();
+
     loop {
         // Write nothing after the registry was removed.
         if locks.is_closing() {
             return Ok(None);
         }
+
         let to_remove = take_batch(&mut removed);
         let to_write = take_batch(&mut changes);
         let header = ClientRegistry {
@@ -107,6 +121,7 @@ async fn write_delta(
         let reply = locks
             .eval(conn, &call, locks.runtime.now() + IO_TIMEOUT)
             .await?;
+
         if removed.is_empty() && changes.is_empty() {
             return Ok(Some(
                 leasehold_wire::counter(reply)?
@@ -131,10 +146,13 @@ pub(crate) async fn write_entry(locks: &Locks, change: Change, deadline: Instant
         about: &locks.client_info(),
     };
     let call = registry(&locks.space, header, &[], &[change]);
+
     let written = match locks.servers.main_conn() {
         Ok(conn) => locks.eval(&conn, &call, deadline).await.is_ok(),
         Err(_) => false,
     };
+
+    // The claim table already counts the entry as written, so only a full rewrite repairs it.
     if !written {
         locks.registry_stale.store(true, Ordering::Release);
         locks.registry_wake.notify_one();
@@ -146,6 +164,7 @@ pub(crate) async fn remove(locks: &Locks, claims: &[ClaimId]) -> bool {
     let (Ok(conn), false) = (locks.servers.main_conn(), locks.is_closing()) else {
         return false;
     };
+
     // The script never shortens a registry's TTL.
     let header = ClientRegistry {
         client: locks.client,
@@ -153,6 +172,7 @@ pub(crate) async fn remove(locks: &Locks, claims: &[ClaimId]) -> bool {
         about: &locks.client_info(),
     };
     let call = registry(&locks.space, header, claims, &[]);
+
     locks
         .eval(&conn, &call, locks.runtime.now() + IO_TIMEOUT)
         .await
@@ -172,6 +192,7 @@ pub(crate) async fn deregister(locks: &Locks) -> Result<(), Error> {
     let Ok(conn) = locks.servers.main_conn() else {
         return Ok(());
     };
+
     let call = forget(&locks.space, locks.client, None);
     let reply = locks
         .eval(&conn, &call, locks.runtime.now() + IO_TIMEOUT)

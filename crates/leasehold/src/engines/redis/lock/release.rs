@@ -63,6 +63,7 @@ impl Locks {
             let call = release(self.keys(&request), request.claim, mode);
             self.release_by_script(&conns, request, call);
         }
+
         None
     }
 
@@ -78,6 +79,7 @@ impl Locks {
             claim: request.claim,
             on_reply: Box::new(move |values| locks.on_plain_reply(request, sent_on, values)),
         };
+
         conn.send_release(release, deadline);
     }
 
@@ -102,6 +104,7 @@ impl Locks {
                 best: Mutex::default(),
             })
         });
+
         for (conn, (request, call)) in conns.iter().zip(repeat_n((request, call), conns.len())) {
             let script = Script::new(request, Arc::clone(conn), call, on_released);
             self.run(
@@ -113,6 +116,7 @@ impl Locks {
                 false,
             );
         }
+
         if conns.len() > 1 {
             // The claim was written, so write its release too, even if the caller's runtime exits.
             conns.iter().for_each(|conn| conn.flush());
@@ -122,9 +126,13 @@ impl Locks {
 
 fn on_released(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, CommandError>) {
     let outcome = reply.and_then(|reply| Ok(ReleaseOutcome::read(&reply)?));
+
+    // The script removes a limited number of expired queue entries per call.
     if matches!(outcome, Ok(ReleaseOutcome::Again)) {
         return locks.run(script, SendKind::Resend, false);
     }
+
+    // A release that was sent on several connections has one reply, after the last outcome.
     let outcome = match &script.fanout {
         None => outcome,
         Some(fanout) => match fanout.add(outcome) {
@@ -132,11 +140,13 @@ fn on_released(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, Comm
             None => return,
         },
     };
+
     let request = script.request;
     let reply = match outcome {
         Ok(ReleaseOutcome::Released | ReleaseOutcome::Again) => ReleaseReply::Released,
         Ok(ReleaseOutcome::Absent) => ReleaseReply::Absent,
-        // The claim may be in the record. An operator's request does not show that.
+        // The lock has a record with permits, which may contain the claim. An operator's request
+        // does not say which kind of claim it names.
         Ok(ReleaseOutcome::Taken(state)) if locks.is_record(&state.record) => {
             let reply = locks.send_to_permits(request.clone());
             return reply
@@ -148,6 +158,7 @@ fn on_released(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, Comm
             return locks.reply(&request, request.refuse(error.into_error(&locks.space)));
         }
     };
+
     finish_release(locks, request, reply);
 }
 
@@ -155,6 +166,7 @@ fn finish_release(locks: &Arc<Locks>, request: Request, reply: ReleaseReply) {
     let Operation::Release(mode) = request.operation else {
         return;
     };
+
     match (reply, mode) {
         (ReleaseReply::Released, ReleaseMode::Own { keep }) if !keep.is_zero() => {
             // Lets `list` find the `min_hold` cooldown. A failure here does not fail the release.
@@ -165,6 +177,8 @@ fn finish_release(locks: &Arc<Locks>, request: Request, reply: ReleaseReply) {
             });
             return;
         }
+
+        // The registry writer only removes the entries of this client's open claims.
         (ReleaseReply::Released, ReleaseMode::Own { .. } | ReleaseMode::RevokeNow)
             if !locks.claims().is_open(request.claim) =>
         {
@@ -172,6 +186,7 @@ fn finish_release(locks: &Arc<Locks>, request: Request, reply: ReleaseReply) {
         }
         _ => {}
     }
+
     locks.reply(&request, Reply::Release(Ok(reply)));
 }
 
@@ -194,10 +209,12 @@ impl Fanout {
             Ok(_) => 1,
             Err(_) => 0,
         };
+
         let mut best = self.best.locked();
         if best.as_ref().is_none_or(|best| rank(best) < rank(&outcome)) {
             *best = Some(outcome);
         }
+
         if self.pending.fetch_sub(1, Ordering::AcqRel) == 1 {
             best.take()
         } else {

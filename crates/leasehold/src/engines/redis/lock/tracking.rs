@@ -25,12 +25,15 @@ pub(crate) async fn watch(
         holder.foreign.is_none() && (holder.client_info().is_none() || holder.token.is_none())
     };
     if previous.holders.iter().any(is_incomplete) {
-        // These arrive in the client's registry, which does not change the lock's key.
+        // A holder writes its client info and token to its registry, so tracking the lock's key
+        // would not report them.
         return Err(Error::unsupported(
             "a holder's client and token arrive without a notification",
         ));
     }
+
     wait_for_change(&locks.runtime, previous, || async {
+        // Subscribe before reading, so that no change between the two is missed.
         let change = subscribe(locks, resource).await?;
         let deadline = locks.runtime.now() + IO_TIMEOUT;
         Ok((
@@ -44,28 +47,34 @@ pub(crate) async fn watch(
 async fn subscribe(locks: &Locks, resource: &ResourceName) -> Result<NextChange, Error> {
     let unsupported = || Error::unsupported("the server does not track keys for this client");
     let node = locks.servers.node_for(locks.slot(resource))?;
+
     // A subscription proves that the server speaks RESP3, without which tracking reports nothing.
     if !node.driver_conn()?.features().is_subscribed
         || locks.rejects_tracking.load(Ordering::Relaxed)
     {
         return Err(unsupported());
     }
+
     // Avoid the connection for renewals: some Redis versions put invalidations inside a reply.
     let connection = node.read_connection().await?;
     let key = locks.space.keys(resource).lock;
     let change = connection.next_invalidation(&key);
+
+    // With `OPTIN`, the server tracks only the keys of the command that follows `CACHING YES`.
     let args: [&[&str]; 3] = [
         &["CLIENT", "TRACKING", "ON", "OPTIN"],
         &["CLIENT", "CACHING", "YES"],
         &["EXISTS", &key],
     ];
     let commands = args.map(|args| cmd(args[0]).arg(&args[1..]).clone());
+
     let results = to_replies(
         connection
             .request(&commands, locks.runtime.now() + IO_TIMEOUT)
             .await,
     );
     let results = results.map_err(|error| error.into_error(&locks.space))?;
+
     match results
         .iter()
         .find(|reply| matches!(reply, Reply::Error(..)))

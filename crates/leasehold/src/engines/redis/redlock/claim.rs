@@ -31,6 +31,7 @@ impl Quorum {
             open.latest = request.number;
             now < open.may_hold_until
         };
+
         let contended = self.members[0]
             .locks
             .claims()
@@ -44,9 +45,11 @@ impl Quorum {
                     .await
             });
         }
+
         let Some(mut votes) = self.request_votes(&request, options.spare) else {
             return;
         };
+
         let quorum = Arc::clone(self);
         self.spawn_handler(request.awaited, async move {
             let outcome = votes.outcome(&quorum, &request).await;
@@ -54,6 +57,7 @@ impl Quorum {
                 quorum.on_granted(&request, &votes);
                 return votes.drain(&quorum, &request).await;
             }
+
             // The rest may need a timer, which the caller's runtime may lack.
             let runtime = quorum.runtime.clone();
             runtime.spawn(async move {
@@ -75,10 +79,12 @@ impl Quorum {
         let Some(holder) = self.run_rounds(&request, options, votes, outcome).await else {
             return;
         };
+
         self.mark_contended(&request.resource);
         if options.wait {
             return self.claim_by_gate(request, options, holder).await;
         }
+
         self.reply(&request, Reply::Claim(Ok(ClaimReply::Busy(holder))));
     }
 
@@ -107,6 +113,7 @@ impl Quorum {
                 holder
             }
         };
+
         self.register(&request, HoldState::Waiting, None);
         self.reply(&request, Reply::Claim(Ok(ClaimReply::Queued(holder))));
     }
@@ -139,7 +146,11 @@ impl Quorum {
                     self.fail_claim(request, error);
                     return None;
                 }
+
+                // The replies have raised this client's ballot, so the next round needs no delay.
                 Ok(RoundOutcome::TooLow) => None,
+
+                // Of the claims that split the votes, one retries while the others withdraw theirs.
                 Ok(RoundOutcome::Split {
                     insists: true,
                     rival,
@@ -148,19 +159,24 @@ impl Quorum {
                     Some((holder, self.was_just_released(request.claim)))
                 }
             };
+
             if let Some((holder, may_retry)) = blocked {
                 if !may_retry || round >= MAX_ROUNDS {
+                    // Votes without a majority would block these servers for other claims.
                     votes.withdraw(self, request);
                     return Some(holder);
                 }
+
                 self.runtime
                     .sleep(Duration::from_millis(1 << round.min(4)))
                     .await;
             }
+
             if self.runtime.now() >= request.deadline {
                 self.fail_claim(request, RequestError::unanswered());
                 return None;
             }
+
             let Some(next) = self.request_votes(request, options.spare) else {
                 self.fail_claim(request, superseded());
                 return None;
@@ -168,6 +184,7 @@ impl Quorum {
             votes = next;
             outcome = votes.outcome(self, request).await;
         }
+
         None
     }
 
@@ -179,6 +196,7 @@ impl Quorum {
                     .with_unknown_outcome(),
             );
         };
+
         // Let the next waiter try.
         if let Some(leaving) = self.leave_gate(
             request,
@@ -197,6 +215,7 @@ impl Quorum {
                     .set_contended(&request.resource, false, now);
             }
         }
+
         self.register(request, HoldState::Held, Some(token));
         let bound = LeaseSpan::FromSend(request.terms.ttl);
         let grant = Grant {

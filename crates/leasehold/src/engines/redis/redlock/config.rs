@@ -39,6 +39,7 @@ impl Config {
         let max_ttl = hosts
             .take_option("max_ttl")?
             .map_or(Ok(DEFAULT_MAX_TTL), |text| parse_max_ttl(&url, text))?;
+
         let urls: Vec<String> = hosts
             .names
             .iter()
@@ -50,6 +51,7 @@ impl Config {
             .map(|url| Target::parse(url, options))
             .collect::<Result<Vec<Target>, Error>>()?;
         check_hosts(&hosts.names, &targets)?;
+
         Ok(Config {
             targets,
             urls,
@@ -65,6 +67,7 @@ fn check_hosts(hosts: &[&str], targets: &[Target]) -> Result<(), Error> {
             hosts.iter().filter(|host| !host.is_empty()).count()
         )));
     }
+
     let mut addresses: Vec<String> = targets
         .iter()
         .map(|target| format!("{:?}", target.address))
@@ -88,11 +91,13 @@ fn parse_max_ttl(url: &str, text: &str) -> Result<Duration, Error> {
         "h" => Some(3_600_000),
         _ => None,
     };
+
     let millis = text[..digits]
         .parse::<u64>()
         .ok()
         .zip(ms)
         .and_then(|(count, ms)| count.checked_mul(ms));
+
     let ttl = millis
         .map(Duration::from_millis)
         .filter(|ttl| (HoldPolicy::MIN_TTL..=HoldPolicy::MAX_TTL).contains(ttl));

@@ -32,6 +32,7 @@ pub(crate) async fn diagnose(
     let config = Config::parse(url).map_err(|error| error.with_engine(NAME))?;
     let urls = config.urls.clone();
     let addrs: Vec<String> = config.targets.iter().map(addr_of).collect();
+
     // Checking the votes creates the quorum if it is new, which is a write.
     let mut findings = if read_only {
         Vec::new()
@@ -39,6 +40,7 @@ pub(crate) async fn diagnose(
         check_votes(config, runtime).await
     };
     findings.extend((urls.len() % 2 == 0).then(|| even_count_finding(urls.len())));
+
     for (addr, url) in addrs.iter().zip(&urls) {
         // An unreachable server already has a finding.
         let found = single::diagnose(url, runtime, read_only)
@@ -52,6 +54,7 @@ pub(crate) async fn diagnose(
             ..finding
         }));
     }
+
     Ok(findings)
 }
 
@@ -65,6 +68,7 @@ async fn check_votes(config: Config, runtime: &Runtime) -> Vec<Finding> {
         events: EventSender::new(|_| {}),
     };
     let quorum = Quorum::new(config, &context);
+
     // A failure to connect shows in the server's vote.
     join_all(
         quorum
@@ -74,12 +78,14 @@ async fn check_votes(config: Config, runtime: &Runtime) -> Vec<Finding> {
     )
     .await;
     membership::refresh(&quorum, membership::REPLY_TIMEOUT).await;
+
     let errors: Vec<Option<Error>> = quorum
         .members
         .iter()
         .map(|member| member.voter(false).err())
         .collect();
     quorum.close();
+
     let has_majority = errors.iter().flatten().count() <= (errors.len() - 1) / 2;
     let members = quorum.members.iter().zip(&errors);
     members
@@ -92,6 +98,7 @@ fn to_finding(addr: &str, error: Option<&Error>, has_majority: bool) -> Finding 
     let Some(error) = error else {
         return Finding::ok(id, "the server votes", format!("{addr} votes"));
     };
+
     let finding = if has_majority && error.kind() == ErrorKind::Unavailable {
         Finding::warning(id, format!("{addr} does not vote"), error.to_string())
     } else {

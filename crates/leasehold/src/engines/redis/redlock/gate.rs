@@ -41,6 +41,7 @@ impl Quorum {
                 _ => return false,
             },
         };
+
         let now = self.runtime.now();
         if let Some(open) = self.claims().get_mut(&claim) {
             let time = if is_grant {
@@ -50,6 +51,8 @@ impl Quorum {
             };
             *time = Some(now);
         }
+
+        // A grant of the gate is not a grant of the lock: the claim must still request votes.
         self.events.send(Event::AskAgain(claim));
         true
     }
@@ -58,11 +61,14 @@ impl Quorum {
     pub(super) fn gate_server(&self, resource: &ResourceName) -> Option<usize> {
         let rank = |i: &usize| {
             let conn = self.members[*i].node.driver_conn().ok();
+
+            // The run ID is the same for all clients, whichever address they use for the server.
             let run_id = conn
                 .and_then(|conn| conn.run_id().map(str::to_owned))
                 .unwrap_or_default();
             (slot(&format!("{run_id}{resource}")), run_id)
         };
+
         let reachable =
             (0..self.members.len()).filter(|i| self.members[*i].node.driver_conn().is_ok());
         reachable.min_by_key(rank)
@@ -79,6 +85,7 @@ impl Quorum {
             .ok_or_else(|| self.unreachable_error())?;
         let member = &self.members[server];
         let conn = member.node.driver_conn()?;
+
         let pending = {
             let mut claims = self.claims();
             let Some(open) = claims
@@ -87,11 +94,14 @@ impl Quorum {
             else {
                 return Err(superseded());
             };
+
+            // A gate that was granted or refreshed recently needs no further round trip.
             let now = self.runtime.now();
             let is_fresh = |held_at: Instant| now.since(held_at) < request.terms.place_margin;
             if open.gate.server == Some(server) && open.gate.held_at.is_some_and(is_fresh) {
                 return Ok(true);
             }
+
             // The gate moves when a server returns or fails. A queue entry left on the old server
             // would delay the claims that queue there later.
             let mode = ReleaseMode::Own {
@@ -104,6 +114,7 @@ impl Quorum {
                     leaving.await;
                 });
             }
+
             let keys = QuorumKeys::new(&self.space, &request.resource);
             eval_on(
                 member,
@@ -112,16 +123,18 @@ impl Quorum {
                 request.deadline,
             )
         };
+
         let reply = pending
             .await
             .and_then(|reply| Ok(ClaimOutcome::read(&reply)?));
         let is_granted = match reply.map_err(|error| error.into_error(&self.space)) {
             Ok(reply) => matches!(reply, ClaimOutcome::Granted { .. }),
-            // The server can't write, for example because its memory is full, so it orders no
+            // The server cannot write, for example because its memory is full, so it orders no
             // claims. The other servers can still grant the lock.
             Err(error) if !error.outcome_unknown() && !error.is_permanent() => true,
             Err(error) => return Err(member.with_addr(error)),
         };
+
         if let Some(open) = self.claims().get_mut(&request.claim) {
             open.gate.held_at = is_granted.then(|| self.runtime.now());
         }
@@ -149,12 +162,15 @@ impl Quorum {
             // Another client's claim may be waiting there.
             None => self.gate_server(&request.resource),
         };
+
+        // A cooldown or a pending revocation of the gate would only delay the other waiters.
         let mode = match mode {
             ReleaseMode::Own { .. } => ReleaseMode::Own {
                 keep: Duration::ZERO,
             },
             ReleaseMode::Revoke | ReleaseMode::RevokeNow => ReleaseMode::RevokeNow,
         };
+
         self.leave_gate_at(server?, request, mode)
     }
 
@@ -170,8 +186,10 @@ impl Quorum {
             request.claim,
             mode,
         );
+
         let conn = member.node.driver_conn().ok()?;
         let pending = eval_on(member, &conn, call, self.cleanup_deadline(request));
+
         Some(async move {
             let outcome = pending
                 .await

@@ -73,6 +73,7 @@ pub(super) async fn inspect_lock(
             registries.map_err(|error| error.into_error(&quorum.space))?,
         ))
     });
+
     let (views, registries): (Vec<View>, Vec<Registries>) = reads.await?.into_iter().unzip();
     Ok(merge_views(
         quorum,
@@ -87,6 +88,7 @@ pub(super) async fn list_locks(
     deadline: Instant,
 ) -> Result<Vec<Inspection>, Error> {
     let timeout = deadline.since(quorum.runtime.now());
+
     // No deadline: a registry can be large. If a server stalls while sending one, its read fails.
     let registries = gather(quorum, Instant::FAR, async |member| {
         let conn = member.node.read_connection().await?;
@@ -95,10 +97,12 @@ pub(super) async fn list_locks(
             .map_err(|error| error.into_error(&quorum.space))
     });
     let registries = &merge_registries(registries.await?);
+
     let claims = registries
         .values()
         .flat_map(|registry| registry.claims.values());
     let resources: BTreeSet<ResourceName> = claims.map(|entry| entry.resource.clone()).collect();
+
     let inspections = resources.into_iter().map(|resource| async {
         let name = &resource;
         let deadline = quorum.runtime.now() + timeout;
@@ -109,6 +113,7 @@ pub(super) async fn list_locks(
         let views = views.await?;
         Ok::<_, Error>(merge_views(quorum, resource, &views, registries))
     });
+
     let locks: Vec<Inspection> = stream::iter(inspections)
         .buffered(MAX_CONCURRENCY)
         .try_collect()
@@ -125,6 +130,7 @@ async fn read_view(
 ) -> Result<View, Error> {
     let space = &member.locks.space;
     let keys = QuorumKeys::new(space, resource);
+
     let lock = read_lock(&member.locks, conn, space.keys(resource), deadline);
     let gate = read_lock(&member.locks, conn, keys.gate, deadline);
     let (lock, gate) = futures_util::future::join(lock, gate).await;
@@ -146,6 +152,7 @@ where
         .iter()
         .map(|member| read(Arc::clone(member)))
         .collect();
+
     let mut results = Vec::new();
     let mut errors = Vec::new();
     while let Some(Some(reply)) = quorum.runtime.timeout_at(deadline, pending.next()).await {
@@ -157,6 +164,7 @@ where
             deadline = deadline.min(quorum.runtime.now() + STRAGGLER_TIMEOUT);
         }
     }
+
     if results.len() < quorum.majority() {
         Err(quorum.no_majority(&errors))
     } else {
@@ -171,6 +179,7 @@ fn merge_registries(registries: Vec<Registries>) -> Registries {
     for (client, registry) in registries.into_iter().flatten() {
         let target = merged.entry(client).or_default();
         target.info = target.info.take().or(registry.info);
+
         for (claim, entry) in registry.claims {
             let existing = target.claims.entry(claim).or_insert_with(|| entry.clone());
             existing.since_ms = existing.since_ms.min(entry.since_ms);
@@ -180,6 +189,7 @@ fn merge_registries(registries: Vec<Registries>) -> Registries {
             }
         }
     }
+
     merged
 }
 
@@ -194,6 +204,7 @@ fn merge_views(
         lease_left,
         ..claim_info(registries, &resource, claim, now_us)
     };
+
     let holder = find_holder(quorum, views).map(|(record, left)| {
         match parse_vote(&LockState {
             record: record.clone(),
@@ -208,6 +219,7 @@ fn merge_views(
                     VoteState::Live if expired => ClaimState::Cooldown,
                     VoteState::Live => info.state,
                 };
+
                 // A vote's ballot starts out as the token. The token is unknown once returning
                 // servers have voted again, or until the client has registered a new token.
                 let ballot = Token::new(0, vote.ballot);
@@ -232,6 +244,8 @@ fn merge_views(
             }
         }
     });
+
+    // The holder may not have left the gate yet, and a gate that has moved exists on two servers.
     let mut waiters: Vec<ClaimInfo> = Vec::new();
     for (claim, left) in views.iter().flat_map(View::waiters) {
         let is_listed = holder
@@ -245,6 +259,7 @@ fn merge_views(
             });
         }
     }
+
     let holders = holder.into_iter().collect();
     Inspection {
         holders,
@@ -267,13 +282,19 @@ fn find_holder<'a>(quorum: &Quorum, views: &'a [View]) -> Option<(&'a Record, Op
             .or_default()
             .push(state);
     }
+
+    // A server that did not reply may have the same value, so it counts in its favour.
     let mut states = records
         .into_values()
         .max_by_key(Vec::len)
         .filter(|states| states.len() + missing >= quorum.majority())?;
+
     // Longest first. A lease that never expires is the longest.
     states.sort_by_key(|state| std::cmp::Reverse(state.left.unwrap_or(Duration::MAX)));
+
+    // The lease lasts until fewer than a majority of the servers have it.
     let last = states[(quorum.majority() - 1).min(states.len() - 1)];
+
     // A revocation may not have reached all servers yet, and the token is the last round's.
     let record = states.iter().max_by_key(|state| {
         parse_vote(state).map(|vote| (vote.state != VoteState::Live, vote.ballot))

@@ -28,6 +28,7 @@ impl Member {
         let membership = Mutex::new(Err(Error::unavailable(format!(
             "{addr} did not answer in time"
         ))));
+
         Member {
             node,
             locks,
@@ -48,11 +49,13 @@ impl Member {
             .connection(awaited)
             .map_err(|error| self.with_addr(error))?;
         let membership = self.membership.locked().clone()?;
+
         // No connection survives a restart, but the record may. So the record is valid only for the
         // run id for which it was written.
         if conn.run_id() != Some(&membership.run) {
             return Err(Error::unavailable(format!("{} has restarted", self.addr)));
         }
+
         Ok((conn, membership))
     }
 
@@ -62,6 +65,7 @@ impl Member {
         if text.contains(&self.addr) {
             return error;
         }
+
         let named = Error::new(error.kind(), format!("{}: {text}", self.addr));
         if error.outcome_unknown() {
             named.with_unknown_outcome()
@@ -85,6 +89,7 @@ pub(super) fn eval_on(
     let first = conn.request(&[eval_cmd(&call, false)], deadline);
     let member = Arc::clone(member);
     let conn = Arc::clone(conn);
+
     async move {
         match single_reply(first.await, call.script.name) {
             // The script was not cached, so the server did nothing. If the resent vote request is

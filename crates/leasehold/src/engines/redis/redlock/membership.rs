@@ -76,6 +76,8 @@ enum Action {
 pub(super) async fn maintain(quorum: Weak<Quorum>) {
     while let Some(strong) = quorum.upgrade().filter(|quorum| !quorum.is_closed()) {
         let next = refresh(&strong, REPLY_TIMEOUT).await;
+
+        // The wait must not keep the quorum alive.
         let runtime = strong.runtime.clone();
         let changed = Arc::clone(&strong.members_changed);
         drop(strong);
@@ -109,10 +111,12 @@ pub(super) fn connect_all(
             })
         });
     let connecting: FuturesUnordered<_> = connecting.collect();
+
     let runtime = quorum.runtime.clone();
     let quorum = Arc::clone(quorum);
     let is_ready =
         runtime.spawn_with_output(async move { wait_until_ready(&quorum, connecting).await });
+
     async {
         is_ready
             .await
@@ -129,6 +133,7 @@ where
 {
     let mut deadline = Instant::FAR;
     let start = quorum.runtime.now();
+
     loop {
         let connected = quorum.runtime.timeout_at(deadline, connecting.next()).await;
         if let Some(Some(Err(fatal))) = &connected
@@ -136,6 +141,7 @@ where
         {
             return Err(fatal.clone());
         }
+
         let members = quorum.members.iter();
         // A read-only client needs replies, not votes.
         let errors: Vec<Error> = if quorum.events.is_read_only() {
@@ -148,6 +154,7 @@ where
                 .filter_map(|member| member.voter(false).err())
                 .collect()
         };
+
         let is_last = connected.is_none() || connecting.is_empty();
         // Which server is misconfigured only shows once all have been compared.
         if is_last
@@ -157,6 +164,7 @@ where
         {
             return Err(fatal.clone());
         }
+
         let has_majority = quorum.members.len() - errors.len() >= quorum.majority();
         if errors.is_empty() || has_majority && is_last {
             return Ok(());
@@ -164,6 +172,7 @@ where
         if connecting.is_empty() {
             return Err(quorum.no_majority(&errors));
         }
+
         if has_majority {
             // A known member may be frozen, so it only gets as long again as the majority took.
             let elapsed = quorum.runtime.now().since(start);
@@ -185,6 +194,7 @@ pub(super) async fn refresh(quorum: &Arc<Quorum>, grace: Duration) -> Duration {
     for _ in 0..8 {
         let statuses = read_all(quorum, grace).await;
         let actions = plan(quorum, &statuses);
+
         let mut written = false;
         for ((member, action), status) in quorum.members.iter().zip(&actions).zip(&statuses) {
             if let (Action::Write(new), Some(Ok(status))) = (action, status) {
@@ -195,10 +205,12 @@ pub(super) async fn refresh(quorum: &Arc<Quorum>, grace: Duration) -> Duration {
                     _ => stored_names(&statuses, &new.quorum),
                 };
                 write_names(member, status, &new.quorum, names).await;
+
                 let deadline = quorum.runtime.now() + REPLY_TIMEOUT;
                 written |= write(member, status.record.as_ref(), new, deadline).await;
             }
         }
+
         if !written {
             quorum
                 .all_known
@@ -207,6 +219,7 @@ pub(super) async fn refresh(quorum: &Arc<Quorum>, grace: Duration) -> Duration {
             return update_members(quorum, actions, statuses);
         }
     }
+
     RETRY_INTERVAL
 }
 
@@ -248,8 +261,10 @@ fn update_members(
                 })
             }
         };
+
         member.set_membership(membership);
     }
+
     next
 }
 
@@ -267,6 +282,7 @@ fn all_known(
                 (Action::Votes(record), Some(Ok(status))) => Some(status.names_of(&record.quorum)),
                 _ => None,
             });
+
     let names: BTreeSet<&str> = names.flatten().collect();
     quorum
         .members
@@ -321,6 +337,7 @@ async fn write_names(member: &Member, status: &Status, id: &str, names: Vec<&str
     let Ok(conn) = member.node.driver_conn() else {
         return;
     };
+
     let all: BTreeSet<&str> = status.names_of(id).chain(names).collect();
     if all.len() > status.names_of(id).count() {
         let mut set = cmd("SET");
@@ -328,6 +345,7 @@ async fn write_names(member: &Member, status: &Status, id: &str, names: Vec<&str
             .into_iter()
             .fold(id.to_owned(), |names, name| names + " " + name);
         set.arg(names_key(&member.locks.space)).arg(names);
+
         // If this fails, the next refresh finds the names missing.
         drop(
             conn.request(&[set], member.locks.runtime.now() + REPLY_TIMEOUT)
@@ -345,6 +363,7 @@ async fn write(
     let Ok(conn) = member.node.driver_conn() else {
         return false;
     };
+
     // If another client wrote first, the next read shows its record.
     eval_on(
         member,
@@ -361,12 +380,14 @@ async fn read_all(quorum: &Arc<Quorum>, grace: Duration) -> Vec<Option<Result<St
     let runtime = &quorum.runtime;
     let count = quorum.members.len();
     let mut deadline = runtime.now() + REPLY_TIMEOUT;
+
     let read_one = |(i, member): (usize, &Arc<Member>)| {
         let member = Arc::clone(member);
         async move { (i, read_status(&member, deadline).await) }
     };
     let mut pending: FuturesUnordered<_> =
         quorum.members.iter().enumerate().map(read_one).collect();
+
     let mut statuses: Vec<Option<Result<Status, Error>>> = (0..count).map(|_| None).collect();
     while let Some(Some((i, status))) = runtime.timeout_at(deadline, pending.next()).await {
         if let Ok(status) = &status {
@@ -376,6 +397,7 @@ async fn read_all(quorum: &Arc<Quorum>, grace: Duration) -> Vec<Option<Result<St
                 .observe(runtime.now(), status.time_us);
         }
         statuses[i] = Some(status);
+
         let received = || statuses.iter().flatten().flatten();
         // Creating a quorum needs all servers. One that already votes need not wait for the rest.
         let has_started = received().any(|status| {
@@ -388,6 +410,7 @@ async fn read_all(quorum: &Arc<Quorum>, grace: Duration) -> Vec<Option<Result<St
             deadline = deadline.min(runtime.now() + grace);
         }
     }
+
     statuses
 }
 
@@ -396,12 +419,14 @@ async fn read_status(member: &Member, deadline: Instant) -> Result<Status, Error
         node, locks, addr, ..
     } = member;
     let conn = node.driver_conn()?;
+
     let mut get = cmd("GET");
     get.arg(membership_key(&locks.space));
     let mut get_max = cmd("HGET");
     get_max.arg(ballots_key(&locks.space)).arg("largest");
     let mut get_names = cmd("GET");
     get_names.arg(names_key(&locks.space));
+
     let values = conn.request(
         &[get, cmd("TIME"), cmd("ROLE"), get_max, get_names],
         deadline,
@@ -411,10 +436,14 @@ async fn read_status(member: &Member, deadline: Instant) -> Result<Status, Error
     let [record, time, role, max_token, names] = results.as_slice() else {
         return Err(Error::unavailable(format!("{addr} did not answer")));
     };
+
     if matches!(role, Reply::List(role) if !matches!(&role[..], [Reply::Bytes(role), ..] if role == b"master"))
     {
         return Err(replica_error(addr));
     }
+
+    // The only warning is about eviction. A server that evicts a lock forgets its vote without a
+    // restart, so no quarantine would follow.
     if let Some(warning) = locks.warnings.locked().first() {
         return Err(Error::config(format!("{addr}: {warning}")));
     }
@@ -423,6 +452,7 @@ async fn read_status(member: &Member, deadline: Instant) -> Result<Status, Error
             "{addr} does not report its run_id: the user needs permission for INFO"
         )));
     };
+
     let record = match record {
         Reply::Nil => None,
         Reply::Bytes(text) => Some(Membership::read(text).ok_or_else(|| format_error(addr))?),
@@ -435,6 +465,7 @@ async fn read_status(member: &Member, deadline: Instant) -> Result<Status, Error
     };
     let time_us = parse_time(time).unwrap_or(0);
     let max_token = parse_u64(max_token).unwrap_or(0);
+
     Ok(Status {
         run: run.to_owned(),
         time_us,
@@ -488,12 +519,14 @@ fn plan_all(addrs: &[&str], max_ttl: Duration, statuses: &[Option<Status>]) -> V
             .filter_map(|status| status.record.as_ref());
         records.filter(|record| record.state != MemberState::New)
     };
+
     // Follow the most common quorum: one server of another quorum does not make the rest wrong.
     let active = in_use().max_by_key(|record| {
         in_use()
             .filter(|other| other.quorum == record.quorum)
             .count()
     });
+
     // Clocks count too: a forgotten ballot was drawn from one of them, a whole lease ago.
     let max_token = statuses
         .iter()
@@ -501,12 +534,14 @@ fn plan_all(addrs: &[&str], max_ttl: Duration, statuses: &[Option<Status>]) -> V
         .map(|status| status.max_token.max(status.time_us))
         .max()
         .unwrap_or(0);
+
     let mut clocks: Vec<u64> = statuses
         .iter()
         .flatten()
         .map(|status| status.time_us)
         .collect();
     clocks.sort_unstable();
+
     let names_of = |quorum| {
         statuses
             .iter()
@@ -514,6 +549,7 @@ fn plan_all(addrs: &[&str], max_ttl: Duration, statuses: &[Option<Status>]) -> V
             .flat_map(|status| status.names_of(quorum))
             .collect::<BTreeSet<&str>>()
     };
+
     let decide = |i: usize, status: &Status| {
         let duplicate = statuses[..i]
             .iter()
@@ -524,6 +560,7 @@ fn plan_all(addrs: &[&str], max_ttl: Duration, statuses: &[Option<Status>]) -> V
                 addrs[duplicate], addrs[i]
             ));
         }
+
         // A server that replaced another could be part of a second majority.
         if let Some(active) = active
             && status
@@ -540,6 +577,7 @@ fn plan_all(addrs: &[&str], max_ttl: Duration, statuses: &[Option<Status>]) -> V
                 names.into_iter().collect::<Vec<_>>().join(" ")
             ));
         }
+
         match active {
             Some(quorum) => {
                 let nodes = addrs.len();
@@ -555,6 +593,7 @@ fn plan_all(addrs: &[&str], max_ttl: Duration, statuses: &[Option<Status>]) -> V
             None => plan_creation(statuses, max_ttl, status),
         }
     };
+
     let actions = statuses.iter().enumerate().map(|(i, status)| {
         status
             .as_ref()
@@ -569,9 +608,12 @@ fn plan_creation(statuses: &[Option<Status>], max_ttl: Duration, status: &Status
         .flatten()
         .map(|status| status.run.as_str())
         .collect();
+
+    // Creating a quorum needs a reply from every server, and no server may appear twice.
     if runs.len() < statuses.len() {
         return Action::Unknown;
     }
+
     // All clients of these servers derive the same id, so they can create the quorum concurrently.
     let quorum = runs
         .iter()
@@ -585,11 +627,13 @@ fn plan_creation(statuses: &[Option<Status>], max_ttl: Duration, status: &Status
         run: run.to_owned(),
         state,
     };
+
     let is_ready =
         |status: &Status| status.record.as_ref() == Some(&record(&status.run, MemberState::New));
     if statuses.iter().flatten().all(is_ready) {
         return Action::Write(record(&status.run, MemberState::Votes(0)));
     }
+
     if is_ready(status) {
         Action::Unknown
     } else {
@@ -618,6 +662,7 @@ impl ActiveQuorum<'_> {
             max_token,
             clocks,
         } = *self;
+
         if active.nodes != nodes {
             return Action::Reject(format!(
                 "the quorum of {addr} has {} servers, and the URL names {nodes}: all clients must name the same servers",
@@ -631,17 +676,20 @@ impl ActiveQuorum<'_> {
                 max_ttl.as_millis()
             ));
         }
+
         let with_state = |state| Membership {
             run: status.run.clone(),
             state,
             ..active.clone()
         };
+
         // One lease, the drift between two clocks, and the rounding of a server's clock.
         let quarantine = max_ttl + max_ttl / 100 + Duration::from_secs(1);
         // A server's clock is often set just after it starts. With these ranks, a minority of wrong
         // clocks can neither start a quarantine too early nor end it too early.
         let start_us = || clocks[majority(nodes) - 1];
         let now_us = || clocks[clocks.len() - majority(nodes)];
+
         match &status.record {
             // It has never voted. Under another run id it may have, and returned with older data.
             Some(Membership {
@@ -666,6 +714,8 @@ impl ActiveQuorum<'_> {
                 0 => Action::Write(with_state(MemberState::Votes(max_token))),
                 left_us => Action::Wait(Duration::from_micros(left_us)),
             },
+
+            // The server has restarted or lost its record, so it may have forgotten votes.
             _ => {
                 let quarantine_us = u64::try_from(quarantine.as_micros()).unwrap_or(u64::MAX);
                 Action::Write(with_state(MemberState::Quarantined(

@@ -109,6 +109,7 @@ impl RedlockEngine {
     ) -> Result<Arc<RedlockEngine>, Error> {
         let options = RedisOptions::with_credentials(credentials);
         let config = Config::parse_with(url, &options).map_err(|error| error.with_engine(NAME))?;
+
         // Dropping the engine stops the background tasks, even if this future is dropped.
         let engine = Arc::new(RedlockEngine {
             quorum: Quorum::new(config, &context),
@@ -117,9 +118,11 @@ impl RedlockEngine {
         membership::connect_all(quorum)
             .await
             .map_err(|error| error.with_engine(NAME))?;
+
         if context.events.is_read_only() {
             return Ok(engine);
         }
+
         quorum
             .runtime
             .spawn(membership::maintain(Arc::downgrade(quorum)));
@@ -128,6 +131,7 @@ impl RedlockEngine {
                 .runtime
                 .spawn(registry::run_writer(Arc::clone(&member.locks)));
         }
+
         Ok(engine)
     }
 }
@@ -199,6 +203,7 @@ impl Engine for RedlockEngine {
             .members
             .iter()
             .for_each(|member| member.locks.closing.store(true, Ordering::Release));
+
         let closed = self.quorum.runtime.spawn_with_output(async move {
             let cleanup = join_all(
                 quorum
@@ -217,6 +222,7 @@ impl Engine for RedlockEngine {
                 .await;
             quorum.close();
         });
+
         Box::pin(async move {
             closed.await;
             Ok(())
@@ -229,11 +235,13 @@ impl Quorum {
         if let Err(error) = self.validate(&request) {
             return Some(request.refuse(error.with_engine(NAME).with_resource(&request.resource)));
         }
+
         match request.operation {
             Operation::Claim(options) => self.claim(request, options),
             Operation::Renew { detached, .. } => self.renew(request, detached),
             Operation::Release(mode) => self.release(request, mode),
         }
+
         None
     }
 
@@ -241,6 +249,7 @@ impl Quorum {
         if self.is_closed() {
             return Err(Error::unavailable("the engine is closed"));
         }
+
         match request.operation {
             Operation::Release(_) => return Ok(()),
             Operation::Renew { .. } => {}
@@ -250,12 +259,14 @@ impl Quorum {
                 conflict.map_or(Ok(()), |i| Err(votes::name_conflict(&self.members[i].addr)))?;
             }
         }
+
         if request.want != PermitRequest::MUTEX && matches!(request.operation, Operation::Claim(_))
         {
             return Err(Error::unsupported(
                 "redlock does not support semaphores or read-write locks",
             ));
         }
+
         let lease = request.terms.ttl + request.terms.lock_delay;
         if lease > self.max_ttl {
             let max_ttl = self.max_ttl;
@@ -265,6 +276,7 @@ impl Quorum {
                 in the URL of all clients, or use a shorter TTL"
             )));
         }
+
         Ok(())
     }
 
@@ -305,6 +317,7 @@ impl Quorum {
         if !claims.contains_key(&request.claim) {
             return;
         }
+
         for member in &self.members {
             if member
                 .locks
@@ -321,6 +334,7 @@ impl Quorum {
             targets, max_ttl, ..
         } = config;
         let space = targets[0].space.clone();
+
         Arc::new_cyclic(|quorum: &Weak<Quorum>| {
             let new_member = |target: Target| {
                 let quorum = quorum.clone();
@@ -329,6 +343,7 @@ impl Quorum {
                         .upgrade()
                         .is_some_and(|quorum| quorum.handle_event(event))
                 };
+
                 let inbox = NodeEventInbox::default();
                 let space = target.space.clone();
                 let target = Target {
@@ -342,6 +357,7 @@ impl Quorum {
                     Locks::new(space, servers, context.clone(), &inbox),
                 ))
             };
+
             Quorum {
                 members: targets.into_iter().map(new_member).collect(),
                 space,
@@ -376,6 +392,9 @@ impl Quorum {
             self.members.len(),
             texts.join("; ")
         );
+
+        // The error keeps its kind only if a majority fails in the same way. Otherwise a retry may
+        // still succeed.
         let is_common = |error: &&Error| {
             errors
                 .iter()
@@ -390,6 +409,7 @@ impl Quorum {
                 .map_or(ErrorKind::Unavailable, Error::kind),
             message,
         );
+
         if errors.iter().any(Error::outcome_unknown) {
             error.with_unknown_outcome()
         } else {

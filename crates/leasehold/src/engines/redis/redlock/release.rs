@@ -30,6 +30,7 @@ impl Quorum {
             (self.broadcast(&request, &call, false), ballot.is_some())
         };
         let left_gate = self.leave_gate(&request, mode);
+
         let quorum = Arc::clone(self);
         let mut tally = Tally::new(self, request.resource.clone(), replies);
         self.spawn_handler(request.awaited, async move {
@@ -39,6 +40,7 @@ impl Quorum {
                 quorum.reply(&request, Reply::Release(Ok(ReleaseReply::Released)));
                 return tally.drain(&quorum).await;
             }
+
             // The rest may need a timer, which the caller's runtime may lack.
             let runtime = quorum.runtime.clone();
             runtime.spawn(async move {
@@ -46,15 +48,19 @@ impl Quorum {
                     Some(reply) => reply,
                     None => tally.await_stragglers(&quorum).await,
                 };
+
+                // A waiter has no votes to release, only its queue entry at the gate.
                 if !matches!(reply, Ok(ReleaseReply::Released))
                     && let Some(left_gate) = left_gate
                     && left_gate.await
                 {
                     reply = Ok(ReleaseReply::Released);
                 }
+
                 if matches!(reply, Ok(ReleaseReply::Released)) {
                     quorum.update_registries(&request, mode, is_own).await;
                 }
+
                 quorum.reply(&request, Reply::Release(reply));
                 tally.drain(&quorum).await;
             });
@@ -114,6 +120,7 @@ impl Tally {
                     return reply.map(Ok);
                 }
             }
+
             let Some((_, reply)) = self.replies.next().await else {
                 // If no claim has a majority, none holds the lock.
                 let reply = if replied >= quorum.majority() {
@@ -123,8 +130,10 @@ impl Tally {
                 };
                 return Some(reply);
             };
+
             self.detect_waiters(quorum, &reply);
             match reply {
+                // 1 means released, and 4 that another claim also waits: see `quorum_release.lua`.
                 Ok(WireReply::Int(1 | 4)) => self.released += 1,
                 Ok(reply) => match VoteReply::read(&reply) {
                     Ok(VoteReply::Vote(Vote::Held(holder))) => self.holders.push(holder),
@@ -144,9 +153,11 @@ impl Tally {
                 .count()
                 >= majority
         };
+
         if self.released > 0 {
             return Some(ReleaseReply::Released);
         }
+
         let taken = self
             .holders
             .iter()
@@ -178,6 +189,7 @@ impl Tally {
             )
             .await
             .flatten();
+
         outcome.unwrap_or_else(|| {
             Ok(self
                 .holders

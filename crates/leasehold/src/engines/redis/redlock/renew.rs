@@ -30,12 +30,14 @@ impl Quorum {
                     .map_err(|error| member.with_addr(error)),
                 conn => conn.map(|(conn, _)| conn),
             };
+
             // A release or a registry entry may safely arrive late.
             let deadline = if only_voters {
                 request.deadline
             } else {
                 self.cleanup_deadline(request)
             };
+
             let sent = conn.map(|conn| eval_on(member, &conn, call.clone(), deadline));
             let member = Arc::clone(member);
             let reply = async move {
@@ -45,6 +47,7 @@ impl Quorum {
             };
             Box::pin(async move { (i, reply.await) }) as Pin<Box<dyn Future<Output = _> + Send>>
         });
+
         replies.collect()
     }
 
@@ -53,12 +56,14 @@ impl Quorum {
             open.latest = request.number;
             open.ballot
         });
+
         let keys = QuorumKeys::new(&self.space, &request.resource);
         let mut replies = self.broadcast(
             &request,
             &quorum_renew(&keys, request.claim, ballot, request.terms),
             true,
         );
+
         let quorum = Arc::clone(self);
         self.runtime.spawn(async move {
             let mut missing = Vec::new();
@@ -70,6 +75,7 @@ impl Quorum {
                 let life = request.terms.ttl + request.terms.lock_delay;
                 reply = quorum.register_detached(&request, life).await.and(reply);
             }
+
             quorum.reply(&request, Reply::Renew(reply));
             if is_held {
                 quorum.regain_votes(&request, replies, missing).await;
@@ -83,6 +89,7 @@ impl Quorum {
         for i in missing {
             self.regain_vote(request, i).await;
         }
+
         while let Some(Some((i, reply))) = self
             .runtime
             .timeout_at(request.deadline, replies.next())
@@ -107,8 +114,10 @@ impl Quorum {
         let mut gate_is_free = false;
         let mut others_wait = false;
         let mut deadline = request.deadline;
+
         while let Some(Some((i, reply))) = self.runtime.timeout_at(deadline, replies.next()).await {
             match reply {
+                // 1 means renewed, and 2 that another claim also waits: see `quorum_renew.lua`.
                 Ok(WireReply::Int(kind @ (1 | 2))) => {
                     renewed += 1;
                     others_wait |= kind == 2;
@@ -120,6 +129,8 @@ impl Quorum {
                     errors.push(error);
                 }
             }
+
+            // The lease is certainly lost only if the remaining servers cannot form a majority.
             if missing.len() > self.members.len() - self.majority() {
                 return Ok(RenewReply::Lost);
             }
@@ -130,13 +141,17 @@ impl Quorum {
                 deadline = deadline.min(self.runtime.now() + GATE_REPLY_TIMEOUT);
             }
         }
+
         if renewed < self.majority() {
             return Err(self.no_majority(&errors).with_unknown_outcome());
         }
+
+        // Unless the gate's server has reported otherwise, assume that other claims wait.
         let others_wait = others_wait || !gate_is_free;
         if others_wait {
             self.mark_contended(&request.resource);
         }
+
         Ok(RenewReply::Renewed(Renewed {
             bound: LeaseSpan::FromSend(request.terms.ttl),
             block: None,
@@ -155,10 +170,13 @@ impl Quorum {
             .members
             .iter()
             .map(|member| member.locks.claims().mark_detached(request.claim));
+
+        // Collecting first marks the claim on every server, not only up to the first token.
         let token = tokens.collect::<Vec<_>>().into_iter().flatten().next();
         self.members
             .iter()
             .for_each(|member| member.locks.unregister_after(request, life));
+
         let hold = Detach {
             claim: request.claim,
             life,
@@ -166,6 +184,7 @@ impl Quorum {
             resource: request.resource.clone(),
         };
         let mut replies = self.broadcast(request, &detach(&self.space, &hold), false);
+
         let mut written = 0;
         let mut errors = Vec::new();
         while let Some((_, reply)) = replies.next().await {
@@ -177,6 +196,7 @@ impl Quorum {
                 return Ok(());
             }
         }
+
         Err(self.no_majority(&errors))
     }
 }

@@ -45,6 +45,7 @@ impl Quorum {
             .get_mut(&request.claim)
             .filter(|open| open.latest == request.number)?;
         let now = self.runtime.now();
+
         // Read the memberships first, since the ballot must be larger than those in their records.
         let voters: Vec<_> = self
             .members
@@ -54,6 +55,7 @@ impl Quorum {
         let ballot = self.ballots.locked().draw(now, 1 + spare);
         open.ballot = Some(ballot);
         open.may_hold_until = now + request.terms.ttl;
+
         let replies = self
             .members
             .iter()
@@ -71,12 +73,14 @@ impl Quorum {
                     let call = vote(&keys, vote_request, &membership);
                     eval_on(&member, &conn, call, request.deadline)
                 });
+
                 let result = async move {
                     let reply = sent?.await.and_then(|reply| Ok(VoteReply::read(&reply)?));
                     reply.map_err(|error| member.with_addr(error.into_error(&member.locks.space)))
                 };
                 Box::pin(async move { (i, result.await) }) as PendingVote
             });
+
         let round = Round::new(request.claim, self.members.len());
         let replies = replies.collect();
         Some(VoteRound {
@@ -97,6 +101,7 @@ impl Quorum {
         let Ok((conn, membership)) = member.voter(false) else {
             return;
         };
+
         let sent = {
             let mut claims = self.claims();
             let ballot = self.ballots.locked().draw(self.runtime.now(), 1);
@@ -106,6 +111,7 @@ impl Quorum {
                 None if request.claim.client() != member.locks.client => {}
                 _ => return,
             }
+
             let keys = QuorumKeys::new(&self.space, &request.resource);
             let vote_request = VoteRequest {
                 claim: request.claim,
@@ -116,6 +122,7 @@ impl Quorum {
             let call = vote(&keys, vote_request, &membership);
             eval_on(member, &conn, call, self.cleanup_deadline(request))
         };
+
         let reply = sent.await.and_then(|reply| Ok(VoteReply::read(&reply)?));
         if let Ok(VoteReply::TooLow(largest)) = reply {
             self.ballots.locked().observe(self.runtime.now(), largest);
@@ -134,6 +141,7 @@ impl VoteRound {
             if let Some(outcome) = self.round.outcome() {
                 return Ok(outcome);
             }
+
             let Some((i, reply)) = self.replies.next().await else {
                 return Ok(RoundOutcome::Missing);
             };
@@ -203,6 +211,7 @@ impl VoteRound {
 
     /// Withdraws this round's votes, including those still in flight.
     pub(super) fn withdraw(&self, quorum: &Quorum, request: &Request) {
+        // If a later round has started, its votes stay, and the claim may still hold the lock.
         if let Some(open) = quorum
             .claims()
             .get_mut(&request.claim)
@@ -210,6 +219,7 @@ impl VoteRound {
         {
             open.may_hold_until = quorum.runtime.now();
         }
+
         let keys = QuorumKeys::new(&quorum.space, &request.resource);
         let call = quorum_release(
             &keys,
@@ -219,6 +229,7 @@ impl VoteRound {
                 keep: Duration::ZERO,
             },
         );
+
         let may_vote = quorum
             .members
             .iter()
@@ -228,6 +239,7 @@ impl VoteRound {
             let Ok(conn) = member.node.connection(request.awaited) else {
                 continue;
             };
+
             let sent = eval_on(
                 member,
                 &conn,

@@ -119,6 +119,9 @@ impl Batch {
             let holds = releases
                 .iter()
                 .map(|it| (self.space.lock(&it.resource), it.claim));
+
+            // There is no retry with the source: after `NOSCRIPT`, each release falls back to the
+            // ordinary script, and the next batch sends the source.
             eval_cmd(&release_batch(holds), self.script == ScriptState::Missing)
                 .write_packed_command(output);
             expect(1, Recipients::Releases(releases));
@@ -161,6 +164,7 @@ impl Batch {
         command
             .arg(lock_value(claim, Duration::ZERO))
             .write_packed_command(output);
+
         Recipients::NativeRelease(on_reply)
     }
 
@@ -172,6 +176,7 @@ impl Batch {
             command,
             ..
         } = self;
+
         // Only a Cluster has several counters, and there each claim is sent alone.
         let counter = space.counter_of(&claims[0].resource);
 
@@ -195,6 +200,7 @@ impl Batch {
             count => restart(command, "INCRBY", &counter).arg(count),
         };
         increment.write_packed_command(output);
+
         if self.features.is_subscribed {
             return claims.len() + 1;
         }
@@ -203,6 +209,7 @@ impl Batch {
         for claim in claims.iter() {
             restart(command, "GET", &space.lock(&claim.resource)).write_packed_command(output);
         }
+
         claims.len() * 2 + 1
     }
 
@@ -270,6 +277,7 @@ fn release_reply(is_released: bool) -> Vec<Value> {
 
 /// Selects the replies for one of `count` claims.
 fn claim_replies(values: &[Value], index: usize, count: usize) -> Vec<Value> {
+    // `INCRBY` follows the `SET` of each claim, and returns the highest token of the range.
     let lowest_token = match &values[count] {
         Value::Int(highest) => Value::Int(highest.saturating_sub(count as i64 - 1)),
         error => error.clone(),

@@ -82,6 +82,7 @@ impl Redirect {
         let CommandError::Rejected { code, detail, .. } = error else {
             return None;
         };
+
         // A Cluster that prefers host names reports a node without one as `?`.
         let addr = || {
             let (_, addr) = detail.split_once(' ')?;
@@ -91,6 +92,7 @@ impl Redirect {
                 addr.trim().to_owned()
             })
         };
+
         match code.as_str() {
             "MOVED" => Some(Redirect::Moved(
                 detail.split(' ').next()?.parse().ok()?,
@@ -118,6 +120,7 @@ impl Cluster {
                 "the URL has an empty host between its commas",
             ));
         }
+
         let target = |host: &&str| {
             let target = Target::parse(&hosts.server_url(host, ""), options)?;
             if matches!(target.address, Address::Custom(_)) {
@@ -131,6 +134,7 @@ impl Cluster {
                 ..target
             })
         };
+
         hosts.names.iter().map(target).collect()
     }
 
@@ -140,6 +144,7 @@ impl Cluster {
             nodes: FxHashMap::default(),
             owners: SlotOwners::new(),
         });
+
         Arc::new(Cluster {
             seeds,
             client,
@@ -155,13 +160,16 @@ impl Cluster {
         let cluster = Arc::clone(self);
         let runtime = self.client.runtime.clone();
         let (sender, connected) = tokio::sync::oneshot::channel();
+
         runtime.spawn(async move {
             // The caller may have dropped its future.
             let _ = sender.send(cluster.discover_nodes().await);
+
             let weak = Arc::downgrade(&cluster);
             drop(cluster);
             refresh_slots(weak).await;
         });
+
         connected
             .await
             .unwrap_or_else(|_| Err(Error::unavailable("the driver thread has exited")))
@@ -170,6 +178,7 @@ impl Cluster {
     async fn discover_nodes(&self) -> Result<(), Error> {
         let connecting = self.apply_slots(self.read_slots().await?);
         let connected = join_all(connecting.iter().map(Node::keep_connected)).await;
+
         // A dead node affects only its own locks.
         let failed = connected
             .iter()
@@ -191,9 +200,11 @@ impl Cluster {
                 .iter()
                 .any(|seed| addr_of(seed) == addr_of(&node.target))
         };
+
         if error.kind() != ErrorKind::Unavailable || nodes.iter().any(is_in_url) {
             return error;
         }
+
         Error::unavailable(format!(
             "{error}; the cluster announces this address, which is not in the URL: set cluster-announce-ip on each node to an address that clients can reach"
         ))
@@ -245,8 +256,10 @@ impl Cluster {
             deadline,
         } = request;
         let runtime = &self.client.runtime;
+
         let (addr, asking) = match redirect {
             Redirect::Moved(slot, addr) => {
+                // So many redirects suggest that the nodes disagree about the slot's owner.
                 if redirects >= MAX_FAST_REDIRECTS {
                     runtime.sleep(RETRY_DELAY * 4).await;
                 }
@@ -254,6 +267,8 @@ impl Cluster {
                 (addr, false)
             }
             Redirect::Migrating(addr) if follows_ask && !addr.is_empty() => (addr, true),
+
+            // Any other request waits for the migration to finish, and retries on the same node.
             _ => {
                 runtime
                     .sleep(RETRY_DELAY * 2u32.pow(redirects.min(6)))
@@ -265,6 +280,7 @@ impl Cluster {
                 .filter(|_| runtime.now() < deadline);
             }
         };
+
         // A newly discovered node is not connected yet.
         while runtime.now() < deadline {
             let node = match redirect {
@@ -277,6 +293,7 @@ impl Cluster {
             }
             runtime.sleep(RETRY_DELAY).await;
         }
+
         None
     }
 
@@ -296,6 +313,7 @@ impl Cluster {
         } else {
             host
         };
+
         let (node, is_new) =
             self.add_node(&mut self.map.locked(), host.to_owned(), port.parse().ok()?);
         if is_new {
@@ -305,6 +323,7 @@ impl Cluster {
                 let _ = connecting.keep_connected().await;
             });
         }
+
         Some(node)
     }
 
@@ -314,6 +333,7 @@ impl Cluster {
         if let Some(node) = map.nodes.get(&addr) {
             return (Arc::clone(node), false);
         }
+
         let seed = &self.seeds[0];
         let target = Target {
             address: seed.address.with_host(host, port),
@@ -329,11 +349,13 @@ impl Cluster {
         let mut added = Vec::new();
         let mut map = self.map.locked();
         let mut owners = SlotOwners::new();
+
         for SlotRange { slots, host, port } in ranges {
             let (node, is_new) = self.add_node(&mut map, host.unwrap_or_default(), port);
             owners.assign(slots, Arc::clone(&node));
             added.extend(is_new.then_some(node));
         }
+
         let owns_slots = |node: &Arc<Node>| owners.iter().any(|owner| Arc::ptr_eq(owner, node));
         let removed: Vec<Arc<Node>> = map
             .nodes
@@ -342,6 +364,7 @@ impl Cluster {
             .collect();
         map.owners = owners;
         drop(map);
+
         // Closing fails their pending requests, whose callbacks lock the map.
         removed.iter().for_each(|node| node.close());
         added
@@ -356,8 +379,11 @@ impl Cluster {
         let queries = known.map(|(conn, target)| async move {
             query_node(&self.client.runtime, &conn, target).await
         });
+
         match first_up(queries.collect()).await {
             Ok(ranges) => Ok(ranges),
+
+            // No known node has replied, or none is known yet.
             Err(_) => {
                 first_up(
                     self.seeds
@@ -373,11 +399,13 @@ impl Cluster {
     async fn query_seed(&self, seed: &Target) -> Result<SlotReport, Error> {
         let runtime = &self.client.runtime;
         let deadline = runtime.now() + dial::MAX_CONNECT_DURATION;
+
         let query = async {
             let watch = DeadlineWatch::new(runtime.clone());
             let (conn, _) = handshake::open(seed, &watch, None, deadline).await?;
             query_node(runtime, &conn, seed).await
         };
+
         let timed_out = || {
             Err(Error::unavailable(format!(
                 "{:?} did not answer in time",
@@ -434,6 +462,7 @@ async fn first_up(
             Err(error) => errors.push(error),
         }
     }
+
     let texts: Vec<String> = errors.iter().map(Error::to_string).collect();
     let kind = errors.first().map_or(ErrorKind::Unavailable, Error::kind);
     fallback.ok_or_else(|| Error::new(kind, texts.join("; ")))
@@ -446,15 +475,18 @@ async fn query_node(
 ) -> Result<SlotReport, Error> {
     let cluster = |name: &str| cmd("CLUSTER").arg(name).clone();
     let deadline = runtime.now() + IO_TIMEOUT;
+
     let result = runtime
         .timeout_at(
             deadline,
             conn.request(&[cluster("INFO"), cluster("SLOTS")], deadline),
         )
         .await;
+
     let timed_out = || Error::unavailable(format!("{:?} did not answer in time", target.address));
     let mut results = to_replies(result.ok_or_else(timed_out)?)
         .map_err(|error| error.while_connecting(target))?;
+
     let mut ranges: Vec<SlotRange> = match results.pop() {
         Some(rejection @ Reply::Error(..)) => {
             return Err(CommandError::rejected(rejection, "CLUSTER").while_connecting(target));
@@ -462,18 +494,22 @@ async fn query_node(
         Some(Reply::List(ranges)) => ranges.iter().filter_map(SlotRange::read).collect(),
         _ => Vec::new(),
     };
+
     if ranges.is_empty() {
         let address = &target.address;
         return Err(Error::unavailable(format!(
             "{address:?} reports no node that has slots"
         )));
     }
+
+    // A range without a host belongs to the host that was queried.
     for range in &mut ranges {
         range.host = range
             .host
             .take()
             .or_else(|| target.address.host().map(str::to_owned));
     }
+
     let is_down = |info: &Reply| matches!(info, Reply::Bytes(text) if String::from_utf8_lossy(text).contains("cluster_state:fail"));
     Ok(SlotReport {
         ranges,
@@ -491,6 +527,7 @@ async fn refresh_slots(weak: Weak<Cluster>) {
         else {
             return;
         };
+
         let runtime = cluster.client.runtime.clone();
         // Dropping the engine closes the cluster, which ends this wait.
         runtime
@@ -499,6 +536,7 @@ async fn refresh_slots(weak: Weak<Cluster>) {
                 cluster.client.topology_stale.notified(),
             )
             .await;
+
         if let Ok(ranges) = cluster.read_slots().await
             && !cluster.closed.load(Ordering::Acquire)
         {
@@ -509,7 +547,10 @@ async fn refresh_slots(weak: Weak<Cluster>) {
                 });
             }
         }
+
+        // Each `MOVED` requests a refresh, so their rate must be limited.
         runtime.sleep(MIN_REFRESH_INTERVAL).await;
+
         interval = if cluster.is_degraded() {
             DEGRADED_REFRESH_INTERVAL
         } else {

@@ -187,6 +187,7 @@ impl Target {
                 "the URL names several servers: write redis+cluster:// for a cluster, redis+sentinel://HOSTS/NAME for sentinels, or redlock:// for independent servers",
             ));
         }
+
         // Without the slashes, the rest would be parsed as a path, and shown in errors.
         let has_host = !parts.hosts().is_empty() || parts.login.is_some();
         if parts.scheme().is_some()
@@ -198,6 +199,7 @@ impl Target {
                 "the URL is missing //: write redis://HOST:PORT",
             ));
         }
+
         let invalid =
             |error| Error::config(format!("the URL cannot be read: {error}; {ESCAPE_HINT}"));
         let url = Url::parse(url).map_err(invalid)?;
@@ -211,27 +213,32 @@ impl Target {
                 )));
             }
         };
+
         let is_unix = url.scheme() == "redis+unix";
         if !is_unix && has_stray_at_sign(&url) {
             return Err(Error::config(format!(
                 "the URL has an @ after its host: {ESCAPE_HINT}"
             )));
         }
+
         let query = Query::parse(&url, known, options.outer_options)?;
         let db = match query.get("db") {
             Some(db) => db,
             None if is_unix => String::new(),
             None => decode(url.path().trim_matches('/'))?,
         };
+
         let (user, password) = parse_credentials(&url, &query)?;
         if user.is_some() && password.is_none() && !options.credentials.is_set() {
             return Err(Error::config(
                 "the URL names a user but no password; a password alone is written redis://:PASSWORD@HOST",
             ));
         }
+
         let verify = parts.opt_out().map_or(Verify::All, |(verify, _)| verify);
         let prefix = query.get("prefix").or_else(|| options.prefix.clone());
         let space = Space::new(prefix.as_deref().unwrap_or(Space::DEFAULT_PREFIX));
+
         Ok(Target {
             address: parse_address(&url, &Query { verify, ..query }, options)?,
             user,
@@ -254,9 +261,11 @@ impl Target {
         } else {
             fresh
         };
+
         let Some(fresh) = fresh else {
             return self.clone();
         };
+
         let (user, password) = fresh.with_default_user(self.user.as_deref());
         Target {
             user,
@@ -285,6 +294,7 @@ impl<'a> Hosts<'a> {
         let (hosts, path) = url
             .address
             .split_at(url.address.find(['/', '#']).unwrap_or(url.address.len()));
+
         if url
             .login
             .is_some_and(|login| login.contains(['/', '?', '#']))
@@ -295,10 +305,12 @@ impl<'a> Hosts<'a> {
                 "the URL has an @ after its hosts: {ESCAPE_HINT}"
             )));
         }
+
         let options = url
             .options()
             .map(|option| option.split_once('=').unwrap_or((option, "")));
         let mut options: Vec<_> = options.collect();
+
         // `#insecure` is not part of a primary's name. In a Redlock path, it ends the URL.
         let is_insecure = has_insecure_mark(path) && tls_scheme != "redlocks";
         let path = path
@@ -306,12 +318,14 @@ impl<'a> Hosts<'a> {
             .next()
             .filter(|_| is_insecure)
             .unwrap_or(path);
+
         if url
             .opt_out()
             .is_some_and(|(verify, _)| verify == Verify::Nothing)
         {
             options.insert(0, ("skip_verify", "true"));
         }
+
         Ok(Hosts {
             scheme: if url.scheme_name() == tls_scheme {
                 "rediss"
@@ -345,6 +359,7 @@ impl<'a> Hosts<'a> {
         let login = self
             .login
             .map_or(String::new(), |login| format!("{login}@"));
+
         format!(
             "{}://{login}{host}{path}{separator}{}",
             self.scheme,
@@ -365,6 +380,7 @@ fn parse_address(url: &Url, query: &Query, options: &RedisOptions) -> Result<Add
     if let Some(connector) = &options.connector {
         return Ok(Address::Custom(connector.clone()));
     }
+
     if url.scheme() == "redis+unix" {
         let path = decode(url.path())?;
         if path.len() < 2 || url.host_str().is_some_and(|host| !host.is_empty()) {
@@ -374,6 +390,7 @@ fn parse_address(url: &Url, query: &Query, options: &RedisOptions) -> Result<Add
         }
         return Ok(Address::Unix(PathBuf::from(path)));
     }
+
     let host = decode(
         url.host_str()
             .filter(|host| !host.is_empty())
@@ -384,6 +401,7 @@ fn parse_address(url: &Url, query: &Query, options: &RedisOptions) -> Result<Add
         .trim_end_matches(']')
         .to_owned();
     let port = url.port().unwrap_or(6379);
+
     if url.scheme() == "rediss" {
         return tls_address(host, port, query, options);
     }
@@ -403,6 +421,7 @@ fn tls_address(
             "a client certificate needs both options, cert and key",
         ));
     }
+
     let identity = certificate.as_deref().zip(key.as_deref());
     let config = match &options.tls {
         Some(config) => config.clone(),
@@ -436,6 +455,7 @@ fn parse_credentials(url: &Url, query: &Query) -> Result<(Option<String>, Option
         Some(password) => Some(decode(password)?),
         None => query.get("password"),
     };
+
     Ok((user, password.map(Secret)))
 }
 
@@ -482,6 +502,7 @@ impl Query {
             if is_verify_setting(&value) {
                 continue;
             }
+
             let name = canonical_name(&key);
             if name == "ssl" || name == "tls" {
                 return Err(Error::config(format!(
@@ -493,17 +514,20 @@ impl Query {
                     "the option {name} needs TLS, as in rediss://"
                 )));
             }
+
             if !known.contains(&name) {
                 if is_verify_setting("true") && is_verify_setting("false") {
                     return Err(invalid_option(url.as_str(), name, &value, "true or false"));
                 }
                 return Err(unknown_option(name, &[known, outer].concat().join(", ")));
             }
+
             if pairs.iter().any(|(earlier, _)| *earlier == name) {
                 return Err(Error::config(format!("the option {name:?} is given twice")));
             }
             pairs.push((name.to_owned(), value.into_owned()));
         }
+
         Ok(Query {
             pairs,
             verify: Verify::All,

@@ -79,6 +79,7 @@ impl Confirmations {
         let Some(wanted) = waiting.first().map(|(first, _)| first.request.durability) else {
             return Default::default();
         };
+
         let (batch, later) = mem::take(&mut *waiting)
             .into_iter()
             .partition(|(item, _)| item.request.durability == wanted);
@@ -95,6 +96,7 @@ impl Node {
             .waiting
             .locked()
             .push((Unconfirmed { request, calls }, then));
+
         if !confirmations.started.swap(true, Ordering::AcqRel) {
             self.runtime.spawn(run_confirmations(
                 Arc::downgrade(self),
@@ -102,6 +104,8 @@ impl Node {
             ));
         }
         confirmations.changed.notify_one();
+
+        // The confirmation task may already have exited, and would never call `then`.
         if self.is_closed() {
             confirmations.fail_all();
         }
@@ -115,6 +119,7 @@ impl Node {
             .filter(|deadline| *deadline > now)
             .min()
             .unwrap_or(now);
+
         let confirmed = async {
             let conn = self.lazy_conn(ConnKind::Durability).await?;
             self.write_and_wait(&conn, &batch, deadline).await
@@ -123,15 +128,19 @@ impl Node {
             .runtime
             .timeout_at(deadline + MAX_REPLY_DELAY, confirmed)
             .await;
+
         let confirmed = confirmed.unwrap_or_else(|| {
             Err(Error::unavailable(
                 "the server did not confirm in time that the lock is durable",
             ))
         });
         let results = confirmed.unwrap_or_else(|error| vec![Err(error); batch.len()]);
+
         self.confirmations
             .is_lagging
             .store(results.iter().any(Result::is_err), Ordering::Relaxed);
+
+        // The server may still have the grant, so a failed confirmation has an unknown outcome.
         for (then, confirmed) in callbacks.into_iter().zip(results) {
             then(confirmed.map_err(Error::with_unknown_outcome));
         }
@@ -146,6 +155,7 @@ impl Node {
         let timeout = deadline.since(self.runtime.now());
         // The reply must arrive before the caller times out.
         let timeout = timeout - (timeout / 4).min(MAX_REPLY_LATENCY);
+
         match batch[0].request.durability {
             Durability::Server => Ok(batch.iter().map(|_| Ok(Reply::Nil)).collect()),
             Durability::Replicas(required) => {
@@ -164,13 +174,16 @@ impl Node {
         timeout: Duration,
     ) -> Result<BatchResults, Error> {
         let deadline = self.runtime.now() + timeout + MAX_REPLY_DELAY;
+
         let mut commands = write_commands(batch);
         let wait = wait_cmd("WAIT", &[required.into()], timeout);
         commands.push(cmd("INFO").arg("replication").clone());
+
         // Both are sent immediately, in this order.
         let written = conn.request(&commands, deadline);
         let wait_reply = conn.request(&[wait], deadline);
         let (written, [info]) = self.split_replies(conn, batch, written.await)?;
+
         if let Some(connected) = connected_replicas(&info)
             && connected < required.into()
         {
@@ -182,6 +195,7 @@ impl Node {
                 self.target.address
             )));
         }
+
         match single_reply(wait_reply.await, "WAIT") {
             Ok(Reply::Int(acked)) if acked < required.into() => Err(Error::unavailable(format!(
                 "{acked} of {required} replicas had the lock in time"
@@ -200,10 +214,12 @@ impl Node {
         let space = &self.target.space;
         let deadline = self.runtime.now() + timeout + MAX_REPLY_DELAY;
         let wait = |timeout| wait_cmd("WAITAOF", &[1, 0], timeout);
+
         let mut commands = write_commands(batch);
         // A server that cannot wait rejects this immediately.
         commands.push(wait(Duration::ZERO));
         commands.push(cmd("CONFIG").arg("GET").arg("appendfsync").clone());
+
         let (written, [wait_reply, setting]) =
             self.split_replies(conn, batch, conn.request(&commands, deadline).await)?;
         if matches!(wait_reply, Reply::Error(..)) {
@@ -212,6 +228,7 @@ impl Node {
                 space,
             ));
         }
+
         let check_fsync = |(item, written): (&Unconfirmed, Result<Reply, Error>)| {
             check_appendfsync(&setting, item.request.terms.ttl).and(written)
         };
@@ -219,6 +236,8 @@ impl Node {
         if is_on_disk(&wait_reply) || results.iter().all(Result::is_err) {
             return Ok(results);
         }
+
+        // The first `WAITAOF` had the shortest timeout, so the fsync may still be to come.
         match single_reply(conn.request(&[wait(timeout)], deadline).await, "WAITAOF") {
             Ok(wait_reply) if is_on_disk(&wait_reply) => Ok(results),
             Ok(_) => Err(Error::unavailable(
@@ -237,16 +256,19 @@ impl Node {
     ) -> Result<(BatchResults, [Reply; N]), Error> {
         let space = &self.target.space;
         let mut written = to_replies(values).map_err(|error| error.into_error(space))?;
+
         let is_replica =
             |reply: &Reply| matches!(reply, Reply::Error(code, _) if code == "READONLY");
         if written.iter().any(is_replica) {
             conn.close_with_reason(REPLICA_ERROR);
             return Err(Error::unavailable(REPLICA_ERROR));
         }
+
         let rest = written.split_off(written.len().saturating_sub(N));
         let rest = rest
             .try_into()
             .map_err(|_| CommandError::Unknown.into_error(space))?;
+
         let mut written = written.into_iter();
         let claim_result = |item: &Unconfirmed| {
             first_reply(written.by_ref().take(item.calls.len()).collect(), space)
@@ -275,6 +297,7 @@ fn first_reply(replies: Vec<Reply>, space: &Space) -> Result<Reply, Error> {
             .next()
             .ok_or_else(|| CommandError::Unknown.into_error(space));
     };
+
     let error = CommandError::rejected(rejection.clone(), "EVAL");
     Err(match Redirect::from_error(&error) {
         Some(_) => Error::unavailable("the lock is moving to another node"),
@@ -288,6 +311,7 @@ fn check_appendfsync(setting: &Reply, ttl: Duration) -> Result<(), Error> {
     let Reply::List(pair) = setting else {
         return Ok(());
     };
+
     match pair.last() {
         Some(Reply::Bytes(policy)) if policy == b"no" => Err(Error::config(
             "the server never syncs to disk: set appendfsync to always or everysec",
@@ -328,6 +352,7 @@ fn waitaof_error(error: CommandError, space: &Space) -> Error {
     let CommandError::Rejected { detail, .. } = &error else {
         return error.into_error(space);
     };
+
     let detail = detail.to_ascii_lowercase();
     if detail.starts_with("unknown command") {
         return Error::unsupported(
@@ -339,6 +364,7 @@ fn waitaof_error(error: CommandError, space: &Space) -> Error {
             "the server writes no append-only file, so no lock is on its disk: set appendonly yes",
         );
     }
+
     error.into_error(space)
 }
 
@@ -349,6 +375,7 @@ async fn run_confirmations(node: Weak<Node>, confirmations: Arc<Confirmations>) 
             let Some(node) = node.upgrade().filter(|node| !node.is_closed()) else {
                 return confirmations.fail_all();
             };
+
             let (batch, callbacks) = confirmations.take_batch();
             if batch.is_empty() {
                 break;

@@ -135,6 +135,7 @@ impl Connection {
             used_slots: Mutex::default(),
             trackers: Subscribers::default(),
         });
+
         let task = ConnectionTask {
             shared: Arc::clone(&shared),
             on_push,
@@ -142,6 +143,7 @@ impl Connection {
             yielded: false,
         };
         Runtime::spawn_on_current(task.run());
+
         Arc::new(Connection(shared))
     }
 
@@ -192,9 +194,12 @@ impl Connection {
         if !queue.accepts_requests() {
             return Err(request);
         }
+
         let reads = self.0.reads.load(Ordering::Relaxed);
         push(&mut queue, request, Timing { deadline, reads });
 
+        // A lone request is written at once, on this thread. If others are pending, the
+        // connection's task is woken instead, and combines the requests into one write.
         let write_now = queue.has_lone_request() && self.0.shared_socket;
         let waker = if write_now {
             queue.waker.clone()
@@ -204,10 +209,13 @@ impl Connection {
         drop(queue);
 
         self.0.watch.start();
+
+        // Without a waker, the task is running or about to run, and will find the request.
         let Some(waker) = waker else { return Ok(()) };
         if !(write_now && self.try_write_inline(&waker)) {
             waker.wake();
         }
+
         Ok(())
     }
 
@@ -218,6 +226,7 @@ impl Connection {
             return false;
         };
         let Some(io) = &mut *io else { return false };
+
         matches!(
             io.poll_write(&self.0, &mut Context::from_waker(waker)),
             Poll::Ready(Ok(()))
@@ -244,6 +253,7 @@ impl Connection {
             deadline,
             Box::new(|reply| drop(sender.send(reply))),
         );
+
         let error = if sent.is_ok() {
             NoReply::Unknown
         } else {
@@ -269,11 +279,13 @@ impl Connection {
     pub(crate) fn is_stalled(&self, now: Instant) -> bool {
         let reads = self.0.reads.load(Ordering::Relaxed);
         let tolerance = self.tolerance();
+
         let mut last = self.0.last_reads.locked();
         if last.0 != reads {
             *last = (reads, now);
         }
         let is_idle = now.since(last.1) >= MAX_READ_GAP;
+
         let queue = self.0.queue.locked();
         queue.timings().any(|pending| {
             pending.deadline + tolerance <= now && (is_idle || pending.reads == reads)
@@ -383,6 +395,7 @@ impl Shared {
         let [Value::Array(keys)] = message else {
             return self.trackers.notify_all();
         };
+
         for key in keys {
             if let Value::BulkString(key) = key {
                 self.trackers.notify(&String::from_utf8_lossy(key));
@@ -416,11 +429,13 @@ impl Io {
                 let now = || shared.watch.runtime.now();
                 shared.queue.locked().take_unsent(&mut self.outgoing, now)?;
             }
+
             let socket = Pin::new(&mut self.socket);
             if self.outgoing.is_empty() {
                 // TLS may hold bytes back until it is flushed.
                 return socket.poll_flush(cx);
             }
+
             match ready!(socket.poll_write(cx, &self.outgoing))? {
                 0 => return Poll::Ready(Err(ErrorKind::WriteZero.into())),
                 count => drop(self.outgoing.drain(..count)),
@@ -436,6 +451,7 @@ impl Io {
             cx,
             would_block: false,
         };
+
         match self.parser.parse_value(&mut reader) {
             Err(_) if reader.would_block => Poll::Pending,
             Err(error) => {
@@ -463,6 +479,7 @@ impl Read for Reader<'_, '_> {
         self.would_block = Pin::new(&mut *self.socket)
             .poll_read(self.cx, &mut buffer)?
             .is_pending();
+
         match buffer.filled().len() {
             0 if self.would_block => Err(ErrorKind::WouldBlock.into()),
             0 => Err(ErrorKind::UnexpectedEof.into()),
@@ -503,6 +520,7 @@ impl ConnectionTask {
                 pushes.into_iter().for_each(&*self.on_push);
                 poll_fn(|cx| poll_yield(&mut self.yielded, cx)).await;
             }
+
             // Waking many tasks at once makes tokio start an idle worker for each. So wake one task
             // and yield. Then wake half of the rest and write: the server works while the others
             // run.
@@ -538,9 +556,12 @@ impl ConnectionTask {
         }
         queue.waker = Some(cx.waker().clone());
         drop(queue);
+
+        // Replies are read even if the socket is too full for the write to finish.
         let mut io = shared.io.locked();
         let io = io.as_mut().ok_or(ErrorKind::ConnectionAborted)?;
         let _: Poll<()> = io.poll_write(shared, cx)?;
+
         let mut pushes = Vec::new();
         let end = loop {
             match io.poll_read(shared, cx) {
@@ -557,10 +578,14 @@ impl ConnectionTask {
                 end => break end,
             }
         };
+
+        // What has arrived is delivered before a read error is reported. The next read returns the
+        // error again.
         if pushes.is_empty() && self.completed.is_empty() {
             return end.map_ok(|_| pushes);
         }
-        // The next read returns the error again.
+
+        // This task polls again after the deliveries, so new requests need not wake it.
         shared.queue.locked().waker = None;
         Poll::Ready(Ok(pushes))
     }
@@ -572,6 +597,7 @@ fn poll_yield(yielded: &mut bool, cx: &mut Context<'_>) -> Poll<()> {
     if !*yielded {
         return Poll::Ready(());
     }
+
     cx.waker().wake_by_ref();
     Poll::Pending
 }

@@ -227,6 +227,7 @@ fn no_publish_error(detail: &str) -> Error {
     } else {
         ErrorKind::Unsupported
     };
+
     let text = error_text("", detail);
     Error::new(
         kind,
@@ -255,9 +256,11 @@ fn redacted_text(name: &str, code: &str, detail: &str) -> String {
         "Client sent AUTH, but no password is set",
         "AUTH <password> called without any password configured",
     ];
+
     if !matches!(name, "HELLO" | "AUTH") {
         return error_text(code, detail);
     }
+
     let phrase = HARMLESS
         .into_iter()
         .find(|phrase| detail.starts_with(phrase));
@@ -269,6 +272,7 @@ fn permission_error(code: &str, detail: &str, name: &'static str, space: &Space)
     let text = redacted_text(name, code, detail);
     let prefix = space.prefix();
     let lower = text.to_ascii_lowercase();
+
     let missing = if lower.contains("channel") {
         format!("the channels &{prefix}*")
     } else if lower.contains("access") && lower.contains("key") {
@@ -280,6 +284,7 @@ fn permission_error(code: &str, detail: &str, name: &'static str, space: &Space)
         let denied = text.split('\'').nth(1).unwrap_or(wire_command(name));
         format!("the command {}", denied.to_ascii_uppercase())
     };
+
     Error::permission(format!(
         "the user has no permission for {missing} ({text:?})"
     ))

@@ -46,6 +46,7 @@ pub(crate) async fn open(
             listener(NodeEvent::Message(message));
         }
     });
+
     let runtime = &watch.runtime;
     let on_push = &on_push;
     let target = &target.with_current_login(false).await;
@@ -57,12 +58,14 @@ pub(crate) async fn open(
             runtime,
             deadline,
         };
+
         let started = runtime.now();
         let hello = handshaker.close_on_error(handshaker.authenticate(watch, address).await)?;
         connection.set_round_trip(runtime.now().since(started));
         let handshake = handshaker.close_on_error(handshaker.run(hello, subscriber).await)?;
         Ok((connection, handshake))
     };
+
     let opened = first_ok(
         runtime,
         resolve(target).await?.into_iter().map(attempt).collect(),
@@ -92,6 +95,7 @@ pub(crate) async fn open_authenticated(
         let hello = handshaker.close_on_error(handshaker.authenticate(watch, address).await)?;
         Ok((connection, hello))
     };
+
     first_ok(
         runtime,
         resolve(target).await?.into_iter().map(attempt).collect(),
@@ -108,6 +112,7 @@ pub(crate) async fn open_sentinel(
 ) -> Result<Arc<Connection>, Error> {
     let target = &target.with_current_login(true).await;
     let (connection, hello) = open_authenticated(target, watch, on_push, deadline).await?;
+
     let mode = hello.as_ref().and_then(|hello| hello_field(hello, "mode"));
     if mode.is_some_and(|mode| mode != "sentinel") {
         return Err(Error::config(format!(
@@ -115,6 +120,7 @@ pub(crate) async fn open_sentinel(
             target.address
         )));
     }
+
     if hello.is_some() {
         let handshaker = Handshaker {
             target,
@@ -124,6 +130,7 @@ pub(crate) async fn open_sentinel(
         };
         handshaker.close_on_error(handshaker.subscribe("+switch-master").await)?;
     }
+
     Ok(connection)
 }
 
@@ -135,6 +142,7 @@ async fn connect(
 ) -> Result<Arc<Connection>, Error> {
     let opened = socket::open(target, address).await;
     let socket = opened.map_err(|error| connect_error(error).while_connecting(target))?;
+
     // A user-provided stream must not be used outside its own task.
     let shared_socket = !matches!(target.address, Address::Custom(_));
     Ok(Connection::new(
@@ -163,6 +171,7 @@ where
             connected => connected.map(Ok),
         }
     };
+
     let attempts: Vec<_> = attempts.into_iter().map(attempt).collect();
     let no_address = || Err(Error::unavailable("the host has no address"));
     dial::first_success(runtime, attempts)
@@ -182,6 +191,7 @@ fn message_payload(push: PushInfo) -> Option<Vec<u8>> {
     else {
         return None;
     };
+
     match data.into_iter().nth(1)? {
         Value::BulkString(message) => Some(message),
         _ => None,
@@ -210,6 +220,7 @@ impl Handshaker<'_> {
         requests.push(command(&["SELECT", &self.target.db.to_string()]));
         let mut results = self.send(&requests).await?;
 
+        // Connections start in database 0, so a rejected `SELECT` only matters for other databases.
         let selected = results.pop().unwrap_or(Reply::Nil);
         if matches!(selected, Reply::Error(..)) && self.target.db != 0 {
             return Err(self.select_error(selected));
@@ -271,12 +282,14 @@ impl Handshaker<'_> {
                 .arg(user.as_deref().unwrap_or("default"))
                 .arg(password);
         }
+
         let reply = match self.send(&[hello]).await {
             Err(CommandError::Unknown) if self.closes_on_hello(watch, address).await => {
                 return Err(CommandError::ClosesOnHello);
             }
             results => results?.remove(0),
         };
+
         let mut rest = vec![command(&["CLIENT", "SETNAME", "leasehold"])];
         match reply {
             // A proxy such as Envoy replies NOAUTH to all but AUTH, even to HELLO with a password.
@@ -299,6 +312,7 @@ impl Handshaker<'_> {
                     .chain(password)
                     .collect::<Vec<_>>();
                 rest.extend(password.map(|_| command(&args)));
+
                 let results = self.send(&rest).await?;
                 match results.into_iter().nth(1) {
                     Some(rejection @ Reply::Error(..)) => {
@@ -324,10 +338,12 @@ impl Handshaker<'_> {
         if self.connection.is_garbled() || self.runtime.now() >= self.deadline {
             return false;
         }
+
         let on_push: OnPush = Arc::new(|_| {});
         let Ok(second) = connect(self.target, watch, &on_push, address).await else {
             return false;
         };
+
         let probe = |args| second.request(&[command(args)], self.deadline);
         probe(&["PING"]).await.is_ok() && probe(&["HELLO", "3"]).await.is_err()
     }
@@ -339,6 +355,7 @@ impl Handshaker<'_> {
         if mode.as_deref() == Some("sentinel") {
             return Err(CommandError::IsSentinel);
         }
+
         if self.target.in_cluster {
             let is_node = mode.is_none_or(|mode| mode == "cluster");
             return if is_node {
@@ -347,7 +364,9 @@ impl Handshaker<'_> {
                 Err(CommandError::NotCluster)
             };
         }
-        // Other clients detect a replica on their first write. It may lack the latest locks.
+
+        // A replica may lack the latest locks. Other clients detect one on their first write, but a
+        // read-only client never writes.
         let role = hello.and_then(|hello| hello_field(hello, "role"));
         if self.target.read_only && role.as_deref() == Some("replica") {
             let code = "READONLY".to_owned();
@@ -358,6 +377,7 @@ impl Handshaker<'_> {
                 name: "HELLO",
             });
         }
+
         let space = &self.target.space;
         // A prefix with a hash tag puts all keys into one slot.
         let one_slot = slot(space.counter()) == slot(&space.clients());
@@ -368,6 +388,7 @@ impl Handshaker<'_> {
                 name: "HELLO",
             });
         }
+
         Ok(())
     }
 
@@ -379,15 +400,18 @@ impl Handshaker<'_> {
             .chain(probe::shards(space))
             .collect();
         let mut probes = self.eval_all(&calls).await?;
+
         let raised = match probes.remove(0) {
             rejection @ Reply::Error(..) => {
                 return Err(CommandError::rejected(rejection, calls[0].script.name));
             }
             reply => counter(reply)?,
         };
+
         if shards::check_probes(probes, raised).is_ok() {
             return Ok(raised);
         }
+
         // A proxy may reorder a pipeline, or a flush may have happened in between. So retry the
         // probes once the counter is known to be written.
         let second = counter(self.eval_all(&calls[..1]).await?.remove(0))?;
@@ -402,6 +426,7 @@ impl Handshaker<'_> {
                 .map(|call| eval_cmd(call, by_source))
                 .collect::<Vec<_>>()
         };
+
         let results = self.send(&commands(false)).await?;
         let is_unknown =
             |reply: &Reply| matches!(reply, Reply::Error(code, _) if code == "NOSCRIPT");
@@ -462,6 +487,7 @@ pub(crate) fn check_version(version: Option<&str>) -> Result<(), CommandError> {
     let Some(major) = numbers.next() else {
         return Ok(());
     };
+
     if (major, numbers.next().unwrap_or(0)) < MIN_VERSION {
         return Err(CommandError::TooOld(version.to_owned()));
     }
@@ -472,6 +498,7 @@ pub(crate) fn hello_field(reply: &Reply, field: &str) -> Option<String> {
     let Reply::List(items) = reply else {
         return None;
     };
+
     items.chunks(2).find_map(|pair| match pair {
         [Reply::Bytes(key), Reply::Bytes(value)] if key == field.as_bytes() => {
             Some(String::from_utf8_lossy(value).into_owned())
@@ -496,6 +523,7 @@ fn eviction_warnings(memory: &Reply) -> Vec<String> {
         .and_then(|limit| limit.parse::<u64>().ok())
         .unwrap_or(0);
     let policy = info_field(memory, "maxmemory_policy").unwrap_or_default();
+
     if limit == 0 || policy.is_empty() || policy == "noeviction" {
         return Vec::new();
     }

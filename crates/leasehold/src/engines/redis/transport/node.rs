@@ -131,6 +131,7 @@ impl Node {
             has_connected,
             topology_stale,
         } = client;
+
         Arc::new(Node {
             target,
             watch: DeadlineWatch::new(runtime.clone()),
@@ -152,10 +153,12 @@ impl Node {
     pub(crate) async fn connect(self: &Arc<Node>) -> Result<(), Error> {
         self.spawn_watchers();
         self.spawn_connection(ConnKind::Driver, false).await?;
+
         if self.caller_runtime.is_some() {
             // Without the caller's connection, all requests use the driver's.
             let _ = self.spawn_connection(ConnKind::Caller, true).await;
         }
+
         Ok(())
     }
 
@@ -173,6 +176,7 @@ impl Node {
             Arc::downgrade(self),
             Arc::clone(&self.watch),
         ));
+
         if let Address::Sentinel(sentinels) = &self.target.address {
             let sentinels = Arc::clone(sentinels);
             let watch = Arc::clone(&self.watch);
@@ -195,6 +199,7 @@ impl Node {
             retry_forever,
             sender,
         ));
+
         async {
             result
                 .await
@@ -213,6 +218,7 @@ impl Node {
                 return Ok(Arc::clone(&caller.connection));
             }
         }
+
         self.driver_conn()
     }
 
@@ -220,6 +226,7 @@ impl Node {
         if self.is_closed() {
             return Err(Error::unavailable("the engine is closed"));
         }
+
         let links = self.links.locked();
         match links.get(ConnKind::Driver) {
             Some(link) if !link.connection.is_closed() => Ok(Arc::clone(&link.connection)),
@@ -261,6 +268,7 @@ impl Node {
         if let Some(existing) = existing.filter(|connection| !connection.is_closed()) {
             return Ok(existing);
         }
+
         match self.open(kind).await {
             Ok((link, _)) => {
                 let connection = Arc::clone(&link.connection);
@@ -291,6 +299,7 @@ impl Node {
             .connections()
             .iter()
             .for_each(|connection| connection.close());
+
         self.watch.wake.notify_one();
         self.confirmations.close();
     }
@@ -300,6 +309,7 @@ impl Node {
         let primary = format!("{primary:?}");
         let mut links = self.links.locked();
         let mut old = Vec::new();
+
         for link in links
             .open
             .iter_mut()
@@ -311,6 +321,7 @@ impl Node {
             old.push(Arc::clone(&link.connection));
         }
         drop(links);
+
         if !old.is_empty() {
             old.iter().for_each(|connection| connection.abort());
             self.primary_moved.notify_waiters();
@@ -328,6 +339,7 @@ impl Node {
             .iter()
             .map(|connection| connection.is_stalled(now))
             .collect();
+
         if stalled.contains(&true) {
             let suspects = connections.iter().zip(stalled);
             suspects
@@ -336,6 +348,7 @@ impl Node {
                 })
                 .for_each(|(connection, _)| connection.abort());
         }
+
         let next = connections
             .iter()
             .filter_map(|connection| connection.next_deadline())
@@ -349,6 +362,7 @@ impl Node {
         let Address::Sentinel(sentinels) = &self.target.address else {
             return Ok(self.target.clone());
         };
+
         let located = sentinels.find_primary(&self.watch).await;
         let address = located.map_err(ConnectFailure::Error)?;
         Ok(Target {
@@ -364,6 +378,7 @@ impl Node {
             let (connection, handshake) = self.run_handshake(kind, target).await?;
             Ok((Link { connection, server }, handshake))
         };
+
         opened.await.map_err(|failure| match failure {
             // The URL has worked before, so only a permission error is permanent.
             ConnectFailure::Error(error)
@@ -385,10 +400,12 @@ impl Node {
         let deadline = started + dial::MAX_CONNECT_DURATION;
         let timed_out = timeout_error(&target);
         let watch = Arc::clone(&self.watch);
+
         let subscriber =
             matches!(kind, ConnKind::Caller | ConnKind::Driver).then(|| self.subscriber.clone());
         let opening =
             async move { handshake::open(&target, &watch, subscriber.as_ref(), deadline).await };
+
         let Some(caller) = self
             .caller_runtime
             .as_ref()
@@ -401,10 +418,12 @@ impl Node {
             self.links.locked().handshake_duration = self.runtime.now().since(started);
             return Ok(opened);
         };
+
         // The caller's runtime may be blocked or have no timers, so the timeout runs here.
         let deadline = started + IO_TIMEOUT + self.links.locked().handshake_duration;
         let (opening, handle) = abortable(opening);
         let mut task = caller.spawn_with_output(opening);
+
         match self.runtime.timeout_at(deadline, &mut task).await {
             Some(Ok(Ok(opened))) => opened.map_err(ConnectFailure::Error),
             Some(_) => Err(ConnectFailure::RuntimeEnded),
@@ -426,6 +445,7 @@ impl Node {
             self.has_connected.store(true, Ordering::Relaxed);
         }
         drop(links);
+
         // The engine may have been closed during the handshake.
         if self.is_closed() {
             connection.close();
@@ -470,26 +490,34 @@ async fn maintain_connection(
 ) {
     let mut report = Some(first_result);
     let mut failures = 0;
+
     while let Some(node) = weak.upgrade().filter(|node| !node.is_closed()) {
         let runtime = node.runtime.clone();
         let closed = node.closed.clone();
         let primary_moved = Arc::clone(&node.primary_moved);
+
+        // If the primary moves during the handshake, start again with the new one.
         let opened = match select(pin!(node.open(kind)), pin!(primary_moved.notified())).await {
             Either::Left((opened, _)) => opened,
             Either::Right(_) => continue,
         };
+
         match opened {
             Ok((link, handshake)) => {
                 failures = 0;
                 let connection = Arc::clone(&link.connection);
                 node.install(kind, link);
+
                 if kind == ConnKind::Driver {
                     if report.is_none() && handshake.subscribed {
                         node.evict_stale_connections(&connection);
                     }
                     (node.subscriber.listener)(NodeEvent::Connected(Arc::clone(&node), handshake));
                 }
+
                 report.take().map(|tx| tx.send(Ok(())));
+
+                // This wait lasts as long as the connection, and must not keep the node alive.
                 let topology_stale = Arc::clone(&node.topology_stale);
                 drop(node);
                 select(pin!(connection.closed()), pin!(closed.cancelled())).await;
@@ -501,12 +529,14 @@ async fn maintain_connection(
                 if kind == ConnKind::Driver {
                     node.links.locked().error = Some(error.clone());
                 }
+
                 let is_first = report.take().map(|tx| tx.send(Err(error))).is_some();
                 if is_first && !retry_forever {
                     return;
                 }
             }
         }
+
         let delay = weak
             .upgrade()
             .map(|node| node.reconnect_delay(failures))
@@ -530,6 +560,7 @@ async fn watch_deadlines(weak: Weak<Node>, watch: Arc<DeadlineWatch>) {
         {
             watch.runtime.sleep_until(next).await;
         }
+
         if weak.upgrade().is_none_or(|node| node.is_closed()) {
             return;
         }
@@ -544,5 +575,6 @@ pub(crate) fn timeout_error(target: &Target) -> Error {
         super::config::Address::Tls(..) => "; if it does not use TLS, write redis://",
         _ => "",
     };
+
     Error::unavailable(format!("{:?} did not answer in time{hint}", target.address))
 }

@@ -141,6 +141,7 @@ impl RequestQueue {
         value: Value,
         completed: &mut VecDeque<Delivery>,
     ) -> io::Result<()> {
+        // Redis replies in the order of the commands, so the value belongs to the oldest request.
         let oldest = self.pending.front_mut().ok_or(ErrorKind::InvalidData)?;
         if let Recipients::Releases(_) = oldest.recipients
             && let Some(batch) = &mut self.batch
@@ -156,6 +157,7 @@ impl RequestQueue {
         {
             recipients.split(Ok(values), |delivery| completed.push_back(delivery));
         }
+
         Ok(())
     }
 
@@ -172,6 +174,7 @@ impl RequestQueue {
 
     /// Reports an unknown outcome to each request, and lets the connection's task exit.
     pub(super) fn fail(mut self) {
+        // Encoding moves the batch's requests to `pending`, so that they fail too.
         self.encode_batch();
 
         for pending in self.pending {

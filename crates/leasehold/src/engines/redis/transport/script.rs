@@ -26,9 +26,11 @@ pub(crate) fn eval_cmd(call: &Call, by_source: bool) -> Cmd {
     } else {
         ("EVALSHA", &*HASHES[call.script.name])
     };
+
     let texts = call.keys().iter().chain(call.args());
     let size = 16 + script.len() + texts.map(String::len).sum::<usize>();
     let mut cmd = Cmd::with_capacity(3 + call.keys().len() + call.args().len(), size);
+
     cmd.arg(command)
         .arg(script)
         .arg(call.keys().len())

@@ -44,6 +44,7 @@ impl Sentinels {
     pub(crate) fn parse_url(url: &str, options: &RedisOptions) -> Result<Target, Error> {
         let mut hosts = Hosts::parse(url, "rediss+sentinel")?;
         let options = &options.with_outer_options(&["sentinel_user", "sentinel_password"]);
+
         let user = hosts
             .take_option("sentinel_user")?
             .map(decode)
@@ -58,6 +59,7 @@ impl Sentinels {
                 "the URL has a sentinel_user but no sentinel_password",
             ));
         }
+
         let (name, db) = hosts
             .path
             .trim_matches('/')
@@ -68,6 +70,7 @@ impl Sentinels {
                 "the URL must end with the name of the primary, as the sentinels call it: redis+sentinel://HOST,HOST/mymaster",
             ));
         }
+
         let mut sentinels = Vec::new();
         for host in &hosts.names {
             if host.is_empty() {
@@ -75,6 +78,7 @@ impl Sentinels {
                     "the URL has an empty host between its commas",
                 ));
             }
+
             let port = if has_port(host) { "" } else { ":26379" };
             let mut target =
                 Target::parse(&hosts.server_url(&format!("{host}{port}"), ""), options)?;
@@ -83,6 +87,7 @@ impl Sentinels {
                     "existing connections only work with a single server, not with sentinels",
                 ));
             }
+
             target.user = user.clone();
             target.password = password.clone();
             sentinels.push(Sentinel {
@@ -90,6 +95,8 @@ impl Sentinels {
                 connection: Mutex::default(),
             });
         }
+
+        // The host is a placeholder. Only the login, the database and the options are used.
         let server = Target::parse(&hosts.server_url("primary", &format!("/{db}")), options)?;
         let address = Address::Sentinel(Arc::new(Sentinels {
             name: decode(name)?,
@@ -106,6 +113,7 @@ impl Sentinels {
     ) -> Result<Address, Error> {
         let queries = (0..self.sentinels.len()).map(|index| self.spawn_query(index, watch));
         let mut queries: FuturesUnordered<_> = queries.collect();
+
         let mut replies: Vec<(usize, Result<PrimaryAddr, Error>)> = Vec::new();
         while let Some((index, reply)) = queries.next().await {
             let primary = reply.as_ref().ok().cloned().flatten();
@@ -113,12 +121,14 @@ impl Sentinels {
             let Some((host, port)) = primary else {
                 continue;
             };
+
             let agrees = |(_, reply): &&(usize, Result<PrimaryAddr, Error>)| matches!(reply, Ok(Some((other, other_port))) if *other == host && *other_port == port);
             if replies.iter().filter(agrees).count() > self.sentinels.len() / 2 {
                 // The primary speaks TLS if the sentinels do.
                 return Ok(self.sentinels[0].target.address.with_host(host, port));
             }
         }
+
         replies.sort_by_key(|(index, _)| *index);
         Err(self.no_majority(&replies))
     }
@@ -143,6 +153,7 @@ impl Sentinels {
     ) -> impl Future<Output = (usize, Result<PrimaryAddr, Error>)> + use<> {
         let sentinels = Arc::clone(self);
         let watch = Arc::clone(watch);
+
         let reply = watch.runtime.clone().spawn_with_output(async move {
             let sentinel = &sentinels.sentinels[index];
             let timed_out = || {
@@ -151,9 +162,12 @@ impl Sentinels {
                     sentinel.target.address
                 ))
             };
+
             let deadline = watch.runtime.now() + dial::MAX_CONNECT_DURATION;
             let query = sentinel.query(&sentinels, &watch, deadline);
             let reply = dial::with_stall_timeout(&watch.runtime, IO_TIMEOUT, query).await;
+
+            // A stalled connection would make the next query time out too.
             if reply.is_none() {
                 sentinel
                     .connection
@@ -164,6 +178,7 @@ impl Sentinels {
             }
             reply.unwrap_or_else(|| Err(timed_out()))
         });
+
         async move {
             let exited = || Err(Error::unavailable("the driver thread has exited"));
             (index, reply.await.unwrap_or_else(exited))
@@ -177,6 +192,7 @@ impl Sentinels {
                 self.name
             ));
         }
+
         let details = replies.iter().map(|(index, reply)| {
             let sentinel = &self.sentinels[*index].target.address;
             match reply {
@@ -189,6 +205,7 @@ impl Sentinels {
             "more than half of the sentinels must name the same primary, but {}",
             details.collect::<Vec<_>>().join("; ")
         );
+
         match replies.iter().find_map(|(_, reply)| reply.as_ref().err()) {
             // A wrong password does not fix itself.
             Some(error) if replies.iter().all(|(_, reply)| reply.is_err()) => {
@@ -206,6 +223,7 @@ impl Sentinel {
         if error.kind() != ErrorKind::Permission || error.to_string().contains("protected mode") {
             return error;
         }
+
         let addr = &self.target.address;
         let message = match self.target.password {
             None => {
@@ -239,10 +257,12 @@ impl Sentinel {
                 opened
             }
         };
+
         let mut command = cmd("SENTINEL");
         command.arg("GET-MASTER-ADDR-BY-NAME").arg(&sentinels.name);
         let reply = single_reply(connection.request(&[command], deadline).await, "SENTINEL")
             .map_err(|error| error.while_connecting(&self.target))?;
+
         let Reply::List(fields) = reply else {
             return Ok(None);
         };
@@ -283,6 +303,7 @@ pub(crate) async fn follow(node: Weak<Node>, sentinels: Arc<Sentinels>, watch: A
         if node.upgrade().is_none_or(|node| node.is_closed()) {
             return;
         }
+
         let located = sentinels.find_primary(&watch).await;
         if let (Ok(primary), Some(node)) = (located, node.upgrade()) {
             node.switch_primary(&primary);

@@ -51,6 +51,7 @@ impl Servers {
             // The next connection resolves the address again, which leads to the new primary.
             conn.close_with_reason(REPLICA_ERROR);
         }
+
         let Servers::Cluster(cluster) = self else {
             return None;
         };
@@ -58,6 +59,7 @@ impl Servers {
             // Another node may know which replica has taken over.
             cluster.request_refresh();
         }
+
         Some((Arc::clone(cluster), Redirect::from_error(error)?))
     }
 

@@ -45,6 +45,7 @@ pub(super) fn is_cross_slot(code: &str, detail: &str) -> bool {
         "same shard",
         "same node",
     ];
+
     code == "CROSSSLOT" || phrases.iter().any(|phrase| detail.contains(phrase))
 }
 
@@ -57,11 +58,13 @@ pub(super) fn to_error(rejection: Option<&str>, space: &Space, url: Option<&str>
             "runs a script on the shard of its first key, so fencing tokens would decrease".into()
         }
     };
+
     let Some(prefix) = with_hash_tag(space.prefix()) else {
         return Error::unsupported(format!(
             "the server spreads keys over shards and {symptom}; it ignores the hash tag in the prefix: turn hash tags on (Envoy: enable_hashtagging), or connect to one Redis server directly"
         ));
     };
+
     let option = format!("prefix={}", utf8_percent_encode(&prefix, ESCAPED_IN_PREFIX));
     let remedy = match url {
         None => format!("set the option {option} in the URL"),
@@ -73,6 +76,7 @@ pub(super) fn to_error(rejection: Option<&str>, space: &Space, url: Option<&str>
     } else {
         ""
     };
+
     Error::unsupported(format!(
         "the server spreads keys over shards and {symptom}: {remedy}{login}; that prefix selects other locks, so stop all clients before you switch; if an ACL limits the user, grant ~{prefix}* &{prefix}*"
     ))
@@ -95,6 +99,7 @@ fn with_prefix(url: &str, option: &str) -> String {
         !option.is_empty()
             && !is_same_option("prefix", option.split('=').next().unwrap_or_default())
     };
+
     let options: Vec<&str> = options.split('&').filter(is_kept).chain([option]).collect();
     with_options(base, &options) + fragment
 }

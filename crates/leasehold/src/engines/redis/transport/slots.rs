@@ -27,7 +27,10 @@ impl<T: Clone> SlotOwners<T> {
         if first >= end {
             return;
         }
+
+        // The slots after the range keep their owner, even if its old range began inside this one.
         self.ranges.insert(end, self.owner_at(end).cloned());
+
         while let Some((&start, _)) = self.ranges.range(first..end).next() {
             self.ranges.remove(&start);
         }

@@ -46,6 +46,7 @@ pub(crate) async fn resolve(target: &Target) -> io::Result<Vec<Option<SocketAddr
         Address::Tls(host, port, _) => (host, *port),
         _ => return Ok(vec![None]),
     };
+
     Ok(dial::resolve(host, port)
         .await?
         .into_iter()
@@ -62,6 +63,7 @@ pub(crate) async fn open(target: &Target, addr: Option<SocketAddr>) -> io::Resul
         let stream: Box<dyn Stream> = Box::new(simulator.connect(host).await?);
         return Ok(Box::new(stream));
     }
+
     let tcp = async || dial::connect(addr.ok_or(io::ErrorKind::AddrNotAvailable)?).await;
     match &target.address {
         Address::Tcp(..) => Ok(Box::new(tcp().await?)),
