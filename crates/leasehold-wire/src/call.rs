@@ -33,11 +33,14 @@ impl Call {
     /// its declared keys are split between the two nodes of a migrating slot.
     #[must_use]
     pub fn declaring_all_keys(mut self) -> Call {
+        // These are the positions of the queue and the counter in `renew`, and of the queue in
+        // `record::create`.
         let key_args = match self.script.name {
             name if name == RENEW.name => 3..5,
             name if name == RECORD_CREATE.name => 4..5,
             _ => return self,
         };
+
         self.keys.extend_from_slice(&self.args[key_args]);
         self
     }
@@ -118,6 +121,7 @@ pub fn claim(keys: Keys, claim: ClaimId, terms: LeaseTerms, options: ClaimOption
         ceil_micros(terms.place_life).to_string(),
         ceil_micros(terms.place_margin).to_string(),
     ];
+
     Call {
         script: &CLAIM,
         keys: vec![keys.lock, keys.queue, keys.places, keys.counter],
@@ -136,6 +140,7 @@ pub fn release(keys: Keys, claim: ClaimId, mode: ReleaseMode) -> Call {
         ReleaseMode::Revoke => args.push("revoke".to_owned()),
         ReleaseMode::RevokeNow => args.push("now".to_owned()),
     }
+
     Call {
         script: &RELEASE,
         keys: vec![keys.lock, keys.queue, keys.places, keys.counter],
@@ -166,6 +171,7 @@ pub fn renew(keys: Keys, claim: ClaimId, terms: LeaseTerms, tokens: u32) -> Call
         keys.counter,
         tokens.to_string(),
     ];
+
     Call {
         script: &RENEW,
         keys: vec![keys.lock],
@@ -255,6 +261,7 @@ pub fn registry(
         about.to_owned(),
         removed.len().to_string(),
     ];
+
     args.extend(removed.iter().map(|claim| registry_field(*claim)));
     for change in changes {
         args.push(registry_field(change.claim));
@@ -263,6 +270,7 @@ pub fn registry(
         args.push(encode_token(change.token));
         args.push(change.resource.to_string());
     }
+
     Call {
         script: &REGISTRY,
         keys: vec![space.clients(), space.client(client)],
@@ -293,6 +301,7 @@ pub fn detach(space: &Space, hold: &Detach) -> Call {
         encode_token(hold.token),
         hold.resource.to_string(),
     ];
+
     Call {
         script: &DETACH,
         keys: vec![space.clients(), space.client(client)],
@@ -304,6 +313,7 @@ pub fn detach(space: &Space, hold: &Detach) -> Call {
 pub fn forget(space: &Space, client: u64, claim: Option<ClaimId>) -> Call {
     let mut args = vec![format!("{client:016x}")];
     args.extend(claim.map(registry_field));
+
     Call {
         script: &FORGET,
         keys: vec![space.clients(), space.client(client)],
@@ -324,6 +334,7 @@ pub fn registry_claim(client: u64, field: &[u8]) -> Option<ClaimId> {
     let text = std::str::from_utf8(field)
         .ok()
         .filter(|text| text.len() == 16 && is_hex)?;
+
     Some(ClaimId::new(client, u64::from_str_radix(text, 16).ok()?))
 }
 

@@ -32,16 +32,19 @@ impl SlotRange {
         let [host, Reply::Int(port), extra @ ..] = &primary[..] else {
             return None;
         };
+
         let slots = (u16::try_from(*first).ok()?, u16::try_from(*last).ok()?);
         if slots.0 > slots.1 || usize::from(slots.1) >= SLOTS {
             return None;
         }
+
         let host = match as_str(host) {
             // A node without a host name, in a Cluster that prefers them.
             Some("?") => Some(ip_address(extra)?),
             host => host,
         };
         let host = host.filter(|host| !host.is_empty());
+
         Some(SlotRange {
             slots,
             host: host.map(str::to_owned),
@@ -56,6 +59,7 @@ fn ip_address(extra: &[Reply]) -> Option<&str> {
     let Some(Reply::List(pairs)) = extra.get(1) else {
         return None;
     };
+
     let ip = pairs
         .chunks_exact(2)
         .find(|pair| as_str(&pair[0]) == Some("ip"))?;

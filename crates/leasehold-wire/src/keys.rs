@@ -51,6 +51,7 @@ impl Space {
         if prefix.contains('{') && hash_tag(prefix).is_none() {
             return Err(PrefixError::Brace);
         }
+
         let counter = [prefix, "\u{1}token"].concat();
         Ok(Space {
             prefix: prefix.to_owned(),
@@ -88,6 +89,7 @@ impl Space {
         let slot = self.slot_of(name);
         let slot_tag = slot.map(|slot| format!("{{{}}}", SLOT_TAGS[usize::from(slot)]));
         let slot_tag = slot_tag.as_deref().unwrap_or_default();
+
         let prefix = self.prefix.as_str();
         let name = name.as_str();
         Keys {
@@ -147,6 +149,7 @@ impl Space {
 static SLOT_TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
     let mut numbers = vec![None; SLOTS];
     let mut missing = SLOTS;
+
     for number in 0u32.. {
         let found = &mut numbers[usize::from(slot(&number.to_string()))];
         if found.is_none() {
@@ -157,6 +160,7 @@ static SLOT_TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
             break;
         }
     }
+
     numbers.into_iter().flatten().collect()
 });
 
@@ -205,6 +209,7 @@ pub fn slot(key: &str) -> u16 {
                 }
             })
         });
+
     crc % SLOTS as u16
 }
 

@@ -18,6 +18,7 @@ pub fn shards(space: &Space) -> impl Iterator<Item = Call> {
             space.prefix(),
             number.wrapping_mul(0x9e37_79b9)
         );
+
         Call {
             script: &PROBE_SHARD,
             keys: vec![key, space.counter().to_owned()],

@@ -32,6 +32,7 @@ impl QuorumKeys {
             counter: space.counter().to_owned(),
             channels: space.channels(),
         };
+
         let lock = [prefix, name].concat();
         let ballots = ballots_key(space);
         QuorumKeys {
@@ -84,6 +85,7 @@ pub fn vote(keys: &QuorumKeys, request: VoteRequest, membership: &Membership) ->
         ballot,
         spare,
     } = request;
+
     let args = vec![
         claim.to_string(),
         ballot.to_string(),
@@ -93,6 +95,7 @@ pub fn vote(keys: &QuorumKeys, request: VoteRequest, membership: &Membership) ->
         keys.slot(),
         membership.to_string(),
     ];
+
     Call {
         script: &QUORUM_VOTE,
         keys: vec![
@@ -126,6 +129,7 @@ pub fn quorum_release(
         ReleaseMode::Revoke => args.push("revoke".to_owned()),
         ReleaseMode::RevokeNow => args.push("now".to_owned()),
     }
+
     Call {
         script: &QUORUM_RELEASE,
         keys: vec![
@@ -149,6 +153,7 @@ pub fn quorum_renew(
         ceil_millis(terms.ttl).to_string(),
         ballot.unwrap_or(0).to_string(),
     ];
+
     Call {
         script: &QUORUM_RENEW,
         keys: vec![keys.lock.clone(), keys.gate.lock.clone()],
@@ -168,6 +173,7 @@ pub fn gate_claim(
         lock_delay: Duration::ZERO,
         ..terms
     };
+
     crate::call::claim(
         keys.gate.clone(),
         claim,
@@ -185,6 +191,7 @@ pub fn join(space: &Space, expected: Option<&Membership>, new: &Membership) -> C
         expected.map(Membership::to_string).unwrap_or_default(),
         new.to_string(),
     ];
+
     Call {
         script: &QUORUM_JOIN,
         keys: vec![membership_key(space)],
@@ -229,8 +236,11 @@ impl VoteReply {
                 [Reply::Int(3), Reply::Int(left_ms), Reply::Bytes(value)] => {
                     let by = VotedFor::read(value).map(|vote| vote.claim);
                     let lease_left = crate::reply::parse_pttl(*left_ms);
+
+                    // A claim without a ballot is in the format of a `redis://` lock.
                     let is_single_server =
                         by.is_none() && crate::Record::read(value).claim().is_some();
+
                     let vote = VoteReply::Vote(Vote::Held(Blocker { by, lease_left }));
                     return Ok(if is_single_server {
                         VoteReply::SingleServer
@@ -242,6 +252,7 @@ impl VoteReply {
             },
             _ => {}
         }
+
         Err(malformed(reply))
     }
 }
@@ -279,9 +290,11 @@ impl VotedFor {
             b'!' => (VoteState::Revoked, &text[1..]),
             _ => (VoteState::Live, text),
         };
+
         let (claim, rest) = text.split_once('+')?;
         let (delay_ms, ballot) = rest.split_once('@')?;
         let lock_delay = Duration::from_millis(delay_ms.parse().ok()?);
+
         Some(VotedFor {
             claim: claim.parse().ok()?,
             ballot: ballot.parse().ok()?,
@@ -325,6 +338,7 @@ impl fmt::Display for Membership {
             MemberState::Quarantined(until_us) => ("until", until_us),
             MemberState::Votes(floor) => ("votes", floor),
         };
+
         write!(
             f,
             "{} {} {} {} {state} {time_us}",
@@ -346,12 +360,14 @@ impl Membership {
         let run = fields.next()?.to_owned();
         let state = fields.next()?;
         let time_us = fields.next()?.parse().ok()?;
+
         let state = match state {
             "new" => MemberState::New,
             "until" => MemberState::Quarantined(time_us),
             "votes" => MemberState::Votes(time_us),
             _ => return None,
         };
+
         Some(Membership {
             quorum,
             nodes,

@@ -30,6 +30,7 @@ pub fn create(keys: Keys, new: NewRecord<'_>) -> Call {
         keys.queue,
         keys.channels,
     ];
+
     Call {
         script: &RECORD_CREATE,
         keys: vec![keys.lock, keys.counter],
@@ -80,6 +81,7 @@ pub fn swap<'a>(
         ceil_micros(change.life).to_string(),
         keys.channels,
     ];
+
     for RecordMessage {
         client,
         text,
@@ -88,6 +90,7 @@ pub fn swap<'a>(
     {
         args.extend([format!("{client:016x}"), text.to_owned(), token.to_string()]);
     }
+
     Call {
         script: &RECORD_SWAP,
         keys: vec![keys.lock, keys.counter],
@@ -126,6 +129,7 @@ impl RecordOutcome {
         let Reply::List(items) = reply else {
             return Err(malformed(reply));
         };
+
         match items.as_slice() {
             [Reply::Int(1), Reply::Int(write)] => Ok(RecordOutcome::Done(write.unsigned_abs())),
             [
@@ -142,6 +146,7 @@ impl RecordOutcome {
                     value,
                     now_us,
                 };
+
                 Ok(if *kind == 2 {
                     RecordOutcome::Appended(found)
                 } else {
@@ -173,6 +178,7 @@ impl RecordValue<'_> {
             .ok()?
             .strip_prefix('=')?
             .split_once('\n')?;
+
         let mut numbers = head.split(' ').map(|number| number.parse::<u64>().ok());
         let mut next = || numbers.next().flatten();
         Some(RecordValue {

@@ -34,6 +34,7 @@ impl Reply {
         let Some((_, message)) = wrapped.and_then(|(_, suffix)| suffix.split_once(": ")) else {
             return Reply::Error(code.to_owned(), detail.to_owned());
         };
+
         match message.trim_start_matches('-').split_once(' ') {
             Some((inner, rest)) if inner.chars().all(|letter| letter.is_ascii_uppercase()) => {
                 Reply::Error(inner.to_owned(), rest.to_owned())
@@ -90,6 +91,7 @@ impl Record {
                 .filter(|_| bytes.contains(&b'+'))
                 .map(|(claim, lock_delay)| Record::Held(claim, lock_delay)),
         };
+
         parsed.unwrap_or_else(|| Record::Foreign(value.to_vec()))
     }
 
@@ -146,6 +148,9 @@ impl NativeOutcome {
         Ok(match replies {
             [Reply::Nil, ..] => NativeOutcome::Held,
             [error @ Reply::Error(..), ..] => NativeOutcome::Refused(error.clone()),
+
+            // `SET` succeeded, but the key has changed or vanished since. Another claim may have
+            // been granted before the `INCR`, so the token must not be used.
             [Reply::Ok, _, Reply::Bytes(found)] if found != value.as_bytes() => NativeOutcome::Held,
             [Reply::Ok, _, Reply::Nil] => NativeOutcome::Held,
             [Reply::Ok, _, error @ Reply::Error(..)] => NativeOutcome::Set(Err(error.clone())),
@@ -201,6 +206,7 @@ impl ClaimOutcome {
             },
             _ => None,
         };
+
         outcome.ok_or_else(|| malformed(reply))
     }
 }
@@ -234,6 +240,7 @@ impl ReleaseOutcome {
             },
             _ => None,
         };
+
         outcome.ok_or_else(|| malformed(reply))
     }
 }
@@ -263,6 +270,7 @@ impl RenewOutcome {
         let Reply::List(items) = reply else {
             return Err(malformed(reply));
         };
+
         let renewed = |others_wait, last: i64, count: i64| {
             let tokens = (u64::try_from(last).ok()?, u32::try_from(count).ok()?);
             Some(RenewOutcome::Renewed {
@@ -270,6 +278,7 @@ impl RenewOutcome {
                 tokens,
             })
         };
+
         let outcome = match items.as_slice() {
             [Reply::Int(0)] => Some(RenewOutcome::Lost),
             [Reply::Int(1)] => Some(RenewOutcome::Free),
@@ -277,6 +286,7 @@ impl RenewOutcome {
             [Reply::Int(3), Reply::Int(last), Reply::Int(count)] => renewed(true, *last, *count),
             _ => None,
         };
+
         outcome.ok_or_else(|| malformed(reply))
     }
 }
@@ -306,6 +316,7 @@ fn to_lock_state(value: &[u8], left_ms: i64) -> LockState {
     } else {
         Record::read(value)
     };
+
     LockState {
         record,
         left: parse_pttl(left_ms),
@@ -314,6 +325,7 @@ fn to_lock_state(value: &[u8], left_ms: i64) -> LockState {
 
 pub(crate) fn parse_pttl(ms: i64) -> Option<Duration> {
     match ms {
+        // `PTTL` returns -1 for a key without an expiry, and -2 for a missing key.
         -1 => None,
         ms => Some(Duration::from_millis(u64::try_from(ms).unwrap_or(0))),
     }
@@ -355,6 +367,7 @@ impl LockView {
             else {
                 return None;
             };
+
             let waiters = waiters
                 .chunks(2)
                 .map(parse_waiter)
@@ -366,6 +379,7 @@ impl LockView {
                 waiters,
             })
         };
+
         let Reply::List(items) = reply else {
             return Err(malformed(reply));
         };
@@ -377,6 +391,7 @@ fn parse_waiter(pair: &[Reply]) -> Option<WaiterView> {
     let [Reply::Bytes(claim), Reply::Int(left_us)] = pair else {
         return None;
     };
+
     let claim = std::str::from_utf8(claim).ok()?.parse().ok()?;
     Some(WaiterView {
         claim,
@@ -419,6 +434,7 @@ impl Push {
             },
             _ => return None,
         };
+
         fields.next().is_none().then_some(push)
     }
 }
@@ -449,6 +465,7 @@ impl RegistryEntry {
         };
         let token = Token::new(0, u64::from_str_radix(fields.next()?, 36).ok()?);
         let resource = ResourceName::stored(fields.next()?).ok()?;
+
         Some(RegistryEntry {
             since_ms,
             state,
