@@ -88,6 +88,7 @@ impl MemoryStore {
             about: info,
             events,
         } = context;
+
         let mut state = self.state();
         state.table.raise(runtime.wall_micros());
         state.prune_clients(runtime.now());
@@ -99,6 +100,7 @@ impl MemoryStore {
             },
         );
         drop(state);
+
         Arc::new(MemoryEngine {
             store: self.clone(),
             runtime,
@@ -116,6 +118,7 @@ impl MemoryStore {
         let grants = state.table.expire(now, resource);
         state.subscribers.notify(resource.as_str());
         state.notify_grants(grants);
+
         deliver_outbox(state);
     }
 
@@ -141,6 +144,7 @@ impl MemoryStore {
                 },
             ));
         }
+
         deliver_outbox(state);
         self.shared.frozen.send_replace(false);
     }
@@ -200,6 +204,7 @@ impl Engine for MemoryEngine {
             deferred.push((self.events.clone(), request));
             return None;
         }
+
         // Read the clock with the state locked, so that the table's time never runs backwards.
         let now = self.runtime.now();
         let reply = state.execute(now, request);
@@ -217,6 +222,7 @@ impl Engine for MemoryEngine {
     fn watch(&self, resource: ResourceName, previous: Inspection) -> EngineFuture<Inspection> {
         let store = self.store.clone();
         let runtime = self.runtime.clone();
+
         Box::pin(async move {
             let subscribe_and_read = || async {
                 store.wait_until_thawed().await?;
@@ -225,6 +231,7 @@ impl Engine for MemoryEngine {
                 let view = state.table.inspect(runtime.now(), &resource);
                 Ok((change, state.inspection(resource.clone(), view)))
             };
+
             wait_for_change(&runtime, &previous, subscribe_and_read).await
         })
     }
@@ -269,6 +276,7 @@ impl MemoryEngine {
     ) -> EngineFuture<T> {
         let store = self.store.clone();
         let runtime = self.runtime.clone();
+
         Box::pin(async move {
             store.wait_until_thawed().await?;
             let mut state = store.state();
@@ -308,6 +316,7 @@ impl State {
         if let Some(error) = self.failure.clone() {
             return request.refuse(error);
         }
+
         let Request {
             resource,
             claim,
@@ -322,8 +331,10 @@ impl State {
             terms,
             operation,
         };
+
         let outcome = self.table.execute(now, &resource, &request);
         self.subscribers.notify(resource.as_str());
+
         if matches!(operation, Operation::Claim(options) if options.first)
             && let Some(capacity) = self.table.other_capacity(&resource, want)
             && let Some(StoreClient {
@@ -333,9 +344,11 @@ impl State {
         {
             events.capacity(claim, capacity);
         }
+
         if let Some(claim) = self.table.waiter_to_notify(&resource, operation) {
             self.notify(claim, Event::AskAgain(claim));
         }
+
         self.finish_request(now, outcome).into()
     }
 
@@ -345,6 +358,7 @@ impl State {
             self.notify(claim, Event::Revoked(claim));
         }
         self.notify_grants(outcome.grants);
+
         // A request only removes the expired records of its own resource. So sweep all records
         // whenever their number has doubled, which takes amortized constant time per request.
         if self.table.len() > 2 * self.len_after_sweep + 64 {
@@ -353,6 +367,7 @@ impl State {
             self.subscribers.notify_all();
             self.len_after_sweep = self.table.len();
         }
+
         outcome.reply
     }
 
@@ -385,6 +400,7 @@ impl State {
         if !has_dropped {
             return;
         }
+
         let views = table.list(now);
         let claims = views
             .iter()
@@ -419,6 +435,7 @@ impl State {
                     ..info.clone()
                 }
             });
+
         ClaimInfo::new(view, info)
     }
 }

@@ -170,6 +170,7 @@ pub(crate) async fn open_both(
         Fallback::Store(url) => Fallback::Store(clean_url(&url)?),
         other => other,
     };
+
     let Config {
         first,
         first_name,
@@ -178,6 +179,7 @@ pub(crate) async fn open_both(
         reach,
         local_unsafe,
     } = Config::parse(&clean_url(url)?, fallback)?;
+
     let open_first = Box::new(move |context| -> EngineFuture<Arc<dyn Engine>> {
         let first = first.clone();
         let credentials = credentials.clone();
@@ -191,6 +193,7 @@ pub(crate) async fn open_both(
         reach,
         local_unsafe,
     };
+
     FallbackEngine::connect(params, context, |context| {
         Box::pin(async move { open(&second, context).await })
     })
@@ -217,6 +220,7 @@ pub(crate) fn unknown_scheme(scheme: &str) -> Error {
         "unix" => "for a Redis socket write redis+unix:///PATH; ",
         _ => "",
     };
+
     // Do not echo an invalid scheme: it may be part of a password.
     let is_valid = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
     if scheme.is_empty() || !scheme.chars().all(is_valid) {
@@ -224,5 +228,6 @@ pub(crate) fn unknown_scheme(scheme: &str) -> Error {
             "the URL must start with a scheme and a colon; {expected}"
         ));
     }
+
     Error::config(format!("unknown URL scheme {scheme:?}; {hint}{expected}"))
 }

@@ -82,6 +82,7 @@ pub(crate) async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engin
             claims: claims.clone(),
         })
     };
+
     let batcher = Batcher::new(
         opener(Some(context.client)),
         opener(None),
@@ -89,6 +90,7 @@ pub(crate) async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engin
         &claims,
     );
     batcher.link().session().await?;
+
     Ok(RecordEngine::start(
         SimulatedDatabase { batcher },
         &context,
@@ -111,21 +113,25 @@ impl Opener for SimulatedOpener {
         let first = self
             .listener
             .map_or(Statement::Connect, |client| Statement::Listen { client });
+
         let response = self
             .send(pool, &first)
             .await
             .ok()
             .filter(|it| it.status == 200);
         let response = response.ok_or_else(|| Error::unavailable("the connection was refused"))?;
+
         let Some(mut stream) = response.stream else {
             return Ok((pool, Box::pin(pending())));
         };
+
         let claims = self.claims.clone();
         let io_task = Box::pin(async move {
             while let Some(message) = stream.recv().await {
                 claims.on_notification(&String::from_utf8_lossy(&message));
             }
         });
+
         Ok((pool, io_task))
     }
 
@@ -187,6 +193,7 @@ fn to_serializable(statement: &batch::Statement) -> Statement {
     let version = statement.version;
     let time_base = statement.time_base_micros();
     let notifications = statement.notifications.iter();
+
     match statement.kind {
         StatementKind::Load => Statement::Load { name },
         StatementKind::Create => Statement::Create {
@@ -232,6 +239,7 @@ fn to_stored(row: Row) -> Stored {
     let Some(time_base) = time_base.map(instant) else {
         return Stored::absent();
     };
+
     Stored {
         version,
         token_base,

@@ -31,6 +31,7 @@ pub(super) async fn maintain_lease(shared: Arc<Shared>) {
             }
             shared.next_step(&mut state, due)
         };
+
         match step {
             Next::Send(request) => due = shared.send_access(&request).await,
             Next::SleepUntil(at) => {
@@ -49,8 +50,10 @@ impl Shared {
         if self.is_failing_back(state, now) {
             return self.next_failback_step(state, now, due);
         }
+
         let no_holds = self.holds_no_lock(state, now);
         let has_waiters = !state.waiting.is_empty();
+
         let Some(access) = state.lease.access(now) else {
             // The database may have missed this process's request to leave.
             let may_have_lease = now < state.registered_until;
@@ -62,6 +65,7 @@ impl Shared {
                 };
                 return self.start_request(state, now, op);
             }
+
             // It is too early for another request, so the waiting claims fail with the last error.
             self.flush_waiting(state);
             let wake = if may_have_lease {
@@ -71,6 +75,9 @@ impl Shared {
             };
             return Next::SleepUntil(wake);
         };
+
+        // The store cannot change while this process has an access lease for it. But the lease must
+        // outlast all holds, or another process could get the same lock in the other store.
         let must_leave = access.store == WhichStore::First && state.health.is_down();
         if must_leave && no_holds {
             let op = if has_waiters {
@@ -80,6 +87,7 @@ impl Shared {
             };
             return self.start_request(state, now, op);
         }
+
         if no_holds && !has_waiters && !self.is_lease_needed(state, now) {
             // Do not wait until the first store counts as down: this process may exit before that.
             let is_failing = access.store == WhichStore::First && state.health.is_failing();
@@ -88,6 +96,7 @@ impl Shared {
                 return self.start_request(state, now, AccessOperation::Leave);
             }
         }
+
         if now >= due {
             return self.start_request(
                 state,
@@ -97,6 +106,7 @@ impl Shared {
                 },
             );
         }
+
         self.flush_waiting(state);
         let wake = if must_leave {
             due.min(self.holds_end(state))
@@ -116,6 +126,7 @@ impl Shared {
         let no_holds = self.holds_no_lock(state, now);
         let has_waiters = !state.waiting.is_empty();
         let has_left = state.lease.access(now).is_none();
+
         if no_holds && (!has_left || (has_waiters && now >= due)) {
             let op = AccessOperation::Join {
                 store: WhichStore::First,
@@ -123,6 +134,7 @@ impl Shared {
             };
             return self.start_request(state, now, op);
         }
+
         let end = self.failback_end(state);
         Next::SleepUntil(match () {
             () if !no_holds => end.min(self.holds_end(state)),
@@ -133,9 +145,12 @@ impl Shared {
 
     fn start_request(&self, state: &mut State, now: Instant, op: AccessOperation) -> Next {
         let number = state.lease.send(now, op);
+
+        // The database may grant the request even if its reply never arrives.
         if op != AccessOperation::Leave {
             state.registered_until = now + self.params.timeouts.access_lease + DATABASE_TIMEOUT;
         }
+
         let mut request = self.access_request(number, op);
         if let Ok(Some(last)) = &state.last_reply
             && last.is_final()
@@ -143,6 +158,7 @@ impl Shared {
             // No process will use the first store again, so its name does not matter.
             request.first = last.first.as_str().into();
         }
+
         Next::Send(request)
     }
 
@@ -151,6 +167,7 @@ impl Shared {
         let span = self.params.timeouts.access_lease;
         let client = self.context.client;
         let history = "".into();
+
         AccessRequest {
             client,
             number,
@@ -222,10 +239,12 @@ impl Shared {
         let reply = self
             .call_database(request, self.runtime().now() + DATABASE_TIMEOUT)
             .await;
+
         let _deferred = DeferEvents::new();
         let mut state = self.state();
         let now = self.runtime().now();
         let timeouts = self.params.timeouts;
+
         let mut due = now + timeouts.probe_interval();
         if let Ok(reply) = &reply {
             state.lease.on_reply(
@@ -244,14 +263,17 @@ impl Shared {
                 _ => state.registered_until = now,
             }
         }
+
         state.last_reply = reply.map(Some);
         if self.is_failing_back(&state, now) {
             due = due.min(self.failback_end(&state));
         }
+
         // Claims that arrived while the access lease was being given up need a new one first.
         if due > now {
             self.flush_waiting(&mut state);
         }
+
         due
     }
 
@@ -274,6 +296,7 @@ impl Shared {
         let Some(database) = self.second.get() else {
             return Err(Error::unanswered());
         };
+
         let linger = if request.operation() == AccessOperation::Leave {
             self.linger_request()
         } else {
@@ -288,6 +311,7 @@ impl Shared {
             }
             reply.await
         };
+
         self.runtime()
             .timeout_at(deadline, reply)
             .await
@@ -304,6 +328,7 @@ impl Shared {
         if last.store == WhichStore::First || state.health.is_up() {
             return None;
         }
+
         // The database's clock provides an increasing request number.
         let number = last.now.as_nanos();
         let op = AccessOperation::Renew { epoch: last.epoch };
@@ -318,6 +343,7 @@ impl Shared {
         if self.is_failing_back(state, self.runtime().now()) {
             return;
         }
+
         for request in std::mem::take(&mut state.waiting) {
             let reply = match self.route_claim(state, &request) {
                 Route::Stale => Some(Reply::Claim(Ok(ClaimReply::Stale))),
@@ -333,6 +359,7 @@ impl Shared {
                     Some(self.translate_reply(state, which, request.claim, reply))
                 }),
             };
+
             if let Some(reply) = reply {
                 self.reply(&request, reply);
             }
@@ -343,6 +370,7 @@ impl Shared {
     pub(super) fn access_error(&self, state: &State, now: Instant) -> Error {
         let first = self.store_name(WhichStore::First);
         let second = self.store_name(WhichStore::Second);
+
         let last = match &state.last_reply {
             Err(error) => {
                 let message = format!("the active store is unknown: {second} does not respond");
@@ -350,6 +378,7 @@ impl Shared {
             }
             Ok(last) => last.as_ref(),
         };
+
         if let Some(last) = last.filter(|last| self.has_store_mismatch(last)) {
             // URL options may contain secrets, such as a Sentinel password.
             let their_first = last.first.split('?').next().unwrap_or_default();
@@ -359,6 +388,7 @@ impl Shared {
             );
             return Error::config(message);
         }
+
         if let Some(delay) = last
             .map(|last| last.closed_for)
             .filter(|delay| !delay.is_zero())
@@ -369,6 +399,7 @@ impl Shared {
             );
             return Error::unavailable(message);
         }
+
         let others = last.map_or(0, |last| last.others);
         let message = if state.lease.access(now).is_some() {
             format!("{first} cannot be reached, and this process still holds locks there")
@@ -395,6 +426,7 @@ impl Shared {
         let read = self.access_request(0, AccessOperation::Look);
         let database = self.second.get().expect("the database is opened first");
         let mut reply = database.access(read, deadline).await?;
+
         if self.has_store_mismatch(&reply) && !self.context.events.is_read_only() {
             // Those clients may have exited, and left only the lease of a linger request behind.
             let leave = self.access_request(u64::MAX, AccessOperation::Leave);
@@ -408,10 +440,12 @@ impl Shared {
                 )
                 .await?;
         }
+
         let is_mismatch = self.has_store_mismatch(&reply);
         let mut state = self.state();
         self.schedule_failback(&mut state, &reply);
         state.last_reply = Ok(Some(reply));
+
         if is_mismatch {
             Err(self.access_error(&state, deadline))
         } else {
@@ -439,6 +473,7 @@ impl Shared {
                 .await?;
             (reply.store, reply.epoch)
         };
+
         let store = self
             .store(which)
             .cloned()
@@ -456,6 +491,7 @@ impl Shared {
             can_leave.then(|| state.lease.send(now, AccessOperation::Leave))
         };
         self.mark_closed();
+
         if let Some(number) = request {
             // If this fails, the access lease expires by itself.
             let deadline = self.runtime().now() + DATABASE_TIMEOUT;

@@ -71,6 +71,7 @@ impl Config {
         } else {
             "memory:".to_owned()
         };
+
         let (second, millis) = take_option(&second, LEASE_OPTION);
         let (second, name) = take_option(&second, NAME_OPTION);
         let timeouts = millis
@@ -78,12 +79,14 @@ impl Config {
             .map_or(Timeouts::DEFAULT, |ms| {
                 Timeouts::new(Duration::from_millis(ms))
             });
+
         // Connecting would report this too, but only once that server is up.
         if Url::parse(&second).scheme().is_some_and(Scheme::is_redis) {
             return Err(Error::config(
                 "the fallback must be PostgreSQL or MySQL, not Redis",
             ));
         }
+
         let scheme = Url::parse(url).scheme();
         let first = match scheme {
             Some(Scheme::Memory) => url.to_owned(),
@@ -102,6 +105,7 @@ impl Config {
                 ));
             }
         };
+
         let first_name = name
             .unwrap_or_else(|| Url::parse(url).fallback_identity())
             .into();
@@ -110,6 +114,7 @@ impl Config {
         } else {
             Reach::Network
         };
+
         Ok(Config {
             first,
             first_name,
@@ -126,10 +131,12 @@ fn take_option(url: &str, name: &str) -> (String, Option<String>) {
     let Some((base, options)) = url.split_once('?') else {
         return (url.to_owned(), None);
     };
+
     let (matching, rest): (Vec<&str>, Vec<&str>) = options
         .split('&')
         .partition(|option| is_same_option(option.split('=').next().unwrap_or_default(), name));
     let rest = with_options(base, &rest);
+
     let value = |option: &&str| {
         option
             .split_once('=')

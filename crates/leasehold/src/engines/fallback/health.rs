@@ -91,6 +91,7 @@ pub(super) async fn monitor(shared: Arc<Shared>) {
             }
             continue;
         }
+
         let result = shared.probe().await;
         shared.state().health.on_probe(
             result,
@@ -99,6 +100,7 @@ pub(super) async fn monitor(shared: Arc<Shared>) {
             timeouts.recovery_period(),
         );
         shared.lease_wakeup.notify_one();
+
         shared.runtime().sleep(timeouts.probe_interval()).await;
     }
 }
@@ -114,17 +116,20 @@ impl Shared {
             access.is_some_and(|access| access.store == WhichStore::First)
                 && !self.is_lease_needed(&state, now)
         };
+
         let Some(store) = self.first.get().filter(|_| is_idle) else {
             return;
         };
         let Ok(name) = ResourceName::new("leasehold-look") else {
             return;
         };
+
         let deadline = now + PROBE_TIMEOUT;
         let read = self
             .runtime()
             .timeout_at(deadline, store.inspect(name, deadline))
             .await;
+
         if let Err(error) = read.unwrap_or_else(|| Err(Error::unanswered()))
             && error.kind() == ErrorKind::Unavailable
         {
@@ -138,6 +143,7 @@ impl Shared {
         let Some(store) = self.first.get() else {
             return self.open_first().await;
         };
+
         let started = self.runtime().now();
         let client = self.context.client;
         let deadline = started + PROBE_TIMEOUT;
@@ -147,6 +153,7 @@ impl Shared {
                 .await
                 .map(drop);
         }
+
         let claim = ClaimId::new(client, self.runtime().random());
         let terms = LeaseTerms {
             ttl: PROBE_TIMEOUT,
@@ -163,6 +170,7 @@ impl Shared {
         let release = Operation::Release(ReleaseMode::Own {
             keep: Duration::ZERO,
         });
+
         for (number, operation) in [(ReqNo(1), acquire), (ReqNo(2), release)] {
             let name = ResourceName::new(&format!("leasehold-look:{client:x}"))?;
             let request = Request {
@@ -174,6 +182,7 @@ impl Shared {
                 self.update_health(&mut self.state(), &reply);
             }
         }
+
         let outcome = loop {
             // A reply to any other claim proves just as much.
             if let Some((_, outcome)) = self
@@ -184,6 +193,7 @@ impl Shared {
             {
                 break outcome;
             }
+
             if self
                 .runtime()
                 .timeout_at(deadline, self.health_wakeup.notified())
@@ -193,6 +203,7 @@ impl Shared {
                 break Err(Error::unanswered());
             }
         };
+
         store.forget(claim);
         outcome
     }
@@ -205,6 +216,7 @@ impl Shared {
             Reply::Release(Ok(_)) => return,
             Reply::Release(Err(error)) => Err(error),
         };
+
         let now = self.runtime().now();
         match outcome {
             Err(error) if error.kind() == ErrorKind::Unavailable => {
@@ -213,6 +225,7 @@ impl Shared {
             _ if state.health.is_up() => return,
             _ => {}
         }
+
         state.last_outcome = Some((now, outcome.map_err(Error::clone)));
         self.health_wakeup.notify_one();
         self.lease_wakeup.notify_one();

@@ -109,6 +109,7 @@ impl FallbackEngine {
             last_reply: Ok(None),
             closed: false,
         };
+
         let first = OnceLock::new();
         let second = OnceLock::new();
         let state = Mutex::new(state);
@@ -123,20 +124,25 @@ impl FallbackEngine {
             lease_wakeup,
             health_wakeup,
         };
+
         // Dropping the engine stops the background tasks, even if this future is cancelled.
         let engine = Arc::new(FallbackEngine {
             shared: Arc::new(shared),
         });
         let shared = &engine.shared;
+
         let second = open_second(shared.context_for(WhichStore::Second)).await?;
         shared.params.check_reach(second.capabilities())?;
         shared.second.get_or_init(|| second);
+
         if !shared.params.local_unsafe {
             shared.check_other_clients().await?;
             shared
                 .runtime()
                 .spawn(access::maintain_lease(Arc::clone(shared)));
         }
+
+        // An outage of the first store is what the fallback is for. The monitor opens it later.
         if let Err(error) = shared.open_first().await {
             if error.kind() != crate::error::ErrorKind::Unavailable {
                 return Err(error);
@@ -144,6 +150,7 @@ impl FallbackEngine {
             shared.state().health = Health::Down(error);
             shared.health_wakeup.notify_one();
         }
+
         shared.runtime().spawn(health::monitor(Arc::clone(shared)));
         Ok(engine)
     }
@@ -177,6 +184,7 @@ impl Engine for FallbackEngine {
             .first
             .get()
             .map_or(second, |store| store.capabilities());
+
         Capabilities {
             durability: false,
             keeps_free_locks: first.keeps_free_locks || second.keeps_free_locks,
@@ -202,6 +210,7 @@ impl Engine for FallbackEngine {
         if state.closed {
             return Some(request.refuse(Error::unavailable("the connection was closed")));
         }
+
         let store = match request.operation {
             Operation::Claim(_) => match self.shared.route_claim(&mut state, &request) {
                 Route::Forward(store) => store,
@@ -229,6 +238,8 @@ impl Engine for FallbackEngine {
                 None => return self.shared.send_as_operator(request),
             },
         };
+
+        // `forward` locks the state again.
         drop(state);
         self.shared.forward(store, request)
     }
@@ -238,6 +249,7 @@ impl Engine for FallbackEngine {
         state.last_use = self.shared.runtime().now();
         let sent = state.claims.remove(&claim);
         drop(state);
+
         if let Some(store) = sent.and_then(|sent| self.shared.store(sent.store)) {
             store.forget(claim);
         }
@@ -337,6 +349,7 @@ impl Engine for FallbackEngine {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
             shared.close_and_leave().await;
+
             // Ignore the first store's error: it may be down.
             let (_, closed) = futures_util::future::join(
                 async {
@@ -384,6 +397,7 @@ impl Shared {
                 shared.on_event(which, event);
             }
         });
+
         let events = events.and_capacity_to(&self.context.events);
         Context {
             events,
@@ -401,11 +415,13 @@ impl Shared {
         if !self.params.local_unsafe {
             return state.lease.access(now);
         }
+
         let store = if state.health.is_down() {
             WhichStore::Second
         } else {
             WhichStore::First
         };
+
         Some(Access {
             store,
             epoch: 0,
@@ -429,6 +445,7 @@ impl Shared {
         let Some(access) = self.current_access(state, now) else {
             return Route::NoAccess;
         };
+
         let sent = SentClaim {
             store: access.store,
             epoch: access.epoch,
@@ -436,6 +453,8 @@ impl Shared {
             may_hold_until: now,
             grantable_until: Some(now + request.terms.place_life),
         };
+
+        // A claim never moves to another store or epoch, so the driver must make a new one.
         if state
             .claims
             .get(&request.claim)
@@ -443,15 +462,15 @@ impl Shared {
         {
             return Route::Stale;
         }
+
         // A waiter may be granted the lock until its queue entry expires. That lease counts from
         // this request.
         let too_short = access.end.since(now) < request.terms.place_life;
-        if too_short
-            || self.is_failing_back(state, now)
-            || (access.store == WhichStore::First && state.health.is_down())
-        {
+        let store_is_down = access.store == WhichStore::First && state.health.is_down();
+        if too_short || self.is_failing_back(state, now) || store_is_down {
             return Route::NoAccess;
         }
+
         state
             .claims
             .entry(request.claim)
@@ -467,6 +486,7 @@ impl Shared {
         request: &Request,
         mode: ReleaseMode,
     ) -> Option<Result<WhichStore, Reply>> {
+        // A claim that still waits for an access lease must not be sent after its release.
         let position = state
             .waiting
             .iter()
@@ -478,18 +498,23 @@ impl Shared {
                 waiting.refuse(Error::unavailable("a release replaced this request")),
             );
         }
+
         let Some(sent) = state.claims.get_mut(&request.claim) else {
             return waiting.map(|_| Err(Reply::Release(Ok(ReleaseReply::Absent))));
         };
+
+        // The guard has given up the lock, so the hold ends here even if the store never replies.
         if matches!(mode, ReleaseMode::Own { .. }) {
             sent.may_hold_until = self.runtime().now();
             sent.grantable_until = None;
         }
         let store = sent.store;
+
         if !state.health.is_up() || self.is_failing_back(state, self.runtime().now()) {
             // The access lease may be given up once all holds have ended.
             self.lease_wakeup.notify_one();
         }
+
         Some(Ok(store))
     }
 
@@ -505,6 +530,7 @@ impl Shared {
                 shared.reply(&request, reply);
             }
         });
+
         None
     }
 
@@ -512,6 +538,7 @@ impl Shared {
         let Some(store) = self.store(which) else {
             return Some(request.refuse(self.state().health.error()));
         };
+
         let claim = request.claim;
         let reply = store.send(request)?;
         Some(self.translate_reply(&mut self.state(), which, claim, reply))

@@ -27,6 +27,7 @@ impl FallbackParams {
         if self.local_unsafe || second.reach == self.reach {
             return Ok(());
         }
+
         let first = self.first_name.split(':').next().unwrap_or_default();
         let second = second.name;
         Err(Error::config(format!(

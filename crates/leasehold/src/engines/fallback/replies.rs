@@ -62,6 +62,7 @@ impl Shared {
                 event
             }
         };
+
         self.context.events.send(event);
     }
 
@@ -75,11 +76,13 @@ impl Shared {
         if which == WhichStore::First {
             self.update_health(state, &reply);
         }
+
         let now = self.runtime().now();
         // An unknown claim belongs to another client: this was an operator's request.
         let Some(sent) = state.claims.get(&claim).copied() else {
             return reply;
         };
+
         match reply {
             Reply::Claim(Ok(ClaimReply::Granted(grant))) => Reply::Claim(Ok(ClaimReply::Granted(
                 self.limit_grant(state, now, sent, grant),
@@ -105,10 +108,12 @@ impl Shared {
             // A request is only sent if the access lease outlasts its queue entry.
             bound => bound,
         };
+
         self.record_hold(state, grant.claim, now + max_lease(bound, &sent));
         if self.params.local_unsafe && sent.store == WhichStore::Second {
             self.context.events.send(Event::Unprotected(grant.claim));
         }
+
         Grant {
             token: add_epoch(sent.epoch, grant.token),
             bound,
@@ -130,6 +135,7 @@ impl Shared {
         if remaining < MIN_RENEWAL_TTL {
             return Err(self.access_error(state, now));
         }
+
         Ok(RenewReply::Renewed(Renewed {
             bound: LeaseSpan::FromSend(ttl.min(remaining)),
             block: renewed.block.map(|block| Block {
