@@ -443,6 +443,23 @@ mod tests {
     }
 
     #[test]
+    fn chinese_readme_has_the_code_of_the_readme() {
+        let code_of = |file: &str| -> Vec<String> {
+            let text = std::fs::read_to_string(tree::root().join(file)).unwrap();
+            let blocks = text.split("```").skip(1).step_by(2);
+            let commands = text
+                .split('`')
+                .filter(|it| it.starts_with("leasehold run "));
+            blocks.chain(commands).map(str::to_owned).collect()
+        };
+
+        let original = code_of("README.md");
+
+        assert!(!original.is_empty());
+        assert_eq!(code_of("README.zh-CN.md"), original);
+    }
+
+    #[test]
     fn broken_link_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("a.md"), "").unwrap();
