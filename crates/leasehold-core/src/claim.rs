@@ -74,6 +74,7 @@ impl FromStr for ClaimId {
         if !is_valid {
             return Err(invalid());
         }
+
         let parse_half = |digits| u64::from_str_radix(digits, 16).map_err(|_| invalid());
         Ok(ClaimId::new(
             parse_half(&text[..16])?,

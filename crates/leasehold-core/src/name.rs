@@ -36,6 +36,7 @@ impl ResourceName {
         if let Some((at, character)) = name.char_indices().find(|(_, c)| c.is_control()) {
             return Err(NameError::Control { at, character });
         }
+
         Ok(ResourceName(Arc::from(name)))
     }
 
@@ -69,6 +70,7 @@ impl ResourceName {
                 });
             }
         }
+
         ResourceName::new(&format!("{business}:{resource}:{action}"))
     }
 
@@ -94,6 +96,7 @@ impl ResourceName {
         if stripes == 0 {
             return Err(NameError::NoStripes);
         }
+
         let mix =
             |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
         let hash = key.as_ref().iter().fold(0xcbf2_9ce4_8422_2325, mix);

@@ -96,9 +96,11 @@ impl HoldPolicy {
                 at_most,
             })
         };
+
         if self.ttl < Self::MIN_TTL || self.ttl > Self::MAX_TTL {
             return invalid("ttl", self.ttl, Self::MIN_TTL, Self::MAX_TTL);
         }
+
         let min_interval = Self::MIN_TTL / 4;
         if self.longest_beat < min_interval {
             return invalid(
@@ -108,6 +110,7 @@ impl HoldPolicy {
                 Duration::MAX,
             );
         }
+
         if let Some(max_hold) = self.max_hold
             && max_hold.is_zero()
         {
@@ -118,12 +121,14 @@ impl HoldPolicy {
                 Duration::MAX,
             );
         }
+
         if self.min_hold > Self::MAX_TTL {
             return invalid("min_hold", self.min_hold, Duration::ZERO, Self::MAX_TTL);
         }
         if self.lock_delay > Self::MAX_TTL {
             return invalid("lock_delay", self.lock_delay, Duration::ZERO, Self::MAX_TTL);
         }
+
         Ok(())
     }
 

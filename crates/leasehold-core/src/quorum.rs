@@ -106,6 +106,7 @@ impl Round {
         let majority = majority(self.nodes);
         let pending = self.nodes - self.votes.len();
         let count = |wanted| self.votes.iter().filter(|vote| **vote == wanted).count();
+
         let yes = count(Vote::Yes);
         if yes >= majority {
             return Some(RoundOutcome::Granted);
@@ -113,6 +114,7 @@ impl Round {
         if yes + pending >= majority {
             return None;
         }
+
         let (contender, their_votes) = self.top_contender();
         if their_votes >= majority {
             return Some(RoundOutcome::Held(contender));
@@ -120,12 +122,15 @@ impl Round {
         if pending > 0 {
             return None;
         }
+
         if count(Vote::Missing) > self.nodes - majority {
             return Some(RoundOutcome::Missing);
         }
         if yes + count(Vote::TooLow) >= majority {
             return Some(RoundOutcome::TooLow);
         }
+
+        // The claim ID breaks a tie, so claims that see the same votes agree on which one insists.
         Some(RoundOutcome::Split {
             insists: (yes, Some(self.claim)) > (their_votes, contender.by),
             rival: contender,
@@ -147,12 +152,14 @@ impl Round {
         let Some((nodes, by)) = strongest else {
             return (Blocker::default(), 0);
         };
+
         let mut delays: Vec<Option<Duration>> = self.votes.iter().map(time_until_free).collect();
-        // A node that has not answered yet may be free.
+        // A node that has not replied yet may be free.
         delays.resize(self.nodes, Some(Duration::ZERO));
         // A lease that never expires sorts last.
         delays.sort_by_key(|left| left.unwrap_or(Duration::MAX));
         let lease_left = delays.get(majority(self.nodes) - 1).copied().flatten();
+
         (Blocker { by, lease_left }, nodes)
     }
 }

@@ -152,6 +152,7 @@ impl AccessRecord {
             .clients
             .iter()
             .position(|entry| entry.client == request.client);
+
         // Ignore a request that arrives after a later one from the same client.
         if own_index.is_none_or(|at| self.clients[at].number < request.number) {
             self.detect_failover(now, request);
@@ -170,6 +171,7 @@ impl AccessRecord {
                 AccessOperation::Renew { .. } | AccessOperation::Look => {}
             }
         }
+
         let own_entry = self
             .clients
             .iter()
@@ -191,9 +193,12 @@ impl AccessRecord {
         if request.history.is_empty() || self.history == *request.history {
             return;
         }
+
+        // The first history that the record sees is not a failover.
         if !self.history.is_empty() {
             self.closed_until = now + request.span;
         }
+
         self.history = String::from(&*request.history);
     }
 
@@ -207,6 +212,7 @@ impl AccessRecord {
         if self.first_store.is_empty() {
             self.first_store = String::from(&*request.first);
         }
+
         let same_first = self.first_store == *request.first;
         if !self.clients.is_empty() {
             return same_first && (self.store == store || accepts_either);
@@ -214,6 +220,7 @@ impl AccessRecord {
         if self.store == store && same_first {
             return true;
         }
+
         // The last possible change must be to the database, where the locks then stay.
         let max_epoch = if store == WhichStore::First {
             Token::MAX_EPOCH - 1
@@ -223,7 +230,8 @@ impl AccessRecord {
         if self.epoch >= max_epoch {
             return same_first && accepts_either;
         }
-        self.epoch = self.epoch + 1;
+
+        self.epoch += 1;
         self.store = store;
         self.first_store = String::from(&*request.first);
         true
@@ -280,6 +288,7 @@ impl AccessLease {
         ) {
             self.access = None;
         }
+
         self.last_request += 1;
         self.sent_at = Some(now);
         self.last_request
@@ -300,6 +309,7 @@ impl AccessLease {
         if !reply.granted {
             return;
         }
+
         let end = timing.deadline(sent_at, duration);
         // Only a renewal finds an existing lease, and it is granted only in the same epoch.
         let end = self.access.map_or(end, |access| access.end.max(end));

@@ -30,6 +30,7 @@ impl AccessRecord {
             to_digit(self.store),
             self.first_store
         );
+
         if !self.history.is_empty() {
             // Writing to a string cannot fail.
             let _ = writeln!(
@@ -39,6 +40,7 @@ impl AccessRecord {
                 self.closed_until.since(base).as_micros()
             );
         }
+
         for entry in self.clients.iter().filter(|entry| entry.end > base) {
             let _ = writeln!(
                 text,
@@ -48,6 +50,7 @@ impl AccessRecord {
                 entry.end.since(base).as_micros()
             );
         }
+
         text
     }
 
@@ -60,6 +63,7 @@ impl AccessRecord {
         let Some(header) = lines.next() else {
             return Ok(AccessRecord::default());
         };
+
         let mut fields = header.split_ascii_whitespace();
         let format = parse_next(&mut fields)?;
         if format != FORMAT {
@@ -69,6 +73,7 @@ impl AccessRecord {
                 TextError::Malformed
             });
         }
+
         let epoch = parse_next(&mut fields)?;
         let store = parse_store(fields.next())?;
         let mut record = AccessRecord {
@@ -77,6 +82,7 @@ impl AccessRecord {
             first_store: next_name(&mut fields).into(),
             ..AccessRecord::default()
         };
+
         for line in lines {
             let mut fields = line.get(1..).unwrap_or_default().split_ascii_whitespace();
             match line.as_bytes().first() {
@@ -104,6 +110,7 @@ impl AccessRecord {
                 _ => {}
             }
         }
+
         Ok(record)
     }
 }
@@ -124,6 +131,7 @@ impl AccessRequest {
             AccessOperation::Leave => "leave".into(),
             AccessOperation::Look => "look".into(),
         };
+
         format!(
             "{} {} {} {operation} {} {}\n",
             self.client,
@@ -139,6 +147,7 @@ fn parse_request(fields: &mut SplitAsciiWhitespace<'_>) -> Result<AccessRequest,
     let client = parse_next(fields)?;
     let number = parse_next(fields)?;
     let span = parse_micros(fields)?;
+
     let field = fields.next().ok_or(TextError::Malformed)?;
     let operation = match field.strip_prefix('r') {
         Some(epoch) => AccessOperation::Renew {
@@ -151,6 +160,7 @@ fn parse_request(fields: &mut SplitAsciiWhitespace<'_>) -> Result<AccessRequest,
             either: field.ends_with('?'),
         },
     };
+
     Ok(AccessRequest {
         client,
         number,

@@ -96,6 +96,7 @@ impl<E: RequestError> Holder<E> {
         if grant.claim != self.params.claim {
             return;
         }
+
         match &self.phase {
             Phase::Acquiring(_) => match self.resolve_lease(grant.bound, None) {
                 Some(lease) => self.accept_grant(now, grant, lease),
@@ -160,6 +161,7 @@ impl<E: RequestError> Holder<E> {
             self.require_withdrawal();
             return self.fail(Failed::GrantTooLate, now);
         }
+
         match self.resolve_lease(grant.bound, Some(call.sent_at)) {
             Some(lease) => self.accept_grant(now, grant, lease),
             None => self.resend_claim(now),
@@ -194,6 +196,7 @@ impl<E: RequestError> Holder<E> {
             self.require_withdrawal();
             return self.fail(Failed::GrantTooLate, now);
         }
+
         let hold = self.new_hold(now, grant, lease);
         if hold.is_reported {
             self.events.push_back(Event::Granted(grant.token));
@@ -209,11 +212,13 @@ impl<E: RequestError> Holder<E> {
         let Phase::Acquiring(state) = &mut self.phase else {
             return;
         };
+
         state.must_withdraw = true;
         state.has_result = true;
         state.last_error = None;
         state.failures = 0;
         state.blocker = blocker;
+
         // This timer detects a dead holder. A live one has renewed by then, and has a new expiry.
         let lease_end = blocker
             .lease_left
@@ -221,9 +226,12 @@ impl<E: RequestError> Holder<E> {
         state.next_send = lease_end
             .min(call.sent_at + delay)
             .max(now + MIN_RETRY_DELAY);
+
+        // A retry was requested while this request was in flight, so its reply may be outdated.
         if core::mem::take(&mut state.resend_now) {
             state.next_send = now;
         }
+
         self.events.push_back(Event::Waiting(blocker));
     }
 
@@ -231,6 +239,9 @@ impl<E: RequestError> Holder<E> {
         if self.params.wait == Wait::Once {
             return self.fail(Failed::Held(blocker), now);
         }
+
+        // The store did not queue the claim. It retries like a waiter, but this reply leaves no
+        // queue entry to withdraw.
         let must_withdraw = matches!(&self.phase, Phase::Acquiring(state) if state.must_withdraw);
         self.on_queued(now, call, blocker);
         if let Phase::Acquiring(state) = &mut self.phase {
@@ -248,6 +259,7 @@ impl<E: RequestError> Holder<E> {
         let Phase::Acquiring(state) = &mut self.phase else {
             return;
         };
+
         state.must_withdraw |= error.outcome_unknown();
         state.has_result = true;
         state.failures += 1;
@@ -256,6 +268,7 @@ impl<E: RequestError> Holder<E> {
             state.next_send = now;
         }
         state.last_error = Some(error.clone());
+
         if error.is_permanent() || self.params.wait == Wait::Once {
             return self.fail(Failed::Error(error), now);
         }
@@ -269,6 +282,7 @@ impl<E: RequestError> Holder<E> {
         if !matches!(self.params.wait, Wait::Until(end) if now >= end) {
             return;
         }
+
         self.fail(state.failure_reason(), now);
     }
 
@@ -296,6 +310,9 @@ impl<E: RequestError> Holder<E> {
         let Phase::Acquiring(state) = &self.phase else {
             return;
         };
+
+        // A claim that the store may have recorded, or may still record, would block other clients
+        // until it expires.
         if state.must_withdraw || self.calls.claim.is_some() {
             self.phase = Phase::Releasing(Releasing::new(&self.params, now));
         } else {

@@ -76,6 +76,7 @@ impl Hold {
         } else {
             Instant::FAR
         };
+
         self.deadline.min(renew).min(doubt)
     }
 
@@ -113,6 +114,7 @@ impl Hold {
         } else {
             reserve
         };
+
         self.spare.count() < needed
             || self
                 .queue_polled_at
@@ -158,6 +160,7 @@ impl<E: RequestError> Holder<E> {
         let is_from_queue = matches!(grant.bound, LeaseSpan::FromClaim(_));
         let is_short = self.params.needs_full_ttl() && lease.duration < self.params.policy.ttl;
         let has_waited = matches!(self.failure_reason(), Some(Failed::Held(_)));
+
         let mut hold = Hold {
             token: grant.token,
             needs_token: false,
@@ -179,9 +182,12 @@ impl<E: RequestError> Holder<E> {
             in_doubt: false,
             failures: 0,
         };
+
+        // An unreported grant keeps its immediate renewal, whose reply will report it.
         if hold.is_reported {
             hold.next_renew = hold.plan_renewal(&self.params, lease, &mut self.jitter);
         }
+
         if let Some(first) = grant.token.after(1) {
             hold.spare.add(
                 Block {
@@ -191,6 +197,7 @@ impl<E: RequestError> Holder<E> {
                 grant.token,
             );
         }
+
         hold
     }
 
@@ -219,11 +226,13 @@ impl<E: RequestError> Holder<E> {
         let Phase::Held(hold) = &mut self.phase else {
             return;
         };
+
         hold.queue_polled_at = Some(call.sent_at);
         hold.others_wait = renewed.others_wait;
         if renewed.others_wait {
             hold.block_size = MIN_BLOCK_SIZE;
         }
+
         if let Some(block) = renewed.block {
             hold.spare.add(block, hold.token);
         }
@@ -234,14 +243,19 @@ impl<E: RequestError> Holder<E> {
         let Phase::Held(hold) = &mut self.phase else {
             return;
         };
+
         if call.detached {
             self.events.push_back(Event::Detached);
             return self.finish();
         }
+
         if hold.is_reported {
             self.events.push_back(Event::Renewed);
             return;
         }
+
+        // A task is waiting for this renewal. It needs a token of its own, and a renewal that was
+        // sent before its hold began cannot give it the full TTL.
         hold.needs_token = hold.needs_token && hold.take_token().is_none();
         let predates_hold = call.sent_at < hold.granted_at;
         let too_early = predates_hold && self.params.needs_full_ttl();
@@ -249,6 +263,7 @@ impl<E: RequestError> Holder<E> {
             hold.is_reported = true;
             self.events.push_back(Event::Granted(hold.token));
         } else if predates_hold || call.tokens == 0 {
+            // This renewal was too early or requested no token, so another one can still succeed.
             hold.next_renew = Some(now);
         } else {
             // The store reserved no token. A new claim gets one, or the reason why not.
@@ -262,14 +277,19 @@ impl<E: RequestError> Holder<E> {
         let Phase::Held(hold) = &mut self.phase else {
             return;
         };
+
         hold.granted_at = now;
         hold.cooldown_end = None;
         hold.in_doubt = false;
         hold.is_uncontended = false;
+
+        // Each task gets a larger token, so that a fence rejects late writes of the previous one.
         hold.needs_token = hold.take_token().is_none();
         if hold.needs_token && !hold.others_wait {
             hold.block_size = (hold.block_size * 2).min(MAX_BLOCK_SIZE);
         }
+
+        // A task never starts with a lease that is already in doubt.
         hold.is_reported =
             !hold.needs_token && !self.params.needs_full_ttl() && now < hold.doubt_at();
         if hold.is_reported {
@@ -288,6 +308,7 @@ impl<E: RequestError> Holder<E> {
         let Phase::Held(hold) = &mut self.phase else {
             return;
         };
+
         if hold.is_reported && hold.is_renewing() && hold.failures == 0 {
             hold.wants_refill = true;
             hold.next_renew = Some(now);
@@ -298,6 +319,7 @@ impl<E: RequestError> Holder<E> {
         let Phase::Held(hold) = &mut self.phase else {
             return None;
         };
+
         let is_low = hold.needs_token
             || (core::mem::take(&mut hold.wants_refill) && hold.spare.count() < hold.block_size);
         // If every hand-off needs a renewal anyway, each renewal fetches just one token.
@@ -306,6 +328,7 @@ impl<E: RequestError> Holder<E> {
         } else {
             hold.block_size
         };
+
         Some(Verb::Renew {
             detached: hold.detaching,
             tokens: if is_low { tokens } else { 0 },
@@ -328,11 +351,13 @@ impl<E: RequestError> Holder<E> {
         let Phase::Held(hold) = &mut self.phase else {
             return;
         };
+
         let deadline = self.params.timing.deadline(lease.sent_at, lease.duration);
         if deadline > hold.deadline {
             hold.deadline = deadline;
             hold.lease = lease;
         }
+
         hold.failures = 0;
         let planned = hold.plan_renewal(&self.params, lease, &mut self.jitter);
         // A renewal that was already in flight at the detach does not mark the hold as detached.
@@ -341,6 +366,7 @@ impl<E: RequestError> Holder<E> {
         } else {
             planned
         };
+
         if core::mem::take(&mut hold.in_doubt) {
             self.events.push_back(Event::Recovered);
         }
@@ -350,6 +376,7 @@ impl<E: RequestError> Holder<E> {
         let Phase::Held(hold) = &mut self.phase else {
             return;
         };
+
         let delay = self
             .jitter
             .backoff(hold.failures, self.params.policy.heartbeat_interval() / 2);
@@ -382,6 +409,7 @@ impl<E: RequestError> Holder<E> {
             self.phase = Phase::Releasing(Releasing::new(&self.params, now));
             return;
         }
+
         self.events.push_back(Event::Lost(reason));
         self.phase = Phase::Lost {
             is_expired: matches!(reason, LossReason::Ended | LossReason::Expired),

@@ -375,6 +375,7 @@ impl<E: RequestError> Holder<E> {
 
     /// Processes an input.
     pub fn handle(&mut self, now: Instant, input: Input<E>) {
+        // Time comes first, so that a reply after the deadline cannot revive an expired lease.
         self.advance_time(now);
         match input {
             Input::AskAgain => self.retry_pending(now),
@@ -413,6 +414,7 @@ impl<E: RequestError> Holder<E> {
             }
             _ => return None,
         };
+
         Some(self.register_request(now, verb))
     }
 
@@ -429,12 +431,14 @@ impl<E: RequestError> Holder<E> {
             .flatten()
             .map(|call| call.io_deadline)
             .min();
+
         let timer = match &self.phase {
             Phase::Acquiring(acquiring) => self.acquiring_wake(acquiring),
             Phase::Held(hold) => Some(hold.next_wake(self.calls.renew.is_some())),
             Phase::Releasing(releasing) => releasing.next_wake(self.calls.release.is_some()),
             Phase::Lost { .. } | Phase::Done => None,
         };
+
         match (io, timer) {
             (Some(io), Some(timer)) => Some(io.min(timer)),
             (one, other) => one.or(other),
@@ -453,7 +457,9 @@ impl<E: RequestError> Holder<E> {
             };
             self.mark_lost(now, reason);
         }
+
         self.time_out_calls(now);
+
         match &mut self.phase {
             Phase::Acquiring(_) => self.check_wait_timeout(now),
             Phase::Held(hold) => {
@@ -472,6 +478,7 @@ impl<E: RequestError> Holder<E> {
             call.filter(|call| now >= call.io_deadline)
                 .map(|call| call.no)
         };
+
         if let Some(no) = overdue(self.calls.claim) {
             self.on_reply(now, no, Reply::Claim(Err(E::unanswered())));
         }
@@ -513,6 +520,7 @@ impl<E: RequestError> Holder<E> {
             Verb::Claim(options) => Verb::Claim(ClaimOptions { no, ..options }),
             other => other,
         };
+
         let (detached, tokens) = match verb {
             Verb::Renew { detached, tokens } => (detached, tokens),
             Verb::Claim(_) | Verb::Release { .. } => (false, 0),
@@ -524,14 +532,17 @@ impl<E: RequestError> Holder<E> {
             detached,
             tokens,
         };
+
         match verb {
             Verb::Claim(_) => {
+                // A pushed grant may count from this request even after its reply or timeout.
                 self.sent_claims.push(no, now);
                 self.calls.claim = Some(call);
             }
             Verb::Renew { .. } => self.calls.renew = Some(call),
             Verb::Release { .. } => self.calls.release = Some(call),
         }
+
         Request {
             no,
             verb,

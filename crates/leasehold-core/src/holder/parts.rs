@@ -75,11 +75,13 @@ impl SpareTokens {
     pub(super) fn take(&mut self) -> Option<Token> {
         let block = self.0.front_mut()?;
         let token = block.first;
+
         block.count -= 1;
         match token.after(1) {
             Some(next) if block.count > 0 => block.first = next,
             _ => drop(self.0.pop_front()),
         }
+
         Some(token)
     }
 

@@ -91,6 +91,7 @@ impl<E: RequestError> Holder<E> {
             Phase::Acquiring(_) => return self.cancel(now),
             Phase::Releasing(_) | Phase::Done => return,
         };
+
         let state = Releasing::new(&self.params, now);
         self.phase = Phase::Releasing(Releasing {
             cooldown,
@@ -109,6 +110,7 @@ impl<E: RequestError> Holder<E> {
         let Phase::Releasing(state) = &mut self.phase else {
             return;
         };
+
         match state.next_release {
             None => state.next_release = Some(now),
             Some(_) => state.must_repeat |= self.calls.release.is_some() && !state.is_awaited,
@@ -119,6 +121,7 @@ impl<E: RequestError> Holder<E> {
         let Phase::Releasing(state) = &mut self.phase else {
             return;
         };
+
         let released = match result {
             Ok(reply) => {
                 state.next_release = core::mem::take(&mut state.must_repeat).then_some(now);
@@ -128,12 +131,16 @@ impl<E: RequestError> Holder<E> {
                 let retry_at = now + self.jitter.backoff(state.failures, Duration::from_secs(2));
                 state.next_release = (!error.is_permanent()).then_some(retry_at);
                 state.failures += 1;
+
+                // Only the release stores the cooldown, so the caller keeps waiting while the lease
+                // lasts.
                 if let Some(due) = state.cooldown_due.filter(|due| now < *due)
                     && !error.is_permanent()
                 {
                     state.next_release = Some(retry_at.min(due));
                     return self.events.push_back(Event::RequestFailed(error));
                 }
+
                 // If the lease has expired by the local clock, the store's reply does not matter.
                 if state.expired {
                     Released::Expired
@@ -142,6 +149,7 @@ impl<E: RequestError> Holder<E> {
                 }
             }
         };
+
         state.cooldown_due = None;
         if core::mem::take(&mut state.is_awaited) {
             self.events.push_back(Event::Released(released));

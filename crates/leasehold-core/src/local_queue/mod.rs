@@ -142,11 +142,13 @@ impl<T, E: RequestError> LocalQueue<T, E> {
     pub fn join(&mut self, now: Instant, task: T, deadline: Instant) -> Ticket {
         let is_first = self.waiters.is_empty();
         let ticket = self.waiters.push(task, deadline);
+
         match self.stage {
             Stage::Idle => self.stage = Stage::NeedsClaim,
             Stage::Held(..) if is_first => self.prepare_hand_off(now),
             _ => {}
         }
+
         ticket
     }
 
@@ -165,6 +167,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
                 why: reason.clone(),
             });
         }
+
         self.withdraw_if_no_waiters(now);
     }
 
@@ -202,6 +205,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             pause: initial_delay(self.late_grants),
             seed,
         };
+
         self.claims.push(Holder::new(start, now));
         self.stage = Stage::Waiting(claim, None);
     }
@@ -220,6 +224,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         else {
             return;
         };
+
         self.claims[index].handle(now, input);
         self.drain_events(now, index);
     }
@@ -228,6 +233,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
     ///
     /// Returns true if the lock went to the next task, so that no reply from the store will follow.
     pub fn release(&mut self, now: Instant, claim: ClaimId, used: bool) -> bool {
+        // Detect an expired lease first, so that it is never handed off.
         self.handle(now, claim, Input::Tick);
         if let Some(tenure) = self.continue_tenure(now, claim, used) {
             self.stage = Stage::Waiting(claim, Some(tenure));
@@ -235,6 +241,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             self.handle(now, claim, Input::HandOn);
             return true;
         }
+
         self.handle(
             now,
             claim,
@@ -257,6 +264,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
     /// Advances time: fails the tasks that have timed out, and ticks each claim.
     pub fn tick(&mut self, now: Instant) {
         if self.waiters.next_deadline().is_some_and(|at| at <= now) {
+            // Withdrawing the claim discards the reason, so it is read first.
             let reason = self.failure_reason();
             while let Some(task) = self.waiters.pop_timed_out(now) {
                 self.events.push_back(QueueEvent::Failed {
@@ -266,6 +274,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             }
             self.withdraw_if_no_waiters(now);
         }
+
         // In reverse, because finished claims are removed.
         for index in (0..self.claims.len()).rev() {
             self.claims[index].handle(now, Input::Tick);
@@ -297,6 +306,9 @@ impl<T, E: RequestError> LocalQueue<T, E> {
     /// Handles the events of the claim at `index`, and removes the claim once it has finished.
     fn drain_events(&mut self, now: Instant, index: usize) {
         let claim = self.claims[index].claim();
+
+        // A grant or a failure is handled after the loop, because that may feed the claim another
+        // input and remove it from the list.
         let mut granted = None;
         let mut failed = None;
         let mut expired = false;
@@ -310,13 +322,17 @@ impl<T, E: RequestError> LocalQueue<T, E> {
                 }
             }
         }
+
         let is_shareable = self.claims[index].is_shareable();
         if self.claims[index].is_done() {
             self.claims.remove(index);
         }
+
+        // An earlier claim that is still ending does not affect the waiting tasks.
         if self.stage.claim() != Some(claim) {
             return;
         }
+
         if !is_shareable {
             self.on_claim_ended(now, failed, expired);
         } else if let Some(token) = granted {
@@ -328,6 +344,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         let Some(task) = self.waiters.pop() else {
             return self.withdraw_if_no_waiters(now);
         };
+
         let tenure = match self.stage {
             Stage::Waiting(_, Some(tenure)) => Tenure {
                 held_since: now,
@@ -339,10 +356,12 @@ impl<T, E: RequestError> LocalQueue<T, E> {
                 held_since: now,
             },
         };
+
         self.stage = Stage::Held(claim, tenure);
         self.late_grants = 0;
         self.events
             .push_back(QueueEvent::Granted { task, claim, token });
+
         self.prepare_hand_off(now);
     }
 
@@ -350,11 +369,14 @@ impl<T, E: RequestError> LocalQueue<T, E> {
     fn on_claim_ended(&mut self, now: Instant, failed: Option<Failed<E>>, expired: bool) {
         self.was_held = matches!(self.stage, Stage::Held(..)) && !expired;
         self.stage = Stage::NeedsClaim;
+
         match failed {
+            // A new claim may be granted in time, so the tasks keep waiting.
             Some(Failed::GrantTooLate) if self.options.waits => self.late_grants += 1,
             Some(reason) => self.end_waits(now, &reason),
             None => {}
         }
+
         self.withdraw_if_no_waiters(now);
     }
 
@@ -362,6 +384,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         if !self.waiters.is_empty() {
             return;
         }
+
         match self.stage {
             Stage::Waiting(claim, _) => self.handle(now, claim, Input::Cancel),
             Stage::NeedsClaim => {
@@ -378,6 +401,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         let Stage::Held(claim, tenure) = self.stage else {
             return;
         };
+
         let remaining = MAX_HAND_OFFS.saturating_sub(tenure.hand_offs);
         if !self.waiters.is_empty()
             && self
@@ -396,9 +420,12 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         if shared != claim || self.waiters.is_empty() {
             return None;
         }
+
+        // Only the store enforces a cooldown, so a hand-off would skip it.
         let min_hold_end = tenure.held_since + self.options.policy.min_hold;
         let needs_cooldown =
             used && now < self.claim(claim)?.cooldown_end().unwrap_or(min_hold_end);
+
         let tenure = Tenure {
             hand_offs: tenure.hand_offs + 1,
             ..tenure
@@ -413,6 +440,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         if let Some(reason) = holder.and_then(Holder::failure_reason) {
             return reason;
         }
+
         match holder {
             // Until the store replies, assume that the lock is still held.
             Some(holder) if holder.shows_contention() || self.was_held => Failed::Held(Blocker {

@@ -321,6 +321,7 @@ impl Table {
         for record in self.records.values_mut() {
             grants.extend(record.settle(now, &mut self.tokens));
         }
+
         self.records.retain(|_, record| !record.is_idle());
         grants
     }

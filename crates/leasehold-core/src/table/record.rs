@@ -98,6 +98,7 @@ impl Record {
             };
             (id, &mut hold.since, &mut hold.lease_end)
         });
+
         let entries = self.places.iter_mut().map(|entry| {
             let id = LeaseId {
                 claim: entry.claim,
@@ -106,6 +107,7 @@ impl Record {
             };
             (id, &mut entry.since, &mut entry.end)
         });
+
         holds.chain(entries)
     }
 
@@ -132,6 +134,7 @@ impl Record {
             terms,
             operation,
         } = *request;
+
         match operation {
             Operation::Claim(ask) => {
                 let claim_request = ClaimRequest {
@@ -195,6 +198,7 @@ impl Record {
         let Operation::Release(ReleaseMode::Own { keep }) = operation else {
             return None;
         };
+
         let index = self
             .cooldowns()
             .checked_sub(1)
@@ -219,6 +223,7 @@ impl Record {
                 .is_some_and(|asked| asked.capacity() == PermitRequest::READERS)
         };
         let has_rw = self.capacity == PermitRequest::READERS || self.places.iter().any(is_rw);
+
         move |entry| {
             has_rw
                 && entry
@@ -235,6 +240,8 @@ impl Record {
         tokens: &mut Tokens,
     ) -> Outcome<ClaimReply> {
         self.expire(now);
+
+        // A delayed request must not revive a claim that was released or revoked.
         if self
             .holds
             .iter()
@@ -242,23 +249,29 @@ impl Record {
         {
             return Outcome::new(ClaimReply::Stale, self.promote(now, tokens, None));
         }
+
         if let Some(hold) = self.live_hold(now, request.claim) {
             // It has no queue entry: the entry became the hold, and a live holder gets no new one.
             let grant = hold.grant_again(now, request, tokens);
             return Outcome::new(ClaimReply::Granted(grant), self.promote(now, tokens, None));
         }
+
         if self.is_idle() {
             self.capacity = request.want.capacity();
         }
+
+        // Even a non-blocking claim joins the queue, so that it cannot overtake an eligible waiter.
         self.enqueue(now, request);
         let mut grants = self.promote(now, tokens, Some(request));
         if let Some(index) = grants.iter().position(|grant| grant.claim == request.claim) {
             let grant = grants.remove(index);
             return Outcome::new(ClaimReply::Granted(grant), grants);
         }
+
         if request.ask.wait {
             return Outcome::new(ClaimReply::Queued(self.blocker(now)), grants);
         }
+
         self.places.retain(|entry| entry.claim != request.claim);
         // The removed claim may have blocked smaller ones behind it.
         grants.extend(self.promote(now, tokens, None));
@@ -273,6 +286,7 @@ impl Record {
         tokens: &mut Tokens,
     ) -> Outcome<RenewReply> {
         self.expire(now);
+
         let kept_permits = renewal.want.permits_of(self.capacity);
         let reserved = match self.live_hold(now, renewal.claim) {
             Some(hold) if !hold.is_terminated() => {
@@ -285,7 +299,9 @@ impl Record {
             }
             _ => None,
         };
+
         let grants = self.promote(now, tokens, None);
+
         let renewed = |block| Renewed {
             bound: LeaseSpan::FromSend(renewal.terms.ttl),
             block,
@@ -308,8 +324,10 @@ impl Record {
     ) -> Outcome<ReleaseReply> {
         let (claim, mode) = target;
         self.expire(now);
+
         let known = self.holds.iter().any(|hold| hold.claim == claim)
             || self.places.iter().any(|entry| entry.claim == claim);
+
         self.places.retain(|entry| entry.claim != claim);
         match mode {
             ReleaseMode::Own { keep } => self
@@ -323,6 +341,7 @@ impl Record {
             ReleaseMode::RevokeNow => self.holds.retain(|hold| hold.claim != claim),
         }
         let grants = self.promote(now, tokens, None);
+
         // A holder of only some permits has not taken this claim's.
         let is_taken = self.holds.iter().any(|hold| hold.permits >= self.capacity);
         let reply = match (known, is_taken) {
@@ -330,6 +349,7 @@ impl Record {
             (false, false) => ReleaseReply::Absent,
             (false, true) => ReleaseReply::Taken(self.blocker(now)),
         };
+
         let is_revoked = known && !matches!(mode, ReleaseMode::Own { .. });
         Outcome {
             reply,
@@ -350,6 +370,7 @@ impl Record {
         tokens: &mut Tokens,
     ) -> Outcome<Option<u32>> {
         self.expire(now);
+
         let before = self.capacity;
         // A mutex stays a mutex: clients that only know mutexes treat one permit as the whole lock.
         // A read-write lock is fixed too: all clients assume the same capacity.
@@ -357,12 +378,14 @@ impl Record {
         if self.is_idle() || is_fixed(before) || is_fixed(capacity) {
             return Outcome::new(None, self.promote(now, tokens, None));
         }
+
         let permits = self.holds.iter_mut().map(|hold| &mut hold.permits);
         for permits in permits.chain(self.places.iter_mut().map(|entry| &mut entry.permits)) {
             *permits = PermitRequest::new(*permits, before)
                 .map_or(capacity, |request| request.permits_of(capacity));
         }
         self.capacity = capacity;
+
         Outcome::new(Some(before), self.promote(now, tokens, None))
     }
 
@@ -391,6 +414,7 @@ impl Record {
             .iter()
             .filter(|entry| now < entry.end)
             .map(|entry| entry.view(now));
+
         View {
             holders: holders.collect(),
             waiters: waiters.collect(),
@@ -414,6 +438,7 @@ impl Record {
             1 => want.capacity() > 1 || self.is_mixed(),
             capacity => want.is_other_kind(capacity),
         };
+
         let new = QueueEntry {
             claim,
             permits: want.permits_of(self.capacity),
@@ -424,6 +449,7 @@ impl Record {
             margin: terms.place_margin,
             lock_delay: terms.lock_delay,
         };
+
         match self.places.iter_mut().find(|entry| entry.claim == claim) {
             Some(entry) => entry.refresh(&new),
             None => self.places.push(new),
@@ -441,6 +467,7 @@ impl Record {
         if !self.holds.is_empty() {
             return;
         }
+
         let before = self.capacity;
         let next = self
             .places
@@ -450,17 +477,20 @@ impl Record {
         let Some(want) = next.filter(|want| want.capacity() > 1) else {
             return;
         };
+
         // A mutex waiter without a note may be a client that only knows mutexes. It would renew one
         // permit out of many.
         if before == 1 && self.places.iter().any(|entry| entry.asked.is_none()) {
             return;
         }
+
         // A semaphore waiter may belong to an earlier version, which would continue as a reader. So
         // readers use the semaphore's permits until no such waiter is left.
         let is_partial = |entry: &QueueEntry| entry.asked.is_none() && entry.permits < before;
         if before != PermitRequest::READERS && self.places.iter().any(is_partial) {
             return;
         }
+
         let capacity = want.capacity();
         self.capacity = capacity;
         for entry in &mut self.places {
@@ -483,11 +513,13 @@ impl Record {
             request_of(entry).is_some() || entry.end.since(now) >= entry.margin
         };
         self.adopt_next_capacity(is_eligible);
+
         let held = self
             .holds
             .iter()
             .fold(0u32, |sum, hold| sum.saturating_add(hold.permits));
         let mut free = self.capacity.saturating_sub(held);
+
         let mut grants = Vec::new();
         let mut index = 0;
         while free > 0 && index < self.places.len() && !tokens.is_used_up() {
@@ -496,9 +528,12 @@ impl Record {
                 index += 1;
                 continue;
             }
+
+            // Granting to smaller requests behind this one could starve it.
             if entry.permits > free {
                 break;
             }
+
             let entry = self.places.remove(index);
             free -= entry.permits;
             let (lease_end, bound) = match request_of(&entry) {
@@ -510,6 +545,7 @@ impl Record {
                 // sooner than `place_life` after the send time.
                 None => (entry.end, LeaseSpan::FromClaim(entry.no)),
             };
+
             let hold = entry.into_hold(now, lease_end, tokens.next());
             grants.push(Grant {
                 claim: hold.claim,
@@ -519,6 +555,7 @@ impl Record {
             });
             self.holds.push(hold);
         }
+
         grants
     }
 
@@ -575,12 +612,14 @@ impl HoldEntry {
     /// Applies the holder's own release. Returns true if the entry stays, as a cooldown of length
     /// `keep`. `min_hold` does not apply to a lost or revoked lease.
     fn apply_release(&mut self, now: Instant, keep: Duration) -> bool {
+        // A repeated release neither ends nor extends the cooldown.
         if self.state() == HoldState::Cooldown {
             return true;
         }
         if keep.is_zero() || self.state() == HoldState::Revoked || self.lease_end <= now {
             return false;
         }
+
         self.standing = HoldState::Cooldown;
         self.lease_end = now + keep;
         self.lock_delay = Duration::ZERO;

@@ -63,8 +63,10 @@ impl Record {
         if self.is_idle() {
             return;
         }
+
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{FORMAT} {}", self.capacity);
+
         for hold in &self.holds {
             let HoldEntry {
                 claim,
@@ -77,6 +79,7 @@ impl Record {
                 Some(index) => write!(text, "+{index}"),
                 None => write!(text, "{token}"),
             };
+
             let since = offset(hold.since, base);
             let end = offset(hold.lease_end, base);
             let delay = hold.lock_delay.as_micros();
@@ -87,6 +90,7 @@ impl Record {
                 hold.changes
             );
         }
+
         let hides_note = self.hides_note();
         for entry in &self.places {
             let QueueEntry {
@@ -101,6 +105,7 @@ impl Record {
             let end = offset(entry.end, base);
             let margin = margin.as_micros();
             let delay = lock_delay.as_micros();
+
             let _ = write!(
                 text,
                 "w {claim} {permits} {} {since} {end} {margin} {delay}",
@@ -125,6 +130,7 @@ impl Record {
         let life = terms.place_life.as_micros();
         let margin = terms.place_margin.as_micros();
         let delay = terms.lock_delay.as_micros();
+
         alloc::format!(
             "{} {claim} {} {} {life} {margin} {delay}\n",
             want.capacity(),
@@ -142,6 +148,7 @@ impl Record {
         let Some(header) = lines.next() else {
             return Ok(Record::default());
         };
+
         let mut fields = Fields(header.split_ascii_whitespace());
         let format = fields.next()?;
         if format != FORMAT {
@@ -151,10 +158,12 @@ impl Record {
                 TextError::Malformed
             });
         }
+
         let mut record = Record {
             capacity: fields.next()?,
             ..Record::default()
         };
+
         for line in lines {
             let mut fields = Fields(line.get(1..).unwrap_or_default().split_ascii_whitespace());
             match line.as_bytes().first() {
@@ -164,6 +173,7 @@ impl Record {
                 _ => {}
             }
         }
+
         Ok(record)
     }
 }
@@ -197,6 +207,7 @@ impl Fields<'_> {
         let (base, digits) = field
             .strip_prefix('+')
             .map_or((0, field), |index| (write, index));
+
         let number = digits
             .parse::<u64>()
             .ok()
@@ -214,6 +225,7 @@ impl Fields<'_> {
         let lease_end = self.instant(base)?;
         let lock_delay = self.duration()?;
         let state = parse_state(self.next()?)?;
+
         Ok(HoldEntry {
             claim,
             permits,
@@ -235,6 +247,7 @@ impl Fields<'_> {
         let margin = self.duration()?;
         let lock_delay = self.duration()?;
         let asked = self.note();
+
         Ok(QueueEntry {
             claim,
             permits,
@@ -273,9 +286,11 @@ impl Fields<'_> {
             margin: self.duration()?,
             lock_delay: self.duration()?,
         };
+
         if capacity != record.capacity || record.holds.iter().any(|hold| hold.claim == claim) {
             return Ok(());
         }
+
         // If the claim's entry had expired by then, it queues again as a new waiter.
         record
             .places
@@ -284,6 +299,7 @@ impl Fields<'_> {
             Some(entry) => entry.refresh(&new),
             None => record.places.push(new),
         }
+
         Ok(())
     }
 }
