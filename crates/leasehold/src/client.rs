@@ -237,6 +237,7 @@ impl Client {
     pub async fn snapshot(&self) -> Result<StoreSnapshot, Error> {
         let driver = self.session.driver();
         let generation = || driver.call(CALL_TIMEOUT, |limit| driver.engine().generation(limit));
+
         let first_generation = generation().await?;
         let mut snapshot = self.read_all().await?;
         let generation = generation().await?;
@@ -244,6 +245,7 @@ impl Client {
             // The locks may be those of the earlier generation.
             snapshot = self.read_all().await?;
         }
+
         Ok(StoreSnapshot {
             generation,
             ..snapshot
@@ -280,6 +282,7 @@ impl Client {
         let (locks, usage) = driver
             .call(LIST_TIMEOUT, |_| engine.list_with_usage(io_deadline))
             .await?;
+
         Ok(StoreSnapshot {
             usage,
             ..StoreSnapshot::from_locks(locks)
@@ -300,6 +303,7 @@ impl Client {
         if driver.engine().capabilities().keeps_free_locks {
             return Ok(None);
         }
+
         let name = ResourceName::stored(&notice.lock_name(driver.runtime().random()))?;
         Lock::from_resource(&self.session, name, PermitRequest::MUTEX)?
             .min_hold(MIN_NOTICE_DURATION)
@@ -367,6 +371,7 @@ impl Client {
         } else {
             ReleaseMode::Revoke
         };
+
         let mut revoked = 0;
         for claim in inspection.holders.iter().filter_map(|holder| holder.claim) {
             let hold = DetachedHold::new(
@@ -376,6 +381,7 @@ impl Client {
             );
             revoked += usize::from(hold.send_release(mode).await? == Released::Released);
         }
+
         Ok(revoked)
     }
 
@@ -402,6 +408,7 @@ impl Client {
     pub async fn reopen(&self, name: impl AsRef<str>) -> Result<bool, Error> {
         let resource = ResourceName::new(name.as_ref())?;
         let mut reopened = false;
+
         // Both kinds of cooldown look alike. Only that of `min_hold` is unchanged by a revocation.
         for mode in [ReleaseMode::Revoke, ReleaseMode::RevokeNow] {
             for holder in self.inspect(&resource).await?.holders {
@@ -413,6 +420,7 @@ impl Client {
                 }
             }
         }
+
         Ok(reopened)
     }
 
@@ -432,6 +440,7 @@ impl Client {
     pub async fn resize(&self, name: impl AsRef<str>, permits: u32) -> Result<Option<u32>, Error> {
         let resource = ResourceName::new(name.as_ref())?;
         self.session.check_writable()?;
+
         let invalid = match permits {
             0 | 1 => Some("a semaphore cannot be resized to fewer than two permits"),
             PermitRequest::READERS => Some("65536 permits are reserved for a read-write lock"),
@@ -440,6 +449,7 @@ impl Client {
         if let Some(message) = invalid {
             return Err(Error::config(message).with_resource(&resource));
         }
+
         let driver = self.session.driver();
         let engine = Arc::clone(driver.engine());
         driver
@@ -599,6 +609,7 @@ impl ClientBuilder {
     pub async fn connect(mut self, url: &str) -> Result<Client, Error> {
         let mut url_warnings = crate::url::url_warnings(url);
         let url = &clean_url(url)?;
+
         let has_password = Url::parse(url).scheme().is_some_and(Scheme::has_password);
         let provider = self.credentials.take().filter(|_| has_password);
         let fallback = self.fallback.take();
@@ -608,11 +619,13 @@ impl ClientBuilder {
             clean_url(database)?;
             url_warnings.extend(crate::url::url_warnings(database));
         }
+
         let open = |context: Context| async move {
             let source = match provider {
                 Some(provider) => CredentialSource::start(provider, context.runtime()).await?,
                 None => CredentialSource::default(),
             };
+
             let credentials = source.clone();
             let engine = match fallback {
                 Some(fallback) => {
@@ -625,9 +638,11 @@ impl ClientBuilder {
                 }
                 None => engines::open_with_credentials(url, credentials, context).await,
             };
+
             source.mark_connected();
             engine
         };
+
         Ok(Client {
             url_warnings: url_warnings.into(),
             ..self.connect_with(open).await?
@@ -656,6 +671,7 @@ impl ClientBuilder {
                 "a credential provider needs the URL of the store: use ClientBuilder::connect";
             return Err(Error::config(message));
         }
+
         for (option, text) in [("label", &self.label), ("program name", &self.program)] {
             if let Some(length) = text
                 .as_ref()
@@ -667,11 +683,13 @@ impl ClientBuilder {
                 return Err(Error::config(message));
             }
         }
+
         let os_error = |error| {
             Error::unavailable("cannot create more threads or open more files").caused_by(error)
         };
         driver::start_threads().map_err(os_error)?;
         let runtime = Runtime::with_thread("leasehold-driver").map_err(os_error)?;
+
         let inbox = EventRouter::default();
         let mut client_info = ClientInfo::this_process(self.label);
         client_info.program = self.program.unwrap_or(client_info.program);
@@ -683,9 +701,11 @@ impl ClientBuilder {
             events: inbox.event_sender().with_read_only(self.read_only),
         };
         let client = context.client;
+
         let mut stop_on_drop = StopOnDrop(Some(runtime.clone()));
         let engine = engine(context).await?;
         stop_on_drop.0 = None;
+
         let timing = self.timing;
         let observers = Observers::new(self.observers);
         let driver = Driver::start(
@@ -698,6 +718,7 @@ impl ClientBuilder {
             },
             &inbox,
         );
+
         Ok(Client {
             session: ClientSession::new(driver, self.read_only),
             url_warnings: Arc::default(),

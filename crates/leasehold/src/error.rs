@@ -54,6 +54,7 @@ impl PartialEq for Error {
                 inner.fix_sql.clone(),
             )
         };
+
         comparison_key(self) == comparison_key(other)
             && self.outcome_unknown() == other.outcome_unknown()
     }
@@ -213,6 +214,7 @@ impl fmt::Display for Error {
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.write_summary(f)?;
+
         let mut fix_sql = self.inner.fix_sql.as_deref();
         let mut cause = self.source();
         while let Some(error) = cause {
@@ -226,6 +228,7 @@ impl fmt::Debug for Error {
             }
             cause = error.source();
         }
+
         write_sql(fix_sql, f)
     }
 }

@@ -49,7 +49,8 @@ pub enum Failure {
     Error(Error),
     /// Another claim held the lock, and the attempt did not wait.
     Held,
-    /// The grant came too late, or the store had forgotten the claim. Another attempt follows.
+    /// The grant came too late, or the store had forgotten the claim. Only a non-blocking acquire
+    /// fails with this: one that waits continues with a new claim.
     GrantTooLate,
     /// Other claims held the lock until the timeout.
     TimedOut,

@@ -36,6 +36,7 @@ impl<K: Hash + Eq, V> WeakMap<K, V> {
             // entries.
             self.prune_at = MIN_PRUNE_SIZE.max(2 * self.entries.len());
         }
+
         self.entries.insert(key, Arc::downgrade(value));
     }
 }

@@ -17,6 +17,7 @@ pub async fn a_release_that_keeps_others_out_is_final_for_its_owner(store: &dyn 
     let second = TestClient::new(store).await;
     let resource = unique_name(store);
     let mut job = first.acquire(&resource).await;
+
     let keep = ReleaseMode::Own { keep: LONG_DELAY };
     assert_eq!(job.release(keep).await, ReleaseReply::Released);
     assert_eq!(
@@ -24,12 +25,14 @@ pub async fn a_release_that_keeps_others_out_is_final_for_its_owner(store: &dyn 
         ReleaseReply::Released,
         "a repeat gets the same reply"
     );
+
     job.expect_lost().await;
     assert_eq!(
         job.send_claim(true).await,
         ClaimReply::Stale,
         "a released claim must be stale"
     );
+
     second.attempt(&resource).expect_busy().await;
     first.attempt(&resource).expect_busy().await;
     let inspection = second.inspect(&resource).await;
@@ -37,6 +40,7 @@ pub async fn a_release_that_keeps_others_out_is_final_for_its_owner(store: &dyn 
         states(&inspection.holders),
         [(Some(job.claim), ClaimState::Cooldown)]
     );
+
     assert_eq!(
         job.via(&second).release(ReleaseMode::RevokeNow).await,
         ReleaseReply::Released,
@@ -50,14 +54,17 @@ pub async fn a_cooldown_ends_by_itself(store: &dyn Store) {
     let client = TestClient::new(store).await;
     let resource = unique_name(store);
     let job = client.acquire(&resource).await;
+
     let sent = store.world().now();
     assert_eq!(
         job.release(ReleaseMode::Own { keep: SHORT_TTL }).await,
         ReleaseReply::Released
     );
+
     let mut next = client.attempt(&resource);
     next.poll_until_granted().await;
     assert_elapsed(store, sent, SHORT_TTL);
+
     next.expect_released().await;
     assert_clean(store, &client, &resource).await;
 }
@@ -67,17 +74,20 @@ pub async fn a_cooldown_is_not_handed_off(store: &dyn Store) {
     let Some(client) = TestClient::new_if(store, |caps| caps.queue).await else {
         return;
     };
+
     let resource = unique_name(store);
     let mut job = client.attempt(&resource);
     let mut waiter = client.attempt(&resource);
     job.expect_granted().await;
     waiter.expect_queued().await;
+
     assert_eq!(
         job.release(ReleaseMode::Own { keep: LONG_DELAY }).await,
         ReleaseReply::Released
     );
     waiter.expect_lost().await;
     waiter.expect_queued().await;
+
     job.revoke_by(&client, ReleaseMode::RevokeNow).await;
     waiter.poll_until_granted().await;
     waiter.expect_released().await;
@@ -93,16 +103,19 @@ pub async fn a_lost_hold_keeps_others_out_for_its_lock_delay(store: &dyn Store) 
         lock_delay: LONG_DELAY,
         ..short_terms()
     };
+
     let mut dead = first.attempt(&resource).with(terms).acquire().await;
     store.world().sleep(SHORT_TTL * 2).await;
     dead.expect_lost().await;
     second.attempt(&resource).expect_busy().await;
+
     let reply = dead.send_claim(false).await;
     assert!(
         matches!(reply, ClaimReply::Busy(_)),
         "the delay must apply to the owner: {reply:?}"
     );
     dead.expect_lost().await;
+
     dead.expect_released().await;
     second.acquire(&resource).await.expect_released().await;
     assert_clean(store, &first, &resource).await;
@@ -117,11 +130,14 @@ pub async fn a_lock_delay_ends_by_itself(store: &dyn Store) {
         ..short_terms()
     };
     let mut dead = client.attempt(&resource).with(terms);
+
     let sent = store.world().now();
     dead.expect_granted().await;
+
     let mut next = client.attempt(&resource);
     next.poll_until_granted().await;
     assert_elapsed(store, sent, SHORT_TTL * 3);
+
     next.expect_released().await;
     assert_clean(store, &client, &resource).await;
 }
@@ -134,6 +150,7 @@ pub async fn a_release_has_no_lock_delay(store: &dyn Store) {
         lock_delay: LONG_DELAY,
         ..long_terms()
     };
+
     let holder = client.attempt(&resource).with(terms).acquire().await;
     holder.expect_renewed().await;
     holder.expect_released().await;
@@ -146,11 +163,13 @@ pub async fn a_hand_off_carries_the_waiters_lock_delay(store: &dyn Store) {
     let Some(client) = TestClient::new_if(store, |caps| caps.hand_off).await else {
         return;
     };
+
     let resource = unique_name(store);
     let mut dead = client.attempt(&resource).with(LeaseTerms {
         lock_delay: LONG_DELAY,
         ..short_terms()
     });
+
     // Retry if a slow machine lets the queue entry expire before the release hands it the lock.
     for _ in 0..20 {
         let mut holder = client.attempt(&resource);
@@ -164,6 +183,7 @@ pub async fn a_hand_off_carries_the_waiters_lock_delay(store: &dyn Store) {
             break;
         }
     }
+
     let in_cooldown = async || {
         states(&client.inspect(&resource).await.holders)
             == [(Some(dead.claim), ClaimState::Cooldown)]
@@ -175,6 +195,7 @@ pub async fn a_hand_off_carries_the_waiters_lock_delay(store: &dyn Store) {
     )
     .await;
     client.attempt(&resource).expect_busy().await;
+
     dead.expect_released().await;
     assert_clean(store, &client, &resource).await;
 }
@@ -183,6 +204,7 @@ pub async fn a_hand_off_carries_the_waiters_lock_delay(store: &dyn Store) {
 pub async fn a_late_release_keeps_nobody_out(store: &dyn Store) {
     let client = TestClient::new(store).await;
     let resource = unique_name(store);
+
     for lock_delay in [Duration::ZERO, LONG_DELAY] {
         let terms = LeaseTerms {
             lock_delay,
@@ -193,5 +215,6 @@ pub async fn a_late_release_keeps_nobody_out(store: &dyn Store) {
         dead.release(ReleaseMode::Own { keep: LONG_DELAY }).await;
         client.acquire(&resource).await.expect_released().await;
     }
+
     assert_clean(store, &client, &resource).await;
 }

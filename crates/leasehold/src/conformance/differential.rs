@@ -74,6 +74,7 @@ impl Harness {
         for _ in 0..3 {
             clients.push(TestClient::new(store).await);
         }
+
         let permits = clients[0].capabilities().permits;
         let resources = vec![
             (unique_name(store), 1),
@@ -117,6 +118,7 @@ impl Harness {
             .attempt(resource)
             .with(terms())
             .permits(permits, *capacity);
+
         self.attempts.push(AttemptState {
             attempt,
             client,
@@ -137,6 +139,7 @@ impl Harness {
         let wait = self.rng.below(4) > 0 && self.clients[0].capabilities().hand_off;
         let reply = self.attempts[idx].attempt.send_claim(wait).await;
         let outcome = self.reference_claim(idx, wait);
+
         match (reply, outcome.reply) {
             (ClaimReply::Granted(grant), ClaimReply::Granted(reference)) => {
                 self.check_grant(grant, reference)
@@ -148,6 +151,7 @@ impl Harness {
             (ClaimReply::Stale, ClaimReply::Stale) => {}
             (reply, reference) => self.mismatch(idx, "claim", &reply, &reference),
         }
+
         self.expect_grants(outcome).await;
     }
 
@@ -166,6 +170,7 @@ impl Harness {
             terms: attempt.terms,
             ask,
         };
+
         self.table
             .claim(now, &attempt.resource, &request)
             .expect("the reference rejects no claim")
@@ -175,6 +180,7 @@ impl Harness {
         let Some(idx) = self.pick_attempt() else {
             return;
         };
+
         let now = self.now();
         let attempt = &self.attempts[idx].attempt;
         let request = RenewRequest {
@@ -184,6 +190,7 @@ impl Harness {
             detached: false,
             tokens: 0,
         };
+
         let reply = attempt.renew().await;
         let outcome = self.table.renew(now, &attempt.resource, &request);
         match (reply, outcome.reply) {
@@ -194,6 +201,7 @@ impl Harness {
             (RenewReply::Lost, RenewReply::Lost) => {}
             (reply, reference) => self.mismatch(idx, "renewal", &reply, &reference),
         }
+
         self.expect_grants(outcome).await;
     }
 
@@ -212,12 +220,14 @@ impl Harness {
             self.rng.below(self.clients.len())
         };
         let attempt = self.attempts[idx].attempt.via(&self.clients[sender]);
+
         let before = self.table.inspect(now, &attempt.resource);
         let waited = before.waiters.iter().any(|it| it.claim == attempt.claim);
         let held = before
             .holders
             .iter()
             .any(|it| it.claim == attempt.claim && it.state() == HoldState::Live);
+
         let reply = attempt.release(mode).await;
         let outcome = self
             .table
@@ -232,6 +242,7 @@ impl Harness {
             (reply, reference) if reply == reference => {}
             (reply, reference) => self.mismatch(idx, "release", &reply, &reference),
         }
+
         // The client of a revoked hold may still repeat its claim, which is then not granted.
         self.attempts[idx].is_done |= by_owner || matches!(mode, ReleaseMode::RevokeNow) || waited;
         if held && !by_owner {
@@ -240,6 +251,7 @@ impl Harness {
         } else if !outcome.revoked.is_empty() {
             self.let_owner_catch_up(idx).await;
         }
+
         self.expect_grants(outcome).await;
     }
 
@@ -254,12 +266,14 @@ impl Harness {
         let resource = &self.resources[lock].0;
         let actual = self.clients[client].inspect(resource).await;
         let view = self.table.inspect(now, resource);
+
         // Holders of several permits have no order among themselves.
         let map = |claims: Vec<_>| claims.into_iter().collect::<BTreeMap<Option<ClaimId>, _>>();
         let holders = map(states(&actual.holders));
         let reference = map(view_states(&view.holders));
         let waiters = (states(&actual.waiters), view_states(&view.waiters));
         let step = self.step;
+
         assert_eq!(
             holders, reference,
             "step {step}: the holders of {resource:?}, by the engine and by the reference"
@@ -268,6 +282,7 @@ impl Harness {
             waiters.0, waiters.1,
             "step {step}: the waiters of {resource:?}, by the engine and by the reference"
         );
+
         for holder in &actual.holders {
             let last = holder.claim.and_then(|claim| self.tokens.get(&claim));
             let is_last = holder
@@ -330,6 +345,7 @@ impl Harness {
             "step {step}: how long the grant to {:?} lasts",
             grant.claim
         );
+
         let resource = self.state_of(grant.claim).attempt.resource.clone();
         let is_global = self.clients[0].capabilities().one_token_order;
         let last = self
@@ -340,6 +356,7 @@ impl Harness {
             "step {step}: token {} is not larger than {last:?}",
             grant.token
         );
+
         self.tokens.insert(grant.claim, grant.token);
         self.granted.insert((grant.claim, grant.token));
     }
@@ -380,6 +397,7 @@ impl Harness {
             .flat_map(|view| view.holders.into_iter().chain(view.waiters))
             .map(|it| it.claim)
             .collect();
+
         if !present.is_empty() && self.rng.below(4) > 0 {
             let claim = present[self.rng.below(present.len())];
             return self
@@ -387,6 +405,7 @@ impl Harness {
                 .iter()
                 .position(|state| state.attempt.claim == claim);
         }
+
         let recent = self.attempts.len().min(10);
         (recent > 0).then(|| self.attempts.len() - 1 - self.rng.below(recent))
     }
@@ -401,14 +420,17 @@ impl Harness {
         for (lock, client) in [(0, 1), (1, 2)] {
             self.check_view(lock, client).await;
         }
+
         for idx in 0..self.attempts.len() {
             self.step += 1;
             self.release_at(idx, ReleaseMode::RevokeNow).await;
         }
+
         assert!(self.table.is_empty(), "the reference must end up empty");
         for (resource, _) in &self.resources {
             assert_clean(store, &self.clients[0], resource).await;
         }
+
         for client in &mut self.clients {
             for event in client.drain_events() {
                 if let Event::Granted(Grant { claim, token, .. }) = event {

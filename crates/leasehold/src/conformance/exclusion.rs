@@ -22,6 +22,7 @@ pub async fn a_held_resource_is_busy_to_those_who_do_not_wait(store: &dyn Store)
     let second = TestClient::new(store).await;
     let resource = unique_name(store);
     let holder = first.acquire(&resource).await;
+
     let mut contender = second.attempt(&resource);
     for _ in 0..2 {
         let blocker = contender.expect_busy().await;
@@ -36,11 +37,13 @@ pub async fn a_held_resource_is_busy_to_those_who_do_not_wait(store: &dyn Store)
             "the lease must not exceed its TTL: {lease:?}"
         );
     }
+
     let inspection = first.inspect(&resource).await;
     assert!(
         inspection.waiters.is_empty(),
         "a busy claim must not be queued: {inspection:?}"
     );
+
     holder.expect_released().await;
     assert_clean(store, &first, &resource).await;
     contender.expect_granted().await;
@@ -52,9 +55,11 @@ pub async fn a_held_resource_queues_those_who_wait(store: &dyn Store) {
     let Some(first) = TestClient::new_if(store, |caps| caps.queue).await else {
         return;
     };
+
     let second = TestClient::new(store).await;
     let resource = unique_name(store);
     let holder = first.acquire(&resource).await;
+
     let mut waiter = second.attempt(&resource);
     let blocker = waiter.expect_queued().await;
     assert!(
@@ -64,6 +69,7 @@ pub async fn a_held_resource_queues_those_who_wait(store: &dyn Store) {
     );
     holder.expect_renewed().await;
     waiter.expect_lost().await;
+
     holder.expect_released().await;
     waiter.poll_until_granted().await;
     holder.expect_lost().await;
@@ -77,9 +83,11 @@ pub async fn claims_of_one_client_exclude_each_other(store: &dyn Store) {
     let resource = unique_name(store);
     let mut one = client.attempt(&resource);
     let mut other = client.attempt(&resource);
+
     one.expect_granted().await;
     other.expect_busy().await;
     other.expect_lost().await;
+
     one.expect_released().await;
     other.expect_granted().await;
     one.expect_lost().await;
@@ -92,6 +100,7 @@ pub async fn resources_do_not_touch_each_other(store: &dyn Store) {
     let second = TestClient::new(store).await;
     let mut held = first.attempt(&unique_name(store));
     let mut free = second.attempt(&unique_name(store));
+
     held.expect_granted().await;
     free.expect_granted().await;
     held.expect_released().await;
@@ -103,6 +112,7 @@ pub async fn resources_do_not_touch_each_other(store: &dyn Store) {
 pub async fn never_two_hold_at_once_under_contention(store: &dyn Store) {
     let resource = &unique_name(store);
     let is_held = &AtomicBool::new(false);
+
     let tasks = (0..6).map(|_| async move {
         let client = TestClient::new(store).await;
         let mut tokens = Vec::new();
@@ -120,6 +130,7 @@ pub async fn never_two_hold_at_once_under_contention(store: &dyn Store) {
         }
         tokens
     });
+
     let mut tokens = join_all(tasks).await.concat();
     let grants = tokens.len();
     tokens.sort();

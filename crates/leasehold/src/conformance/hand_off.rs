@@ -13,14 +13,17 @@ pub async fn a_release_grants_the_waiter_and_names_its_last_ask(store: &dyn Stor
     let Some(first) = TestClient::new_if(store, |caps| caps.hand_off).await else {
         return;
     };
+
     let mut second = TestClient::new(store).await;
     let resource = unique_name(store);
     let mut holder = first.attempt(&resource);
     let token = holder.expect_granted().await;
+
     let mut waiter = second.attempt(&resource);
     for _ in 0..3 {
         waiter.expect_queued().await;
     }
+
     holder.expect_released().await;
     let inspection = first.inspect(&resource).await;
     assert_eq!(
@@ -28,11 +31,13 @@ pub async fn a_release_grants_the_waiter_and_names_its_last_ask(store: &dyn Stor
         [(Some(waiter.claim), ClaimState::Live)],
         "the release itself must grant the lock"
     );
+
     let grant = second.await_hand_off(&mut waiter).await;
     assert!(
         grant.token > token,
         "a later grant must have a larger token"
     );
+
     waiter.expect_renewed().await;
     waiter.expect_released().await;
     assert_clean(store, &first, &resource).await;
@@ -43,15 +48,18 @@ pub async fn waiters_are_served_in_order_of_arrival(store: &dyn Store) {
     let Some(first) = TestClient::new_if(store, |caps| caps.queue).await else {
         return;
     };
+
     let resource = unique_name(store);
     let mut holder = first.attempt(&resource);
     let mut last = holder.expect_granted().await;
+
     let mut queue = Vec::new();
     for _ in 0..8 {
         let client = TestClient::new(store).await;
         let mut waiter = client.attempt(&resource);
         let sent = store.world().now();
         let reply = waiter.send_claim(true).await;
+
         // A slow store keeps its queue short, so that the holder can renew.
         let is_slow = store.world().now().since(sent) > Duration::from_millis(100);
         if matches!(reply, ClaimReply::Busy(_)) && is_slow && queue.len() >= 2 {
@@ -63,9 +71,11 @@ pub async fn waiters_are_served_in_order_of_arrival(store: &dyn Store) {
         );
         queue.push((client, waiter));
     }
+
     for (_, waiter) in queue.iter_mut().rev() {
         waiter.expect_queued().await;
     }
+
     for (mut client, mut waiter) in queue {
         holder.expect_released().await;
         let grant = client.await_hand_off(&mut waiter).await;
@@ -73,6 +83,7 @@ pub async fn waiters_are_served_in_order_of_arrival(store: &dyn Store) {
         last = grant.token;
         holder = waiter;
     }
+
     holder.expect_released().await;
     assert_clean(store, &first, &resource).await;
 }
@@ -82,6 +93,7 @@ pub async fn a_hand_off_ends_with_the_place(store: &dyn Store) {
     let Some(client) = TestClient::new_if(store, |caps| caps.queue).await else {
         return;
     };
+
     let resource = unique_name(store);
     let holder = client.acquire(&resource).await;
     let mut absent = client.attempt(&resource).with(LeaseTerms {
@@ -89,8 +101,10 @@ pub async fn a_hand_off_ends_with_the_place(store: &dyn Store) {
         ..short_terms()
     });
     let mut next = client.attempt(&resource);
+
     absent.expect_queued().await;
     next.expect_queued().await;
+
     holder.expect_released().await;
     next.poll_until_granted().await;
     absent.expect_lost().await;
@@ -103,15 +117,18 @@ pub async fn a_hand_off_lasts_the_full_ttl_once_renewed(store: &dyn Store) {
     let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else {
         return;
     };
+
     let resource = unique_name(store);
     let mut holder = client.attempt(&resource);
     let mut waiter = client.attempt(&resource);
     holder.expect_granted().await;
+
     // Long enough for a slow machine, but the entry would expire before the second renewal below.
     waiter.terms.place_life = SHORT_TTL * 5;
     waiter.expect_queued().await;
     holder.expect_released().await;
     client.await_hand_off(&mut waiter).await;
+
     waiter.expect_renewed().await;
     store.world().sleep(SHORT_TTL * 6).await;
     waiter.expect_renewed().await;
@@ -123,20 +140,24 @@ pub async fn a_withdrawn_waiter_is_passed_over(store: &dyn Store) {
     let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else {
         return;
     };
+
     let resource = unique_name(store);
     let mut holder = client.acquire(&resource).await;
     let mut queue: Vec<_> = (0..5).map(|_| client.attempt(&resource)).collect();
     for waiter in &mut queue {
         waiter.expect_queued().await;
     }
+
     for index in [0, 2, 4] {
         queue[index].expect_released().await;
     }
+
     for next in [1, 3] {
         holder.expect_released().await;
         client.await_hand_off(&mut queue[next]).await;
         std::mem::swap(&mut holder, &mut queue[next]);
     }
+
     queue[0].expect_lost().await;
     holder.expect_released().await;
     assert_clean(store, &client, &resource).await;
@@ -147,15 +168,18 @@ pub async fn a_dead_waiter_is_passed_over(store: &dyn Store) {
     let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else {
         return;
     };
+
     let resource = unique_name(store);
     let holder = client.acquire(&resource).await;
     let mut dead = client.attempt(&resource).with(short_terms());
     let mut next = client.attempt(&resource);
     dead.expect_queued().await;
     next.expect_queued().await;
+
     store.world().sleep(SHORT_TTL * 2).await;
     holder.expect_released().await;
     client.await_hand_off(&mut next).await;
+
     dead.terms = long_terms();
     dead.expect_queued().await;
     let inspection = client.inspect(&resource).await;
@@ -167,6 +191,7 @@ pub async fn a_dead_waiter_is_passed_over(store: &dyn Store) {
         states(&inspection.waiters),
         [(Some(dead.claim), ClaimState::Live)]
     );
+
     next.expect_released().await;
     client.await_hand_off(&mut dead).await;
     dead.expect_released().await;
@@ -178,6 +203,7 @@ pub async fn a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank(stor
     let Some(mut client) = TestClient::new_if(store, |caps| caps.hand_off).await else {
         return;
     };
+
     let resource = unique_name(store);
     let holder = client.acquire(&resource).await;
     let margin = long_terms().place_life - Duration::from_millis(200);
@@ -187,11 +213,14 @@ pub async fn a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank(stor
     });
     let mut second = client.attempt(&resource);
     let mut third = client.attempt(&resource);
+
     late.expect_queued().await;
     second.expect_queued().await;
+
     store.world().sleep(Duration::from_millis(400)).await;
     holder.expect_released().await;
     client.await_hand_off(&mut second).await;
+
     third.expect_queued().await;
     late.terms = long_terms();
     late.expect_queued().await;
@@ -202,6 +231,7 @@ pub async fn a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank(stor
         [live(late.claim), live(third.claim)],
         "a skipped waiter must keep its position"
     );
+
     second.expect_released().await;
     client.await_hand_off(&mut late).await;
     late.expect_released().await;
@@ -215,6 +245,7 @@ pub async fn a_waiter_that_was_passed_over_is_granted_by_its_next_ask(store: &dy
     let Some(client) = TestClient::new_if(store, |caps| caps.queue).await else {
         return;
     };
+
     let resource = unique_name(store);
     let holder = client.acquire(&resource).await;
     let margin = long_terms().place_life - Duration::from_millis(200);
@@ -223,9 +254,11 @@ pub async fn a_waiter_that_was_passed_over_is_granted_by_its_next_ask(store: &dy
         ..long_terms()
     });
     late.expect_queued().await;
+
     store.world().sleep(Duration::from_millis(400)).await;
     holder.expect_released().await;
     late.expect_lost().await;
+
     late.expect_granted().await;
     late.expect_released().await;
     assert_clean(store, &client, &resource).await;
@@ -238,18 +271,21 @@ pub async fn a_renewal_says_whether_others_wait(store: &dyn Store) {
     if !clients[0].capabilities().queue {
         return;
     }
+
     let resource = unique_name(store);
     let holder = clients[0].acquire(&resource).await;
     assert!(
         !holder.renew_with_tokens(0).await.others_wait,
         "no claim waits"
     );
+
     let mut waiter = clients[1].attempt(&resource);
     waiter.expect_queued().await;
     assert!(
         holder.renew_with_tokens(16).await.others_wait,
         "a claim waits"
     );
+
     waiter.expect_released().await;
     assert!(
         !holder.renew_with_tokens(16).await.others_wait,

@@ -14,6 +14,7 @@ pub async fn an_owners_repeat_is_granted_again_with_a_new_token(store: &dyn Stor
     let resource = unique_name(store);
     let mut attempt = client.attempt(&resource);
     let mut last = attempt.expect_granted().await;
+
     for _ in 0..3 {
         let token = attempt.expect_granted().await;
         assert!(
@@ -22,6 +23,7 @@ pub async fn an_owners_repeat_is_granted_again_with_a_new_token(store: &dyn Stor
         );
         last = token;
     }
+
     let inspection = client.inspect(&resource).await;
     assert_eq!(
         states(&inspection.holders),
@@ -32,6 +34,7 @@ pub async fn an_owners_repeat_is_granted_again_with_a_new_token(store: &dyn Stor
         [],
         "a holder must not queue behind itself"
     );
+
     attempt.expect_released().await;
     assert_clean(store, &client, &resource).await;
 }
@@ -41,16 +44,19 @@ pub async fn an_owners_repeat_is_granted_while_others_wait(store: &dyn Store) {
     let Some(first) = TestClient::new_if(store, |caps| caps.queue).await else {
         return;
     };
+
     let mut second = TestClient::new(store).await;
     let resource = unique_name(store);
     let mut owner = first.attempt(&resource);
     let mut waiter = second.attempt(&resource);
     let token = owner.expect_granted().await;
     waiter.expect_queued().await;
+
     assert!(
         owner.expect_granted().await > token,
         "a repeat must get a larger token"
     );
+
     owner.expect_released().await;
     second.await_hand_off(&mut waiter).await;
     waiter.expect_released().await;
@@ -65,6 +71,7 @@ pub async fn an_owners_repeat_gets_the_full_ttl(store: &dyn Store) {
         .with(short_terms())
         .acquire()
         .await;
+
     attempt.terms = long_terms();
     attempt.expect_granted().await;
     store.world().sleep(SHORT_TTL * 2).await;
@@ -76,6 +83,7 @@ pub async fn an_owners_repeat_gets_the_full_ttl(store: &dyn Store) {
 pub async fn an_owners_repeat_never_shortens_the_lease(store: &dyn Store) {
     let client = TestClient::new(store).await;
     let mut attempt = client.acquire(&unique_name(store)).await;
+
     attempt.terms = short_terms();
     attempt.expect_granted().await;
     store.world().sleep(SHORT_TTL * 2).await;
@@ -89,20 +97,24 @@ pub async fn a_waiters_repeat_keeps_its_place(store: &dyn Store) {
     let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else {
         return;
     };
+
     let resource = unique_name(store);
     let mut holder = client.attempt(&resource);
     let mut first = client.attempt(&resource);
     let mut second = client.attempt(&resource);
+
     holder.expect_granted().await;
     first.expect_queued().await;
     second.expect_queued().await;
     first.expect_queued().await;
+
     let inspection = client.inspect(&resource).await;
     let live = |claim| (Some(claim), ClaimState::Live);
     assert_eq!(
         states(&inspection.waiters),
         [live(first.claim), live(second.claim)]
     );
+
     holder.expect_released().await;
     client.await_hand_off(&mut first).await;
     second.expect_queued().await;
@@ -117,14 +129,17 @@ pub async fn a_waiters_repeat_never_shortens_its_place(store: &dyn Store) {
     let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else {
         return;
     };
+
     let resource = unique_name(store);
     let mut holder = client.attempt(&resource);
     let mut waiter = client.attempt(&resource);
     holder.expect_granted().await;
     waiter.expect_queued().await;
+
     waiter.terms = short_terms();
     waiter.expect_queued().await;
     store.world().sleep(SHORT_TTL * 2).await;
+
     holder.expect_released().await;
     client.await_hand_off(&mut waiter).await;
     waiter.expect_released().await;
@@ -136,6 +151,7 @@ pub async fn a_second_release_changes_nothing(store: &dyn Store) {
     let resource = unique_name(store);
     let first = client.acquire(&resource).await;
     first.expect_released().await;
+
     let mode = ReleaseMode::Own {
         keep: Duration::ZERO,
     };
@@ -144,6 +160,7 @@ pub async fn a_second_release_changes_nothing(store: &dyn Store) {
         matches!(reply, ReleaseReply::Absent | ReleaseReply::Released),
         "the lock is free, got {reply:?}"
     );
+
     let second = client.acquire(&resource).await;
     match first.release(mode).await {
         ReleaseReply::Released => {}
@@ -155,6 +172,7 @@ pub async fn a_second_release_changes_nothing(store: &dyn Store) {
         }
         ReleaseReply::Absent => panic!("another claim holds the lock, got Absent"),
     }
+
     second.expect_renewed().await;
     second.expect_released().await;
 }
@@ -167,17 +185,20 @@ pub async fn a_strangers_release_takes_nothing(store: &dyn Store) {
     let mode = ReleaseMode::Own {
         keep: Duration::ZERO,
     };
+
     assert_eq!(
         unknown.release(mode).await,
         ReleaseReply::Absent,
         "the lock is free"
     );
+
     let holder = client.acquire(&resource).await;
     let reply = unknown.release(mode).await;
     assert!(
         matches!(reply, ReleaseReply::Taken(_)),
         "another claim holds the lock: {reply:?}"
     );
+
     holder.expect_renewed().await;
     holder.expect_released().await;
     assert_clean(store, &client, &resource).await;

@@ -28,6 +28,7 @@ pub async fn holders_and_waiters_are_shown_with_their_clients(store: &dyn Store)
     let second = TestClient::new(store).await;
     let third = TestClient::new(store).await;
     let resource = unique_name(store);
+
     let start = store.world().now();
     let holder = first.acquire(&resource).await;
     let mut one = third.attempt(&resource);
@@ -36,6 +37,7 @@ pub async fn holders_and_waiters_are_shown_with_their_clients(store: &dyn Store)
         one.expect_queued().await;
         other.expect_queued().await;
     }
+
     let inspect = || async {
         let inspection = second.inspect(&resource).await;
         let live = |claim| (Some(claim), ClaimState::Live);
@@ -48,6 +50,7 @@ pub async fn holders_and_waiters_are_shown_with_their_clients(store: &dyn Store)
         }
         inspection
     };
+
     // An engine may write the client info in the background.
     let is_complete = async || {
         let inspection = inspect().await;
@@ -67,11 +70,13 @@ pub async fn holders_and_waiters_are_shown_with_their_clients(store: &dyn Store)
         is_complete,
     )
     .await;
+
     let inspection = inspect().await;
     let elapsed = store.world().now().since(start);
     for info in inspection.holders.iter().chain(&inspection.waiters) {
         assert_plausible(info, elapsed);
     }
+
     for attempt in [other, one, holder] {
         attempt
             .release(leasehold_core::ReleaseMode::Own {
@@ -87,6 +92,7 @@ pub async fn a_watch_reports_each_change_of_holder(store: &dyn Store) {
     let client = TestClient::new(store).await;
     let follower = TestClient::new(store).await;
     let resource = unique_name(store);
+
     let await_change = async |known: Option<ClaimId>| loop {
         let lock = follower.inspect(&resource).await;
         if lock.holders.first().and_then(|holder| holder.claim) != known {
@@ -100,6 +106,7 @@ pub async fn a_watch_reports_each_change_of_holder(store: &dyn Store) {
         }
         store.world().sleep(Duration::from_millis(20)).await;
     };
+
     // So that the follower has usually subscribed by then.
     let pause = || store.world().sleep(Duration::from_millis(300));
 
@@ -109,11 +116,13 @@ pub async fn a_watch_reports_each_change_of_holder(store: &dyn Store) {
         holder.expect_granted().await
     })
     .await;
+
     join(await_change(Some(holder.claim)), async {
         pause().await;
         holder.expect_released().await
     })
     .await;
+
     let dead = client
         .attempt(&resource)
         .with(short_terms())
@@ -128,6 +137,7 @@ fn assert_plausible(info: &ClaimInfo, elapsed: Duration) {
         since <= elapsed + Duration::from_secs(1),
         "no claim can be older than the suite ({elapsed:?}), got {since:?}"
     );
+
     let left = info
         .lease_left
         .expect("every hold and queue entry here has an expiry");
@@ -146,17 +156,20 @@ pub async fn the_list_shows_what_is_in_use_sorted_by_name(store: &dyn Store) {
     let first = TestClient::new(store).await;
     let second = TestClient::new(store).await;
     let prefix = unique_name(store);
+
     let mut held = Vec::new();
     for part in ["b", "a", "c:d", "ä"] {
         let mut attempt = first.attempt(&name(&format!("{prefix}:{part}")));
         attempt.expect_granted().await;
         held.push(attempt);
     }
+
     let mut expected: Vec<ResourceName> = held
         .iter()
         .map(|attempt| attempt.resource.clone())
         .collect();
     expected.sort();
+
     let list_ours = async || {
         let list = second.list().await;
         assert!(
@@ -167,6 +180,7 @@ pub async fn the_list_shows_what_is_in_use_sorted_by_name(store: &dyn Store) {
             .filter(|inspection| inspection.resource.as_str().starts_with(prefix.as_str()))
             .collect::<Vec<_>>()
     };
+
     let is_complete = async || {
         list_ours()
             .await
@@ -176,6 +190,7 @@ pub async fn the_list_shows_what_is_in_use_sorted_by_name(store: &dyn Store) {
             == expected
     };
     eventually(store, "everything in use is listed", is_complete).await;
+
     for inspection in list_ours().await {
         let holder = held
             .iter()
@@ -186,6 +201,7 @@ pub async fn the_list_shows_what_is_in_use_sorted_by_name(store: &dyn Store) {
             [(Some(holder.claim), ClaimState::Live)]
         );
     }
+
     for attempt in &held {
         attempt.expect_released().await;
     }
@@ -200,12 +216,14 @@ pub async fn the_list_shows_waiters(store: &dyn Store) {
     let Some(first) = TestClient::new_if(store, |caps| caps.queue).await else {
         return;
     };
+
     let second = TestClient::new(store).await;
     let resource = unique_name(store);
     let mut holder = first.attempt(&resource);
     let mut waiter = second.attempt(&resource);
     holder.expect_granted().await;
     waiter.expect_queued().await;
+
     let is_listed = async || {
         let list = first.list().await;
         let found = list
@@ -216,6 +234,7 @@ pub async fn the_list_shows_waiters(store: &dyn Store) {
         })
     };
     eventually(store, "the waiter is listed", is_listed).await;
+
     waiter.expect_released().await;
     holder.expect_released().await;
     assert_clean(store, &first, &resource).await;
@@ -228,6 +247,7 @@ pub async fn a_detached_hold_outlives_its_client(store: &dyn Store) {
     if !first.capabilities().detached_holds {
         return;
     }
+
     let resource = unique_name(store);
     let holder = first.acquire(&resource).await;
     assert!(matches!(
@@ -236,11 +256,13 @@ pub async fn a_detached_hold_outlives_its_client(store: &dyn Store) {
     ));
     let detached = [(Some(holder.claim), ClaimState::Detached)];
     assert_eq!(states(&second.inspect(&resource).await.holders), detached);
+
     let by_claim = holder.via(&second);
     first.engine.close().await.expect("the engine must close");
     drop((holder, first));
     assert_eq!(states(&second.inspect(&resource).await.holders), detached);
     second.attempt(&resource).expect_busy().await;
+
     assert!(matches!(
         by_claim.renew_as(true).await,
         leasehold_core::RenewReply::Renewed(_)
@@ -255,9 +277,11 @@ pub async fn a_goodbye_touches_no_hold(store: &dyn Store) {
     let second = TestClient::new(store).await;
     let resource = unique_name(store);
     let holder = first.acquire(&resource).await;
+
     let by_claim = holder.via(&second);
     first.engine.close().await.expect("the engine must close");
     drop((holder, first));
+
     second.attempt(&resource).expect_busy().await;
     by_claim.expect_renewed().await;
     by_claim.expect_released().await;

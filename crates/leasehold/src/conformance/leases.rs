@@ -13,6 +13,7 @@ pub async fn an_expired_hold_goes_to_the_waiter(store: &dyn Store) {
     let mut dead = client.attempt(&resource).with(short_terms());
     let sent = store.world().now();
     let token = dead.expect_granted().await;
+
     let mut waiter = client.attempt(&resource);
     let grant = waiter.poll_until_granted().await;
     assert_elapsed(store, sent, SHORT_TTL);
@@ -20,6 +21,7 @@ pub async fn an_expired_hold_goes_to_the_waiter(store: &dyn Store) {
         grant.token > token,
         "a later grant must have a larger token"
     );
+
     dead.expect_lost().await;
     waiter.expect_renewed().await;
     waiter.expect_released().await;
@@ -36,17 +38,20 @@ pub async fn a_renewed_hold_outlives_its_ttl(store: &dyn Store) {
         .acquire()
         .await;
     holder.terms = long_terms();
+
     // Retry if a slow machine lets the lease expire before the renewal.
     while holder.renew().await == RenewReply::Lost {
         holder = client.attempt(&resource).with(short_terms());
         holder.poll_until_granted().await;
         holder.terms = long_terms();
     }
+
     let mut contender = client.attempt(&resource);
     for _ in 0..8 {
         contender.expect_busy().await;
         store.world().sleep(SHORT_TTL / 4).await;
     }
+
     holder.expect_renewed().await;
     holder.expect_released().await;
     assert_clean(store, &client, &resource).await;
@@ -61,11 +66,13 @@ pub async fn a_late_renewal_is_lost_and_revives_nothing(store: &dyn Store) {
         .with(short_terms())
         .acquire()
         .await;
+
     store.world().sleep(SHORT_TTL * 2).await;
     dead.terms = long_terms();
     dead.expect_lost().await;
     dead.expect_lost().await;
     assert_clean(store, &client, &resource).await;
+
     let next = client.acquire(&resource).await;
     dead.expect_lost().await;
     next.expect_renewed().await;
@@ -77,6 +84,7 @@ pub async fn a_renewal_never_shortens_the_lease(store: &dyn Store) {
     let client = TestClient::new(store).await;
     let resource = unique_name(store);
     let mut holder = client.acquire(&resource).await;
+
     holder.terms = short_terms();
     holder.expect_renewed().await;
     store.world().sleep(SHORT_TTL * 2).await;
@@ -92,6 +100,7 @@ pub async fn a_strangers_renewal_is_lost(store: &dyn Store) {
     let unknown = client.attempt(&resource);
     unknown.expect_lost().await;
     assert_clean(store, &client, &resource).await;
+
     let holder = client.acquire(&resource).await;
     unknown.expect_lost().await;
     holder.expect_released().await;
@@ -104,6 +113,7 @@ pub async fn a_claim_after_its_own_expiry_is_a_new_grant_in_queue_order(store: &
     let resource = unique_name(store);
     let mut dead = client.attempt(&resource).with(short_terms());
     let first = dead.expect_granted().await;
+
     if !client.capabilities().queue {
         store.world().sleep(SHORT_TTL * 2).await;
         assert!(
@@ -112,15 +122,18 @@ pub async fn a_claim_after_its_own_expiry_is_a_new_grant_in_queue_order(store: &
         );
         return;
     }
+
     let mut waiter = client.attempt(&resource);
     waiter.expect_queued_or_granted().await;
     store.world().sleep(SHORT_TTL * 2).await;
+
     dead.terms = long_terms();
     let reply = dead.send_claim(true).await;
     assert!(
         matches!(reply, ClaimReply::Queued(_)),
         "an expired claim must queue: {reply:?}"
     );
+
     let second = waiter.poll_until_granted().await.token;
     waiter.expect_released().await;
     let third = dead.poll_until_granted().await.token;
@@ -128,6 +141,7 @@ pub async fn a_claim_after_its_own_expiry_is_a_new_grant_in_queue_order(store: &
         first < second && second < third,
         "tokens must increase: {first}, {second}, {third}"
     );
+
     dead.expect_released().await;
     assert_clean(store, &client, &resource).await;
 }
@@ -141,12 +155,14 @@ pub async fn a_late_release_takes_nothing(store: &dyn Store) {
         .with(short_terms())
         .acquire()
         .await;
+
     let mut next = client.attempt(&resource);
     next.poll_until_granted().await;
     // With several servers, the old lease may only just have expired on the slowest one.
     next.expect_renewed().await;
     dead.expect_taken().await;
     next.expect_renewed().await;
+
     next.expect_released().await;
     assert_clean(store, &client, &resource).await;
 }

@@ -67,6 +67,7 @@ const UNUSUAL_NAMES: &[&str] = &[
 pub async fn strange_names_are_resources_of_their_own(store: &dyn Store) {
     let first = TestClient::new(store).await;
     let second = TestClient::new(store).await;
+
     // Both as a prefix and as a suffix: a store may interpret either end of a name.
     let run_id = format!("{:016x}", store.world().random());
     let names: Vec<ResourceName> = UNUSUAL_NAMES
@@ -78,10 +79,12 @@ pub async fn strange_names_are_resources_of_their_own(store: &dyn Store) {
             ]
         })
         .collect();
+
     let mut held = Vec::new();
     for resource in &names {
         held.push(first.acquire(resource).await);
     }
+
     for attempt in &mut held {
         second.attempt(&attempt.resource).expect_busy().await;
         let inspection = second.inspect(&attempt.resource).await;
@@ -92,6 +95,7 @@ pub async fn strange_names_are_resources_of_their_own(store: &dyn Store) {
         );
         attempt.expect_renewed().await;
     }
+
     let mut expected = names.clone();
     expected.sort();
     let is_listed = async || {
@@ -105,6 +109,7 @@ pub async fn strange_names_are_resources_of_their_own(store: &dyn Store) {
             == expected
     };
     eventually(store, "unusual names are listed unchanged", is_listed).await;
+
     // A search for residue can be slow, and the other leases would expire meanwhile.
     for attempt in &held {
         attempt.expect_released().await;
@@ -122,11 +127,13 @@ pub async fn the_longest_names_are_told_apart(store: &dyn Store) {
     let one = longest("aa");
     let other = longest("ab");
     assert_eq!(one.as_str().len(), ResourceName::MAX_BYTES);
+
     let mut first = client.attempt(&one);
     let mut second = client.attempt(&other);
     first.expect_granted().await;
     second.expect_granted().await;
     client.attempt(&one).expect_busy().await;
+
     first.expect_released().await;
     second.expect_renewed().await;
     second.expect_released().await;
@@ -140,6 +147,7 @@ pub async fn strange_names_have_queues_of_their_own(store: &dyn Store) {
     let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else {
         return;
     };
+
     let run_id = format!("{:016x}", store.world().random());
     let mut waiting = Vec::new();
     for part in ["", "{a}", "a", ":queue", "*", "'", "☃"] {
@@ -154,6 +162,7 @@ pub async fn strange_names_have_queues_of_their_own(store: &dyn Store) {
         waiter.expect_queued().await;
         waiting.push((holder, waiter));
     }
+
     for (holder, mut waiter) in waiting {
         holder.expect_released().await;
         client.await_hand_off(&mut waiter).await;

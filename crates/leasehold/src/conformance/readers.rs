@@ -19,22 +19,26 @@ pub async fn a_mutex_among_readers_is_the_writer(store: &dyn Store) {
     let Some(mut client) = TestClient::new_if(store, permits_and_queue).await else {
         return;
     };
+
     let resource = unique_name(store);
     let mut early = [reader(&client, &resource), reader(&client, &resource)];
     for reader in &mut early {
         reader.expect_granted().await;
     }
+
     let mut mutex = client.attempt(&resource);
     mutex.expect_busy().await;
     mutex.expect_queued().await;
     let mut late = reader(&client, &resource);
     late.expect_queued().await;
+
     early[0].expect_released().await;
     mutex.expect_lost().await;
     early[1].expect_released().await;
     client.await_hand_off(&mut mutex).await;
     mutex.expect_renewed().await;
     reader(&client, &resource).expect_busy().await;
+
     mutex.expect_released().await;
     client.await_hand_off(&mut late).await;
     late.expect_released().await;
@@ -46,18 +50,21 @@ pub async fn readers_share_the_lock_after_a_mutex(store: &dyn Store) {
     let Some(client) = TestClient::new_if(store, |caps| caps.permits).await else {
         return;
     };
+
     let resource = unique_name(store);
     let mutex = client.acquire(&resource).await;
     let mut readers = [reader(&client, &resource), reader(&client, &resource)];
     for reader in &mut readers {
         reader.expect_busy().await;
     }
+
     mutex.expect_renewed().await;
     mutex.expect_released().await;
     for reader in &mut readers {
         reader.poll_until_granted().await;
     }
     client.attempt(&resource).expect_busy().await;
+
     for reader in &readers {
         reader.expect_renewed().await;
         reader.expect_released().await;
@@ -71,6 +78,7 @@ pub async fn nobody_holds_beside_a_writer_or_a_mutex(store: &dyn Store) {
     if !clients[0].capabilities().permits {
         return;
     }
+
     let resource = unique_name(store);
     let mut held = Vec::<Attempt>::new();
     for _ in 0..60 {
@@ -81,6 +89,7 @@ pub async fn nobody_holds_beside_a_writer_or_a_mutex(store: &dyn Store) {
             held.swap_remove(index).expect_released().await;
             continue;
         }
+
         let mut next = match random / 8 % 4 {
             0 => client.attempt(&resource),
             1 => client.attempt(&resource).permits(PERMITS, PERMITS),
@@ -94,6 +103,7 @@ pub async fn nobody_holds_beside_a_writer_or_a_mutex(store: &dyn Store) {
             held.push(next);
         }
     }
+
     for holder in &held {
         holder.expect_renewed().await;
         holder.expect_released().await;
@@ -107,6 +117,7 @@ pub async fn each_kind_keeps_its_limit_after_any_other(store: &dyn Store) {
     let Some(client) = TestClient::new_if(store, permits_and_queue).await else {
         return;
     };
+
     let reader = (1, PermitRequest::READERS);
     let writer = (PermitRequest::READERS, PermitRequest::READERS);
     for (first, readers) in [
@@ -158,6 +169,7 @@ pub async fn a_detached_writer_stays_one(store: &dyn Store) {
     if !(first.capabilities().permits && first.capabilities().detached_holds) {
         return;
     }
+
     let resource = unique_name(store);
     let writer = first
         .attempt(&resource)
@@ -165,13 +177,16 @@ pub async fn a_detached_writer_stays_one(store: &dyn Store) {
         .acquire()
         .await;
     assert_ne!(writer.renew_as(true).await, RenewReply::Lost);
+
     let mut by_claim = writer.via(&second);
     first.engine.close().await.expect("the engine must close");
     drop((writer, first));
+
     by_claim.want = PermitRequest::AS_HELD;
     by_claim.expect_renewed().await;
     let mut next = reader(&second, &resource);
     next.expect_busy().await;
+
     by_claim.expect_released().await;
     next.expect_granted().await;
     next.expect_released().await;

@@ -42,11 +42,13 @@ impl Requester {
             // The test may have ended.
             event => drop(sender.send(event)),
         });
+
         let capacities = Arc::<Mutex<HashMap<_, _>>>::default();
         let reported = Arc::clone(&capacities);
         let events = events.with_capacity_handler(move |claim, in_use| {
             reported.locked().insert(claim, in_use);
         });
+
         let engine = open(Context {
             world: runtime.clone(),
             client,
@@ -64,7 +66,7 @@ impl Requester {
         ))
     }
 
-    /// Returns the capacity that the engine reported for a claim with [`EventSender::on_capacity`].
+    /// Returns the capacity that the engine reported for a claim with [`EventSender::capacity`].
     pub(super) fn capacity_in_use(&self, claim: ClaimId) -> Option<u32> {
         self.capacities.locked().get(&claim).copied()
     }

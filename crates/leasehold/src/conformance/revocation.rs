@@ -14,6 +14,7 @@ pub async fn a_revoked_hold_ends_with_its_release(store: &dyn Store) {
     let operator = TestClient::new(store).await;
     let resource = unique_name(store);
     let mut holder = first.acquire(&resource).await;
+
     let revoker = holder.via(&operator);
     assert_eq!(
         revoker.release(ReleaseMode::Revoke).await,
@@ -22,11 +23,13 @@ pub async fn a_revoked_hold_ends_with_its_release(store: &dyn Store) {
     if first.capabilities().push {
         first.recv_revoked(holder.claim).await;
     }
+
     assert_eq!(
         revoker.release(ReleaseMode::Revoke).await,
         ReleaseReply::Released,
         "a repeat gets the same reply"
     );
+
     holder.expect_lost().await;
     assert_eq!(
         holder.send_claim(true).await,
@@ -38,6 +41,7 @@ pub async fn a_revoked_hold_ends_with_its_release(store: &dyn Store) {
         states(&inspection.holders),
         [(Some(holder.claim), ClaimState::Revoked)]
     );
+
     let mut next = second.attempt(&resource);
     next.expect_busy().await;
     if !first.capabilities().queue {
@@ -48,6 +52,7 @@ pub async fn a_revoked_hold_ends_with_its_release(store: &dyn Store) {
         holder.expect_released().await;
         second.await_hand_off(&mut next).await;
     }
+
     next.expect_released().await;
     assert_clean(store, &first, &resource).await;
 }
@@ -62,12 +67,15 @@ pub async fn a_revoked_hold_ends_with_its_old_lease(store: &dyn Store) {
         ttl,
         ..short_terms()
     });
+
     let sent = store.world().now();
     holder.expect_granted().await;
     holder.via(&operator).release(ReleaseMode::Revoke).await;
+
     let mut next = operator.attempt(&resource);
     next.poll_until_granted().await;
     assert_elapsed(store, sent, ttl);
+
     holder.expect_lost().await;
     next.expect_released().await;
     assert_clean(store, &first, &resource).await;
@@ -81,6 +89,7 @@ pub async fn revoking_now_lets_the_next_in_at_once(store: &dyn Store) {
     let resource = unique_name(store);
     let mut holder = first.attempt(&resource);
     let token = holder.expect_granted().await;
+
     let mut next = second.attempt(&resource);
     let later = if first.capabilities().queue {
         next.expect_queued().await;
@@ -91,11 +100,13 @@ pub async fn revoking_now_lets_the_next_in_at_once(store: &dyn Store) {
         next.expect_granted().await
     };
     assert!(later > token, "the next grant must have a larger token");
+
     if first.capabilities().push {
         first.recv_revoked(holder.claim).await;
     }
     holder.expect_lost().await;
     holder.expect_taken().await;
+
     next.expect_renewed().await;
     next.expect_released().await;
     assert_clean(store, &first, &resource).await;
@@ -106,6 +117,7 @@ pub async fn a_revoked_waiter_is_withdrawn(store: &dyn Store) {
     let Some(first) = TestClient::new_if(store, |caps| caps.queue).await else {
         return;
     };
+
     let mut second = TestClient::new(store).await;
     let operator = TestClient::new(store).await;
     let resource = unique_name(store);
@@ -118,6 +130,7 @@ pub async fn a_revoked_waiter_is_withdrawn(store: &dyn Store) {
     for waiter in &mut queue {
         waiter.expect_queued().await;
     }
+
     queue[0].revoke_by(&operator, ReleaseMode::Revoke).await;
     queue[1].revoke_by(&operator, ReleaseMode::RevokeNow).await;
     let inspection = operator.inspect(&resource).await;
@@ -125,6 +138,7 @@ pub async fn a_revoked_waiter_is_withdrawn(store: &dyn Store) {
         states(&inspection.waiters),
         [(Some(queue[2].claim), ClaimState::Live)]
     );
+
     holder.expect_renewed().await;
     holder.expect_released().await;
     second.await_hand_off(&mut queue[2]).await;
@@ -138,6 +152,7 @@ pub async fn revoking_a_stranger_takes_nothing(store: &dyn Store) {
     let resource = unique_name(store);
     let unknown = client.attempt(&resource);
     let mut holder = client.attempt(&resource);
+
     for mode in [ReleaseMode::Revoke, ReleaseMode::RevokeNow] {
         assert_eq!(
             unknown.release(mode).await,
@@ -145,6 +160,7 @@ pub async fn revoking_a_stranger_takes_nothing(store: &dyn Store) {
             "the lock is free"
         );
     }
+
     holder.expect_granted().await;
     for mode in [ReleaseMode::Revoke, ReleaseMode::RevokeNow] {
         let reply = unknown.release(mode).await;
@@ -153,6 +169,7 @@ pub async fn revoking_a_stranger_takes_nothing(store: &dyn Store) {
             "another claim holds the lock: {reply:?}"
         );
     }
+
     holder.expect_renewed().await;
     holder.expect_released().await;
     assert_clean(store, &client, &resource).await;

@@ -63,6 +63,7 @@ impl TestClient {
         let open = |context| async { Ok(store.connect(context).await) };
         let opened = Requester::open((&timer.runtime, id, client_info(id)), open).await;
         let (engine, inbox) = opened.expect("the fixture connects or panics");
+
         TestClient {
             id,
             engine,
@@ -134,6 +135,7 @@ impl TestClient {
         if !self.capabilities().push {
             return attempt.poll_until_granted().await;
         }
+
         let grant = self.recv_grant(attempt.claim).await;
         assert_eq!(
             grant.bound,
@@ -172,6 +174,7 @@ impl TestClient {
             if let Some(at) = self.pending.iter().position(|event| pick(event).is_some()) {
                 return pick(&self.pending.remove(at)).expect("the event has just matched");
             }
+
             match self
                 .timer
                 .runtime
@@ -338,6 +341,7 @@ impl Attempt {
                 ClaimReply::Stale => panic!("{:?} is stale, but was not released", self.claim),
                 ClaimReply::Queued(_) | ClaimReply::Busy(_) => {}
             }
+
             assert!(
                 self.timer.runtime.now() < deadline,
                 "{:?} was not granted {:?} within {timeout:?}",
@@ -475,6 +479,7 @@ pub(super) async fn assert_clean(store: &dyn Store, client: &TestClient, resourc
         inspection.holders.is_empty() && inspection.waiters.is_empty(),
         "{resource:?} must have no holders or waiters: {inspection:?}"
     );
+
     // An engine may write the entries for `list` in the background.
     let is_unlisted = async || {
         !client
@@ -484,6 +489,7 @@ pub(super) async fn assert_clean(store: &dyn Store, client: &TestClient, resourc
             .any(|inspection| inspection.resource == *resource)
     };
     eventually(store, "an unused resource leaves the list", is_unlisted).await;
+
     let residue = store.residue(resource).await;
     assert!(
         residue.is_empty(),

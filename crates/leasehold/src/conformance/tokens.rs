@@ -15,6 +15,7 @@ pub async fn tokens_rise_across_clients_and_resources(store: &dyn Store) {
     if !clients[0].capabilities().one_token_order {
         resources[1] = resources[0].clone();
     }
+
     let mut last = LastToken::default();
     for round in 0..24 {
         let mut attempt = clients[round % 3].attempt(&resources[round % 2]);
@@ -35,6 +36,7 @@ pub async fn a_new_client_starts_above_all_earlier_tokens(store: &dyn Store) {
         if client.capabilities().one_token_order {
             resource = unique_name(store);
         }
+
         let mut attempt = client.attempt(&resource);
         last.expect_larger(attempt.expect_granted().await);
         attempt.expect_released().await;
@@ -47,20 +49,24 @@ pub async fn a_hand_offs_token_is_between_those_around_it(store: &dyn Store) {
     let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else {
         return;
     };
+
     let resource = unique_name(store);
     let mut last = LastToken::default();
     let mut holder = client.attempt(&resource);
     let mut waiter = client.attempt(&resource);
+
     last.expect_larger(holder.expect_granted().await);
     waiter.expect_queued().await;
     holder.expect_released().await;
     last.expect_larger(client.await_hand_off(&mut waiter).await.token);
+
     let mut other_lock = client.attempt(&unique_name(store));
     let other_token = other_lock.expect_granted().await;
     if client.capabilities().one_token_order {
         last.expect_larger(other_token);
     }
     last.expect_larger(waiter.expect_granted().await);
+
     waiter.expect_released().await;
     other_lock.expect_released().await;
 }
@@ -77,6 +83,7 @@ pub async fn tokens_rise_after_an_expiry(store: &dyn Store) {
             .expect_granted()
             .await,
     );
+
     store.world().sleep(SHORT_TTL * 2).await;
     let mut next = client.attempt(&resource);
     last.expect_larger(next.expect_granted().await);
@@ -89,10 +96,12 @@ pub async fn tokens_set_aside_are_between_the_grants_around_them(store: &dyn Sto
     if !clients[0].capabilities().spare_tokens {
         return;
     }
+
     let resources = [unique_name(store), unique_name(store)];
     let mut last = LastToken::default();
     let mut holder = clients[0].attempt(&resources[0]);
     last.expect_larger(holder.expect_granted().await);
+
     for count in [1, 16, 16] {
         let block = holder
             .renew_with_tokens(count)
@@ -102,6 +111,7 @@ pub async fn tokens_set_aside_are_between_the_grants_around_them(store: &dyn Sto
         assert!((1..=count).contains(&block.count), "{block:?} of {count}");
         last.expect_larger(block.first);
         last.expect_not_smaller(block.first.after(block.count - 1));
+
         let mut other_lock = clients[1].attempt(&resources[1]);
         let other_token = other_lock.expect_granted().await;
         if clients[0].capabilities().one_token_order {
@@ -109,6 +119,7 @@ pub async fn tokens_set_aside_are_between_the_grants_around_them(store: &dyn Sto
         }
         other_lock.expect_released().await;
     }
+
     assert_eq!(
         holder.renew_with_tokens(0).await.block,
         None,
@@ -123,6 +134,7 @@ pub async fn an_inspection_shows_the_last_token(store: &dyn Store) {
     let resource = unique_name(store);
     let mut holder = client.acquire(&resource).await;
     let token = holder.expect_granted().await;
+
     let inspection = client.inspect(&resource).await;
     assert!(
         inspection.holders[0]

@@ -29,6 +29,7 @@ pub(super) async fn run_checks(url: &str, database: &str) -> Result<Vec<Finding>
         .label("doctor".to_owned())
         .fallback(database);
     let client = builder.connect(url).await?;
+
     let name = unique_name();
     let acquire_and_release = async {
         let Some(guard) = client.mutex(&name)?.try_acquire().await? else {
@@ -38,6 +39,7 @@ pub(super) async fn run_checks(url: &str, database: &str) -> Result<Vec<Finding>
         guard.release().await?;
         Ok::<_, Error>(Some(epoch))
     };
+
     let mut findings = vec![match acquire_and_release.await {
         Ok(Some(epoch)) => check_switches(epoch),
         Ok(None) => Finding::note(
@@ -51,6 +53,7 @@ pub(super) async fn run_checks(url: &str, database: &str) -> Result<Vec<Finding>
             error.to_string(),
         ),
     }];
+
     findings.extend(check_clients(&client, url).await);
     let _ = clean_up(client, &name).await;
     Ok(findings)
@@ -60,6 +63,7 @@ fn check_switches(epoch: u16) -> Finding {
     let used = epoch.saturating_sub(1).min(MAX_SWITCHES);
     let id = "fallback.changes";
     let detail = format!("{used} of {MAX_SWITCHES} changes of store are used");
+
     if epoch < MAX_SWITCHES - 100 {
         return Finding::ok(id, "locks can change the store", detail);
     }
@@ -68,6 +72,7 @@ fn check_switches(epoch: u16) -> Finding {
             .means("They work as before, but without the speed of Redis.")
             .remedy("remove the fallback, and use the database alone");
     }
+
     Finding::warning(id, "locks will soon stay in the database", detail)
         .means("Each change raises the tokens, which are close to their limit.")
         .remedy("remove the fallback, and use the database alone")
@@ -79,6 +84,7 @@ async fn check_clients(client: &Client, url: &str) -> Option<Finding> {
     let with_fallback = client.list().await.ok()?;
     let without = direct.list().await.ok()?;
     direct.shutdown().await;
+
     let names: BTreeSet<&str> = with_fallback
         .iter()
         .map(|lock| lock.resource.as_str())
@@ -88,6 +94,7 @@ async fn check_clients(client: &Client, url: &str) -> Option<Finding> {
         .map(|lock| lock.resource.as_str())
         .filter(|name| names.contains(name))
         .collect();
+
     if shared.is_empty() {
         return Some(Finding::ok(
             "fallback.clients",
@@ -95,6 +102,7 @@ async fn check_clients(client: &Client, url: &str) -> Option<Finding> {
             "no lock is used without it",
         ));
     }
+
     Some(
         Finding::danger(
             "fallback.clients",

@@ -53,8 +53,10 @@ pub(super) async fn run_checks(url: &str, runtime: &Runtime) -> Result<Vec<Findi
             return Err(FailedStep::at_connect(error));
         }
     };
+
     let capabilities = first.capabilities();
     let name = unique_name();
+
     let result = async {
         let mut findings = Vec::new();
         for id in [MUTEX]
@@ -70,6 +72,7 @@ pub(super) async fn run_checks(url: &str, runtime: &Runtime) -> Result<Vec<Findi
                 step: "acquire",
                 token: None,
             };
+
             let notified_after = lock.run().await;
             let failed = |error| FailedStep {
                 id,
@@ -85,6 +88,7 @@ pub(super) async fn run_checks(url: &str, runtime: &Runtime) -> Result<Vec<Findi
         }
         Ok(findings)
     };
+
     let result = result.await;
     second.shutdown().await;
     // The latency check reports a missing privilege.
@@ -227,6 +231,7 @@ fn report_success(
     if !should_notify || notified_after < NOTIFY_TIMEOUT {
         return Finding::ok(id, &format!("a {kind} works"), detail);
     }
+
     let detail = format!("{store}: the waiter learned of its grant after {notified_after:.1?}");
     Finding::warning(id, format!("a {kind} fails at the step \"notify\""), detail)
         .means("locks stay safe; but a waiter finds its grant only by its next heartbeat, up to 2 s later")
@@ -276,6 +281,7 @@ impl FailedStep {
             ErrorKind::Config => "# correct the URL or the setting that the error names",
             _ => "# fix what the error names; behind a proxy, also try one primary directly",
         };
+
         // SQL that fixes the error follows on its own line.
         let (detail, remedy) = text.split_once('\n').unwrap_or((&text, advice));
         Finding::found(self.id, severity, title, detail).remedy(remedy)

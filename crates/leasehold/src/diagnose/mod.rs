@@ -57,6 +57,7 @@ async fn run_on_thread(
     let runtime = Runtime::with_thread("leasehold-doctor")
         .map_err(|error| Error::unavailable("cannot start a thread").caused_by(error))?;
     let thread = RuntimeGuard(runtime.clone());
+
     let url = clean_url(url)?;
     let fallback = fallback.map(clean_url).transpose()?;
     let findings = runtime.spawn_with_output(async move {
@@ -110,12 +111,14 @@ async fn check_stores(
     let Some(database) = fallback else {
         return check_store(url, runtime, read_only).await;
     };
+
     // The database must be up, unlike the first store.
     let second = check_store(database, runtime, read_only).await?;
     let first = check_store(url, runtime, read_only).await;
     let mut findings =
         first.unwrap_or_else(|error| vec![fallback::first_store_unreachable(&error)]);
     findings.extend(second);
+
     if !read_only && !findings.iter().any(forbids_locks) {
         findings.extend(fallback::run_checks(url, database).await?);
     }
@@ -136,6 +139,7 @@ async fn check_store(url: &str, runtime: &Runtime, read_only: bool) -> Result<Ve
         }
         result => result.map_err(|error| with_comment_hint(error, url))?,
     };
+
     if read_only
         || Url::parse(url)
             .scheme()
@@ -147,10 +151,12 @@ async fn check_store(url: &str, runtime: &Runtime, read_only: bool) -> Result<Ve
         findings.push(lifecycle::report_skipped(cause));
         return Ok(findings);
     }
+
     #[cfg(feature = "sqlite")]
     let stand_in = crate::engines::sqlite::diagnose::TempDatabase::if_absent(url)?;
     #[cfg(feature = "sqlite")]
     let url = stand_in.as_ref().map_or(url, |stand_in| stand_in.url());
+
     match lifecycle::run_checks(url, runtime).await {
         Ok(passed) => {
             findings.extend(passed);
@@ -160,6 +166,7 @@ async fn check_store(url: &str, runtime: &Runtime, read_only: bool) -> Result<Ve
         }
         Err(failed) => findings.push(explain_failure(failed, url, &findings).await?),
     }
+
     Ok(findings)
 }
 
@@ -176,6 +183,7 @@ async fn explain_failure(
         .iter()
         .any(|finding| finding.severity == Severity::Danger);
     let is_outage = |error: &Error| error.kind() == ErrorKind::Unavailable;
+
     match can_read(url).await {
         Ok(true) if failed.is_denied() => Ok(failed.into_skipped()),
         Ok(false) | Err(_) if others.is_empty() && failed.is_before_first_grant() => {
@@ -281,6 +289,7 @@ async fn check_latency(url: &str, id: &'static str) -> Result<Finding, Error> {
     let client = connect(url).await?;
     let name = unique_name();
     let lock = client.mutex(&name)?;
+
     let mut times = Vec::new();
     // A store that allows one write per second would take most of a minute for all rounds.
     while times.len() < 20 && times.iter().sum::<Duration>() < Duration::from_secs(5) {
@@ -290,6 +299,7 @@ async fn check_latency(url: &str, id: &'static str) -> Result<Finding, Error> {
         }
         times.push(runtime::boottime().since(start));
     }
+
     // Without this privilege, a database table would keep every lock name forever.
     let is_database = id.starts_with("postgres.") || id.starts_with("mysql.");
     if let Err(error) = clean_up(client, &name).await
@@ -304,6 +314,7 @@ async fn check_latency(url: &str, id: &'static str) -> Result<Finding, Error> {
         .means("Locks work, but the table keeps a row for every name that was ever locked.")
         .remedy("Grant DELETE on the table of the locks."));
     }
+
     times.sort();
     let median = times[times.len() / 2];
     let max = times[times.len() - 1];

@@ -99,12 +99,14 @@ impl Driver {
             WaitLimit::For(timeout) => (true, self.runtime.now() + timeout),
             WaitLimit::Forever => (true, Instant::FAR),
         };
+
         // Tasks that share a claim hold the lock in turn, which is only correct for a mutex.
         let queue = if waits && lock.use_local_queue && lock.permits == PermitRequest::MUTEX {
             lock.queue.get_or_init(|| self.shared_queue(lock)).clone()
         } else {
             LockQueue::new(lock.spec.clone(), waits, self.timing)
         };
+
         match PendingAcquire::join(self, queue, deadline).wait().await {
             Ok(hold) => Ok(Some(hold)),
             Err(Failed::Held(_)) => Ok(None),
@@ -144,6 +146,7 @@ impl Driver {
         if handed_off {
             return Ok(Released::Released);
         }
+
         let poll_result = |state: &mut HoldState| {
             (state.released.is_some() || state.done).then(|| state.released.clone())
         };
@@ -185,6 +188,9 @@ impl PendingAcquire<'_> {
 impl Drop for PendingAcquire<'_> {
     fn drop(&mut self) {
         let Some(ticket) = self.ticket else { return };
+
+        // A grant may race with this drop. Once the channel is closed, the grant is either in it
+        // and released here, or its sender fails and releases it.
         self.receiver.close();
         match self.receiver.try_recv() {
             Ok(Ok(hold)) => self.driver.start_release(&hold, false),

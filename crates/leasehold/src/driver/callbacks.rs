@@ -27,6 +27,7 @@ pub(super) fn run_later(callback: Callback) {
     if let Some(simulator) = crate::runtime::simulation::current() {
         return simulator.spawn(simulator.new_id(), Box::pin(async { callback() }));
     }
+
     let queue = QUEUE.locked();
     let queue = queue.as_ref().expect("the client has started the thread");
     queue

@@ -33,12 +33,14 @@ pub(super) fn schedule(at: Instant, driver: &Arc<Driver>, queue: &Arc<LockQueue>
         driver: Arc::downgrade(driver),
         queue: Arc::downgrade(queue),
     };
+
     #[cfg(feature = "_simulation")]
     if let Some(task) = &driver.deadline_task {
         return task
             .timers
             .insert(at, watched, |_| task.changed.notify_one());
     }
+
     let thread = thread();
     thread.timers.insert(at, watched, |at| thread.alarm.set(at))
 }
@@ -55,6 +57,7 @@ pub(super) fn cancel(timer: TimerKey, driver: &Driver) {
 /// Starts the thread unless it is running. A client calls this before it creates any lock.
 pub(super) fn start() -> io::Result<()> {
     static STARTED: Mutex<bool> = Mutex::new(false);
+
     let mut started = STARTED.locked();
     if !*started {
         let alarm = Alarm::new()?;
@@ -65,6 +68,7 @@ pub(super) fn start() -> io::Result<()> {
         Runtime::thread("leasehold-watch", || run(thread))?;
         *started = true;
     }
+
     Ok(())
 }
 
@@ -81,6 +85,7 @@ fn run(thread: &DeadlineThread) {
         while let Some(watched) = thread.timers.pop_due(runtime::boottime()) {
             watched.tick();
         }
+
         thread.timers.arm(|next| thread.alarm.set(next));
         thread.alarm.wait();
     }
@@ -102,6 +107,7 @@ impl DeadlineTask {
             timers: Timers::new(),
             changed: Default::default(),
         });
+
         let spawned = Arc::clone(&task);
         let clock = runtime.clone();
         runtime.spawn(async move {
@@ -110,6 +116,7 @@ impl DeadlineTask {
                 .run(&clock, &spawned.changed, |watched| watched.tick())
                 .await;
         });
+
         Some(task)
     }
 }

@@ -80,6 +80,7 @@ impl ActiveHold {
             ended_at: None,
             report_state: ReportState::Holding,
         };
+
         Arc::new(ActiveHold {
             queue: Arc::clone(queue),
             claim,
@@ -113,6 +114,7 @@ impl ActiveHold {
         if deadline == self.deadline() {
             return;
         }
+
         let mut state = self.lock();
         if let Some(deadline) = deadline {
             state.last_deadline = deadline;
@@ -150,6 +152,7 @@ impl ActiveHold {
         if let Some(found) = condition(&mut self.lock()) {
             return found;
         }
+
         loop {
             let mut changed = pin!(self.changed.notified());
             // Register before checking, so that no change is missed.
@@ -196,6 +199,7 @@ impl HoldState {
     ) -> Option<(Duration, Option<Duration>, EventKind)> {
         let held_until = self.ended_at.unwrap_or(now);
         let kind = self.report_state.advance(kind)?;
+
         // A hand-off inside the process involves no reply from the store.
         let is_reply = matches!(kind, EventKind::Released(_)) && self.released.is_some();
         let release_latency = is_reply.then(|| now.since(held_until));

@@ -44,6 +44,7 @@ pub(crate) fn start_threads() -> io::Result<()> {
     if crate::runtime::simulation::current().is_some() {
         return Ok(());
     }
+
     deadlines::start()?;
     callbacks::start()
 }
@@ -101,6 +102,7 @@ impl EventRouter {
                 driver.deliver(event);
             }
         });
+
         let events = events.with_monitoring(Arc::clone(&self.monitoring));
         events
             .with_labels(self.labels.clone())
@@ -139,6 +141,7 @@ impl Driver {
             ending_claims: AtomicUsize::new(0),
             idle: Notify::new(),
         });
+
         driver.runtime.spawn(Arc::clone(&driver).run_timers());
         router.driver.get_or_init(|| Arc::downgrade(&driver));
         driver
@@ -223,6 +226,7 @@ impl Driver {
                 let Some(queue) = self.queue_of(claim) else {
                     return;
                 };
+
                 let reply = map_error(reply, |error| error.with_resource(&queue.spec.resource));
                 let input = Input::Reply(number, reply);
                 self.step(&queue, |step| {
@@ -262,6 +266,7 @@ impl Driver {
                 took: release_latency,
                 what: kind,
             };
+
             self.observers.report_capacity(event, self.runtime.now());
         }
     }
@@ -298,6 +303,7 @@ impl Driver {
         let deadline = self.runtime.now() + timeout;
         let reply = call(deadline);
         let runtime = self.runtime.clone();
+
         let reply = self.runtime.spawn_with_output(async move {
             runtime
                 .timeout_at(deadline, reply)
@@ -312,6 +318,7 @@ impl Driver {
         let live_claims = self.live_claims.locked();
         self.is_shut_down.store(true, Ordering::Relaxed);
         self.on_shutdown.notify_waiters();
+
         // Not sorted by address: the order must be reproducible in a simulation.
         let mut seen = FxHashSet::default();
         live_claims
@@ -332,9 +339,11 @@ impl Driver {
                     .end_waits(step.now, &Failed::Error(shutdown_error()))
             });
         }
+
         for queue in &queues {
             self.step(queue, |step| step.release_all());
         }
+
         self.wait_idle().await;
     }
 
@@ -348,6 +357,7 @@ impl Driver {
     /// Waits until no release is in flight.
     pub(crate) async fn wait_idle(&self) {
         loop {
+            // Register before checking, so that the end of the last release is not missed.
             let mut idle = std::pin::pin!(self.idle.notified());
             idle.as_mut().enable();
             if self.ending_claims.load(Ordering::Relaxed) == 0 {

@@ -51,6 +51,7 @@ impl Observers {
             last.insert(event.resource.clone(), now);
         }
         drop(last);
+
         if is_due {
             self.report(event);
         }
@@ -60,6 +61,7 @@ impl Observers {
         self.inline
             .iter()
             .for_each(|observer| call_observer(&**observer, &event));
+
         if !self.queued.is_empty() {
             let queued = Arc::clone(&self.queued);
             run_later(Box::new(move || {
@@ -101,6 +103,7 @@ impl ReportState {
             (_, EventKind::Lost(_) | EventKind::Detached | EventKind::Released(_)) => return None,
             (state, kind) => (state, kind),
         };
+
         *self = next;
         Some(kind)
     }

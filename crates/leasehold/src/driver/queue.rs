@@ -89,6 +89,7 @@ impl LockQueue {
             full_ttl: spec.full_ttl,
         };
         let machine = LocalQueue::new(options);
+
         let state = QueueState {
             machine,
             claims: Vec::new(),
@@ -111,6 +112,8 @@ impl Driver {
         queue: &Arc<LockQueue>,
         action: impl FnOnce(&mut QueueStep<'_>) -> T,
     ) -> T {
+        // An event that the engine emits on this thread would lock the queue's mutex again, so its
+        // delivery waits until the mutex is unlocked.
         let deferred = DeferEvents::new();
         let state = queue.state.locked();
         // Read under the lock, so that the machine's time never goes back.
@@ -123,8 +126,11 @@ impl Driver {
             awaited: false,
             effects: DeferredEffects::default(),
         };
+
         let result = action(&mut step);
         step.run();
+
+        // Unlock first: deferred events and effects may start another step of this queue.
         let QueueStep { state, effects, .. } = step;
         drop(state);
         drop(deferred);
@@ -140,6 +146,7 @@ impl DeferredEffects {
             .iter()
             .for_each(CancellationToken::cancel);
         self.changed_holds.iter().for_each(|hold| hold.wake_all());
+
         for (task, result) in self.results {
             if let Err(Ok(hold)) = task.sender.send(result) {
                 // The task stopped waiting in the meantime.
@@ -165,11 +172,14 @@ impl QueueStep<'_> {
             },
             deadline,
         );
+
+        // Only the task that starts the claim sends a request. Later tasks share that claim.
         self.awaited = self.state.machine.needs_claim();
         if self.awaited && !self.start_claim() {
             self.state.machine.leave(now, ticket);
             return None;
         }
+
         self.report_attempt(now, EventKind::Attempt);
         Some(ticket)
     }
@@ -189,6 +199,7 @@ impl QueueStep<'_> {
         let waited = state.waited;
         let held = state.ended_at.unwrap_or(self.now).since(state.granted_at);
         drop(state);
+
         let LockSpec {
             resource, resumed, ..
         } = &self.queue.spec;
@@ -198,6 +209,7 @@ impl QueueStep<'_> {
                 .usage
                 .record_hold(resource, held, waited, self.now);
         }
+
         if !may_hand_off {
             self.state
                 .machine
@@ -219,6 +231,7 @@ impl QueueStep<'_> {
             hold.lock().mark_ended(self.now);
             self.effects.changed_holds.push(Arc::clone(hold));
         }
+
         for claim in claims {
             self.state.machine.handle(self.now, claim, Input::Release);
         }
@@ -252,6 +265,7 @@ impl QueueStep<'_> {
                 break;
             }
         }
+
         self.publish_deadlines();
         self.schedule_timers();
     }
@@ -261,14 +275,18 @@ impl QueueStep<'_> {
         let new = || ClaimId::new(self.driver.client_id, self.driver.runtime.random());
         let id = self.queue.spec.resumed.map_or_else(new, |it| it.claim);
         let now = self.now;
+
+        // Replies find their queue by this registration, so it precedes the first request.
         if !self.driver.register_claim(id, self.queue) {
             return false;
         }
+
         if let Some(label) = &self.queue.spec.label {
             self.driver
                 .labels
                 .insert(&self.queue.spec.resource, id, Arc::clone(label));
         }
+
         self.state.claims.push(ClaimEntry {
             id,
             started_at: now,
@@ -287,6 +305,7 @@ impl QueueStep<'_> {
         let Some(terms) = self.state.machine.claim(claim).map(Holder::terms) else {
             return;
         };
+
         let LockSpec {
             resource,
             permits,
@@ -314,6 +333,7 @@ impl QueueStep<'_> {
             },
             Verb::Release { keep } => Operation::Release(ReleaseMode::Own { keep }),
         };
+
         let is_renewal = matches!(operation, Operation::Renew { .. });
         let reply = self.driver.engine.send(Request {
             resource: resource.clone(),
@@ -333,7 +353,9 @@ impl QueueStep<'_> {
             awaited: self.awaited && !is_renewal,
             deadline: request.io_deadline,
         });
+
         if let Some(reply) = reply {
+            // The engine call took time, and the lease may have expired meanwhile.
             self.now = self.driver.runtime.now();
             self.state.machine.handle(
                 self.now,
@@ -352,6 +374,7 @@ impl QueueStep<'_> {
                 let hold = ActiveHold::new(self.queue, claim, token, self.now);
                 let waited = self.now.since(task.joined_at);
                 hold.lock().waited = waited;
+
                 self.set_hold(claim, Some(Arc::clone(&hold)));
                 self.report(claim, waited, None, EventKind::Granted(token));
                 self.effects.results.push((task, Ok(hold)));
@@ -364,6 +387,7 @@ impl QueueStep<'_> {
                 } else {
                     hold::to_failure(&reason, self.queue.waits)
                 };
+
                 self.report_attempt(task.joined_at, EventKind::Failed(failure));
                 self.effects.results.push((task, Err(reason)));
             }
@@ -392,6 +416,7 @@ impl QueueStep<'_> {
             .claims
             .iter_mut()
             .find(|entry| entry.id == claim)?;
+
         let max_hold = self.queue.spec.policy.max_hold.filter(|_| hold.is_some());
         entry.near_max_hold = max_hold.map(|max_hold| self.now + (max_hold - max_hold / 5));
         std::mem::replace(&mut entry.hold, hold)
@@ -404,10 +429,13 @@ impl QueueStep<'_> {
             .iter()
             .find(|entry| entry.id == claim)
             .and_then(|entry| entry.hold.clone());
+
         if let Some(hold) = hold {
+            // Guards read the deadline without a mutex, so clear it before any callback can run.
             if matches!(event, Event::Lost(_)) {
                 hold.set_deadline(None);
             }
+
             let mut state = hold.lock();
             state.apply_event(event, self.now);
             if let Event::Lost(reason) = *event {
@@ -421,6 +449,7 @@ impl QueueStep<'_> {
             drop(state);
             self.effects.changed_holds.push(hold);
         }
+
         if let Some(kind) = hold::to_event_kind(event) {
             self.report_claim(claim, kind);
         }
@@ -431,6 +460,7 @@ impl QueueStep<'_> {
             return;
         };
         let claim = self.state.claims.remove(index);
+
         if let Some(hold) = claim.hold {
             hold.set_deadline(None);
             let mut state = hold.lock();
@@ -439,6 +469,7 @@ impl QueueStep<'_> {
             drop(state);
             self.effects.changed_holds.push(hold);
         }
+
         if self.queue.spec.label.is_some() {
             self.driver.labels.remove(&self.queue.spec.resource, id);
         }
@@ -459,6 +490,7 @@ impl QueueStep<'_> {
         if self.driver.observers.is_empty() {
             return;
         }
+
         let prepared = hold.lock().prepare_report(kind, self.now);
         if let Some((held_for, release_latency, kind)) = prepared {
             self.report(hold.claim, held_for, release_latency, kind);
@@ -496,23 +528,28 @@ impl QueueStep<'_> {
             machine, claims, ..
         } = &mut *self.state;
         let mut near_max_hold = None;
+
         // Skip released claims: they do not change, and an outage can leave thousands of them.
         for claim in claims.iter_mut().filter(|claim| !claim.is_ending) {
             let Some(holder) = machine.claim(claim.id) else {
                 continue;
             };
+
             if holder.is_ending() {
                 claim.is_ending = true;
                 self.driver.ending_claims.fetch_add(1, Ordering::Relaxed);
             }
+
             if let Some(hold) = &claim.hold {
                 hold.set_deadline(holder.deadline());
             }
+
             claim.near_max_hold = claim.near_max_hold.filter(|_| holder.deadline().is_some());
             if claim.near_max_hold.take_if(|at| *at <= self.now).is_some() {
                 near_max_hold = Some(claim.id);
             }
         }
+
         if let Some(claim) = near_max_hold {
             self.report_claim(claim, EventKind::NearMaxHold);
         }
@@ -530,16 +567,19 @@ impl QueueStep<'_> {
             .into_iter()
             .chain(near_max_hold)
             .min();
+
         // Keep a timer that is too early: one extra tick is cheaper than moving it at every step.
-        if state.driver_timer.is_some_and(|timer| {
+        let is_obsolete = state.driver_timer.is_some_and(|timer| {
             timer.at <= now || wake_at.is_none_or(|wake_at| wake_at < timer.at)
-        }) {
+        });
+        if is_obsolete {
             state
                 .driver_timer
                 .take()
                 .into_iter()
                 .for_each(|timer| driver.timers.cancel(timer));
         }
+
         if let (Some(wake_at), None) = (wake_at, state.driver_timer) {
             let weak_queue = Arc::downgrade(self.queue);
             state.driver_timer = Some(
@@ -548,11 +588,13 @@ impl QueueStep<'_> {
                     .insert(wake_at, weak_queue, |_| driver.timers_changed.notify_one()),
             );
         }
+
         let deadline = state
             .claims
             .iter()
             .filter_map(|claim| claim.hold.as_ref()?.deadline())
             .min();
+
         // Move this timer at each renewal: waking the deadline thread costs ten times as much.
         let is_settled = deadline.is_some() || state.claims.is_empty();
         if is_settled && state.deadline_timer.map(|timer| timer.at) != deadline {

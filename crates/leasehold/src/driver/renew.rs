@@ -31,6 +31,7 @@ impl Driver {
                 },
             )
         });
+
         reply.await.map_err(|error| error.with_resource(&resource))
     }
 
@@ -43,6 +44,7 @@ impl Driver {
             let message = "a mutex cannot be downgraded: use a read-write lock or a semaphore";
             return Err(Error::config(message).with_resource(&spec.resource));
         };
+
         let renewal = Operation::Renew {
             detached: false,
             tokens: 0,
@@ -53,6 +55,7 @@ impl Driver {
             lease_terms(&spec.policy),
             renewal,
         );
+
         match self
             .renew(Request {
                 want: one_permit,

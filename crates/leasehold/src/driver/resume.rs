@@ -32,6 +32,7 @@ impl ResumedHold {
             spare: 0,
             bound: LeaseSpan::FromSend(deadline.since(now)),
         };
+
         match verb {
             Verb::Claim(_) => Some(Reply::Claim(Ok(ClaimReply::Granted(grant)))),
             Verb::Release { .. } => Some(Reply::Release(Ok(ReleaseReply::Released))),

@@ -48,10 +48,12 @@ impl<T> Timers<T> {
             id: schedule.last_id,
         };
         schedule.entries.insert(timer, item);
+
         if at < schedule.armed_at {
             schedule.armed_at = at;
             wake(at);
         }
+
         timer
     }
 
@@ -87,6 +89,7 @@ impl<T> Timers<T> {
             while let Some(item) = self.pop_due(runtime.now()) {
                 on_due(item);
             }
+
             let mut next = Instant::FAR;
             self.arm(|at| next = at);
             let sleep = std::pin::pin!(runtime.sleep_until(next));

@@ -49,6 +49,7 @@ impl Driver {
             }
             Err(shutdown_error())
         });
+
         select(shutdown, pin!(self.wait_for_change(resource, previous)))
             .await
             .factor_first()
@@ -74,6 +75,7 @@ impl Driver {
                     return Ok(current);
                 }
             }
+
             let interval = self.poll_interval(round_start.since(started));
             let next_poll = match self.inspect(resource).await {
                 Ok(current)
@@ -85,6 +87,8 @@ impl Driver {
                 Err(error) if error.is_permanent() => return Err(error.with_resource(resource)),
                 Err(_) => self.runtime.now() + interval.max(MIN_RETRY_INTERVAL),
             };
+
+            // The caller's runtime may have no timers, so the driver thread sleeps.
             let runtime = self.runtime.clone();
             self.call(COSTLY_POLL_INTERVAL + READ_TIMEOUT, |_| async move {
                 runtime.sleep_until(next_poll).await;
@@ -101,6 +105,7 @@ impl Driver {
         {
             return COSTLY_POLL_INTERVAL;
         }
+
         (unchanged_for / 4).clamp(POLL_INTERVAL_RANGE.0, POLL_INTERVAL_RANGE.1)
     }
 }

@@ -32,6 +32,7 @@ where
         if !lock.has_holders_of(previous) {
             return Ok(lock);
         }
+
         // A lease expires without a notification.
         let remaining = lock
             .holders
@@ -45,6 +46,7 @@ where
                 change,
             )
             .await;
+
         runtime.sleep_until(now + MIN_READ_INTERVAL).await;
     }
 }
@@ -58,9 +60,12 @@ impl Subscribers {
     pub(crate) fn subscribe(&self, key: &str) -> NextChange {
         let (sender, change) = oneshot::channel();
         let mut keys = self.0.locked();
+
+        // Pruning scans all keys, so it runs only at sizes that are a power of two.
         if !keys.contains_key(key) && keys.len().is_power_of_two() {
             keys.retain(|_, senders| !senders.iter().all(oneshot::Sender::is_closed));
         }
+
         let senders = keys.entry(key.to_owned()).or_default();
         senders.retain(|sender| !sender.is_closed());
         senders.push(sender);

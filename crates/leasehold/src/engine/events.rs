@@ -42,7 +42,7 @@ pub enum Event {
 #[derive(Clone)]
 pub struct EventSender {
     deliver: Arc<dyn Fn(Event) + Send + Sync>,
-    /// Receives [`EventSender::on_capacity`] reports; `None` if they cannot reach an observer.
+    /// Receives [`EventSender::capacity`] reports; `None` if they cannot reach an observer.
     on_capacity: Option<Arc<dyn Fn(ClaimId, u32) + Send + Sync>>,
     labels: Labels,
     monitoring: Arc<Monitoring>,
@@ -141,6 +141,7 @@ impl EventSender {
                 queue.extend(event.take().map(|event| (self.clone(), event)));
             }
         });
+
         match (access, event) {
             (_, None) => {}
             (Ok(()), Some(event)) => (self.deliver)(event),
@@ -185,6 +186,7 @@ impl Drop for DeferEvents {
         if !self.outermost {
             return;
         }
+
         // Events that a delivery emits join the queue, so that deliveries never nest.
         while let Some((sender, event)) =
             DEFERRED.with_borrow_mut(|deferred| deferred.as_mut()?.pop_front())
@@ -195,6 +197,7 @@ impl Drop for DeferEvents {
                 (sender.deliver)(event);
             }
         }
+
         DEFERRED.set(None);
     }
 }

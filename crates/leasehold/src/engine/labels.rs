@@ -33,6 +33,7 @@ impl Labels {
         let Some(labels) = all.get_mut(resource.as_str()) else {
             return;
         };
+
         labels.remove(&claim.serial());
         if labels.is_empty() {
             all.remove(resource.as_str());

@@ -245,21 +245,15 @@ impl Capabilities {
 
     /// Returns capabilities in which only `detached_holds` is true.
     pub const fn new(name: &'static str, reach: Reach) -> Capabilities {
-        let queue = false;
-        let permits = false;
-        let push = false;
-        let hand_off = false;
-        let spare_tokens = false;
-        let one_token_order = false;
         Capabilities {
             name,
             reach,
-            queue,
-            permits,
-            push,
-            hand_off,
-            spare_tokens,
-            one_token_order,
+            queue: false,
+            permits: false,
+            push: false,
+            hand_off: false,
+            spare_tokens: false,
+            one_token_order: false,
             detached_holds: true,
             durability: false,
             keeps_free_locks: false,
@@ -330,6 +324,7 @@ impl Request {
         } else {
             ReqNo(0)
         };
+
         Request {
             resource,
             claim,
@@ -384,6 +379,7 @@ impl ClientInfo {
             .as_deref()
             .and_then(|path| path.file_name())
             .unwrap_or_default();
+
         ClientInfo {
             host,
             pid: std::process::id(),
@@ -452,6 +448,7 @@ impl Inspection {
             let known = [holder.client_info().is_some(), holder.token.is_some()];
             (holder.claim, holder.foreign.as_deref(), holder.state, known)
         }
+
         self.holders
             .iter()
             .map(comparison_key)
@@ -503,6 +500,7 @@ impl ClaimInfo {
             HoldState::Cooldown => ClaimState::Cooldown,
             HoldState::Revoked => ClaimState::Revoked,
         };
+
         let since = Some(view.since);
         let lease_left = Some(view.left);
         ClaimInfo {

@@ -94,12 +94,14 @@ impl PendingReplies {
         let claim = request.claim;
         let number = request.number;
         let timeout_reply = request.refuse(Error::unanswered());
+
         // Register first: the reply may arrive on another thread before `send` returns.
         self.entries.locked().push(PendingReply {
             claim,
             number,
             sender,
         });
+
         if let Some(reply) = engine.send(request) {
             self.deliver(claim, number, reply);
         }
@@ -120,6 +122,7 @@ impl PendingReplies {
             .position(|entry| (entry.claim, entry.number) == (claim, number));
         let found = index.map(|index| entries.remove(index));
         drop(entries);
+
         if let Some(found) = found {
             // Its future may have been dropped just now.
             let _ = found.sender.send(reply);

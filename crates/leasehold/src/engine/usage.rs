@@ -101,11 +101,13 @@ impl UsageCounter {
         {
             return;
         }
+
         let add = |lock: &mut LockUsage| {
             lock.holds += 1;
             lock.held_us += held.as_micros() as u64;
             lock.waited_us += waited.as_micros() as u64;
         };
+
         let state = &mut *self.state.locked();
         state.holds += 1;
         if let Some((lock, _)) = state.locks.get_mut(name) {
@@ -118,6 +120,7 @@ impl UsageCounter {
             add(&mut lock);
             state.locks.insert(name.clone(), (lock, 0));
         }
+
         if state.report_due.is_none() {
             state.first_hold.get_or_insert(now);
             state.report_due = Some(now + REPORT_DELAY);
@@ -139,6 +142,7 @@ impl UsageCounter {
         {
             return false;
         }
+
         let mut locks: Vec<_> = state.locks.drain().collect();
         locks.sort_unstable_by_key(|(_, (lock, reported_holds))| {
             (
@@ -147,6 +151,7 @@ impl UsageCounter {
             )
         });
         locks.truncate(MAX_REPORTED_LOCKS);
+
         let at_ms = now.since(state.first_hold.unwrap_or(now)).as_millis() as u64;
         let mut report = ClientUsage {
             at_ms,
@@ -161,6 +166,7 @@ impl UsageCounter {
             let reported = lock.holds;
             state.locks.insert(name, (lock, reported));
         }
+
         state.report = report;
         true
     }

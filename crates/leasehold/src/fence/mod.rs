@@ -197,6 +197,7 @@ impl FromStr for Fence {
                 claim: claim.parse().ok()?,
             })
         };
+
         try_parse().ok_or_else(|| Error::config(format!("{text:?} is not the fence of a lock")))
     }
 }
@@ -258,6 +259,7 @@ impl Checker {
                 "a newer holder has written to {resource:?}"
             )));
         }
+
         *newest = Some(fence);
         Ok(FencedWrite { _newest: newest })
     }

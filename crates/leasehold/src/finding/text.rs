@@ -23,12 +23,14 @@ pub fn quoted(word: &str) -> String {
     if !word.is_empty() && word.bytes().all(is_safe) {
         return word.into();
     }
+
     if word.chars().any(char::is_control) {
         return format!(
             "\"$(printf '{}')\"",
             word.chars().map(escape_for_printf).collect::<String>()
         );
     }
+
     format!("'{}'", word.replace('\'', "'\\''"))
 }
 
@@ -64,6 +66,7 @@ pub fn leasehold<S: AsRef<str>>(
         args.extend(["--url".to_owned(), url.to_owned()]);
     }
     args.extend(words.into_iter().map(|word| word.as_ref().to_owned()));
+
     command_line(args)
         + if is_secret {
             "    # with the store's URL in LEASEHOLD_URL"

@@ -77,6 +77,7 @@ impl DetachedHold {
         let Some(resumed) = self.renew_once(&HoldPolicy::with_ttl(ttl)).await? else {
             return Ok(None);
         };
+
         let mut spec = self
             .session
             .default_spec(self.resource.clone(), PermitRequest::MUTEX);
@@ -94,6 +95,7 @@ impl DetachedHold {
             let message = "this client has already resumed that hold";
             return Err(Error::config(message).with_resource(&self.resource));
         }
+
         spec.resumed = Some(resumed);
         spec.policy.longest_renewal_interval = MAX_RENEWAL_INTERVAL;
         let hold = self
@@ -111,10 +113,14 @@ impl DetachedHold {
         let driver = self.session.driver();
         self.session.check_writable()?;
         policy.check()?;
+
         let holder = self.read_holder().await?;
         // Do not mark another client's live hold as detached: it could then be released while its
         // holder still works.
         let detached = holder.state != ClaimState::Live;
+
+        // The lease counts from before the request is sent, so it expires here before it does in
+        // the store.
         let sent_at = driver.runtime().now();
         let renewal = Operation::Renew {
             detached,
@@ -135,6 +141,7 @@ impl DetachedHold {
                 ..request
             })
             .await?;
+
         Ok(
             matches!(reply, RenewReply::Renewed(_)).then(|| ResumedHold {
                 claim: self.claim,
@@ -204,6 +211,7 @@ impl DetachedHold {
                 Ok(Released::Gone) if !delay.is_zero() => return Ok(Released::Released),
                 result => return result,
             }
+
             delay = (delay * 2).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
             // The caller's runtime may have no timers, so the driver's thread sleeps.
             let runtime = driver.runtime().clone();
@@ -245,6 +253,7 @@ impl DetachedHold {
     pub(crate) async fn send_release(&self, mode: ReleaseMode) -> Result<Released, Error> {
         self.session.check_writable()?;
         let driver = self.session.driver();
+
         // An operator's release needs no terms.
         let terms = lease_terms(&HoldPolicy::default());
         let request = Request::new(
@@ -253,6 +262,7 @@ impl DetachedHold {
             terms,
             Operation::Release(mode),
         );
+
         let reply = driver.call(RELEASE_TIMEOUT, |deadline| {
             driver.replies().release(
                 &**driver.engine(),

@@ -177,6 +177,7 @@ impl Guard {
         if !remaining.is_zero() && remaining >= min_remaining {
             return Ok(());
         }
+
         let message = match self.state() {
             GuardState::Lost => "the lease was lost",
             GuardState::Released => "the lease was released",
@@ -258,6 +259,7 @@ impl Guard {
             .get_or_insert_with(CancellationToken::new)
             .clone();
         drop(state);
+
         if lost {
             token.cancel();
         }
@@ -277,6 +279,7 @@ impl Guard {
         let work = tracing::Instrument::instrument(work, self.span());
         let work = pin!(work);
         let ended = pin!(self.hold.wait_for_end());
+
         // Check the end of the hold first: work that finishes at the same moment does not count as
         // done under the lock.
         match select(ended, work).await {
@@ -324,6 +327,7 @@ impl Guard {
         policy
             .check()
             .map_err(|error| Error::from(error).with_resource(self.resource()))?;
+
         self.hold.driver().set_min_hold(&self.hold.active, min_hold);
         Ok(())
     }
@@ -380,6 +384,7 @@ impl Guard {
             let message = "with a fallback, a lock cannot outlive its process: no other process would renew its access lease";
             return Err(Error::unsupported(message).with_resource(hold.active.resource()));
         }
+
         hold.driver().detach(&hold.active);
         let deadline = hold
             .active
@@ -389,6 +394,7 @@ impl Guard {
                 Error::lost(format!("the lease was lost: {reason}"))
                     .with_resource(hold.active.resource())
             })?;
+
         let active = &hold.active;
         Ok(Detached {
             resource: active.resource().clone(),

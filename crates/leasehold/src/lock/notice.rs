@@ -57,6 +57,7 @@ impl Notice {
         if name.starts_with("blocked:") {
             return Some(Notice::Blocked);
         }
+
         let mut parts = name.split(':');
         let kind = parts.next()?;
         let claim = parts.next()?.parse().ok()?;
@@ -81,6 +82,7 @@ impl StoreSnapshot {
             notices.extend(Notice::parse(name).zip(lock.holders.pop()));
             false
         });
+
         StoreSnapshot {
             locks,
             notices,

@@ -44,6 +44,7 @@ impl HeldByTask {
         if !self.is_held(&key, runtime) {
             return acquire.await;
         }
+
         let clock = runtime.clone();
         let timer = pin!(runtime.spawn_with_output(async move { clock.sleep(delay).await }));
         match select(acquire, timer).await {

@@ -86,6 +86,7 @@ impl ClientSession {
         policy.set_max_heartbeat_interval(
             self.driver.engine().capabilities().max_heartbeat_interval(),
         );
+
         LockSpec {
             resource,
             permits,
@@ -119,16 +120,20 @@ impl ClientSession {
         limit: WaitLimit,
     ) -> Result<Option<Arc<SharedHold>>, Error> {
         lock.check_policy(|policy| self.check_policy(policy))?;
+
+        // Re-entrancy is local: the store sees one hold, however often its owner acquires it.
         if let Some(owner) = owner
             && let Some(hold) = self.held_by(owner, lock)?
         {
             return Ok(Some(hold));
         }
+
         #[cfg(feature = "tracing")]
         let span = self
             .driver
             .spans_enabled()
             .then(|| AcquireSpan::start(lock));
+
         let acquire = self.driver.acquire(lock, limit);
         #[cfg(feature = "tracing")]
         let acquire = self.held_by_task.warn_on_self_wait(
@@ -140,6 +145,7 @@ impl ClientSession {
         let granted = acquire.await;
         #[cfg(feature = "tracing")]
         let span = span.and_then(|span| span.finish(lock, limit, &granted));
+
         let hold = granted?.map(|active| {
             Arc::new(SharedHold {
                 #[cfg(feature = "tracing")]
@@ -151,6 +157,7 @@ impl ClientSession {
                 release_started: false,
             })
         });
+
         if let (Some(owner), Some(hold)) = (owner, &hold) {
             self.register_owner(owner, hold);
         }
@@ -174,12 +181,14 @@ impl ClientSession {
             let message = "only a single Redis server, Sentinel and Cluster can wait for replicas or the disk; in other stores, durability depends on the server's configuration";
             return Err(Error::unsupported(message).with_engine(capabilities.name));
         }
+
         // A pushed grant may arrive up to two heartbeats after the request that starts its lease.
         let start = Instant::from_nanos(0);
         let entry_deadline = self.driver.timing().deadline(start, policy.place_life());
         if entry_deadline.since(start) > policy.heartbeat_interval() * 2 {
             return Ok(());
         }
+
         Err(Error::config(format!(
             "drift and margin leave too little of a TTL of {:?}",
             policy.ttl
@@ -192,13 +201,16 @@ impl ClientSession {
         let holds_by_owner = self.holds_by_owner.locked();
         let hold = holds_by_owner.get(&(owner, spec.resource.clone()));
         drop(holds_by_owner);
+
         let Some(hold) = hold.filter(|hold| !hold.remaining().is_zero()) else {
             return Ok(None);
         };
+
         let held = hold.active.lock().permits;
         if covers(held, spec.permits) {
             return Ok(Some(hold));
         }
+
         let message = "this owner holds fewer permits of the lock already, and would wait for itself: \
                    release them first";
         Err(Error::config(message).with_resource(&spec.resource))
@@ -220,6 +232,7 @@ impl ClientSession {
             };
             self.driver.call(timeout, call).await.is_ok()
         };
+
         // Without a release, the leases simply expire. But their cooldowns would not start, so keep
         // waiting for those.
         if release_all(SHUTDOWN_TIMEOUT).await
@@ -239,6 +252,7 @@ impl Drop for ClientSession {
         let runtime = driver.runtime().clone();
         let (done, flushed) = mpsc::channel();
         let to_stop = runtime.clone();
+
         runtime.spawn(async move {
             driver.wait_idle().await;
             // Ignore an error, as `shut_down` does.
@@ -246,6 +260,9 @@ impl Drop for ClientSession {
             let _ = done.send(());
             to_stop.stop();
         });
+
+        // The process may exit right after this drop, so give the releases time to complete. The
+        // driver thread cannot wait, since it runs the task above.
         if !runtime.on_driver() {
             let _ = flushed.recv_timeout(FLUSH_TIMEOUT);
         }
@@ -293,6 +310,7 @@ impl SharedHold {
         let Some(deadline) = self.active.deadline() else {
             return Duration::ZERO;
         };
+
         let remaining = deadline.since(self.driver().runtime().now());
         if remaining.is_zero() {
             // Make the expiry final now: no renewal may revive a hold that was reported as expired.
@@ -307,6 +325,7 @@ impl SharedHold {
         // Apply the current time now: the driver's timers may be late.
         self.active.tick(self.driver());
         let held = !self.remaining().is_zero();
+
         let state = self.active.lock();
         match (held, state.lost, state.in_doubt) {
             (_, Some(_), _) => GuardState::Lost,
@@ -342,6 +361,8 @@ impl SharedHold {
         if !self.active.is_borrowed() {
             return released;
         }
+
+        // For a resumed hold, the driver only stopped renewing. The store still needs a release.
         let session = Arc::clone(&self.session);
         let resource = self.active.resource().clone();
         DetachedHold::new(session, resource, self.active.claim)
@@ -354,9 +375,11 @@ impl Drop for SharedHold {
     fn drop(&mut self) {
         #[cfg(feature = "tracing")]
         self.session.held_by_task.remove(self.task, &self.active);
+
         if !self.release_started {
             self.driver().start_release(&self.active, true);
         }
+
         #[cfg(feature = "tracing")]
         self.span
             .iter()

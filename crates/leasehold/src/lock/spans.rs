@@ -57,6 +57,7 @@ impl AcquireSpan {
                 outcome_labels::error_label(error.kind())
             }
         };
+
         // A string, since a token may exceed an exporter's integer range.
         let token = result.as_ref().ok()?.as_ref()?.token.as_u64().to_string();
         let hold = lock_span!("leasehold.hold", spec);
@@ -89,6 +90,7 @@ pub(crate) fn record_hold_outcome(span: &Span, hold: &ActiveHold) {
     };
     // The subscriber is user code.
     drop(state);
+
     span.record("leasehold.outcome", loss.map_or(outcome, |_| "lost"));
     if let Some(reason) = loss {
         span.record("leasehold.loss.reason", reason);

@@ -22,7 +22,7 @@ use tokio::net::{TcpStream, lookup_host};
 /// How long an attempt may take before the next one starts in parallel.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// The total time limit for connecting, even if it makes steady progress.
+/// The total timeout for connecting, even if it makes steady progress.
 pub(crate) const MAX_CONNECT_DURATION: Duration = Duration::from_secs(30);
 
 /// Load balancers silently drop connections that are idle for a few minutes.
@@ -47,6 +47,7 @@ pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>
             (Ipv6Addr::LOCALHOST, port).into(),
         ]);
     }
+
     let found = lookup_host((host, port)).await;
     Ok(found
         .map_err(|error| io::Error::new(io::ErrorKind::NotFound, error))?
@@ -103,10 +104,12 @@ pub(crate) fn connect_error(address: &str, cause: io::Error) -> Error {
 pub(crate) fn root_cause(error: &(dyn StdError + 'static)) -> io::Error {
     let causes = || successors(Some(error), |&cause| cause.source());
     let io_errors = || causes().filter_map(|cause| cause.downcast_ref::<io::Error>());
+
     // The errno is more specific than the kind: "too many open files" has no kind of its own.
     if let Some(errno) = io_errors().find_map(io::Error::raw_os_error) {
         return io::Error::from_raw_os_error(errno);
     }
+
     let kind = io_errors().next().map(io::Error::kind);
     let text = causes()
         .last()
@@ -139,6 +142,7 @@ pub(crate) async fn with_stall_timeout<F: Future>(
 ) -> Option<F::Output> {
     let mut attempt = pin!(attempt);
     let deadline = runtime.now() + MAX_CONNECT_DURATION;
+
     while runtime.now() < deadline {
         let mut stalled = pin!(runtime.sleep(step_timeout));
         let mut is_woken = false;
@@ -149,15 +153,19 @@ pub(crate) async fn with_stall_timeout<F: Future>(
             if stalled.as_mut().poll(context).is_ready() {
                 return Poll::Ready(ControlFlow::Break(None));
             }
+
+            // The first poll starts this step. A second one means that the task was woken.
             match std::mem::replace(&mut is_woken, true) {
                 true => Poll::Ready(ControlFlow::Continue(())),
                 false => Poll::Pending,
             }
         });
+
         if let ControlFlow::Break(output) = step.await {
             return output;
         }
     }
+
     None
 }
 
@@ -176,6 +184,7 @@ where
     let mut pending = attempts.into_iter().peekable();
     let mut running = FuturesUnordered::new();
     let mut last_error = None;
+
     loop {
         running.extend(pending.next());
         let result = if pending.peek().is_none() {
@@ -186,6 +195,7 @@ where
                 Either::Right(_) => continue,
             }
         };
+
         match result {
             Some(Err(error)) => last_error = Some(Err(error)),
             Some(success) => return Some(success),

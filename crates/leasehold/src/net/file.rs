@@ -16,6 +16,7 @@ const MAX_MIB: u64 = 32;
 pub fn open_text(path: &Path, max_mib: u64) -> io::Result<Box<dyn BufRead>> {
     let file = File::open(path)?.take((max_mib << 20) + 1);
     let mut reader = BufReader::new(LimitedReader { file, max_mib });
+
     let decode_unit = match reader.fill_buf()? {
         [0xff, 0xfe, ..] | [1..=0x7f, 0, 1..=0x7f, 0, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] | [0, 1..=0x7f, 0, 1..=0x7f, ..] => u16::from_be_bytes,
@@ -29,12 +30,14 @@ pub fn open_text(path: &Path, max_mib: u64) -> io::Result<Box<dyn BufRead>> {
             return Ok(Box::new(reader));
         }
     };
+
     let mut bytes = Vec::new();
     reader.read_to_end(&mut bytes)?;
     let (pairs, rest) = bytes.as_chunks();
     let units: Vec<u16> = pairs.iter().copied().map(decode_unit).collect();
     let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
     let text = text.ok_or_else(|| io::Error::other("it is not UTF-8 or UTF-16"))?;
+
     Ok(Box::new(Cursor::new(
         text.trim_start_matches('\u{feff}').to_owned(),
     )))

@@ -13,7 +13,7 @@ use std::time::Duration;
 ///
 /// Each attempt begins with [`EventKind::Attempt`] and ends with one [`EventKind::Granted`] or
 /// [`EventKind::Failed`]. Each grant ends with one [`EventKind::Released`], [`EventKind::Lost`] or
-/// [`EventKind::Detached`]. If a grant comes too late, the acquire makes another attempt.
+/// [`EventKind::Detached`]. After a late grant, a waiting attempt continues with a new claim.
 pub trait Observer: Send + Sync {
     /// Receives one event.
     fn on_event(&self, event: &LockEvent) {

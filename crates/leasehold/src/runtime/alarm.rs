@@ -47,6 +47,7 @@ impl Alarm {
                     .0
             };
         }
+
         *at = Instant::FAR;
     }
 }

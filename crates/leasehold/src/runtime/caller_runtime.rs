@@ -42,6 +42,7 @@ impl CallerRuntime {
     {
         let (sender, output) = oneshot::channel();
         let task = future.map(|output| drop(sender.send(output)));
+
         match self {
             CallerRuntime::Real(handle) => drop(handle.spawn(task)),
             #[cfg(feature = "_simulation")]

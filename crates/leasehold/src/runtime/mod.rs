@@ -86,6 +86,7 @@ impl Runtime {
                 driver_thread_id: thread::current().id(),
             });
         }
+
         Runtime::check_files()?;
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let stopped = Arc::new(Notify::new());
@@ -93,6 +94,7 @@ impl Runtime {
             runtime: runtime.handle().clone(),
             stop: Arc::clone(&stopped),
         };
+
         let builder = thread::Builder::new().name(name.into());
         let join_handle =
             builder.spawn(move || runtime.block_on(async move { stopped.notified().await }))?;
@@ -162,6 +164,7 @@ impl Runtime {
         if let Some(simulator) = simulation::current() {
             return simulator.wall_micros();
         }
+
         let since_epoch = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or(Duration::ZERO);
@@ -237,6 +240,7 @@ impl Runtime {
         if simulation::current().is_some() {
             return;
         }
+
         // A thread that this one has just woken often waits for the same core.
         thread::yield_now();
         tokio::task::yield_now().await;
@@ -292,6 +296,7 @@ impl Runtime {
                 futures_util::future::Either::Right(_) => None,
             };
         }
+
         tokio::time::timeout(duration, future).await.ok()
     }
 
@@ -342,6 +347,7 @@ impl RandomBuffer {
             getrandom::fill(&mut self.bytes).expect("the operating system has a random source");
             self.used = 0;
         }
+
         let number = &mut self.bytes[self.used..self.used + 8];
         self.used += 8;
         u64::from_ne_bytes(number.try_into().expect("eight bytes"))
@@ -358,8 +364,10 @@ pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
     let _guard = BlockOnGuard {
         previous: IN_BLOCK_ON.replace(true),
     };
+
     let waker = Waker::from(Arc::new(ThreadWaker(thread::current())));
     let mut context = Context::from_waker(&waker);
+
     // Only the scheduler refills a task's coop budget, and it cannot run while this thread parks.
     let mut future = pin!(tokio::task::unconstrained(future));
     loop {

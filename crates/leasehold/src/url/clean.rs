@@ -79,6 +79,7 @@ fn clean(url: &str, warnings: &mut Vec<String>) -> Result<String, Error> {
 fn normalize(url: &str, warnings: &mut Vec<String>) -> Result<String, Error> {
     let converted = dsn_to_url(url, warnings)?;
     let url = converted.as_deref().unwrap_or(url);
+
     let quotes = ['"', '\'', '`', '“', '”', '‘', '’', '„', '«', '»'];
     // A pasted command line may end with a quote, and gets a more specific message below.
     let ends_with_quote = url.ends_with(quotes) && !url.contains(char::is_whitespace);
@@ -87,6 +88,7 @@ fn normalize(url: &str, warnings: &mut Vec<String>) -> Result<String, Error> {
             "the URL of the store is in quotes: remove them (secrets, Docker's --env-file and cmd's set keep quotes as part of the value)",
         ));
     }
+
     let url = url.replace(['\t', '\n', '\r'], "");
     if let Some(advice) = advice_for_non_url(&url) {
         return Err(Error::config(advice));
@@ -94,10 +96,13 @@ fn normalize(url: &str, warnings: &mut Vec<String>) -> Result<String, Error> {
     let Some((scheme, rest)) = url.split_once(':') else {
         return reject_misplaced_password(&url).map(|()| url);
     };
+
     let scheme = canonical_scheme(&scheme.to_ascii_lowercase());
     let rest = join_hosts(&escape_login(&scheme, rest));
     let rest = strip_foreign_options(&scheme, &rest, warnings)?;
     let url = format!("{scheme}:{rest}");
+
+    // These checks read the password options, which `normalize_login` may move.
     reject_split_password(&url)?;
     reject_misplaced_password(&url)?;
     Ok(normalize_login(&url))
@@ -113,6 +118,7 @@ fn reject_misplaced_password(text: &str) -> Result<(), Error> {
             .unwrap_or_default()
             .to_ascii_lowercase()
     };
+
     let address = format!("{}{}", url.head, url.address).to_ascii_lowercase();
     // A password that ends with such a word has no separator before it.
     let login = url.login.unwrap_or_default().to_ascii_lowercase();
@@ -127,6 +133,7 @@ fn reject_misplaced_password(text: &str) -> Result<(), Error> {
         || url
             .options()
             .any(|option| ["pass", "passwd", "pwd"].contains(&&*name(option)));
+
     if is_misplaced && !url.is_local() {
         return Err(Error::config(
             "the URL has its password in an unknown place: write SCHEME://USER:PASSWORD@HOST, or ?password=PASSWORD",
@@ -147,6 +154,7 @@ fn advice_for_non_url(text: &str) -> Option<&'static str> {
             .next()
             .map(|c| c.is_ascii_digit())
     };
+
     match &*first.to_ascii_lowercase() {
         "psql" | "redis-cli" | "valkey-cli" if first.len() < text.len() => {
             Some("the URL of the store is a command: write only the URL, from its scheme on")
@@ -186,6 +194,7 @@ fn canonical_scheme(scheme: &str) -> String {
         "k8s" => "kubernetes",
         store => store,
     };
+
     match (store, kind) {
         (_, "") => store.to_owned(),
         ("postgres" | "postgresql", "tls") => "postgres+tls".to_owned(),
@@ -208,6 +217,7 @@ fn escape_login(scheme: &str, rest: &str) -> String {
     let Some((login, host)) = parts else {
         return rest.to_owned();
     };
+
     let may_be_path = match scheme {
         "redis+unix" => true,
         _ if scheme.starts_with("red") => false,
@@ -219,6 +229,7 @@ fn escape_login(scheme: &str, rest: &str) -> String {
         }
         _ => true,
     };
+
     // After a database number, `#` begins the fragment.
     let is_complete = address
         .split_once('#')
@@ -231,6 +242,7 @@ fn escape_login(scheme: &str, rest: &str) -> String {
     if may_be_path || is_complete || !starts_with_user {
         return rest.to_owned();
     }
+
     let login = login
         .replace('@', "%40")
         .replace('/', "%2F")
@@ -246,6 +258,7 @@ fn strip_foreign_options(
     let Some((address, options)) = rest.split_once('?').filter(|_| rest.starts_with("//")) else {
         return Ok(rest.to_owned());
     };
+
     let name = |option: &str| option.split('=').next().unwrap_or_default().to_owned();
     let is_login = |option| {
         LOGIN_OPTIONS
@@ -275,6 +288,7 @@ fn strip_foreign_options(
         || options
             .split('&')
             .any(|option| parse_opt_out(option).is_some());
+
     let is_foreign = |option: &&str| {
         let is_supported = scheme.starts_with("postgres") && name(option) == "connect_timeout"
             || may_have_tls
@@ -283,16 +297,17 @@ fn strip_foreign_options(
         let is_writable = option.split_once('=').is_some_and(|(name, value)| {
             is_same_option(name, "readOnly") && parse_bool(value) == Some(false)
         });
-        is_writable
-            || !is_supported
-                && FOREIGN_OPTIONS
-                    .iter()
-                    .any(|other| is_same_option(other, &name(option)))
+        let is_listed = FOREIGN_OPTIONS
+            .iter()
+            .any(|other| is_same_option(other, &name(option)));
+        is_writable || (is_listed && !is_supported)
     };
+
     let mut kept: Vec<&str> = options
         .split('&')
         .filter(|option| !is_foreign(option))
         .collect();
+
     // Earlier releases dropped a fragment with these options. It would swallow a fallback's prefix.
     for option in kept.iter_mut().filter(|option| is_legacy_dropped(option)) {
         *option = option.split('#').next().unwrap_or_default();
@@ -301,6 +316,7 @@ fn strip_foreign_options(
         // The fragment was dropped with the option before it.
         kept.push("skip_verify=true");
     }
+
     Ok(with_options(address, &kept))
 }
 
@@ -316,6 +332,7 @@ fn join_hosts(rest: &str) -> String {
     let Some(address) = rest.strip_prefix("//") else {
         return rest.to_owned();
     };
+
     let (authority, path) =
         address.split_at(address.find(['/', '?', '#']).unwrap_or(address.len()));
     let (user, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));

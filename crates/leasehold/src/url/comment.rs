@@ -84,6 +84,7 @@ pub(super) fn reject_comment(raw: &str, cleaned: Option<&str>) -> Result<(), Err
         // Connection strings with other marks have messages of their own.
         None => comment.is_shell_style(),
     };
+
     let Some(Comment { mark, .. }) = find_comments(raw).find(is_harmful) else {
         return Ok(());
     };
@@ -139,6 +140,7 @@ fn find_comments(text: &str) -> impl Iterator<Item = Comment<'_>> {
                 after: &text[at + 1..],
             })
         };
+
         [
             splits().find(Comment::follows_space),
             splits().find(Comment::precedes_space),
@@ -174,6 +176,7 @@ impl Comment<'_> {
                 .iter()
                 .any(|extension| name.ends_with(extension))
         };
+
         let continues = self.after.contains(['/', '\\']) || has_extension(self.after);
         continues && !has_extension(self.before)
     }
@@ -192,6 +195,7 @@ impl Comment<'_> {
         {
             return true;
         }
+
         // Redis ignores a fragment, but not the white space between it and a path or an option.
         let ignores_fragment = match self.is_shell_style() {
             true => url.scheme() == Some(Scheme::Redis) && url.hosts().contains('#'),

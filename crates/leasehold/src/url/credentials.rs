@@ -87,6 +87,7 @@ impl Url<'_> {
             ..*self
         }
         .split_at(None);
+
         // The identity would cut the text at an `@`.
         let bare = format!("{}{}", self.head, url.address.replace('@', "%40"));
         let mut options: Vec<String> = url.options().map(str::to_owned).collect();
@@ -106,6 +107,7 @@ impl Url<'_> {
             };
             Some(decode(&value.replace('+', space)))
         };
+
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         let (user, password) = self.user_and_password().unwrap_or_default();
         let sentinel = Credentials {
@@ -178,6 +180,7 @@ impl CredentialSource {
         if calls.refresh(FIRST_CALL_TIMEOUT).await.is_some() {
             return Ok(CredentialSource(Some(calls)));
         }
+
         let timed_out = || Error::unavailable("the credential provider did not return within 10 s");
         let failure = calls.state.locked().failure.take();
         Err(failure.unwrap_or_else(timed_out))
@@ -204,6 +207,7 @@ impl CredentialSource {
         let Some(calls) = &self.0 else { return login };
         let now = calls.runtime.now();
         let mut state = calls.state.locked();
+
         match login {
             Err(error) if error.kind() == ErrorKind::Permission && state.has_connected => {
                 let in_grace =
@@ -213,6 +217,7 @@ impl CredentialSource {
                 } else {
                     ErrorKind::Permission
                 };
+
                 Err(match &state.failure {
                     Some(failure) => Error::new(kind, format!("{error}, and {failure:?}")),
                     None => Error::new(kind, format!("{error}: supply new credentials")),
@@ -254,6 +259,8 @@ impl ProviderCalls {
         {
             return None;
         }
+
+        // A slow provider is never called twice at once. The channel closes when its call returns.
         if state
             .call
             .as_ref()
@@ -269,11 +276,13 @@ impl ProviderCalls {
             });
             state.failure = started.err().map(provider_error).or(state.failure.take());
         }
+
         state.call.clone()
     }
 
     fn call_provider(&self) {
         let result = (self.provider)();
+
         let mut state = self.state.locked();
         state.returned_at = Some(self.runtime.now());
         match result {

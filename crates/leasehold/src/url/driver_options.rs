@@ -101,6 +101,7 @@ fn tls_option(options: &[&str], prefers_tls: bool) -> Option<&'static str> {
             UNVERIFIED_TLS
         });
     }
+
     if has("ssl") || has("tls") || is_off("useSSL") {
         return None;
     }

@@ -38,18 +38,17 @@ pub(super) fn dsn_to_url(text: &str, warnings: &mut Vec<String>) -> Result<Optio
 pub(super) fn normalize_login(text: &str) -> String {
     let url = Url::parse(text);
     let is_redis = url.scheme().is_some_and(Scheme::is_redis);
-    let reads_options = url.scheme_name() == "redis+unix"
-        || !is_redis
-            && !matches!(
-                url.scheme(),
-                Some(Scheme::MySql | Scheme::Etcd | Scheme::ZooKeeper)
-            );
-    // Redis clients treat options as form-encoded.
-    if reads_options {
-        text.to_owned()
-    } else {
-        move_login(text, is_redis)
+    let needs_login_before_host = match url.scheme() {
+        _ if url.scheme_name() == "redis+unix" => false,
+        Some(Scheme::MySql | Scheme::Etcd | Scheme::ZooKeeper) => true,
+        _ => is_redis,
+    };
+    if !needs_login_before_host {
+        return text.to_owned();
     }
+
+    // Redis clients treat options as form-encoded.
+    move_login(text, is_redis)
 }
 
 fn move_login(text: &str, plus_is_space: bool) -> String {
@@ -58,6 +57,7 @@ fn move_login(text: &str, plus_is_space: bool) -> String {
         .map_or((text, ""), |it| (it, "#insecure"));
     let url = Url::parse(bare);
     let mut options: Vec<&str> = url.options().collect();
+
     let mut take = |names: &[&str]| {
         let is_match = |option: &&str| names.iter().any(|name| has_name(option, name));
         let (_, value) = options
@@ -73,11 +73,14 @@ fn move_login(text: &str, plus_is_space: bool) -> String {
             LOGIN_SET,
         ))
     };
+
     let user = take(&["user", "username"]);
     let password = take(&["password"]);
-    if !url.has_slashes() || user.is_none() && password.is_none() {
+    let has_login_option = user.is_some() || password.is_some();
+    if !url.has_slashes() || !has_login_option {
         return text.to_owned();
     }
+
     let (url_user, url_password) = url.user_and_password().unwrap_or_default();
     let user = Some(url_user)
         .filter(|user| !user.is_empty())
@@ -86,6 +89,7 @@ fn move_login(text: &str, plus_is_space: bool) -> String {
         user.unwrap_or_default(),
         url_password.or(password.as_deref()),
     );
+
     format!(
         "{}{login}{}{fragment}",
         url.head,
@@ -107,13 +111,17 @@ fn from_jdbc(text: &str, warnings: &mut Vec<String>) -> Result<String, Error> {
         }
     };
     let url = format!("{scheme}:{rest}");
+
     // Only MariaDB's driver leaves TLS off by default.
     let prefers_tls = scheme == "mysql"
         || scheme == "postgresql" && !has_tls_variable(|name| std::env::var(name).ok());
+
     let query = Url::parse(&url).query;
     let base = &url[..url.len() - query.map_or(0, |options| options.len() + 1)];
     let options = translate_options(query.unwrap_or_default(), prefers_tls, warnings);
     let url = with_options(base, &options);
+
+    // This check must come first, because it finds the password among the options.
     reject_split_password(&url)?;
     Ok(move_login(&url, true))
 }
@@ -134,10 +142,12 @@ pub(super) fn reject_split_password(url: &str) -> Result<(), Error> {
             Some((next, _)) if !is_known_option(next) => "an unknown option after its password",
             _ => continue,
         };
+
         return Err(Error::config(format!(
             "the URL has {problem}: write ? and & of a password as %3F and %26"
         )));
     }
+
     Ok(())
 }
 
@@ -147,11 +157,16 @@ fn from_go_dsn(text: &str, warnings: &mut Vec<String>) -> Option<String> {
     let (is_encoded, dsn) = text
         .strip_prefix("mysql://")
         .map_or((false, text), |dsn| (true, dsn));
+
     let lower = dsn.to_ascii_lowercase();
     let url = Url::parse(&lower);
-    let is_url = url.has_slashes() || url.scheme().is_some() && url.tail.starts_with('/');
+    let is_url = url.has_slashes() || (url.scheme().is_some() && url.tail.starts_with('/'));
+
+    // A password may contain `@`, so try each one from the right until an address follows. The last
+    // candidate is a string without a login.
     let mut starts = dsn.rmatch_indices('@').map(|(at, _)| at + 1).chain([0]);
     let (start, (network, address, rest)) = starts.find_map(|start| {
+        // `USER@/DATABASE` omits the address, and means the default one.
         let is_default = start > 0 && !is_encoded && url.scheme().is_none() && !url.has_slashes();
         let default = dsn[start..].strip_prefix('/').filter(|_| is_default);
         Some((
@@ -159,6 +174,7 @@ fn from_go_dsn(text: &str, warnings: &mut Vec<String>) -> Option<String> {
             split_go_address(&dsn[start..]).or(default.map(|rest| ("tcp", "", rest)))?,
         ))
     })?;
+
     let userinfo = &dsn[..start.saturating_sub(1)];
     let (user, password) = userinfo
         .split_once(':')
@@ -167,11 +183,13 @@ fn from_go_dsn(text: &str, warnings: &mut Vec<String>) -> Option<String> {
     if is_url || user.contains([' ', '=', '"', '\'']) {
         return None;
     }
+
     let encode_part = |text: &str| match is_encoded {
         true => encode(&percent_decode_str(text).collect::<Vec<u8>>(), LOGIN_SET),
         false => encode(text.as_bytes(), LOGIN_SET),
     };
     let login = format_login(&encode_part(user), password.map(encode_part).as_deref());
+
     let (database, options) = rest.split_once('?').unwrap_or((rest, ""));
     let socket = format!("socket={}", encode(address.as_bytes(), OPTION_SET));
     let host = if network == "unix" || address.is_empty() {
@@ -207,9 +225,13 @@ fn is_libpq(text: &str) -> bool {
     let Some((keyword, rest)) = text.split_once('=') else {
         return false;
     };
+
     let value = rest.split_whitespace().next().unwrap_or_default();
-    KEYWORDS.split(' ').any(|known| known == keyword.trim_end())
-        && (keyword.trim_end() == "password" || !value.contains(';'))
+    let keyword = keyword.trim_end();
+    let is_known = KEYWORDS.split(' ').any(|known| known == keyword);
+    // A password may contain a semicolon of its own.
+    let has_separator = keyword != "password" && value.contains(';');
+    is_known && !has_separator
 }
 
 fn from_libpq(text: &str, env: impl Fn(&str) -> Option<String>) -> Result<String, Error> {
@@ -218,8 +240,11 @@ fn from_libpq(text: &str, env: impl Fn(&str) -> Option<String>) -> Result<String
             "the connection string cannot be read: write KEYWORD=VALUE with spaces in between, and a value with a space in single quotes",
         )
     })?;
+
     reject_misplaced_secret(&pairs)?;
     reject_address_from_env(&pairs, &env)?;
+
+    // libpq defaults to `sslmode=prefer`, and the string must mean the same as it does there.
     let has_mode = |(name, value): &(&str, String)| {
         ["ssl", "sslmode", "tls"]
             .iter()
@@ -229,15 +254,19 @@ fn from_libpq(text: &str, env: impl Fn(&str) -> Option<String>) -> Result<String
     if !pairs.iter().any(has_mode) && !has_tls_variable(env) {
         pairs.push(("sslmode", "prefer".to_owned()));
     }
+
+    // As in libpq, the last value of a repeated keyword wins.
     let mut take = |keyword: &str| {
         let last = pairs.extract_if(.., |(name, _)| *name == keyword).last();
         last.map(|(_, value)| value)
             .filter(|value| !value.is_empty())
     };
+
     let [user, password, database] = ["user", "password", "dbname"]
         .map(|keyword| take(keyword).map(|value| encode(value.as_bytes(), LOGIN_SET)));
     let host = take("host");
     let port = take("port");
+
     let is_plain = |text: &&str| {
         text.chars()
             .all(|c| c.is_alphanumeric() || "-._".contains(c))
@@ -252,6 +281,7 @@ fn from_libpq(text: &str, env: impl Fn(&str) -> Option<String>) -> Result<String
             String::new()
         }
     };
+
     let option =
         |(name, value): &(&str, String)| format!("{name}={}", encode(value.as_bytes(), OPTION_SET));
     let options: Vec<String> = pairs
@@ -260,6 +290,7 @@ fn from_libpq(text: &str, env: impl Fn(&str) -> Option<String>) -> Result<String
         .map(option)
         .collect();
     let options: Vec<&str> = options.iter().map(String::as_str).collect();
+
     let login = format_login(&user.unwrap_or_default(), password.as_deref());
     let database = database.unwrap_or_default();
     Ok(with_options(
@@ -278,6 +309,7 @@ fn reject_misplaced_secret(pairs: &[(&str, String)]) -> Result<(), Error> {
             "dbname of the connection string holds a URL or another connection string: write only that one, or dbname=DATABASE",
         ));
     }
+
     if pairs
         .windows(2)
         .any(|it| it[0].0.ends_with("password") && !is_known_option(it[1].0))
@@ -286,6 +318,7 @@ fn reject_misplaced_secret(pairs: &[(&str, String)]) -> Result<(), Error> {
             "the connection string has an unknown keyword after its password: write a password with a space in single quotes",
         ));
     }
+
     Ok(())
 }
 
@@ -300,6 +333,7 @@ fn reject_address_from_env(
             .iter()
             .any(|(name, value)| *name == keyword && !value.is_empty())
     };
+
     for (name, keyword, is_given, default) in [
         ("PGDATABASE", "dbname", has("dbname"), ""),
         (
@@ -316,6 +350,7 @@ fn reject_address_from_env(
             )));
         }
     }
+
     Ok(())
 }
 
@@ -329,6 +364,7 @@ fn libpq_pairs(mut text: &str) -> Option<Vec<(&str, String)>> {
         if keyword.is_empty() || !keyword.chars().all(|c| c.is_ascii_alphabetic() || c == '_') {
             return None;
         }
+
         let is_quoted = rest.starts_with('\'');
         let mut chars = rest[usize::from(is_quoted)..].chars();
         let mut value = String::new();
@@ -341,9 +377,11 @@ fn libpq_pairs(mut text: &str) -> Option<Vec<(&str, String)>> {
                 _ => break,
             }
         }
+
         pairs.push((keyword, value));
         text = chars.as_str().trim_start();
     }
+
     Some(pairs)
 }
 

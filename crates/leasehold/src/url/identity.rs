@@ -21,6 +21,7 @@ impl Url<'_> {
             "zookeeper" => ("zookeeper", 2181),
             _ => return literal,
         };
+
         let url = Url {
             tail: &literal[self.head.len()..],
             ..*self
@@ -28,6 +29,7 @@ impl Url<'_> {
         .split_at(None);
         let host = url.hosts();
         let mut path = url.path().to_owned();
+
         // An IPv6 address has colons inside its brackets.
         let has_port = host.rsplit(']').next().is_some_and(|end| end.contains(':'));
         let is_single = !host.is_empty() && !host.contains(',');
@@ -36,6 +38,7 @@ impl Url<'_> {
         } else {
             String::new()
         };
+
         let mut options: Vec<&str> = url.options().collect();
         if self.scheme() == Some(Scheme::Redis) {
             // The option overrides the path.
@@ -45,6 +48,7 @@ impl Url<'_> {
                 path = "/0".into();
             }
         }
+
         with_options(&format!("{scheme}://{host}{port}{path}"), &options)
     }
 
@@ -69,6 +73,7 @@ impl Url<'_> {
                 .any(|it| is_same_option(it, name))
         };
         let url = filter_options(&url, is_kept);
+
         let (head, rest) = url.split_at(if self.has_slashes() {
             self.head.len()
         } else {

@@ -43,6 +43,7 @@ impl LibpqTls {
             "ca", "cert", "channel_binding", "host", "key", "ssl", "sslaccept", "sslcert", "sslkey",
             "sslmode", "sslrootcert", "tls",
         ];
+
         if url.scheme() != Some(Scheme::Postgres) {
             return LibpqTls::default();
         }
@@ -120,6 +121,7 @@ impl LibpqTls {
             }
             _ => return Err(invalid_option("", "PGSSLMODE", &mode, SSL_MODES)),
         }
+
         self.requirements.push(variable.clone());
         Ok(Some(variable))
     }
@@ -210,6 +212,7 @@ impl LibpqTls {
         else {
             return;
         };
+
         let key = env("PGSSLKEY").or_else(|| default_file("postgresql.key", env));
         let Some(key) = key.filter(|key| is_usable(&cert, key)) else {
             self.warnings.push(format!(

@@ -202,6 +202,7 @@ impl<'a> Url<'a> {
             .options()
             .filter_map(|option| Some((parse_opt_out(option)?, option)));
         let all = options.chain(is_insecure.then_some((Verify::Nothing, "#insecure")));
+
         let required = self
             .options()
             .filter_map(parse_demand)
@@ -215,19 +216,21 @@ impl<'a> Url<'a> {
     pub(crate) fn missing_tls(&self) -> Option<&'static str> {
         let scheme = self.scheme()?;
         let name = self.scheme_name();
+
         let enables_tls = |option: &str| {
             let (name, value) = option.split_once('=').unwrap_or_default();
             let is_name = |known| is_same_option(known, name);
             let off_values = ["off", "false", "0", "disable", "disabled"];
-            (TLS_MODE_OPTIONS.into_iter().any(is_name)
-                || scheme == Scheme::MySql && (is_name("sslaccept") || is_name("require_ssl")))
-                && !off_values.contains(&&*value.to_ascii_lowercase())
+            let is_switch = TLS_MODE_OPTIONS.into_iter().any(is_name)
+                || scheme == Scheme::MySql && (is_name("sslaccept") || is_name("require_ssl"));
+            is_switch && !off_values.contains(&&*value.to_ascii_lowercase())
         };
         let is_http = |endpoint: &str| {
             percent_encoding::percent_decode_str(endpoint)
                 .decode_utf8_lossy()
                 .starts_with("http://")
         };
+
         match scheme {
             Scheme::Objects if self.option("endpoint").is_some_and(is_http) => {
                 Some("use an https:// endpoint")
@@ -259,6 +262,7 @@ impl<'a> Url<'a> {
                 "this connection is not encrypted, so {option} has no effect; {remedy}"
             ));
         }
+
         Some(match verify {
             Verify::Chain => format!(
                 "the name in the server's certificate is not verified ({option}), so any server with a certificate from the same authority can pose as this one"

@@ -148,8 +148,10 @@ fn login_end(tail: &str, known: &[&str]) -> Option<usize> {
     if let Some(at) = tail[..authority].rfind('@') {
         return Some(at);
     }
+
     let query = tail.find('?').unwrap_or(tail.len());
     let at = tail[..query].rfind('@').or_else(|| tail.find('@'))?;
+
     let is_value_of = |names: &[&str], separators: &[char]| {
         let option = tail
             .get(query + 1..at)

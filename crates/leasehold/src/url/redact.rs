@@ -30,6 +30,7 @@ impl Url<'_> {
         }
         .split_at(None);
         let host = Some(url.hosts()).filter(|host| !host.is_empty());
+
         let kind = match self.scheme() {
             Some(Scheme::Objects) => return format!("the bucket {}", url.hosts()),
             Some(Scheme::Kubernetes) => {
@@ -44,6 +45,7 @@ impl Url<'_> {
             Some(scheme) if scheme.is_redis() => "Redis",
             _ => "the store",
         };
+
         // A PostgreSQL URL may have its host in an option.
         format!(
             "{kind} at {}",
@@ -57,6 +59,7 @@ impl Url<'_> {
         if self.scheme().is_none() && !self.has_slashes() && self.scheme_name() != "simulated" {
             return (false, "…".to_owned());
         }
+
         let rest = self.without_secrets();
         // If the login is absent or has unescaped characters, any later `@` may end a password.
         let is_unambiguous =
@@ -77,6 +80,7 @@ impl Url<'_> {
                 .iter()
                 .any(|secret| name.ends_with(secret))
         };
+
         let options = self.query.iter().flat_map(|query| query.split('&'));
         with_options(
             self.address,
@@ -108,6 +112,7 @@ pub(crate) fn invalid_option(url: &str, name: &str, value: &str, expected: &str)
         || tail
             .split_once("password=")
             .is_some_and(|(_, rest)| rest.contains('&'));
+
     let length = if may_be_secret {
         0
     } else {
@@ -131,6 +136,7 @@ pub(crate) fn unknown_option(option: &str, known: &str) -> Error {
             "the URL has an invalid option name: remove any spaces, and write @ ? & of a password as %40 %3F %26",
         );
     }
+
     Error::config(format!(
         "the option {name:?} of the URL is unknown; valid ones are {known}"
     ))

@@ -68,6 +68,7 @@ impl StoreUrl {
             path: url.path().to_owned(),
             ..StoreUrl::default()
         };
+
         for option in url.options() {
             let (name, value) = option.split_once('=').unwrap_or((option, ""));
             if parse_opt_out(option).is_some() {
@@ -77,6 +78,7 @@ impl StoreUrl {
                     || is_name("sslaccept") && url.scheme() == Some(super::Scheme::MySql);
                 continue;
             }
+
             let is_sql = matches!(
                 url.scheme(),
                 Some(super::Scheme::MySql | super::Scheme::Postgres)
@@ -86,9 +88,11 @@ impl StoreUrl {
                 parsed.prefers_tls = true;
                 continue;
             }
+
             if is_legacy_dropped(option) && parse_demand(option).is_some() {
                 continue;
             }
+
             let Some(name) = supported
                 .iter()
                 .copied()
@@ -97,6 +101,7 @@ impl StoreUrl {
                 parsed.unknown.push(option.to_owned());
                 continue;
             };
+
             let value = decode(value).ok_or_else(|| invalid_option(&text, name, value, "UTF-8"))?;
             match parsed.options.get_mut(name) {
                 // This is how SQLAlchemy lists several hosts.
@@ -107,6 +112,7 @@ impl StoreUrl {
                 }
             }
         }
+
         Ok(parsed)
     }
 
@@ -132,6 +138,7 @@ impl StoreUrl {
     /// Config, for certificates that would not be used.
     pub(crate) fn wants_tls(&self, requested: bool) -> Result<bool, Error> {
         let encrypted = self.turns_tls_on()? || requested;
+
         if let Some(name) = CERT_OPTIONS
             .iter()
             .find(|name| !encrypted && self.get(name).is_some())
@@ -141,6 +148,7 @@ impl StoreUrl {
                 "the option {name} needs TLS: write {scheme}+tls://"
             )));
         }
+
         if self.client_cert().is_none()
             && ["cert", "key", "sslcert", "sslkey", "ssl-cert", "ssl-key"]
                 .iter()
@@ -150,6 +158,7 @@ impl StoreUrl {
                 "a client certificate needs both options, cert and key",
             ));
         }
+
         Ok(encrypted)
     }
 
@@ -227,6 +236,7 @@ pub(crate) fn host_and_port(text: &str) -> Option<(&str, Option<u16>)> {
     if text.parse::<Ipv6Addr>().is_ok() {
         return Some((text, None));
     }
+
     let (name, port) = match text.strip_prefix('[') {
         Some(rest) => rest.split_once(']')?,
         None => text.split_at(text.find(':').unwrap_or(text.len())),
@@ -237,6 +247,7 @@ pub(crate) fn host_and_port(text: &str) -> Option<(&str, Option<u16>)> {
         Some("") => None,
         Some(port) => Some(port.parse().ok()?),
     };
+
     let is_name = name
         .chars()
         .all(|c| c.is_alphanumeric() || "-._%:".contains(c));

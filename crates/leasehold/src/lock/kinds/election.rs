@@ -92,6 +92,7 @@ impl Election {
         let mut resigned = pin!(self.resigned.notified());
         // Registered now, so that no call of `resign` is missed.
         resigned.as_mut().enable();
+
         let leading = pin!(self.lead(work));
         match select(resigned, leading).await {
             Either::Left(_) => {
@@ -178,6 +179,7 @@ impl LeaderChanges {
             let current = driver
                 .watch(self.lock.resource(), self.last_seen.as_ref())
                 .await?;
+
             let leader = leader_of(&current).cloned();
             let previous = self.last_seen.replace(current);
             if previous.is_none_or(|previous| leader_changed(leader_of(&previous), leader.as_ref()))
@@ -192,6 +194,7 @@ fn leader_changed(before: Option<&ClaimInfo>, after: Option<&ClaimInfo>) -> bool
     let (Some(before), Some(after)) = (before, after) else {
         return before.is_some() != after.is_some();
     };
+
     before.claim != after.claim
         || (after.client_info().is_some() && before.client_info().is_none())
         || (after.token.is_some() && before.token.is_none())

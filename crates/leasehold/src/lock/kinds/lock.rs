@@ -80,6 +80,7 @@ impl Lock {
                 .with_engine(capabilities.name)
                 .with_resource(&resource));
         }
+
         let spec = PreparedLock::new(session.default_spec(resource, permits));
         let session = Arc::clone(session);
         Ok(Lock {
@@ -293,6 +294,7 @@ impl Lock {
             let message = format!("{permits} permits cannot be acquired: the lock has {capacity}");
             return Err(Error::config(message).with_resource(self.resource()));
         }
+
         if let Some(length) = self.spec.label.as_deref().map(str::len)
             && length > MAX_LABEL_BYTES
         {
@@ -300,6 +302,7 @@ impl Lock {
                 format!("the label must be at most {MAX_LABEL_BYTES} bytes, got {length}");
             return Err(Error::config(message).with_resource(self.resource()));
         }
+
         Ok(self
             .session
             .acquire(&self.spec, self.owner, limit)

@@ -67,6 +67,7 @@ impl LockSet {
     pub fn new(locks: impl IntoIterator<Item = Lock>) -> Result<LockSet, Error> {
         let mut locks: Vec<Lock> = locks.into_iter().collect();
         locks.sort_by(|one, other| one.resource().cmp(other.resource()));
+
         let conflicts = |pair: &&[Lock]| {
             pair[0].resource() == pair[1].resource()
                 && pair[0].permit_request() != pair[1].permit_request()
@@ -75,10 +76,12 @@ impl LockSet {
             let message = "a lock set contains this name twice, with different permits";
             return Err(Error::config(message).with_resource(pair[0].resource()));
         }
+
         locks.dedup_by(|one, other| one.resource() == other.resource());
         if locks.is_empty() {
             return Err(Error::config("a lock set needs at least one name"));
         }
+
         Ok(LockSet { locks })
     }
 
@@ -157,6 +160,7 @@ impl LockSet {
                 guards.extend(detached.make_guard(lock.spec().clone(), resumed).await?);
             }
         }
+
         Ok((!guards.is_empty()).then_some(GuardSet { guards }))
     }
 
@@ -165,14 +169,18 @@ impl LockSet {
         let mut partial = PartialLockSet {
             guards: Vec::with_capacity(self.locks.len()),
         };
+
         let (first, others) = self.locks.split_first().expect("a lock set is never empty");
         let Some(guard) = first.acquire_with(limit()).await? else {
             return Ok(None);
         };
         partial.guards.push(guard);
+
         if !others.is_empty() && !Box::pin(partial.acquire_rest(others, limit)).await? {
             return Ok(None);
         }
+
+        // An earlier lease may have expired just as the last lock was granted.
         partial
             .guards
             .iter()
@@ -205,6 +213,7 @@ impl PartialLockSet {
         for lock in locks {
             let last = self.guards.last().expect("the first lock is held").clone();
             hold_ends.push(async move { last.wait_for_end().await });
+
             match select(
                 pin!(lock.acquire_with(limit())),
                 hold_ends.select_next_some(),
@@ -218,6 +227,7 @@ impl PartialLockSet {
                 Either::Right((error, _)) => return Err(error),
             }
         }
+
         Ok(true)
     }
 }
@@ -271,8 +281,11 @@ impl GuardSet {
         #[cfg(feature = "tracing")]
         let work = tracing::Instrument::instrument(work, self.guards[0].span());
         let work = pin!(work);
+
         let mut hold_ends: FuturesUnordered<_> =
             self.guards.iter().map(Guard::wait_for_end).collect();
+
+        // As in `Guard::run`, the end of a hold is polled before the work.
         match select(hold_ends.select_next_some(), work).await {
             Either::Left((error, _)) => Err(error),
             Either::Right((output, _)) => self.check(Duration::ZERO).map(|()| output),

@@ -87,6 +87,7 @@ impl Http {
             write_limit_until: Instant::from_nanos(0),
             is_minio: false,
         };
+
         Ok(Http {
             runtime: runtime.clone(),
             state: Mutex::new(state),
@@ -143,12 +144,14 @@ impl Http {
     pub(crate) fn on_response(&self, status: StatusCode, headers: &HeaderMap) {
         let now = self.runtime.now();
         let mut state = self.state.locked();
+
         if let Some(date) =
             header_text(headers, &DATE).and_then(|date| DateTime::parse_from_rfc2822(date).ok())
         {
             state.last_date = Some((date.timestamp(), now));
         }
         state.is_minio |= header_text(headers, &SERVER).is_some_and(|it| it.starts_with("MinIO"));
+
         if is_throttled(status)
             && let Some(seconds) =
                 header_text(headers, &RETRY_AFTER).and_then(|value| value.parse().ok())
@@ -177,6 +180,7 @@ impl Http {
         let http_error =
             dial::causes(error).find_map(|cause| cause.downcast_ref::<reqwest::Error>());
         let is_connect = http_error.is_some_and(reqwest::Error::is_connect);
+
         if tls::is_rejection(error, is_connect) {
             let remedies = self.state.locked().route.remedies;
             let tls_error = tls::rejection_error(remedies, address, error);
@@ -187,11 +191,14 @@ impl Http {
                 tls_error
             };
         }
+
+        // Once connected, the server may have executed the request.
         if !is_connect {
             let cause = dial::root_cause(error);
             let lost = Error::unavailable(format!("the connection to {address} was lost"));
             return lost.caused_by(cause).with_unknown_outcome();
         }
+
         let cause = match dial::root_cause(error) {
             _ if http_error.is_some_and(reqwest::Error::is_timeout) => {
                 io::ErrorKind::TimedOut.into()
@@ -226,6 +233,7 @@ impl Http {
         else {
             return wall;
         };
+
         let elapsed =
             u64::try_from(self.runtime.now().since(received).as_micros()).unwrap_or(u64::MAX);
         let earliest = date.saturating_mul(1_000_000).saturating_add(elapsed);
@@ -331,6 +339,7 @@ where
         }
         result.unwrap_or_else(timed_out)
     });
+
     task.await
         .unwrap_or_else(|| Err(Error::unavailable("the client was closed")))
 }

@@ -38,6 +38,7 @@ impl HttpPool {
         if let Some(pool) = SimulatedPool::new() {
             return Ok(HttpPool::Simulated(pool));
         }
+
         let unusable =
             |error| Error::config("the settings for HTTP cannot be used").caused_by(error);
         let builder = Client::builder();
@@ -48,6 +49,7 @@ impl HttpPool {
             (None, None) if route.is_local => builder.no_proxy(),
             (None, None) => builder,
         };
+
         #[cfg(target_os = "linux")]
         let builder = builder.tcp_user_timeout(dial::RETRANSMISSION_TIMEOUT);
         let client = builder
@@ -98,6 +100,7 @@ impl HttpPool {
                 let response =
                     pool.send(to_simulated(request.method(), url, request.headers(), body));
                 let response = response.await?;
+
                 let body = response
                     .stream
                     .map_or_else(|| response.body.into(), stream_body);

@@ -77,6 +77,7 @@ impl<'a> X509<'a> {
         let max = self
             .constraints()
             .and_then(|constraints| constraints.path_len_constraint);
+
         self.is_ca()
             && !self
                 .parsed

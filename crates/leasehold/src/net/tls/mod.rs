@@ -63,6 +63,7 @@ pub(crate) fn client_config(
     let Some((certificate, key)) = identity else {
         return client_config_from_pem(verifier, None);
     };
+
     let texts = (
         read_file("certificates", certificate)?,
         read_file("private key", key)?,
@@ -98,13 +99,16 @@ pub(crate) fn client_config_from_pem(
     let builder = builder
         .dangerous()
         .with_custom_certificate_verifier(verifier);
+
     let Some((certificate, key)) = identity else {
         return Ok(Arc::new(builder.with_no_client_auth()));
     };
+
     let chain = parse_certs(certificate)?;
     let key = PrivateKeyDer::from_pem_slice(key.text).map_err(|error| {
         Error::config(format!("the private key in {} cannot be read", key.origin)).caused_by(error)
     })?;
+
     let mismatch = |error: rustls::Error| {
         Error::config(format!(
             "the certificate in {} does not match its key",
@@ -116,12 +120,14 @@ pub(crate) fn client_config_from_pem(
         .key_provider
         .load_private_key(key)
         .map_err(mismatch)?;
+
     // WebPKI cannot parse a version 1 certificate, so only the server can check it.
     let is_v1 = X509::parse(&chain[0]).is_some_and(|certificate| certificate.is_v1());
     let certified = CertifiedKey::new(chain, key);
     if !is_v1 {
         certified.keys_match().map_err(mismatch)?;
     }
+
     Ok(Arc::new(builder.with_client_cert_resolver(Arc::new(
         SingleCertAndKey::from(certified),
     ))))
@@ -139,6 +145,7 @@ pub(crate) fn build_verifier(
     let from_pem =
         |pem: Pem<'_>| CertificateVerifier::from_file(parse_certs(pem)?, pem.origin, verify);
     let empty = || CertificateVerifier::new(RootCertStore::empty(), verify);
+
     let mut verifier = match roots {
         _ if verify == Verify::Nothing => empty(),
         Roots::System => CertificateVerifier::new(system_root_store()?, verify),
@@ -162,6 +169,7 @@ pub(crate) fn build_verifier(
         }
         Roots::Text(pem) => from_pem(pem)?,
     };
+
     verifier.name = name;
     Ok(Arc::new(verifier))
 }
@@ -182,6 +190,7 @@ pub(crate) fn handshake_error(
         // This is how the handshake reports an untrusted certificate.
         return Some(rejection_error(&Remedies::IN_URL, address, error));
     }
+
     // A proxy whose server restarts does the same, so waiting may help.
     Some(Error::unavailable(format!(
         "{address} closed the connection during the TLS handshake: if that port does not use TLS, write {plain_scheme}"
@@ -239,6 +248,7 @@ pub(crate) fn rejection_error(
         host,
         client,
     } = remedies;
+
     let reason = match rustls_cause(cause) {
         Some(rustls::Error::InvalidCertificate(invalid)) => match invalid {
             NotValidForName | NotValidForNameContext { .. } => format!(
@@ -254,6 +264,7 @@ pub(crate) fn rejection_error(
         }
         _ => "it does not speak TLS there".to_owned(),
     };
+
     let error = Error::config(format!("no TLS with {address}: {reason}"));
     // For these errors, rustls prints only Rust type names.
     if is_unsupported_cert(cause) {
@@ -301,6 +312,7 @@ fn parse_certs(Pem { text, origin }: Pem<'_>) -> Result<Vec<CertificateDer<'stat
     let certs = certs.map_err(|error| {
         Error::config(format!("the certificates in {origin} cannot be read")).caused_by(error)
     })?;
+
     if certs.is_empty() {
         return Err(Error::config(format!(
             "there is no certificate in {origin}"
@@ -341,6 +353,7 @@ fn system_root_store() -> Result<RootCertStore, Error> {
     // A root that cannot be parsed is not trusted.
     let (added, _) =
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+
     if added == 0 {
         return Err(Error::config(
             "this system has no trusted certificates; name a CA file with ?ca=",

@@ -87,6 +87,7 @@ impl CertificateVerifier {
         let Some(certificate) = X509::parse(cert).filter(|cert| cert.is_valid_at(now)) else {
             return false;
         };
+
         if self.trusted.iter().any(|trusted| trusted[..] == cert[..]) {
             return true;
         }
@@ -107,6 +108,7 @@ impl CertificateVerifier {
                 .filter_map(|trusted| X509::parse(trusted));
             trusted.any(|root| self.has_issued(&root, last, count))
         };
+
         let mut last = certificate;
         let mut count = 0;
         // A server sends each certificate before that of its issuer.
@@ -116,9 +118,10 @@ impl CertificateVerifier {
             }
             if next.is_valid_at(now) && self.has_issued(&next, &last, count) {
                 last = next;
-                count = count + 1;
+                count += 1;
             }
         }
+
         is_signed(&last, count)
     }
 
@@ -140,6 +143,7 @@ impl CertificateVerifier {
         let certificate = X509::parse(cert).filter(X509::is_v1)?;
         let mut schemes = self.algorithms.mapping.iter();
         let (_, algorithms) = schemes.find(|(scheme, _)| *scheme == dss.scheme)?;
+
         let mut algorithms = algorithms.iter();
         let is_valid = algorithms
             .any(|algorithm| certificate.verify_signature(message, dss.signature(), *algorithm));
@@ -159,6 +163,7 @@ impl ServerCertVerifier for CertificateVerifier {
         if self.verify == Verify::Nothing {
             return Ok(ServerCertVerified::assertion());
         }
+
         let verified = ParsedCertificate::try_from(cert).and_then(|parsed| {
             let roots = &self.authorities;
             let algorithms = self.algorithms.all;
@@ -175,6 +180,7 @@ impl ServerCertVerifier for CertificateVerifier {
         {
             return Err(error);
         }
+
         let host = self.name.as_ref().unwrap_or(host);
         if self.verify == Verify::All && self.trusted.is_empty() {
             // With the system's roots, only subject alternative names count.
@@ -183,6 +189,7 @@ impl ServerCertVerifier for CertificateVerifier {
         if self.verify == Verify::Chain || matches_host(cert, host) {
             return Ok(ServerCertVerified::assertion());
         }
+
         Err(CertificateError::NotValidForName.into())
     }
 

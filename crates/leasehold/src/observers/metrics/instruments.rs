@@ -54,6 +54,7 @@ impl Instruments {
     pub(super) fn register(recorder: &dyn Recorder, group: Option<&SharedString>) -> Instruments {
         let scope = MetricScope { recorder, group };
         let success_ratio = scope.gauge("leasehold_success_ratio", Unit::Count, SUCCESS_HELP);
+
         Instruments {
             attempts: scope.counter("leasehold_attempts_total", "Attempts to acquire"),
             grants: scope.counter("leasehold_grants_total", "Attempts that were granted"),
@@ -179,7 +180,8 @@ impl Instruments {
         self.waiting.decrement(1.0);
         self.failures.get(cause).increment(1);
         self.acquire_failed.get(cause).record(elapsed);
-        // After a late grant, another attempt follows and is counted instead.
+
+        // The ratio is defined without grants that came too late: see `SUCCESS_HELP`.
         if cause != "spent" {
             self.success_ratio.add_failure();
         }

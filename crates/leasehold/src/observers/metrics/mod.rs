@@ -108,6 +108,7 @@ impl Metrics {
         let found = groups.get(&group).cloned();
         let full = groups.len() >= MAX_GROUPS - 1;
         drop(groups);
+
         found.unwrap_or_else(|| {
             self.add_group(if full {
                 SharedString::const_str(OVERFLOW_GROUP)
@@ -145,6 +146,7 @@ impl Observer for Metrics {
         if let EventKind::ServerFailed(server) = event.kind() {
             return self.with_recorder(|recorder| count_server_failure(recorder, server));
         }
+
         match &self.group_of {
             None => self.ungrouped().record(event),
             Some(group) => self.for_group(group(&event.resource)).record(event),

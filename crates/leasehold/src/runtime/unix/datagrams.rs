@@ -59,10 +59,12 @@ impl SocketDir {
         remove(&self.directory, name);
         let socket = UnixDatagram::bind(&address)?;
         socket.set_nonblocking(true)?;
+
         // The mode of the directory decides which users can send. So a client that runs as root
         // gets messages from the owner of the database. If this call fails, waiters poll once per
         // heartbeat.
         fs::set_permissions(&address, Permissions::from_mode(0o666)).ok();
+
         let name = SocketName {
             directory: Arc::clone(&self.directory),
             name: name.into(),
@@ -102,6 +104,7 @@ impl DatagramReceiver {
         let Ok(socket) = tokio::net::UnixDatagram::from_std(self.0) else {
             return;
         };
+
         let mut buffer = [0; MAX_MESSAGE_BYTES];
         loop {
             if let Ok(bytes) = socket.recv(&mut buffer).await {

@@ -145,6 +145,7 @@ fn chown_to_parent_owner(file: impl AsFd, path: &Path) {
     let Some(Ok(owner)) = path.parent().map(fs::metadata) else {
         return;
     };
+
     if geteuid().is_root() && owner.uid() != 0 {
         let user = Uid::from_raw(owner.uid());
         let group = Gid::from_raw(owner.gid());
@@ -160,6 +161,7 @@ pub(crate) fn make_private(directory: &Path) -> io::Result<bool> {
     if !metadata.is_dir() || !(euid.is_root() || metadata.uid() == euid.as_raw()) {
         return Ok(false);
     }
+
     if metadata.mode() & 0o077 != 0 {
         fs::set_permissions(directory, Permissions::from_mode(0o700))?;
     }

@@ -46,6 +46,7 @@ impl Alarm {
             tv_sec: 0,
             tv_nsec: 0,
         };
+
         timerfd_settime(
             &self.timer,
             TimerfdTimerFlags::ABSTIME,

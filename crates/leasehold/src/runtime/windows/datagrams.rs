@@ -50,6 +50,7 @@ impl SocketDir {
         let Some((port, secret)) = content.split_first_chunk() else {
             return;
         };
+
         let address = (Ipv4Addr::LOCALHOST, u16::from_be_bytes(*port));
         self.send_socket
             .send_to(&[secret, message].concat(), address)
@@ -61,6 +62,7 @@ impl SocketDir {
         let mut secret = SocketSecret::default();
         let path = self.path.join(name);
         getrandom::fill(&mut secret).expect("the operating system has a random source");
+
         let mut options = File::options();
         options
             .write(true)
@@ -69,6 +71,7 @@ impl SocketDir {
             .custom_flags(FILE_FLAG_DELETE_ON_CLOSE);
         let mut file = options.open(path)?;
         file.write_all(&[&socket.local_addr()?.port().to_be_bytes()[..], &secret].concat())?;
+
         Ok((
             SocketName { _file: file },
             DatagramReceiver { socket, secret },
@@ -85,6 +88,7 @@ impl DatagramReceiver {
         let Ok(socket) = tokio::net::UdpSocket::from_std(self.socket) else {
             return;
         };
+
         let mut buffer = [0; MAX_MESSAGE_BYTES];
         loop {
             let Ok(bytes) = socket.recv(&mut buffer).await else {

@@ -24,10 +24,12 @@ pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
     if drive_of(directory).is_none() {
         return Ok(share());
     }
+
     // A link may lead to a share.
     let Some(drive) = drive_of(&canonical(directory)?) else {
         return Ok(share());
     };
+
     let root = to_wide(Path::new(&drive));
     // SAFETY: the string is null-terminated.
     Ok(match unsafe { GetDriveTypeW(root.as_ptr()) } {
@@ -66,11 +68,13 @@ pub(crate) fn file_info(path: &Path) -> io::Result<FileInfo> {
         .access_mode(0)
         .custom_flags(FILE_FLAG_BACKUP_SEMANTICS)
         .open(path)?;
+
     let mut info = BY_HANDLE_FILE_INFORMATION::default();
     // SAFETY: the handle is open, and the call writes this structure.
     if unsafe { GetFileInformationByHandle(file.as_raw_handle(), &mut info) } == 0 {
         return Err(io::Error::last_os_error());
     }
+
     let to_u64 = |high: u32, low: u32| u64::from(high) << 32 | u64::from(low);
     Ok(FileInfo {
         id: (
@@ -89,6 +93,7 @@ pub(crate) fn free_space(path: &Path) -> io::Result<FreeSpace> {
     if unsafe { GetDiskFreeSpaceExW(directory.as_ptr(), &mut bytes, null_mut(), null_mut()) } == 0 {
         return Err(io::Error::last_os_error());
     }
+
     Ok(FreeSpace {
         bytes,
         files: None,

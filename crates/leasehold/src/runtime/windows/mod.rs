@@ -23,6 +23,7 @@ pub(super) fn now() -> Instant {
         unsafe { QueryPerformanceFrequency(&mut frequency) };
         frequency
     });
+
     let mut ticks = 0;
     // SAFETY: as above.
     unsafe { QueryPerformanceCounter(&mut ticks) };
@@ -43,6 +44,7 @@ pub(crate) fn boot_id() -> io::Result<String> {
     if unsafe { NtQuerySystemInformation(SystemTimeOfDayInformation, buffer, size, &mut 0) } < 0 {
         return Err(io::ErrorKind::Unsupported.into());
     }
+
     // Setting the wall clock shifts the boot time and its bias by the same amount.
     let [boot_time, _, _, _, bias, _] = fields;
     Ok(format!("windows/{}", boot_time.wrapping_sub(bias)))
