@@ -26,6 +26,8 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     let argv: Vec<OsString> = std::env::args_os().collect();
+
+    // clap does not know the hidden subcommands, so they are handled first.
     if argv.get(1).is_some_and(|arg| arg == keeper::SUBCOMMAND) {
         return keeper::main(&argv[2..]);
     }
@@ -38,11 +40,13 @@ fn main() -> ExitCode {
     if let Some(code) = commands::bench::run_hidden(&argv) {
         return code;
     }
+
     match args::Cli::try_parse_from(&argv) {
         Ok(cli) => {
             for warning in args::names::name_warnings(&cli.command, &argv) {
                 stderr::print_message(format_args!("warning: {warning}"));
             }
+
             commands::execute(cli.command).exit()
         }
         // Help and version are requested output, not errors.
@@ -55,11 +59,13 @@ fn main() -> ExitCode {
                 Some(hint) => stderr::print_message(hint),
                 None => drop(error.print()),
             }
+
             if argv.get(1).is_some_and(|arg| arg == "acquire")
                 && !argv.iter().any(|arg| arg == "--json")
             {
                 let _ = commands::acquire::fail_eval(exit::USAGE);
             }
+
             exit::USAGE.into()
         }
     }

@@ -36,6 +36,7 @@ pub fn watch(args: Watch) -> Result<Code, Fault> {
             result = print_changes(&args, &client) => result,
             never = report_outages(&args, &store, &client) => never,
         };
+
         disconnect(client).await;
         result
     })
@@ -81,6 +82,7 @@ async fn report_outages<T>(args: &Watch, store: &Store, client: &Client) -> T {
 /// Returns the next holder, waiting up to [`METADATA_DELAY`] for its client info and token.
 async fn next_holder(changes: &mut LeaderChanges) -> Result<Option<ClaimInfo>, Error> {
     let mut holder = changes.next().await?;
+
     let lacks_metadata = |holder: &ClaimInfo| {
         holder.foreign.is_none() && (holder.client_info().is_none() || holder.token.is_none())
     };
@@ -90,6 +92,7 @@ async fn next_holder(changes: &mut LeaderChanges) -> Result<Option<ClaimInfo>, E
         }
         Ok::<(), Error>(())
     };
+
     // Metadata that arrives later is reported as a separate change.
     timeout(METADATA_DELAY, await_metadata)
         .await
@@ -107,6 +110,7 @@ fn format_change(args: &Watch, holder: Option<&ClaimInfo>) -> String {
         };
         return serde_json::to_string(&change).expect("strings and numbers serialize") + "\n";
     }
+
     let token = holder.and_then(|holder| holder.token);
     let token = token.map_or(String::new(), |token| format!("  token {token}"));
     format!(

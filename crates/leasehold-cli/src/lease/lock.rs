@@ -43,11 +43,11 @@ impl Observer for CapacityWarning {
             return;
         };
 
-        if !self
+        let is_first_report = self
             .reported
             .lock()
-            .is_ok_and(|mut reported| reported.insert(event.resource.clone()))
-        {
+            .is_ok_and(|mut reported| reported.insert(event.resource.clone()));
+        if !is_first_report {
             return;
         }
 

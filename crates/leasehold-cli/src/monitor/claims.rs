@@ -76,9 +76,13 @@ impl TrackedClaim {
         previous: Option<TrackedClaim>,
     ) -> TrackedClaim {
         let left = info.lease_left.unwrap_or_default();
+
+        // The store read the lease at some time during the poll, which gives an upper and a lower
+        // bound of its end.
         let lease_end = info.lease_left.map(|left| time.received + left);
         let valid_until = info.lease_left.map(|left| time.requested + left);
         let began = time.received.saturating_sub(info.since.unwrap_or_default());
+
         let Some(mut claim) = previous else {
             return TrackedClaim {
                 info: info.clone(),
@@ -91,15 +95,19 @@ impl TrackedClaim {
                 last_seen: time.received,
             };
         };
+
         // Some stores report a token and a client a moment after the hold, so known ones are kept.
         claim.info.token = info.token.or(claim.info.token);
         if claim.info.client_info().is_none() {
             claim.info.about.clone_from(&info.about);
         }
+
         claim.info.permits = info.permits;
         claim.info.since = info.since;
         claim.info.lease_left = info.lease_left;
         claim.info.state = info.state;
+
+        // Times that differ only by the jitter of the polls keep their earlier values.
         if info.since.is_some() && began > claim.began + MAX_POLL_JITTER {
             claim.began = began;
         }
@@ -107,6 +115,7 @@ impl TrackedClaim {
             claim.was_renewed |= valid_until > claim.lease_end;
             claim.lease_end = lease_end;
         }
+
         claim.valid_until = valid_until;
         claim.max_lease = claim.max_lease.max(left);
         claim.last_seen = time.received;
@@ -132,6 +141,7 @@ impl TrackedClaim {
         let end = cooldown
             .lease_left
             .map(|left| interval.time.received + left);
+
         // On Redis, a lease includes its lock delay, so an expiry does not move the reported end.
         // Nor does a release with a `min_hold` that is as long as the TTL.
         let has_same_end = self.info.state != ClaimState::Cooldown && is_near(self.lease_end, end);

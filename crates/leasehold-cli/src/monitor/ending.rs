@@ -120,12 +120,14 @@ impl Ending {
         } else {
             ClaimEnd::Lost
         };
+
         let may_have_expired = hold
             .valid_until
             .is_some_and(|end| end <= window.time.received);
         let outage = window
             .recovered_at
             .filter(|&at| hold.began < at && hold.last_seen < at + MAX_RELEASE_DELAY);
+
         match (hold.info.state, window.data_loss) {
             (ClaimState::Cooldown, _) => ClaimEnd::Released.into(),
             (ClaimState::Unreachable, _) => ClaimEnd::Unknown.due_to(EndCause::Outage),

@@ -27,6 +27,7 @@ impl Filter<'_> {
         if let Some(pattern) = self.pattern {
             return glob_match(pattern, name);
         }
+
         let contains = |text: &str| text.to_lowercase().contains(&self.text);
         self.text.is_empty()
             || contains(name)
@@ -38,10 +39,12 @@ impl Filter<'_> {
 pub fn glob_match(pattern: &str, name: &str) -> bool {
     let pattern: Vec<char> = pattern.chars().collect();
     let name: Vec<char> = name.chars().collect();
+
     let mut pat_pos = 0;
     let mut name_pos = 0;
     // The last star, and where its match ends. Only this star ever needs backtracking.
     let mut star = None;
+
     while name_pos < name.len() {
         match pattern.get(pat_pos) {
             Some('*') => {
@@ -49,8 +52,8 @@ pub fn glob_match(pattern: &str, name: &str) -> bool {
                 pat_pos += 1;
             }
             Some(&next) if next == '?' || next == name[name_pos] => {
-                pat_pos = pat_pos + 1;
-                name_pos = name_pos + 1;
+                pat_pos += 1;
+                name_pos += 1;
             }
             _ => match star {
                 Some((star_pos, from)) => {
@@ -62,6 +65,7 @@ pub fn glob_match(pattern: &str, name: &str) -> bool {
             },
         }
     }
+
     pattern[pat_pos..].iter().all(|&rest| rest == '*')
 }
 

@@ -50,7 +50,7 @@ impl LockTracker {
         self.polled_holds.max(self.reported.holds)
     }
 
-    /// Returns true if this lock was inspected individually after the poll at `when` was sent.
+    /// Returns true if this lock was inspected individually after the poll at `time` was sent.
     pub(super) fn is_newer_than(&self, time: PollTime) -> bool {
         self.inspected_at
             .is_some_and(|inspected_at| inspected_at > time.requested)
@@ -73,6 +73,7 @@ impl LockTracker {
         let resource = &lock.resource;
         let time = window.time;
         self.permits = lock.permits;
+
         let mut old = std::mem::take(&mut self.holds);
         let mut changed = 0;
         for holder in &lock.holders {
@@ -85,6 +86,7 @@ impl LockTracker {
                 other => (None, other),
             };
             changed += u32::from(same.is_none());
+
             let ending = match holder.state {
                 ClaimState::Revoked => Some(ClaimEnd::Revoked.into()),
                 ClaimState::Cooldown => same
@@ -94,32 +96,41 @@ impl LockTracker {
             };
             let mut hold = TrackedClaim::new(time, holder, same);
             hold.ending = hold.ending.or(ending);
+
             if let Some(wait) = self.waits.iter().find(|wait| wait.same_claim(holder)) {
                 // Some stores first report the start of the wait, and correct it a moment later.
                 hold.began = hold.began.max(wait.last_seen);
             }
+
             if let Some(earlier) = earlier {
                 // The claim handed the lock off within its client, or acquired it again.
                 hold.continue_from(&earlier);
                 let released = ClaimEnd::Released.into();
                 ended.push(earlier.into_ended(resource, ClaimRole::Holds, hold.began, released));
             }
+
             self.holds.push(hold);
         }
+
+        // The loop above has removed each hold that is still listed, so the rest have ended.
         for hold in old {
             let ending = Ending::determine(&hold, window);
             self.losses += u32::from(ending.end.is_loss());
+
             let expiry = hold.lease_end.filter(|_| ending.end == ClaimEnd::Lost);
             let at = self
                 .end_time(&hold, time)
                 .min(expiry.unwrap_or(Duration::MAX));
             ended.push(hold.into_ended(resource, ClaimRole::Holds, at, ending));
         }
+
+        // This comes after the holds, which show whether a wait has ended with a grant.
         self.update_waiters(time, lock, ended);
         self.idle_since = match lock.holders.is_empty() && !lock.waiters.is_empty() {
             true => self.idle_since.or(Some(time.received)),
             false => None,
         };
+
         changed
     }
 
@@ -133,6 +144,7 @@ impl LockTracker {
             let known = old.remove(&waiter.claim);
             self.waits.push(TrackedClaim::new(time, waiter, known));
         }
+
         for wait in old.into_values() {
             let grant = self
                 .holds

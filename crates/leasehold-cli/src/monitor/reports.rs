@@ -43,6 +43,7 @@ impl ClientReports {
         if report.at_ms <= self.last.at_ms {
             return 0;
         }
+
         let mut per_lock = Vec::new();
         let zero = LockUsage::default();
         for new in &report.locks {
@@ -52,6 +53,7 @@ impl ClientReports {
             let (Ok(resource), 1..) = (ResourceName::new(&new.name), holds) else {
                 continue;
             };
+
             let lock = locks.entry(resource.clone()).or_default();
             let add = |sum: u64, new: u64, old| sum.saturating_add(new.saturating_sub(old));
             lock.reported.holds = lock.reported.holds.saturating_add(holds);
@@ -60,10 +62,12 @@ impl ClientReports {
             lock.last_seen = now;
             per_lock.push((resource, holds));
         }
+
         let lock_sum = per_lock
             .iter()
             .fold(0_u64, |sum, (_, holds)| sum.saturating_add(*holds));
         let holds = report.holds.saturating_sub(self.last.holds).max(lock_sum);
+
         // The earlier poll would have shown older holds, so the client was idle until then.
         let active_ms = (now.saturating_sub(before) + IDLE_TIMEOUT).as_millis() as u64;
         let from_ms = self.last.at_ms.max(report.at_ms.saturating_sub(active_ms));
@@ -73,6 +77,7 @@ impl ClientReports {
             holds,
             locks: per_lock,
         });
+
         self.last = report.clone();
         self.seen = now;
         holds
@@ -84,6 +89,7 @@ impl ClientReports {
             Duration::from_millis(self.last.at_ms) + now.saturating_sub(self.seen + IDLE_TIMEOUT);
         let start_ms = end.saturating_sub(period).as_millis() as u64;
         self.deltas.retain(|step| step.to_ms > start_ms);
+
         let mut total = 0.0;
         for ReportDelta {
             from_ms,
@@ -92,12 +98,14 @@ impl ClientReports {
             locks: per_lock,
         } in &self.deltas
         {
+            // For a delta that began before the period, the holds are assumed to be evenly spread.
             let fraction = (to_ms - start_ms.max(*from_ms)) as f64 / (to_ms - from_ms) as f64;
             total += *holds as f64 * fraction;
             for (resource, holds) in per_lock {
                 locks.entry(resource.clone()).or_default().recent_holds += *holds as f64 * fraction;
             }
         }
+
         total
     }
 }

@@ -71,6 +71,7 @@ pub async fn wait_for_next_poll(client: Option<&Client>, delay: Duration) {
     let Some(client) = client else {
         return sleep(delay).await;
     };
+
     let probe_until_failure = async {
         loop {
             sleep(PROBE_INTERVAL).await;
@@ -95,6 +96,7 @@ pub async fn poll_store(
     loop {
         let start = clock();
         client.inspect(PROBE_NAME).await?;
+
         let requested = clock();
         let mut listing = pin!(client.snapshot());
         let result = loop {
@@ -107,12 +109,13 @@ pub async fn poll_store(
             requested,
             received: clock(),
         };
+
         // A long listing may time out on a healthy store, so the next probe decides.
         let is_slow = time.received - requested > SLOW_LISTING_DELAY;
-        if !result
+        let should_retry = result
             .as_ref()
-            .is_err_and(|error| is_slow && error.kind() == ErrorKind::Unavailable)
-        {
+            .is_err_and(|error| is_slow && error.kind() == ErrorKind::Unavailable);
+        if !should_retry {
             let StoreSnapshot {
                 locks,
                 notices,

@@ -55,16 +55,19 @@ impl Tracker {
         let time = snapshot.time;
         let listed = &snapshot.locks;
         let before = self.last_poll;
+
         self.apply_notices(snapshot);
         let window = PollWindow {
             data_loss: self.find_data_loss(snapshot),
             ..self.window_until(time)
         };
+
         self.window = window;
         self.last_poll = time.received;
         self.generation.clone_from(&snapshot.generation);
         let is_first = self.first_poll.is_none();
         self.first_poll.get_or_insert(time.requested);
+
         let mut changes = 0;
         let mut ended = Vec::new();
         for lock in listed {
@@ -73,30 +76,38 @@ impl Tracker {
             if state.is_newer_than(time) {
                 continue;
             }
+
             let changed = state.update(window, lock, &mut ended);
             if !is_first {
                 state.add_changes(time, changed);
                 changes += changed;
             }
         }
+
+        // A listing omits free locks, so a lock that is missing from it has lost all its claims.
         for (resource, state) in &mut self.locks {
             if state.last_seen != time.received && !state.is_free() && !state.is_newer_than(time) {
                 state.update(window, &Inspection::free(resource.clone()), &mut ended);
             }
+
             drop_expired(&mut state.changes, time.received, self.period);
             state.recent_holds = 0.0;
         }
+
         self.add_counts(time, changes, &ended);
         drop_expired(&mut self.changes, time.received, self.period);
+
         let usage = snapshot.usage.as_ref();
         let reported = usage.map_or(0.0, |usage| self.apply_reports(usage, is_first, before));
         self.update_rates(reported);
+
         self.locks
             .retain(|_, it| !it.is_free() || it.last_seen + FREE_LOCK_TTL > time.received);
         if self.locks.len() > listed.len() + MAX_FREE_LOCKS {
             self.locks
                 .retain(|_, state| state.last_seen == time.received);
         }
+
         ended
     }
 
@@ -104,11 +115,13 @@ impl Tracker {
     pub fn update_lock(&mut self, time: PollTime, lock: &Inspection) -> Vec<EndedClaim> {
         let window = self.window_until(time);
         let mut ended = Vec::new();
+
         let state = self.locks.entry(lock.resource.clone()).or_default();
         let changes = state.update(window, lock, &mut ended);
         state.add_changes(time, changes);
         state.inspected_at = Some(time.received);
         state.last_seen = state.last_seen.max(time.requested);
+
         self.add_counts(time, changes, &ended);
         ended
     }
@@ -178,6 +191,7 @@ impl Tracker {
         if std::mem::take(&mut self.is_down) {
             self.window.recovered_at = Some(time.received);
         }
+
         let is_busy = self.changes.iter().map(|(_, count)| count).sum::<u32>() > BUSY_THRESHOLD;
         PollWindow {
             time,
@@ -192,6 +206,7 @@ impl Tracker {
             .notices
             .iter()
             .filter_map(|(notice, _)| Ending::from_notice(*notice));
+
         for (claim, ending) in found {
             let mut holds = self.locks.values_mut().flat_map(|lock| &mut lock.holds);
             if let Some(hold) = holds.find(|hold| hold.info.claim == Some(claim))
@@ -210,6 +225,7 @@ impl Tracker {
         if generations.is_some_and(|(before, now)| before == now) {
             return None;
         }
+
         // A hold that is still there proves that the data has survived.
         let has_survivor = |lock: &Inspection| {
             let holds = self
@@ -222,6 +238,7 @@ impl Tracker {
         if snapshot.locks.iter().any(has_survivor) {
             return None;
         }
+
         if let Some((before, now)) = generations {
             let is_lost = is_data_loss(before, now);
             return Some(if is_lost {
@@ -230,6 +247,9 @@ impl Tracker {
                 ClaimEnd::Unknown
             });
         }
+
+        // Without a generation, the only sign is that the long holds of several clients vanish
+        // together.
         let holds = self.locks.values().flat_map(|lock| &lock.holds);
         let long_holds = holds
             .filter(|hold| hold.ending.is_none() && hold.began + self.period <= hold.last_seen);
@@ -244,6 +264,7 @@ impl Tracker {
         let now = self.last_poll;
         let period = self.period;
         let locks = &mut self.locks;
+
         for (client, report) in &usage.clients {
             let is_old = is_first || Duration::from_millis(report.at_ms) > period;
             let start = || {
@@ -256,10 +277,12 @@ impl Tracker {
                     now,
                 )
             };
+
             let reports = self.reports.entry(*client).or_insert_with(start);
             let holds = reports.update(report, [before, now], locks);
             self.hold_counts[1] = self.hold_counts[1].saturating_add(holds);
         }
+
         self.reports
             .retain(|_, client| client.seen + period + FREE_LOCK_TTL > now);
         self.reports
@@ -277,6 +300,7 @@ impl Tracker {
             .as_secs_f64();
         let rate = |holds: f64| (holds / seconds.max(1.0) * 10.0).round() / 10.0;
         let polled = |changes: &VecDeque<(_, u32)>| changes.iter().map(|it| f64::from(it.1)).sum();
+
         for lock in self.locks.values_mut() {
             lock.rate = rate(lock.recent_holds.max(polled(&lock.changes)));
         }

@@ -95,9 +95,12 @@ impl Code {
         if self.is_interrupt {
             signals::die_of_interrupt(self.interrupts_job);
         }
+
+        // `ExitCode` takes only one byte, and a command on Windows may exit with more.
         if u8::try_from(self.number).is_err() {
             std::process::exit(self.number);
         }
+
         self.into()
     }
 

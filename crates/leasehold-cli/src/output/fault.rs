@@ -32,6 +32,7 @@ impl From<Error> for Fault {
     fn from(error: Error) -> Fault {
         // `Debug` prints the message, its causes, and any statements for an administrator.
         let mut message = format!("{error:?}");
+
         // The user did not name the locks of our own checks.
         let is_internal = |name: &str| {
             INTERNAL_PREFIXES
@@ -41,6 +42,7 @@ impl From<Error> for Fault {
         if let Some(name) = error.resource().filter(|name| is_internal(name.as_str())) {
             message = message.replace(&format!(" (resource {name:?})"), "");
         }
+
         Fault {
             code: Code::from_error(error.kind()),
             message,

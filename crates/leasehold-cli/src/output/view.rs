@@ -78,6 +78,7 @@ pub fn holder_text(lock: &Inspection) -> String {
         0 | 1 => String::new(),
         count => format!(", {count} waiting"),
     };
+
     let Some(holder) = lock.holders.first() else {
         return format!("just released{waiters}");
     };
@@ -87,6 +88,7 @@ pub fn holder_text(lock: &Inspection) -> String {
             .map_or("some time".into(), format_duration);
         return format!("in cooldown for another {left} (--min-hold or --lock-delay){waiters}");
     }
+
     let since = holder.since.map_or(String::new(), |since| {
         format!(" for {}", format_duration(since))
     });
@@ -116,13 +118,12 @@ pub fn permits_text(lock: &Inspection, infos: &[ClaimInfo]) -> String {
         .permits
         .map(u64::from)
         .filter(|capacity| *capacity != RW_LOCK_PERMITS);
-    match (
-        infos
-            .iter()
-            .filter_map(|info| info.permits.map(u64::from))
-            .sum::<u64>(),
-        capacity,
-    ) {
+
+    let total = infos
+        .iter()
+        .filter_map(|info| info.permits.map(u64::from))
+        .sum::<u64>();
+    match (total, capacity) {
         (0, _) => "-".into(),
         (RW_LOCK_PERMITS, _) => "all".into(),
         (permits, Some(capacity)) => format!("{permits}/{capacity}"),
@@ -135,6 +136,7 @@ pub fn list_table(locks: &[Inspection]) -> String {
     let with_permits = locks.iter().any(has_permits);
     let permits = if with_permits { "PERMITS" } else { "" };
     let mut rows = vec![["NAME", "HELD BY", "SINCE", "LEFT", "WAITING", permits].map(String::from)];
+
     for lock in locks {
         let [name, holder, since, left] = summary_columns(lock);
         let permits = if with_permits {
@@ -151,6 +153,7 @@ pub fn list_table(locks: &[Inspection]) -> String {
             permits,
         ]);
     }
+
     table(&rows)
 }
 
@@ -163,6 +166,7 @@ pub fn summary_columns(lock: &Inspection) -> [String; 4] {
     } else {
         String::new()
     };
+
     [
         printable(lock.resource.as_str()),
         holder.map_or("-".into(), |holder| client_text(holder) + &more),
@@ -178,9 +182,11 @@ pub fn inspect_table(lock: &Inspection) -> String {
     if lock.holders.is_empty() && lock.waiters.is_empty() {
         return format!("{}: free\n", printable(lock.resource.as_str()));
     }
+
     let with_permits = has_permits(lock);
     let permits = if with_permits { "PERMITS" } else { "" };
     let mut rows = vec![["", "WHO", "SINCE", "LEFT", "TOKEN", "CLAIM", permits].map(String::from)];
+
     let holders = lock.holders.iter().map(|info| ("holds", info));
     for (role, info) in holders.chain(lock.waiters.iter().map(|info| ("waits", info))) {
         rows.push([
@@ -197,6 +203,7 @@ pub fn inspect_table(lock: &Inspection) -> String {
             },
         ]);
     }
+
     table(&rows)
 }
 
@@ -207,6 +214,7 @@ pub fn client_text(info: &ClaimInfo) -> String {
         (None, Some(foreign)) => format!("a foreign client ({})", foreign.escape_debug()),
         (None, None) => "an unknown client".into(),
     };
+
     match info.state {
         ClaimState::Detached => text += " [detached]",
         ClaimState::Cooldown => text += " [in cooldown]",
@@ -228,6 +236,7 @@ fn process_text(client: &ClientInfo, state: ClaimState) -> String {
     } else {
         format!(" pid {}", client.pid)
     };
+
     format!(
         "{}{pid} on {}{label}",
         printable(&client.program),
@@ -243,6 +252,7 @@ fn lease_text(holder: &ClaimInfo) -> String {
     let Some(left) = holder.lease_left.map(format_duration) else {
         return "without an expiry".into();
     };
+
     match holder.state {
         _ if holder.foreign.is_some() => format!("{left} left"),
         ClaimState::Live => "renewed until it is released".into(),
@@ -270,6 +280,7 @@ pub fn table<const N: usize>(rows: &[[String; N]]) -> String {
             .unwrap_or(0)
     };
     let widths: Vec<usize> = (0..N).map(width).collect();
+
     let mut text = String::new();
     for row in rows {
         let mut line = String::new();
@@ -279,6 +290,7 @@ pub fn table<const N: usize>(rows: &[[String; N]]) -> String {
         text += line.trim_end();
         text.push('\n');
     }
+
     text
 }
 

@@ -43,6 +43,7 @@ pub fn with_client<T>(
         {
             store.warn_once(warning);
         }
+
         send(client).await
     })
 }

@@ -54,6 +54,7 @@ impl Store {
             let reason = "memory: locks nothing here, since it exists only in this process; use sqlite:PATH or redis://HOST";
             return Err(Fault::usage(reason));
         }
+
         if !options.quiet {
             store
                 .warnings
@@ -91,6 +92,7 @@ impl Store {
                 url_from_env("LEASEHOLD_URL", "use the store of this user on this host")?
             }
         };
+
         // `sqlite:` without a path means the default file.
         let url = clean_url(text.as_deref().unwrap_or("sqlite:"))?;
         let is_default_file = url.split('?').next() == Some("sqlite:");
@@ -98,6 +100,7 @@ impl Store {
             "sqlite:" => Store::default_file(options.quiet)?,
             _ => Store::from_user_url(url, options.quiet)?,
         };
+
         // Also when quiet: otherwise two holders would go unnoticed.
         if is_default_file && let Some(warning) = default_file::second_file_warning() {
             store.warn_once(&warning);
@@ -109,11 +112,13 @@ impl Store {
             .as_deref()
             .filter(|_| options.url.is_none() && has_password);
         let url_file = file.and_then(url_file::reusable_path);
+
         let warnings = text
             .iter()
             .chain(&fallback_text)
             .flat_map(|it| url_warnings(it))
             .collect();
+
         Ok(Store {
             fallback,
             url_file,
@@ -128,6 +133,7 @@ impl Store {
                 "no store: set LEASEHOLD_URL, or {HOME_VARIABLE} for a store of this user"
             ))
         })?;
+
         if !quiet {
             print_message(format_args!(
                 "using {}: a lock of this user on this host only; set LEASEHOLD_URL to share it",
@@ -144,6 +150,7 @@ impl Store {
                 "{url:?} has no scheme; did you mean {suggestion}?"
             )));
         }
+
         let full = absolute_url(&url);
         let caveat = if lacks_drive(&url) {
             Some("a path without a drive letter names a different lock file on each drive")
@@ -151,6 +158,7 @@ impl Store {
             full.as_ref()
                 .map(|_| "a relative path names a different lock file in each directory")
         };
+
         let url = full.unwrap_or(url);
         if let Some(caveat) = caveat.filter(|_| !quiet) {
             print_message(format_args!("using {}: {caveat}", Url::parse(&url).path()));
@@ -289,6 +297,7 @@ impl Store {
             let current = move || store.credentials_in(&store.current_url());
             builder = builder.credentials(move || Ok(current().ok_or("the URL has changed")?));
         }
+
         self.connect_ignoring_url_file(builder).await
     }
 
@@ -355,6 +364,7 @@ fn url_from_env(name: &str, if_unset: &str) -> Result<Option<String>, Fault> {
     let Some(value) = std::env::var_os(name) else {
         return Ok(None);
     };
+
     let value = value
         .to_str()
         .ok_or_else(|| Fault::usage(format!("{name} is not UTF-8")))?;
@@ -364,6 +374,7 @@ fn url_from_env(name: &str, if_unset: &str) -> Result<Option<String>, Fault> {
             "{name} is empty; unset it to {if_unset}"
         )));
     }
+
     Ok(Some(value.to_owned()))
 }
 
@@ -379,10 +390,12 @@ fn guess_url(text: &str) -> Option<String> {
                 .all(|c| c.is_ascii_alphanumeric() || "-.".contains(c));
         (is_host && is_number(port)).then_some(port)
     };
+
     let ports = addresses
         .split(',')
         .map(port_of)
         .collect::<Option<Vec<&str>>>()?;
+
     let scheme = match ports[..] {
         ["2379", ..] => "etcd",
         ["2181", ..] => "zookeeper",
@@ -411,6 +424,7 @@ fn absolute_url(url: &str) -> Option<String> {
     if rest.is_empty() || rest.starts_with(['/', '?', ':']) || Path::new(rest).is_absolute() {
         return None;
     }
+
     // `absolute` also removes redundant parts at the start of a path, such as `./`.
     let (relative, options) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
     let cwd = std::env::current_dir().ok()?;
@@ -461,6 +475,7 @@ fn canonical_url(url: &str) -> String {
     if parsed.scheme() != Some(Scheme::Sqlite) {
         return url.into();
     }
+
     let path = parsed.path();
     let query = parsed.query().unwrap_or_default();
     let full = fs::canonicalize(path)

@@ -38,6 +38,7 @@ impl NoticeBudget {
             self.remaining = MAX_NOTICES;
             self.refills_at = now + REFILL_INTERVAL;
         }
+
         let taken = wanted.min(self.remaining);
         self.remaining -= taken;
         taken

@@ -52,12 +52,14 @@ fn outage_message(store: &str, error: &Error) -> String {
     if text.contains("the lock must be on") || text.contains("had the lock in time") {
         return format!("{store} cannot replicate the lock, still trying: {error:?}");
     }
+
     let causes = std::iter::successors(error.source(), |error| (*error).source());
     let cause = causes
         .filter_map(|cause| cause.downcast_ref::<io::Error>())
         .last();
     // An error that a server sent has the kind `Other`.
     let network_cause = cause.filter(|cause| cause.kind() != io::ErrorKind::Other);
+
     let is_disconnected = [
         "no connection",
         "was lost",
@@ -66,10 +68,9 @@ fn outage_message(store: &str, error: &Error) -> String {
     ]
     .iter()
     .any(|phrase| text.contains(phrase));
-    match (
-        text.contains("credentials") || text.contains("the token in"),
-        network_cause,
-    ) {
+
+    let is_about_credentials = text.contains("credentials") || text.contains("the token in");
+    match (is_about_credentials, network_cause) {
         (false, Some(cause)) => format!("{store} does not answer, still trying: {cause}"),
         (false, None) if is_disconnected => {
             format!("{store} does not answer, still trying: {error:?}")

@@ -28,6 +28,7 @@ pub async fn revoke(
     immediately: bool,
 ) -> Result<RevokeOutcome, Error> {
     let holds = revoke_holds(client, name, immediately).await?;
+
     let is_foreign = holds == 0
         && client
             .inspect(name)
@@ -36,6 +37,7 @@ pub async fn revoke(
             .iter()
             .any(|holder| holder.foreign.is_some());
     let was_in_cooldown = !immediately && holds > 0 && client.reopen(name).await?;
+
     Ok(RevokeOutcome {
         holds,
         is_foreign,
@@ -52,6 +54,7 @@ pub async fn revoke_holds(client: &Client, name: &str, immediately: bool) -> Res
     let (before, holds) = join(client.inspect(name), client.revoke(name, immediately)).await;
     let holders = before.map(|lock| lock.holders).unwrap_or_default();
     let holds = holds?;
+
     let active = holders
         .iter()
         .filter(|holder| holds > 0 && holder.state != ClaimState::Cooldown);

@@ -33,6 +33,7 @@ pub fn first_url(file: &Path) -> Result<String, Fault> {
     if let Some(url) = &state.first {
         return Ok(url.clone());
     }
+
     let to_fault = |reason| Fault::usage(format!("--url-file {}: {reason}", file.display()));
     let text = read_text(file).map_err(to_fault)?;
     parse_url(&text).map_err(to_fault)?;
@@ -68,6 +69,7 @@ pub fn current_url(file: &Path, first: &str) -> String {
                 Err(reason.to_owned())
             }
         });
+
     let mut state = state();
     match result {
         Ok(url) => {
@@ -83,6 +85,7 @@ pub fn current_url(file: &Path, first: &str) -> String {
         }
         Err(_) => {}
     }
+
     state.last_good.clone().unwrap_or_else(|| first.to_owned())
 }
 
@@ -97,11 +100,13 @@ fn read_text(file: &Path) -> Result<String, String> {
     reader
         .read_until(b'\n', &mut text)
         .map_err(|error| error.to_string())?;
+
     if starts_with_keyword(&String::from_utf8_lossy(&text)) {
         reader
             .read_to_end(&mut text)
             .map_err(|error| error.to_string())?;
     }
+
     String::from_utf8(text).map_err(|_| "it is not UTF-8".to_owned())
 }
 

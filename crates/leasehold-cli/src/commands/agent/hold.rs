@@ -213,7 +213,7 @@ impl AgentHold {
         (now.since(self.last_check) > max_silence).then_some(HoldLoss::Silence)
     }
 
-    /// Releases the locks. If the store does not reply, they count as held until now, by our clock.
+    /// Releases the locks. If the store does not reply, `was_held` is true, with a warning.
     ///
     /// With `keep_on_failure`, a reservation is released only if its job is done.
     pub async fn release(self, client: &Client, ending: HoldEnd) -> ReleaseResult {
@@ -404,7 +404,8 @@ impl AgentHold {
 
 /// Abandons the holds that a client did not release, and notifies monitors.
 pub async fn abandon_all(holds: Vec<AgentHold>, client: Client) {
-    // A hold that reached its `max_hold_ms` was already reported as lost, and a kept one goes on.
+    // A hold that reached its `max_hold_ms` was already reported as lost. With `keep_on_failure`,
+    // the reservation stays for a retry, so it is not abandoned.
     let unexpired = holds
         .iter()
         .filter(|hold| now() < hold.max_hold_end && !hold.request.keep_on_failure);

@@ -51,10 +51,8 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
             }
 
             // An oversized line arrives in several pieces, and only the first is reported.
-            match (
-                std::mem::replace(&mut self.is_skipping, !is_complete),
-                is_complete,
-            ) {
+            let was_skipping = std::mem::replace(&mut self.is_skipping, !is_complete);
+            match (was_skipping, is_complete) {
                 (true, _) => {}
                 (false, true) => return Some(requests::parse(&self.line, version)),
                 (false, false) => {

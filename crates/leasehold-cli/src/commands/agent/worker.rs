@@ -185,8 +185,11 @@ impl TicketWorker {
         }
     }
 
-    /// A client that released in time has seen no error, so no retry will come for a reservation
-    /// that may last a day. Only then is the mutex acquired again if the outage outlasts it.
+    /// Retries the release of the reservation until the store recovers.
+    ///
+    /// If the mutex is lost meanwhile, it is acquired again, but only for a client that released in
+    /// time. That client saw no error, so its job is not retried, and the reservation could stay
+    /// for a day.
     async fn finish_after_outage(
         mut self,
         reservation: DetachedLocks,

@@ -220,7 +220,7 @@ impl Incidents {
         for item in self.sorted() {
             let (kept, last, omitted) = kinds.entry(item.kind).or_insert((0, item, 0));
             if *kept < MAX_PER_KIND {
-                *kept = *kept + 1;
+                *kept += 1;
                 *last = item;
                 continue;
             }

@@ -23,8 +23,10 @@ pub fn to_text(scrape: Scrape, records: &Records, max: usize, now: Duration) -> 
             &[],
             is_up.into(),
         );
+
         let help = "Duration of the store query for this scrape";
         set_gauge("leasehold_store_look_seconds", help, &[], seconds);
+
         let version = [label("version", env!("CARGO_PKG_VERSION"))];
         set_gauge(
             "leasehold_build_info",
@@ -32,6 +34,7 @@ pub fn to_text(scrape: Scrape, records: &Records, max: usize, now: Duration) -> 
             &version,
             1.0,
         );
+
         set_counter(
             "leasehold_store_hand_offs_total",
             HOLDS_HELP,
@@ -45,11 +48,13 @@ pub fn to_text(scrape: Scrape, records: &Records, max: usize, now: Duration) -> 
             records.tracker.losses,
         );
         record_endings(records);
+
         let (mut locks, age) = match (scrape.locks, records.last_poll) {
             (Ok(Some(locks)), _) => (locks, Duration::ZERO),
             (Ok(None), Some((time, _))) => (last_listing(records), now - time.requested.min(now)),
             _ => return,
         };
+
         let help = "Age of the lock metrics; above 0 if listing the locks is slow";
         set_gauge(
             "leasehold_store_listing_age_seconds",
@@ -57,11 +62,14 @@ pub fn to_text(scrape: Scrape, records: &Records, max: usize, now: Duration) -> 
             &[],
             age.as_secs_f64(),
         );
+
         record_totals(&locks, max);
         record_deadlocks(records, max);
+
         // If there are too many locks, those with waiters matter more.
         locks.sort_by_key(|lock| Reverse(lock.waiters.len()));
         locks.truncate(max);
+
         // A busy lock may be free at this moment.
         let is_busy = |it: &(_, &LockTracker)| it.1.rate >= 1.0;
         for (resource, _) in records.tracker.locks().filter(is_busy) {
@@ -69,6 +77,7 @@ pub fn to_text(scrape: Scrape, records: &Records, max: usize, now: Duration) -> 
                 locks.push(Inspection::free(resource.clone()));
             }
         }
+
         for lock in &locks {
             let labels = [label("resource", lock.resource.as_str())];
             record_lock(lock, &labels);
@@ -93,6 +102,7 @@ fn record_endings(records: &Records) {
         let matching = records.endings.iter().filter(|(ending, _)| filter(*ending));
         matching.map(|(_, count)| count).sum()
     };
+
     let help = "Lower bound of lost or revoked holds, by cause: polls miss short ones";
     for (cause, ending) in [
         ("expired", ClaimEnd::Lost.due_to(EndCause::Expired)),
@@ -110,6 +120,7 @@ fn record_endings(records: &Records) {
             lost,
         );
     }
+
     let help = "Holds that may have been released or lost";
     let unknown = count(&|ending| ending.end == ClaimEnd::Unknown);
     set_counter("leasehold_store_unknown_endings_total", help, &[], unknown);
@@ -123,6 +134,7 @@ fn record_deadlocks(records: &Records, max: usize) {
         &[],
         records.deadlocks.len() as f64,
     );
+
     for step in records.deadlocks.iter().flatten().take(max) {
         let help = "1 if the lock is in a likely deadlock";
         set_gauge(
@@ -143,6 +155,7 @@ fn record_lock_history(lock: &Inspection, labels: &[Label], records: &Records) {
         labels,
         blocked as f64,
     );
+
     let Some(tracker) = records.tracker.lock(&lock.resource) else {
         return;
     };
@@ -164,6 +177,7 @@ fn record_totals(locks: &[Inspection], max: usize) {
     let set = |metric, help, count: usize| set_gauge(metric, help, &[], count as f64);
     let holders = locks.iter().map(|lock| lock.holders.len()).sum();
     let waiters = locks.iter().map(|lock| lock.waiters.len()).sum();
+
     set(
         "leasehold_store_resources",
         "Locks in use; Redis lists them up to 1 s late",
@@ -171,6 +185,7 @@ fn record_totals(locks: &[Inspection], max: usize) {
     );
     set("leasehold_store_holders", "Holders of all locks", holders);
     set("leasehold_store_waiters", "Waiters of all locks", waiters);
+
     let help = "Locks beyond --max, which count only in the totals";
     set(
         "leasehold_store_resources_not_shown",
@@ -196,15 +211,18 @@ fn record_lock(
         "Queue length, often capped at 1000",
         waiters.len(),
     );
+
     let set_max = |metric, help, claims: &[ClaimInfo], field: fn(&ClaimInfo) -> _| {
         if let Some(longest) = claims.iter().filter_map(field).max() {
             set_gauge(metric, help, labels, Duration::as_secs_f64(&longest));
         }
     };
+
     let help = "How long the oldest holder has held the lock";
     set_max("leasehold_resource_hold_seconds", help, holders, |claim| {
         claim.since
     });
+
     let help = "Time until the holder's lease expires";
     set_max(
         "leasehold_resource_lease_left_seconds",
@@ -212,6 +230,7 @@ fn record_lock(
         holders,
         |it| it.lease_left,
     );
+
     let help = "How long the oldest waiter has waited";
     set_max("leasehold_resource_wait_seconds", help, waiters, |claim| {
         claim.since

@@ -99,6 +99,7 @@ impl<'r> Overview<'r> {
             .last_poll
             .map_or(Duration::ZERO, |(time, _)| time.received);
         let sorted = records.incidents.sorted();
+
         let cutoff = millis(now.saturating_sub(LOSS_BADGE_TTL));
         let mut worst: HashMap<&str, IncidentKind> = HashMap::new();
         let has_badge = |it: &&&Incident| it.is_now || it.kind.is_instant() && it.to > cutoff;
@@ -109,8 +110,10 @@ impl<'r> Overview<'r> {
         for step in records.deadlocks.iter().flatten() {
             worst.insert(&step.name, IncidentKind::Deadlock);
         }
+
         let mut events = group_similar(&sorted);
         events.truncate(MAX_INCIDENTS);
+
         let search = Filter::new(&query.search);
         let found = records
             .tracker
@@ -128,6 +131,7 @@ impl<'r> Overview<'r> {
         let found = sorted_by(found.collect(), |&(name, lock)| {
             (sort_key(lock, worst.get(name).copied(), &query.sort), name)
         });
+
         let row = |(name, lock)| LockRow::new(name, lock, worst.get(name).copied(), MAX_ROW_CLAIMS);
         let matching = found.len();
         let (held, waiting) = records.tracker.totals();
@@ -185,6 +189,7 @@ impl<'r> LockRow<'r> {
                 .map(|claim| ClaimBar::new(role, claim))
                 .collect()
         };
+
         LockRow {
             name,
             holders: bars(ClaimRole::Holds, &lock.holds),
@@ -212,6 +217,7 @@ impl<'r> LockPage<'r> {
         let lock = records.tracker.lock(resource).unwrap_or(&free);
         let sorted = records.incidents.sorted();
         let cycles = records.deadlocks.iter().map(Vec::as_slice);
+
         LockPage {
             row: LockRow::new(name, lock, None, MAX_CLAIMS),
             past: records.history.bars(name).collect(),

@@ -74,6 +74,7 @@ impl Watcher {
     ) -> Result<(Arc<Watcher>, Option<HistoryFile>), Fault> {
         let (file, state) = file.map(HistoryFile::open).transpose()?.unzip();
         let records = Records::new(POLL_INTERVAL * IDLE_FACTOR, state.unwrap_or_default());
+
         let watcher = Watcher {
             monitor,
             clock: SteadyClock::new(),
@@ -112,6 +113,7 @@ impl Watcher {
             _ = updates.wait_for(|is_ending| *is_ending) => {}
             () = self.poll_forever(&mut file) => {}
         }
+
         self.save(&mut file).await;
     }
 
@@ -128,6 +130,7 @@ impl Watcher {
                 Err(_) => sleep(POLL_INTERVAL).await,
             }
         };
+
         // An election's leader is the holder of the lock of that name, so this works for any lock.
         if let Ok(election) = client.election(resource.as_str()) {
             let mut changes = election.changes();
@@ -141,9 +144,11 @@ impl Watcher {
                     self.records().update_lock(time, &lock);
                     self.notify_pages();
                 }
+
                 sleep(MIN_FOLLOW_INTERVAL).await;
             }
         }
+
         // The lock cannot be watched, so only the regular polls update it.
         pending().await
     }
@@ -152,12 +157,14 @@ impl Watcher {
         let mut saved_at = self.clock.now();
         loop {
             let delay = self.poll_once().await;
+
             let now = self.clock.now();
             if now.saturating_sub(saved_at) >= SAVE_INTERVAL {
                 saved_at = now;
                 self.records().history.expire(now);
                 self.save(file).await;
             }
+
             self.wait_for_poll(delay).await;
         }
     }
@@ -176,6 +183,7 @@ impl Watcher {
                 Duration::ZERO
             }
         };
+
         self.notify_pages();
         POLL_INTERVAL
             .saturating_sub(self.clock.now().saturating_sub(requested))
@@ -190,15 +198,18 @@ impl Watcher {
         };
         let snapshot = poll_store(&self.monitor.client()?, || self.clock.now(), on_progress).await;
         let mut snapshot = snapshot.map_err(|error| Fault::from(error).message)?;
+
         snapshot
             .locks
             .retain(|lock| self.is_shown(lock.resource.as_str()));
         if let (Some(usage), Some(_)) = (&mut snapshot.usage, &self.pattern) {
             for (_, report) in &mut usage.clients {
+                // The client's total also counts the locks that the pattern hides.
                 report.holds = 0;
                 report.locks.retain(|lock| self.is_shown(&lock.name));
             }
         }
+
         Ok(snapshot)
     }
 

@@ -102,6 +102,7 @@ impl Cells {
         let holder = holders.first();
         let dash = || String::from("-");
         let [name, held_by, held, lease_left] = view::summary_columns(&row.lock);
+
         let texts = [
             name,
             held_by,
@@ -129,6 +130,7 @@ impl Cells {
                 .and_then(|holder| holder.token)
                 .map_or_else(dash, |token| token.to_string()),
         ];
+
         let is_revoked = holder.is_some_and(|holder| holder.state == ClaimState::Revoked);
         let style = if is_revoked || row.losses > 0 {
             TextKind::Alert
@@ -137,6 +139,7 @@ impl Cells {
         } else {
             TextKind::Warning
         };
+
         Cells { texts, style }
     }
 
@@ -158,6 +161,7 @@ pub fn fit_columns(width: u16, cells: &[Cells]) -> Vec<Column> {
     if has_holder {
         spare -= min_holder + 1;
     }
+
     let has_permits = cells
         .iter()
         .any(|cells| !cells.text(Field::Permits).is_empty());
@@ -169,6 +173,7 @@ pub fn fit_columns(width: u16, cells: &[Cells]) -> Vec<Column> {
         }
     }
     fixed.sort_by_key(|column| column.field as usize);
+
     let max_width = |field| {
         cells
             .iter()
@@ -186,6 +191,7 @@ pub fn fit_columns(width: u16, cells: &[Cells]) -> Vec<Column> {
         ),
         false => flex,
     };
+
     let mut columns = vec![Column {
         field: Field::Name,
         title: "RESOURCE",

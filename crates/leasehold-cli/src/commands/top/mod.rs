@@ -55,17 +55,21 @@ pub enum Event {
 pub fn top(args: Top) -> Result<Code, Fault> {
     require_terminal()?;
     let store = Store::choose(&args.store.to_options())?;
+
     // Signals are blocked before any thread is started, so that they interrupt none.
     signals::block(&signals::TERMINAL_RESET).map_err(os_fault)?;
+
     let start = Instant::now();
     let (sender, events) = mpsc::channel();
     read_signals(sender.clone()).map_err(os_fault)?;
+
     let context = ScreenContext {
         store: format!("{store:?}"),
         clock: String::new(),
         now: Duration::ZERO,
         colours: std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()),
     };
+
     let config = PollerConfig {
         store,
         interval: args.every,
@@ -73,12 +77,14 @@ pub fn top(args: Top) -> Result<Code, Fault> {
         sender: sender.clone(),
     };
     let poller = Poller::start(config).map_err(os_fault)?;
+
     let mut app = App {
         model: Model::new(args.every),
         context,
         start,
         poller,
     };
+
     let result = app.run(&events, sender);
     app.poller.stop(DISCONNECT_TIMEOUT);
     result
@@ -90,6 +96,7 @@ fn require_terminal() -> Result<(), Fault> {
             "top needs a terminal, but {reason}; use `leasehold list --json`, or `watch leasehold list`"
         )))
     };
+
     if !io::stdout().is_terminal() {
         return fail("stdout is not one");
     }
@@ -99,6 +106,7 @@ fn require_terminal() -> Result<(), Fault> {
     if std::env::var_os("TERM").is_some_and(|term| term == "dumb") {
         return fail("TERM=dumb does not support cursor movement");
     }
+
     Ok(())
 }
 
@@ -116,14 +124,18 @@ impl App {
         {
             return result;
         }
+
         let mut screen = Screen::enter().map_err(os_fault)?;
         read_keys(sender);
+
         loop {
             self.draw(&mut screen).map_err(terminal_gone)?;
+
             let since_tick = Duration::from_nanos(self.start.elapsed().subsec_nanos().into());
             let Ok(first) = events.recv_timeout(REDRAW_INTERVAL.saturating_sub(since_tick)) else {
                 continue;
             };
+
             // All pending events are handled before one redraw.
             for event in std::iter::once(first).chain(events.try_iter()) {
                 if let Some(result) = self.handle(event, Some(&mut screen)) {
@@ -165,6 +177,7 @@ impl App {
             },
             Event::Input(_) => {}
         }
+
         None
     }
 }
@@ -174,6 +187,7 @@ fn suspend(screen: Option<&mut Screen>, whole_group: bool) -> Option<Result<Code
     if screen.is_some() {
         screen::restore();
     }
+
     signals::suspend(whole_group);
     resume(screen)
 }
@@ -217,6 +231,7 @@ fn read_signals(sender: Sender<Event>) -> io::Result<()> {
             loop {
                 let received = next_signal();
                 let _ = sender.send(Event::Signal(received));
+
                 if received.is_terminating() {
                     // A terminal that accepts no output would block the exit forever.
                     thread::sleep(TERMINAL_TIMEOUT + DISCONNECT_TIMEOUT);

@@ -117,6 +117,7 @@ impl Model {
             last_poll,
             ..StoreHealth::default()
         };
+
         if let Pane::Lock(shown) = &mut self.pane {
             let current = snapshot
                 .locks
@@ -126,10 +127,13 @@ impl Model {
                 .cloned()
                 .unwrap_or_else(|| Inspection::free(shown.resource.clone()));
         }
+
+        // A busy lock may be free at the moment of a poll, and would otherwise come and go.
         let busy = self.tracker.locks().filter(|(_, lock)| lock.is_free());
         snapshot
             .locks
             .extend(busy.map(|(resource, _)| Inspection::free(resource.clone())));
+
         let row = |lock: Inspection| {
             let stats = self
                 .tracker
@@ -167,6 +171,7 @@ impl Model {
         if height == 0 {
             return (Vec::new(), 0);
         }
+
         let range = self.scroll_to_cursor(height);
         let selected = self.cursor - range.start;
         (
@@ -186,6 +191,7 @@ impl Model {
         if key.modifiers.contains(KeyModifiers::CONTROL) {
             return self.on_control_key(key.code);
         }
+
         match (self.is_typing, key.code) {
             (true, code) => self.on_filter_key(code),
             (false, KeyCode::Char('q')) => return KeyEffect::Quit,
@@ -196,6 +202,7 @@ impl Model {
             }
             (false, code) => self.on_browse_key(code),
         }
+
         KeyEffect::Nothing
     }
 
@@ -244,6 +251,7 @@ impl Model {
             }
             _ => return,
         }
+
         self.refresh_rows();
     }
 
@@ -288,10 +296,12 @@ impl Model {
             self.scroll = self.scroll.saturating_add_signed(step);
             return;
         }
+
         self.cursor = self
             .cursor
             .saturating_add_signed(step)
             .min(self.filtered.len().saturating_sub(1));
+
         let selected = self
             .filtered
             .get(self.cursor)
@@ -308,6 +318,7 @@ impl Model {
         let mut filtered: Vec<usize> = (0..self.rows.len())
             .filter(|&i| is_match(&self.rows[i]))
             .collect();
+
         filtered.sort_by(|&a, &b| {
             let a = &self.rows[a];
             let b = &self.rows[b];
@@ -316,6 +327,7 @@ impl Model {
                 .then_with(|| a.lock.resource.cmp(&b.lock.resource))
         });
         self.filtered = filtered;
+
         let find = |name| {
             self.filtered
                 .iter()
@@ -336,6 +348,7 @@ impl Model {
             .min(max)
             .min(self.cursor)
             .max((self.cursor + 1).saturating_sub(height));
+
         self.offset
             ..(self.offset + height)
                 .min(self.filtered.len())

@@ -53,6 +53,7 @@ impl Poller {
         let runtime = new_runtime()?;
         let (mode_tx, mode) = watch::channel(PollerMode::Run);
         let (done, stopped) = std::sync::mpsc::sync_channel(1);
+
         thread::Builder::new()
             .name("leasehold-top-poll".into())
             .spawn(move || {
@@ -85,6 +86,7 @@ async fn run(config: &PollerConfig, mut mode: watch::Receiver<PollerMode>) {
         _ = stop_rx.wait_for(|it| *it == PollerMode::Stop) => {}
         () = poll_forever(config, &mut mode, &mut client) => {}
     }
+
     if let Some(client) = client {
         disconnect(client).await;
     }
@@ -101,8 +103,10 @@ async fn poll_forever(
         if mode.wait_for(|it| *it == PollerMode::Run).await.is_err() {
             return;
         }
+
         let requested = config.start.elapsed();
         let result = poll_once(config, client).await;
+
         let delay = result
             .as_ref()
             .map_or(Duration::ZERO, Snapshot::min_poll_delay);
@@ -110,8 +114,10 @@ async fn poll_forever(
             Ok(_) => config.interval,
             Err(_) => config.interval.min(MAX_RETRY_INTERVAL),
         };
+
         failures = if result.is_ok() { 0 } else { failures + 1 };
         has_succeeded |= result.is_ok();
+
         let event = match result {
             Ok(snapshot) => Event::Polled(snapshot),
             Err(error) if error.kind() != ErrorKind::Unavailable && !has_succeeded => {
@@ -122,6 +128,7 @@ async fn poll_forever(
         if config.sender.send(event).is_err() {
             return;
         }
+
         if failures >= MAX_FAILURES
             && let Some(client) = client.take()
         {
@@ -144,6 +151,7 @@ async fn poll_once(config: &PollerConfig, client: &mut Option<Client>) -> Result
         Some(client) => client,
         None => client.insert(config.store.connect_read_only().await?),
     };
+
     poll_store(
         client,
         || config.start.elapsed(),

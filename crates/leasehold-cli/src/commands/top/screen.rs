@@ -35,6 +35,7 @@ impl Screen {
     pub fn enter() -> io::Result<Screen> {
         restore_on_panic();
         enter()?;
+
         let backend = CrosstermBackend::new(BufWriter::with_capacity(1 << 16, stdout()));
         Ok(Screen {
             backend,
@@ -57,12 +58,15 @@ impl Screen {
             self.backend.clear()?;
             self.shown = Buffer::empty(area);
         }
+
         self.next.resize(area);
         self.next.reset();
         paint(&mut self.next);
+
         invalidate_wide_rows(&mut self.shown, &self.next);
         self.backend.draw(self.shown.diff(&self.next).into_iter())?;
         Backend::flush(&mut self.backend)?;
+
         std::mem::swap(&mut self.shown, &mut self.next);
         Ok(())
     }
@@ -124,6 +128,7 @@ pub fn restore_modes() {
 fn enter() -> io::Result<()> {
     enable_raw_mode()?;
     IS_ACTIVE.store(true, Ordering::Release);
+
     let mut out = stdout();
     let entered = queue!(out, EnterAlternateScreen, Hide).and_then(|()| out.flush());
     if entered.is_err() {

@@ -33,6 +33,7 @@ pub fn draw(buffer: &mut Buffer, model: &mut Model, context: &ScreenContext) {
     if area.is_empty() {
         return;
     }
+
     let header_lines = header(model, context, area.height);
     let footer_lines = footer(model, area);
     let mut rest = area;
@@ -46,6 +47,7 @@ pub fn draw(buffer: &mut Buffer, model: &mut Model, context: &ScreenContext) {
     {
         draw_text(buffer, line, text, context.style(TextKind::Keys));
     }
+
     match model.pane.clone() {
         Pane::None => draw_rows(buffer, rest, model, context),
         Pane::Help => draw_pane(buffer, rest, &help_text(), &mut model.scroll),
@@ -56,6 +58,7 @@ pub fn draw(buffer: &mut Buffer, model: &mut Model, context: &ScreenContext) {
                 rest.height
             };
             let mut below = take_bottom(&mut rest, height);
+
             draw_rows(buffer, rest, model, context);
             draw_lock_title(buffer, take_top(&mut below, 1), &lock, context);
             draw_pane(
@@ -90,6 +93,7 @@ impl ScreenContext {
                 style
             }
         };
+
         let style = Style::new();
         match kind {
             TextKind::Plain => style,
@@ -138,6 +142,7 @@ fn header(model: &Model, context: &ScreenContext, height: u16) -> Vec<(String, T
     let title = (title, TextKind::Title);
     let summary = (summary_line(model), TextKind::Plain);
     let alert = alert_line(model, context);
+
     match height {
         10.. => vec![
             title,
@@ -153,6 +158,7 @@ fn summary_line(model: &Model) -> String {
     let Some((time, round_trip)) = model.health.last_poll else {
         return "no data yet".into();
     };
+
     let (held, waiting) = model.tracker.totals();
     let rate = format_rate(model.tracker.rate);
     let losses = model.tracker.losses;
@@ -163,6 +169,7 @@ fn summary_line(model: &Model) -> String {
     if losses > 0 {
         text += &format!(" · {losses} ran out");
     }
+
     let elapsed = format_latency(time.received - time.requested);
     text + &format!(
         " · round trip {} · poll {elapsed}",
@@ -180,6 +187,7 @@ fn alert_line(model: &Model, context: &ScreenContext) -> Option<(String, TextKin
     let note = last_poll.map_or(String::new(), |time| {
         format!(" — data is {} old", format_duration(age(time.received)))
     });
+
     if let Some((since, reason)) = &model.health.down {
         let text = format!(
             "store down since {}: {}{note}",
@@ -188,6 +196,7 @@ fn alert_line(model: &Model, context: &ScreenContext) -> Option<(String, TextKin
         );
         return Some((text, TextKind::Alert));
     }
+
     let text = match (last_poll, model.health.progress) {
         (Some(_), _) if model.is_paused => format!("paused{note}; p resumes"),
         (_, Some((read, total @ 1..))) => format!("listing the locks: {read} of {total}{note}"),
@@ -218,6 +227,7 @@ fn footer(model: &Model, area: Rect) -> Vec<String> {
             tail(&printable(&model.filter), width)
         )];
     }
+
     let pause = if model.is_paused {
         "p resume"
     } else {
@@ -228,6 +238,7 @@ fn footer(model: &Model, area: Rect) -> Vec<String> {
         Pane::None => format!("{browsing},{pause},PgUp PgDn page,Esc back"),
         _ => format!("Esc close,q quit,↑↓ scroll,{pause},PgUp PgDn page"),
     };
+
     let mut lines = vec![String::new()];
     for hint in hints.split(',') {
         let line = lines.last_mut().expect("there is a line from the start");
@@ -239,6 +250,7 @@ fn footer(model: &Model, area: Rect) -> Vec<String> {
             lines.push(hint.into());
         }
     }
+
     // A short screen needs its lines for the rows.
     lines.truncate(usize::from(area.height / 6).max(1));
     lines
@@ -252,15 +264,18 @@ fn draw_rows(buffer: &mut Buffer, mut area: Rect, model: &mut Model, context: &S
     } else {
         "no lock matches the filter"
     };
+
     // On two lines, two locks are more useful than a heading and one lock.
     let heading = if area.height > 2 {
         take_top(&mut area, 1)
     } else {
         Rect::ZERO
     };
+
     let (visible, selected) = model.visible_rows(usize::from(area.height));
     let cells: Vec<Cells> = visible.iter().map(|row| Cells::new(row)).collect();
     let columns = fit_columns(area.width, &cells);
+
     if !heading.is_empty() {
         let titles: Vec<(u16, &str)> = columns
             .iter()
@@ -268,6 +283,7 @@ fn draw_rows(buffer: &mut Buffer, mut area: Rect, model: &mut Model, context: &S
             .collect();
         draw_cells(buffer, heading, &titles, context.style(TextKind::Heading));
     }
+
     if is_empty {
         let first = Rect {
             height: area.height.min(1),
@@ -275,6 +291,7 @@ fn draw_rows(buffer: &mut Buffer, mut area: Rect, model: &mut Model, context: &S
         };
         draw_text(buffer, first, empty_text, context.style(TextKind::Plain));
     }
+
     for (at, cells) in cells.iter().enumerate() {
         let row_area = Rect {
             y: area.y + at as u16,
@@ -289,6 +306,7 @@ fn draw_rows(buffer: &mut Buffer, mut area: Rect, model: &mut Model, context: &S
         if at == selected {
             style = style.patch(context.style(TextKind::Selected));
         }
+
         let texts: Vec<(u16, &str)> = columns
             .iter()
             .map(|column| (column.width, cells.text(column.field)))
@@ -320,6 +338,7 @@ fn draw_text(buffer: &mut Buffer, area: Rect, text: &str, style: Style) {
     if area.is_empty() {
         return;
     }
+
     let width = usize::from(area.width);
     // A name may be longer than the screen, but its width is measured in full.
     if Span::raw(text).width() <= width {
@@ -337,6 +356,7 @@ fn draw_lock_title(buffer: &mut Buffer, area: Rect, lock: &Inspection, context: 
         "{name} — {held} held, {} waiting ",
         format_waiters(lock.waiters.len())
     );
+
     buffer.set_style(area, context.style(TextKind::Title));
     draw_text(buffer, area, &title, context.style(TextKind::Heading));
 }
@@ -345,12 +365,14 @@ fn draw_pane(buffer: &mut Buffer, area: Rect, text: &str, scroll: &mut usize) {
     if area.is_empty() {
         return;
     }
+
     let width = usize::from(area.width);
     let lines: usize = text
         .lines()
         .map(|line| Span::raw(line).width().div_ceil(width).max(1))
         .sum();
     *scroll = (*scroll).min(lines.saturating_sub(usize::from(area.height.min(3))));
+
     Clear.render(area, buffer);
     let offset = u16::try_from(*scroll).unwrap_or(u16::MAX);
     Paragraph::new(text)

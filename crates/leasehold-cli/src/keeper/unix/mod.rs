@@ -9,7 +9,7 @@
 //!
 //! It waits only on its own three descriptors: no store, no runtime, no write that can block. If
 //! the socket closes, `leasehold` is dead, so the keeper terminates the tree and, once the tree is
-//! empty, releases the lock (`abandoned`). Not covered: a keeper that is itself stopped,
+//! empty, releases the lock (`abandoned_holds`). Not covered: a keeper that is itself stopped,
 //! descendants that belong to another user, uninterruptible sleep, a paused host. On systems other
 //! than Linux, a process group stands in for the tree (`signal_target`).
 

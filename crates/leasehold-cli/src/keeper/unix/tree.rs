@@ -142,7 +142,8 @@ pub fn waiting_ancestors() -> Vec<Pid> {
 
         // The walk goes upwards, and the parent of a keeper is its run.
         let is_run = std::mem::replace(&mut is_above_keeper, is_keeper);
-        is_run || (is_keeper || is_asleep && SHELLS.contains(&program)) && children(*pid).len() == 1
+        let is_sleeping_shell = is_asleep && SHELLS.contains(&program);
+        is_run || ((is_keeper || is_sleeping_shell) && children(*pid).len() == 1)
     };
 
     ancestors(getpid()).into_iter().take_while(waits).collect()

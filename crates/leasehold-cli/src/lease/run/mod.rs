@@ -193,7 +193,7 @@ fn start_keeper(
     mask: Vec<i32>,
     set: &LeaseSet,
 ) -> io::Result<KeeperHandle> {
-    // The command must end before any of its leases does, so the shortest one sets the times.
+    // The grace period is limited by the TTL, so it must fit the shortest one.
     let shortest_ttl = set.iter().map(|lease| lease.ttl).min().unwrap_or_default();
     let (job_group, is_group_leader) = os::shell_job();
 

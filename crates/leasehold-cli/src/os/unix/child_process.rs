@@ -41,9 +41,11 @@ pub fn start(
     configure: impl FnOnce(&mut Command),
 ) -> io::Result<(Child, UnixStream)> {
     catch_child_exits()?;
+
     let (mut ours, child_end) = StdStream::pair()?;
     // No other process is spawned meanwhile that could inherit it. The child sets CLOEXEC again.
     fcntl_setfd(&child_end, FdFlags::empty())?;
+
     let mut command = Command::new(os::own_executable());
     command
         .arg0("leasehold")
@@ -51,6 +53,8 @@ pub fn start(
         .arg(child_end.as_raw_fd().to_string());
     configure(&mut command);
     let process = command.spawn()?;
+
+    // With our copy of the child's end open, the socket would not close when the child dies.
     drop(child_end);
     ours.write_all(&encode(setup))?;
     ours.set_nonblocking(true)?;

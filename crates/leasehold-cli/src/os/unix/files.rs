@@ -14,6 +14,7 @@ pub fn open_stream(file: &Path) -> Option<io::Result<File>> {
         file
     };
     let metadata = fs::metadata(file).ok()?;
+
     // Fail instead of blocking on a pipe without a reader.
     let open = || {
         File::options()
@@ -21,6 +22,7 @@ pub fn open_stream(file: &Path) -> Option<io::Result<File>> {
             .custom_flags(libc::O_NONBLOCK)
             .open(file)
     };
+
     // `/dev/stdout` may be a log file that holds the command's output.
     matching_output(&metadata)
         .map(Ok)
@@ -50,6 +52,7 @@ pub fn create(file: &Path, mode: Option<u32>) -> io::Result<File> {
         .create_new(true)
         .mode(mode.unwrap_or(0o666))
         .open(file)?;
+
     if let Some(mode) = mode {
         created.set_permissions(Permissions::from_mode(mode))?;
     }

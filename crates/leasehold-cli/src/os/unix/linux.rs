@@ -43,12 +43,14 @@ pub fn set_timer(timer: &OwnedFd, at: Instant) {
         tv_sec: (nanos / 1_000_000_000) as i64,
         tv_nsec: (nanos % 1_000_000_000) as i64,
     };
+
     // Zero would disarm it.
     let alarm = if at == Instant::FAR {
         timespec(0)
     } else {
         timespec(at.as_nanos().max(1))
     };
+
     let value = Itimerspec {
         it_interval: timespec(0),
         it_value: alarm,
@@ -85,6 +87,7 @@ pub fn clock_correction() -> io::Result<ClockCorrection> {
     if unsafe { libc::adjtimex(&mut state) } < 0 {
         return Err(io::Error::last_os_error());
     }
+
     // A tick is 10 000 µs by design, and each µs more is 100 ppm; the frequency is in 2^-16 ppm.
     let rate_ppm = (state.tick - 10_000) * 100 + state.freq / 65_536;
     Ok(ClockCorrection {

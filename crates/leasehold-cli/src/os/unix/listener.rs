@@ -42,6 +42,7 @@ impl AgentListener {
         if !is_listening {
             return Ok(None);
         }
+
         let listener = StdListener::from(OwnedFd::from(socket));
         listener.set_nonblocking(true)?;
         Ok(Some(AgentListener {
@@ -58,16 +59,19 @@ impl AgentListener {
         if fs::symlink_metadata(path).is_ok_and(|file| !file.file_type().is_socket()) {
             return Err(io::Error::other("the file exists and is not a socket"));
         }
+
         // Rename the socket into place atomically, and only once its permissions are set.
         let mut temp_path = path.as_os_str().to_owned();
         temp_path.push(format!(".{}", std::process::id()));
         let listener = UnixListener::bind(&temp_path)?;
+
         let renamed = fs::set_permissions(
             &temp_path,
             Permissions::from_mode(mode.unwrap_or(DEFAULT_MODE)),
         )
         .and_then(|()| fs::metadata(&temp_path))
         .and_then(|file| fs::rename(&temp_path, path).map(|()| file.ino()));
+
         match renamed {
             Ok(inode) => Ok(AgentListener {
                 listener,
@@ -100,6 +104,7 @@ impl AgentListener {
             is_client: true,
         };
         let foreign_to_uid = (peer.uid() != user && peer.uid() != 0).then_some(user);
+
         Ok(ClientConnection {
             input,
             output,
@@ -114,6 +119,7 @@ impl AgentListener {
         let Some(path) = address.as_ref().and_then(|address| address.as_pathname()) else {
             return;
         };
+
         let _ = fs::remove_file(path);
         // This fails if the directory has other files.
         let _ = path.parent().map(fs::remove_dir);
@@ -152,6 +158,7 @@ pub fn detach() -> io::Result<bool> {
         .stdin(Stdio::inherit())
         .stdout(os::open_dev_null()?)
         .stderr(os::open_dev_null()?);
+
     command.process_group(0).spawn()?;
     Ok(true)
 }

@@ -62,6 +62,7 @@ pub fn own_executable() -> PathBuf {
     if proc_exe.exists() {
         return proc_exe;
     }
+
     let argv0 = || std::env::args_os().next().unwrap_or_default().into();
     std::env::current_exe().unwrap_or_else(|_| argv0())
 }
@@ -84,6 +85,7 @@ pub fn take_inherited_fd(fd: i32) -> io::Result<OwnedFd> {
     if unsafe { libc::fcntl(fd, libc::F_GETFD) } < 0 {
         return Err(io::Error::last_os_error());
     }
+
     // SAFETY: the descriptor is open, and by the protocol of the hidden subcommand nothing else in
     // this process owns it.
     let fd = unsafe { OwnedFd::from_raw_fd(fd) };
@@ -111,7 +113,8 @@ pub fn before_exec(
         prepare();
         Ok(mask.thread_set_mask()?)
     };
-    // SAFETY: by this function's rule, `work` only makes system calls.
+
+    // SAFETY: the hook itself only makes system calls, and `prepare` follows the rule above.
     unsafe { command.pre_exec(hook) };
 }
 
@@ -122,11 +125,13 @@ pub fn set_to_own_pid(variables: &[&CStr]) {
     if variables.is_empty() {
         return;
     }
+
     let pid = CString::new(std::process::id().to_string()).expect("digits have no NUL byte");
     for name in variables {
         // SAFETY: both are C strings, and no other thread reads the environment.
         unsafe { libc::setenv(name.as_ptr(), pid.as_ptr(), 1) };
     }
+
     // This optional variable identifies the same process as LISTEN_PID.
     // SAFETY: as above.
     unsafe { libc::unsetenv(c"LISTEN_PIDFDID".as_ptr()) };
@@ -188,10 +193,13 @@ pub fn with_default_action(signal: Signal, work: impl FnOnce()) {
     if is_ignored(signal as i32) {
         return work();
     }
+
     let default = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
     // SAFETY: the default action runs no handler.
     let previous = unsafe { sigaction(signal, &default) };
+
     work();
+
     if let Ok(previous) = previous {
         // SAFETY: this restores the previous action.
         let _ = unsafe { sigaction(signal, &previous) };

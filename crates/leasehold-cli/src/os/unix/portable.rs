@@ -27,6 +27,7 @@ pub fn signal_file(signals: &SigSet) -> io::Result<File> {
         let _ = SIGNAL_PIPE.set((reader, writer));
     }
     let (reader, _) = SIGNAL_PIPE.get().expect("it was set above");
+
     let handler = SigHandler::Handler(record_signal);
     let action = SigAction::new(handler, SaFlags::SA_RESTART, SigSet::empty());
     // An ignored signal stays ignored, as `nohup` requires.
@@ -38,6 +39,7 @@ pub fn signal_file(signals: &SigSet) -> io::Result<File> {
         let result = unsafe { sigaction(signal, &action) };
         result?;
     }
+
     // Unblocking delivers the pending signals to the handler.
     signals.thread_unblock()?;
     Ok(File::from(OwnedFd::from(reader.try_clone()?)))
@@ -46,12 +48,14 @@ pub fn signal_file(signals: &SigSet) -> io::Result<File> {
 /// The signal handler. It may interrupt any other code of this process.
 extern "C" fn record_signal(signal: libc::c_int) {
     let errno = Errno::last_raw();
+
     let mut record = [0; SIGNAL_INFO_LEN];
     record[..4].copy_from_slice(&signal.to_ne_bytes());
     if let Some((_, writer)) = SIGNAL_PIPE.get() {
         // A full pipe has hundreds of unread signals, so this one may be dropped.
         let _ = rustix::io::write(writer, &record);
     }
+
     Errno::set_raw(errno);
 }
 

@@ -56,6 +56,7 @@ pub fn shutdown_signal() -> io::Result<impl Future<Output = bool>> {
 pub fn agent_shutdown_signal() -> io::Result<impl Future<Output = bool>> {
     let shutdown = shutdown_signal()?;
     let mut hang_up = signal(SignalKind::hangup())?;
+
     // Java's thread dumps, and the reloads of gunicorn, uWSGI and Node. The handlers stay installed.
     for ignored in [
         SignalKind::quit(),
@@ -64,6 +65,7 @@ pub fn agent_shutdown_signal() -> io::Result<impl Future<Output = bool>> {
     ] {
         drop(signal(ignored)?);
     }
+
     Ok(async move {
         tokio::select! {
             is_interrupt = shutdown => is_interrupt,
@@ -143,6 +145,7 @@ pub fn process_state(pid: i32) -> ProcessState {
     if test_kill_process(process) == Err(Errno::SRCH) {
         return ProcessState::Exited;
     }
+
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The name of the program comes first, in parentheses, and may contain any character.
     let mut fields = stat
@@ -151,6 +154,7 @@ pub fn process_state(pid: i32) -> ProcessState {
         .split(' ');
     let state = fields.next();
     let threads = fields.nth(16);
+
     match (state, threads) {
         (Some("T" | "t"), _) => ProcessState::Stopped,
         // A process whose main thread has exited looks like a zombie while other threads run.

@@ -80,6 +80,7 @@ impl ReceivedSignal {
                     .expect("four bytes are an integer"),
             )
         };
+
         let signal = field(0);
         ReceivedSignal {
             signal,
@@ -172,6 +173,7 @@ impl Signals {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 _ => return pending().await,
             }
+
             // An error is returned by the next read, too.
             let _ = self.0.readable().await;
         }
@@ -214,6 +216,7 @@ pub fn suspend(whole_group: bool) {
     let Ok(previous) = sigtstp.thread_swap_mask(SigmaskHow::SIG_UNBLOCK) else {
         return;
     };
+
     // The system sends a signal for process 0 to our own process group.
     let receiver = if whole_group {
         Pid::from_raw(0)
@@ -223,6 +226,7 @@ pub fn suspend(whole_group: bool) {
     os::with_default_action(Signal::SIGTSTP, || {
         let _ = kill(receiver, Signal::SIGTSTP);
     });
+
     if previous.contains(Signal::SIGTSTP) {
         let _ = sigtstp.thread_block();
     }

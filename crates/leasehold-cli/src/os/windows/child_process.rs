@@ -61,11 +61,13 @@ pub fn spawn_in_new_group(
 ) -> io::Result<(Child, ProcessLink)> {
     let (input, child_out) = io::pipe()?;
     let (child_in, output) = io::pipe()?;
+
     // No other process is spawned meanwhile that could inherit them. The child clears the flag.
     let handles = [child_in.as_raw_handle(), child_out.as_raw_handle()];
     handles
         .into_iter()
         .try_for_each(|handle| set_inherited(handle, true))?;
+
     let mut command = Command::new(std::env::current_exe()?);
     command
         .arg(name)
@@ -74,6 +76,7 @@ pub fn spawn_in_new_group(
     let window = if has_console() { 0 } else { CREATE_NO_WINDOW };
     command.creation_flags(CREATE_NEW_PROCESS_GROUP | window);
     configure(&mut command);
+
     Ok((command.spawn()?, ProcessLink { input, output }))
 }
 

@@ -17,6 +17,7 @@ pub fn build_command(argv: &[OsString]) -> Command {
     let directories = env::var_os("PATH").unwrap_or_default();
     let extensions = env::var("PATHEXT").unwrap_or_else(|_| EXECUTABLE_EXTS.join(";"));
     let found = find_executable(Path::new(&argv[0]), &directories, &extensions);
+
     let mut command = Command::new(found.as_deref().map_or(&*argv[0], Path::as_os_str));
     match argv {
         // `cmd.exe` has no escaped quotes. It removes the outer ones, and reads the rest as typed.
@@ -42,6 +43,7 @@ fn is_quoted_line(argv: &[OsString]) -> bool {
     let [program, .., option, line] = argv else {
         return false;
     };
+
     Path::new(program)
         .file_stem()
         .is_some_and(|name| name.eq_ignore_ascii_case("cmd"))
@@ -62,6 +64,7 @@ fn find_executable(program: &Path, directories: &OsStr, extensions: &str) -> Opt
         .into_iter()
         .chain(extensions.split(';').filter(is_executable))
         .collect();
+
     let is_bare = program.components().count() == 1;
     let directories = env::split_paths(directories).filter(|dir| is_bare && dir.is_absolute());
     let with_extension = |stem: PathBuf| {
@@ -72,6 +75,7 @@ fn find_executable(program: &Path, directories: &OsStr, extensions: &str) -> Opt
         });
         files.into_iter().find(|file| file.is_file())
     };
+
     let stems = directories.map(|directory| directory.join(program));
     stems
         .chain(path::absolute(program).ok())

@@ -16,6 +16,7 @@ pub fn open_stream(file: &Path) -> Option<io::Result<File>> {
                 .map(File::from),
         );
     }
+
     // `NUL` becomes `\\.\NUL`.
     let is_device = std::path::absolute(file)
         .ok()?

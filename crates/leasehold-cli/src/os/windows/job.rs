@@ -66,6 +66,7 @@ impl JobObject {
         if enabled {
             limits.BasicLimitInformation.LimitFlags = JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE;
         }
+
         let class = JobObjectExtendedLimitInformation;
         let size = size_of_val(&limits) as u32;
         let limits = (&raw const limits).cast();
@@ -90,6 +91,7 @@ impl JobObject {
     /// Errors of the operating system.
     pub fn spawn(&self, command: &mut Command) -> io::Result<Child> {
         let mut child = command.creation_flags(CREATE_SUSPENDED).spawn()?;
+
         // SAFETY: the handle is open.
         let resume = |()| match unsafe { NtResumeProcess(child.as_raw_handle()) } {
             0.. => Ok(()),
@@ -99,6 +101,7 @@ impl JobObject {
             let _ = child.kill();
             return Err(error);
         }
+
         Ok(child)
     }
 
@@ -120,14 +123,17 @@ impl JobObject {
     pub fn members(&self) -> io::Result<Vec<Pid>> {
         /// JOBOBJECT_BASIC_PROCESS_ID_LIST begins with two counts of 32 bits.
         const HEADER_LEN: usize = 8 / size_of::<usize>();
+
         let job = self.0.as_raw_handle();
         let class = JobObjectBasicProcessIdList;
         let mut list = vec![0_usize; 64];
+
         loop {
             let buffer = list.as_mut_ptr().cast();
             let size = size_of_val(&*list) as u32;
             // SAFETY: the buffer has this size, and the alignment of the structure.
             let result = unsafe { QueryInformationJobObject(job, class, buffer, size, null_mut()) };
+
             match check_bool(result) {
                 Ok(()) => {
                     let ids = list[HEADER_LEN..].iter().take_while(|id| **id != 0);
@@ -172,6 +178,7 @@ impl NamedMarker {
                 to_wide(name).as_ptr(),
             ))
         };
+
         // SAFETY: the handle is open.
         event.is_ok_and(
             |event| unsafe { WaitForSingleObject(event.as_raw_handle(), 0) } == WAIT_TIMEOUT,
@@ -186,11 +193,13 @@ pub fn processes() -> Vec<(Pid, String)> {
     let Ok(snapshot) = snapshot else {
         return Vec::new();
     };
+
     let mut entry = PROCESSENTRY32W {
         dwSize: size_of::<PROCESSENTRY32W>() as u32,
         ..Default::default()
     };
     let mut found = Vec::new();
+
     // SAFETY: the handle is open, and `dwSize` is the size of the structure.
     let mut has_entry = unsafe { Process32FirstW(snapshot.as_raw_handle(), &mut entry) };
     while has_entry != 0 {
@@ -200,9 +209,11 @@ pub fn processes() -> Vec<(Pid, String)> {
             .next()
             .unwrap_or_default();
         found.push((entry.th32ProcessID, String::from_utf16_lossy(name)));
+
         // SAFETY: as above.
         has_entry = unsafe { Process32NextW(snapshot.as_raw_handle(), &mut entry) };
     }
+
     found
 }
 

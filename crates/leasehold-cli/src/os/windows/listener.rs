@@ -55,24 +55,28 @@ impl AgentListener {
                 "--mode is not supported on Windows: a pipe serves its own user",
             ));
         }
+
         let text = path.to_string_lossy().to_ascii_lowercase();
         if text.strip_prefix(PIPE_PREFIX).is_none_or(str::is_empty) {
             return Err(io::Error::other(format!(
                 "on Windows, use a named pipe: {PIPE_PREFIX}NAME"
             )));
         }
+
         let in_use = || io::Error::other("the pipe is in use by another process");
         // Wine would create a second first instance.
         // SAFETY: the name is NUL-terminated.
         if unsafe { WaitNamedPipeW(to_wide(path).as_ptr(), 1) } != 0 {
             return Err(in_use());
         }
+
         let user = own_user_sid()?;
         let sddl = to_wide(format!("O:{user}D:P(A;;GA;;;{user})"));
         let next = create_instance(path, &sddl, true).map_err(|error| match error.kind() {
             ErrorKind::PermissionDenied => in_use(),
             _ => error,
         })?;
+
         Ok(AgentListener {
             path: path.into(),
             sddl,
@@ -92,6 +96,7 @@ impl AgentListener {
             create_instance(&self.path, &self.sddl, false)?,
         );
         connected?;
+
         let mut pid = 0;
         // SAFETY: the handle is open, and the call writes one number.
         let result =
@@ -100,6 +105,7 @@ impl AgentListener {
             pid: result.ok().map(|()| pid as i32),
             is_client: true,
         };
+
         let (input, output) = tokio::io::split(pipe);
         Ok(ClientConnection {
             input,
@@ -133,6 +139,7 @@ fn create_instance(path: &Path, sddl: &[u16], is_first: bool) -> io::Result<Name
             null_mut(),
         )
     })?;
+
     let mut attributes = SECURITY_ATTRIBUTES {
         nLength: size_of::<SECURITY_ATTRIBUTES>() as u32,
         lpSecurityDescriptor: descriptor,
@@ -145,6 +152,7 @@ fn create_instance(path: &Path, sddl: &[u16], is_first: bool) -> io::Result<Name
     // SAFETY: the attributes and their descriptor are valid until the call has returned.
     let pipe =
         unsafe { options.create_with_security_attributes_raw(path, (&raw mut attributes).cast()) };
+
     // SAFETY: the system allocated it, and has copied it for the pipe.
     unsafe { LocalFree(descriptor) };
     pipe
@@ -161,6 +169,7 @@ fn own_user_sid() -> io::Result<String> {
         ))?;
         own_handle(token)?
     };
+
     // Room for the structure, and for the longest identifier behind it.
     let mut buffer = [TOKEN_USER::default(); 16];
     let ptr = buffer.as_mut_ptr().cast();
@@ -169,6 +178,7 @@ fn own_user_sid() -> io::Result<String> {
     check_bool(unsafe {
         GetTokenInformation(token.as_raw_handle(), TokenUser, ptr, size, &mut 0)
     })?;
+
     let mut text = null_mut();
     // SAFETY: the identifier lies in the buffer.
     check_bool(unsafe { ConvertSidToStringSidW(buffer[0].User.Sid, &mut text) })?;

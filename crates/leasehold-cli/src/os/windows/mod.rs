@@ -36,6 +36,7 @@ pub fn now() -> Instant {
         unsafe { QueryPerformanceFrequency(&mut frequency) };
         frequency
     });
+
     let mut ticks = 0;
     // SAFETY: as above.
     unsafe { QueryPerformanceCounter(&mut ticks) };

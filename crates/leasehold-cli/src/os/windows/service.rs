@@ -76,6 +76,7 @@ pub fn process_state(pid: i32) -> ProcessState {
     let Ok(pid @ 1..) = u32::try_from(pid) else {
         return ProcessState::Running;
     };
+
     // SAFETY: the handle is new.
     let has_exited = match unsafe { own_handle(OpenProcess(PROCESS_SYNCHRONIZE, 0, pid)) } {
         // SAFETY: the handle is open.
@@ -84,6 +85,7 @@ pub fn process_state(pid: i32) -> ProcessState {
         }
         Err(error) => error.raw_os_error() == Some(ERROR_INVALID_PARAMETER as i32),
     };
+
     if has_exited {
         ProcessState::Exited
     } else {

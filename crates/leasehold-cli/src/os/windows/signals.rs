@@ -89,11 +89,13 @@ extern "system" fn record_signal(event: u32) -> BOOL {
         CTRL_LOGOFF_EVENT => return 1,
         _ => CLOSE,
     };
+
     pending().push_back(signal);
     ARRIVED.notify_one();
     if signal != CLOSE {
         return 1;
     }
+
     // Returning would terminate the process. Until then it has a few seconds to release its locks.
     loop {
         thread::park();

@@ -85,7 +85,7 @@ impl Session {
         });
     }
 
-    /// Detaches a resumed hold, which has no `ttl` if it is lost. Copies of its ticket may be in a
+    /// Detaches a resumed hold. `ttl` is `None` if it is lost. Copies of its ticket may be in a
     /// queue, so the reservation stays after a store error, and there is no undo.
     async fn detach_again(
         self: Rc<Session>,

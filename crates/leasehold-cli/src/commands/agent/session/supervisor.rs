@@ -44,8 +44,8 @@ impl Session {
                     // passed it on deliberately.
                     Some(ProcessState::Exited) if peer.is_client && self.version > 1 => return,
 
-                    // `last_running` is stale after an idle period, so the count starts now in that
-                    // case.
+                    // A stopped client does not advance `last_running`, except after an idle
+                    // period, in which the value was not kept up to date.
                     Some(ProcessState::Stopped) if !was_idle => {}
                     _ => last_running = now,
                 }
