@@ -12,14 +12,17 @@ impl<S: RecordStore> Locks<S> {
     /// reader replays all appended requests.
     pub(super) async fn access(&self, mut request: AccessRequest) -> Result<AccessReply, Error> {
         if matches!(request.operation(), AccessOperation::Join { .. }) {
+            // The store replaces the marker with a value that changes when it fails over.
             request.history = S::TIMELINE_MARKER.into();
         }
         let request = &request;
+
         let name = ResourceName::reserved("access");
         if let Some(scheduler) = self.store.scheduler() {
             // Every lock of this client depends on this lease.
             scheduler.set_renewing(&name, true);
         }
+
         let read = AccessRequest {
             wish: AccessOperation::Look,
             history: "".into(),
@@ -39,8 +42,11 @@ impl<S: RecordStore> Locks<S> {
                 Write::Appended(stored) | Write::Conflict(stored) => stored,
             }
         };
+
+        // Parsing replays the appended requests, including this one, so it is not applied again.
         let mut record = AccessRecord::read(&stored.text, stored.time_base).map_err(parse_error)?;
         let reply = record.apply(stored.now, &read);
+
         let appended = stored
             .text
             .lines()
@@ -55,6 +61,7 @@ impl<S: RecordStore> Locks<S> {
             // After a conflict, a later request compacts the record.
             self.store.swap(&name, change).await?;
         }
+
         Ok(reply)
     }
 }

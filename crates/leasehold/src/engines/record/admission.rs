@@ -41,6 +41,7 @@ impl QueueLimit {
         if trips_in(heartbeat) >= 400 {
             return self.max_len;
         }
+
         // A few waiters keep their order even with a short TTL.
         let min_len = trips_in(Duration::from_secs(1)).clamp(2, 8);
         (trips_in(heartbeat / self.trips_per_waiter).max(min_len) as usize).min(self.max_len)
@@ -87,10 +88,12 @@ impl<S: RecordStore> Locks<S> {
     pub(crate) fn needs_sample(&self, record: &Record, request: &Request) -> bool {
         let (rtt, samples) = *self.rtt.0.locked();
         let limit = if samples == 0 {
+            // Without a sample, assume the shortest queue that `len_for` allows.
             2
         } else {
             self.queue_limit(request)
         };
+
         let has_time = self.runtime.now() + rtt * 8 < request.deadline;
         samples < 3 && is_waiting_claim(request) && record.places.len() >= limit && has_time
     }
@@ -100,15 +103,18 @@ impl<S: RecordStore> Locks<S> {
         let claim = request.claim;
         let limit = self.queue_limit(request);
         let ahead = record.waiters_before(now, claim);
+
         let mut claims = self.claims.open();
         let Some(open) = claims.get_mut(&claim) else {
             return ahead < limit;
         };
+
         if is_in_queue(record, now, request) {
             // A waiter does not lose its entry just because the estimate has risen a little.
             open.outside_queue = ahead >= (limit + limit / 2).min(S::QUEUE_LIMIT.max_len);
             return !open.outside_queue;
         }
+
         // The tasks of one client must not keep all other clients out.
         let has_room = ahead < limit
             || ahead < S::QUEUE_LIMIT.max_len && {
@@ -116,12 +122,14 @@ impl<S: RecordStore> Locks<S> {
                     record.places.iter().map(|it| it.claim.client()).collect();
                 clients.len() < limit && !clients.contains(&claim.client())
             };
+
         // Hundreds may wait outside, and all see the same vacancy. The emptier the queue, the more
         // of them try to join, so it settles at the length at which as many join as leave.
         let heartbeat = request.terms.place_margin.as_micros().max(1);
         let slowness = self.rtt.estimate().as_micros() * 384 / heartbeat;
         let halvings = slowness.clamp(1, 8).ilog2() as usize + 6 * ahead.min(limit) / limit;
         let may_join = !open.outside_queue || self.runtime.random().is_multiple_of(1 << halvings);
+
         let is_admitted = has_room && may_join;
         open.outside_queue |= !is_admitted;
         is_admitted
@@ -138,6 +146,7 @@ impl<S: RecordStore> Locks<S> {
         let holds = |request: &Request| record.holds.iter().any(|it| it.claim == request.claim);
         let is_claim = |request: &Request| matches!(request.operation, Operation::Claim(_));
         let renews = |open: &OpenClaim| open.is_renewing && open.name == requests[0].resource;
+
         requests.iter().all(|it| is_claim(it) && !holds(it))
             && !self.is_out_of_time(&requests[0])
             && !self.claims.open().values().any(renews)
@@ -156,6 +165,8 @@ impl<S: RecordStore> Locks<S> {
     pub(crate) fn backoff(&self, attempt: usize, request: &Request) -> Duration {
         let base = (self.rtt.estimate() * 2).saturating_sub(Duration::from_millis(10));
         let max_delay = base.max(Duration::from_micros(500)) * (1 << attempt.min(5));
+
+        // The retry needs time before the deadline too.
         let max_delay = max_delay.min(request.deadline.since(self.runtime.now()) / 3);
         max_delay / 1000 * (self.runtime.random() % 1000) as u32
     }

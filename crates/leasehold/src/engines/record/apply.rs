@@ -28,6 +28,7 @@ impl<S: RecordStore> Locks<S> {
             Some(cached) => cached,
             None => self.cached_or_load(requests).await?,
         };
+
         let mut has_conflicted = false;
         for attempt in 0..max_attempts {
             if let Some(blocker) = cached.stored.blocker {
@@ -43,16 +44,20 @@ impl<S: RecordStore> Locks<S> {
                     ..Stored::absent()
                 };
             }
+
             let before = text::read(&cached.stored)?;
             if self.needs_sample(&before, &requests[0]) {
                 cached = self.load(name).await?;
                 continue;
             }
+
             let update = Update::new(before.clone(), requests, &cached, |record, request| {
                 let gives_up = has_conflicted && self.is_out_of_time(request);
                 self.admits(record, cached.stored.now, request) && !gives_up
             });
             if update.record == before {
+                // Zero slack means that the record came from the store during this request, so the
+                // replies are current without a write.
                 if cached.slack.is_zero() {
                     let version = cached.stored.version;
                     self.cache_record(name, &before, cached);
@@ -62,16 +67,22 @@ impl<S: RecordStore> Locks<S> {
                 cached = self.load(name).await?;
                 continue;
             }
+
             let text = self.encode(name, &update.record, &cached.stored);
             let sent_at = self.runtime.now();
             let mut messages = to_notifications(&update.grants, &update.revoked);
             messages.extend(update.to_retry.iter().copied().map(Notification::retry));
+
             match self.write(name, &cached.stored, &text, &messages).await? {
                 Write::Done(version) => {
                     self.rtt.add_sample(self.runtime.now().since(sent_at));
+
+                    // The times of a created record count from its write, and the client does not
+                    // know the store's time of that write.
                     if cached.stored.version != 0 {
                         self.cache_record(name, &update.record, cached.after_write(version, text));
                     }
+
                     if update.has_more_grants {
                         // If this fails, the waiters' own requests make the remaining grants.
                         let _ = self.grant_remaining(name).await;
@@ -82,6 +93,7 @@ impl<S: RecordStore> Locks<S> {
                     cached = CachedRecord::from_reply(stored, (sent_at, self.runtime.now()));
                 }
             }
+
             has_conflicted = true;
             if self.should_back_off(requests, &before) {
                 self.runtime
@@ -91,6 +103,7 @@ impl<S: RecordStore> Locks<S> {
                 cached = self.load(name).await?;
             }
         }
+
         Ok(Vec::new())
     }
 
@@ -105,6 +118,7 @@ impl<S: RecordStore> Locks<S> {
                     .get(&request.claim)
                     .is_some_and(|open| open.lost_reply)
         });
+
         if may_overtake_claim {
             // The claim may still be in flight on a lost connection. A write is ordered after it,
             // whereas a read would miss it.
@@ -117,6 +131,7 @@ impl<S: RecordStore> Locks<S> {
                 (sent_at, self.runtime.now()),
             ));
         }
+
         let from_cache = self.claims.locks().take_fresh(name, sent_at);
         match from_cache {
             Some(cached) => Ok(cached),
@@ -128,6 +143,7 @@ impl<S: RecordStore> Locks<S> {
         let sent_at = self.runtime.now();
         let stored = self.store.load(name).await?;
         self.rtt.add_sample(self.runtime.now().since(sent_at));
+
         Ok(CachedRecord::from_reply(
             stored,
             (sent_at, self.runtime.now()),
@@ -164,6 +180,7 @@ impl<S: RecordStore> Locks<S> {
                 Operation::Release(_) => Reply::Release(Ok(ReleaseReply::Taken(blocker))),
             });
         }
+
         Ok(replies)
     }
 
@@ -172,12 +189,15 @@ impl<S: RecordStore> Locks<S> {
             // Set before the claim is sent, so that a release always follows it to that queue.
             open.in_foreign_queue = true;
         }
+
         if let Some(reply) = self.send_foreign(request).await? {
             return Ok(reply);
         }
+
         if let Some(open) = self.claims.open().get_mut(&request.claim) {
             open.blocked_by_foreign = true;
         }
+
         // The lock was released in the meantime, so the claim retries soon.
         let retry_soon = Blocker {
             lease_left: Some(Duration::ZERO),
@@ -191,6 +211,7 @@ impl<S: RecordStore> Locks<S> {
         for (claim, capacity) in update.wrong_capacity {
             self.claims.events.capacity(claim, capacity);
         }
+
         let replies = update.replies.into_iter().zip(requests);
         let resolve = |(reply, request): (RecordReply, &Request)| {
             to_reply(reply, request, version)
@@ -215,6 +236,7 @@ impl<S: RecordStore> Locks<S> {
             if record == before {
                 return Ok(reply);
             }
+
             let text = self.encode(name, &record, &stored);
             match self
                 .write(name, &stored, &text, &to_notifications(&grants, &[]))
@@ -239,7 +261,10 @@ impl<S: RecordStore> Locks<S> {
             if grants.is_empty() {
                 return Ok(());
             }
+
             let text = self.encode(name, &record, &stored);
+
+            // After a success or a conflict, the next read shows what is left to grant.
             self.write(name, &stored, &text, &to_notifications(&grants, &[]))
                 .await?;
         }
@@ -265,8 +290,10 @@ impl<S: RecordStore> Locks<S> {
         if stored.version == 0 {
             return self.store.create(name, text, "").await;
         }
-        // Times count from the read, so that no time is lost between it and the write. A lease from
-        // then on is long enough: its request was sent earlier, or it includes the slack.
+
+        // Times count from the read, so that the delay until the write extends no lease. A new
+        // lease is still long enough: its request was sent before the read, or it was padded with
+        // the cached record's slack.
         let version = stored.version;
         let time_base = Some(stored.now);
         let valid_for = Change::NO_LIMIT;
@@ -316,10 +343,12 @@ impl Update {
             record,
             ..Update::default()
         };
+
         for request in requests {
             if tokens.is_used_up() {
                 break;
             }
+
             let record = &mut update.record;
             let padded = pad_request(request, cached);
             if is_waiting_claim(request)
@@ -329,17 +358,20 @@ impl Update {
                 update.replies.push(RecordReply::Claim(reply));
                 continue;
             }
+
             let Outcome {
                 reply,
                 grants,
                 revoked,
             } = record.execute(now, &padded, &mut tokens);
+
             if matches!(request.operation, Operation::Claim(options) if options.first) {
                 let capacity = record.other_capacity(request.want);
                 update
                     .wrong_capacity
                     .extend(capacity.map(|capacity| (request.claim, capacity)));
             }
+
             update
                 .to_retry
                 .extend(record.waiter_to_notify(padded.operation));
@@ -347,10 +379,13 @@ impl Update {
             update.grants.extend(grants);
             update.revoked.extend(revoked);
         }
+
+        // Settle a copy, since these grants belong to the next write.
         if tokens.is_used_up() {
             let mut rest = update.record.clone();
             update.has_more_grants = !rest.settle(now, &mut Tokens::of_next_write()).is_empty();
         }
+
         update.move_grants_to_replies(requests);
         update
     }
@@ -383,6 +418,7 @@ fn pad_request(request: &Request, cached: &CachedRecord) -> RecordRequest {
         mut operation,
         ..
     } = *request;
+
     let slack = cached.slack;
     terms.ttl += slack;
     terms.place_life += slack;
@@ -391,6 +427,7 @@ fn pad_request(request: &Request, cached: &CachedRecord) -> RecordRequest {
     {
         *keep += slack;
     }
+
     RecordRequest {
         claim,
         want,
@@ -412,6 +449,7 @@ fn reply_without_write(
     let RecordReply::Claim(ClaimReply::Queued(blocker)) = outcome.reply else {
         return None;
     };
+
     // A queued claim must not get `Busy`, or it would not withdraw when it is cancelled.
     let is_queued = is_in_queue(record, now, request);
     Some(if is_queued {
@@ -426,15 +464,18 @@ pub(super) fn to_reply(reply: RecordReply, request: &Request, base: u64) -> Resu
     let too_large =
         || Error::config("the store's versions are too large for a token").with_unknown_outcome();
     let mut reply = reply.resolve(base).ok_or_else(too_large)?;
+
     let bound = match &mut reply {
         RecordReply::Claim(ClaimReply::Granted(grant)) => Some(&mut grant.bound),
         RecordReply::Renew(RenewReply::Renewed(renewed)) => Some(&mut renewed.bound),
         _ => None,
     };
+
     // The holder gets only the TTL that it requested, even if the stored lease was padded.
     if let Some(LeaseSpan::FromSend(ttl)) = bound {
         *ttl = request.terms.ttl;
     }
+
     Ok(reply.into())
 }
 
@@ -443,6 +484,7 @@ fn to_notifications(grants: &[Grant], revoked: &[ClaimId]) -> Vec<Notification> 
     let granted = grants
         .iter()
         .filter_map(|grant| Notification::granted(grant, offset(grant)));
+
     granted
         .chain(revoked.iter().map(|claim| Notification::revoked(*claim)))
         .collect()

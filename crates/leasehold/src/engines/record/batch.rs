@@ -138,11 +138,13 @@ impl<D: BatchDatabase> Batcher<D> {
             runtime,
             claims,
         );
+
         let queue = Mutex::new(Queue::new(D::CREATES_CAN_BLOCK));
         let scheduler = Scheduler {
             queue,
             request_timed_out: Notify::new(),
         };
+
         let claims = claims.clone();
         let runtime = runtime.clone();
         Arc::new(Batcher {
@@ -201,9 +203,13 @@ impl<D: BatchDatabase> Batcher<D> {
                 reply,
                 max_batch_size,
             });
+
+            // The row of a contended lock is nearly always locked. A statement that only retried
+            // would starve behind those that wait in the server's lock queue.
             if first_skipped.is_some() && self.can_wait() {
                 pending = pending.and_then(|it| self.scheduler.queue.locked().push_solo(it));
             }
+
             if let Some(pending) = pending {
                 if first_skipped.is_some() {
                     self.runtime.sleep(delay).await;
@@ -211,11 +217,13 @@ impl<D: BatchDatabase> Batcher<D> {
                 }
                 self.scheduler.queue.locked().push(pending);
             }
+
             self.dispatch();
             statement = match response.await.map_err(|_| Error::unanswered())? {
                 Response::Executed(result) => return result,
                 Response::Skipped(statement) => statement,
             };
+
             let now = self.runtime.now();
             if now.since(*first_skipped.get_or_insert(now)) > ROW_LOCK_TIMEOUT {
                 return Err(Error::unavailable(
@@ -248,13 +256,18 @@ impl<D: BatchDatabase> Batcher<D> {
         let mut roles = [Role::default(); MAX_CONNECTIONS];
         let main = self.main_connection();
         let has_many = self.claims.locks().has_multiple();
+
+        // A statement that waits for its row would delay the renewals of all other locks, so the
+        // main connection may only wait while the client uses a single lock.
         roles[main] = Role {
             classes: &[Renewal, Ordinary, Blocking],
             may_wait: !has_many,
         };
+
         if !has_many {
             return roles;
         }
+
         if main == 0 && self.links.get_or_open(1).is_open() {
             roles[0].classes = &[Renewal, Ordinary];
             roles[1].classes = if D::CREATES_CAN_BLOCK {
@@ -263,9 +276,11 @@ impl<D: BatchDatabase> Batcher<D> {
                 &[Ordinary]
             };
         }
+
         if main != Self::WAITING_CONNECTION {
             roles[Self::WAITING_CONNECTION].may_wait = self.links.is_open(Self::WAITING_CONNECTION);
         }
+
         roles
     }
 
@@ -273,11 +288,15 @@ impl<D: BatchDatabase> Batcher<D> {
     fn dispatch(self: &Arc<Self>) {
         let roles = self.roles();
         let mut queue = self.scheduler.queue.locked();
+
+        // The roles may have changed since a statement was set aside to wait for its row. If no
+        // connection may wait now, it would never be sent.
         if !roles.iter().any(|role| role.may_wait)
             && let Some(pending) = queue.take_solo()
         {
             queue.push(pending);
         }
+
         // The main connection is last, so that it stays free for renewals.
         for (connection, role) in roles.into_iter().enumerate().rev() {
             if queue.reserve(connection, role) {
@@ -291,8 +310,11 @@ impl<D: BatchDatabase> Batcher<D> {
     async fn run_batch(self: Arc<Self>, connection: usize, reserved_role: Role) {
         let link = self.links.get_or_open(connection);
         self.gather().await;
+
         // The batch is formed afterwards, since callers may give up while a connection opens.
         let session = D::session(link).await;
+
+        // The role may have changed during the awaits above.
         let role = self.roles()[connection];
         let max_bytes = session
             .as_deref()
@@ -313,6 +335,7 @@ impl<D: BatchDatabase> Batcher<D> {
             // The remaining statements wait for a write in flight, and are dispatched when it ends.
             return;
         }
+
         self.dispatch();
     }
 
@@ -325,6 +348,7 @@ impl<D: BatchDatabase> Batcher<D> {
             let Some(size) = self.scheduler.queue.locked().incomplete_size() else {
                 return;
             };
+
             idle_yields = if size > last_size { 0 } else { idle_yields + 1 };
             last_size = last_size.max(size);
             Runtime::yield_now().await;
@@ -340,17 +364,21 @@ impl<D: BatchDatabase> Batcher<D> {
         let statements: Vec<&Statement> = batch.iter().map(|it| &it.statement).collect();
         let execution = async {
             match statements[..] {
+                // `execute` waits for its row. Where that is not allowed, even a single write is
+                // sent as a batch if possible, which skips a locked row.
                 [only] if role.may_wait || !only.is_write() || !D::can_batch(only) => {
                     Ok(vec![Some(self.database.execute(link, only).await?)])
                 }
                 _ => self.database.execute_batch(link, &statements).await,
             }
         };
+
         // A timeout alone proves nothing: that request may have had too little time.
         let watchdog = async {
             self.scheduler.request_timed_out.notified().await;
             self.runtime.sleep(RESPONSE_TIMEOUT).await;
         };
+
         match select(pin!(execution), pin!(watchdog)).await {
             Either::Left((results, _)) => results,
             Either::Right(_) => {
@@ -368,6 +396,7 @@ impl<D: BatchDatabase> Batcher<D> {
     ) {
         let mut queue = self.scheduler.queue.locked();
         queue.finish(connection);
+
         // A reply fails only if its caller has given up.
         match results {
             Ok(writes) => {
@@ -382,7 +411,10 @@ impl<D: BatchDatabase> Batcher<D> {
                     let _ = reply.send(write.map_or(Response::Skipped(statement), executed));
                 }
             }
+
+            // Smaller batches isolate a faulty statement, or fit the server's size limit.
             Err(BatchError::RolledBack(_)) if batch.len() > 1 => queue.split(batch),
+
             Err(BatchError::RolledBack(error) | BatchError::Failed(error))
                 if D::is_conflict(&error) && !error.outcome_unknown() =>
             {
@@ -393,6 +425,7 @@ impl<D: BatchDatabase> Batcher<D> {
                     let _ = reply.send(Response::Skipped(statement));
                 }
             }
+
             Err(BatchError::RolledBack(error) | BatchError::Failed(error)) => {
                 for pending in batch {
                     let _ = pending.reply.send(Response::Executed(Err(error.clone())));

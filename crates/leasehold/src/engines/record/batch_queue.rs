@@ -149,6 +149,7 @@ impl Queue {
         if !self.renewing.insert(name.clone()) {
             return;
         }
+
         let [renewals, others @ ..] = &mut self.by_class;
         for queue in others {
             while let Some(index) = queue.iter().position(|it| it.statement.name == *name) {
@@ -165,6 +166,7 @@ impl Queue {
         if is_reserved {
             self.connections[connection] = Activity::Busy;
         }
+
         is_reserved
     }
 
@@ -203,6 +205,8 @@ impl Queue {
         max_bytes: usize,
     ) -> Vec<Pending> {
         let mut batch = Batch::new(connection, max_bytes.min(MAX_BATCH_BYTES));
+
+        // A statement that waits for its row blocks the connection, so renewals go first.
         let has_renewals = role.classes.contains(&Class::Renewal)
             && !self.by_class[Class::Renewal as usize].is_empty();
         if role.may_wait && !has_renewals {
@@ -210,6 +214,7 @@ impl Queue {
             batch.fill(&mut solo, &mut self.writing, 1);
             self.solo = solo.pop_front();
         }
+
         if batch.members.is_empty() {
             for class in role.classes {
                 let is_renewal = *class == Class::Renewal;
@@ -226,11 +231,13 @@ impl Queue {
                 self.postponed_since[*class as usize] = None;
             }
         }
+
         self.connections[connection] = match &batch.members[..] {
             [] => Activity::Idle,
             [only] if role.may_wait && only.statement.is_write() => Activity::Waiting,
             _ => Activity::Busy,
         };
+
         batch
             .members
             .sort_by(|a, b| a.statement.name.cmp(&b.statement.name));
@@ -239,8 +246,10 @@ impl Queue {
 
     /// Marks a connection as idle once its batch has ended.
     pub(super) fn finish(&mut self, connection: usize) {
+        // The expected size rises at once and decays slowly, so one small batch does not reset it.
         let load = self.queued() + self.writing.len();
         self.expected_size = load.max(self.expected_size * 7 / 8).min(MAX_BATCH_SIZE);
+
         self.finished += 1;
         self.writing.retain(|_, writer| *writer != connection);
         self.connections[connection] = Activity::Idle;
@@ -287,6 +296,7 @@ impl Batch {
                 queue.push_front(next);
                 break;
             }
+
             if self.reserve_name(&next.statement, writing) {
                 self.max_size = self.max_size.min(next.max_batch_size);
                 self.bytes += next.statement.size();
@@ -295,6 +305,8 @@ impl Batch {
                 deferred.push(next);
             }
         }
+
+        // Deferred statements return to the front in their original order.
         deferred
             .into_iter()
             .rev()
@@ -302,6 +314,7 @@ impl Batch {
     }
 
     fn has_room_for(&self, next: &Pending) -> bool {
+        // The first statement always fits, or an oversized one would never be sent.
         self.members.is_empty()
             || self.members.len() < self.max_size.min(next.max_batch_size)
                 && self.bytes + next.statement.size() <= self.max_bytes

@@ -59,11 +59,13 @@ impl CachedRecord {
         if !self.is_fresh(now) {
             return None;
         }
+
         let (sent_at, received_at) = self.request_window;
         // The rates of the two clocks differ by 1 % at most.
         let drift = whole_micros(now.since(sent_at) / 100 + Duration::from_micros(1));
         self.stored.now = (self.reported_time + whole_micros(now.since(received_at))).before(drift);
         self.slack = received_at.since(sent_at) + drift * 2;
+
         Some(self)
     }
 }

@@ -22,12 +22,14 @@ pub(super) async fn confirm<S: RecordStore>(
         Reply::Renew(Ok(RenewReply::Renewed(renewed))) => (&mut renewed.bound, None),
         _ => return reply,
     };
+
     let confirmed = store.load_durable(request).await.and_then(|stored| {
         let remaining = lease_left(&stored, request.claim, token);
         remaining
             .and_then(|remaining| confirmed_lease(*bound, remaining))
             .ok_or_else(lost_before_durable)
     });
+
     let is_waiting = matches!(request.operation, Operation::Claim(options) if options.wait);
     *bound = match confirmed {
         Ok(confirmed) => confirmed,
@@ -36,6 +38,7 @@ pub(super) async fn confirm<S: RecordStore>(
         Err(error) if is_waiting && !error.is_permanent() => LeaseSpan::FromSend(Duration::ZERO),
         Err(error) => return request.refuse(error.with_engine(S::NAME).with_unknown_outcome()),
     };
+
     reply
 }
 
@@ -47,6 +50,7 @@ pub(crate) fn lost_before_durable() -> Error {
 /// Returns the rest of a claim's lease. `None` unless it holds the lock, with `token` if given.
 fn lease_left(stored: &Stored, claim: ClaimId, token: Option<Token>) -> Option<Duration> {
     let record = text::read(stored).ok()?;
+
     // An earlier hold of the claim may still be in its `lock_delay`.
     let hold = record.holds.iter().rfind(|hold| hold.claim == claim)?;
     let is_held = matches!(hold.state(), HoldState::Live | HoldState::Detached);

@@ -16,10 +16,12 @@ pub(super) fn watch_holders<S: RecordStore>(
     Box::pin(async move {
         let locks = &shared.locks;
         let subscribe_and_read = || async {
+            // Subscribe before the read, so that no change between the two is missed.
             let change = locks.store.subscribe(&name).await?;
             let stored = locks.store.load(&name).await?;
             Ok((change, locks.inspect(name.clone(), &stored)?))
         };
+
         let changed = wait_for_change(&locks.runtime, &previous, subscribe_and_read).await;
         changed.map_err(|error| error.with_engine(S::NAME))
     })

@@ -51,6 +51,7 @@ impl StoreTimes {
         // A waiter polls again within the maximum heartbeat interval.
         let soon = Duration::from_secs(11);
         let min_gain = Duration::from_secs(3);
+
         match stamp.since(self.likely_now) {
             Duration::ZERO => !remaining.is_zero(),
             likely_left => likely_left < soon && likely_left + min_gain < remaining,
@@ -92,14 +93,19 @@ impl LeaseTracker {
             self.forget(name);
             return stored;
         }
+
         let mut records = self.records.locked();
         let previous = records.remove(name).unwrap_or_default();
         let mut seen = collect_leases(&mut record, &stored.text);
+
         for (id, since, end) in record.leases() {
             let Some(lease) = seen.get_mut(&key(&id)) else {
                 continue;
             };
             *end = shorten(id, *end, &mut lease.stamp);
+
+            // The claim keeps its start across renewals. An earlier measurement of the end only
+            // applies to the same lease, since a renewal changes the ID.
             if let Some(earlier) = previous.get(&key(&id)) {
                 *since = (*since).min(earlier.since);
                 *end = if earlier.id == id {
@@ -108,9 +114,11 @@ impl LeaseTracker {
                     *end
                 };
             }
+
             lease.since = *since;
             lease.end = *end;
         }
+
         track(&mut records, name, seen, stored.now);
         reencode(&record, &stored)
     }
@@ -128,6 +136,7 @@ impl LeaseTracker {
             .written
             .map_or(Duration::ZERO, |written| times.likely_now.since(written));
         let age = Duration::from_millis(age.as_millis().min(1 << 32) as u64);
+
         self.measure(
             name,
             Stored {
@@ -136,6 +145,9 @@ impl LeaseTracker {
             },
             |_, end, stamp| {
                 let end = end + age;
+
+                // A stamp from an earlier write and the time of the last write both give an upper
+                // bound on the expiry, so the earlier of the two is safe.
                 let carried = if let Some(Stamp::At(expiry)) = *stamp {
                     Some(expiry)
                 } else {
@@ -145,6 +157,7 @@ impl LeaseTracker {
                 let Some(expiry) = carried.into_iter().chain(fresh).min() else {
                     return end;
                 };
+
                 *stamp = Some(Stamp::At(expiry));
                 end.min(translate(expiry, times.now, now))
             },
@@ -157,11 +170,13 @@ impl LeaseTracker {
             let Some(Stamp::At(expiry)) = lease.stamp else {
                 return false;
             };
+
             // The `lock_delay` of an expired lease counts from when it expired.
             let expired_for = times.likely_now.since(expiry);
             times.is_overdue(expiry, lease.end.since(now))
                 || now.since(lease.end) + Duration::from_secs(2) < expired_for
         };
+
         self.records
             .locked()
             .get(name)
@@ -178,11 +193,13 @@ impl LeaseTracker {
         let mut record = text::read(stored).ok()?;
         let records = self.records.locked();
         let seen = records.get(name)?;
+
         for (id, _, end) in record.leases() {
             if let Some(Stamp::At(expiry)) = find(seen, &id).and_then(|lease| lease.stamp) {
                 *end = (*end).min(translate(expiry, times.likely_now, stored.now));
             }
         }
+
         Some(reencode(&record, stored))
     }
 
@@ -194,6 +211,7 @@ impl LeaseTracker {
             .get(name)
             .filter(|seen| seen.values().any(|it| it.stamp.is_some()));
         let Some(seen) = seen else { return stamped };
+
         for (id, ..) in Record::read(text, TIME_ZERO, 1)
             .unwrap_or_default()
             .leases()
@@ -202,6 +220,7 @@ impl LeaseTracker {
                 stamps::write(&mut stamped, id, stamp);
             }
         }
+
         stamped
     }
 
@@ -252,6 +271,7 @@ impl LeaseTracker {
         let mut record = Record::read(text, TIME_ZERO, 1).ok()?;
         let view = record.view(TIME_ZERO);
         let duration = view.holders.iter().map(|holder| holder.left).max()?;
+
         if view
             .holders
             .iter()
@@ -265,6 +285,8 @@ impl LeaseTracker {
                 Retention::AtLeast(duration)
             });
         }
+
+        // A hold that this client has not measured yet is granted or renewed by this write.
         record
             .leases()
             .find(|(id, ..)| id.token.is_some() && !self.has_measured(name, id))?;
@@ -297,6 +319,7 @@ fn collect_leases(record: &mut Record, text: &str) -> SeenLeases {
         .leases()
         .map(|(id, since, end)| lease(id, *since, *end))
         .collect();
+
     for (id, stamp) in stamps::read(text) {
         if let Some(lease) = seen.get_mut(&key(&id)).filter(|lease| lease.id == id) {
             lease.stamp = Some(stamp);
@@ -325,6 +348,7 @@ fn track(
     seen: SeenLeases,
     now: Instant,
 ) {
+    // Pruning scans all records, so it runs only when their number is a power of two.
     if records.len() >= PRUNE_THRESHOLD && records.len().is_power_of_two() {
         records.retain(|_, seen| seen.values().any(|lease| now < lease.end));
     }

@@ -84,6 +84,7 @@ impl<S: Send + Sync + 'static> Link<S> {
             state: sender,
             signals: Arc::clone(&signals),
         };
+
         runtime.spawn(reconnector.run());
         Link { state, signals }
     }
@@ -114,6 +115,7 @@ impl<S: Send + Sync + 'static> Link<S> {
             State::Up(session) => !is_old(session),
             State::Down(_) => true,
         };
+
         match self.state.clone().wait_for(is_settled).await.as_deref() {
             Ok(State::Up(session)) => Ok(Arc::clone(session)),
             Ok(State::Down(error)) => Err(error.clone()),
@@ -208,21 +210,25 @@ impl<O: Opener> Reconnector<O> {
             pin!(self.signals.close.notified()),
         )
         .await;
+
         self.state.send_replace(State::Down(closed_error()));
     }
 
     async fn reconnect_loop(&self) {
         let mut delay = RETRY_DELAYS[0];
         let mut is_first = true;
+
         loop {
             let opened =
                 dial::with_stall_timeout(&self.runtime, STEP_TIMEOUT, self.opener.open()).await;
             let has_timed_out = opened.is_none();
             let timed_out =
                 || dial::no_connection(&self.opener.endpoint(), io::ErrorKind::TimedOut);
+
             match opened.unwrap_or_else(|| Err(timed_out())) {
                 Ok((session, io_task)) => {
                     self.state.send_replace(State::Up(Arc::new(session)));
+
                     // The requests pending on the old connection failed when it ended, long before
                     // this one was open.
                     if !is_first {
@@ -230,18 +236,22 @@ impl<O: Opener> Reconnector<O> {
                     }
                     delay = RETRY_DELAYS[0];
                     is_first = false;
+
                     let opened_at = self.runtime.now();
                     self.serve(io_task).await;
                     self.state.send_replace(State::Opening);
+
                     let uptime = self.runtime.now().since(opened_at);
                     // Servers limit connections, so after an outage, lock holders reconnect first.
                     if uptime > RETRY_DELAYS[1] && !self.claims.holds_any_lock() {
                         self.sleep_jittered(MAX_HOLDER_DELAY * 2).await;
                     }
                 }
+
                 Err(error) => {
                     self.state.send_replace(State::Down(error));
                     is_first = false;
+
                     let is_holder = self.claims.holds_any_lock();
                     let max_delay = if is_holder {
                         MAX_HOLDER_DELAY

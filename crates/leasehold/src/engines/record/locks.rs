@@ -40,6 +40,8 @@ impl<S: RecordStore> Locks<S> {
     /// Executes requests for one lock in order. Returns the replies to a non-empty prefix of them.
     /// At most one call runs at a time for each name.
     pub(super) async fn execute(&self, requests: &[Request]) -> Vec<Reply> {
+        // The foreign queue takes one request at a time, so a combined write stops before the first
+        // request that belongs there.
         let requests = match requests
             .iter()
             .position(|request| self.is_in_foreign_queue(request))
@@ -55,14 +57,18 @@ impl<S: RecordStore> Locks<S> {
             }
             position => &requests[..position.unwrap_or(requests.len())],
         };
+
+        // Several requests share one write, and a cached record saves the read.
         let name = &requests[0].resource;
         let is_cached = self.claims.locks().is_cached(name, self.runtime.now());
         if is_cached || requests.len() > 1 {
             match self.apply(requests, None, MAX_CONFLICTS).await {
+                // There were too many conflicts, so the first request continues alone below.
                 Ok(replies) if replies.is_empty() => {}
                 result => return or_errors(result, requests, S::NAME),
             }
         }
+
         let request = &requests[0];
         let result = match request.operation {
             Operation::Claim(options) => self.claim(request, options).await,
@@ -81,6 +87,7 @@ impl<S: RecordStore> Locks<S> {
             }
             Operation::Release(mode) => self.release(request, mode).await,
         };
+
         or_errors(result, from_ref(request), S::NAME)
     }
 
@@ -135,12 +142,14 @@ impl<S: RecordStore> Locks<S> {
             terms,
             ask: options,
         };
+
         let now = self.runtime.now();
         let last = self.claims.open().get_mut(&claim).and_then(|open| {
             open.requested_at
                 .replace(now)
                 .filter(|_| !open.outside_queue)
         });
+
         // An idle waiter also appends its heartbeats, in one round trip. A waiter that polls for
         // its grant must not, since each appended request delays the writes of other clients.
         let is_idle = last.is_some_and(|last| now.since(last) * 2 > terms.place_margin);
@@ -150,6 +159,7 @@ impl<S: RecordStore> Locks<S> {
         if !appends {
             return self.apply_one(request, None).await;
         }
+
         let (reply, write) = self.create(&request.resource, &params).await?;
         let stored = match write {
             Write::Done(version) => {
@@ -163,6 +173,7 @@ impl<S: RecordStore> Locks<S> {
             Write::Appended(stored) => stored,
         };
         self.rtt.add_sample(self.runtime.now().since(now));
+
         if let Some(open) = self
             .claims
             .open()
@@ -176,6 +187,7 @@ impl<S: RecordStore> Locks<S> {
             };
             open.first_append = first.filter(|(write, _)| *write == stored.token_base);
         }
+
         match self.reply_after_append(request, &params, &stored) {
             Ok(Some(reply)) => Ok(vec![Reply::Claim(Ok(reply))]),
             Ok(None) => self.apply_one(request, Some((stored, now))).await,
@@ -205,13 +217,16 @@ impl<S: RecordStore> Locks<S> {
     ) -> Result<(ClaimReply, Write), Error> {
         let mut record = Record::default();
         let Outcome { reply, .. } = record.claim(TIME_ZERO, params, &mut Tokens::of_next_write());
+
         let line = self.own_line(name);
         let text = text::write(&record, TIME_ZERO, &ClientLines::new("", &line));
         let entry = if params.ask.wait {
+            // The client's line is appended only once, with the claim's first request.
             Record::place_line(params) + if params.ask.first { &line } else { "" }
         } else {
             String::new()
         };
+
         let sent_at = self.runtime.now();
         let write = self.store.create(name, &text, &entry).await?;
         if let Write::Done(version) = write {
@@ -220,6 +235,7 @@ impl<S: RecordStore> Locks<S> {
                 UncontendedHold::new(&text, version, sent_at, params.terms.ttl),
             );
         }
+
         Ok((reply, write))
     }
 
@@ -237,11 +253,16 @@ impl<S: RecordStore> Locks<S> {
             .filter(|line| line.starts_with('+'))
             .count()
             > MAX_APPENDED;
+
         // An entry beyond the queue limit is not refreshed, and expires.
         let is_admitted = self.admits(&record, stored.now, request);
-        if needs_compaction && is_admitted || !record.knows_waiter(params.claim, params.want) {
+        let must_compact = needs_compaction && is_admitted;
+        if must_compact || !record.knows_waiter(params.claim, params.want) {
             return Ok(None);
         }
+
+        // An append stores no grant. If this claim or another one can be granted now, the record
+        // must be written.
         let Outcome { reply, grants, .. } =
             record.claim(stored.now, params, &mut Tokens::of_next_write());
         Ok(Some(reply).filter(|reply| matches!(reply, ClaimReply::Queued(_)) && grants.is_empty()))
@@ -251,6 +272,7 @@ impl<S: RecordStore> Locks<S> {
         let name = &request.resource;
         let claim = request.claim;
         let sent_at = self.runtime.now();
+
         // Take it out of the cache: it is useless if the outcome of this write is unknown.
         let cached = self
             .claims
@@ -265,7 +287,10 @@ impl<S: RecordStore> Locks<S> {
         else {
             return self.apply_one(request, None).await;
         };
+
         let text = text::write(&record, base, &ClientLines::new("", &self.own_line(name)));
+
+        // The write may be delayed. A store with a clock rejects it once the lease has expired.
         let version = *version;
         let valid_for = *ttl;
         let change = Change {
@@ -275,6 +300,7 @@ impl<S: RecordStore> Locks<S> {
             text: &text,
             notifications: &[],
         };
+
         match self.store.swap(name, change).await? {
             Write::Done(version) => {
                 self.cache_hold(
@@ -298,7 +324,12 @@ impl<S: RecordStore> Locks<S> {
             .open()
             .get_mut(&claim)
             .map(|open| (open.uncontended.take(), open.lost_reply));
+
+        // After a lost reply, the claim may still be in flight. The general path orders the release
+        // after it.
         let cached = open.and_then(|(cached, lost_reply)| cached.filter(|_| !lost_reply));
+
+        // Only a plain release leaves the record empty. All other modes need the core's rules.
         let (
             Some(UncontendedHold { version, .. }),
             ReleaseMode::Own {
@@ -308,6 +339,9 @@ impl<S: RecordStore> Locks<S> {
         else {
             return self.apply_one(request, None).await;
         };
+
+        // The version alone guards this write: while it is unchanged, the record has no other
+        // claim, even if the lease has expired.
         let time_base = None;
         let valid_for = Change::NO_LIMIT;
         let change = Change {
@@ -317,6 +351,7 @@ impl<S: RecordStore> Locks<S> {
             text: "",
             notifications: &[],
         };
+
         match self.store.swap(&request.resource, change).await? {
             Write::Done(_) => Ok(vec![Reply::Release(Ok(ReleaseReply::Released))]),
             Write::Appended(stored) | Write::Conflict(stored) => {

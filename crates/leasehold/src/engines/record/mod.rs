@@ -90,6 +90,7 @@ impl<S: RecordStore> RecordEngine<S> {
             client_line,
             rtt: Default::default(),
         };
+
         let queues = Mutex::default();
         let idle = Notify::new();
         let sweeper = Sweeper::default();
@@ -102,6 +103,7 @@ impl<S: RecordStore> RecordEngine<S> {
             poller,
             is_probing: Default::default(),
         };
+
         Arc::new(RecordEngine {
             shared: Arc::new(shared),
         })
@@ -122,6 +124,7 @@ impl<S: RecordStore> RecordEngine<S> {
                 .unwrap_or_else(|| Err(Error::unanswered()));
             result.map_err(|error| error.after_connect().with_engine(S::NAME))
         });
+
         Box::pin(async { task.await.unwrap_or_else(|| Err(closed_error::<S>())) })
     }
 }
@@ -147,6 +150,7 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         if queues.closing {
             return Some(request.refuse(closed_error::<S>()));
         }
+
         if matches!(request.operation, Operation::Claim(_)) {
             self.shared
                 .locks
@@ -154,6 +158,8 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
                 .register(request.claim, &request.resource);
         }
         self.shared.locks.set_renewing(&request, true);
+
+        // One task serves each name, which keeps the requests for a lock in order.
         if let Some(queue) = queues.by_name.get_mut(&request.resource) {
             if let Some(scheduler) = self.shared.locks.store.scheduler()
                 && is_renewal(&request)
@@ -163,9 +169,11 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
             queue.push(request);
             return None;
         }
+
         let name = request.resource.clone();
         queues.by_name.insert(name.clone(), vec![request]);
         drop(queues);
+
         self.shared
             .locks
             .runtime
@@ -200,6 +208,7 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
                     break;
                 };
                 after.clone_from(last);
+
                 for (name, stored) in records.iter().filter(|(_, stored)| !stored.text.is_empty()) {
                     // No Leasehold client writes an invalid name.
                     let Ok(name) = ResourceName::stored(name) else {
@@ -209,6 +218,7 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
                     inspections.push(lock.unwrap_or_else(|error| unreadable_lock(name, &error)));
                 }
             }
+
             inspections.retain(|lock| !lock.holders.is_empty() || !lock.waiters.is_empty());
             inspections.sort_by(|one, other| one.resource.cmp(&other.resource));
             Ok(inspections)
@@ -264,16 +274,19 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
     fn close(&self) -> EngineFuture<()> {
         self.shared.queues.locked().closing = true;
         let shared = Arc::clone(&self.shared);
+
         Box::pin(async move {
             loop {
+                // Register before the check, so that a wake-up between the two is not lost.
                 let idle = shared.idle.notified();
                 if shared.queues.locked().by_name.is_empty() {
                     break;
                 }
                 idle.await;
             }
+
             let runtime = shared.locks.runtime.clone();
-            // On the driver's thread, where the connections live.
+            // The cleanup runs on the driver's thread, where the connections live.
             let closing = runtime.clone().spawn_with_output(async move {
                 runtime
                     .timeout_at(
@@ -301,6 +314,7 @@ impl<S: RecordStore> Shared<S> {
                 self.confirm_and_reply(request, reply);
             }
         }
+
         self.idle.notify_waiters();
         self.sweeper.run(&self.locks, &name).await;
     }
@@ -311,12 +325,17 @@ impl<S: RecordStore> Shared<S> {
         if let Some(queue) = queues.by_name.get_mut(name) {
             requests.append(queue);
         }
+
+        // The name is removed under the mutex that `send` takes, so a new request is either seen
+        // here or starts a new task.
         if requests.is_empty() {
             queues.by_name.remove(name);
         }
+
         if let Some(scheduler) = self.locks.store.scheduler() {
             scheduler.set_renewing(name, requests.iter().any(is_renewal));
         }
+
         !requests.is_empty()
     }
 
@@ -329,16 +348,20 @@ impl<S: RecordStore> Shared<S> {
             let expired = Error::unavailable("the request timed out before it was sent");
             return vec![first.refuse(expired.with_engine(S::NAME))];
         }
+
         let in_time = requests
             .iter()
             .take(MAX_COALESCED)
             .take_while(|next| now < next.deadline);
         let requests = &requests[..in_time.count()];
+
+        // The requests share a write, so the most urgent one must not cancel it for the others.
         let deadline = requests
             .iter()
             .map(|request| request.deadline)
             .max()
             .unwrap_or(now);
+
         match runtime
             .timeout_at(deadline, self.locks.execute(requests))
             .await
@@ -361,6 +384,9 @@ impl<S: RecordStore> Shared<S> {
         if request.durability == Durability::Server || !is_grant(&reply) {
             return self.reply(request, reply);
         }
+
+        // The confirmation runs in its own task, so that it does not delay this lock's next
+        // request.
         let shared = Arc::clone(self);
         self.locks.runtime.spawn(async move {
             let reply = durable::confirm(&shared.locks.store, &request, reply).await;
@@ -378,17 +404,21 @@ impl<S: RecordStore> Shared<S> {
                 open.requested_at = None;
             }
             open.is_granted |= is_grant(&reply);
+
             let is_blocked = std::mem::take(&mut open.blocked_by_foreign);
             // The release of a Leasehold mutex notifies its queue. That of another library does not.
             let is_behind_claim =
                 matches!(&reply, Reply::Claim(Ok(ClaimReply::Queued(by))) if by.by.is_some());
             is_notified &= !is_blocked || is_behind_claim;
+
+            // A claim that the record has granted or queued is no longer in the foreign queue.
             let is_in_record = matches!(
                 &reply,
                 Reply::Claim(Ok(ClaimReply::Granted(_) | ClaimReply::Queued(_)))
             );
             open.in_foreign_queue &= is_blocked || !is_in_record;
         }
+
         // Poll for a waiter's grant if no notification will report it.
         let is_waiting = matches!(reply, Reply::Claim(Ok(ClaimReply::Queued(_))));
         if is_notified || !is_waiting {
@@ -399,6 +429,7 @@ impl<S: RecordStore> Shared<S> {
                 .runtime
                 .spawn(async move { shared.poller.run(&shared.locks).await });
         }
+
         self.locks.claims.events.send(request.reply_event(reply));
     }
 }
@@ -410,6 +441,7 @@ impl<S: RecordStore> Shared<S> {
         if let Some(scheduler) = self.locks.store.scheduler() {
             return scheduler.check_connections();
         }
+
         let shared = Arc::clone(self);
         self.locks.runtime.spawn(async move {
             let Shared {
@@ -418,6 +450,7 @@ impl<S: RecordStore> Shared<S> {
             if is_probing.swap(true, Ordering::AcqRel) {
                 return;
             }
+
             if locks
                 .runtime
                 .timeout_at(
@@ -429,6 +462,7 @@ impl<S: RecordStore> Shared<S> {
             {
                 locks.store.on_timeout(&name);
             }
+
             is_probing.store(false, Ordering::Release);
         });
     }

@@ -9,6 +9,8 @@ pub(crate) fn encode_name(name: &str) -> String {
     if is_host_name(name) && !has_hash(name) {
         return name.to_owned();
     }
+
+    // The readable part leaves room for a hyphen and the 16 digits of the hash.
     let mut readable = String::new();
     for c in name
         .chars()
@@ -26,6 +28,7 @@ pub(crate) fn encode_name(name: &str) -> String {
     } else {
         readable.trim_end_matches('-')
     };
+
     // FNV-1a gives the same result in every version, unlike the standard library's hashes.
     let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)

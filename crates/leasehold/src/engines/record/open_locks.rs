@@ -22,6 +22,7 @@ impl OpenLocks {
         let Some(lock) = self.0.get_mut(name) else {
             return;
         };
+
         lock.claim_count -= 1;
         if lock.claim_count == 0 {
             self.0.remove(name);

@@ -41,6 +41,7 @@ impl Poller {
     pub(super) fn add_waiter(&self, claim: ClaimId, name: &ResourceName) -> bool {
         let mut records = self.records.locked();
         let must_start = !self.is_running.swap(true, Ordering::Relaxed);
+
         let new = || PolledRecord {
             version: 0,
             cooldowns: 0,
@@ -50,6 +51,7 @@ impl Poller {
             due: Instant::from_nanos(0),
         };
         let entry = records.entry(name.clone()).or_insert_with(new);
+
         if !entry.waiters.contains(&claim) {
             entry.waiters.push(claim);
             // The claim may have been granted before it was added here.
@@ -57,6 +59,7 @@ impl Poller {
             entry.due = Instant::from_nanos(0);
             self.waiter_added.notify_one();
         }
+
         must_start
     }
 
@@ -98,6 +101,7 @@ impl Poller {
                         .for_each(|claim| locks.claims.events.send(Event::AskAgain(claim)));
                 }
             }
+
             self.wait_for_next_poll(locks).await;
         }
     }
@@ -122,6 +126,7 @@ impl Poller {
                 entry.interval = polling.max.min(entry.interval * 2);
             }
         }
+
         due.into_iter()
             .map(|(name, entry)| (name.clone(), entry.version))
             .collect()
@@ -132,12 +137,14 @@ impl Poller {
         let due = self.records.locked().values().map(|entry| entry.due).min();
         let earliest = locks.runtime.now() + MIN_POLL_INTERVAL;
         let due = async {
+            // New waiters cannot shorten this pause, which limits the rate of polls.
             locks.runtime.sleep_until(earliest).await;
             locks
                 .runtime
                 .timeout_at(due.unwrap_or(earliest), self.waiter_added.notified())
                 .await;
         };
+
         if let Either::Left(_) = select(pin!(locks.store.wait_for_push()), pin!(due)).await {
             self.records
                 .locked()
@@ -153,25 +160,30 @@ impl Poller {
         let Some(entry) = records.get_mut(name) else {
             return Vec::new();
         };
+
         if stored.blocker.is_some() {
             entry.version = stored.version;
             entry.interval = polling.base;
             return Vec::new();
         }
+
         let Ok(record) = text::read(stored) else {
             return Vec::new();
         };
         let queue = record.view(stored.now).waiters;
         entry.version = stored.version;
+
         let position_of = |claim: &ClaimId| queue.iter().position(|waiter| waiter.claim == *claim);
         let first = entry.waiters.iter().filter_map(position_of).min();
         // A renewal brings no waiter closer to its turn.
         let is_unchanged =
             first.is_some() && first == std::mem::replace(&mut entry.position, first);
         if !(polling.backoff && is_unchanged) {
+            // A waiter far back in the queue is not granted soon, so it polls less often.
             let rank = u32::try_from(first.unwrap_or(0) + 1).unwrap_or(u32::MAX);
             entry.interval = polling.max.min(polling.base * rank);
         }
+
         let cooldowns = record.cooldowns();
         let has_new_cooldown = cooldowns > std::mem::replace(&mut entry.cooldowns, cooldowns);
         let next_up = cooldowns.checked_sub(1).filter(|_| has_new_cooldown);

@@ -61,6 +61,7 @@ impl Servers {
             password,
             source,
         };
+
         let with_port = |host: &str| {
             let (name, explicit) = settings::host_and_port(host)?;
             let name = if name.is_empty() { "localhost" } else { name };
@@ -71,6 +72,7 @@ impl Servers {
             .split(',')
             .map(with_port)
             .collect::<Option<Vec<String>>>()?;
+
         let path = url.path.trim_end_matches('/').to_owned();
         Some(Servers {
             hosts,
@@ -97,15 +99,18 @@ impl Servers {
             let index = self.next.fetch_add(1, Ordering::Relaxed) % self.hosts.len();
             let opening = open(index);
             let opened = match self.hosts.len() {
+                // There is no other server to try, so the short timeout would gain nothing.
                 1 => Some(opening.await),
                 _ => dial::with_stall_timeout(runtime, STEP_TIMEOUT, opening).await,
             };
+
             match opened {
                 Some(Err(error)) if error.kind() == ErrorKind::Unavailable => last_error = error,
                 Some(result) => return result,
                 None => last_error = timeout_error(&self.hosts[index]),
             }
         }
+
         Err(last_error)
     }
 }

@@ -46,6 +46,7 @@ fn read_line(line: &str) -> Option<(LeaseId, Stamp)> {
         token,
         number: fields.next()?.parse().ok()?,
     };
+
     let stamp = match kind {
         "e" => Stamp::At(Instant::from_nanos(
             fields.next()?.parse::<u64>().ok()?.checked_mul(1000)?,
@@ -56,6 +57,7 @@ fn read_line(line: &str) -> Option<(LeaseId, Stamp)> {
         },
         _ => return None,
     };
+
     Some((lease, stamp))
 }
 
@@ -67,6 +69,7 @@ pub(crate) fn write(text: &mut String, lease: LeaseId, stamp: Stamp) {
         number,
     } = lease;
     let token = token.map_or("-".to_owned(), |token| token.counter().to_string());
+
     // Writing to a string cannot fail.
     let _ = match stamp {
         Stamp::At(end) => {

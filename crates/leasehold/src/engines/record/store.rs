@@ -172,6 +172,7 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
                     changed.push((name.clone(), stored));
                 }
             }
+
             Ok(changed)
         }
     }
@@ -272,7 +273,7 @@ pub(crate) struct Change<'a> {
 impl<'a> Change<'a> {
     pub(crate) const NO_LIMIT: Duration = Duration::from_secs(1 << 40);
 
-    /// A change without a time limit or notifications, whose times count from its write.
+    /// A change without an expiry or notifications, whose times count from its write.
     pub(crate) fn new(version: u64, text: &'a str) -> Change<'a> {
         Change {
             version,
@@ -309,6 +310,7 @@ impl Notification {
                 .or_default()
                 .push_str(&format!("{message}{token_offset}\n"));
         }
+
         clients
     }
 
@@ -316,6 +318,7 @@ impl Notification {
         let LeaseSpan::FromClaim(ReqNo(number)) = grant.bound else {
             return None;
         };
+
         Some(Notification {
             client: grant.claim.client(),
             message: format!("g {} {number} ", grant.claim),
@@ -344,6 +347,7 @@ impl Notification {
         let mut fields = text.split(' ');
         let kind = fields.next()?;
         let claim = fields.next()?.parse().ok()?;
+
         match kind {
             "g" => {
                 let bound = LeaseSpan::FromClaim(ReqNo(fields.next()?.parse().ok()?));
@@ -376,7 +380,7 @@ pub(crate) struct OpenClaim {
     /// The cached record, if this is its only claim.
     pub(super) uncontended: Option<UncontendedHold>,
     pub(crate) requested_at: Option<Instant>,
-    /// While its place depends on its first appended request: the [`Stored::token_base`] of the
+    /// While its position depends on its first appended request: the [`Stored::token_base`] of the
     /// record, which changes with each write, and when that request was sent.
     pub(crate) first_append: Option<(u64, Instant)>,
     /// True if one of its requests got no reply, and may still be executed.

@@ -45,15 +45,20 @@ impl StoreClock {
         let date = http.server_time();
         let last = *self.last_reading.locked();
         let recent = |max_age| last.filter(|reading| now.since(reading.seen_at) < max_age);
+
         // No lease may expire early because this client's clock runs fast, or because the store's
         // clock was set back after the reading.
         let min_now =
             recent(MAX_READING_AGE).map(|it| it.stamp + now.since(it.seen_at).mul_f64(0.99));
         let min_now = min_now.map(|min_now| min_now.min(date + Duration::from_secs(1)));
+
+        // The record's own timestamp is a lower bound too, since that write is in the past.
         let now = min_now.max(written).unwrap_or(Instant::from_nanos(0));
+
         let date_ahead =
             recent(MAX_OFFSET_AGE).map_or(Duration::ZERO, |reading| reading.date_ahead);
         let likely_now = date.before(date_ahead).max(now);
+
         StoreTimes {
             written: written.map(|written| written + MAX_STAMP_ERROR),
             now,
@@ -73,12 +78,14 @@ impl StoreClock {
         if last_attempt.is_some_and(|started| now.since(started) < MAX_READING_AGE) {
             return;
         }
+
         let outcome = http
             .runtime()
             .timeout_at(now + MAX_READING_AGE, probe)
             .await;
         // Set only now, so that a cancelled attempt does not keep other callers from reading.
         *last_attempt = Some(now);
+
         let stamp = match outcome {
             Some(Ok(Some(stamp))) => stamp,
             // A read-only user must not fill the store's log with rejected writes.
@@ -88,6 +95,8 @@ impl StoreClock {
             }
             _ => return,
         };
+
+        // A smaller difference may be the error of the timestamp, not the offset of a proxy.
         let date_ahead =
             Some(http.server_time().since(stamp)).filter(|ahead| *ahead > MAX_STAMP_ERROR);
         let seen_at = http.runtime().now();
@@ -113,6 +122,7 @@ pub(crate) fn diagnose(
             .means("A dead holder's lock goes only to a client that waits for a full TTL. Earlier versions of Leasehold take a live holder's lock.")
             .remedy("Let the proxy pass the store's response through unchanged.");
     };
+
     let ahead = http.server_time().since(stamp);
     let behind = stamp.since(http.server_time());
     let direction = if ahead.is_zero() {
@@ -122,9 +132,11 @@ pub(crate) fn diagnose(
     };
     let seconds = ahead.max(behind).as_secs();
     let observed = format!("the Date header is {seconds} s {direction} the store's clock");
+
     if Duration::from_secs(seconds) <= MAX_STAMP_ERROR {
         return Finding::ok(id, "the store's clock and its Date header agree", observed);
     }
+
     Finding::warning(id, "a proxy in front of the store has a wrong clock", observed)
         .means("If it is behind, a dead holder blocks non-blocking acquires that much longer. If it is ahead, earlier versions of Leasehold take a live holder's lock.")
         .remedy("Synchronize the clocks of the proxy and the store.")

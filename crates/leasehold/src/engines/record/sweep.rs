@@ -43,15 +43,19 @@ impl Sweeper {
         let Some(interval) = S::SWEEP_INTERVAL else {
             return;
         };
+
         let now = locks.runtime.now();
         let after = {
             let mut next = self.next.locked();
             if now < next.due {
                 return;
             }
+
+            // Advance the schedule first, so that concurrent requests do not start the same sweep.
             next.due = now + interval;
             next.after.clone()
         };
+
         let after = after.unwrap_or_else(|| random_prefix(name, locks.runtime.random()).to_owned());
         let Some(result) = locks
             .runtime
@@ -60,6 +64,7 @@ impl Sweeper {
         else {
             return;
         };
+
         let (after, removed_most) = result.unwrap_or_default();
         let mut next = self.next.locked();
         // Continue at once: short-lived names may appear faster than one page per second.
@@ -80,6 +85,7 @@ pub(super) async fn discard<S: RecordStore>(
     if stored.version == 0 || !stored.text.is_empty() {
         return Ok(());
     }
+
     locks.store.remove(&[(name.as_str(), stored.version)]).await
 }
 
@@ -95,6 +101,7 @@ fn random_prefix(name: &ResourceName, random: u64) -> &str {
 /// Sweeps the page after `after`. Returns its last name, and whether most records were removed.
 async fn sweep<S: RecordStore>(locks: &Locks<S>, after: &str) -> Result<(String, bool), Error> {
     let records = locks.store.list(after).await?;
+
     let is_old = |stored: &Stored| {
         stored.text.is_empty() && stored.now.since(stored.time_base) >= FREE_RECORD_TTL
     };
@@ -105,6 +112,8 @@ async fn sweep<S: RecordStore>(locks: &Locks<S>, after: &str) -> Result<(String,
     if !old.is_empty() {
         locks.store.remove(&old).await?;
     }
+
+    // A record whose claims have all expired is emptied now, and removed by a later sweep.
     for (name, stored) in records.iter().filter(|(_, stored)| !stored.text.is_empty()) {
         // An unreadable record is reported to the clients that use its lock.
         let Ok(resource) = ResourceName::stored(name) else {
@@ -113,11 +122,13 @@ async fn sweep<S: RecordStore>(locks: &Locks<S>, after: &str) -> Result<(String,
         let Ok(mut record) = text::read(stored) else {
             continue;
         };
+
         record.settle(stored.now, &mut Tokens::of_next_write());
         if record.is_idle() {
             locks.write(&resource, stored, "", &[]).await?;
         }
     }
+
     Ok((
         records
             .last()

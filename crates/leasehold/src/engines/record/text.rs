@@ -44,12 +44,14 @@ pub(crate) fn parse_error(error: TextError) -> Error {
 pub(crate) fn write(record: &Record, base: Instant, clients: &ClientLines<'_>) -> String {
     let mut text = String::with_capacity(256);
     record.write(base, &mut text);
+
     let in_record = record.clients();
     clients
         .0
         .iter()
         .filter(|(client, _)| in_record.contains(client))
         .for_each(|(_, line)| text.push_str(line));
+
     text
 }
 
@@ -84,9 +86,11 @@ pub(crate) fn inspect(resource: ResourceName, stored: &Stored) -> Result<Inspect
             ..Inspection::free(resource)
         });
     }
+
     let record = read(stored)?;
     let clients = ClientLines::new(&stored.text, "");
     let view = record.view(stored.now);
+
     let stored_client = |line: &str| StoredClient::from_json(read_line(line)?.1.as_bytes());
     let clients: BTreeMap<u64, StoredClient> = clients
         .0
@@ -98,6 +102,7 @@ pub(crate) fn inspect(resource: ResourceName, stored: &Stored) -> Result<Inspect
             .get(&claim.client())
             .map(|client| client.info_for_claim(claim))
     };
+
     let mut inspection = Inspection {
         permits: record.permits(),
         ..Inspection::free(resource)
@@ -112,5 +117,6 @@ pub(crate) fn inspect(resource: ResourceName, stored: &Stored) -> Result<Inspect
         .iter()
         .map(|entry| ClaimInfo::new(entry, info_of(entry.claim)))
         .collect();
+
     Ok(inspection)
 }

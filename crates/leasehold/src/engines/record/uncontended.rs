@@ -47,6 +47,7 @@ impl UncontendedHold {
         let now = TIME_ZERO + now.since(self.sent_at);
         let mut record = self.record.clone();
         let Outcome { reply, .. } = record.renew(now, request, &mut Tokens::of_next_write());
+
         match reply {
             RenewReply::Renewed(renewed) => Some((record, now, renewed)),
             RenewReply::Lost => None,
