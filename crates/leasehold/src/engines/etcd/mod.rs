@@ -7,7 +7,7 @@
 //! | `leasehold/i/CLIENT` | the notifications of one client |
 //! | `leasehold/t/ID` | empty; exists while a timer runs |
 //!
-//! etcd has no readable clock, so clients measure the leases: see `Leases`. For non-blocking
+//! etcd has no readable clock, so clients measure the leases: see `LeaseTracker`. For non-blocking
 //! acquires, an etcd lease deletes the record some time after its last holder's lease has expired.
 
 mod messages;
@@ -68,8 +68,10 @@ pub(crate) async fn connect_as(
     let claims = Claims::new(context.events.clone());
     let tag_error = |error: Error| error.with_engine(Etcd::NAME);
     let (opener, prefix) = parse_url(url, credentials, &context, &claims).map_err(tag_error)?;
+
     let link = Link::new(Arc::new(opener), context.runtime(), claims.clone());
     link.session().await.map_err(tag_error)?;
+
     let runtime = context.runtime().clone();
     let leases = LeaseTracker::default();
     let lease_cache = Mutex::default();
@@ -86,6 +88,7 @@ pub(crate) async fn connect_as(
         lease_cache,
         in_flight,
     };
+
     Ok(RecordEngine::start(store, &context, claims))
 }
 
@@ -98,6 +101,7 @@ fn parse_url(
 ) -> Result<(EtcdOpener, String), Error> {
     let parsed = StoreUrl::parse(url, &["prefix", "tls", "ca", "cert", "key"])?;
     let prefix = parsed.get("prefix").unwrap_or("leasehold/").to_owned();
+
     let inbox = inbox_key(&prefix, context.client);
     let inbox = WatchedInbox {
         key: inbox,
@@ -193,8 +197,11 @@ impl Etcd {
                 return Ok(grant_lease(session, ttl).await?.id);
             }
         };
+
+        // Rounding up to a power of two lets locks with similar TTLs share one etcd lease.
         let keep_secs =
             ((duration + MIN_DELETE_DELAY).as_secs_f64().ceil() as u64).next_power_of_two();
+
         let mut lease_cache = self.lease_cache.lock().await;
         let now = self.runtime.now();
         if let Some(cached) = lease_cache
@@ -203,6 +210,7 @@ impl Etcd {
         {
             return Ok(cached.id);
         }
+
         // 50 % longer than needed, so that most writes can reuse it.
         let ttl = keep_secs + keep_secs / 2;
         let granted = grant_lease(session, ttl.cast_signed()).await?;
@@ -213,6 +221,7 @@ impl Etcd {
                 valid_until: now + Duration::from_secs(ttl),
             },
         );
+
         Ok(granted.id)
     }
 
@@ -230,13 +239,16 @@ impl Etcd {
                 .write_result(name, self.commit(&session, request(None)).await)
                 .await;
         };
+
         let lease = self.lease_for(&session, keep).await?;
         let mut reply = self.commit(&session, request(Some(lease))).await;
+
         if reply
             .as_ref()
             .is_err_and(|status| status.message().contains("requested lease not found"))
         {
-            // Revoked, or lost with the server's data. Nothing was written.
+            // The etcd lease was revoked, or lost with the server's data. Nothing was written, so
+            // the retry is safe.
             self.lease_cache
                 .lock()
                 .await
@@ -244,6 +256,7 @@ impl Etcd {
             let lease = self.lease_for(&session, keep).await?;
             reply = self.commit(&session, request(Some(lease))).await;
         }
+
         self.write_result(name, reply).await
     }
 
@@ -257,6 +270,7 @@ impl Etcd {
         {
             self.in_flight.fetch_sub(1, Ordering::Relaxed);
         }
+
         reply
     }
 
@@ -271,6 +285,7 @@ impl Etcd {
         let Some(Retention::Exactly(duration)) = retention else {
             return Duration::ZERO;
         };
+
         let Ok(session) = self.link.session().await else {
             return Duration::ZERO;
         };
@@ -281,6 +296,7 @@ impl Etcd {
         let Ok(lease) = time_to_live(&session, request).await else {
             return Duration::ZERO;
         };
+
         // The server rounds the remaining time down to whole seconds.
         duration.saturating_sub(Duration::from_secs(
             u64::try_from(lease.ttl).unwrap_or(0) + 1,
@@ -290,7 +306,8 @@ impl Etcd {
     /// Revokes an etcd lease of this client, unless a record is still attached to it.
     async fn revoke_if_unused(&self, session: &Session, id: i64) -> Result<(), Status> {
         let lease = time_to_live(session, LeaseRequest { id, keys: true }).await?;
-        // Notifications may go: either their client has seen them, or it repeats its request.
+
+        // Deleting notifications is safe: their client has seen them, or it repeats its request.
         let inbox_prefix = format!("{}i/", self.prefix);
         if lease
             .keys
@@ -302,6 +319,7 @@ impl Etcd {
                 .call::<_, RevokeResponse>(path, RevokeRequest { id })
                 .await?;
         }
+
         Ok(())
     }
 
@@ -316,6 +334,7 @@ impl Etcd {
         if response.succeeded {
             return Ok(Ok(write_number(revision)));
         }
+
         let current = response
             .responses
             .into_iter()
@@ -341,8 +360,10 @@ impl Etcd {
             self.leases.forget(name);
             return Ok(Stored::absent());
         };
+
         let token_base = write_number(record.mod_revision);
         let mut text = value_text(record)?.to_owned();
+
         // Writing the record deletes the appended entries. An older entry has outlived an expired
         // record, and its waiter could not withdraw it.
         let mut appended: Vec<&KeyValue> = kvs
@@ -353,6 +374,7 @@ impl Etcd {
         for entry in appended {
             text.push_str(&format!("+0 {}", value_text(entry)?));
         }
+
         let version = write_number(revision);
         let time_base = now.before(age);
         let stored = Stored {
@@ -417,22 +439,26 @@ impl RecordStore for Etcd {
     async fn create(&self, name: &ResourceName, text: &str, entry: &str) -> Result<Write, Error> {
         let key = self.record_key(name.as_str());
         let sent_at = leases::now(&self.runtime);
+
+        // etcd gives a key that does not exist a `create_revision` of 0.
         let absent = Compare {
             target: 1,
             key: key.clone().into(),
             create_revision: Some(0),
             ..Compare::default()
         };
+
         let request = |lease| {
             let read_op = RequestOp {
                 operate: Some(Operate::Range(prefix_range(&key))),
             };
-            // The claim id and the request number.
+            // An appended entry's key ends with its claim ID and its request number.
             let mut fields = entry.split(' ').skip(1).step_by(2);
             let claim = fields
                 .next()
                 .zip(fields.next())
                 .map(|(claim, number)| put(format!("{key}{claim}.{number}"), entry, lease));
+
             let success = if text.is_empty() {
                 delete(prefix_range(&key))
             } else {
@@ -444,11 +470,13 @@ impl RecordStore for Etcd {
                 failure: claim.into_iter().chain([read_op]).collect(),
             }
         };
+
         let keep = || {
             self.leases
                 .retention(name, text)
                 .unwrap_or(Retention::AtLeast(Duration::ZERO))
         };
+
         Ok(
             match self
                 .write(name, (!text.is_empty()).then(keep), request)
@@ -468,6 +496,8 @@ impl RecordStore for Etcd {
         let key = self.record_key(name.as_str());
         let sent_at = leases::now(&self.runtime);
         let all_keys = prefix_range(&key);
+
+        // The record must still exist, since a deleted one would pass the comparison below.
         let exists = Compare {
             result: 1,
             target: 1,
@@ -475,6 +505,9 @@ impl RecordStore for Etcd {
             create_revision: Some(0),
             ..Compare::default()
         };
+
+        // No key of the record may be newer than the read. That includes the appended entries,
+        // which this write deletes.
         let next_revision = Some((change.version / TOKENS_PER_WRITE).cast_signed() + 1);
         let first = all_keys.key.clone();
         let range_end = all_keys.range_end.clone();
@@ -486,6 +519,7 @@ impl RecordStore for Etcd {
             range_end,
             ..Compare::default()
         };
+
         let retention = self.leases.retention(name, change.text);
         let mut text = self.leases.add_stamps(name, change.text);
         let timer = if retention.is_some() {
@@ -493,10 +527,13 @@ impl RecordStore for Etcd {
         } else {
             None
         };
+
         let request = |lease| {
             let mut success = if change.text.is_empty() {
                 vec![delete(all_keys.clone())]
             } else {
+                // The new text already includes the appended entries. Their keys continue with a
+                // claim ID, so this range covers them but not the record itself.
                 let appended = RangeRequest {
                     key: format!("{key}0").into(),
                     range_end: all_keys.range_end.clone(),
@@ -506,11 +543,13 @@ impl RecordStore for Etcd {
                     delete(appended),
                 ]
             };
+
             success.extend(timer.clone());
             let inboxes = Notification::group_by_client(change.notifications).into_iter();
             success.extend(
                 inboxes.map(|(client, text)| put(inbox_key(&self.prefix, client), text, lease)),
             );
+
             let failure = vec![RequestOp {
                 operate: Some(Operate::Range(all_keys.clone())),
             }];
@@ -520,6 +559,7 @@ impl RecordStore for Etcd {
                 failure,
             }
         };
+
         // Notifications need only a short retention.
         let keep = retention
             .or((!change.notifications.is_empty()).then_some(Retention::AtLeast(Duration::ZERO)));
@@ -551,9 +591,11 @@ impl RecordStore for Etcd {
     }
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
+        // The first page has all records.
         if !after.is_empty() {
             return Ok(Vec::new());
         }
+
         let prefix = format!("{}r/", self.prefix);
         let (kvs, revision) = self.read_range(prefix_range(&prefix)).await?;
         let lock_name = |kv: &KeyValue| {
@@ -564,6 +606,7 @@ impl RecordStore for Etcd {
                 .unwrap_or_default()
                 .to_owned()
         };
+
         let records = kvs.chunk_by(|one, other| lock_name(one) == lock_name(other));
         // Skip invalid names: no Leasehold client wrote them.
         let records =
@@ -582,11 +625,13 @@ impl RecordStore for Etcd {
         self.link.reconnect();
     }
 
-    /// Otherwise each short-lived process would leave an etcd lease behind for its longest TTL.
+    /// Revokes this client's unused etcd leases. Otherwise each short-lived process would leave one
+    /// behind for its longest TTL.
     async fn clean_up(&self) {
         let Ok(session) = self.link.session().await else {
             return;
         };
+
         let lease_cache = std::mem::take(&mut *self.lease_cache.lock().await);
         // A write that is still in flight may carry another client's grant.
         if self.in_flight.load(Ordering::Relaxed) == 0 {

@@ -54,12 +54,14 @@ impl EtcdOpener {
             .filter(|servers| servers.path.is_empty())
             .ok_or_else(invalid_url)?;
         url.reject_unknown("prefix, tls, ca, cert and key")?;
+
         let encrypted = url.wants_tls(false)?;
         let (scheme, add_tls): (_, AddTls) = if encrypted {
             ("https", tls_setup(url)?)
         } else {
             ("http", Box::new(|endpoint, _| Ok(endpoint)))
         };
+
         let opener = EtcdOpener {
             servers,
             scheme,
@@ -68,9 +70,13 @@ impl EtcdOpener {
             claims,
             runtime: runtime.clone(),
         };
+
+        // Build each endpoint once, so that an invalid host is reported before any connection
+        // attempt.
         for host in &opener.servers.hosts {
             opener.endpoint(host, host)?;
         }
+
         Ok(opener)
     }
 
@@ -89,6 +95,7 @@ impl EtcdOpener {
         let addresses = dial::resolve(name, port)
             .await
             .map_err(|error| dial::connect_error(host, error))?;
+
         let attempts = addresses
             .into_iter()
             .map(|address| self.open_at(host, address));
@@ -117,12 +124,16 @@ impl EtcdOpener {
             .connect_with_connector(Dialer(address))
             .await
             .map_err(dial_error)?;
+
         let opened = Session::new(EtcdChannel::Grpc(channel), self.servers.login.clone()).await;
         let session = opened.map_err(|status| handshake_error(host, status))?;
         let mut events = session
             .watch(&self.inbox)
             .await
             .map_err(|status| handshake_error(host, status))?;
+
+        // The session closes when this task ends or is dropped, since it would miss notifications
+        // without its watch.
         let claims = self.claims.clone();
         let close_guard = session.close_token().drop_guard();
         let work = Box::pin(async move {
@@ -136,6 +147,7 @@ impl EtcdOpener {
                 deliver(&claims, events);
             }
         });
+
         Ok((session, work))
     }
 
@@ -146,9 +158,11 @@ impl EtcdOpener {
             .await;
         let stream = watching.ok().and_then(|response| response.stream);
         let mut stream = stream.ok_or_else(|| Error::unavailable("the connection was refused"))?;
+
         let session = Session::new(EtcdChannel::Simulated(pool), self.servers.login.clone())
             .await
             .map_err(to_error)?;
+
         let claims = self.claims.clone();
         let ended = session.close_token().drop_guard();
         let work = Box::pin(async move {
@@ -158,6 +172,7 @@ impl EtcdOpener {
                 deliver(&claims, response.events);
             }
         });
+
         Ok((session, work))
     }
 }
@@ -202,6 +217,7 @@ impl Opener for EtcdOpener {
         if let Some(pool) = SimulatedPool::new() {
             return self.open_simulated(pool).await;
         }
+
         let open = |index: usize| self.open_server(&self.servers.hosts[index]);
         self.servers
             .login
@@ -220,6 +236,7 @@ fn handshake_error(host: &str, status: Status) -> Error {
     if std::error::Error::source(&status).is_none() {
         return to_error(status).with_server(host);
     }
+
     let message = "closed the connection before etcd responded: check the port, usually 2379, and whether it expects TLS";
     Error::unavailable(format!("{host} {message}")).caused_by(status_cause(&status))
 }
@@ -242,6 +259,7 @@ fn tls_setup(url: &StoreUrl) -> Result<AddTls, Error> {
         let key = read_file("private key", key)?;
         config = config.identity(Identity::from_pem(certificate, key));
     }
+
     Ok(Box::new(move |endpoint, name| {
         let config = config.clone().domain_name(name);
         let encrypted = endpoint.tls_config_with_verifier(config, Arc::clone(&verifier));

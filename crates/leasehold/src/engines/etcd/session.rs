@@ -57,6 +57,7 @@ impl Session {
         let Some((name, password)) = self.login.current().await else {
             return Ok(None);
         };
+
         let request = Request::new(AuthenticateRequest { name, password });
         match self
             .send::<_, AuthenticateResponse>("/etcdserverpb.Auth/Authenticate", request)
@@ -73,6 +74,7 @@ impl Session {
     async fn log_in_again(&self) -> Result<AuthToken, Status> {
         let token = self.log_in().await;
         let classified = self.login.source.on_login(token.clone().map_err(to_error));
+
         token.map_err(|status| {
             let is_rejected = to_error(status.clone()).kind() == ErrorKind::Permission;
             let is_transient =
@@ -97,12 +99,15 @@ impl Session {
             Err(status) if self.login.is_set() && is_token_expired(&status) => {}
             reply => return reply,
         }
+
+        // Of several requests that fail with the same token, only the first logs in again.
         let mut current = self.token.lock().await;
         if *current == token {
             *current = self.log_in_again().await?;
         }
         let token = current.clone();
         drop(current);
+
         self.send(method, with_token(request, &token)).await
     }
 
@@ -117,6 +122,7 @@ impl Session {
             let response = self.closed.run_until_cancelled(response).await;
             let response = response.unwrap_or_else(|| Err(io::ErrorKind::ConnectionReset.into()));
             let response = response.map_err(|error| Status::unavailable(error.to_string()))?;
+
             return match response.status {
                 200 => {
                     R::decode(&*response.body).map_err(|error| Status::internal(error.to_string()))
@@ -126,12 +132,14 @@ impl Session {
                 _ => Err(Status::unavailable("etcdserver: request timed out")),
             };
         }
+
         let mut grpc = self.ready().await?;
         let reply = grpc.unary(
             request,
             PathAndQuery::from_static(method),
             ProstCodec::default(),
         );
+
         let reply = self.closed.run_until_cancelled(reply).await;
         reply
             .ok_or_else(|| Status::unavailable("the connection was lost"))?
@@ -149,6 +157,7 @@ impl Session {
             #[cfg(feature = "_simulation")]
             EtcdChannel::Simulated(_) => return Err(Status::aborted("the server is simulated")),
         };
+
         let mut grpc = Grpc::new(channel.clone()).max_decoding_message_size(usize::MAX);
         grpc.ready()
             .await
@@ -169,6 +178,7 @@ impl Session {
         request
             .metadata_mut()
             .insert("hasleader", MetadataValue::from_static("true"));
+
         let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
         let mut events = self
             .ready()
@@ -176,6 +186,7 @@ impl Session {
             .streaming(request, path, ProstCodec::default())
             .await?
             .into_inner();
+
         match events.message().await? {
             Some(WatchResponse {
                 created: true,
@@ -227,6 +238,7 @@ pub(super) fn to_error(status: Status) -> Error {
         Code::InvalidArgument => Error::unexpected_reply("the server rejected the request"),
         _ => Error::unavailable("the server did not answer").with_unknown_outcome(),
     };
+
     error.caused_by(status_cause(&status))
 }
 

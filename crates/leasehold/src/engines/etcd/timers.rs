@@ -58,6 +58,7 @@ impl Etcd {
         if unstamped.is_empty() {
             return Ok(None);
         }
+
         let mut record = Record::read(text, TIME_ZERO, 1).unwrap_or_default();
         let delay = record
             .holds
@@ -69,16 +70,19 @@ impl Etcd {
         let ends: Vec<_> = ends
             .filter(|(lease, _)| unstamped.contains(lease))
             .collect();
+
         let last_end = ends.iter().map(|(_, end)| *end).max();
         let Some(last_end) = last_end.filter(|_| self.timers.try_spend(self.runtime.now())) else {
             return Ok(None);
         };
+
         // Safe: the times in `text` count from before this request, and the timer starts after it.
         let ttl =
             Duration::from_secs((last_end.since(TIME_ZERO) + delay + MIN_DELETE_DELAY).as_secs());
         let id = grant_lease(&*self.link.session().await?, ttl.as_secs().cast_signed())
             .await?
             .id;
+
         for (lease, end) in ends {
             stamps::write(
                 text,
@@ -89,6 +93,7 @@ impl Etcd {
                 },
             );
         }
+
         Ok(Some(put(self.timer_key(id), "", Some(id))))
     }
 
@@ -113,6 +118,7 @@ impl Etcd {
         let timers = ids
             .into_iter()
             .map(|id| async move { Some((id, self.timer_expiry(id).await?)) });
+
         // The record's own etcd lease outlasts all its holders. For a mutex it is never replaced
         // while the holder is dead, so it need not be queried.
         let is_shared = !stored.text.starts_with("1 1\n");
@@ -125,12 +131,14 @@ impl Etcd {
                 None
             }
         };
+
         let (timers, record_end) = join(join_all(timers), record_end).await;
         let timers: Vec<(i64, Instant)> = timers.into_iter().flatten().collect();
         let stored = Stored {
             now: leases::now(&self.runtime),
             ..stored
         };
+
         self.leases.measure(name, stored, |lease, end, stamp| {
             let by_timer = timers.iter().find_map(|(timer, expiry)| match *stamp {
                 Some(Stamp::Timer { id, early }) if id == *timer => Some(expiry.before(early)),
@@ -149,6 +157,7 @@ impl Etcd {
         if let Some(end) = self.lease_expiry(id).await? {
             return Some(end);
         }
+
         // A lagging leader may not know a new etcd lease, but a read of its key is never stale.
         let key = RangeRequest {
             key: self.timer_key(id).into(),
@@ -168,6 +177,7 @@ impl Etcd {
         let state = time_to_live(&session, LeaseRequest { id, keys: false })
             .await
             .ok()?;
+
         // The server rounds the remaining time down to whole seconds.
         let remaining = u64::try_from(state.ttl)
             .ok()

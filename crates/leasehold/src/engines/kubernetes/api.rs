@@ -59,6 +59,7 @@ impl Api {
         let read_error = |error: reqwest::Error| self.http.request_error(self.authority(), &error);
         let text = response.bytes().await.map_err(read_error)?;
         let json: Value = serde_json::from_slice(&text).unwrap_or_default();
+
         match status {
             // An empty result would read as a free lock.
             _ if status.is_success() && !json.is_object() => {
@@ -80,12 +81,14 @@ impl Api {
         body: Option<&Value>,
     ) -> Result<Response, Error> {
         let response = self.send(method.clone(), path, body).await?;
+
         // Safe to repeat: an unauthorized request was not executed.
         if response.status() == StatusCode::UNAUTHORIZED
             && self.cluster.credentials.invalidate().await
         {
             return self.send(method, path, body).await;
         }
+
         Ok(response)
     }
 
@@ -106,6 +109,7 @@ impl Api {
         if let Some((certificate, key)) = certificate {
             self.use_certificate(certificate, &key)?;
         }
+
         // A merge patch changes only the fields that it names.
         let content_type = match method {
             Method::PATCH => "application/merge-patch+json",
@@ -114,6 +118,7 @@ impl Api {
         let url = Url::parse(&format!("{}{path}", self.cluster.base)).map_err(|error| {
             Error::config("the address of the API server cannot be read").caused_by(error)
         })?;
+
         let mut request = Request::new(method, url);
         let headers = request.headers_mut();
         headers.clone_from(&self.cluster.headers);
@@ -124,10 +129,12 @@ impl Api {
             bearer.set_sensitive(true);
             headers.insert(AUTHORIZATION, bearer);
         }
+
         if let Some(body) = body {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
             *request.body_mut() = Some(body.to_string().into());
         }
+
         let sent = self.http.client()?.execute(request).await;
         let response = sent.map_err(|error| self.http.request_error(self.authority(), &*error))?;
         self.http.on_response(response.status(), response.headers());
@@ -172,6 +179,7 @@ impl Api {
             _ if http::is_throttled(status) => http::throttled_error(status),
             _ => http::unexpected_status(status),
         };
+
         let reason = json["message"].as_str().unwrap_or("no reason given");
         error
             .with_server(self.authority())

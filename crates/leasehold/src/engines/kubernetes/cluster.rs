@@ -83,6 +83,7 @@ pub(super) fn parse_url(url: &str) -> Result<Address, Error> {
         return Err(Error::config(message));
     }
     parsed.reject_unknown("context, kubeconfig, in_cluster and lease_names")?;
+
     let lease_names = match parsed
         .get("lease_names")
         .map(str::to_ascii_lowercase)
@@ -93,6 +94,7 @@ pub(super) fn parse_url(url: &str) -> Result<Address, Error> {
         Some("literal") => Some(LeaseNames::Literal),
         Some(_) => return Err(parsed.invalid("lease_names", "literal or hashed")),
     };
+
     let option = |name| parsed.get(name).map(str::to_owned);
     let context = option("context");
     let kubeconfig = option("kubeconfig");
@@ -109,6 +111,7 @@ pub(super) fn parse_url(url: &str) -> Result<Address, Error> {
         }
         Some(_) => return Err(parsed.invalid("in_cluster", "true or false")),
     };
+
     let namespace = parsed.hosts.clone();
     let verify = parsed.verify;
     Ok(Address {
@@ -154,10 +157,12 @@ impl Cluster {
         let files: Vec<PathBuf> = env::split_paths(&paths)
             .filter(|file| file.exists())
             .collect();
+
         let pod = env_var("KUBERNETES_SERVICE_HOST").zip(env_var("KUBERNETES_SERVICE_PORT"));
         let pod = pod.map(|(host, port)| format_address(&host, port.parse().unwrap_or(443)));
         let has_account = account_dir.join("token").exists() || files.is_empty();
         let prefers_pod = explicit.is_none() && address.context.is_none() && has_account;
+
         match (pod, address.in_cluster) {
             (Some(pod), Some(true)) => from_pod(address, &pod, account_dir),
             (None, Some(true)) => Err(Error::config(
@@ -191,6 +196,7 @@ impl Cluster {
             remedies: &REMEDIES,
             ..HttpRoute::new(trust, &server)
         };
+
         let base = server.clone();
         let namespace = String::new();
         let headers = HeaderMap::new();
@@ -217,10 +223,12 @@ impl Cluster {
         if self.route.proxy.is_some() || has_proxy && !self.route.is_local {
             return None;
         }
+
         let mut url = Url::parse(&self.server).ok()?;
         let host = url.host_str()?.to_owned();
         let authority = url.authority().to_owned();
         url.set_host(Some(name)).ok()?;
+
         self.headers
             .insert(HOST, HeaderValue::try_from(authority).ok()?);
         self.route.host = Some(host.trim_matches(['[', ']']).to_owned());
@@ -236,17 +244,20 @@ fn from_pod(address: &Address, authority: &str, account_dir: &Path) -> Result<Cl
             Error::config(message).caused_by(error)
         })
     };
+
     let namespace = match &*address.namespace {
         "" => String::from_utf8_lossy(&read("namespace")?)
             .trim()
             .to_owned(),
         namespace => namespace.to_owned(),
     };
+
     let roots = Pem {
         text: &read("ca.crt")?,
         origin: "the pod's ca.crt",
     };
     let verifier = tls::build_verifier(Roots::Text(roots), address.verify, None)?;
+
     let credentials = UserCredentials::from_file(account_dir.join("token"))?;
     Ok(Cluster {
         namespace,
@@ -260,9 +271,11 @@ fn kubectl_mismatch(pod: &Cluster, address: &Address, files: &[PathBuf]) -> Opti
     let context = kubeconfig.context(None).ok()?;
     let server = context.cluster.server();
     let namespace = address.namespace_or(context.namespace);
+
     let url = Url::parse(&server).ok()?;
     let is_same_server = Url::parse(&pod.server).is_ok_and(|pod_url| pod_url == url)
         || url.host_str()?.starts_with("kubernetes.default");
+
     (!is_same_server || namespace != pod.namespace).then(|| ClusterWarning {
         id: "kubernetes.cluster",
         title: "kubectl uses another cluster or namespace than the locks",
@@ -285,12 +298,14 @@ fn from_context(address: &Address, context: &ContextEntries<'_>) -> Result<Clust
             "the cluster of the kubeconfig has no server: set it to https://HOST:PORT",
         ));
     }
+
     let name = entry
         .get_str("tls-server-name")
         .map(|name| ServerName::try_from(name.to_owned()));
     let name = name
         .transpose()
         .map_err(|_| Error::config("tls-server-name in the kubeconfig is not a host name"))?;
+
     let ca = entry.data_or_file("certificate-authority")?;
     let roots = match &ca {
         _ if server.starts_with("http://") => Roots::SystemIfAny,
@@ -300,6 +315,7 @@ fn from_context(address: &Address, context: &ContextEntries<'_>) -> Result<Clust
         }),
         None => Roots::System,
     };
+
     // kubectl rejects the two settings together. Here a CA means that verification is wanted.
     let is_insecure = entry.is_insecure() && ca.is_none();
     let verify = if is_insecure {
@@ -308,10 +324,12 @@ fn from_context(address: &Address, context: &ContextEntries<'_>) -> Result<Clust
         address.verify
     };
     let verifier = tls::build_verifier(roots, verify, name.clone())?;
+
     let mut cluster = Cluster::new(server, verifier, context.credentials()?)?;
     cluster.namespace = address.namespace_or(namespace);
     cluster.headers = context.impersonation_headers()?;
     cluster.route.proxy = entry.get_str("proxy-url").map(parse_proxy).transpose()?;
+
     if let Some((certificate, key)) = user
         .data_or_file("client-certificate")?
         .zip(user.data_or_file("client-key")?)
@@ -323,9 +341,11 @@ fn from_context(address: &Address, context: &ContextEntries<'_>) -> Result<Clust
         let identity = Some((pem(&certificate), pem(&key)));
         cluster.route.tls = tls::client_config_from_pem(cluster.verifier.clone(), identity)?;
     }
+
     if let Some(ServerName::DnsName(name)) = name {
         cluster.set_sni(name.as_ref());
     }
+
     cluster.warnings.extend(is_insecure.then(|| ClusterWarning {
         id: "tls.verify",
         title: "the server's certificate is not fully verified",

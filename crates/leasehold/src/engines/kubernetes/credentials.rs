@@ -155,9 +155,11 @@ impl ExecPlugin {
                 .filter(is_fresh)
                 .map(|cached| cached.auth.clone())
         };
+
         if let Some(auth) = valid_for(&state.last, REFRESH_MARGIN_MICROS) {
             return Ok(auth);
         }
+
         let is_valid = valid_for(&state.last, 0).is_some();
         match self.run(&mut state, is_valid, runtime).await {
             Ok(credential) => {
@@ -165,6 +167,9 @@ impl ExecPlugin {
                 Ok(state.last.insert(credential).auth.clone())
             }
             Err(error) if !state.has_worked => Err(error),
+
+            // A plugin that has worked before may recover, so its failure counts as an outage. The
+            // old token is used until it expires.
             Err(error) => valid_for(&state.last, 0).ok_or(Error::unavailable(error.to_string())),
         }
     }
@@ -185,6 +190,7 @@ impl ExecPlugin {
             None => (now, self.start()?),
         };
         let (started, output) = state.running.insert(running);
+
         let deadline = if has_token {
             *started + REFRESH_TIMEOUT
         } else {
@@ -193,6 +199,7 @@ impl ExecPlugin {
         let Some(output) = runtime.timeout_at(deadline, output).await else {
             return Err(self.plugin_error(ErrorKind::Unavailable, "it is still running"));
         };
+
         state.running = None;
         self.parse_output(output.unwrap_or_else(|error| Err(io::Error::other(error))))
     }
@@ -204,6 +211,7 @@ impl ExecPlugin {
             .args(&self.arguments)
             .envs(self.env.iter().cloned())
             .stdin(Stdio::null());
+
         let (sender, output) = oneshot::channel();
         // The client may have been dropped.
         Runtime::thread("leasehold-login", move || {
@@ -220,6 +228,7 @@ impl ExecPlugin {
             return parse_credential(&output.stdout)
                 .ok_or_else(|| self.plugin_error(ErrorKind::Config, reason));
         }
+
         let stderr = String::from_utf8_lossy(&output.stderr);
         let mentions = |phrase: &&str| stderr.to_lowercase().contains(*phrase);
         let kind = match output.status.code() {
@@ -237,6 +246,7 @@ impl ExecPlugin {
             .as_deref()
             .unwrap_or("install it, or correct PATH");
         let hint = hint.split_whitespace().collect::<Vec<_>>().join(" ");
+
         match error.kind() {
             io::ErrorKind::NotFound => {
                 self.plugin_error(ErrorKind::Config, &format!("it is not installed: {hint}"))
@@ -278,14 +288,17 @@ fn parse_credential(output: &[u8]) -> Option<ExecCredential> {
             .filter(|text| !text.is_empty())
     };
     let secret = |name: &str| Some(Secret(text(name)?.into()));
+
     let auth = RequestAuth {
         authorization: text("token").map(Secret::bearer),
         certificate: secret("clientCertificateData").zip(secret("clientKeyData")),
     };
+
     let expiry =
         text("expirationTimestamp").and_then(|expiry| DateTime::parse_from_rfc3339(expiry).ok());
     let expires_at =
         expiry.and_then(|expires_at| u64::try_from(expires_at.timestamp_micros()).ok());
+
     (auth.authorization.is_some() || auth.certificate.is_some())
         .then_some(ExecCredential { auth, expires_at })
 }

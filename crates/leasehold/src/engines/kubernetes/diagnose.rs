@@ -23,6 +23,7 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
     let tag_error = |error: Error| error.with_engine(Kubernetes::NAME);
     let cluster = Cluster::find(&cluster::parse_url(url).map_err(tag_error)?).map_err(tag_error)?;
     let api = Api::new(cluster, runtime).map_err(tag_error)?;
+
     let mut findings = Vec::new();
     let denied = match dry_run_create(&api).await.map_err(tag_error) {
         // The access reviews below show which permissions are missing.
@@ -39,6 +40,7 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
             None
         }
     };
+
     findings.extend(
         api.cluster
             .warnings
@@ -58,6 +60,7 @@ fn check_version(is_supported: bool) -> Finding {
             "1.25 or newer",
         );
     }
+
     Finding::warning(id, "the server may not record the time of an update", "older than 1.25, or unknown")
         .means("If another election or an earlier version of Leasehold died while holding a lease, only a client that waits for the full duration acquires it. Earlier versions of Leasehold can take a live holder's lock.")
         .remedy("Upgrade the cluster, or at least all Leasehold clients.")
@@ -75,31 +78,38 @@ async fn check_permissions(api: &Api, denied: Option<Error>) -> Result<Finding, 
                 "group": "coordination.k8s.io", "resource": "leases",
             } },
         });
+
         let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
         let response = api.call(Method::POST, path, Some(&review)).await?;
         if !matches!(response, ApiResponse::Done(review) if review["status"]["allowed"] == true) {
             missing.push(verb);
         }
     }
+
+    // All verbs are allowed, so the dry run was rejected for another reason.
     if let Some(error) = denied.filter(|_| missing.is_empty()) {
         return Err(error);
     }
+
     let id = "kubernetes.rights";
     if missing.is_empty() {
         let observed = format!("namespace {}", api.cluster.namespace);
         return Ok(Finding::ok(id, "this user may use leases", observed));
     }
+
     let observed = format!(
         "namespace {}: not allowed: {}",
         api.cluster.namespace,
         missing.join(", ")
     );
+
     let namespace = quoted(&api.cluster.namespace);
     let user = quoted(&user_name(api).await);
     let remedy = format!(
         "kubectl --namespace {namespace} create role leasehold --verb={} --resource=leases.coordination.k8s.io && kubectl --namespace {namespace} create rolebinding leasehold --role=leasehold --user={user}",
         VERBS.join(",")
     );
+
     let impact = "Locks fail or waiters are granted late, and a released lock stays held until its lease expires.";
     let finding = Finding::danger(id, "this user lacks permissions on leases", observed);
     Ok(finding.means(impact).remedy(remedy))
@@ -109,6 +119,7 @@ async fn check_permissions(api: &Api, denied: Option<Error>) -> Result<Finding, 
 async fn user_name(api: &Api) -> String {
     let review = json!({ "apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview" });
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+
     // Servers before 1.28 lack this API.
     let response = api.call(Method::POST, path, Some(&review)).await;
     let name = match &response {

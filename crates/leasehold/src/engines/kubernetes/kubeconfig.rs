@@ -39,9 +39,11 @@ impl Kubeconfig {
             let text = file::read_text(file).map_err(|error| read_error(error.to_string()))?;
             let parsed = YamlLoader::load_from_str(text.trim_start_matches('\u{feff}'));
             let parsed = parsed.map_err(|error| read_error(error.to_string()))?;
+
             let folder = file.parent().unwrap_or(Path::new("")).to_owned();
             documents.extend(parsed.into_iter().next().map(|document| (folder, document)));
         }
+
         Ok(Kubeconfig(documents))
     }
 
@@ -55,6 +57,7 @@ impl Kubeconfig {
         let name = name.ok_or_else(|| {
             Error::config("the kubeconfig has no current context: add ?context=, or run kubectl config use-context")
         })?;
+
         let context = self.entry("context", name)?;
         let cluster = self.entry("cluster", context.get_str("cluster").unwrap_or_default())?;
         let user = match context.get_str("user") {
@@ -64,6 +67,7 @@ impl Kubeconfig {
                 fields: &Yaml::BadValue,
             },
         };
+
         Ok(ContextEntries {
             namespace: context.get_str("namespace").unwrap_or("default"),
             cluster,
@@ -114,6 +118,7 @@ impl<'a> Entry<'a> {
         let read_error = |error: &dyn std::fmt::Display| {
             Error::config(format!("{name} of the kubeconfig cannot be read: {error}"))
         };
+
         if let Some(data) = self.get_str(&format!("{name}-data")) {
             let data: String = data.split_whitespace().collect();
             return BASE64_STANDARD
@@ -121,6 +126,7 @@ impl<'a> Entry<'a> {
                 .map(Some)
                 .map_err(|error| read_error(&error));
         }
+
         let data_or_file = self
             .get_str(name)
             .map(|path| file::read(self.folder.join(path)));
@@ -142,6 +148,7 @@ impl ContextEntries<'_> {
             let key = utf8_percent_encode(key.as_str().unwrap_or_default(), NON_ALPHANUMERIC);
             fields.push((format!("Extra-{key}"), values));
         }
+
         let mut headers = HeaderMap::new();
         for (name, values) in fields {
             for value in to_strings(values).filter(|value| !value.is_empty()) {
@@ -152,6 +159,7 @@ impl ContextEntries<'_> {
                 headers.append(name, value);
             }
         }
+
         Ok(headers)
     }
 
@@ -162,18 +170,22 @@ impl ContextEntries<'_> {
         if let Some(file) = file.filter(|file| file.exists() || user.get_str("token").is_none()) {
             return UserCredentials::from_file(file);
         }
+
         if let Some(token) = user.get_str("token") {
             return Ok(UserCredentials::Fixed(Secret::bearer(token)));
         }
+
         if let Some((name, password)) = user.get_str("username").zip(user.get_str("password")) {
             let login = BASE64_STANDARD.encode(format!("{name}:{password}"));
             return Ok(UserCredentials::Fixed(Secret(
                 format!("Basic {login}").into(),
             )));
         }
+
         if let Some(command) = user.fields["exec"]["command"].as_str() {
             return Ok(UserCredentials::Exec(Box::new(self.plugin(command)?)));
         }
+
         match &user.fields["auth-provider"] {
             Yaml::BadValue | Yaml::Null => Ok(UserCredentials::None),
             _ => Err(Error::unsupported(
@@ -192,6 +204,7 @@ impl ContextEntries<'_> {
                 "{command}, which the kubeconfig names, needs a terminal: log in with kubectl, and set interactiveMode: IfAvailable"
             )));
         }
+
         let mut info = json!({
             "apiVersion": exec.get_str("apiVersion").unwrap_or_default(),
             "kind": "ExecCredential",
@@ -200,6 +213,7 @@ impl ContextEntries<'_> {
         if exec.fields["provideClusterInfo"].as_bool() == Some(true) {
             info["spec"]["cluster"] = self.cluster_info()?;
         }
+
         let pairs = exec.fields["env"].as_vec().into_iter().flatten();
         let pairs = pairs.filter_map(|it| {
             to_strings(&it["name"])
@@ -207,6 +221,7 @@ impl ContextEntries<'_> {
                 .zip(to_strings(&it["value"]).next())
         });
         let variables = pairs.chain([("KUBERNETES_EXEC_INFO".to_owned(), info.to_string())]);
+
         // A command with a slash is relative to the kubeconfig's directory.
         let command = if command.contains('/') {
             exec.folder.join(command)
@@ -236,13 +251,16 @@ impl ContextEntries<'_> {
                 info[name] = to_json(&cluster.fields[name]);
             }
         }
+
         if let Some(ca) = cluster.data_or_file("certificate-authority")? {
             info["certificate-authority-data"] = BASE64_STANDARD.encode(ca).into();
         }
+
         let mut extensions = cluster.fields["extensions"].as_vec().into_iter().flatten();
         let exec =
             extensions.find(|it| it["name"].as_str() == Some("client.authentication.k8s.io/exec"));
         info["config"] = exec.map_or(Value::Null, |exec| to_json(&exec["extension"]));
+
         Ok(info)
     }
 }

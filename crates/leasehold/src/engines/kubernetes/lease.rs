@@ -51,15 +51,21 @@ impl Lease {
         let metadata = &lease["metadata"];
         let spec = &lease["spec"];
         let annotations = &metadata["annotations"];
+
         let holder = spec["holderIdentity"].as_str();
         let holder = holder.unwrap_or_default().to_owned();
         let annotation = |name: &str| annotations[name].as_str().map(str::to_owned);
+
+        // Another program that takes the lease leaves the annotations behind, so they only count
+        // while they name the current holder.
         let is_ours = !holder.is_empty() && annotation(HOLDER_KEY).as_ref() == Some(&holder);
+
         let fields = || metadata["managedFields"].as_array().into_iter().flatten();
         let own_manager = field_manager(lease);
         let renew_time = spec["renewTime"]
             .as_str()
             .and_then(|it| DateTime::parse_from_rfc3339(it).ok());
+
         Some(Lease {
             write_number: parse_version(metadata["resourceVersion"].as_str()?)?,
             holder,
@@ -136,6 +142,7 @@ pub(super) fn with_record(
         .holders
         .first()
         .map_or(Duration::ZERO, |holder| holder.since);
+
     let stored = Stored {
         version: 1,
         token_base: 1,
@@ -152,6 +159,7 @@ pub(super) fn with_record(
         Some(client) => format!("{}/{}/{}", client.host, client.program, client.pid),
         None => "leasehold".to_owned(),
     };
+
     let is_same = previous.is_some_and(|previous| previous.holder == holder);
     let transitions = previous.map_or(0, |previous| previous.transitions + i64::from(!is_same));
     let origin = if previous.is_some_and(|previous| previous.is_adopted) {
@@ -159,6 +167,7 @@ pub(super) fn with_record(
     } else {
         "created"
     };
+
     let format_time = |micros: u64| {
         let time = DateTime::<Utc>::from_timestamp_micros(micros.cast_signed()).unwrap_or_default();
         time.to_rfc3339_opts(SecondsFormat::Micros, true)
@@ -166,6 +175,7 @@ pub(super) fn with_record(
     // Each write must change `renewTime`, for other elections and for `field_manager`.
     let now = now + u64::from(previous.is_some_and(|it| it.renew_time == Some(now.cast_signed())));
     let acquired = now.saturating_sub(u64::try_from(held_for.as_micros()).unwrap_or(0));
+
     json!({
         "metadata": {
             "labels": { LABEL_KEY: origin },

@@ -5,7 +5,7 @@
 //! program holds the lease, the lock is held.
 //!
 //! The server reports when a lease was written, and clients measure the leases from there: see
-//! `Leases` and `StoreClock`.
+//! `LeaseTracker` and `StoreClock`.
 
 mod api;
 mod cluster;
@@ -52,6 +52,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     let tag_error = |error: Error| error.with_engine(Kubernetes::NAME);
     let address = cluster::parse_url(url).map_err(tag_error)?;
     let cluster = Cluster::find(&address).map_err(tag_error)?;
+
     let shared = Arc::new(Namespace {
         api: Api::new(cluster, context.runtime()).map_err(tag_error)?,
         lease_names: address.lease_names,
@@ -62,6 +63,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
         cache: Mutex::default(),
         watches: LeaseWatches::default(),
     });
+
     let cloned = Arc::clone(&shared);
     let read_only = context.events.is_read_only();
     http::open(context.runtime(), || false, async move {
@@ -69,6 +71,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     })
     .await
     .map_err(|error| tag_error(error.with_server(shared.api.authority())))?;
+
     let claims = Claims::new(context.events.clone());
     Ok(RecordEngine::start(Kubernetes { shared }, &context, claims))
 }
@@ -112,6 +115,7 @@ async fn timestamps_updates(api: &Api) -> Result<bool, Error> {
         Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
         _ => return Ok(false),
     };
+
     // Hosted clusters write "25+".
     let number = |part: &str| {
         version[part]
@@ -167,6 +171,7 @@ impl Namespace {
         if cache.len() >= MAX_CACHED_LEASES {
             cache.clear();
         }
+
         // Watch events may arrive late.
         if cache
             .get(name)
@@ -189,6 +194,7 @@ impl Namespace {
             now,
             ..Stored::absent()
         };
+
         let result = match lease.record.clone() {
             Some((other, _)) if other != name.as_str() => {
                 let message =
@@ -204,6 +210,7 @@ impl Namespace {
             None if lease.holder.is_empty() => Ok((free, false)),
             None => Ok(self.foreign_to_stored(name, &mut lease, free, times)),
         };
+
         self.cache_lease(name, lease);
         result
     }
@@ -230,6 +237,8 @@ impl Namespace {
             .filter(is_same)
             .and_then(|it| it.foreign_expiry);
         let local_end = server_end.map(|end| now + end.since(times.now));
+
+        // Each of these is an upper bound on the expiry, so the earliest is safe.
         lease.foreign_expiry = [
             cached_end,
             lease.duration.map(|duration| now + duration),
@@ -238,10 +247,12 @@ impl Namespace {
         .into_iter()
         .flatten()
         .min();
+
         let lease_left = lease.foreign_expiry.map(|end| end.since(now));
         if lease_left == Some(Duration::ZERO) {
             return (free, false);
         }
+
         let is_overdue = server_end
             .zip(lease_left)
             .is_some_and(|(at, left)| times.is_overdue(at, left));
@@ -279,10 +290,12 @@ impl Namespace {
         {
             self.has_timestamps.get_or_init(|| supported);
         }
+
         let (stored, is_overdue) = self.to_stored(name, lease.clone())?;
         if !is_overdue {
             return Ok(stored);
         }
+
         self.clock
             .refresh(&self.api.http, dry_run_create(&self.api))
             .await;
@@ -295,11 +308,13 @@ impl Namespace {
             ApiResponse::Done(lease) => Lease::parse(&lease),
             ApiResponse::Missing | ApiResponse::Conflict => None,
         };
+
         let Some(lease) = lease else {
             self.cache.locked().remove(name);
             self.leases.forget(name);
             return Ok(Stored::absent());
         };
+
         self.resolve(name, lease).await
     }
 
@@ -309,6 +324,7 @@ impl Namespace {
         let object_name = self.lease_name(name);
         let path = self.api.leases_path(&format!("/{object_name}"));
         let fields = || with_record(name, text, cached.as_ref(), self.api.http.server_micros());
+
         let Some(previous) = &cached else {
             let mut lease = new_lease(&object_name);
             let fields = fields();
@@ -316,6 +332,7 @@ impl Namespace {
             for part in ["labels", "annotations"] {
                 lease["metadata"][part] = fields["metadata"][part].clone();
             }
+
             let path = self
                 .api
                 .leases_path(&format!("?fieldManager={}", field_manager(&lease)));
@@ -325,6 +342,7 @@ impl Namespace {
                 ApiResponse::Missing => Err(self.api.missing_namespace()),
             };
         };
+
         if text.is_empty() && !previous.is_adopted {
             let condition = json!({
                 "apiVersion": "v1", "kind": "DeleteOptions",
@@ -337,15 +355,19 @@ impl Namespace {
             if !matches!(deleted, ApiResponse::Done(_)) {
                 return Ok(None);
             }
+
             self.cache.locked().remove(name);
             // The next lease has a larger version than this write.
             return Ok(Some(previous.write_number + TOKENS_PER_WRITE));
         }
+
         let mut change = if text.is_empty() {
             remove_record_patch()
         } else {
             fields()
         };
+
+        // The `resourceVersion` makes the patch conditional.
         change["metadata"]["resourceVersion"] = resource_version(previous.write_number).into();
         let path = format!("{path}?fieldManager={}", field_manager(&change));
         match self.api.call(Method::PATCH, &path, Some(&change)).await? {
@@ -415,17 +437,23 @@ impl RecordStore for Kubernetes {
     async fn create(&self, name: &ResourceName, text: &str, _: &str) -> Result<Write, Error> {
         let shared = &self.shared;
         let sent_at = leases::now(&self.shared.runtime);
+
+        // `write` would replace a cached lease, which may hold other claims. So only a lease that
+        // is not cached is created here.
         let is_new = !text.is_empty() && !shared.cache.locked().contains_key(name);
         if is_new && let Some(write) = shared.write(name, text).await? {
             shared.leases.on_write(name, text, write, sent_at);
             return Ok(Write::Done(write));
         }
+
         shared.load(name).await.map(Write::Conflict)
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
         let shared = &self.shared;
         let sent_at = leases::now(&self.shared.runtime);
+
+        // The condition of `write` is the cached version, so that must be the one that was read.
         let is_current = shared
             .cache
             .locked()
@@ -437,6 +465,7 @@ impl RecordStore for Kubernetes {
             shared.leases.on_write(name, &text, write, base);
             return Ok(Write::Done(write));
         }
+
         shared.load(name).await.map(Write::Conflict)
     }
 
@@ -448,6 +477,7 @@ impl RecordStore for Kubernetes {
         let shared = Arc::clone(&self.shared);
         let name = name.clone();
         let initial = shared.last_seen(&name);
+
         Ok(Box::pin(async move {
             // This sends no request: it keeps the watch open and reads its last event.
             while shared.last_seen(&name) == initial {
@@ -468,6 +498,7 @@ impl RecordStore for Kubernetes {
                 "the server does not provide the Lease API",
             ));
         };
+
         let mut records = Vec::new();
         for lease in list["items"]
             .as_array()
@@ -484,10 +515,12 @@ impl RecordStore for Kubernetes {
             let Ok(resource) = ResourceName::stored(&name) else {
                 continue;
             };
+
             if name.as_str() > after {
                 records.push((name, shared.resolve(&resource, lease).await?));
             }
         }
+
         records.sort_by(|one, other| one.0.cmp(&other.0));
         Ok(records)
     }

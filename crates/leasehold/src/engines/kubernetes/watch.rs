@@ -74,6 +74,7 @@ impl Namespace {
             if let Some(Ok(stored)) = loaded {
                 self.publish(&name, stored);
             }
+
             let lease = self.lease_name(&name);
             let path =
                 format!("?watch=true&timeoutSeconds=240&fieldSelector=metadata.name%3D{lease}");
@@ -87,6 +88,7 @@ impl Namespace {
             {
                 self.read_events(&name, events).await;
             }
+
             self.runtime.sleep(RETRY_INTERVAL).await;
         }
     }
@@ -101,6 +103,7 @@ impl Namespace {
         if !is_awaited {
             watches.remove(name);
         }
+
         is_awaited
     }
 
@@ -133,6 +136,7 @@ impl Namespace {
         else {
             return Some(self.to_stored(name, lease).ok()?.0);
         };
+
         let stored = Stored {
             version: lease.write_number,
             token_base: lease.write_number,
@@ -158,6 +162,8 @@ impl Namespace {
                 Some(Ok(Some(chunk))) => buffer.extend_from_slice(&chunk),
                 Some(_) => return,
             }
+
+            // A chunk may end within an event, whose beginning then stays in the buffer.
             while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = buffer.drain(..=end).collect();
                 let event: Value = serde_json::from_slice(&line).unwrap_or_default();
@@ -174,6 +180,7 @@ impl Namespace {
                     }
                     _ => return,
                 };
+
                 self.publish(name, stored);
             }
         }

@@ -29,6 +29,7 @@ pub(super) async fn execute(
         .filter(|it| it.is_write())
         .collect();
     let read = select_sql(&format!("name IN ({})", name_list(statements)));
+
     if let Some(outcome) = run_writes(session, Some(guard_sql(&writes)), &writes, &read).await? {
         return Ok(statements
             .iter()
@@ -36,6 +37,7 @@ pub(super) async fn execute(
             .collect());
     }
 
+    // The guard found a row locked or missing, and nothing was written.
     let unlocked = fill(
         include_str!("sql/unlocked.sql"),
         &[("{names}", &name_list(&writes))],
@@ -46,17 +48,20 @@ pub(super) async fn execute(
         .map_err(batch_error)?;
     let unlocked = parse_names(&results[0])?;
     let records = parse_records(&results[1])?;
+
     let is_new = |it: &Statement| {
         it.kind == StatementKind::Create && !records.contains_key(it.name.as_str())
     };
     let (new, mut existing): (Vec<&Statement>, Vec<_>) = writes.iter().partition(|it| is_new(it));
     existing.retain(|it| unlocked.contains(it.name.as_str()));
+
     // Rows that were unlocked a moment ago are worth waiting for: in a busy table, another client
     // is always committing some of them.
     let write_unguarded = async |writes: &[&Statement]| {
         let outcome = run_writes(session, None, writes, &read).await?;
         Ok::<_, BatchError>(outcome.expect("only a guard stops a script"))
     };
+
     let updated = write_unguarded(&existing).await?;
     let inserted = match &new[..] {
         [] => None,
@@ -66,6 +71,7 @@ pub(super) async fn execute(
             outcome => Some(outcome?),
         },
     };
+
     let result = |it: &&Statement| match &inserted {
         Some(inserted) if is_new(it) => inserted.result(it, &new),
         _ => updated.result(it, &existing),
@@ -86,11 +92,15 @@ impl Outcome {
     fn result(&self, statement: &Statement, writes: &[&Statement]) -> Option<Write> {
         let record = self.records.get(statement.name.as_str());
         let stored = || record.cloned().unwrap_or_else(Stored::absent);
+
+        // The statement is a load or a skipped write. A skipped swap whose version is outdated
+        // would fail anyway, so it need not wait for its row.
         let Ok(index) = writes.binary_search_by(|it| it.name.cmp(&statement.name)) else {
             let version = record.map_or(0, |record| record.version);
             let is_outdated = statement.kind == StatementKind::Swap && version != statement.version;
             return (!statement.is_write() || is_outdated).then(|| Write::Conflict(stored()));
         };
+
         Some(match (self.log.get(&index), record) {
             (Some(0), _) => not_replaced(statement, stored()),
             (Some(version), _) => Write::Done(version * TOKENS_PER_WRITE),
@@ -124,6 +134,7 @@ async fn run_writes(
             records: parse_records(&results[0])?,
         }));
     }
+
     let is_guarded = guard.is_some();
     let mut script = Vec::from_iter(guard);
     let begin = fill(
@@ -133,16 +144,20 @@ async fn run_writes(
     script.extend([begin, put_sql(writes)]);
     let read_index = script.len();
     script.extend([read.to_owned(), "SELECT @leasehold_log".to_owned()]);
+
     let results = match session.run_script(script).await {
         Ok(results) => results,
         Err(ScriptError { index: 0, error }) if is_guarded && errors::is_from_guard(&error) => {
             return Ok(None);
         }
+
+        // The write was already committed, and only its result is missing.
         Err(ScriptError { index, error }) if index >= read_index => {
             Err(error.with_unknown_outcome())?
         }
         Err(error) => Err(batch_error(error))?,
     };
+
     let missing_log = || Error::unexpected_reply("the server did not report the writes of a batch");
     let log = results[read_index + 1]
         .rows
@@ -180,6 +195,7 @@ fn put_sql(writes: &[&Statement]) -> String {
         "(body = '' OR {} AND {SAME_FORMAT})",
         is_one_of(&appends, &others)
     );
+
     let may_write = case(&swaps, &may_create, |it| {
         let version = it.version / TOKENS_PER_WRITE;
         let valid_for = it.valid_for_micros();
@@ -188,6 +204,7 @@ fn put_sql(writes: &[&Statement]) -> String {
         }
         format!("version = {version} AND @leasehold_now - time_base < {valid_for}")
     });
+
     // A release writes an empty text, which its row already has.
     let rewrites: Vec<&Statement> = swaps
         .iter()
@@ -243,6 +260,7 @@ fn case(statements: &[&Statement], default: &str, value: impl Fn(&Statement) -> 
     if statements.is_empty() {
         return default.to_owned();
     }
+
     let when = |it: &&Statement| format!("WHEN {} THEN {} ", literal(it.name.as_str()), value(it));
     format!(
         "CASE name {}ELSE {default} END",
@@ -308,12 +326,14 @@ pub(super) async fn remove(session: &Session, records: &[(&str, u64)]) -> Result
             .await
             .map_err(|failure| failure.error)
     };
+
     let all = literals(records.iter().map(|(name, _)| *name));
     let unlocked = run(fill(include_str!("sql/unlocked.sql"), &[("{names}", &all)])).await?;
     let unlocked = parse_names(&unlocked[0])?;
     if unlocked.is_empty() {
         return Ok(());
     }
+
     let when = |&(name, version)| {
         format!(
             "WHEN {} THEN {} ",

@@ -43,6 +43,7 @@ impl Target {
     pub(super) fn parse(url: &str) -> Result<Target, Error> {
         let mut parsed = StoreUrl::parse(url, EXTRA_OPTIONS)?;
         let encrypted = parsed.wants_tls(wants_tls(&parsed)?)?;
+
         if parsed.hosts.contains(',') {
             return Err(Error::config(
                 "the URL names several servers: name only the primary",
@@ -56,6 +57,7 @@ impl Target {
             name
         };
         let port = port.unwrap_or(3306);
+
         let decode = |encoded: &str| percent_decode_str(encoded).decode_utf8_lossy().into_owned();
         let database = parsed
             .path
@@ -68,6 +70,7 @@ impl Target {
                 "the URL names no database: write mysql://HOST/DATABASE",
             ));
         }
+
         let (user, password) = parsed.login().unwrap_or_default();
         let driver_options = Opts::from_url(&format!("mysql://host/?{}", parsed.unknown.join("&")));
         let builder =
@@ -82,11 +85,13 @@ impl Target {
                 .tcp_nodelay(true)
                 // A firewall may silently drop an idle connection.
                 .tcp_keepalive(Some(Duration::from_secs(10)));
+
         // The driver calls this option `socket`.
         let builder = match parsed.get("unix_socket") {
             Some(file) => builder.socket(Some(file)),
             None => builder,
         };
+
         let plain = Opts::from(builder.clone());
         // The driver's `require_ssl=true` makes TLS mandatory, and a Unix socket has no TLS.
         let prefers_tls = parsed.prefers_tls
@@ -102,6 +107,7 @@ impl Target {
         } else {
             plain
         };
+
         let endpoint = options
             .socket()
             .map_or_else(|| format_address(&name, port), str::to_owned);
@@ -124,6 +130,7 @@ impl Target {
         let Some(fresh) = self.credentials.current().await else {
             return self.options.clone();
         };
+
         let (user, password) = fresh.with_default_user(self.options.user());
         OptsBuilder::from_opts(self.options.clone())
             .user(user)
@@ -154,6 +161,7 @@ impl Target {
             .all(|c| c.is_ascii_alphanumeric() || c == '_');
         let quote = if is_bare { "" } else { "`" };
         let (name, host) = user.rsplit_once('@').unwrap_or((user, "%"));
+
         format!(
             "USE {quote}{database}{quote}; {} GRANT {privileges} ON leasehold_lock TO '{}'@'{host}';",
             one_line(SCHEMA),
@@ -190,6 +198,7 @@ fn wants_tls(parsed: &StoreUrl) -> Result<bool, Error> {
     let mode = parsed
         .get("ssl-mode")
         .map(|mode| mode.to_ascii_uppercase().replace('-', "_"));
+
     match mode.as_deref() {
         None => match ssl_accept.as_deref() {
             None => Ok(false),
@@ -217,6 +226,7 @@ fn with_tls(builder: OptsBuilder, parsed: &StoreUrl) -> Result<OptsBuilder, Erro
         None => crate::net::tls::system_roots(),
     };
     let roots = roots.into_iter().map(|root| root.to_vec().into()).collect();
+
     let identity = parsed.client_cert().map(|(certificate, key)| {
         ClientIdentity::new(PathBuf::from(certificate).into(), PathBuf::from(key).into())
     });
@@ -224,6 +234,7 @@ fn with_tls(builder: OptsBuilder, parsed: &StoreUrl) -> Result<OptsBuilder, Erro
         .with_disable_built_in_roots(true)
         .with_root_certs(roots)
         .with_client_identity(identity);
+
     let mode = parsed.get("ssl-mode").unwrap_or_default();
     let any_host =
         mode.replace('-', "_").eq_ignore_ascii_case("VERIFY_CA") && parsed.ca_file().is_some();
@@ -238,6 +249,7 @@ fn with_tls(builder: OptsBuilder, parsed: &StoreUrl) -> Result<OptsBuilder, Erro
             .with_danger_skip_domain_validation(true)
             .with_danger_tls_hostname_override(Some("NotValidForName"));
     }
+
     Ok(builder.ssl_opts(tls))
 }
 

@@ -25,12 +25,14 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
     let (settings, tables) = settings
         .unwrap_or(Err(timed_out))
         .map_err(|error| error.with_engine(Mysql::NAME))?;
+
     let value = |name: &str| settings.get(name).map_or("", String::as_str);
     let mut findings = vec![Finding::ok(
         "mysql.version",
         "the server supports locks",
         value("version"),
     )];
+
     let flush = value("innodb_flush_log_at_trx_commit");
     findings.push(if flush == "1" {
         Finding::ok("mysql.flush", "locks survive a crash of the server", "innodb_flush_log_at_trx_commit = 1")
@@ -39,6 +41,7 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
             .means("After a crash two processes can hold the same lock, until the first one renews its lease.")
             .remedy("mysql -e 'SET GLOBAL innodb_flush_log_at_trx_commit = 1'")
     });
+
     if value("log_bin") == "ON" && value("sync_binlog") != "1" {
         let observed = format!("sync_binlog = {}", value("sync_binlog"));
         findings.push(
@@ -50,6 +53,7 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
             .remedy("mysql -e 'SET GLOBAL sync_binlog = 1'"),
         );
     }
+
     findings.push(check_autoinc(value("innodb_autoinc_lock_mode")));
     findings.push(check_dedicated(&name, &tables));
     Ok(findings)
@@ -87,6 +91,7 @@ fn check_dedicated(name: &str, tables: &[String]) -> Finding {
             .means("A mysqldump of it without --single-transaction blocks all renewals, and holders lose their locks. If the database is reset, two processes can hold the same lock.")
             .remedy(database::REMEDY);
     }
+
     if tables.is_empty() && !database::is_dedicated(name) {
         let observed = format!("{name} is empty");
         return Finding::warning(
@@ -100,6 +105,7 @@ fn check_dedicated(name: &str, tables: &[String]) -> Finding {
         ))
         .remedy(database::REMEDY);
     }
+
     Finding::ok("mysql.database", "locks have a database of their own", name)
 }
 
@@ -112,6 +118,7 @@ async fn read_settings(
     let (mut conn, settings) = opener.connect().await?;
     let setup_sql = opener.setup_sql(&settings);
     let to_error = |error| errors::statement_error(error, &setup_sql);
+
     let names = "'version', 'innodb_flush_log_at_trx_commit', 'sync_binlog', 'log_bin', 'innodb_autoinc_lock_mode'";
     let rows: Vec<(String, String)> = conn
         .query(format!("SHOW VARIABLES WHERE variable_name IN ({names})"))

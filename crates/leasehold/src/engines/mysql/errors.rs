@@ -42,6 +42,7 @@ pub(super) fn statement_error(error: MyError, setup_sql: &str) -> Error {
             .caused_by(cause)
             .with_unknown_outcome();
     };
+
     error_codes::statement_error(server.code, setup_sql).caused_by(server.clone())
 }
 
@@ -101,6 +102,7 @@ pub(super) fn connect_error(error: MyError, target: &Target) -> Error {
     let endpoint = &target.endpoint;
     let database = target.options.db_name().unwrap_or_default();
     let is_plaintext = target.options.ssl_opts().is_none();
+
     let mapped = match &error {
         // The error code for this differs between servers.
         MyError::Server(server) if is_plaintext && requires_tls(&server.message) => {
@@ -120,6 +122,7 @@ pub(super) fn connect_error(error: MyError, target: &Target) -> Error {
             dial::no_connection(endpoint, cause.kind())
         }
     };
+
     match error {
         MyError::Server(response) => mapped.caused_by(response),
         error => mapped.caused_by(dial::root_cause(&error)),
@@ -155,6 +158,7 @@ fn tls_error(error: &MyError, target: &Target) -> Error {
     {
         return invalid;
     }
+
     let endpoint = &target.endpoint;
     // The driver returns this error before the handshake.
     let has_files = roots.is_some() || identity.is_some();
@@ -163,11 +167,13 @@ fn tls_error(error: &MyError, target: &Target) -> Error {
             "no TLS with {endpoint}: a client certificate must be X.509 version 3, and the CA file must contain the server certificate's issuer"
         ));
     }
+
     if roots.is_some() && crate::net::tls::is_unsupported_cert(error) {
         return Error::config(format!(
             "no TLS with {endpoint}: its certificate must be X.509 version 3, and not self-signed"
         ));
     }
+
     let host = "accept any name with ca=FILE&ssl-mode=VERIFY_CA";
     crate::net::tls::rejection_error(
         &Remedies {

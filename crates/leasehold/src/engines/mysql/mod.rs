@@ -59,6 +59,7 @@ pub(crate) async fn connect_with_credentials(
         credentials,
         ..target
     };
+
     let opener = Arc::new(MysqlOpener::new(
         target,
         context.runtime(),
@@ -68,12 +69,14 @@ pub(crate) async fn connect_with_credentials(
     let store = Mysql {
         batcher: Batcher::new(Arc::clone(&opener), opener, context.runtime(), &claims),
     };
+
     store
         .batcher
         .link()
         .session()
         .await
         .map_err(|error| error.with_engine(Mysql::NAME))?;
+
     Ok(RecordEngine::start(store, &context, claims))
 }
 
@@ -298,6 +301,7 @@ fn parse_row(row: &Row) -> Result<Stored, Error> {
     };
     let version = column::<u64>(row, 0)? * TOKENS_PER_WRITE;
     let token_base = column::<u64>(row, 4)? * TOKENS_PER_WRITE;
+
     Ok(Stored {
         version,
         token_base,
@@ -377,6 +381,7 @@ impl MysqlOpener {
         let endpoint = &self.target.endpoint;
         let addresses = dial::resolve(options.ip_or_hostname(), options.tcp_port()).await;
         let addresses = addresses.map_err(|error| dial::connect_error(endpoint, error))?;
+
         let attempts = addresses.into_iter().map(|address| async move {
             let options = OptsBuilder::from_opts(options.clone());
             let options = options.resolved_ips(Some(vec![address.ip()]));
@@ -394,6 +399,7 @@ impl MysqlOpener {
             prepared.map_err(|error| error.with_server(endpoint))?;
             Ok((conn, settings))
         });
+
         let connected = dial::first_success(&self.runtime, attempts).await;
         connected.unwrap_or_else(|| Err(dial::no_connection(endpoint, IoErrorKind::NotFound)))
     }
@@ -410,9 +416,11 @@ impl MysqlOpener {
         ))
         .await
         .map_err(to_error)?;
+
         if self.read_only {
             return Ok(());
         }
+
         let is_supported = match self.raise_counter(conn).await {
             Err(MyError::Server(error)) if error.code == error_codes::NO_SUCH_TABLE => {
                 self.create_table(conn).await.map_err(to_error)?;
@@ -420,6 +428,7 @@ impl MysqlOpener {
             }
             raised => raised,
         };
+
         let message = "this server's auto-increment numbers are unsuitable for tokens; MariaDB and PostgreSQL work";
         if is_supported.map_err(to_error)? {
             Ok(())
@@ -434,6 +443,7 @@ impl MysqlOpener {
             self.warning
                 .get_or_init(|| database::empty_database_warning(name));
         }
+
         // Another client may be creating it, which takes longer than a write.
         conn.query_drop("SET SESSION lock_wait_timeout = 10")
             .await?;

@@ -86,6 +86,7 @@ impl Session {
             multi_statement: true,
         };
         let io_task = connection.serve(inbox, Arc::clone(&last_used), runtime.clone());
+
         (
             Session {
                 settings,
@@ -156,6 +157,7 @@ impl Connection {
     ) {
         loop {
             let is_usable = match Runtime::timeout(PING_INTERVAL, inbox.recv()).await {
+                // The caller has given up, so its query must not take effect later.
                 Some(Some((_, reply))) if reply.is_closed() => continue,
                 Some(Some((query, reply))) => self.respond(query, reply).await,
                 Some(None) => false,
@@ -166,6 +168,7 @@ impl Connection {
                     )
                 }
             };
+
             if !is_usable {
                 return;
             }
@@ -182,12 +185,14 @@ impl Connection {
                 .map(|it| results.push(it)),
             Query::Script(statements) => self.execute_script(&statements, &mut results).await,
         };
+
         let is_usable = !outcome.as_ref().is_err_and(errors::needs_reconnect);
         let index = results.len();
         let to_error = |error| ScriptError {
             index,
             error: errors::statement_error(error, &self.setup_sql),
         };
+
         // The caller may have given up.
         let _ = reply.send(outcome.map(|()| results).map_err(to_error));
         is_usable
@@ -207,6 +212,7 @@ impl Connection {
                 outcome => return outcome,
             }
         }
+
         for statement in statements {
             let rows = self.conn.query(statement).await?;
             results.push(QueryResult {
@@ -226,6 +232,7 @@ impl Connection {
             .conn
             .query_iter(statements.join(";") + ";SELECT 1")
             .await?;
+
         for _ in statements {
             let mut rows = Vec::new();
             while let Some(row) = sets.next().await? {
@@ -236,11 +243,13 @@ impl Connection {
                 ..QueryResult::default()
             });
         }
+
         // Past the last result, the driver returns no rows, which would look like missing records.
         // The final row proves that each statement had a result of its own.
         if sets.next().await.is_ok_and(|row| row.is_some()) && sets.drop_result().await.is_ok() {
             return Ok(());
         }
+
         Err(std::io::Error::other("the server returned too few results for a script").into())
     }
 }

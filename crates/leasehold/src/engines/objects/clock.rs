@@ -18,6 +18,7 @@ pub(super) async fn read(bucket: &Bucket, etags: EtagForm) -> Result<Option<Inst
     let store = &bucket.store;
     let path = bucket.folder.clone().join(CLOCK_OBJECT);
     let get = || store.get_opts(&path, GetOptions::default());
+
     // A conflict or a rate limit means that another client has just written it, which is as good.
     let put = async |mode: PutMode| match store.put_opts(&path, CONTENT.into(), mode.into()).await {
         Ok(_) | Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. }) => Ok(()),
@@ -25,6 +26,7 @@ pub(super) async fn read(bucket: &Bucket, etags: EtagForm) -> Result<Option<Inst
             .filter(|it| !http::is_rate_limit(it))
             .map_or(Ok(()), Err),
     };
+
     match put(PutMode::Overwrite).await {
         // A bucket policy may allow only conditional writes.
         Err(error) if error.kind() == ErrorKind::Permission => {
@@ -35,8 +37,10 @@ pub(super) async fn read(bucket: &Bucket, etags: EtagForm) -> Result<Option<Inst
         }
         result => result?,
     }
+
     let object = get().await.map_err(to_error)?;
     let timestamp = http::from_unix_secs(object.meta.last_modified.timestamp());
+
     // Read the response to its end, so that the connection can be reused.
     object.bytes().await.map_err(to_error)?;
     Ok(timestamp)

@@ -47,6 +47,7 @@ impl BucketOpener<'_> {
         if let Some(endpoint) = self.endpoint {
             builder = builder.with_config(Key::S3Endpoint, endpoint);
         }
+
         #[cfg(feature = "_simulation")]
         if crate::runtime::simulation::current().is_some() {
             let builder = builder
@@ -57,6 +58,7 @@ impl BucketOpener<'_> {
                 Vec::new(),
             ));
         }
+
         let profile = Profile::find(self.url.get("credentials"), self.url.get("profile"));
         let has = |key| builder.get_config_value(&key).is_some();
         let has_endpoint = has(Key::Endpoint) || has(Key::S3Endpoint);
@@ -64,11 +66,13 @@ impl BucketOpener<'_> {
         let warning = profile.setting("endpoint_url").filter(|_| !has_endpoint).map(|_| {
             "the AWS profile has an endpoint_url, but the locks are in Amazon S3: to keep them at that endpoint, add ?endpoint= to the URL of every client".to_owned()
         });
+
         let has_region = has(Key::Region) || has(Key::DefaultRegion);
         let region = self.url.get("region").map(str::to_owned);
         if let Some(region) = region.or_else(|| profile.setting("region").filter(|_| !has_region)) {
             builder = builder.with_region(region);
         }
+
         let builder = self.with_aws_credentials(builder, profile)?;
         let store = builder
             .with_http_connector(self.transport)
@@ -98,9 +102,11 @@ impl BucketOpener<'_> {
             self.transport.has_fixed_credentials = true;
             return Ok(builder);
         }
+
         if !is_explicit && env_flag("AWS_SKIP_SIGNATURE") {
             return Ok(builder);
         }
+
         if !is_explicit && has(Key::WebIdentityTokenFile) {
             profile.check_exists()?;
             if !has(Key::RoleArn) {
@@ -118,6 +124,7 @@ impl BucketOpener<'_> {
         } else {
             profile.check_exists()?;
         }
+
         let (builder, issuer) = with_aws_role(builder, self.issuer())?;
         let source = builder
             .clone()
@@ -141,6 +148,7 @@ impl BucketOpener<'_> {
             Key::ServiceAccountKey => explicit.is_none(),
             _ => true,
         };
+
         let settings = unprefixed
             .into_iter()
             .chain(env_settings("GOOGLE_"))
@@ -154,6 +162,7 @@ impl BucketOpener<'_> {
         if let Some(endpoint) = self.endpoint {
             builder = builder.with_base_url(endpoint);
         }
+
         let has = |key| builder.get_config_value(&key).is_some();
         let has_key = has(Key::ServiceAccount) || has(Key::ServiceAccountKey);
         // gcloud's variable for a login that lasts for one job.
@@ -173,6 +182,7 @@ impl BucketOpener<'_> {
             builder = builder
                 .with_credentials(self.with_renewal(source.map_err(settings_error)?.credentials()));
         }
+
         let store = builder
             .with_http_connector(self.transport)
             .build()
@@ -189,6 +199,7 @@ impl BucketOpener<'_> {
             .fold(MicrosoftAzureBuilder::new(), |it, (key, value)| {
                 it.with_config(key, value)
             });
+
         // `az` uses different variable names than the SDKs.
         let account = self.url.get("account").map(str::to_owned);
         let overrides = [
@@ -205,6 +216,7 @@ impl BucketOpener<'_> {
             .filter_map(|(key, value)| Some((key, value?)));
         let builder = overrides.fold(builder, |it, (key, value)| it.with_config(key, value));
         let builder = with_connection_string(builder);
+
         let builder = builder
             .with_container_name(&self.url.hosts)
             .with_retry(no_retries());
@@ -213,6 +225,7 @@ impl BucketOpener<'_> {
                 "the URL names no account: add ?account=NAME, or set AZURE_STORAGE_ACCOUNT";
             return Err(Error::config(message));
         }
+
         let source =
             |builder: MicrosoftAzureBuilder| -> Result<SharedProvider<AzureCredential>, Error> {
                 let store = builder
@@ -222,6 +235,7 @@ impl BucketOpener<'_> {
                 Ok(Arc::clone(store.credentials()))
             };
         let standard = source(builder.clone())?;
+
         // Keys and service principals take precedence over `az`, and `az` over the host's identity.
         let credentials = if is_logged_in_to_azure() {
             let from_cli = source(builder.clone().with_use_azure_cli(true))?;
@@ -232,6 +246,7 @@ impl BucketOpener<'_> {
         } else {
             self.with_renewal(&standard)
         };
+
         let builder = builder
             .with_credentials(credentials)
             .with_http_connector(self.transport);
@@ -276,6 +291,7 @@ fn with_aws_role(
             Error::config("AWS_CONTAINER_AUTHORIZATION_TOKEN has characters that HTTP cannot carry")
         })?;
         token.set_sensitive(true);
+
         // `object_store` uses the container's URI only together with a token file.
         issuer.authorization = Some(token);
         builder = builder.with_config(
@@ -283,10 +299,12 @@ fn with_aws_role(
             user_paths::NULL_DEVICE,
         );
     }
+
     if let Some(endpoint) = env_var("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
         builder = builder.with_metadata_endpoint(endpoint.trim_end_matches('/'));
     }
     issuer.skip_metadata = env_flag("AWS_EC2_METADATA_DISABLED");
+
     Ok((builder, issuer))
 }
 
@@ -299,6 +317,7 @@ fn google_credentials(explicit: Option<&str>) -> Option<String> {
         let mut files = folders.map(|folder| folder + "/application_default_credentials.json");
         files.find(|file| Path::new(file).exists())
     };
+
     explicit
         .map(str::to_owned)
         .or_else(|| env_var("GOOGLE_APPLICATION_CREDENTIALS"))
@@ -323,12 +342,14 @@ fn with_connection_string(mut builder: MicrosoftAzureBuilder) -> MicrosoftAzureB
         text.split(';')
             .find_map(|it| it.trim().strip_prefix(name)?.strip_prefix('='))
     };
+
     let account = builder.get_config_value(&Key::AccountName);
     let Some(name) =
         part("AccountName").filter(|name| account.as_ref().is_none_or(|it| it == name))
     else {
         return builder;
     };
+
     let from_suffix = part("EndpointSuffix").map(|suffix| format!("https://{name}.blob.{suffix}"));
     let endpoint = part("BlobEndpoint")
         .or(from_suffix.as_deref())
@@ -343,6 +364,7 @@ fn with_connection_string(mut builder: MicrosoftAzureBuilder) -> MicrosoftAzureB
             builder = builder.with_config(key, value);
         }
     }
+
     builder
 }
 

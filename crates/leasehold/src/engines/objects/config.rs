@@ -54,17 +54,20 @@ pub(super) fn parse_url(url: &str) -> Result<(Address, StoreUrl), Error> {
         "gs" => Cloud::Google,
         _ => Cloud::Azure,
     };
+
     let syntax = match cloud {
         Cloud::S3 => "s3://BUCKET/PREFIX",
         Cloud::Google => "gs://BUCKET/PREFIX",
         Cloud::Azure => "az://CONTAINER/PREFIX?account=NAME",
     };
+
     if parsed.login().is_some() {
         let reason = "with no user and no password: credentials come from the cloud's own tools";
         return Err(Error::config(format!(
             "the URL of a bucket must be {syntax}, {reason}"
         )));
     }
+
     let is_name = |name: &str| {
         !name.is_empty()
             && name
@@ -77,6 +80,7 @@ pub(super) fn parse_url(url: &str) -> Result<(Address, StoreUrl), Error> {
             "the URL names no valid bucket: write {syntax}"
         )));
     };
+
     parsed.reject_unknown("endpoint, region, credentials, profile, account and ca")?;
     let endpoint = parsed
         .get("endpoint")
@@ -91,6 +95,7 @@ pub(super) fn parse_url(url: &str) -> Result<(Address, StoreUrl), Error> {
     {
         return Err(parsed.invalid("endpoint", "https://HOST:PORT or http://HOST:PORT"));
     }
+
     let bucket = parsed.hosts.clone();
     let folder = format!("{}/leasehold", prefix.trim_matches('/'))
         .trim_matches('/')
@@ -114,6 +119,7 @@ impl Bucket {
         let folder = Path::parse(&address.folder).map_err(|error| {
             Error::config("the prefix in the URL is not valid in an object name").caused_by(error)
         })?;
+
         let is_encrypted = address
             .endpoint
             .as_ref()
@@ -124,6 +130,7 @@ impl Bucket {
             HttpRoute::new(trust, endpoint.unwrap_or_default()),
             runtime,
         )?);
+
         let opener = BucketOpener {
             url: &parsed,
             endpoint,
@@ -134,6 +141,7 @@ impl Bucket {
             Cloud::Google => opener.open_google()?,
             Cloud::Azure => opener.open_azure()?,
         };
+
         Ok(Bucket {
             store,
             folder,

@@ -124,6 +124,7 @@ impl<T: Send + Sync + 'static> Renewer<T> {
         {
             self.failure.set(Some(timeout_error()));
         }
+
         let last = self
             .state
             .locked()
@@ -144,6 +145,7 @@ impl<T: Send + Sync + 'static> Renewer<T> {
         {
             return None;
         }
+
         if state
             .running
             .as_ref()
@@ -152,11 +154,14 @@ impl<T: Send + Sync + 'static> Renewer<T> {
             let (running_guard, running) = watch::channel(());
             let renewer = Arc::clone(self);
             state.running = Some((now, running));
+
+            // The renewal has its own task, so that it continues after a request stops waiting.
             self.runtime.spawn(async move {
                 renewer.renew().await;
                 drop(running_guard);
             });
         }
+
         let delay = match &state.last {
             None => RENEWAL_TIMEOUT,
             Some((_, at)) if now.since(*at) < MAX_FRESH_AGE || state.failed_at.is_some() => {
@@ -188,6 +193,7 @@ impl<T: Send + Sync + 'static> Renewer<T> {
             };
             first_error.get_or_insert(error);
         }
+
         self.failure.set(first_error);
         self.state.locked().failed_at = Some(self.runtime.now());
     }
@@ -205,6 +211,7 @@ fn to_error(error: &object_store::Error, has_worked: bool) -> Error {
     if let Some(inner) = dial::causes(error).find_map(|cause| cause.downcast_ref::<Error>()) {
         return inner.clone();
     }
+
     let message = format!(
         "no credentials for the store: {}",
         dial::root_cause(error).to_string().trim()

@@ -20,15 +20,18 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
     let tag_error = |error: Error| error.with_engine(Objects::NAME);
     let bucket = Bucket::new(url, runtime).map_err(tag_error)?;
     let etags = bucket.probe(runtime).run().await.map_err(tag_error)?;
+
     let store_time = super::clock::read(&bucket, etags)
         .await
         .map_err(tag_error)?;
     let proxy = store_clock::diagnose("objects.proxy_clock", &bucket.http, store_time);
+
     let conditions = Finding::ok(
         "objects.conditions",
         "two processes cannot both take a lock",
         "the store refuses to replace an object that has changed",
     );
+
     let skew = Duration::from_micros(bucket.http.server_micros().abs_diff(runtime.wall_micros()));
     let observed = format!(
         "this host's clock and the store's differ by about {} s",
@@ -41,6 +44,7 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
             .means("Locks do not depend on it, but a store rejects requests if it is far off.")
             .remedy("timedatectl set-ntp true")
     };
+
     let title = "the AWS tools use another server than the locks";
     let warnings = bucket
         .warnings

@@ -55,11 +55,13 @@ impl IssuerClient {
         if is_metadata && self.skip_metadata {
             return Err(no_credentials(false));
         }
+
         match &self.authorization {
             Some(token) if token.is_empty() => request.headers_mut().remove(AUTHORIZATION),
             Some(token) => request.headers_mut().insert(AUTHORIZATION, token.clone()),
             None => None,
         };
+
         let response = match self.http.pool().call(request).await {
             Ok(response) => response,
             Err(_) if is_metadata => return Err(no_credentials(self.http.has_responded())),
@@ -71,10 +73,12 @@ impl IssuerClient {
                 ));
             }
         };
+
         let status = response.status();
         if status.is_success() {
             return Ok(response);
         }
+
         let body = response.into_body().bytes().await.unwrap_or_default();
         let body = String::from_utf8_lossy(&body);
         if is_metadata && !is_transient(status, &body) {
@@ -119,11 +123,13 @@ fn status_error(host: &str, status: StatusCode, body: &str) -> Error {
     let text = xml_text(body, "Message")
         .or(text)
         .and_then(|text| text.lines().next());
+
     let details: Vec<&str> = [code.or(Some(status.as_str())), text]
         .into_iter()
         .flatten()
         .collect();
     let message = format!("no credentials from {host} ({})", details.join(": "));
+
     if is_transient(status, body) {
         return Error::unavailable(message);
     }

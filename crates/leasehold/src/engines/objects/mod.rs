@@ -6,7 +6,7 @@
 //!
 //! An object is never deleted, since not every store has a conditional delete. A free one has 34
 //! bytes. `Last-Modified` gives a record's age, and clients measure the leases from there: see
-//! `Leases` and `StoreClock`.
+//! `LeaseTracker` and `StoreClock`.
 
 mod clock;
 mod clouds;
@@ -56,6 +56,7 @@ use transport::to_error;
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     let tag_error = |error: Error| error.with_engine(Objects::NAME);
     let bucket = Bucket::new(url, context.runtime()).map_err(tag_error)?;
+
     let probe = bucket.probe(context.runtime());
     let http = Arc::clone(&bucket.http);
     let read_only = context.events.is_read_only();
@@ -76,6 +77,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
         _ => error,
     });
     let etags = etags.map_err(tag_error)?;
+
     let runtime = context.runtime().clone();
     let (leases, clock, versions) = Default::default();
     let objects = Objects {
@@ -87,6 +89,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
         clock,
         versions,
     };
+
     let claims = Claims::new(context.events.clone());
     Ok(RecordEngine::start(objects, &context, claims))
 }
@@ -178,10 +181,13 @@ impl Objects {
             .as_ref()
             .map_or(0, |cached| cached.write + TOKENS_PER_WRITE)
             .max(self.bucket.http.server_micros());
+
+        // The random number changes the ETag even where that is a hash of the content.
         let mut content = format!("{next:016x} {:016x}\n", self.runtime.random());
         if !text.is_empty() {
             content += &format!("{name}\n{text}");
         }
+
         let mode = cached.map_or(PutMode::Create, |cached| self.etags.update_mode(cached.tag));
         let path = self.path(name.as_str());
         match self
@@ -220,14 +226,17 @@ impl Objects {
             Err(StoreError::NotFound { .. }) => return Ok(None),
             result => result.map_err(to_error)?,
         };
+
         let object = match read_object(result).await {
             Err(error) if error.kind() == ErrorKind::Config => return Ok(None),
             object => object?,
         };
+
         // A copy of an object under another name is not a lock.
         let name = ResourceName::new(&object.name).ok();
         let name = name.filter(|name| self.path(name.as_str()) == *path);
         let Some(name) = name else { return Ok(None) };
+
         Ok(Some((
             name.as_str().to_owned(),
             self.to_stored(&name, object).await,
@@ -251,6 +260,7 @@ impl Objects {
                 is_free: text.is_empty(),
             },
         );
+
         let now = leases::now(&self.runtime);
         let version = write;
         let token_base = write;
@@ -264,13 +274,17 @@ impl Objects {
         };
         let times = self.clock.times(&self.bucket.http, written_at);
         let stored = self.leases.measure_with_clock(name, raw.clone(), times);
+
         // Reading the store's clock takes a write.
         if self.read_only || !self.leases.is_overdue(name, now, times) {
             return stored;
         }
+
         self.clock
             .refresh(&self.bucket.http, clock::read(&self.bucket, self.etags))
             .await;
+
+        // Measure again, since the new reading may prove that a lease has expired.
         let now = leases::now(&self.runtime);
         let raw = Stored {
             time_base: now,
@@ -303,6 +317,7 @@ async fn read_object(result: GetResult) -> Result<Object, Error> {
             "the object {location} is not a lock: delete it"
         )));
     };
+
     let name = name.to_owned();
     let record = record.to_owned();
     Ok(Object {
@@ -347,6 +362,8 @@ impl RecordStore for Objects {
     }
 
     async fn create(&self, name: &ResourceName, text: &str, _: &str) -> Result<Write, Error> {
+        // If the object was free when it was last seen, write without a read. The write is
+        // conditional, so an outdated cache only causes a conflict.
         let mut is_free = !text.is_empty()
             && self
                 .cached_version(name)
@@ -358,6 +375,7 @@ impl RecordStore for Objects {
                     return Ok(Write::Conflict(stored));
                 }
             }
+
             // An empty text is written too: a claim request without a response may still be in
             // flight, and its condition names the version that this write replaces.
             let sent_at = leases::now(&self.runtime);
@@ -365,6 +383,7 @@ impl RecordStore for Objects {
                 self.leases.on_write(name, text, write, sent_at);
                 return Ok(Write::Done(write));
             }
+
             is_free = false;
         }
     }
@@ -382,6 +401,8 @@ impl RecordStore for Objects {
 
         let sent_at = leases::now(&self.runtime);
         let text = self.leases.add_stamps(name, change.text);
+
+        // The condition of `put` is the cached version, so that must be the one that was read.
         if self
             .cached_version(name)
             .is_some_and(|cached| cached.write == change.version)
@@ -391,6 +412,7 @@ impl RecordStore for Objects {
                 .on_write(name, &text, write, change.time_base.unwrap_or(sent_at));
             return Ok(Write::Done(write));
         }
+
         self.load(name).await.map(Write::Conflict)
     }
 
@@ -410,11 +432,13 @@ impl RecordStore for Objects {
             }
             Err(error) => return Err(to_error(error)),
         };
+
         if !object.name.is_empty() && object.name != name.as_str() {
             let other = object.name;
             let message = format!("the lock {other:?} maps to the same object: use another name");
             return Err(Error::config(message));
         }
+
         Ok(self.to_stored(name, object).await)
     }
 
@@ -425,6 +449,7 @@ impl RecordStore for Objects {
         } else {
             self.path(after)
         };
+
         loop {
             let is_used = |meta: &ObjectMeta| {
                 let is_lock = meta
@@ -435,6 +460,7 @@ impl RecordStore for Objects {
                 let is_in_folder = meta.location.parent().as_ref() == Some(folder);
                 ready(is_lock && is_in_folder && meta.size > HEADER_LEN as u64)
             };
+
             let listing = store
                 .list_with_offset(Some(folder), &cursor)
                 .try_filter(is_used);
@@ -447,9 +473,13 @@ impl RecordStore for Objects {
                 return Ok(Vec::new());
             };
             cursor = last.location.clone();
+
             let objects =
                 try_join_all(page.iter().map(|meta| self.load_listed(&meta.location))).await?;
             let records: Vec<_> = objects.into_iter().flatten().collect();
+
+            // An empty page would end the listing, so continue if all these locks were released in
+            // the meantime.
             if !records.is_empty() {
                 return Ok(records);
             }

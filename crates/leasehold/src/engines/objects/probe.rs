@@ -72,10 +72,13 @@ impl Probe {
         if let Some(form) = marker.as_ref().and_then(parse_marker) {
             return Ok(form);
         }
+
+        // Another client may finish its probe first, and its result is just as valid.
         let probed = select(pin!(self.run()), pin!(self.wait_for_marker()))
             .await
             .factor_first()
             .0;
+
         match probed {
             // An earlier version wrote the marker, and this user may only read.
             Err(error) if marker.is_some() && error.kind() == ErrorKind::Permission => {
@@ -112,9 +115,11 @@ impl Probe {
     /// # Errors
     /// `Unsupported` if the test fails, or the error of a request.
     pub(super) async fn run(&self) -> Result<EtagForm, Error> {
+        // The trial object exists after the first create, so the store must reject the second.
         if self.accepts(PutMode::Create).await? && self.accepts(PutMode::Create).await? {
             return Err(no_conditional_writes());
         }
+
         for form in EtagForm::ALL {
             let wrong = UpdateVersion {
                 e_tag: Some("\"0\"".into()),
@@ -123,12 +128,14 @@ impl Probe {
             if self.accepts(form.update_mode(wrong)).await? {
                 return Err(no_conditional_writes());
             }
+
             if self.accepts_current_version(form).await? {
                 // If this fails, the next client runs the probe again.
                 let _ = self.store_result(form).await;
                 return Ok(form);
             }
         }
+
         Err(Error::unsupported(
             "the server rejects a conditional write to an unchanged object, so a lock could never be renewed or released: use a bucket with conditional writes and without a retention policy",
         ))
@@ -143,12 +150,14 @@ impl Probe {
                 "the server does not find an object that it has stored",
             )),
         };
+
         let mut current = version().await?;
         let mut rejections = 0;
         while rejections < MAX_ATTEMPTS {
             if self.accepts(form.update_mode(current.clone())).await? {
                 return Ok(true);
             }
+
             self.sleep_jittered(Duration::from_millis(100)).await;
             let previous = std::mem::replace(&mut current, version().await?);
             rejections = if current == previous {
@@ -157,6 +166,7 @@ impl Probe {
                 0
             };
         }
+
         Ok(false)
     }
 
@@ -174,6 +184,7 @@ impl Probe {
                 }
                 result => return result,
             }
+
             attempts += 1;
             self.sleep_jittered(Duration::from_secs(1)).await;
         }

@@ -29,11 +29,13 @@ impl Profile {
             |name: &str| Path::new(&user_paths::home_dir(env_var).unwrap_or_default()).join(name);
         let or_default =
             |custom: Option<String>, name| custom.map_or_else(|| in_home(name), PathBuf::from);
+
         let profile = name.map(str::to_owned).or_else(|| env_var("AWS_PROFILE"));
         let profile = profile.or_else(|| env_var("AWS_DEFAULT_PROFILE"));
         let path = file
             .map(str::to_owned)
             .or_else(|| env_var("AWS_SHARED_CREDENTIALS_FILE"));
+
         Profile {
             credentials: or_default(path, ".aws/credentials"),
             config: file
@@ -53,6 +55,7 @@ impl Profile {
         if self.name == "default" || self.sections().next().is_some() {
             return Ok(());
         }
+
         let files = self
             .config
             .iter()
@@ -91,6 +94,7 @@ impl Profile {
                 self.name
             )));
         };
+
         Ok(AwsCredential {
             key_id,
             secret_key,
@@ -137,6 +141,7 @@ fn parse_section(text: &str, wanted: &str) -> Option<HashMap<String, String>> {
     let mut is_wanted = false;
     let mut exists = false;
     let mut settings = HashMap::new();
+
     for line in text.lines().map(str::trim) {
         if let Some(name) = line
             .strip_prefix('[')
@@ -151,6 +156,7 @@ fn parse_section(text: &str, wanted: &str) -> Option<HashMap<String, String>> {
             settings.insert(name.trim().to_lowercase(), value.trim().to_owned());
         }
     }
+
     exists.then_some(settings)
 }
 

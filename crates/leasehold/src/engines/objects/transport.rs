@@ -81,24 +81,30 @@ impl Transport {
             .map(ToString::to_string)
             .unwrap_or_default();
         let has_body = request.method() != Method::GET;
+
         // The request is already signed, so read the state of its credentials before sending.
         let renewal_failure = self.renewal.get();
         let response = self.http.client()?.call(request).await;
         let response = response.map_err(|error| self.http.request_error(&host, &*error))?;
+
         let status = response.status();
         self.http.on_response(status, response.headers());
         if status.is_success() || status == StatusCode::NOT_MODIFIED {
             return Ok(response);
         }
+
         let (parts, body) = response.into_parts();
         let body = body
             .bytes()
             .await
             .map_err(|error| self.http.request_error(&host, &error))?;
+
         // Some servers close the connection a moment later, since they have not read the request.
         if has_body {
             self.http.reconnect();
         }
+
+        // If their renewal has failed, that error explains why the credentials were rejected.
         let text = String::from_utf8_lossy(&body);
         let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
         if let Some(failure) = renewal_failure.filter(|_| is_denied || has_expired(&text)) {
@@ -109,6 +115,7 @@ impl Transport {
                 "says that the credentials in the environment have expired: export new ones";
             return Err(Error::permission(format!("{host} {message}")));
         }
+
         match status_error(status, &text) {
             Some(error) => Err(error.with_server(&host)),
             None => Ok(HttpResponse::from_parts(parts, body.into())),
@@ -162,6 +169,7 @@ fn status_error(status: StatusCode, body: &str) -> Option<Error> {
                 ),
                 _ => http::unexpected_status(status),
             };
+
             match xml_text(body, "Message") {
                 Some(reason) => error.caused_by(io::Error::other(reason)),
                 None => error,
@@ -189,6 +197,7 @@ pub(super) fn to_error(error: object_store::Error) -> Error {
     if let Some(inner) = causes.find_map(|cause| cause.downcast_ref::<Error>()) {
         return inner.clone();
     }
+
     let cause = dial::root_cause(&error);
     Error::unavailable("the server sent an invalid response")
         .caused_by(cause)

@@ -121,12 +121,14 @@ impl Target {
             .map(str::to_owned)
             .or_else(|| env("PGPASSFILE"));
         let password_file = passfile.or_else(|| user_paths::pgpass(env)).map(Into::into);
+
         let mut common = common_config(&parsed, env).ok_or_else(invalid_url)?;
         configure_tls(&mut common, &parsed, encrypted).map_err(add_env_hint)?;
         let mut hosts = parse_hosts(&parsed, &common).ok_or_else(invalid_url)?;
         hosts
             .iter_mut()
             .for_each(|host| host.tls_variables.clone_from(&libpq.requirements));
+
         // Other programs also use the option `schema`, for their own tables.
         let option = if parsed.get("lock_schema").is_some() {
             "lock_schema"
@@ -138,6 +140,7 @@ impl Target {
             return Err(parsed.invalid(option, SCHEMA_NAMES));
         }
         let sql = Sql::new(schema, common.get_user().unwrap_or(DEFAULT_USER));
+
         #[cfg(feature = "tls")]
         let tls = (encrypted || parsed.prefers_tls)
             .then(|| Tls::from_url(&parsed, &libpq).map_err(add_env_hint))
@@ -148,6 +151,7 @@ impl Target {
                 "TLS needs the feature tls, which this build lacks",
             )));
         }
+
         Ok(Target {
             hosts,
             sql,
@@ -174,6 +178,7 @@ impl Target {
         let url_user = host.minimal.get_user().unwrap_or(DEFAULT_USER).to_owned();
         // A different user must not select a different database.
         let database = host.minimal.get_dbname().unwrap_or(&url_user).to_owned();
+
         let (user, password) = fresh
             .map(|Credentials { user, password, .. }| (user, password))
             .unzip();
@@ -181,6 +186,7 @@ impl Target {
             .flatten()
             .filter(|user| !user.is_empty())
             .unwrap_or(url_user);
+
         let from_file = || {
             let port = host.minimal.get_ports().first()?.to_string();
             pgpass::find_password(
@@ -192,12 +198,14 @@ impl Target {
             .flatten()
             .or_else(|| host.minimal.get_password().map(Into::into));
         let password = password.or_else(from_file);
+
         for config in [&mut host.config, &mut host.minimal] {
             config.user(&user).dbname(&database);
             if let Some(password) = &password {
                 config.password(password);
             }
         }
+
         host
     }
 }
@@ -221,6 +229,7 @@ fn check_values(parsed: &StoreUrl) -> Result<(), Error> {
             .all(|address| address.parse::<IpAddr>().is_ok())
     };
     let seconds = |text: &str| text.parse::<u64>().is_ok();
+
     let (name, expected) = if !is_ok("port", ports) {
         ("port", "a port number")
     } else if !is_ok("hostaddr", addresses) {
@@ -236,6 +245,7 @@ fn check_values(parsed: &StoreUrl) -> Result<(), Error> {
     } else {
         return Ok(());
     };
+
     Err(parsed.invalid(name, expected))
 }
 
@@ -255,9 +265,11 @@ fn common_config(parsed: &StoreUrl, env: impl Fn(&str) -> Option<String>) -> Opt
     let password = password
         .or_else(|| parsed.get("password").map(Into::into))
         .or_else(|| env("PGPASSWORD").map(Into::into));
+
     let path = parsed.path.strip_prefix('/').unwrap_or_default();
     let path = decode(path.strip_suffix('/').unwrap_or(path))?;
     let database = parsed.get("dbname").unwrap_or(&path);
+
     let mut config = Config::new();
     config.application_name("leasehold");
     // A connection that only listens sends nothing, so it would not notice that it is broken.
@@ -267,6 +279,7 @@ fn common_config(parsed: &StoreUrl, env: impl Fn(&str) -> Option<String>) -> Opt
     if let Some(password) = password {
         config.password(password);
     }
+
     // A user from the environment must not select the database, which would have different locks.
     // If the URL has a user, the server's default applies.
     if !database.is_empty() {
@@ -276,6 +289,7 @@ fn common_config(parsed: &StoreUrl, env: impl Fn(&str) -> Option<String>) -> Opt
     }
     let from_env = || env("PGUSER").unwrap_or_else(|| DEFAULT_USER.to_owned());
     config.user(if name.is_empty() { from_env() } else { name });
+
     if let Some(options) = parsed.get("options") {
         config.options(options);
     }
@@ -285,6 +299,7 @@ fn common_config(parsed: &StoreUrl, env: impl Fn(&str) -> Option<String>) -> Opt
     if seconds > 0 {
         config.connect_timeout(Duration::from_secs(seconds));
     }
+
     Some(config)
 }
 
@@ -299,6 +314,7 @@ fn configure_tls(config: &mut Config, parsed: &StoreUrl, encrypted: bool) -> Res
     } else {
         optional_mode
     });
+
     config.channel_binding(
         match parsed
             .get("channel_binding")
@@ -316,6 +332,7 @@ fn configure_tls(config: &mut Config, parsed: &StoreUrl, encrypted: bool) -> Res
             Some(_) => return Err(parsed.invalid("channel_binding", "disable, prefer or require")),
         },
     );
+
     if parsed.get("sslnegotiation") == Some("direct") {
         if !encrypted {
             return Err(Error::config(
@@ -324,6 +341,7 @@ fn configure_tls(config: &mut Config, parsed: &StoreUrl, encrypted: bool) -> Res
         }
         config.ssl_negotiation(SslNegotiation::Direct);
     }
+
     Ok(())
 }
 
@@ -341,6 +359,7 @@ fn parse_hosts(parsed: &StoreUrl, common: &Config) -> Option<Vec<Host>> {
     let ports = list(parsed.get("port"));
     let port_in = |text: &str| host_and_port(text).and_then(|(_, port)| port);
     let url_ports: Vec<Option<u16>> = parsed.hosts.split(',').map(port_in).collect();
+
     let host = |(index, text): (usize, &str)| {
         let (name, port) = if text.starts_with('/') {
             (text, None)
@@ -361,6 +380,7 @@ fn parse_hosts(parsed: &StoreUrl, common: &Config) -> Option<Vec<Host>> {
                     .flatten())
                 .unwrap_or(5432),
         };
+
         let name = Some(decode(name)?).filter(|name| !name.is_empty());
         let mut config = common.clone();
         if let Some(address) = addresses.get(index) {
@@ -372,6 +392,7 @@ fn parse_hosts(parsed: &StoreUrl, common: &Config) -> Option<Vec<Host>> {
             port,
         ))
     };
+
     names
         .unwrap_or(&parsed.hosts)
         .split(',')
@@ -390,11 +411,13 @@ impl Host {
         } else {
             format_address(name, port)
         };
+
         let mut config = minimal.clone();
         config.options(format!(
             "{KEEPALIVE} {}{SETTINGS}",
             minimal.get_options().unwrap_or_default()
         ));
+
         Host {
             name: name.into(),
             endpoint,

@@ -36,12 +36,14 @@ pub(crate) async fn diagnose(
     let settings = settings
         .unwrap_or(Err(timed_out))
         .map_err(|error| error.with_engine(Postgres::NAME))?;
+
     let value = |name: &str| settings.get(name).map_or("", String::as_str);
     let mut findings = vec![Finding::ok(
         "postgres.version",
         "the server supports locks",
         value("server_version"),
     )];
+
     findings.push(if value("fsync") == "off" {
         Finding::danger("postgres.fsync", "a crash of the server may lose locks", "fsync = off")
             .means("After a power failure two processes can hold the same lock, until the first one renews its lease.")
@@ -49,6 +51,7 @@ pub(crate) async fn diagnose(
     } else {
         Finding::ok("postgres.fsync", "locks survive a crash of the server", "fsync = on")
     });
+
     // Without a pooler, the client enables this setting itself.
     findings.push(if value("synchronous_commit") == "off" {
         let sql = format!("ALTER ROLE {} SET synchronous_commit = on", value("user"));
@@ -60,6 +63,7 @@ pub(crate) async fn diagnose(
         let observed = format!("synchronous_commit = {}", value("synchronous_commit"));
         Finding::ok("postgres.commit", "a lock is written before it is granted", observed)
     });
+
     findings.push(match (value("standbys"), value("synchronous_standby_names")) {
         ("0" | "", "") => Finding::ok("postgres.standby", "no standby", "a failover cannot lose locks"),
         (count, "") => {
@@ -69,6 +73,7 @@ pub(crate) async fn diagnose(
         }
         (_, names) => Finding::ok("postgres.standby", "locks reach a standby before they are granted", names),
     });
+
     findings.push(if value("notifications") == "true" {
         Finding::ok(
             "postgres.push",
@@ -84,6 +89,7 @@ pub(crate) async fn diagnose(
         .means("It may lose notifications too. Waiters poll instead, up to 100 times per second.")
         .remedy("connect to the server itself")
     });
+
     findings.push(check_schemas(value("schemas"), value("schema")));
     if value("timeline").is_empty() {
         findings.push(
@@ -91,6 +97,7 @@ pub(crate) async fn diagnose(
             .means("If this database is the fallback for Redis, stop all clients for a minute after each of its failovers."),
         );
     }
+
     Ok(findings)
 }
 
@@ -105,6 +112,7 @@ fn check_schemas(all: &str, current: &str) -> Finding {
             observed,
         );
     }
+
     Finding::warning(id, "this database has several sets of locks", format!("{observed}; lock tables are in {all}"))
         .means("Clients whose URLs name different schemas do not exclude each other. An option ?schema= that was meant for another program counts too.")
         .remedy(format!("add ?lock_schema={current} to the URL of every client"))
@@ -133,6 +141,7 @@ async fn read_settings(
         runtime,
     };
     let opener = Arc::new(opener);
+
     let (session, mut io) = opener.open().await?;
     // A named statement would stay on a pooler's connection, and interfere with other clients.
     let rows = drive(session.client.query_typed(sql::SETTINGS, &[]), &mut io).await;
@@ -144,10 +153,12 @@ async fn read_settings(
         .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
         .collect::<Result<BTreeMap<_, _>, _>>()
         .map_err(column_error)?;
+
     let timeline = match drive(session.client.query_typed_one(sql::READ_TIMELINE, &[]), io).await {
         Some(Ok(row)) => row.try_get(0).map_err(column_error)?,
         _ => String::new(),
     };
+
     settings.insert("timeline".to_owned(), timeline);
     settings.insert("schema".to_owned(), opener.target.sql.schema_name.clone());
     settings.insert(
@@ -158,5 +169,6 @@ async fn read_settings(
         "notifications".to_owned(),
         opener.is_direct.load(Ordering::Acquire).to_string(),
     );
+
     Ok(settings)
 }

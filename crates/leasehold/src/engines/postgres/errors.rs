@@ -80,6 +80,7 @@ pub(super) fn create_error(error: PgError, sql: &Sql) -> Error {
     if error.code() != Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
         return statement_error(error, sql);
     }
+
     Error::permission("the tables are missing, and this user may not create them")
         .with_fix_sql(sql.setup_sql())
         .caused_by(dial::root_cause(&error))
@@ -102,6 +103,7 @@ pub(super) fn connect_error(error: PgError, sql: &Sql, host: &Host) -> Error {
     let endpoint = &host.endpoint;
     let cause = dial::root_cause(&error);
     let add_env_hint = |error| with_env_hint(error, &host.tls_variables);
+
     let mapped = match error.code() {
         Some(state) if *state == SqlState::INVALID_PASSWORD => {
             Error::permission(format!("{endpoint} refuses this user or password"))
@@ -162,6 +164,7 @@ pub(super) fn connect_error(error: PgError, sql: &Sql, host: &Host) -> Error {
             _ => dial::no_connection(endpoint, cause.kind()),
         },
     };
+
     mapped.caused_by(cause)
 }
 

@@ -62,6 +62,7 @@ pub(crate) async fn connect_with_credentials(
     let mut target = Target::parse(url).map_err(|error| error.with_engine(Postgres::NAME))?;
     target.credentials = credentials;
     let target = Arc::new(target);
+
     let claims = Claims::new(context.events.clone());
     let is_direct = Arc::new(AtomicBool::new(false));
     let opener = |listens| {
@@ -82,6 +83,7 @@ pub(crate) async fn connect_with_credentials(
             runtime,
         })
     };
+
     let store = Postgres {
         batcher: Batcher::new(opener(true), opener(false), context.runtime(), &claims),
     };
@@ -91,6 +93,7 @@ pub(crate) async fn connect_with_credentials(
         .session()
         .await
         .map_err(|error| error.with_engine(Postgres::NAME))?;
+
     Ok(RecordEngine::start(store, &context, claims))
 }
 
@@ -137,9 +140,11 @@ impl RecordStore for Postgres {
                 "this URL's locks are in the schema {current}, and there are locks in {all}, which do not exclude each other: add lock_schema={current} to the URL of every client"
             )
         };
+
         let public_warning = "creating the table lock in the schema public: Flyway and Prisma refuse to migrate a new database whose schema is not empty; add lock_schema=leasehold to the URL of all clients at once";
         let public_warning = (current == "public" && created.load(Ordering::Relaxed))
             .then(|| public_warning.to_owned());
+
         all.map(describe)
             .into_iter()
             .chain(public_warning)
@@ -266,6 +271,7 @@ impl PgOpener {
         if let [host] = &self.target.hosts[..] {
             return self.connect(host).await;
         }
+
         let attempt = async |(index, host)| {
             let (client, mut io) = self.connect(host).await?;
             let row = drive(client.query_typed_one(sql::READ_TIMELINE, &[]), &mut io).await;
@@ -275,6 +281,7 @@ impl PgOpener {
                 .unwrap_or_default();
             Ok(((timeline, Reverse(index)), (client, io)))
         };
+
         let mut attempts: FuturesUnordered<_> =
             self.target.hosts.iter().enumerate().map(attempt).collect();
         let started = self.runtime.now();
@@ -291,6 +298,7 @@ impl PgOpener {
             } else {
                 next.await
             };
+
             connected = match (next, connected) {
                 (None, connected) => return connected.map(|(_, best)| best),
                 (Some(Ok(next)), Ok(best)) if next.0 < best.0 => Ok(best),
@@ -305,17 +313,20 @@ impl PgOpener {
         let addresses = host.addresses().await?;
         let host = &self.target.with_current_login(host).await;
         let connected = match self.connect_to_any(&host.config, &addresses).await {
+            // A pooler may reject the settings, so the connection is retried without them.
             Err(error) if errors::rejects_settings(&error) => {
                 self.connect_to_any(&host.minimal, &addresses).await
             }
             connected => connected,
         };
+
         let to_error = |error| errors::connect_error(error, &self.target.sql, host);
         let (client, mut io) = connected.map_err(to_error)?;
         let row = drive(client.query_typed_one(sql::READ_ONLY, &[]), &mut io).await;
         let read_only = row
             .ok_or_else(closed_error)?
             .and_then(|row| row.try_get::<_, String>(0));
+
         match &*read_only.map_err(to_error)? {
             "off" => Ok((client, io)),
             "on" if self.claims.events.is_read_only() => Ok((client, io)),
@@ -334,6 +345,7 @@ impl PgOpener {
             config.hostaddr(address.ip());
             async move { self.connect_to(&config).await }
         });
+
         match dial::first_success(&self.runtime, attempts).await {
             Some(connected) => connected,
             None => self.connect_to(config).await,
@@ -367,6 +379,7 @@ impl PgOpener {
                 }
             });
         }
+
         self.connect_in_plain_text(config).await
     }
 
@@ -402,6 +415,7 @@ impl PgOpener {
             Err(error) if errors::is_missing_table(&error) => {}
             raised => return raised.map_err(to_error),
         }
+
         let mut created = client.batch_execute(&sql.create_tables()).await;
         if created.as_ref().is_err_and(errors::is_missing_schema) {
             created = client.batch_execute(&sql.create_schema()).await;
@@ -410,6 +424,7 @@ impl PgOpener {
                 created = client.batch_execute(&sql.create_tables()).await;
             }
         }
+
         created.map_err(|error| errors::create_error(error, sql))?;
         self.created.store(true, Ordering::Relaxed);
         client
@@ -422,9 +437,11 @@ impl PgOpener {
         let sql = &self.target.sql;
         let read_only = self.claims.events.is_read_only();
         let to_error = |error| errors::statement_error(error, sql);
+
         if !read_only {
             self.prepare_tables(&client).await?;
         }
+
         let result = client
             .query_typed_one(include_str!("sql/is_direct.sql"), &[])
             .await;
@@ -438,6 +455,7 @@ impl PgOpener {
         self.schemas.get_or_init(|| schemas.unwrap_or_default());
         self.is_direct
             .store(is_direct == Some(true), Ordering::Release);
+
         // A statement cannot be prepared while its table does not exist.
         if read_only || !self.is_direct.load(Ordering::Acquire) {
             return Ok(Session {
@@ -445,12 +463,14 @@ impl PgOpener {
                 statements: Vec::new(),
             });
         }
+
         if self.listens {
             client
                 .batch_execute(&format!("LISTEN {}", notify_channel(self.client)))
                 .await
                 .map_err(to_error)?;
         }
+
         let prepared = try_join_all(
             sql.statements
                 .iter()

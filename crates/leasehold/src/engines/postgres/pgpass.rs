@@ -28,6 +28,7 @@ fn match_line(mut line: &str, keys: [&str; 4]) -> Option<String> {
         }
         line = rest?;
     }
+
     Some(split_field(line).0)
 }
 

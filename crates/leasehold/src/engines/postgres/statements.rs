@@ -39,6 +39,7 @@ impl BatchDatabase for PgOpener {
             Err(error) if errors::is_rolled_back(&error) => Err(BatchError::RolledBack(error))?,
             rows => rows?,
         };
+
         let mut by_name: FxHashMap<&str, (u8, Stored)> = FxHashMap::default();
         let mut oversized = Vec::new();
         for row in &rows {
@@ -48,6 +49,7 @@ impl BatchDatabase for PgOpener {
                 .try_get::<_, Option<&str>>(4)
                 .map_err(column_error)?
                 .is_some();
+
             oversized.extend((!has_body).then_some(name));
             let stored = if has_body {
                 parse_row(row)?
@@ -56,6 +58,7 @@ impl BatchDatabase for PgOpener {
             };
             by_name.insert(name, (outcome.cast_unsigned(), stored));
         }
+
         if !oversized.is_empty() {
             // A newer record is just as good: the engine checks whether it has the queue entry.
             let loaded = self.query(link, sql::LOAD_MANY, &[&oversized]).await;
@@ -65,6 +68,7 @@ impl BatchDatabase for PgOpener {
                 }
             }
         }
+
         Ok(statements
             .iter()
             .map(|it| batch_result(it, by_name.get(it.name.as_str())))
@@ -107,6 +111,7 @@ impl PgOpener {
         let name = statement.name.as_str();
         let text = &statement.text;
         let entry = &statement.entry;
+
         let rows = if entry.contains(sql::TIMELINE_MARKER) {
             match self
                 .query(link, sql::CREATE_WITH_TIMELINE, &[&name, text, entry])
@@ -124,6 +129,7 @@ impl PgOpener {
         } else {
             self.query(link, sql::CREATE, &[&name, text, entry]).await?
         };
+
         match rows.first().map(parse_write).transpose()? {
             Some(Write::Conflict(stored)) => Ok(Write::Appended(stored)),
             Some(write) => Ok(write),
@@ -143,6 +149,7 @@ impl PgOpener {
             &notifications.messages,
             &notifications.tokens,
         ];
+
         let rows = self.query(link, sql::SWAP, values).await?;
         rows.first()
             .map_or(Ok(Write::Conflict(Stored::absent())), parse_write)
@@ -158,6 +165,7 @@ impl PgOpener {
             // This needs no privilege to write.
             return self.query(link, sql::LOAD_MANY, &[&names]).await;
         }
+
         let notifications = Notifications::from_statements(statements);
         let values: Values<'_> = &[
             &names,
@@ -171,6 +179,7 @@ impl PgOpener {
             &notifications.messages,
             &notifications.tokens,
         ];
+
         self.query(link, sql::BATCH, values).await
     }
 
@@ -191,12 +200,14 @@ impl PgOpener {
                 session.client.query_typed(sql, &typed).await
             }
         };
+
         if self.claims.events.is_read_only() {
             return match rows {
                 Err(error) if errors::is_missing_table(&error) => Ok(Vec::new()),
                 rows => rows.map_err(|error| errors::read_error(error, &self.target.sql)),
             };
         }
+
         rows.map_err(|error| {
             if error
                 .code()
@@ -249,6 +260,9 @@ fn batch_result(statement: &Statement, row: Option<&(u8, Stored)>) -> Option<Wri
         (b'd', _) => Some(Write::Done(stored.version)),
         (b'a', _) => Some(Write::Appended(stored)),
         (b'c', _) | (_, StatementKind::Load) => Some(Write::Conflict(stored)),
+
+        // A skipped swap whose version is outdated would fail anyway, so it need not wait for its
+        // row.
         (_, StatementKind::Swap) if stored.version != statement.version => {
             Some(Write::Conflict(stored))
         }
@@ -279,6 +293,7 @@ pub(super) fn parse_row(row: &Row) -> Result<Stored, Error> {
     };
     let instant =
         |index| number(index).map(|micros| Instant::from_nanos(micros.saturating_mul(1000)));
+
     let text = row.try_get(4).map_err(column_error)?;
     Ok(Stored {
         version: number(1)?,

@@ -40,7 +40,7 @@ impl Tls {
     pub(super) fn from_url(url: &StoreUrl, libpq: &LibpqTls) -> Result<Tls, Error> {
         let mode = url.get("sslmode").unwrap_or_default();
         let roots = match url.ca_file() {
-            // As in `psql`.
+            // As in `psql`, `sslrootcert=system` selects the host's root certificates.
             Some("system") if url.get("ca").is_none() => Roots::System,
             Some(file) if libpq.adds_system_roots => Roots::FileAndSystem(file),
             file => file.into(),
@@ -105,6 +105,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> TlsConnect<S> for Conne
             {
                 return Err(io::Error::other("the server does not support TLS 1.3"));
             }
+
             Ok(Stream {
                 inner,
                 binds_channel,
@@ -152,6 +153,7 @@ fn fingerprint(certificate: &[u8]) -> Option<Vec<u8>> {
     } else {
         return None;
     };
+
     // rustls exposes its hash functions only through the cipher suites that use them.
     let SupportedCipherSuite::Tls13(suite) = suite else {
         return None;

@@ -27,6 +27,7 @@ impl Config {
         let rest = rest
             .strip_prefix("sqlite:")
             .ok_or_else(|| Error::config("the URL of a lock database must begin with sqlite:"))?;
+
         let (path, options) = rest.split_once('?').unwrap_or((rest, ""));
         let path = parse_path(path)?;
         let creates_dir = default_path().is_ok_and(|default| default == path);
@@ -62,6 +63,7 @@ fn parse_path(text: &str) -> Result<PathBuf, Error> {
             "a lock database must be a file: for locks inside one process, use the URL memory:",
         ));
     }
+
     let path =
         user_paths::path_from_bytes(decode(strip_url_slashes(text, user_paths::HAS_DRIVES)?)?);
     absolute(&path.ok_or_else(|| Error::config("the path of a lock database is not UTF-8"))?)
@@ -84,6 +86,7 @@ fn absolute(path: &Path) -> Result<PathBuf, Error> {
     let path = std::path::absolute(path).map_err(|error| {
         Error::config("the path of a lock database is not usable").caused_by(error)
     })?;
+
     if path.file_name().is_none() || path.to_string_lossy().ends_with(std::path::is_separator) {
         return Err(Error::config(format!(
             "{} names a directory, not a lock database",
@@ -121,6 +124,7 @@ fn parse_options(text: &str) -> Result<bool, Error> {
             }
         }
     }
+
     Ok(any_fs)
 }
 

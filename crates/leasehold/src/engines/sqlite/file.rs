@@ -17,7 +17,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Files {
     /// The path from the URL.
     configured: PathBuf,
-    /// The same with links resolved. SQLite names its other files after this one.
+    /// The path with its links resolved. SQLite names its other files after this one.
     pub(super) db: PathBuf,
     /// The directory of the sockets by which clients wake each other.
     pub(super) wake_dir: PathBuf,
@@ -43,6 +43,7 @@ impl Files {
         if config.creates_dir {
             create_private_dirs(parent).map_err(|error| default_dir_error(error, parent))?;
         }
+
         match (!config.any_fs).then(|| files::file_system(parent)) {
             Some(Ok(kind)) => check_file_system(&kind, parent)?,
             Some(Err(error)) if parent.exists() => return Err(io_error(error, parent)),
@@ -51,6 +52,7 @@ impl Files {
         if !parent.exists() {
             return Err(missing_dir_error(parent));
         }
+
         let db = resolve(configured).map_err(|error| io_error(error, configured))?;
         let files = Files {
             configured: configured.clone(),
@@ -71,6 +73,7 @@ impl Files {
             result => result,
         };
         let file = file.map_err(|error| io_error(error, &path))?;
+
         let deadline = runtime.now() + OPEN_TIMEOUT;
         loop {
             match file.try_lock() {
@@ -115,6 +118,7 @@ impl Files {
                         "{link} is a broken symbolic link: remove it, or create its target"
                     )));
                 }
+
                 // SQLite finds these by name, and would use a deleted database's for the new one.
                 ["-wal", "-shm", "-journal"]
                     .into_iter()
@@ -147,6 +151,7 @@ impl Files {
                 .ok()
                 .map(|meta| meta.id),
         };
+
         // A database that was truncated to zero bytes counts as replaced.
         let db = files::file_info(&self.configured)
             .ok()
@@ -159,6 +164,7 @@ impl Files {
     fn create_wake_dir(&self) -> Result<(), Error> {
         let wrap = |error| io_error(error, &self.wake_dir);
         create_private_dirs(&self.wake_dir).map_err(wrap)?;
+
         if !files::make_private(&self.wake_dir).map_err(wrap)? {
             let message = "belongs to another user: one lock database serves one user";
             return Err(Error::permission(format!(
@@ -182,6 +188,7 @@ fn create_private_dirs(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
+
     path.parent().map_or(Ok(()), create_private_dirs)?;
     match files::create_directory(path) {
         // Another process has just created it.
@@ -198,6 +205,7 @@ fn default_dir_error(error: io::Error, directory: &Path) -> Error {
         IoKind::NotFound => ErrorKind::Config,
         _ => return io_error(error, directory),
     };
+
     let directory = directory.display();
     let variables = user_paths::STATE_VARIABLES;
     Error::new(
@@ -227,6 +235,7 @@ pub(super) fn io_error(error: io::Error, path: &Path) -> Error {
         ),
         _ => (ErrorKind::Unavailable, format!("{path} cannot be used")),
     };
+
     Error::new(kind, message).caused_by(error)
 }
 

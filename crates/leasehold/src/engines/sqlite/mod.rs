@@ -62,9 +62,11 @@ impl SqliteEngine {
                 context.runtime(),
             )?));
         }
+
         let store = Store::open(Config::parse(url)?, &context)?;
         let (jobs, receiver) = channel();
         let worker = Worker::new(store, context, receiver)?;
+
         Runtime::thread("leasehold-sqlite", move || worker.run()).map_err(|error| {
             Error::unavailable("cannot start a thread for the lock database").caused_by(error)
         })?;
@@ -80,6 +82,7 @@ impl SqliteEngine {
         if self.jobs.send(job(reply)).is_err() {
             return Box::pin(async { Err(worker::closed_error()) });
         }
+
         Box::pin(async {
             receiver
                 .await

@@ -53,6 +53,7 @@ impl JobQueue {
                 }
                 self.admit_new();
             }
+
             match self.admitted.pop_front() {
                 Some(job) if job.deadline() <= self.runtime.now() => {
                     job.reject(timeout_error(), &self.events)
@@ -69,6 +70,7 @@ impl JobQueue {
         let now = self.runtime.now();
         let mut locks = vec![vec![first]];
         let mut deferred = Vec::new();
+
         for _ in 0..MAX_BATCH_SIZE {
             match self.admitted.pop_front() {
                 Some(job) if job.deadline() <= now => job.reject(timeout_error(), &self.events),
@@ -92,6 +94,7 @@ impl JobQueue {
                 }
             }
         }
+
         self.requeue(deferred);
         locks
     }
@@ -117,11 +120,13 @@ impl JobQueue {
         if now >= deadline {
             return Err(timeout_error());
         }
+
         // A short wait must not admit more heartbeats than the transactions in between execute.
         if tries.is_multiple_of(16) && *tries > 0 {
             self.admit_new();
             self.reject_expired(now);
         }
+
         let max_jitter = if *tries < 8 { 450 } else { 100 };
         *tries += 1;
         Runtime::pause(Duration::from_micros(
@@ -152,6 +157,8 @@ impl JobQueue {
     }
 
     fn add(&mut self, job: Job) {
+        // A pending heartbeat of the same claim is admitted first, so that the requests of one
+        // claim keep their order.
         match &job {
             Job::Request(Request { claim, .. }) | Job::Forget(claim) => {
                 self.admit_heartbeat(*claim)
@@ -159,6 +166,7 @@ impl JobQueue {
             Job::Close(_) => self.admit_heartbeats(usize::MAX),
             Job::Resize(..) | Job::Inspect(..) | Job::List(..) => {}
         }
+
         match job {
             Job::Request(request) if matches!(request.operation, Operation::Claim(options) if !options.first) =>
             {

@@ -37,12 +37,14 @@ impl ReadOnlyEngine {
         {
             return Err(missing_dir_error(parent));
         }
+
         let boot = runtime::boot_id().map_err(unknown_boot_error)?;
         let reader = ReadOnlyEngine {
             path: config.path,
             runtime: runtime.clone(),
             boot,
         };
+
         reader.read(runtime.now() + OPEN_TIMEOUT, &|_, _| Ok(()))?;
         Ok(reader)
     }
@@ -56,6 +58,7 @@ impl ReadOnlyEngine {
     ) -> EngineFuture<T> {
         let reader = self.clone();
         let (reply, receiver) = oneshot::channel();
+
         // If no thread can be started, the sender is dropped, which fails the future.
         let _ = Runtime::thread("leasehold-sqlite", move || {
             let result = reader
@@ -63,6 +66,7 @@ impl ReadOnlyEngine {
                 .map(|result| result.unwrap_or(empty));
             let _ = reply.send(result.map_err(|error| error.with_engine(NAME)));
         });
+
         Box::pin(async { receiver.await.unwrap_or_else(|_| Err(closed_error())) })
     }
 
@@ -72,6 +76,7 @@ impl ReadOnlyEngine {
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
                 path => path.map_err(|error| io_error(error, &self.path))?,
             };
+
             // Without a WAL, no process has the database open. SQLite would create the WAL and its
             // index unless the file is opened as immutable, an assumption that is verified below.
             let mtime_if_unused = || {
@@ -80,11 +85,13 @@ impl ReadOnlyEngine {
             };
             let before = mtime_if_unused();
             let result = self.try_read(&path, before.is_some(), query);
+
             let is_busy = matches!(&result, Err(OpenError::Sql(error)) if is_busy(error));
             if (is_busy || before != mtime_if_unused()) && self.runtime.now() < deadline {
                 Runtime::pause(Duration::from_millis(1));
                 continue;
             }
+
             return result.map_err(|failure| match failure {
                 OpenError::Sql(error) => sql_error(error, &path),
                 OpenError::Other(error) => error,
@@ -104,6 +111,7 @@ impl ReadOnlyEngine {
                 path.display()
             ))));
         }
+
         let encoded: String = path
             .as_os_str()
             .as_encoded_bytes()
@@ -114,10 +122,12 @@ impl ReadOnlyEngine {
         let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
         let db = Connection::open_with_flags(uri, flags)?;
         db.busy_timeout(Duration::ZERO)?;
+
         db.execute_batch("BEGIN")?;
         if is_new(&db, path)? {
             return Ok(None);
         }
+
         Ok(Some(query(
             Rows(&db),
             LocalClient {

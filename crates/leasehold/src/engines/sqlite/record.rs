@@ -93,17 +93,23 @@ impl Transaction<'_> {
         let requesters: Vec<ClaimId> = requests.iter().map(|request| request.claim).collect();
         let now = to_instant(self.local.now);
         let last_token = self.rows.last_token(self.wall_micros)?;
+
         let mut size = 2 * requests.len() as u32 + 8;
         loop {
             let window = QueueWindow::read(self.rows, resource.as_str(), size, &requesters)?;
             let lock = self.read_lock(resource.as_str(), window)?;
+
             let mut record = lock.record.clone();
             let mut tokens = Tokens::after(last_token);
             let result = rule(&mut record, now, &mut tokens);
+
+            // Waiters behind the window could change the result. The rule has only changed a copy,
+            // so it can be applied again to more rows.
             if !lock.waiters.is_sufficient(&record, now, &requesters) {
                 size = size.saturating_mul(8);
                 continue;
             }
+
             if tokens.last() != last_token {
                 self.rows.set_last_token(tokens.last())?;
             }
@@ -118,6 +124,7 @@ impl Transaction<'_> {
         let rows = self.rows;
         let local = self.local;
         let holders = rows.holders(resource)?;
+
         for row in &holders {
             if let Remaining::Unseen(_) = row.row_remaining(local) {
                 rows.mark_holder_seen(row, local)?;
@@ -128,6 +135,7 @@ impl Transaction<'_> {
                 rows.mark_waiter_seen(row, local)?;
             }
         }
+
         // The capacity comes from the holders, or else from the first waiter.
         let first = waiters.rows.first().map(|row| row.capacity);
         let capacity = holders
@@ -135,6 +143,7 @@ impl Transaction<'_> {
             .map(|row| row.capacity)
             .or(first)
             .unwrap_or(0);
+
         let record = Record {
             capacity,
             holds: holders
@@ -147,6 +156,7 @@ impl Transaction<'_> {
                 .map(|row| to_queue_entry(row, capacity, local))
                 .collect(),
         };
+
         Ok(LockRows {
             resource,
             holders,
@@ -161,6 +171,8 @@ impl Transaction<'_> {
         record: &Record,
         requests: &[Request],
     ) -> Result<()> {
+        // The rules keep the order of the holds and append new ones, so one pass pairs each row
+        // with its entry.
         let mut next = 0;
         for (row, old) in lock.holders.iter().zip(&lock.record.holds) {
             let is_same = |new: &&HoldEntry| (new.claim, new.since) == (old.claim, old.since);
@@ -169,6 +181,7 @@ impl Transaction<'_> {
                 continue;
             };
             next += 1;
+
             let is_resized = record.capacity != lock.record.capacity;
             if new != old || is_resized {
                 let capacity = if is_resized {
@@ -180,11 +193,13 @@ impl Transaction<'_> {
                     .update_holder(&self.updated_holder(row, new, capacity))?;
             }
         }
+
         for new in &record.holds[next..] {
             let waiter_row = lock.waiters.rows.iter().find(|row| row.claim == new.claim);
             let requested =
                 waiter_row.and_then(|row| PermitRequest::new(row.permits, row.capacity));
             let requested = requested.unwrap_or_else(|| requested_permits(new.claim, requests));
+
             // A mutex is stored as one permit of one, whatever the capacity: a version that knows
             // only mutexes would otherwise renew one permit of several.
             let is_mutex = requested == PermitRequest::MUTEX;
@@ -193,6 +208,7 @@ impl Transaction<'_> {
             } else {
                 (new.permits, record.capacity)
             };
+
             let row = HolderRow {
                 resource: lock.resource.into(),
                 rank: new.token,
@@ -211,12 +227,14 @@ impl Transaction<'_> {
                     |row| row.client_info.clone(),
                 ),
             };
+
             self.rows.insert_holder(&row)?;
             // The insert ignores the state, which a later request in this transaction has changed.
             if row.state != HoldState::Live {
                 self.rows.update_holder(&row)?;
             }
         }
+
         Ok(())
     }
 
@@ -231,12 +249,14 @@ impl Transaction<'_> {
             state,
             ..row.clone()
         };
+
         // A lease from another boot keeps the times of that boot's clock.
         if row.origin.is_from(self.local) {
             row.expires_at = instant_nanos(new.lease_end);
             row.ttl = row.expires_at - self.local.now;
             row.lock_delay = to_nanos(new.lock_delay);
         }
+
         row
     }
 
@@ -255,6 +275,7 @@ impl Transaction<'_> {
                 continue;
             };
             next += 1;
+
             let is_refreshed = (new.no, new.end) != (old.no, old.end)
                 || (new.margin, new.lock_delay) != (old.margin, old.lock_delay);
             if is_refreshed {
@@ -265,10 +286,12 @@ impl Transaction<'_> {
                     requested_permits(new.claim, requests),
                 ))?;
             }
+
             if hides_note(new) != row.is_hidden {
                 self.rows.hide_waiter(row, !row.is_hidden)?;
             }
         }
+
         for (new, arrival) in record.places[next..]
             .iter()
             .zip(lock.waiters.last_arrival + 1..)
@@ -279,6 +302,7 @@ impl Transaction<'_> {
                 ..row
             })?;
         }
+
         Ok(())
     }
 
@@ -338,10 +362,12 @@ fn execute_request(
         },
         tokens,
     );
+
     let is_first = matches!(operation, Operation::Claim(options) if options.first);
     let capacity_in_use = record.other_capacity(want).filter(|_| is_first);
     let mut pushes = to_pushes(&outcome);
     pushes.extend(record.waiter_to_notify(operation).map(Push::AskAgain));
+
     Executed {
         reply: outcome.reply.into(),
         capacity_in_use,
@@ -376,6 +402,7 @@ fn to_hold_entry(row: &HolderRow, local: LocalClient<'_>) -> HoldEntry {
             (to_instant(local.now), to_duration(remaining))
         }
     };
+
     HoldEntry {
         claim: row.claim,
         permits: row.permits,
@@ -397,6 +424,7 @@ fn to_queue_entry(row: &WaiterRow, capacity: u32, local: LocalClient<'_>) -> Que
             Duration::MAX,
         ),
     };
+
     let requested = PermitRequest::new(row.permits, row.capacity);
     QueueEntry {
         claim: row.claim,

@@ -52,6 +52,7 @@ impl RowOrigin {
         if self.is_from(local) {
             return Remaining::Local(expires_at - local.now);
         }
+
         let padded_ttl = ttl
             .saturating_add(ttl / 100)
             .saturating_add(EXPIRY_MARGIN_NS);
@@ -120,6 +121,7 @@ impl HolderRow {
         let state = usize::try_from(state)
             .ok()
             .and_then(|state| STATES.get(state).copied());
+
         Ok(HolderRow {
             resource: row.get(0)?,
             rank: read_token(row, 1)?,
@@ -178,6 +180,7 @@ impl WaiterRow {
         let permits: u32 = row.get(3)?;
         let capacity: u32 = row.get(4)?;
         let is_hidden = permits > capacity;
+
         Ok(WaiterRow {
             resource: row.get(0)?,
             arrival: row.get(1)?,
@@ -248,6 +251,7 @@ impl Rows<'_> {
         let last: i64 = self
             .prepare(include_str!("sql/last_token.sql"))?
             .query_row([floor], |row| row.get(0))?;
+
         let is_valid = |last: &u64| *last < Token::MAX_COUNTER - u64::from(u32::MAX);
         let last = u64::try_from(last).ok().filter(is_valid);
         last.ok_or_else(|| corrupt_column(0, Type::Integer))
@@ -431,6 +435,7 @@ fn read_origin(row: &Row<'_>, column: usize) -> Result<RowOrigin> {
         (Some(boot), Some(since), Some(version)) => Some((boot, since, version)),
         _ => None,
     };
+
     Ok(RowOrigin {
         boot: row.get(column)?,
         version: row.get(column + 1)?,

@@ -80,6 +80,7 @@ impl Store {
         let boot = runtime::boot_id().map_err(unknown_boot_error)?;
         let client_info = serde_json::to_string(context.client_info())
             .expect("strings and a number are always JSON");
+
         let mut store = Store {
             config,
             runtime: context.runtime().clone(),
@@ -90,6 +91,7 @@ impl Store {
             database: None,
             replaced: false,
         };
+
         store.ensure_open()?;
         Ok(store)
     }
@@ -109,11 +111,14 @@ impl Store {
         back_off: BackOff<'_>,
         body: impl Fn(&Transaction<'_>) -> SqlResult<T>,
     ) -> Result<T, Error> {
+        // The wall clock is the floor of the tokens. Capping it leaves room for more tokens even if
+        // the clock is far in the future.
         let wall = self.runtime.wall_micros().min(Token::MAX_COUNTER / 2);
         let wall_micros = i64::try_from(wall).expect("half of 2^53 is a positive i64");
         let sweep = &mut std::mem::take(&mut self.sweep);
         let client_info = self.client_info.clone();
         let labels = self.labels.clone();
+
         let result = self.transact(TransactionMode::Write, back_off, &mut |rows, local| {
             sweep.run(rows, local)?;
             body(&Transaction {
@@ -124,6 +129,7 @@ impl Store {
                 labels: &labels,
             })
         });
+
         self.sweep = std::mem::take(sweep);
         result
     }
@@ -152,6 +158,7 @@ impl Store {
                 boot: &boot,
                 now: now(&runtime),
             };
+
             match self.ensure_open()?.attempt(mode, &local, body) {
                 Ok(value) => return Ok(value),
                 Err(AttemptError::Busy) => back_off()?,
@@ -192,6 +199,7 @@ impl OpenDatabase {
         let files = Files::prepare(config)?;
         let lock = files.lock_for_opening(runtime)?;
         files.create_if_missing(&lock)?;
+
         let deadline = runtime.now() + OPEN_TIMEOUT;
         loop {
             match connect(&files.db) {
@@ -228,11 +236,14 @@ impl OpenDatabase {
             "BEGIN"
         };
         self.execute(begin).map_err(|error| self.classify(error))?;
+
         // Check inside the transaction, so that nothing is written to an already replaced file.
         if self.files.file_ids() != Some(self.file_ids) {
             self.roll_back();
             return Err(AttemptError::Replaced);
         }
+
+        // The clock is read only now, so that the time spent waiting for the database counts.
         match body(Rows(&self.db), local()) {
             Ok(value) => self.commit().map(|()| value),
             Err(error) => {
@@ -246,6 +257,7 @@ impl OpenDatabase {
         let Err(error) = self.execute("COMMIT") else {
             return Ok(());
         };
+
         // If the transaction is still open, it was not committed. Otherwise the outcome is unknown.
         let is_active = !self.db.is_autocommit();
         self.roll_back();
@@ -296,26 +308,31 @@ fn connect(path: &Path) -> Result<Connection, OpenError> {
     Runtime::check_files().map_err(|error| OpenError::Other(io_error(error, path)))?;
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let db = Connection::open_with_flags(path, flags)?;
+
     // SQLite's busy handler backs off up to 100 ms and starves clients that have waited long.
     db.busy_timeout(Duration::ZERO)?;
     db.set_prepared_statement_cache_capacity(64);
     // No query plan depends on a bound value. Without QPSG, SQLite prepares a statement again
     // whenever a value changes.
     db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
+
     if db.is_readonly("main")? {
         return Err(OpenError::Other(Error::permission(format!(
             "the lock database {} is read-only",
             path.display()
         ))));
     }
+
     let is_new = is_new(&db, path)?;
     db.pragma_update_and_check(None, "journal_mode", "wal", |_| Ok(()))?;
     // A commit survives a process crash. A power loss means a new boot, in which no lease of this
     // boot is valid.
     db.pragma_update(None, "synchronous", "normal")?;
+
     if is_new {
         create_tables(&db)?;
     }
+
     // Opens the WAL and its index, so that their file ids can be recorded.
     db.query_row("SELECT token FROM counter", [], |_| Ok(()))?;
     Ok(db)
@@ -325,9 +342,11 @@ fn connect(path: &Path) -> Result<Connection, OpenError> {
 pub(super) fn is_new(db: &Connection, path: &Path) -> Result<bool, OpenError> {
     let reject =
         |message: &str| OpenError::Other(Error::config(format!("{} {message}", path.display())));
+
     let application: i32 = db.pragma_query_value(None, "application_id", |row| row.get(0))?;
     let schema: i32 = db.pragma_query_value(None, "user_version", |row| row.get(0))?;
     let tables: i64 = db.query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0))?;
+
     match (application, schema) {
         (0, 0) if tables == 0 => Ok(true),
         (APPLICATION_ID, SCHEMA) => Ok(false),
@@ -350,6 +369,7 @@ fn create_tables(db: &Connection) -> SqlResult<()> {
         db.execute_batch("ROLLBACK").ok();
     }
     result?;
+
     // Write the tables to the main file, in case the WAL gets lost.
     db.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()))
 }
@@ -404,6 +424,7 @@ pub(super) fn sql_error(error: rusqlite::Error, path: &Path) -> Error {
             ),
         ),
     };
+
     Error::new(kind, message).caused_by(error)
 }
 

@@ -27,6 +27,7 @@ impl Sweep {
             return Ok(());
         }
         self.due_at = local.now + SWEEP_INTERVAL_NS;
+
         let result = self
             .sweep_holders(rows, local)
             .and_then(|()| self.sweep_waiters(rows, local));
@@ -43,6 +44,7 @@ impl Sweep {
             .last()
             .map(|row| (row.resource.clone(), row.rank.as_i64()))
             .unwrap_or_default();
+
         for row in &page {
             match row.row_remaining(local) {
                 remaining if remaining.is_expired() => rows.delete_holder(row)?,
@@ -59,6 +61,7 @@ impl Sweep {
             .last()
             .map(|row| (row.resource.clone(), row.arrival))
             .unwrap_or_default();
+
         for row in &page {
             match row.remaining(local) {
                 remaining if remaining.is_expired() => rows.delete_waiter(row)?,

@@ -22,13 +22,16 @@ pub(super) fn inspect(
         .iter()
         .filter_map(|row| holder_info(row, local))
         .collect();
+
     let permits = holders.iter().filter_map(total_permits).max();
     result.permits = permits.filter(|_| !result.holders.is_empty());
+
     let waiters = rows.first_waiters(result.resource.as_str(), u32::MAX)?;
     result.waiters = waiters
         .iter()
         .filter_map(|row| waiter_info(row, local))
         .collect();
+
     Ok(result)
 }
 
@@ -40,6 +43,7 @@ pub(super) fn list(rows: Rows<'_>, local: LocalClient<'_>) -> Result<Vec<Inspect
         let chunk = rows.holders_after((&after.0, after.1), CHUNK_SIZE)?;
         let Some(last) = chunk.last() else { break };
         after = (last.resource.clone(), last.rank.as_i64());
+
         for (row, info) in chunk
             .iter()
             .filter_map(|row| holder_info(row, local).map(|info| (row, info)))
@@ -50,11 +54,13 @@ pub(super) fn list(rows: Rows<'_>, local: LocalClient<'_>) -> Result<Vec<Inspect
             }
         }
     }
+
     after = (String::new(), 0);
     loop {
         let chunk = rows.waiters_after((&after.0, after.1), CHUNK_SIZE)?;
         let Some(last) = chunk.last() else { break };
         after = (last.resource.clone(), last.arrival);
+
         for (row, info) in chunk
             .iter()
             .filter_map(|row| waiter_info(row, local).map(|info| (row, info)))
@@ -64,6 +70,7 @@ pub(super) fn list(rows: Rows<'_>, local: LocalClient<'_>) -> Result<Vec<Inspect
             }
         }
     }
+
     Ok(locks.into_values().collect())
 }
 
@@ -89,6 +96,7 @@ fn holder_info(row: &HolderRow, local: LocalClient<'_>) -> Option<ClaimInfo> {
     if remaining.is_expired() {
         return None;
     }
+
     let state = match row.state {
         HoldState::Cooldown => ClaimState::Cooldown,
         HoldState::Revoked => ClaimState::Revoked,
@@ -96,6 +104,7 @@ fn holder_info(row: &HolderRow, local: LocalClient<'_>) -> Option<ClaimInfo> {
         HoldState::Live => ClaimState::Live,
         HoldState::Detached => ClaimState::Detached,
     };
+
     Some(ClaimInfo {
         claim: Some(row.claim),
         permits: Some(row.permits),
@@ -117,6 +126,7 @@ fn waiter_info(row: &WaiterRow, local: LocalClient<'_>) -> Option<ClaimInfo> {
     if remaining.is_expired() {
         return None;
     }
+
     Some(ClaimInfo {
         claim: Some(row.claim),
         permits: Some(row.permits),

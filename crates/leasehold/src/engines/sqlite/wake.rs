@@ -32,11 +32,13 @@ impl WakeDir {
     /// Opens the directory, and removes the sockets that killed processes left in it.
     pub(super) fn open(directory: &Path) -> Result<WakeDir, Error> {
         let sockets = SocketDir::open(directory).map_err(|error| io_error(error, directory))?;
+
         let entries = fs::read_dir(directory).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         for client in names.filter_map(|name| parse_file_name(&name)) {
             sockets.remove_if_dead(&file_name(client));
         }
+
         Ok(WakeDir {
             path: directory.into(),
             sockets,
@@ -69,6 +71,7 @@ impl WakeDir {
         runtime.spawn(async move {
             select(pin!(datagrams.receive(forward)), stopped).await;
         });
+
         let path = self.path.join(file_name(client));
         Ok(Some(WakeSocket {
             path,

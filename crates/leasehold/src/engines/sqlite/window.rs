@@ -36,6 +36,7 @@ impl QueueWindow {
                 front_len: None,
             });
         }
+
         for claim in requesters {
             waiters.extend(
                 rows.find_waiter(resource, *claim)?
@@ -44,6 +45,7 @@ impl QueueWindow {
         }
         waiters.sort_by_key(|row| row.arrival);
         waiters.dedup_by_key(|row| row.arrival);
+
         Ok(QueueWindow {
             rows: waiters,
             last_arrival: rows.last_arrival(resource)?,
@@ -61,6 +63,7 @@ impl QueueWindow {
         let Some(front_len) = self.front_len else {
             return true;
         };
+
         let is_eligible = |entry: &&QueueEntry| {
             entry.end.since(now) >= entry.margin && !requesters.contains(&entry.claim)
         };
@@ -70,6 +73,7 @@ impl QueueWindow {
             .iter()
             .skip(record.cooldowns())
             .find(is_eligible);
+
         blocker.is_some_and(|entry| {
             self.rows[..front_len]
                 .iter()

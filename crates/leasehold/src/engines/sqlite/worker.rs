@@ -106,6 +106,7 @@ impl Worker {
             ..
         } = context;
         let queue = JobQueue::new(runtime.clone(), events.clone(), jobs);
+
         let claims = BTreeSet::new();
         let next_check = Instant::from_nanos(0);
         let mut notifier = Notifier {
@@ -117,6 +118,7 @@ impl Worker {
             next_check,
         };
         notifier.connect(&store)?;
+
         Ok(Worker {
             queue,
             store,
@@ -130,12 +132,13 @@ impl Worker {
             if let Job::Close(reply) = job {
                 let events = self.notifier.events.clone();
                 let jobs = self.close();
-                // Reply last, so that everything is removed when the caller gets the reply.
+                // Reply only now, so that the caller finds the database and the socket closed.
                 respond(reply, Ok(()));
                 jobs.into_iter()
                     .for_each(|job| job.reject(closed_error(), &events));
                 return;
             }
+
             self.execute(job);
         }
     }
@@ -153,6 +156,7 @@ impl Worker {
         } = self;
         let mut tries = 0;
         let mut back_off = || queue.back_off(deadline, &mut tries);
+
         match job {
             Job::Request(request) => {
                 let locks = queue.take_batch(request);
@@ -190,6 +194,7 @@ impl Worker {
             store,
             notifier,
         } = self;
+
         let deadlines = locks.iter().flatten().map(|request| request.deadline);
         let deadline = deadlines.fold(Instant::FAR, Instant::min);
         let mut tries = 0;
@@ -200,6 +205,7 @@ impl Worker {
                 .map(|lock| transaction.execute(lock))
                 .collect::<Result<Vec<_>, _>>()
         };
+
         match store.write(&mut back_off, execute) {
             Ok(executed) => {
                 let results = locks
@@ -235,6 +241,7 @@ impl Worker {
                 let (retried, failed): (Vec<_>, Vec<_>) =
                     locks.into_iter().flatten().partition(has_time);
                 queue.requeue(retried.into_iter().map(Job::Request).collect());
+
                 for request in failed {
                     let reply = request.refuse(error.clone().with_engine(NAME));
                     notifier.send_reply(store, request, reply);
@@ -252,6 +259,7 @@ impl Notifier {
     fn connect(&mut self, store: &Store) -> Result<(), Error> {
         // The old socket goes first: dropping it removes its name.
         self.sockets = None;
+
         let dir = WakeDir::open(&store.files()?.wake_dir)?;
         let socket = dir.listen(self.client, &self.runtime, self.events.clone())?;
         self.sockets = Some((dir, socket));
@@ -265,6 +273,7 @@ impl Notifier {
             return false;
         }
         self.next_check = now + SOCKET_CHECK_INTERVAL;
+
         match &self.sockets {
             Some((_, socket)) => socket.as_ref().is_some_and(|socket| !socket.exists()),
             None => true,
@@ -275,6 +284,8 @@ impl Notifier {
         if matches!(request.operation, Operation::Claim(_)) {
             self.claims.insert(request.claim);
         }
+
+        // Queue entries or wake-ups may have been lost, so all claims repeat their requests.
         if store.take_replaced() || self.is_socket_gone() {
             // If this fails, waiters rely on their heartbeats.
             self.connect(store).ok();
@@ -282,6 +293,7 @@ impl Notifier {
                 .iter()
                 .for_each(|claim| self.events.send(Event::AskAgain(*claim)));
         }
+
         self.events.send(request.reply_event(reply));
     }
 

@@ -110,6 +110,7 @@ impl<'a> Reader<'a> {
         let mtime = self.long();
         let version = self.int();
         self.take(32);
+
         Stat {
             mzxid,
             mtime,

@@ -6,7 +6,7 @@
 //! | `leasehold/.CLIENT` | the last notifications of one client; an ephemeral node |
 //!
 //! No lock depends on a session. Each write returns the leader's time, which gives a record's age,
-//! and clients measure the leases from there: see `Leases`.
+//! and clients measure the leases from there: see `LeaseTracker`.
 
 mod messages;
 mod opener;
@@ -57,11 +57,13 @@ pub(crate) async fn connect_as(
     let claims = Claims::new(context.events.clone());
     let opener = parse_url(url, credentials, &context, claims.clone())
         .map_err(|error| error.with_engine(Zookeeper::NAME))?;
+
     let root = opener.root.clone();
     let link = Link::new(Arc::new(opener), context.runtime(), claims.clone());
     link.session()
         .await
         .map_err(|error| error.with_engine(Zookeeper::NAME))?;
+
     let store = Zookeeper {
         link,
         root,
@@ -168,6 +170,7 @@ impl Zookeeper {
             node_version: stat.version,
             cached_at: self.runtime.now(),
         };
+
         let mut versions = self.versions.locked();
         if versions.len() >= MAX_CACHED_VERSIONS {
             versions.clear();
@@ -193,6 +196,7 @@ impl Zookeeper {
             text,
             blocker: None,
         };
+
         // The server rounds its clock down to milliseconds.
         let written_at = leader_time(stat.mtime.saturating_add(1));
         let now = if age.is_zero() {
@@ -200,6 +204,7 @@ impl Zookeeper {
         } else {
             written_at + age
         };
+
         self.leases.measure_with_clock(
             name,
             stored,
@@ -243,12 +248,17 @@ impl Zookeeper {
     ) -> Result<Write, Error> {
         let connection = self.link.session().await?;
         let sent_at = leases::now(&self.runtime);
+
         let inboxes = Notification::group_by_client(change.notifications).into_iter();
         let mut writes: Vec<_> = inboxes
             .map(|(client, text)| (opener::inbox_path(&self.root, client), text, -1))
             .collect();
+
         let text = self.leases.add_stamps(name, change.text);
         let record = (self.path(name.as_str()), text.clone(), version);
+
+        // Each write adds 1 to the version, so it takes two to keep the version of a lock in use
+        // even.
         let write_twice = version % 2 == 0 && !change.text.is_empty();
         if write_twice {
             writes.push(record.clone());
@@ -258,6 +268,7 @@ impl Zookeeper {
             record.1,
             version.wrapping_add(i32::from(write_twice)),
         ));
+
         let stat = loop {
             let result = match &writes[..] {
                 [(path, data, version)] => connection
@@ -267,6 +278,7 @@ impl Zookeeper {
                     .map_err(|error| (0, error)),
                 _ => connection.session.write_all(&writes).await,
             };
+
             match result {
                 Ok(stat) => break stat,
                 // That client has no session. It repeats its requests when it reconnects.
@@ -279,6 +291,7 @@ impl Zookeeper {
                 Err((_, error)) => return Err(to_error(error)),
             }
         };
+
         connection.clock.set(&stat, &self.runtime);
         let write = self.cache_version(name, &stat);
         self.leases
@@ -301,6 +314,8 @@ impl RecordStore for Zookeeper {
             // A session starts after the writes of earlier sessions, so a read misses none.
             return self.load(name).await.map(Write::Conflict);
         }
+
+        // An odd version means that the lock was free, so it can be claimed without a read.
         if let Some(CachedVersion {
             node_version: count,
             ..
@@ -310,9 +325,12 @@ impl RecordStore for Zookeeper {
         {
             return self.put(name, count, change).await;
         }
+
         let connection = self.link.session().await?;
         let path = self.path(name.as_str());
         let sent_at = leases::now(&self.runtime);
+
+        // The read shares the create's round trip, in case the node already exists.
         let created = connection.session.create(&path, text, &connection.acl, 0);
         let (created, node) = join(created, connection.session.read(&path, false)).await;
         match created {
@@ -325,6 +343,7 @@ impl RecordStore for Zookeeper {
             Err(ZooKeeperError::Rejected(code::NODE_EXISTS)) => {}
             Err(error) => return Err(to_error(error)),
         }
+
         match node {
             Ok((_, stat)) if stat.version % 2 == 1 => self.put(name, stat.version, change).await,
             node => self
@@ -339,6 +358,8 @@ impl RecordStore for Zookeeper {
         if let Some(cached) = self.cached_version(name).filter(is_current) {
             return self.put(name, cached.node_version, change).await;
         }
+
+        // The server compares its own version of the node, which a read puts back into the cache.
         let stored = self.load(name).await?;
         match self.cached_version(name).filter(is_current) {
             Some(cached) => self.put(name, cached.node_version, change).await,
@@ -374,6 +395,7 @@ impl RecordStore for Zookeeper {
                 Err(ZooKeeperError::Rejected(code::NO_NODE)) => return Ok(Vec::new()),
                 reply => reply.map_err(to_error)?,
             };
+
             let children = Reader(&reply).texts().into_iter();
             let mut names: Vec<String> = children
                 .filter(|child| !child.starts_with('.'))
@@ -384,6 +406,7 @@ impl RecordStore for Zookeeper {
             names.sort_unstable();
             *self.names.locked() = names;
         }
+
         let page: Vec<String> = {
             let names = self.names.locked();
             let first = names.partition_point(|name| name.as_str() <= after);
@@ -395,6 +418,7 @@ impl RecordStore for Zookeeper {
         )
         .await;
         connection.refresh_clock(&self.runtime).await?;
+
         let mut records = Vec::with_capacity(page.len());
         for (name, node) in page.into_iter().zip(results) {
             // Skip invalid names: no Leasehold client wrote them.
@@ -408,6 +432,7 @@ impl RecordStore for Zookeeper {
             };
             records.push((name, stored));
         }
+
         Ok(records)
     }
 
@@ -419,6 +444,7 @@ impl RecordStore for Zookeeper {
             let Some(cached) = cached.filter(|cached| cached.write == version) else {
                 return Ok(());
             };
+
             let request = Message::default()
                 .bytes(self.path(name))
                 .int(cached.node_version);
@@ -434,6 +460,7 @@ impl RecordStore for Zookeeper {
                 Err(error) => Err(to_error(error)),
             }
         });
+
         try_join_all(removals).await.map(drop)
     }
 

@@ -26,7 +26,7 @@ use tokio::sync::Notify;
 /// After this long without a write, a client fetches the leader's time again.
 const MAX_CLOCK_AGE: Duration = Duration::from_secs(10);
 
-/// The most passwords that one session logs in with.
+/// The maximum number of passwords that one session logs in with.
 const MAX_LOGINS: usize = 8;
 
 /// A session, and the state that its requests need.
@@ -56,10 +56,12 @@ impl LeaderClock {
     pub(super) fn age(&self, node: &Stat, runtime: &Runtime) -> Duration {
         let (last, received_at) = self.read();
         let elapsed = runtime.now().since(received_at);
+
         // A fast local clock must not expire a lease early. The server rounds its clock down to
         // milliseconds.
         let leader_now = leader_time(last.mtime) + elapsed.mul_f64(0.99);
         let age = leader_now.since(leader_time(node.mtime.saturating_add(1)));
+
         // The leader's clock may have been set back, but a write after ours is younger than ours.
         if node.mzxid > last.mzxid {
             age.min(elapsed)
@@ -126,6 +128,7 @@ impl ZookeeperOpener {
             Error::config("the URL cannot be read: write zookeeper://HOST:PORT,HOST:PORT/PATH or zookeeper://USER:PASSWORD@HOST, and @ : / ? # % of a password as %40 %3A %2F %3F %23 %25")
         })?;
         url.reject_unknown("tls, ca, cert and key")?;
+
         if servers
             .path
             .split('/')
@@ -136,6 +139,7 @@ impl ZookeeperOpener {
                 "the path in the URL is not a valid ZooKeeper path: write it without //, /./ and /../",
             ));
         }
+
         let encrypted = url.wants_tls(false)?;
         #[cfg(feature = "tls")]
         let tls = if encrypted {
@@ -153,6 +157,7 @@ impl ZookeeperOpener {
                 "TLS needs the feature tls, which this build lacks",
             ));
         }
+
         let root = format!("{}/leasehold", servers.path);
         let last_zxid = Arc::new(AtomicI64::new(0));
         Ok(ZookeeperOpener {
@@ -172,6 +177,7 @@ impl ZookeeperOpener {
     async fn open_host(&self, host: &str) -> Result<(Connection, IoTask), Error> {
         let dial_error = |error: io::Error| dial::connect_error(host, error);
         let stream = self.dial(host).await.map_err(dial_error)?;
+
         #[cfg(feature = "tls")]
         if let Some(config) = &self.tls {
             let name = rustls::pki_types::ServerName::try_from(host_and_port(host).0.to_owned());
@@ -182,6 +188,7 @@ impl ZookeeperOpener {
                 let tls_error = crate::net::tls::handshake_error(host, "zookeeper://", &error);
                 tls_error.unwrap_or_else(|| dial_error(error))
             };
+
             let connector = tokio_rustls::TlsConnector::from(Arc::clone(config));
             let stream = connector
                 .connect(name, stream)
@@ -189,6 +196,7 @@ impl ZookeeperOpener {
                 .map_err(handshake_error)?;
             return self.open_session(stream, host).await;
         }
+
         self.open_session(stream, host).await
     }
 
@@ -199,6 +207,7 @@ impl ZookeeperOpener {
         let mut addresses = dial::resolve(name, port).await?;
         let first = self.attempts.fetch_add(1, Ordering::Relaxed) % addresses.len().max(1);
         addresses.rotate_left(first);
+
         let connected =
             dial::first_success(&self.runtime, addresses.into_iter().map(dial::connect)).await;
         connected.unwrap_or_else(|| Err(io::ErrorKind::NotFound.into()))
@@ -220,10 +229,12 @@ impl ZookeeperOpener {
             let message = "refuses a session: it may be starting, or this host may have reached maxClientCnxns (60 connections by default)";
             Error::unavailable(format!("{host} {message}")).caused_by(error)
         })?;
+
         let mut io_task = Box::pin(io_task);
         let prepared = drive(self.prepare(session.clone()), &mut io_task).await;
         let prepared = prepared.ok_or_else(|| Error::unavailable("the connection was lost"))?;
         let connection = prepared.map_err(|failure| to_error(failure).with_server(host))?;
+
         let claims = self.claims.clone();
         let inbox = connection.inbox.clone();
         let work = async move {
@@ -232,6 +243,7 @@ impl ZookeeperOpener {
             };
             select(io_task, pin!(listen(&session, &inbox, &changed, &claims))).await;
         };
+
         Ok((connection, Box::pin(work)))
     }
 
@@ -245,6 +257,7 @@ impl ZookeeperOpener {
             session.send(opcode::LOG_IN, login).await?;
             node_acl = acl_for("auth", "");
         }
+
         if self.claims.events.is_read_only() {
             session
                 .send(opcode::SYNC, Message::default().bytes(&self.root))
@@ -257,6 +270,7 @@ impl ZookeeperOpener {
                 inbox: None,
             });
         }
+
         let inbox = inbox_path(&self.root, self.client);
         let stat = loop {
             match session.create(&inbox, "", &node_acl, 1).await {
@@ -273,6 +287,8 @@ impl ZookeeperOpener {
                 Err(error) => return Err(error),
             }
         };
+
+        // This read sets the first watch. A watch fires only once, so `listen` sets the next ones.
         session.read(&inbox, true).await?;
         let clock = LeaderClock(Mutex::new((stat, self.runtime.now())));
         Ok(Connection {
@@ -288,6 +304,7 @@ impl ZookeeperOpener {
     async fn logins(&self) -> Vec<String> {
         let current = self.servers.login.current().await;
         let current = current.map(|(name, password)| format!("{name}:{password}"));
+
         let mut logins = self.logins.locked();
         if let Some(current) = current.filter(|current| !logins.contains(current)) {
             if logins.len() == MAX_LOGINS {
@@ -296,6 +313,7 @@ impl ZookeeperOpener {
             }
             logins.push(current);
         }
+
         logins.clone()
     }
 
@@ -306,6 +324,7 @@ impl ZookeeperOpener {
             .skip(1)
             .map(|(end, _)| end)
             .chain([self.root.len()]);
+
         for end in prefix_ends {
             match session.create(&self.root[..end], "", acl, 0).await {
                 // A user may lack the permission to create an ancestor that already exists.
@@ -314,6 +333,7 @@ impl ZookeeperOpener {
                 Err(error) => return Err(error),
             }
         }
+
         Ok(())
     }
 }
@@ -342,6 +362,7 @@ async fn listen(session: &Session, inbox: &str, changed: &Notify, claims: &Claim
         let Ok((text, stat)) = session.read(inbox, true).await else {
             return;
         };
+
         if stat.version == last_version + 1 {
             claims.on_notifications(&text, write_number(&stat));
         } else if stat.version != last_version {

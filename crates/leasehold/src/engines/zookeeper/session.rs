@@ -84,16 +84,19 @@ impl Session {
             .bytes([0; 16])
             .flag(false);
         write_message(&mut stream, &hello).await?;
+
         let reply = read_message(&mut stream).await?;
         let mut reader = Reader(&reply);
         reader.int();
         let timeout = Duration::from_millis(u64::try_from(reader.int()).unwrap_or(0).max(1));
+
         let (requests, queue) = mpsc::unbounded_channel();
         let subscribers = Arc::<Subscribers>::default();
         let session = Session {
             requests,
             subscribers: Arc::clone(&subscribers),
         };
+
         let work = async move {
             let (mut input, mut output) = split(stream);
             let session_io = SessionIo {
@@ -103,6 +106,7 @@ impl Session {
                 subscribers,
                 runtime,
             };
+
             // The server replies to pings, so a silent server is dead.
             let receiving = session_io.receive(&mut input, timeout * 2 / 3);
             select(
@@ -111,6 +115,7 @@ impl Session {
             )
             .await;
         };
+
         Ok((session, work))
     }
 
@@ -142,6 +147,7 @@ impl Session {
                 .append(acl)
                 .int(flags),
         );
+
         async move {
             let reply = created.await?;
             let mut reader = Reader(&reply);
@@ -210,10 +216,12 @@ impl Session {
         }
         let written = self.send(opcode::MULTI, message.int(-1).flag(true).int(-1));
         let count = writes.len();
+
         async move {
             let reply = written.await.map_err(|error| (0, error))?;
             let mut reader = Reader(&reply);
             let mut last = Err((0, ZooKeeperError::ConnectionLost));
+
             for index in 0..count {
                 let op = reader.int();
                 let _is_last = reader.flag();
@@ -222,12 +230,14 @@ impl Session {
                     last = Ok(reader.stat());
                     continue;
                 }
+
                 // Writes before the rejected one have the code 0.
                 let code = reader.int();
                 if code != 0 {
                     return Err((index, ZooKeeperError::Rejected(code)));
                 }
             }
+
             last
         }
     }
@@ -262,6 +272,7 @@ impl SessionIo {
                     write_message(output, &Message::default().int(PING_XID).int(opcode::PING)).await
                 }
             };
+
             if written.is_err() {
                 return;
             }
@@ -279,6 +290,7 @@ impl SessionIo {
             let xid = reader.int();
             let zxid = reader.long();
             let error = reader.int();
+
             match xid {
                 WATCH_EVENT_XID => {
                     let _kind = reader.int();
@@ -296,6 +308,9 @@ impl SessionIo {
                     } else {
                         Err(ZooKeeperError::Rejected(error))
                     };
+
+                    // The server replies in the order of the requests, so the XID need not be
+                    // compared.
                     if let Some(request) = self.pending.locked().pop_front() {
                         // The request may have been cancelled.
                         let _ = request.send(reply);
@@ -320,6 +335,7 @@ pub(super) async fn read_message(input: &mut (impl AsyncRead + Unpin)) -> io::Re
     if length > MAX_MESSAGE_SIZE {
         return Err(io::ErrorKind::InvalidData.into());
     }
+
     let mut message = Vec::new();
     while message.len() < length {
         // Grow only as bytes arrive: a server that is not ZooKeeper may send any length.
@@ -327,6 +343,7 @@ pub(super) async fn read_message(input: &mut (impl AsyncRead + Unpin)) -> io::Re
         message.resize(length.min(start + READ_CHUNK_SIZE), 0);
         input.read_exact(&mut message[start..]).await?;
     }
+
     Ok(message)
 }
 

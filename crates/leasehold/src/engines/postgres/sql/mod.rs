@@ -99,6 +99,7 @@ impl Sql {
         };
         let user = format!("\"{}\"", user.replace('"', "\"\""));
         let for_user = |text: &str| one_line(&fill(text)).replace("{user}", &user);
+
         let statements = |first_param: &str| {
             let fill = |text: &str| fill(text).replace("{first}", first_param);
             [
@@ -118,6 +119,7 @@ impl Sql {
                 (fill(include_str!("load_many.sql")), vec![Type::TEXT_ARRAY]),
             ]
         };
+
         Sql {
             statements: statements("$1"),
             unprepared: statements(FIRST_WITH_LOCK_TIMEOUT).map(|(text, _)| text),

@@ -25,6 +25,7 @@ pub(super) fn check_all(path: &Path, runtime: &Runtime) -> Vec<Finding> {
     if !path.is_file() {
         return Vec::new();
     }
+
     let (schema, is_ours) = check_schema(&path);
     let mut findings = vec![schema];
     if is_ours {
@@ -50,6 +51,7 @@ fn check_schema(path: &Path) -> (Finding, bool) {
             .remedy(format!("ls -l {}", quoted(path)));
         return (finding, false);
     }
+
     if header.is_empty() {
         return (
             Finding::note(id, "the lock database is empty", "0 bytes")
@@ -57,11 +59,15 @@ fn check_schema(path: &Path) -> (Finding, bool) {
             false,
         );
     }
+
     let int_at = |offset: usize| {
         header
             .get(offset..offset + 4)
             .map(|bytes| i32::from_be_bytes(bytes.try_into().expect("four bytes")))
     };
+
+    // These offsets are fixed by SQLite's file format: 68 has `application_id`, and 60 has
+    // `user_version`.
     let application = int_at(68).unwrap_or(0);
     let version = int_at(60).unwrap_or(0);
     if !header.starts_with(b"SQLite format 3\0")
@@ -87,6 +93,7 @@ fn check_schema(path: &Path) -> (Finding, bool) {
         ));
         return (finding, false);
     }
+
     let is_wal_mode = header[18] == 2 && header[19] == 2;
     if !is_wal_mode {
         let finding = Finding::warning(id, "the lock database is not in WAL mode", "its header says rollback journal")
@@ -94,6 +101,7 @@ fn check_schema(path: &Path) -> (Finding, bool) {
             .remedy(format!("sqlite3 {} 'PRAGMA journal_mode=WAL'    # while it is not in use", quoted(path)));
         return (finding, true);
     }
+
     (
         Finding::ok(
             id,
@@ -120,16 +128,19 @@ fn check_wal(path: &Path) -> Finding {
         (true, false) => "-wal without -shm",
         (false, true) => "-shm without -wal",
     };
+
     if has_journal {
         return Finding::warning(id, "the lock database has a rollback journal", format!("{}-journal", path.display()))
         .means("the next client applies the journal: if it belongs to another file, two may hold the lock")
             .remedy(format!("ls -l {}*", quoted(path)));
     }
+
     if has_shm && !has_wal {
         return Finding::warning(id, "the log of the lock database was deleted", observed)
             .means("its content is lost: if it had holds, two may hold the lock until their next renewal, and tokens depend on the wall clock")
             .remedy(format!("fuser -v {}    # who has it open? It is fixed when the next client opens it", quoted(path)));
     }
+
     Finding::ok(
         id,
         "the log and its index belong to the lock database",
@@ -146,6 +157,7 @@ fn check_integrity(path: &Path, runtime: &Runtime) -> Finding {
         "mv {} {backup}    # once it is not in use: a new one is created",
         quoted(path)
     );
+
     match quick_check(path) {
         Ok(lines) if lines == ["ok"] => {
             Finding::ok(id, "the lock database is intact", format!("quick_check: ok, in {:?}", whole_micros(runtime.now().since(started))))
@@ -179,6 +191,7 @@ fn quick_check(path: &Path) -> rusqlite::Result<Vec<String>> {
     // Without a WAL, no process has the database open. Opening it as immutable creates no files.
     let is_unused = !with_suffix(path, "-wal").exists();
     let db = open(path, is_unused)?;
+
     let handle = db.get_interrupt_handle();
     let (done_tx, done_rx) = channel::<()>();
     // If no thread can be started, the check runs without a timeout.
@@ -187,12 +200,14 @@ fn quick_check(path: &Path) -> rusqlite::Result<Vec<String>> {
             handle.interrupt();
         }
     });
+
     let lines = (|| {
         let mut statement = db.prepare("PRAGMA quick_check(5)")?;
         let lines = statement.query_map([], |row| row.get::<_, String>(0))?;
         lines.collect::<rusqlite::Result<Vec<_>>>()
     })();
     drop(done_tx);
+
     let opened_meanwhile = is_unused && with_suffix(path, "-wal").exists();
     match lines {
         // An immutable read takes no lock, so a concurrent write can look like damage. Retry.
@@ -215,6 +230,7 @@ fn open(path: &Path, is_unused: bool) -> rusqlite::Result<Connection> {
         true => ("?immutable=1", OpenFlags::SQLITE_OPEN_READ_ONLY),
         false => ("", OpenFlags::SQLITE_OPEN_READ_WRITE),
     };
+
     let db = Connection::open_with_flags(format!("file:{name}{option}"), flags | access)?;
     db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     db.busy_timeout(BUSY_TIMEOUT)?;
@@ -227,6 +243,7 @@ fn check_transaction(path: &Path, runtime: &Runtime) -> Option<Finding> {
     if !with_suffix(path, "-wal").exists() {
         return None;
     }
+
     let started = runtime.now();
     let result = open(path, false).and_then(|db| db.execute_batch("BEGIN IMMEDIATE; ROLLBACK"));
     let Err(error) = result else {
@@ -236,6 +253,7 @@ fn check_transaction(path: &Path, runtime: &Runtime) -> Option<Finding> {
             format!("after {:?}", whole_micros(runtime.now().since(started))),
         ));
     };
+
     Some(match error.sqlite_error_code() {
         Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => {
             Finding::danger(id, "another process blocks the lock database", format!("no transaction could begin within {BUSY_TIMEOUT:?}"))

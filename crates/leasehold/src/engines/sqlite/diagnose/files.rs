@@ -35,14 +35,17 @@ pub(super) fn check_all(config: &Config, url: &str) -> Result<Vec<Finding>, Erro
             return Err(kind(path).caused_by(error));
         }
     };
+
     let directory = nearest_existing_dir(&config.path);
     // A client creates missing directories for this user only.
     let parent_exists = config.path.parent().is_some_and(Path::is_dir);
     // Windows has access control lists instead, which are not checked.
     let ids = files::user_and_group();
+
     let mut findings = vec![check_file_system(config, &directory)];
     findings.extend(ids.map(|ids| check_ancestors(&directory, parent_exists, ids)));
     findings.push(check_space(&directory));
+
     match meta {
         None => findings.push(check_missing(config, &directory)),
         Some(meta) if !meta.is_file() => findings.push(check_single_file(config, &meta)),
@@ -55,6 +58,7 @@ pub(super) fn check_all(config: &Config, url: &str) -> Result<Vec<Finding>, Erro
             findings.extend([check_single_file(config, &meta), check_size(config, &meta)]);
         }
     }
+
     Ok(findings)
 }
 
@@ -81,6 +85,7 @@ fn check_missing(config: &Config, directory: &Path) -> Finding {
     let danger = |title: &str, observed: String| {
         Finding::danger(id, title, observed).means("locks do not work: it cannot be created")
     };
+
     if fs::symlink_metadata(&config.path).is_ok() {
         let target = fs::read_link(&config.path).unwrap_or_default();
         let observed = format!(
@@ -91,6 +96,7 @@ fn check_missing(config: &Config, directory: &Path) -> Finding {
         return danger("the lock database is a broken symbolic link", observed)
             .remedy(command(&["rm"], &config.path));
     }
+
     if let Some(leftover) = unusable_leftover(&config.path) {
         return danger(
             "a leftover file blocks the lock database",
@@ -98,6 +104,7 @@ fn check_missing(config: &Config, directory: &Path) -> Finding {
         )
         .remedy(command(&["ls", "-ld"], &leftover));
     }
+
     let missing = config.path.parent().filter(|parent| !parent.exists());
     if let Some(parent) = missing.filter(|_| !config.creates_dir) {
         return danger(
@@ -106,6 +113,7 @@ fn check_missing(config: &Config, directory: &Path) -> Finding {
         )
         .remedy(command(&["mkdir", "-p"], parent) + "    # or correct the URL");
     }
+
     if files::check_access(directory).is_ok() {
         let title = match missing {
             None => "no lock database yet",
@@ -115,6 +123,7 @@ fn check_missing(config: &Config, directory: &Path) -> Finding {
             "nothing, if the path is right: it is created on first use. A mistyped path gives separate locks",
         );
     }
+
     Finding::danger(
         id,
         "there is no lock database, and it cannot be created",
@@ -152,6 +161,7 @@ fn rate_file_system(kind: &FileSystem, any_fs: bool, directory: &Path) -> Findin
     } else {
         ""
     };
+
     match kind {
         FileSystem::Unsafe(name) => Finding::danger(id, "the file system is not known to be local", format!("{dir} is {name}{suffix}"))
             .means("its locks and memory maps may not be shared by all who open the file: two may hold the lock, and the file may be damaged")
@@ -173,6 +183,7 @@ fn check_ancestors(directory: &Path, parent_exists: bool, (uid, gid): (u32, u32)
         let Some(meta) = files::ownership(dir) else {
             continue;
         };
+
         let mode = meta.mode;
         let is_sticky = meta.mode & 0o1000 != 0;
         let observed = format!(
@@ -182,27 +193,32 @@ fn check_ancestors(directory: &Path, parent_exists: bool, (uid, gid): (u32, u32)
             meta.user
         );
         let impact = "a user who may write there can replace the file while it is in use: two may hold the lock until the next renewal";
+
         if mode & 0o002 != 0 && !is_sticky {
             return Finding::danger(id, "any user may replace the lock database", observed)
                 .means(impact)
                 .remedy(command(&["chmod", "o-w"], dir));
         }
+
         if mode & 0o020 != 0 && !is_sticky && meta.group != 0 && meta.group != gid {
             return Finding::warning(id, "a group may replace the lock database", observed)
                 .means(impact)
                 .remedy(command(&["chmod", "g-w"], dir));
         }
+
         if meta.user != 0 && meta.user != uid {
             return Finding::warning(id, "another user may replace the lock database", observed)
                 .means(impact)
                 .remedy("# put the file into a directory of this user, below directories of this user or of root");
         }
+
         if parent_exists && dir == directory && mode & 0o002 != 0 {
             return Finding::warning(id, "the lock database is in a world-writable directory", observed)
             .means("other users cannot replace it while it exists, but they can create it or its side files first, and such directories are cleaned up: two may hold the lock if it is deleted while in use")
                 .remedy("export LEASEHOLD_URL=sqlite:$HOME/.local/state/leasehold/locks.db    # a directory of this user");
         }
     }
+
     Finding::ok(
         id,
         "no other user may replace the lock database",
@@ -221,6 +237,7 @@ fn check_space(directory: &Path) -> Finding {
                 .remedy(command(&["df", "-h"], directory));
         }
     };
+
     let no_inodes = files.is_some_and(|files| files < 16);
     let files = files.map_or_else(
         || "any number of files".into(),
@@ -229,6 +246,7 @@ fn check_space(directory: &Path) -> Finding {
     let observed = format!("{} MB and {files} free", free >> 20);
     let impact = "locks stay safe, but once the space is used up nothing is granted, renewed or released, and all leases expire";
     let remedy = command(&["df", "-h"], directory) + "\n" + &command(&["df", "-i"], directory);
+
     let finding = rate_space(free, no_inodes, observed);
     if finding.severity == Severity::Ok {
         finding
@@ -249,6 +267,7 @@ fn rate_space(free: u64, no_inodes: bool, observed: String) -> Finding {
             observed,
         );
     }
+
     Finding::ok(id, "there is space for the lock database", observed)
 }
 
@@ -281,6 +300,7 @@ fn check_owner(config: &Config, url: &str, uid: u32) -> Finding {
             format!("owner {uid}, {} files", parts.len()),
         );
     };
+
     let observed = format!(
         "{} belongs to user {}, this is user {uid}",
         path.display(),
@@ -296,6 +316,7 @@ fn check_owner(config: &Config, url: &str, uid: u32) -> Finding {
                 text::leasehold(url, "doctor", [""; 0])
             ));
     }
+
     Finding::danger(id, "another user owns the lock database", observed)
         .means("locks do not work for this user: one lock database serves one user")
         .remedy(
@@ -312,21 +333,25 @@ fn check_mode(config: &Config) -> Finding {
     };
     let base = quoted(&resolve_links(&config.path));
     let remedy = format!("chmod go-rwx {base}*");
+
     if let Some(part) = find_mode(0o002) {
         return Finding::danger(id, "any user may write to the lock database", observed(part))
         .means("locks are safe only if all users of this host are trusted: each can delete a hold or reset the token counter")
             .remedy(remedy);
     }
+
     if let Some(part) = find_mode(0o020) {
         return Finding::warning(id, "a group may write to the lock database", observed(part))
             .means("locks are safe only if all members are trusted: each can delete a hold or reset the token counter")
             .remedy(remedy);
     }
+
     if let Some(part) = find_mode(0o044) {
         return Finding::warning(id, "others may read the lock database", observed(part))
             .means("locks stay safe, but others see names, hosts and labels, and can hold a file lock that keeps the log from being cleared")
             .remedy(remedy);
     }
+
     Finding::ok(
         id,
         "no other user may read or write the files",
@@ -353,6 +378,7 @@ fn rate_permissions(
         let observed = format!("{} files and their directory", parts.len());
         return Finding::ok(id, "this user may write to the lock database", observed);
     };
+
     Finding::danger(
         id,
         "this user cannot write to the lock database",
@@ -373,12 +399,14 @@ fn check_single_file(config: &Config, meta: &Metadata) -> Finding {
         .means("locks do not work: it cannot be opened")
         .remedy(command(&["ls", "-ld"], &config.path));
     }
+
     let links = files::file_info(&config.path).map_or(1, |meta| meta.hard_links);
     if links > 1 {
         return Finding::danger(id, "the lock database has several names", format!("{links} hard links"))
             .means("locks do not work: SQLite keeps a log for each name, which would damage the file, so Leasehold rejects it")
             .remedy(format!("find / -xdev -samefile {}", quoted(&config.path)));
     }
+
     Finding::ok(
         id,
         "the lock database has no other hard links",
@@ -399,6 +427,7 @@ fn check_size(config: &Config, meta: &Metadata) -> Finding {
         wal_size >> 10
     );
     let impact = "locks stay safe, but every claim takes longer, and the disk may fill up";
+
     if wal_size > MAX_WAL_SIZE {
         return Finding::warning(
             id,
@@ -408,6 +437,7 @@ fn check_size(config: &Config, meta: &Metadata) -> Finding {
         .means(impact)
         .remedy(command(&["fuser", "-v"], &config.path) + "    # find the long-running reader");
     }
+
     if meta.len() > MAX_DB_SIZE {
         return Finding::warning(id, "the lock database is large", observed)
             .means(impact)
@@ -416,6 +446,7 @@ fn check_size(config: &Config, meta: &Metadata) -> Finding {
                 quoted(&config.path)
             ));
     }
+
     Finding::ok(id, "the lock database is small", observed)
 }
 

@@ -28,12 +28,14 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
     let path = config.path.display().to_string();
     let url = url.to_owned();
     let runtime = runtime.clone();
+
     let checked = run_with_timeout(DIAGNOSE_TIMEOUT, move || {
         boot_id().map_err(unknown_boot_error)?;
         let mut findings = files::check_all(&config, &url)?;
         findings.extend(content::check_all(&config.path, &runtime));
         Ok(findings)
     });
+
     let timeout_error = || {
         let secs = DIAGNOSE_TIMEOUT.as_secs();
         Error::unavailable(format!(

@@ -39,9 +39,11 @@ impl TempDatabase {
         if config.path.exists() {
             return Ok(None);
         }
+
         let name = format!("leasehold-doctor-{:016x}", Runtime::unique_id());
         let directory = nearest_existing_dir(&config.path).join(name);
         create_directory(&directory).map_err(|error| io_error(error, &directory))?;
+
         let file = directory.join("locks.db");
         let path = percent_encode(file.as_os_str().as_encoded_bytes(), ESCAPED_IN_PATH);
         let options = if config.any_fs { "?fs=any" } else { "" };
