@@ -34,3 +34,11 @@ pub mod operating {}
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/stores/fallback.md")]
 pub mod fallback {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/operations/upgrading.md")]
+pub mod upgrading {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../checks.md")]
+pub mod checks {}
