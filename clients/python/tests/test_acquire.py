@@ -327,7 +327,7 @@ def test_a_crowd_of_waiters_shares_its_questions_to_the_store(
         await crowd
 
     monkeypatch.setattr(_flows, "inspect", counted)
-    monkeypatch.setattr(_flows, "FIRST_CONTACT_LIMIT", 0.2)
+    monkeypatch.setattr(_flows, "FIRST_CONTACT_TIMEOUT", 0.2)
     began = _protocol.now()
     monkeypatch.setattr(_flows, "now", lambda: began)  # no lookup is overdue on a slow machine
     asyncio.run(main())

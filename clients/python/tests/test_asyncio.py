@@ -233,7 +233,7 @@ def test_a_block_may_end_in_another_task(locks: Locks, name: str, run: Runner) -
 def test_a_blocked_loop_keeps_its_lock(
     locks: Locks, name: str, run: Runner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(leasehold_lock._lease, "CHECK_LIMIT", LIMIT)  # for a slow machine
+    monkeypatch.setattr(leasehold_lock._lease, "CHECK_TIMEOUT", LIMIT)  # for a slow machine
 
     async def main() -> None:
         async with locks.lock(name, ttl=SHORT_TTL) as held:

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from leasehold_lock._lease import CHECK_LIMIT, HELD, LOST, RELEASED, Lease
+from leasehold_lock._lease import CHECK_TIMEOUT, HELD, LOST, RELEASED, Lease
 
 
 def watched(duration: float) -> Lease:
@@ -77,5 +77,5 @@ def test_after_a_pause_the_agent_is_asked_once(is_answered: bool) -> None:
     if is_answered:
         lease.confirm(60.0, 30.0, 60.1)
 
-    assert not lease.tick(60.0 + CHECK_LIMIT)
+    assert not lease.tick(60.0 + CHECK_TIMEOUT)
     assert lease.state is (HELD if is_answered else LOST)

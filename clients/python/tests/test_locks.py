@@ -229,7 +229,7 @@ def test_an_unknown_option_is_an_error(locks: Locks) -> None:
 
 
 def test_a_store_that_is_down_is_a_connection_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leasehold_lock._flows, "FIRST_CONTACT_LIMIT", 0.3)
+    monkeypatch.setattr(leasehold_lock._flows, "FIRST_CONTACT_TIMEOUT", 0.3)
     with (
         pytest.raises(ConnectionError) as caught,
         leasehold_lock.connect(f"redis://127.0.0.1:{free_port()}").lock("a"),

@@ -382,7 +382,7 @@ def test_the_loops_of_many_threads_share_the_next_agent(start: Start) -> None:
 
 def test_a_frozen_agent_does_not_hang_its_clients(start: Start) -> None:
     child = start("""
-        leasehold_lock._protocol.ANSWER_LIMIT = 5
+        leasehold_lock._protocol.RESPONSE_TIMEOUT = 5
         def use(name, timeout):
             with locks.lock(name, timeout=timeout): pass
         async def use_async(name, timeout):
@@ -438,7 +438,7 @@ def test_a_frozen_agent_does_not_hang_its_clients(start: Start) -> None:
 def test_a_check_after_a_long_time_waits_for_a_slow_agent(start: Start) -> None:
     child = start(f"""
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
-        leasehold_lock._lease.LATE_CHECK_LIMIT = 30  # for a slow machine
+        leasehold_lock._lease.LATE_CHECK_TIMEOUT = 30  # for a slow machine
         with locks.lock("a", ttl={SHORT_TTL}) as held:
             time.sleep({SHORT_TTL})
             assert held.left == 0  # as far as this process knows
@@ -459,7 +459,7 @@ def test_a_check_after_a_long_time_waits_for_a_slow_agent(start: Start) -> None:
 def test_signals_do_not_end_an_agent_that_has_clients(start: Start) -> None:
     child = start(f"""
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
-        leasehold_lock._lease.LATE_CHECK_LIMIT = 30  # for a slow machine
+        leasehold_lock._lease.LATE_CHECK_TIMEOUT = 30  # for a slow machine
         with locks.lock("a", ttl={SHORT_TTL}) as held:
             say("in")
             signal.sigwait([signal.SIGUSR1])
@@ -477,7 +477,7 @@ def test_signals_do_not_end_an_agent_that_has_clients(start: Start) -> None:
 @pytest.mark.parametrize("seconds", [SHORT_TTL + 0.2, pytest.param(40, marks=pytest.mark.long)])
 def test_a_held_gil_keeps_the_lock(start: Start, name: str, seconds: float) -> None:
     child = start(f"""
-        leasehold_lock._lease.CHECK_LIMIT = leasehold_lock._lease.LATE_CHECK_LIMIT = 30
+        leasehold_lock._lease.CHECK_TIMEOUT = leasehold_lock._lease.LATE_CHECK_TIMEOUT = 30
         with locks.lock({name!r}, ttl={max(seconds / 3, SHORT_TTL)}) as held:
             say("in")
             hold_the_gil({seconds})
@@ -599,7 +599,7 @@ def test_an_agent_that_is_too_old_is_an_error_that_says_what_to_do(
 
 def test_a_request_that_an_older_agent_does_not_know_says_what_to_do(locks: Locks) -> None:
     with pytest.raises(Unsupported, match="upgrade it"):
-        locks._ask("a request of a later version", {})
+        locks._send_request("a request of a later version", {})
 
 
 def test_a_name_that_is_no_text_is_an_error_that_says_so(locks: Locks) -> None:
@@ -736,6 +736,6 @@ def test_a_cooldown_that_was_not_stored_is_logged(
             server.kill()
             server.wait()
             # The agent retries for longer than it may take for other answers.
-            monkeypatch.setattr("leasehold_lock._protocol.ANSWER_LIMIT", 2.0)
+            monkeypatch.setattr("leasehold_lock._protocol.RESPONSE_TIMEOUT", 2.0)
 
         assert "the cooldown of job may not have been stored" in caplog.text

@@ -4,7 +4,7 @@
 
     locks = leasehold_lock.connect("redis://localhost")
     with locks.lock("order:123:pay", ttl=30, timeout=5) as held:
-        pay(token=held.token)  # store the token, and refuse writes with a smaller one
+        pay(token=held.token)  # protect writes with held.fence()
         held.check()           # raises Lost if another process may have the lock
 
 `async with` is the same, and cancels the task if the lock is lost.

@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, suppress
 
 from ._errors import NoAgent
 from ._os import system
-from ._os.shared import Address, is_of_system
+from ._os.shared import Address, is_system_error
 from ._program import find_program
 
 
@@ -37,23 +37,25 @@ class Agent:
         try:
             return (system.reach(self.path), self.path) if self.path else self._connect_own()
         except OSError as error:
-            if not is_of_system(error):
+            if not is_system_error(error):
                 raise
             what = f"no agent at {self.path}" if self.path else "the agent cannot be started"
             raise NoAgent(f"{what}: {error}") from error
 
     def _connect_own(self) -> tuple[system.Socket, Address]:
         with self._starting:
-            # A server may have changed its user after it forked. Its old agent would refuse it.
+            # A server may have changed its user after it forked. Its old agent would reject it.
             if (address := self._own) and self._user == system.user():
                 with suppress(ConnectionError, FileNotFoundError):  # it has exited
                     return system.reach_own(address), address
+
             connection, address = system.start(find_program())
+            # One statement, so that an interrupt cannot pair the address with the previous user.
             self._own, self._user = address, system.user()
             return connection, address
 
     def forget(self, address: Address) -> None:
-        """Start another agent for the next connection, since this one does not answer."""
+        """Start another agent for the next connection, since this one does not respond."""
         with self._starting:
             if self._own == address:
                 self._own = b""

@@ -27,7 +27,7 @@ class ClaimInfo:
     since: float | None = None
     """For how many seconds it has held or waited."""
     lease_left: float | None = None
-    """The seconds until its lease or its place in the queue ends, unless it is renewed."""
+    """The seconds until its lease or its queue entry expires, unless it is renewed."""
 
     @classmethod
     def read(cls, message: dict[str, Any]) -> ClaimInfo:

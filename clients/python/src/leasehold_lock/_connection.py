@@ -32,38 +32,39 @@ _FLAGS = (getattr(_socket, "MSG_NOSIGNAL", 0),)
 _scan = json.JSONDecoder().scan_once  # type: ignore[attr-defined]
 """The C function behind `json.loads`."""
 
-LONGEST_SLEEP = 1.0
+MAX_POLL_INTERVAL = 1.0
 """Timers stand still during a suspend, so the clock is read at least this often, in seconds."""
 
-_FIRST_SLEEP = 0.02
-"""When a waiting thread first looks whether another has read its answer, in seconds."""
+_MIN_POLL_INTERVAL = 0.02
+"""When a waiting thread first checks whether another has read its response, in seconds."""
 
 
 class Call:
-    """A request and its answer."""
+    """A request and its response."""
 
     __slots__ = (
-        "answer",
         "connection",
         "error",
         "events",
         "id",
         "is_done",
         "lease",
+        "response",
         "sent",
         "until",
         "waiter",
     )
 
-    def __init__(self, connection: Connection, limit: float, lease: Lease | None = None) -> None:
-        self.connection, self.lease = connection, lease
+    def __init__(self, connection: Connection, timeout: float, lease: Lease | None = None) -> None:
+        self.connection = connection
+        self.lease = lease
         self.id = next(connection.ids)
         self.sent = now()
-        self.until = self.sent + limit
-        """When a wait for the answer gives up."""
-        self.answer: Message | None = None
+        self.until = self.sent + timeout
+        """When a wait for the response gives up."""
+        self.response: Message | None = None
         self.error: LockError | None = None
-        """Why the connection closed before the answer."""
+        """Why the connection closed before the response."""
         self.is_done = False
         self.waiter: Any = None
         """What the connection wakes."""
@@ -71,25 +72,26 @@ class Call:
         """The later messages of a `watch`."""
 
     def result(self) -> Message:
-        """Return the answer, or raise the error that came instead."""
-        if self.answer is None:
+        """Return the response, or raise the error that came instead."""
+        if self.response is None:
             # A copy: the traceback of a shared error would keep all callers alive.
             raise copy(self.error) if self.error else NoAgent("the agent does not answer")
-        if "error" in self.answer:
-            raise protocol.error_of(self.answer)
-        return self.answer
+        if "error" in self.response:
+            raise protocol.error_of(self.response)
+        return self.response
 
 
 class Connection:
-    """A connection that is read by the threads that wait for its answers."""
+    """A connection that is read by the threads that wait for its responses."""
 
     def __init__(self, agent: Agent, hello: Message, on_hello: Callable[[Message], None]) -> None:
         self.pid = os.getpid()
         self.ids = itertools.count(_HELLO + 1)
         self.version = 0
-        """The protocol version, once the agent has answered."""
+        """The protocol version, once the agent has responded."""
         self.greeting: Message = {}
-        """The agent's answer to `hello`."""
+        """The agent's response to `hello`."""
+
         self.ended: LockError | None = None
         self.was_cut = False
         """Whether it was the agent's side that ended it."""
@@ -99,24 +101,29 @@ class Connection:
         """Whether a background thread reads it."""
         self.is_retired = False
         """Whether it closes as soon as it is unused."""
+
         self.calls: dict[int, Call] = {}
         self.leases: dict[int, Lease] = {}
         self.mutex = new_mutex()
         self._on_hello = on_hello
+
         self._outbox = bytearray(f'{{"id":1,"do":"hello"{protocol.encode(hello)}}}\n'.encode())
         self._written: list[int] = []
-        self._refused = bytearray()
+        self._unsent = bytearray()
         self._was_full = False
         self._inbox: list[bytes] = []
         self._later: deque[Callable[[], object]] = deque()
+
         self.socket, self.address = agent.connect()
 
     def send(self, call: Call, verb: str, fields: str, *, can_wait: bool = False) -> Call:
         """Send a request. With `can_wait`, it may leave together with later ones."""
         with self.mutex:
             if self.ended:
-                call.error, call.is_done = self.ended, True
+                call.error = self.ended
+                call.is_done = True
                 return call
+
             self.calls[call.id] = call
             self._outbox += f'{{"id":{call.id},"do":"{verb}"{fields}}}\n'.encode()
             if not (can_wait and len(self.calls) > 2 and self._flush_soon()):
@@ -128,7 +135,7 @@ class Connection:
         return False
 
     def cancel(self, request: int, *, keep_detached: bool = False) -> None:
-        """End the wait, the hold or the watch that a request began, and await no answer."""
+        """End the wait, the hold or the watch that a request began, and await no response."""
         # A store never shortens a lease, so the shortest TTL leaves a detached lock as it was.
         verb = b'"detach","ttl_ms":400' if keep_detached else b'"release"'
         if self.is_ours():
@@ -139,7 +146,7 @@ class Connection:
                 self.leases.pop(request, None)
 
     def skip_cooldown(self, request: int) -> None:
-        """Make the release of a hold ignore its `min_hold`, and await no answer."""
+        """Make the release of a hold ignore its `min_hold`, and await no response."""
         if self.is_ours():
             with self.mutex:
                 message = b'{"id":%d,"do":"check","hold":%d,"min_hold_ms":0}\n'
@@ -147,26 +154,29 @@ class Connection:
 
     def flush(self) -> None:
         """Write as much as the socket takes. The caller has the mutex."""
-        outbox, written = self._outbox, self._written
+        outbox = self._outbox
+        written = self._written
         while not self.ended:
             if written:
                 del outbox[: written[0]], written[0]
             if not outbox:
                 return
+
             try:
+                # `extend(map(...))` sends and records the count before a signal handler can run.
                 written.extend(map(self.socket.send, (outbox,), _FLAGS))
             except BlockingIOError:
                 self._was_full = True
                 self._flush_later()
                 return
             except ConnectionError:
-                self._refused += outbox
+                self._unsent += outbox
                 outbox.clear()  # the next read finds out why
 
     def has_written(self, call: Call) -> bool:
         """Return whether a request may have reached the agent, once the connection has ended."""
         with self.mutex:
-            unwritten = self._refused + self._outbox[sum(self._written) :]
+            unwritten = self._unsent + self._outbox[sum(self._written) :]
         # On Windows, a write that would block goes on in the background.
         return self._was_full or b'{"id":%d,"do"' % call.id not in unwritten
 
@@ -174,30 +184,32 @@ class Connection:
         """Arrange for the rest to be written. Here, `wait` does that."""
 
     def wait(self, call: Call) -> None:
-        """Block until the call is done, or its time is over."""
-        pause = _FIRST_SLEEP
+        """Block until the call is done, or times out."""
+        delay = _MIN_POLL_INTERVAL
         while not call.is_done:
             left = call.until - now()
             if left > 0 and self.has_reader:
-                self._sleep(call, pause if pause < left else left)
+                self._sleep(call, delay if delay < left else left)
             elif left > 0:
-                self.poll(pause if pause < left else left)
+                self.poll(delay if delay < left else left)
+
             if not call.is_done:
                 self.read()
             if call.is_done or left <= 0:
                 return
-            if pause < LONGEST_SLEEP:
-                pause *= 2
+
+            if delay < MAX_POLL_INTERVAL:
+                delay *= 2
 
     def _sleep(self, call: Call, seconds: float) -> None:
-        """Wait until the background thread has read the answer."""
+        """Wait until the background thread has read the response."""
 
-    def poll(self, seconds: float, bell: system.Bell | None = None) -> None:
-        """Wait until the socket is ready, or the bell rings."""
-        self.socket.poll(seconds, bool(self._outbox), bell)
+    def poll(self, seconds: float, waker: system.Waker | None = None) -> None:
+        """Wait until the socket is ready, or the waker is woken."""
+        self.socket.poll(seconds, bool(self._outbox), waker)
 
     def catch_up(self) -> None:
-        """Read what has arrived, unless others see to that."""
+        """Read what has arrived, unless a waiting thread does."""
         if not self.calls:
             self.read()
 
@@ -206,15 +218,20 @@ class Connection:
         if self.pid != os.getpid():
             self.disown()
             return
+
         with self.mutex:
-            inbox, chunks = self._inbox, None
+            inbox = self._inbox
+            chunks = None
             try:
                 if self._outbox:
                     self.flush()
                 try:
+                    # As in `flush`, no signal handler can run between the call and the store.
                     inbox.extend(map(self.socket.recv, _SIZE))
                 except OSError as error:
                     self._on_read_error(error)
+
+                # One statement, so that an interrupt finds the bytes in exactly one place.
                 chunks, inbox[:] = inbox[:], ()
                 self._handle(chunks)
             except BaseException:
@@ -222,6 +239,7 @@ class Connection:
                 chunks, inbox[:] = chunks or inbox[:], ()
                 self._handle(chunks)
                 raise
+
         if self._later:
             self.run_later()
 
@@ -235,21 +253,25 @@ class Connection:
         lines = b"".join(chunks).split(b"\n")
         if rest := lines.pop():
             self._inbox[:] = (rest,)
+
         for line in lines:
             try:
                 message = _scan(line.decode(), 0)[0]
             except (StopIteration, json.JSONDecodeError):
                 self._end(NoAgent(f"the agent sent no JSON: {line[:100]!r}"))
                 return
+
             if "id" in message and message["id"] in self.calls:
-                self._answer(self.calls[message["id"]], message)
+                self._handle_response(self.calls[message["id"]], message)
             else:
-                self._notice(message)
+                self._handle_notification(message)
+
+        # An empty chunk is the end of the stream.
         if chunks and not chunks[-1]:
             self.was_cut = self.was_cut or not self.ended
             self._end(NoAgent("the agent has exited"))
 
-    def _answer(self, call: Call, message: Message) -> None:
+    def _handle_response(self, call: Call, message: Message) -> None:
         lease = call.lease
         if lease and "for_ms" in message:
             # Here and not in the caller, so that a `lost` behind a grant finds the hold.
@@ -257,13 +279,15 @@ class Connection:
             step(call.sent, message["for_ms"] / 1000, now())
             if lease.is_watched or lease.state is LOST:
                 self.changed(lease)
-        call.answer, call.is_done = message, True
+
+        call.response = message
+        call.is_done = True
         if call.waiter is not None:
             self._wake(call.waiter)
         if call.events is None:
             self.calls.pop(call.id, None)
 
-    def _notice(self, message: Message) -> None:
+    def _handle_notification(self, message: Message) -> None:
         """Handle a message for which no call waits."""
         if "lost" in message:
             if lease := self.leases.get(message["lost"]):
@@ -273,11 +297,12 @@ class Connection:
             if (call := self.calls.get(message["watch"])) and call.events is not None:
                 call.events.append(message)
                 self._finish(call)
-        elif not (self.version or self.ended):  # a grant may follow a refused `hello`
+        elif not (self.version or self.ended):  # a grant may follow a rejectd `hello`
             if error := protocol.error_of_hello(message):
                 self._end(error)
             else:
-                self.greeting, self.version = message, message["version"]
+                self.greeting = message
+                self.version = message["version"]
                 self._later.append(lambda: self._on_hello(message))
         elif "id" not in message and "error" in message:
             self._later.append(lambda: log.warning("the agent reports: %s", message.get("message")))
@@ -288,7 +313,7 @@ class Connection:
             self._wake(call.waiter)
 
     def _wake(self, waiter: Any) -> None:
-        """Wake who waits for a call. Here, waiting threads poll the socket instead."""
+        """Wake a call's waiter. Here, waiting threads poll the socket instead."""
 
     def changed(self, lease: Lease) -> None:
         """Act on a step of a lease. Call `run_later` afterwards, without the mutex."""
@@ -307,11 +332,12 @@ class Connection:
             step()
 
     def plan(self, when: float) -> None:
-        """See that `tick` is called by then. Only subclasses can watch holds."""
+        """Ensure that `tick` is called by then. Only subclasses can watch holds."""
 
     def tick(self) -> float:
         """Refresh or expire the watched holds. Return when to call this again."""
-        self.read()  # after a pause, the answers may be there
+        self.read()  # after a pause, the responses may be there
+
         when = inf
         with self.mutex:
             for number, lease in list(self.leases.items()):
@@ -321,6 +347,7 @@ class Connection:
                     when = min(when, lease.next_tick())
                     if lease.state is LOST:
                         self.changed(lease)
+
         self.run_later()
         return when
 
@@ -332,12 +359,15 @@ class Connection:
         return False
 
     def disown(self) -> None:
-        """Let go of the connection in a forked child, without a word to the agent."""
+        """Let go of the connection in a forked child, without notifying the agent."""
+        # The fork may have copied a locked mutex. One statement, so no interrupt leaves it behind.
         self.pid, self.mutex = -1, new_mutex()
         self.ended = NoAgent("the connection belongs to the parent process")
         self.socket.close_inherited()
+
         for call in list(self.calls.values()):  # greenlets survive a fork
-            call.error, call.is_done = self.ended, True
+            call.error = self.ended
+            call.is_done = True
         self.calls.clear()
 
     def close(self) -> None:
@@ -361,11 +391,13 @@ class Connection:
             if lease.state is HELD or lease.state is RELEASING:
                 lease.lose("agent", str(why))
                 self.changed(lease)
+
         self.ended = self.ended or why
         for call in list(self.calls.values()):
             call.error = self.ended
             self._finish(call)
         self.calls.clear()
+
         self.socket.hang_up()
         self._close_socket()
 

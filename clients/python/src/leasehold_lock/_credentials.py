@@ -7,7 +7,7 @@ from collections.abc import Callable
 from math import inf
 
 from ._agent import new_mutex
-from ._connection import LONGEST_SLEEP, Call, Connection
+from ._connection import MAX_POLL_INTERVAL, Call, Connection
 from ._errors import LockError, NoAgent
 from ._protocol import Message, encode, log, now
 from ._threads import start_thread
@@ -20,14 +20,15 @@ class Supplier:
     """Calls a provider on a background thread, for as long as its pool has a connection."""
 
     def __init__(self, provider: CredentialProvider, connect: Callable[[], Connection]) -> None:
-        self._provider, self._connect = provider, connect
+        self._provider = provider
+        self._connect = connect
         self._mutex = new_mutex()
         self._served: weakref.WeakSet[Connection] = weakref.WeakSet()
         self._own: Connection | None = None
         self._last_failure = ""
 
     def serve(self, connection: Connection) -> None:
-        """See that the agent of this connection can get credentials."""
+        """Ensure that the agent of this connection can get credentials."""
         with self._mutex:
             self._served.add(connection)
             if self._own:
@@ -35,6 +36,7 @@ class Supplier:
             if self._own and not self._own.ended:
                 return
             own = self._own = self._connect()
+
         start_thread(lambda: self._supply(own))
 
     def _supply(self, own: Connection) -> None:
@@ -42,7 +44,7 @@ class Supplier:
             while not own.ended:
                 call = own.send(Call(own, inf), "credentials", self._fetch())
                 while not call.is_done:
-                    call.until = now() + LONGEST_SLEEP
+                    call.until = now() + MAX_POLL_INTERVAL
                     own.wait(call)
                     self._close_if_unused(own)
                 call.result()
@@ -62,10 +64,12 @@ class Supplier:
         try:
             fields = encode({**_fields(self._provider()), "wait": True})
         except Exception as error:
+            # A provider that keeps failing in the same way is logged once.
             if repr(error) != self._last_failure:
                 log.warning("the credential provider has failed", exc_info=True)
             self._last_failure = repr(error)
             return encode({"wait": True})
+
         self._last_failure = ""
         return fields
 

@@ -16,7 +16,8 @@ class Delivery:
     """One event on its way. It follows the `earlier` event of its attempt."""
 
     def __init__(self, event: Callable[[], None], earlier: Delivery | None) -> None:
-        self._event, self._earlier = event, earlier
+        self._event = event
+        self._earlier = earlier
         self._pid = os.getpid()
         self._thread: int | None = None
         self._runners: list[object] = []
@@ -42,6 +43,7 @@ class Delivery:
         return is_elsewhere and not self.done.done()
 
     def _run(self) -> None:
+        # `append` is atomic, so the first entry decides the race without a lock.
         self._runners.append(runner := object())
         if self._runners[0] is not runner:
             return

@@ -28,7 +28,8 @@ class Election:
 
     def __init__(self, scope: Scope, name: str, terms: Terms) -> None:
         self.name = name
-        self._scope, self._terms = scope, terms
+        self._scope = scope
+        self._terms = terms
 
     def lead(self) -> Lock:
         """Wait until this process leads, for the length of a `with` or `async with`."""

@@ -24,7 +24,7 @@ class Busy(LockError, TimeoutError):
 
 
 class Lost(LockError):
-    """The lock is no longer held for sure: stop the work that it protects."""
+    """The lock is no longer guaranteed to be held: stop the work that it protects."""
 
     name: str = ""
     """The name of the lock."""
@@ -37,7 +37,7 @@ class NotHeld(LockError, RuntimeError):
 
 
 class Unavailable(LockError, ConnectionError):
-    """The store or the agent does not answer: try again later."""
+    """The store or the agent does not respond: try again later."""
 
 
 class NoAgent(Unavailable):
@@ -49,7 +49,7 @@ class InvalidRequest(LockError, ValueError):
 
 
 class PermissionDenied(LockError, PermissionError):
-    """The store refuses this user."""
+    """The store rejects this user."""
 
 
 class Unsupported(LockError, NotImplementedError):

@@ -1,4 +1,4 @@
-"""The other half of fencing: what a lock protects refuses the writes of late holders."""
+"""The other half of fencing: what a lock protects rejects the writes of late holders."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ class Fence:
         return self._statement(resource, TABLE, _with_placeholders(WRITE, paramstyle))
 
     def mysql(self, resource: str, paramstyle: str = "format") -> SqlFence:
-        """Return the same for MySQL 8.0.16 or newer, and MariaDB."""
+        """Return the statement for MySQL 8.0.16 or newer, and MariaDB."""
         return self._statement(resource, MYSQL_TABLE, _with_placeholders(MYSQL_WRITE, paramstyle))
 
     def _statement(self, resource: str, table: str, write: str) -> SqlFence:

@@ -1,4 +1,4 @@
-"""Acquiring a lock and asking the store, written once for threads and for tasks."""
+"""Acquiring a lock and querying the store, written once for threads and for tasks."""
 
 from __future__ import annotations
 
@@ -23,36 +23,39 @@ from ._threads import Flow
 
 Connect = Callable[[], Connection]
 
-FIRST_CONTACT_LIMIT = 10.0
-"""How many seconds a lock without a timeout waits for a store that has never answered.
+FIRST_CONTACT_TIMEOUT = 10.0
+"""How many seconds a lock without a timeout waits for a store that has never responded.
 
 Its URL is probably wrong, and an error is more useful than a process that hangs.
 """
 
-_NOTABLE_WAIT = 0.1
+_SLOW_WAIT_THRESHOLD = 0.1
 """After how many seconds a wait is logged."""
 
-LEAST_LEFT = 0.05
+MIN_TIME_LEFT = 0.05
 """A grant with fewer seconds left is checked before user code starts."""
 
-_LOOKUP_PAUSE = 0.01
-"""How many seconds pass between two looks at another caller's `inspect`."""
+_LOOKUP_POLL_INTERVAL = 0.01
+"""How many seconds pass between two polls of another caller's `inspect`."""
 
-_MOST_STALE = 10
+_MAX_STALE_GRANTS = 10
 """How many grants in a row may expire unused, as with a `max_hold` of 0."""
 
-_MOST_RESTARTS = 3
-"""How many connections in a row may fail before the agent has said a word."""
+_MAX_RESTARTS = 3
+"""How many connections in a row may fail before the agent has sent a message."""
 
 
 class Acquisition:
     """One wait for a lock. It survives stale grants and restarts of the agent (rules 3 and 10)."""
 
-    _stale = _restarts = 0
-    _pause = 0.05
+    _stale_grants = _restarts = 0
+    _retry_delay = 0.05
 
     def __init__(self, pool: Pool, connect: Connect, name: str, request: Message) -> None:
-        self._pool, self._connect, self._name, self._request = pool, connect, name, request
+        self._pool = pool
+        self._connect = connect
+        self._name = name
+        self._request = request
         self.hold: Hold | None = None
         self._began = now()
         self._until: float = self._began + request.get("wait_ms", inf) / 1000
@@ -69,6 +72,7 @@ class Acquisition:
             hold = yield from self._attempt(report)
             if hold is None or is_recent(hold, report.granted) or (yield from self._is_fresh(hold)):
                 return hold
+
             yield from report.flush()
             if now() >= self._until:
                 raise hold.error()
@@ -81,15 +85,18 @@ class Acquisition:
         except BaseException as error:
             report.fail(error)
             raise
+
         if hold is None:
             report.fail(None)
             yield from report.flush()
             return None
+
         try:
             report.grant(hold.grant_message)
             yield from report.flush()
         finally:
             hold.report = report
+
         if hold.reason:  # another thread has announced its loss meanwhile
             report.end(None, hold.reason)
         return hold
@@ -105,27 +112,32 @@ class Acquisition:
                 yield self._back_off(error)  # a shared agent is being restarted
                 self._shorten_wait()
                 continue
+
             hold = self.hold = self._new_hold(connection)
             call = hold.send(fields)
             hold.is_logged = log.isEnabledFor(INFO)
+            # The fast path: the agent and the store have responded before, and nothing is logged.
             if connection.version and self._pool.has_seen_store and not hold.is_logged:
                 yield call
             else:
                 yield from self._wait_in_stages(call)
-            if (answer := call.answer) is None:
+
+            if (response := call.response) is None:
                 yield from self._recover(hold, call)
-            elif "error" in answer:
-                raise protocol.error_of(answer)
-            elif not self._is_grant(answer):
+            elif "error" in response:
+                raise protocol.error_of(response)
+            elif not self._is_grant(response):
                 hold.forget()
                 return None
-            elif hold.left(now()) > LEAST_LEFT or (yield from self._is_fresh(hold)):
-                hold.grant_message, hold.is_granted = answer, True
+            elif hold.left(now()) > MIN_TIME_LEFT or (yield from self._is_fresh(hold)):
+                hold.grant_message = response
+                hold.is_granted = True
                 if hold.min_hold:
-                    hold.cools_until = now() + hold.min_hold
+                    hold.cooldown_end = now() + hold.min_hold
                 if hold.is_logged:
-                    self._log_grant(answer)
+                    self._log_grant(response)
                 return hold
+
             self._shorten_wait()
 
     def abandon(self) -> None:
@@ -138,60 +150,72 @@ class Acquisition:
 
     def _new_hold(self, connection: Connection) -> Hold:
         request = self._request
-        limit = request.get("wait_ms", inf) / 1000 + protocol.ANSWER_LIMIT
-        hold = Hold(self._name, self._pool, connection, limit)
+        timeout = request.get("wait_ms", inf) / 1000 + protocol.RESPONSE_TIMEOUT
+        hold = Hold(self._name, self._pool, connection, timeout)
         hold.terms = request
+
         if "min_hold_ms" in request:
             hold.min_hold = request["min_hold_ms"] / 1000
         if "ttl_ms" in request:
             hold.ttl = request["ttl_ms"] / 1000
         if "max_hold_ms" in request:
             hold.max_hold = request["max_hold_ms"] / 1000
+        # An event loop refreshes its holds itself, so only a synchronous one can fall silent.
         if "silence_ms" in request and not isinstance(connection, LoopConnection):
             hold.silence = request["silence_ms"] / 1000
+
         return hold
 
     def _wait_in_stages(self, call: Call) -> Flow[None]:
-        """Wait for the grant, with a look at the agent and the store on the way."""
-        until, call.until = call.until, call.sent + _NOTABLE_WAIT
+        """Wait for the grant, and check meanwhile that the agent and the store respond."""
+        until = call.until
+        call.until = call.sent + _SLOW_WAIT_THRESHOLD
         yield call
         if not call.is_done:
             log.info("waiting for the lock %r", self._name)
+
+        # An agent that does not even respond to `hello` is frozen. `_recover` handles that.
         if not call.is_done and not call.connection.version:
-            call.until = call.sent + protocol.ANSWER_LIMIT
+            call.until = call.sent + protocol.RESPONSE_TIMEOUT
             yield call
         if call.is_done or not call.connection.version:
             return
+
+        # Without a timeout, a wrong URL would look like a lock that is busy forever.
         if until == inf and not self._pool.has_seen_store:
-            call.until = self._began + FIRST_CONTACT_LIMIT
+            call.until = self._began + FIRST_CONTACT_TIMEOUT
             yield call
             yield from self._probe_store(call)
+
         call.until = until
         yield call
 
     def _probe_store(self, call: Call) -> Flow[None]:
-        """Raise `Unavailable` if the wait is for the store. The request keeps its place."""
+        """Raise `Unavailable` if the wait is for the store. The request stays queued."""
         if call.is_done or self._pool.has_seen_store:
             return
+
         name = names(self._request)[0]
         try:
-            yield from _look_up(self._pool, self._connect, name, protocol.ANSWER_LIMIT)
+            yield from _look_up(self._pool, self._connect, name, protocol.RESPONSE_TIMEOUT)
             self._pool.has_seen_store = True
         except LockError as error:
             if type(error) is Unavailable and not call.is_done:
                 raise
 
-    def _is_grant(self, answer: Message) -> bool:
+    def _is_grant(self, response: Message) -> bool:
         self._pool.has_seen_store = True
-        if "capacities" in answer:
-            protocol.log_capacities(answer)
-        protocol.log_warnings(answer)
-        return "token" in answer
+        if "capacities" in response:
+            protocol.log_capacities(response)
+        protocol.log_warnings(response)
+        return "token" in response
 
     def _recover(self, hold: Hold, call: Call) -> Flow[None]:
-        """Raise the error of a request without an answer, unless another attempt may succeed."""
-        connection, error = call.connection, call.error
+        """Raise the error of a request without a response, unless another attempt may succeed."""
+        connection = call.connection
+        error = call.error
         hold.abandon()
+
         if error is None:
             self._pool.give_up(connection)
             if connection.version or self._pool.agent.path or self._restarts:
@@ -199,34 +223,38 @@ class Acquisition:
             self._restarts += 1  # the agent is frozen, and another one will be started
         elif isinstance(error, NoAgent):
             self._restarts = 0 if connection.version else self._restarts + 1
-            if self._restarts >= _MOST_RESTARTS:
+            if self._restarts >= _MAX_RESTARTS:
                 call.result()
         elif isinstance(error, Unavailable):
-            # An agent of version 1 refuses `hello` while the store is down.
+            # An agent of version 1 rejects `hello` while the store is down.
             yield self._back_off(Unavailable(str(error)))
         else:
             call.result()
 
     def _back_off(self, error: LockError) -> float:
-        """Return how long to sleep before the next attempt, or raise if the time is over."""
+        """Return how long to sleep before the next attempt, or raise after the timeout."""
         until = self._until
         if until == inf and not self._pool.has_seen_store:
-            until = self._began + FIRST_CONTACT_LIMIT
+            until = self._began + FIRST_CONTACT_TIMEOUT
+
         left = until - now()
         if left <= 0:
             raise error
-        self._pause = min(self._pause * 2, 1.0)
-        return min(self._pause, left)
+
+        self._retry_delay = min(self._retry_delay * 2, 1.0)
+        return min(self._retry_delay, left)
 
     def _is_fresh(self, hold: Hold) -> Flow[bool]:
         """Check a grant that was read late. Release it if it is gone."""
         yield from hold.refresh()
         if hold.state is HELD:
             return True
+
         self.abandon()
-        self._stale += 1
-        if self._stale >= _MOST_STALE:
+        self._stale_grants += 1
+        if self._stale_grants >= _MAX_STALE_GRANTS:
             raise hold.error()
+
         log.info("the grant of the lock %r expired before it was used; waiting again", self._name)
         return False
 
@@ -238,13 +266,19 @@ class Acquisition:
     def _log_grant(self, grant: Message) -> None:
         waited = now() - self._began
         text = "acquired the lock %r after %.3f s, with token %s"
-        log.log(INFO if waited > _NOTABLE_WAIT else DEBUG, text, self._name, waited, grant["token"])
+        log.log(
+            INFO if waited > _SLOW_WAIT_THRESHOLD else DEBUG,
+            text,
+            self._name,
+            waited,
+            grant["token"],
+        )
 
 
 def is_recent(hold: Hold, since: float) -> bool:
     """Return whether a grant needs no check after the listeners that were called at `since`."""
     when = now()
-    return when - since < LEAST_LEFT < hold.left(when)
+    return when - since < MIN_TIME_LEFT < hold.left(when)
 
 
 def names(request: Message) -> list[str]:
@@ -252,50 +286,53 @@ def names(request: Message) -> list[str]:
     return request.get("names") or [request["name"]]
 
 
-def ask(
-    pool: Pool, connect: Connect, verb: str, message: Message, limit: float = 0.0
+def send_request(
+    pool: Pool, connect: Connect, verb: str, message: Message, timeout: float = 0.0
 ) -> Flow[Message]:
-    """Return the answer to a request that holds nothing."""
+    """Return the response to a request that holds nothing."""
     fields = encode(message)
     failures = 0
     while True:
         connection = connect()
-        call = Call(connection, limit or protocol.ANSWER_LIMIT)
+        call = Call(connection, timeout or protocol.RESPONSE_TIMEOUT)
         try:
             if connection.version and verb in ("revoke", "resize", "free"):
                 connection.read()  # these are not repeated, so find out first if the agent is gone
                 if connection.ended:
                     continue
             yield connection.send(call, verb, fields)
-            if not call.is_done and not limit:
+            if not call.is_done and not timeout:
                 pool.give_up(connection)
         finally:
             connection.calls.pop(call.id, None)
             pool.give_back(connection)
+
+        # Retry only a read, or a request to an agent that never completed the handshake.
         failures += 1
-        is_harmless = not connection.version or verb in ("list", "inspect")
-        if not (isinstance(call.error, NoAgent) and is_harmless and failures < _MOST_RESTARTS):
+        can_retry = not connection.version or verb in ("list", "inspect")
+        if not (isinstance(call.error, NoAgent) and can_retry and failures < _MAX_RESTARTS):
             return call.result()
 
 
-def inspect(pool: Pool, connect: Connect, name: str, limit: float = 0.0) -> Flow[LockInfo]:
+def inspect(pool: Pool, connect: Connect, name: str, timeout: float = 0.0) -> Flow[LockInfo]:
     """Return the holders and waiters of a lock."""
-    answer = yield from ask(pool, connect, "inspect", {"name": name}, limit)
-    return LockInfo.read(answer["lock"])
+    response = yield from send_request(pool, connect, "inspect", {"name": name}, timeout)
+    return LockInfo.read(response["lock"])
 
 
-def _look_up(pool: Pool, connect: Connect, name: str, limit: float) -> Flow[LockInfo]:
-    """Inspect a lock, or share the answer to a request that is in flight.
+def _look_up(pool: Pool, connect: Connect, name: str, timeout: float) -> Flow[LockInfo]:
+    """Inspect a lock, or share the response to a request that is in flight.
 
-    An answer lists the waiters, so one for each of a crowd would delay all other messages.
+    A response lists the waiters, so one for each of a crowd would delay all other messages.
     """
-    until = now() + limit
+    until = now() + timeout
     while (lookup := pool.lookups.get(name)) and now() < min(lookup.until, until):
-        yield _LOOKUP_PAUSE
+        yield _LOOKUP_POLL_INTERVAL
         if isinstance(lookup.result, LockError):
             raise copy(lookup.result)
         if lookup.result:
             return lookup.result
+
     lookup = pool.lookups[name] = Lookup(until)
     try:
         lock = lookup.result = yield from inspect(pool, connect, name, max(until - now(), 0.001))
@@ -312,7 +349,8 @@ def busy(pool: Pool, connect: Connect, name: str, request: Message) -> Flow[Busy
     """Return the error for a timeout, with the holders if the store names them quickly."""
     if "ticket" in request:
         error = Busy("another worker has resumed this ticket")
-        error.name, error.holders = name, ()
+        error.name = name
+        error.holders = ()
         return error
 
     holders: tuple[ClaimInfo, ...] = ()
@@ -322,10 +360,12 @@ def busy(pool: Pool, connect: Connect, name: str, request: Message) -> Flow[Busy
             if holders or now() >= until:
                 break
             holders = (yield from _look_up(pool, connect, each, 1.0)).holders
+
     who = ", ".join(holder.describe() for holder in holders[:3]) or "others"
     more = f" and {len(holders) - 3} more" if len(holders) > 3 else ""
     error = Busy(f"the lock {name!r} was held by {who}{more} until the end of the wait")
-    error.name, error.holders = name, holders
+    error.name = name
+    error.holders = holders
     return error
 
 
@@ -335,7 +375,8 @@ class Watch:
     _call: Call | None = None
 
     def __init__(self, connect: Connect, name: str) -> None:
-        self._connect, self._fields = connect, encode({"name": name})
+        self._connect = connect
+        self._fields = encode({"name": name})
         self._events: deque[Message] = deque()
 
     def next(self) -> Flow[LockInfo]:
@@ -343,21 +384,23 @@ class Watch:
         call = self._call
         if call is None:
             return LockInfo.read((yield from self._begin())["lock"])
+
         while not self._events:
             if call.error:
-                call.answer = None
+                call.response = None
                 call.result()
-            call.until, call.is_done = inf, False
+            call.until = inf
+            call.is_done = False
             yield call
         return LockInfo.read(self._events.popleft()["lock"])
 
     def _begin(self) -> Flow[Message]:
-        for _ in range(_MOST_RESTARTS):
+        for _ in range(_MAX_RESTARTS):
             connection = self._connect()
-            call = self._call = Call(connection, protocol.ANSWER_LIMIT)
+            call = self._call = Call(connection, protocol.RESPONSE_TIMEOUT)
             call.events = self._events
             yield connection.send(call, "watch", self._fields)
-            if call.answer or not isinstance(call.error, NoAgent):
+            if call.response or not isinstance(call.error, NoAgent):
                 break
         return call.result()
 

@@ -7,45 +7,52 @@ from math import ceil
 from . import _protocol as protocol
 from ._connection import Call
 from ._errors import InvalidRequest, LockError, Lost, Unsupported
-from ._flows import LEAST_LEFT, Acquisition, Connect, ask
+from ._flows import MIN_TIME_LEFT, Acquisition, Connect, send_request
 from ._hold import Hold
 from ._lease import HELD, LOST
 from ._options import Duration, seconds
 from ._protocol import Message, encode, log, now
 from ._threads import Flow
 
-_MIN_TTL, _MAX_TTL = 0.4, 86_400.0
+_MIN_TTL = 0.4
+_MAX_TTL = 86_400.0
 
-# How many seconds each request waits for its answer.
-_DETACH_LIMIT = 15.0
-_RESUME_LIMIT = 30.0
-_FREE_LIMIT = 5.0
+# How many seconds each request waits for its response.
+_DETACH_TIMEOUT = 15.0
+_RESUME_TIMEOUT = 30.0
+_FREE_TIMEOUT = 5.0
 
 
 def detach(hold: Hold, ttl: Duration) -> Flow[str]:
     """Leave a lock in the store, and return its ticket. Once this is sent, the hold is over."""
-    duration, connection = seconds("ttl", ttl), hold.connection
+    duration = seconds("ttl", ttl)
+    connection = hold.connection
     if not _MIN_TTL <= duration <= _MAX_TTL:
         raise InvalidRequest(f"ttl must be {_MIN_TTL} to {_MAX_TTL:.0f} seconds, got {ttl!r}")
-    hold.remaining()  # reads of a loss
+
+    hold.remaining()  # reads a loss notification, if one has arrived
     if not hold.is_live():
         raise hold.error()
     if not connection.greeting.get("detach"):
         raise Unsupported("detaching a lock needs an agent of 0.3.0 or later, and no fallback")
-    call = Call(connection, _DETACH_LIMIT)
+
+    call = Call(connection, _DETACH_TIMEOUT)
     try:
         with connection.mutex:
             _check_detachable(hold)
-            hold.ending, hold.is_detached = call, True
+            hold.ending = call
+            hold.is_detached = True
             hold.release()
             connection.send(
                 call, "detach", encode({"hold": hold.id, "ttl_ms": ceil(duration * 1e3)})
             )
         yield call
-        if call.answer and call.answer.get("error") == "lost":
-            hold.report_loss("store", call.answer["message"])
-        if hold.state is LOST and "ticket" not in (call.answer or {}):
+
+        if call.response and call.response.get("error") == "lost":
+            hold.report_loss("store", call.response["message"])
+        if hold.state is LOST and "ticket" not in (call.response or {}):
             raise hold.error()
+
         ticket: str = call.result()["ticket"]
         hold.end_detach()
         return ticket
@@ -54,7 +61,7 @@ def detach(hold: Hold, ttl: Duration) -> Flow[str]:
             # The caller gets no ticket, so the lock must not stay for `ttl`.
             connection.cancel(hold.id)
             connection.calls.pop(call.id, None)
-            call.answer = None  # listeners would report it as detached
+            call.response = None  # listeners would report it as detached
             hold.end_detach()
         raise
 
@@ -74,39 +81,42 @@ class Resumption(Acquisition):
         self._until = self._began + self._request.get("wait_ms", 0) / 1000
         while True:
             fields = encode(self._request)
-            limit = max(self._until - now(), 0.0) + _RESUME_LIMIT
-            hold = self.hold = Hold(self._name, self._pool, self._connect(), limit)
+            timeout = max(self._until - now(), 0.0) + _RESUME_TIMEOUT
+            hold = self.hold = Hold(self._name, self._pool, self._connect(), timeout)
             hold.is_resuming = True
             hold.finishes_job = "keep_on_failure" in self._request
 
             call = hold.send(fields, "resume")
             yield call
-            if call.answer is not None:
+            if call.response is not None:
                 break
 
             yield from self._recover(hold, call)
             if "wait_ms" in self._request:
                 self._shorten_wait()
 
-        answer = call.answer
-        if answer.get("busy"):
-            answer.pop("error", None)  # it is for clients of 0.3.0
-        if "error" in answer:
-            error = protocol.error_of(answer)
+        response = call.response
+        if response.get("busy"):
+            response.pop("error", None)  # it is for clients of 0.3.0
+        if "error" in response:
+            error = protocol.error_of(response)
             if isinstance(error, Lost):
                 error.reason = "store"
             raise error
-        if not self._is_grant(answer):
+        if not self._is_grant(response):
             hold.forget()
             return None
 
-        hold.terms = answer
-        hold.name = ", ".join(answer.get("names", [answer["name"]]))
-        hold.ttl, hold.min_hold = answer["ttl_ms"] / 1000, answer["min_hold_ms"] / 1000
-        hold.cools_until = now() + hold.min_hold
-        if hold.left(now()) <= LEAST_LEFT:
+        hold.terms = response
+        hold.name = ", ".join(response.get("names", [response["name"]]))
+        hold.ttl = response["ttl_ms"] / 1000
+        hold.min_hold = response["min_hold_ms"] / 1000
+        hold.cooldown_end = now() + hold.min_hold
+
+        if hold.left(now()) <= MIN_TIME_LEFT:
             yield from self._is_fresh(hold)
-        hold.grant_message, hold.is_granted = answer, True
+        hold.grant_message = response
+        hold.is_granted = True
         return hold
 
     def _is_fresh(self, hold: Hold) -> Flow[bool]:
@@ -121,12 +131,12 @@ def free(hold: Hold, connect: Connect) -> Flow[None]:
     request: Message = {
         "instance": hold.connection.greeting["instance"],
         "claims": grant.get("claims") or {hold.name: grant["claim"]},
-        "min_hold_ms": ceil(max(hold.cools_until - now(), 0.0) * 1000),
+        "min_hold_ms": ceil(max(hold.cooldown_end - now(), 0.0) * 1000),
     }
     if "worker" in grant:
         request["worker"] = grant["worker"]
 
     try:
-        yield from ask(hold.pool, connect, "free", request, _FREE_LIMIT)
+        yield from send_request(hold.pool, connect, "free", request, _FREE_TIMEOUT)
     except LockError as error:
         log.debug("the lock %r stays locked until its TTL expires: %s", hold.name, error)

@@ -16,7 +16,7 @@ from ._fence import Fence
 from ._hold import Hold
 from ._lease import LOST
 from ._options import Duration, OnLost, seconds
-from ._tasks import answered, run_async
+from ._tasks import response_future, run_async
 from ._threads import Flow, run
 
 Callback = TypeVar("Callback", bound=OnLost)
@@ -34,8 +34,8 @@ class BaseHeld:
         grant = hold.grant_message
         self.name = hold.name
         self.token = int(grant["token"])
-        """The fencing token: larger than that of every earlier grant. Store it with each write, and
-        refuse writes with a smaller one."""
+        """The fencing token: larger than that of every earlier grant. To protect a write, use
+        `fence()`, which also tells two holders with equal tokens apart."""
         self.tokens: dict[str, int] = {}
         """The token of each lock, if several are held at once."""
         if "tokens" in grant:
@@ -45,7 +45,7 @@ class BaseHeld:
 
     @property
     def left(self) -> float:
-        """For how many seconds the lock is held for sure; 0 after a release or a loss.
+        """For how many seconds the lock is guaranteed to be held; 0 after a release or a loss.
 
         The agent may have renewed it since the last check.
         """
@@ -54,7 +54,7 @@ class BaseHeld:
     def fence(self) -> Fence:
         """Return the token and the claim in one value; of several locks, those of the first name.
 
-        What you write to compares it in one call, and refuses a holder whose successor has written.
+        What you write to compares it in one call, and rejects a holder whose successor has written.
         A reader, or a holder of only some permits, cannot fence, and gets a warning in the log.
         """
         if not self._hold.is_exclusive():
@@ -79,7 +79,7 @@ class BaseHeld:
         return self._hold.check(_min_left_seconds(min_left))
 
     def _downgrade(self) -> Flow[None]:
-        self._hold.is_downgraded = True  # also if the answer does not arrive
+        self._hold.is_downgraded = True  # also if the response does not arrive
         return self._hold.change("downgrade", {})
 
     def _set_min_hold(self, min_hold: Duration) -> Flow[None]:
@@ -87,7 +87,7 @@ class BaseHeld:
             raise protocol.too_old("it cannot change min_hold")
         milliseconds = round(seconds("min_hold", min_hold) * 1000)
         self._hold.min_hold = milliseconds / 1000
-        self._hold.cools_until = protocol.now() + self._hold.min_hold
+        self._hold.cooldown_end = protocol.now() + self._hold.min_hold
         return self._hold.change("check", {"min_hold_ms": milliseconds})
 
     def __repr__(self) -> str:
@@ -115,7 +115,7 @@ class Held(BaseHeld):
     def downgrade(self) -> None:
         """Keep one permit: a writer goes on as a reader, and no other writer comes in between.
 
-        Raise `Unavailable` if the store does not answer. It may have done it; call this again.
+        Raise `Unavailable` if the store does not respond. It may have done it; call this again.
         """
         run(self._downgrade())
 
@@ -167,7 +167,7 @@ class AsyncHeld(BaseHeld):
     async def downgrade(self) -> None:
         """Keep one permit: a writer goes on as a reader, and no other writer comes in between.
 
-        Raise `Unavailable` if the store does not answer. It may have done it; call this again.
+        Raise `Unavailable` if the store does not respond. It may have done it; call this again.
         """
         await self._run(self._downgrade())
 
@@ -233,15 +233,18 @@ def _warn_once(message: str) -> None:
 
 
 def release(hold: Hold) -> None:
-    """Release a hold, and wait for the answer. An interrupt releases it too."""
+    """Release a hold, and wait for the response. An interrupt releases it too."""
     try:
         call = hold.begin_release()
         if call:
             call.connection.wait(call)
+
+        # Decide this first, since `end_release` closes the hold.
         is_orphaned = hold.state is LOST and hold.is_orphaned()
         hold.end_release(call)
         if is_orphaned:
             run(handover.free(hold, hold.pool.for_thread))
+
         if hold.report:
             run(hold.report.flush())
     except BaseException:
@@ -250,14 +253,17 @@ def release(hold: Hold) -> None:
 
 
 async def release_async(hold: Hold, call: Call | None) -> None:
-    """Await the answer to `begin_release`. A cancellation releases the hold too."""
+    """Await the response to `begin_release`. A cancellation releases the hold too."""
     try:
         if call:
-            await answered(call)
+            await response_future(call)
+
+        # Decide this first, since `end_release` closes the hold.
         is_orphaned = hold.state is LOST and hold.is_orphaned()
         hold.end_release(call)
         if is_orphaned:
             await run_async(handover.free(hold, hold.pool.for_task))
+
         if hold.report:
             await run_async(hold.report.flush())
     except BaseException:

@@ -1,4 +1,4 @@
-"""One hold: its lease, joined to a connection and to those who want to hear of its loss."""
+"""One hold: its lease, joined to a connection and to the listeners for its loss."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Hold(Lease):
     """The `acquire`, or the response to the `resume`. Both have the kind of the lock."""
     ttl = 30.0
     min_hold = 0.0
-    cools_until = 0.0
+    cooldown_end = 0.0
     is_downgraded = is_detached = False
     is_resuming = False
     """Whether it is a `resume` whose block has not begun, so that its ticket must stay valid."""
@@ -55,14 +55,17 @@ class Hold(Lease):
     logs_loss = can_free = True
     _options: tuple[OnLost, ...] = ()
 
-    def __init__(self, name: str, pool: Pool, connection: Connection, limit: float) -> None:
+    def __init__(self, name: str, pool: Pool, connection: Connection, timeout: float) -> None:
         Lease.__init__(self)
         self.loop: asyncio.AbstractEventLoop | None = None
         """The loop of an `async with`, without which a loss cannot cancel its body."""
         self.is_closed = self.is_logged = False
         """Whether the user is done with it, and whether its grant was logged."""
-        self.name, self.pool, self.connection = name, pool, connection
-        self.request = Call(connection, limit, self)
+
+        self.name = name
+        self.pool = pool
+        self.connection = connection
+        self.request = Call(connection, timeout, self)
         self.id = self.request.id
         self.sections: set[object] = set()
         """The blocks that are open: more than one if it is re-entrant."""
@@ -75,7 +78,7 @@ class Hold(Lease):
         return self.connection.send(self.request, verb, fields, can_wait=True)
 
     def remaining(self) -> float:
-        """Return for how many seconds the lock is held for sure."""
+        """Return for how many seconds the lock is guaranteed to be held."""
         if not self.connection.is_ours() or not self.is_live():
             return 0.0
         self.connection.catch_up()
@@ -100,34 +103,41 @@ class Hold(Lease):
     def error(self) -> Lost:
         """Return the error that says why the lock is not held."""
         if self.state is LOST:
-            reason, text = self.reason, f"was lost: {self.why}; another process may have it"
+            reason = self.reason
+            text = f"was lost: {self.why}; another process may have it"
         elif not self.connection.is_ours():
-            reason, text = "forked", "belongs to the parent of this process"
+            reason = "forked"
+            text = "belongs to the parent of this process"
         elif self.state is HELD and not self.is_release_due:
-            reason, text = "min_left", f"is held for {self.left(now()):.3f} s only"
+            reason = "min_left"
+            text = f"is held for {self.left(now()):.3f} s only"
         else:
-            reason, text = "released", "was detached" if self.is_detached else "was released"
+            reason = "released"
+            text = "was detached" if self.is_detached else "was released"
+
         error = Lost(f"the lock {self.name!r} {text}")
-        error.name, error.reason = self.name, reason
+        error.name = self.name
+        error.reason = reason
         return error
 
     def refresh(self) -> Flow[None]:
         """Ask the agent for the deadline. Afterwards the hold has time left, or is over."""
         connection = self.connection
         while self.is_live():
-            if self._is_unanswered:
+            if self._is_check_pending:
                 connection.read()
-            call = self._ask("check", self.patience(now()))
+            call = self._send_request("check", self.check_timeout(now()))
             yield call
-            if call.answer is None or "error" in call.answer:
+
+            if call.response is None or "error" in call.response:
                 self._step(partial(self._miss, call))
             if self.left(now()):
                 return
-            # Otherwise, if it is live, this process was paused before it read the answer.
+            # Otherwise, if it is live, this process was paused before it read the response.
 
     def _miss(self, call: Call, when: float) -> None:
-        # Another thread may have read the answer just now, and then no other answer would follow.
-        if call.answer is None or "error" in call.answer:
+        # Another thread may have read the response just now, and then no other would follow.
+        if call.response is None or "error" in call.response:
             self.miss(when)
 
     def check(self, min_left: float) -> Flow[None]:
@@ -137,17 +147,17 @@ class Hold(Lease):
             raise self.error()
 
     def change(self, verb: str, fields: Message) -> Flow[None]:
-        """Change the hold. Unlike a check, this fails without the agent's answer."""
+        """Change the hold. Unlike a check, this fails without the agent's response."""
         if self.is_live():
-            call = self._ask(verb, protocol.ANSWER_LIMIT, protocol.encode(fields))
+            call = self._send_request(verb, protocol.RESPONSE_TIMEOUT, protocol.encode(fields))
             yield call
             if self.state is HELD:
                 call.result()
         if not self.remaining():
             yield from self.check(0.0)
 
-    def _ask(self, verb: str, limit: float, fields: str = "") -> Call:
-        call = Call(self.connection, limit, self)
+    def _send_request(self, verb: str, timeout: float, fields: str = "") -> Call:
+        call = Call(self.connection, timeout, self)
         return self.connection.send(call, verb, f',"hold":{self.id}{fields}')
 
     def report_loss(self, reason: str, why: str) -> None:
@@ -166,44 +176,51 @@ class Hold(Lease):
         # A forked child leaves its parent's lock alone. After a loss, the agent may be frozen.
         if not self.is_live():
             return None
+
         with connection.mutex:
             if self.state is not HELD:
                 return None
             if self.threads:
+                # A thread of `to_thread` still works under the lock, and releases it at its end.
                 self.is_release_due = True
                 return None
             self.release()
+
             # During an outage, the agent retries a cooldown until it is over or the lease expires.
-            limit = protocol.ANSWER_LIMIT + min(self.min_hold, self.ttl)
-            call = self.ending = Call(connection, limit)
+            timeout = protocol.RESPONSE_TIMEOUT + min(self.min_hold, self.ttl)
+            call = self.ending = Call(connection, timeout)
             done = ',"done":true' if self.finishes_job else ""
             return connection.send(call, "release", f',"hold":{self.id}{done}', can_wait=True)
 
     def end_release(self, call: Call | None) -> None:
-        """Take the result of the release. Without an answer, the last known deadline decides."""
+        """Apply the result of the release. Without a response, the last known deadline decides."""
         if call is None:
             if self.state is LOST:
                 self.abandon()
             return
-        if call.answer is None:
+
+        # `for_ms` is the time that the hold had left at its release: 0 means that it was lost.
+        if call.response is None:
             self._step(partial(self.settle, call.sent < self.deadline))
             self.connection.cancel(self.id)
             self.pool.give_up(self.connection)
-        elif call.answer.get("for_ms"):
+        elif call.response.get("for_ms"):
             self.settle(True, 0.0)
-        elif "for_ms" in call.answer and now() < self.deadline:
+        elif "for_ms" in call.response and now() < self.deadline:
             self.report_loss("store", "the store no longer had it at its release")
         else:
             self._step(partial(self.settle, False))
+
         self.forget()
-        if call.answer:
-            protocol.log_warnings(call.answer)
+        if call.response:
+            protocol.log_warnings(call.response)
 
     def abandon(self) -> None:
         """End the wait or the hold without waiting, whatever an interrupt has left undone."""
         connection = self.connection
         if self.is_closed or not connection.is_ours():
             return
+
         with connection.mutex:
             if self.is_detached:
                 return  # a release would free a lock whose ticket `detach` may yet return
@@ -213,7 +230,8 @@ class Hold(Lease):
                 return
             self.release()
             self.settle(True, 0.0)
-        if self.state is LOST and self._is_unanswered and connection.is_private:
+
+        if self.state is LOST and self._is_check_pending and connection.is_private:
             connection.close()  # its agent may be frozen
         else:
             connection.cancel(self.id, keep_detached=self.is_resuming and self.state is not LOST)
@@ -261,6 +279,7 @@ class Hold(Lease):
         self.connection.leases.pop(self.id, None)
         _holds.discard(self)
         self.request.lease = None
+
         if not self.is_closed:
             self.is_closed = True
             if self.state is not LOST:
@@ -268,6 +287,7 @@ class Hold(Lease):
             self.pool.give_back(self.connection)
             if self.is_logged and self.state is not LOST:
                 log.debug("released the lock %r", self.name)
+
         if self.report:
             self.report.end(self.ending, self.reason)
 
@@ -289,6 +309,7 @@ class Hold(Lease):
             self._options += (callback,)
         if not callable(callback):
             raise TypeError(f"on_lost must be callable, got {callback!r}")
+
         self.listen(partial(self._start_callback, callback))
         self.watch()
 
@@ -299,15 +320,18 @@ class Hold(Lease):
             self.announce()
 
     def announce(self) -> None:
-        """Log the loss, and tell the listeners."""
+        """Log the loss, and notify the listeners."""
         if not self.is_granted or not self.connection.is_ours():
             return
+
+        # Take the listeners under the mutex, so that each runs once even if two threads get here.
         with self.connection.mutex:
             listeners, self.listeners = self.listeners, []
-            is_news, self.logs_loss = self.logs_loss, False
+            should_log, self.logs_loss = self.logs_loss, False
+
         for listener in listeners:
             listener()
-        if is_news:
+        if should_log:
             log.warning("lost the lock %r (%s): %s", self.name, self.reason, self.why)
         if self.report:
             self.report.end(self.ending, self.reason)
@@ -319,6 +343,7 @@ class Hold(Lease):
             with suppress(RuntimeError):  # the loop has just been closed
                 connection.loop.call_soon_threadsafe(self._call_back, callback, _start_task)
                 return
+
         work = partial(self._call_back, callback, asyncio.run)
         threading.Thread(target=work, name="leasehold-on-lost", daemon=True).start()
 

@@ -1,7 +1,7 @@
 """The state machine of one hold. It does no I/O and reads no clock.
 
-    WAITING ─ grant ─▶ HELD ─ release ─▶ RELEASING ─ answer ─▶ RELEASED
-       └────────────────┴────── lose ───────┴─────────────────▶ LOST
+    WAITING ─ grant ─▶ HELD ─ release ─▶ RELEASING ─ response ─▶ RELEASED
+       └────────────────┴────── lose ───────┴───────────────────▶ LOST
 
 RELEASED and LOST are final. The rules that comments cite are those of `docs/internals/protocol.md`.
 """
@@ -10,18 +10,22 @@ from __future__ import annotations
 
 from math import inf
 
-WAITING, HELD, RELEASING, RELEASED, LOST = "waiting", "held", "releasing", "released", "lost"
+WAITING = "waiting"
+HELD = "held"
+RELEASING = "releasing"
+RELEASED = "released"
+LOST = "lost"
 
-CHECK_LIMIT = 0.2
+CHECK_TIMEOUT = 0.2
 """How many seconds a check waits before the last known deadline decides."""
 
-LATE_CHECK_LIMIT = 2.0
-"""The same for a hold that is not refreshed, once that deadline has passed.
+LATE_CHECK_TIMEOUT = 2.0
+"""The check timeout of a hold that is not refreshed, once that deadline has passed.
 
 Its caller does no work meanwhile, and only the agent knows whether the lock was renewed.
 """
 
-_SHORTEST_PAUSE = 0.01
+_MIN_REFRESH_INTERVAL = 0.01
 """The shortest time between two refreshes, in seconds."""
 
 
@@ -38,34 +42,39 @@ class Lease:
         """Whether the client reports a loss by itself, and thus calls `tick`."""
         self.due = inf
         """When a watched hold is refreshed or expires."""
+
         self.max_hold = inf
         self.silence: float | None = None
         """The `silence` of a synchronous hold, which only the user's own checks may interrupt."""
-        self._is_unanswered = False
+        self._is_check_pending = False
 
     def left(self, now: float) -> float:
-        """Return for how many seconds the lock is held for sure."""
+        """Return for how many seconds the lock is guaranteed to be held."""
         return self.deadline - now if self.state is HELD and now < self.deadline else 0.0
 
     def grant(self, sent: float, duration: float, now: float) -> None:
-        """Take the answer to the `acquire`. A deadline counts from the request (rule 1)."""
+        """Apply the response to the `acquire`. A deadline counts from the request (rule 1)."""
         if self.state is WAITING:
-            self.deadline, self._confirmed, self._began = sent + duration, sent, now
+            self.deadline = sent + duration
+            self._confirmed = sent
+            self._began = now
             self.state = HELD
 
     def confirm(self, sent: float, duration: float, now: float) -> None:
-        """Take the answer to a `check`. No answer revives a hold (rule 5)."""
+        """Apply the response to a `check`. No response revives a hold (rule 5)."""
         if self.state is not HELD:
             return
         if duration <= 0:
             self.expire(now)
         elif sent >= self._confirmed:
-            self.deadline, self._confirmed, self._is_unanswered = sent + duration, sent, False
+            self.deadline = sent + duration
+            self._confirmed = sent
+            self._is_check_pending = False
             self._plan(sent)
 
     def start_watching(self) -> None:
         """Have `tick` called from now on."""
-        if not self.is_watched and not self._is_unanswered:
+        if not self.is_watched and not self._is_check_pending:
             self._plan(max(self._began, self._confirmed))
         self.is_watched = True
 
@@ -74,11 +83,12 @@ class Lease:
         if self.silence is not None:
             self.due = max(self.deadline, start + self.silence)
         else:
-            self.due = start + max((self.deadline - start) / 3, _SHORTEST_PAUSE)
+            self.due = start + max((self.deadline - start) / 3, _MIN_REFRESH_INTERVAL)
 
-    def limit(self, max_hold: float, now: float) -> None:
-        """Count `max_hold` anew."""
-        self.max_hold, self._began = max_hold, now
+    def reset_max_hold(self, max_hold: float, now: float) -> None:
+        """Replace `max_hold`, counted from now."""
+        self.max_hold = max_hold
+        self._began = now
 
     def ends(self) -> float:
         """Return when `max_hold` is over, or a little later."""
@@ -88,44 +98,48 @@ class Lease:
         """Let time pass for a watched hold. Return whether to send a `check` now."""
         if self.state is not HELD:
             return False
-        if self._is_unanswered or self.silence is not None or self.due >= self.deadline:
+
+        # In these cases no check is due before the hold expires.
+        if self._is_check_pending or self.silence is not None or self.due >= self.deadline:
             if now >= self.next_tick():
                 self.expire(now)
             return False
+
         # A little early is fine, and lets one timer serve many holds.
         if now < self.due - (self.deadline - self.due) / 8:
             return False
+
         # Past the deadline, a pause has kept the client from asking: it asks once (rule 4).
-        self.due = self.deadline if now < self.deadline else now + CHECK_LIMIT
-        self._is_unanswered = True
+        self.due = self.deadline if now < self.deadline else now + CHECK_TIMEOUT
+        self._is_check_pending = True
         return True
 
     def next_tick(self) -> float:
         """Return when `tick` has something to do."""
         if self.state is not HELD or not self.is_watched:
             return inf
-        is_exact = self._is_unanswered or self.silence is not None
+        is_exact = self._is_check_pending or self.silence is not None
         return self.due if is_exact else min(self.due, self.deadline)
 
-    def patience(self, now: float) -> float:
-        """Return how many seconds the user's own `check` waits for its answer."""
+    def check_timeout(self, now: float) -> float:
+        """Return how many seconds the user's own `check` waits for its response."""
         left = self.left(now)
         if self.is_watched and self.silence is None:
-            return min(CHECK_LIMIT, left or CHECK_LIMIT)
-        if self._is_unanswered:
-            return min(CHECK_LIMIT, left)
-        return CHECK_LIMIT if left else LATE_CHECK_LIMIT
+            return min(CHECK_TIMEOUT, left or CHECK_TIMEOUT)
+        if self._is_check_pending:
+            return min(CHECK_TIMEOUT, left)
+        return CHECK_TIMEOUT if left else LATE_CHECK_TIMEOUT
 
     def miss(self, now: float) -> None:
-        """Note that the user's `check` got no answer in time: the last known deadline decides."""
-        if not self._is_unanswered and self.silence is None:
+        """Note that the user's `check` got no response in time: the last known deadline decides."""
+        if not self._is_check_pending and self.silence is None:
             self.due = self.deadline
-        self._is_unanswered = True
+        self._is_check_pending = True
         if now >= self.deadline:
             self.expire(now)
 
     def release(self) -> None:
-        """Stop holding. The agent's answer may still show that the lock was lost before."""
+        """Stop holding. The agent's response may still show that the lock was lost before."""
         if self.state is HELD:
             self.state = RELEASING
         elif self.state is WAITING:
@@ -140,11 +154,12 @@ class Lease:
 
     def expire(self, now: float) -> None:
         """Lose the hold without a message from the agent that says why."""
-        if now >= self.ends() - 5 * _SHORTEST_PAUSE:
+        # `ends` can be slightly later than the agent's own limit, so allow a margin.
+        if now >= self.ends() - 5 * _MIN_REFRESH_INTERVAL:
             self.lose("max_hold", "its max_hold is over")
         elif self.silence is not None and now >= self._confirmed + self.silence:
             self.lose("silence", "it was not checked in time")
-        elif self._is_unanswered:
+        elif self._is_check_pending:
             self.lose("expired", "the agent did not confirm it before its deadline")
         else:
             self.lose("expired", "its lease has expired")
@@ -152,11 +167,12 @@ class Lease:
     def lose(self, reason: str, why: str) -> None:
         """Lose the hold, unless it is over already."""
         if self.state is not LOST and self.state is not RELEASED:
-            self.reason, self.why = reason, why
+            self.reason = reason
+            self.why = why
             self.state = LOST
 
     def announce(self) -> None:
-        """Tell the user of the loss. A subclass does that, once."""
+        """Notify the user of the loss. A subclass does that, once."""
 
     def abandon(self) -> None:
-        """Give the request up. A subclass tells the agent."""
+        """Give the request up. A subclass notifies the agent."""

@@ -119,13 +119,15 @@ class Report:
         self._attempt.wait_time = now() - self._began
         self._dispatch(partial(self._emit, "on_failed"))
 
-    def grant(self, answer: Message) -> None:
+    def grant(self, response: Message) -> None:
         """Report the grant."""
-        attempt, self.granted = self._attempt, now()
-        attempt.outcome, attempt.wait_time = "granted", self.granted - self._began
-        attempt.token = int(answer["token"])
+        attempt = self._attempt
+        self.granted = now()
+        attempt.outcome = "granted"
+        attempt.wait_time = self.granted - self._began
+        attempt.token = int(response["token"])
         if not attempt.names:
-            self._describe(answer)
+            self._describe(response)
         self._dispatch(partial(self._emit, "on_acquired"))
 
     def enter(self) -> Callable[[], None]:
@@ -158,16 +160,20 @@ class Report:
             event()
 
     def _end(self, ending: Call | None, loss: str, when: float) -> None:
-        attempt, answer = self._attempt, (ending and ending.answer) or {}
+        attempt = self._attempt
+        response = (ending and ending.response) or {}
         attempt.hold_time = (ending.sent if ending else when) - self.granted
-        if "ticket" in answer:
+
+        if "ticket" in response:
             attempt.outcome = "detached"
         elif loss:
-            attempt.outcome, attempt.reason = "lost", loss
+            attempt.outcome = "lost"
+            attempt.reason = loss
         else:
             attempt.outcome = "released"
-            if ending and answer.get("for_ms") and not answer.get("warnings"):
+            if ending and response.get("for_ms") and not response.get("warnings"):
                 attempt.release_time = when - ending.sent
+
         self._emit("on_ended")
 
     def _dispatch(self, event: Callable[[], None]) -> None:

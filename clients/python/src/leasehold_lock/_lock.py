@@ -53,7 +53,9 @@ class BaseLock:
 
     def __init__(self, scope: Scope, name: str, kind: Message, terms: Terms) -> None:
         self.name = name
-        self._scope, self._kind, self._terms = scope, kind, terms
+        self._scope = scope
+        self._kind = kind
+        self._terms = terms
         self._request = {**kind, **fields(terms)} if terms else kind
         self._sections: dict[Section, None] = {}
 
@@ -61,9 +63,11 @@ class BaseLock:
         try:
             section.open(self._sections, thread_owner())
             pool = self._scope.pool
+            # `on_lost` needs a background thread, and the shared connection already has one.
             connect = pool.shared if self._terms.get("on_lost") else pool.for_thread
             if not run(self._acquire(section, request, connect, Held)) and raises_busy:
                 raise run(flows.busy(pool, connect, self.name, request))
+
             self._sections[section] = None
             if section.hold:
                 section.hold.is_resuming = False
@@ -86,6 +90,7 @@ class BaseLock:
                     section.cancel_on_loss(hold, owner if is_task else asyncio.current_task())
             elif is_block and self._raises_busy:
                 raise await run_async(flows.busy(pool, pool.for_task, self.name, request))
+
             self._sections[section] = None
             if section.hold:
                 section.hold.is_resuming = False
@@ -100,6 +105,7 @@ class BaseLock:
         """Give the section its hold. Return whether the lock was granted in time."""
         terms = self._terms
         is_reentrant = terms and terms.get("reentrant")
+
         if is_reentrant and (outer := self._outer(section.owner(), handle)):
             hold = section.hold = outer._hold
             hold.sections.add(section)
@@ -112,6 +118,7 @@ class BaseLock:
                 if hold and hold.report and section.is_paired:
                     entered = now()
                     section.on_close = hold.report.enter()
+                    # A slow listener may have used up the lease.
                     if not flows.is_recent(hold, entered):
                         yield from hold.check(0.0)
             except BaseException:
@@ -119,10 +126,12 @@ class BaseLock:
                 raise
             if hold is None:
                 return False
+
             hold.sections.add(section)
             section.held = handle(hold)
             if is_reentrant:
                 self._remember(section.owner(), section.held)
+
         if terms and (callback := terms.get("on_lost")):
             hold.on_lost(callback, is_option=True)
         return True
@@ -156,6 +165,8 @@ class BaseLock:
         except BaseException:
             section.abort()
             raise
+
+        # A loss never masks the body's own exception (rule 11).
         if error is None and section.hold and section.hold.state is LOST:
             _raise_loss(section.hold)
 
@@ -168,6 +179,7 @@ class BaseLock:
                 hold.finishes_job &= error is None
             if hold and isinstance(error, GeneratorExit):
                 hold.abandon()  # a coroutine that is being closed cannot wait
+
             leaving = _leave(section, hold, hold.begin_release() if hold else None, error)
             section.disarm()
             return leaving
@@ -175,12 +187,12 @@ class BaseLock:
             section.abort()
             raise
 
-    def _section_for(self, stranger: Section) -> Section:
+    def _section_for(self, unmatched: Section) -> Section:
         """Choose the section for an `__exit__` that was called by hand, or after `release()`."""
-        stranger.disarm()
+        unmatched.disarm()
         sections = list(self._sections)
         loose = [each for each in sections if not each.is_paired]
-        if stranger.is_paired:
+        if unmatched.is_paired:
             return _choose(_own(loose)) or Section()
         return _choose(_own(loose) or loose or _own(sections)) or Section()
 
@@ -226,6 +238,7 @@ class BaseLock:
             nonlocal has_warned
             with self as held:
                 result = work(*args, **kwargs) if held else self._skip(work)
+
             # Another decorator may hide that the function is asynchronous. This is no error, since
             # a function may also do its work, and return a generator of the results.
             if not has_warned and isinstance(result, Coroutine | Generator | AsyncGenerator):
@@ -318,13 +331,14 @@ class Lock(BaseLock):
         return acquire()
 
     def _with_timeout(
-        self, blocking: bool, timeout: Duration | None, of_redis_py: Duration | None
+        self, blocking: bool, timeout: Duration | None, blocking_timeout: Duration | None
     ) -> Message:
-        if timeout is None and of_redis_py is not None:
-            is_past = isinstance(of_redis_py, int | float) and of_redis_py < 0
-            timeout = 0 if is_past else of_redis_py
+        if timeout is None and blocking_timeout is not None:
+            is_past = isinstance(blocking_timeout, int | float) and blocking_timeout < 0
+            timeout = 0 if is_past else blocking_timeout
         if blocking and timeout is None:
             return self._request
+
         request = {key: value for key, value in self._request.items() if key != "wait_ms"}
         return request | fields({"timeout": (inf if timeout == -1 else timeout) if blocking else 0})
 
@@ -442,6 +456,7 @@ async def _leave(section: Section, hold: Hold | None, call: Any, error: object) 
     is_our_cancellation = section.uncancel() and isinstance(error, asyncio.CancelledError)
     if hold:
         await release_async(hold, call)
+
     if section.hold and section.hold.state is LOST:
         if is_our_cancellation:
             raise section.hold.error() from cast(BaseException, error)

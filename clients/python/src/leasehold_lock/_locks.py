@@ -101,18 +101,18 @@ class Locks:
 
     def list(self) -> list[LockInfo]:
         """Return every lock that is held or waited for; on Redis, up to a second late."""
-        return [LockInfo.read(lock) for lock in self._ask("list", {})["locks"]]
+        return [LockInfo.read(lock) for lock in self._send_request("list", {})["locks"]]
 
     def inspect(self, name: str) -> LockInfo:
         """Return the holders and waiters of a lock."""
-        return LockInfo.read(self._ask("inspect", {"name": name})["lock"])
+        return LockInfo.read(self._send_request("inspect", {"name": name})["lock"])
 
     def revoke(self, name: str) -> int:
         """Revoke a lock. Return the number of its holders.
 
         They are notified, and others wait until they release or their lease expires.
         """
-        revoked: int = self._ask("revoke", {"name": name})["revoked"]
+        revoked: int = self._send_request("revoke", {"name": name})["revoked"]
         return revoked
 
     def resize(self, name: str, capacity: int) -> int | None:
@@ -121,7 +121,9 @@ class Locks:
         `None`, and no change, if no process uses it: then the next holder brings its own number.
         Holders keep their permits.
         """
-        before: int | None = self._ask("resize", {"name": name, "permits": capacity})["before"]
+        before: int | None = self._send_request("resize", {"name": name, "permits": capacity})[
+            "before"
+        ]
         return before
 
     def close(self) -> None:
@@ -137,8 +139,8 @@ class Locks:
     def __reduce__(self) -> tuple[Any, ...]:
         return _again, (self._pool.agent.path, self._pool.hello, self._pool.credentials)
 
-    def _ask(self, verb: str, message: Message) -> Message:
-        return run(flows.ask(self._pool, self._pool.for_thread, verb, message))
+    def _send_request(self, verb: str, message: Message) -> Message:
+        return run(flows.send_request(self._pool, self._pool.for_thread, verb, message))
 
 
 def connect(
@@ -164,9 +166,11 @@ def connect(
     url = url or os.environ.get("LEASEHOLD_URL") or url
     if url == "":
         warn_of_default_store(is_url_empty=True)
+
     fallback = fallback or os.environ.get("LEASEHOLD_FALLBACK")
-    hello: Message = {"url": url and _whole(url), "label": label}
+    hello: Message = {"url": url and _absolute_url(url), "label": label}
     hello |= {"no_fallback": True} if fallback == "none" else {"fallback": fallback}
+
     agent = agent or os.environ.get("LEASEHOLD_AGENT")
     return _again(
         agent and os.path.abspath(agent),
@@ -181,8 +185,8 @@ def _again(
     return Locks(Agent(path) if path else own_agent, hello, credentials)
 
 
-def _whole(url: str) -> str:
-    """Make the path of a URL whole: the agent may run in another directory."""
+def _absolute_url(url: str) -> str:
+    """Make the path of a URL absolute: the agent may run in another directory."""
     scheme, _, path = url.strip().partition(":")
     if scheme.lower() != "sqlite" or not path or path[0] in "?:":
         return url

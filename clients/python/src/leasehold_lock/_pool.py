@@ -21,7 +21,7 @@ from ._protocol import NEWEST_VERSION, Message, log
 from ._tasks import LoopConnection
 from ._threads import ThreadConnection
 
-MOST_PRIVATE = 16
+MAX_PRIVATE_CONNECTIONS = 16
 """How many synchronous holds and waits get a connection of their own. Further ones share one."""
 
 
@@ -39,9 +39,11 @@ class Pool:
     def __init__(
         self, agent: Agent, hello: Message, credentials: CredentialProvider | None = None
     ) -> None:
-        self.agent, self.hello, self.credentials = agent, hello, credentials
+        self.agent = agent
+        self.hello = hello
+        self.credentials = credentials
         self.has_seen_store = False
-        """Whether the store has ever answered."""
+        """Whether the store has ever responded."""
         self.is_dropped = False
         self._reset()
         _pools.add(self)
@@ -66,6 +68,7 @@ class Pool:
         """Return a connection for a blocking request. Pass it to `give_back` afterwards."""
         if _pid != os.getpid():
             _after_fork()
+
         while self._idle:
             try:
                 connection = self._idle.popitem()[0]
@@ -73,22 +76,26 @@ class Pool:
                 break  # another thread was faster
             if not connection.ended:
                 return connection
+
         with self._mutex:
-            if sum(not each.ended for each in self._private) < MOST_PRIVATE:
+            if sum(not each.ended for each in self._private) < MAX_PRIVATE_CONNECTIONS:
                 connection = self.open()
                 connection.is_private = True
                 self._private.add(connection)
                 return connection
+
         return self.shared()
 
     def shared(self) -> ThreadConnection:
         """Return the connection that a background thread reads."""
         if _pid != os.getpid():
             _after_fork()
+
         with self._mutex:
             if self._shared is None or self._shared.ended:
                 self._shared = self.open()
             connection = self._shared
+
         # Python 3.12 starts no thread in `atexit`. Then the waiting threads read for themselves.
         with suppress(RuntimeError):
             connection.start_reader()
@@ -98,12 +105,14 @@ class Pool:
         """Return the connection of the running event loop."""
         if _pid != os.getpid():
             _after_fork()
+
         try:
             loop = asyncio.get_running_loop()
         except RuntimeError:
             raise Unsupported(
                 "asynchronous locks need a running asyncio event loop; trio is not supported"
             ) from None
+
         connection = self.loops.get(loop)
         if connection is None or connection.ended:
             connection = LoopConnection(self.agent, self._greeting(), _on_hello)
@@ -111,10 +120,12 @@ class Pool:
             self.loops[loop] = connection
             if self._supplier:
                 self._supplier.serve(connection)
+
             # Afterwards, since the agent exits with its last connection.
             for old, unused in list(self.loops.items()):
                 if old.is_closed():
                     self.loops.pop(old, unused).retire()
+
         connection.adopt()
         return connection
 
@@ -136,8 +147,10 @@ class Pool:
         path = Path(sys.argv[0] if sys.argv else "")
         name = path.parent.name if path.name == "__main__.py" else path.name
         program = "python" if name in ("", "-c", "-m") else name
+
         if not self.agent.path and "url" not in self.hello and not os.getenv("LEASEHOLD_URL"):
             warn_of_default_store()  # an agent of version 1 would not say so
+
         own = {"version": NEWEST_VERSION, "pid": os.getpid(), "program": program}
         return {**self.hello, **self._supplier_id, **own}
 
@@ -149,9 +162,10 @@ class Pool:
             self._idle[connection] = None
 
     def give_up(self, connection: Connection) -> None:
-        """Stop using a connection whose agent does not answer, unless it has other holds."""
+        """Stop using a connection whose agent does not respond, unless it has other holds."""
         if connection.ended or any(lease.deadline for lease in list(connection.leases.values())):
             return
+
         if not connection.version:
             self.agent.forget(connection.address)
         connection.close()
@@ -161,7 +175,9 @@ class Pool:
         """Close each connection as soon as it is unused."""
         if _pid != os.getpid():
             _after_fork()
+
         self._close_idle()
+        # Swap them out first, so that new requests do not get a retired connection.
         shared, self._shared = self._shared, None
         loops, self.loops = self.loops, {}
         for connection in (shared, *loops.values()):
@@ -183,8 +199,8 @@ def _again(path: str | None, hello: Message, credentials: CredentialProvider | N
     return Pool(Agent(path) if path else own_agent, hello, credentials)
 
 
-def _on_hello(answer: Message) -> None:
-    if answer.get("default_store"):
+def _on_hello(response: Message) -> None:
+    if response.get("default_store"):
         warn_of_default_store()
 
 

@@ -16,15 +16,15 @@ VERSION = 1
 NEWEST_VERSION = 2
 """The version that it asks for."""
 
-ANSWER_LIMIT = 10.0
-"""How many seconds the agent may take for an answer that waits for no lock."""
+RESPONSE_TIMEOUT = 10.0
+"""How many seconds the agent may take for a response that waits for no lock."""
 
-LONGEST_LINE = 1 << 20
+MAX_REQUEST_SIZE = 1 << 20
 """The longest request that the agent reads, in bytes."""
 
 Message = dict[str, Any]
 
-_OF_RW_LOCK = 1 << 16
+_RW_LOCK_PERMITS = 1 << 16
 """The permits of a read-write lock."""
 
 log = logging.getLogger("leasehold_lock")
@@ -41,7 +41,7 @@ _KINDS: Mapping[str, type[errors.LockError]] = {
 }
 
 _TOO_NEW = ("unknown variant", "unknown field", "several locks at once are mutexes")
-"""How an agent refuses a request of a later version."""
+"""How an agent rejects a request of a later version."""
 
 _REASONS = {
     "max_hold": "max_hold",
@@ -67,9 +67,11 @@ def encode(message: Message) -> str:
             text += f',"names":[{",".join(map(_name, value))}]'
         else:
             text += f',"{key}":{value if type(value) is int else json.dumps(value)}'
-    if len(text) > LONGEST_LINE - 100:
+
+    # Leave room for `id` and `do`.
+    if len(text) > MAX_REQUEST_SIZE - 100:
         raise errors.InvalidRequest(
-            f"a request has {len(text)} bytes, and {LONGEST_LINE - 100} at most: "
+            f"a request has {len(text)} bytes, and {MAX_REQUEST_SIZE - 100} at most: "
             "use shorter names, or fewer at once"
         )
     return text
@@ -81,12 +83,12 @@ def _name(name: object) -> str:
     return _quote(name)
 
 
-def error_of(answer: Message) -> errors.LockError:
-    """Return the error that an answer reports."""
-    why = str(answer.get("message", answer["error"]))
-    if answer["error"] == "config" and any(phrase in why for phrase in _TOO_NEW):
+def error_of(response: Message) -> errors.LockError:
+    """Return the error that a response reports."""
+    why = str(response.get("message", response["error"]))
+    if response["error"] == "config" and any(phrase in why for phrase in _TOO_NEW):
         return too_old(why)
-    return _KINDS.get(answer["error"], errors.LockError)(why)
+    return _KINDS.get(response["error"], errors.LockError)(why)
 
 
 def too_old(why: str) -> errors.Unsupported:
@@ -94,13 +96,13 @@ def too_old(why: str) -> errors.Unsupported:
     return errors.Unsupported(f"the agent is older than this package: upgrade it ({why})")
 
 
-def error_of_hello(answer: Message) -> errors.LockError | None:
-    """Return why a connection cannot be used, given the answer to its `hello`."""
-    if "error" in answer:
-        return error_of(answer)
-    if answer["version"] < VERSION:
+def error_of_hello(response: Message) -> errors.LockError | None:
+    """Return why a connection cannot be used, given the response to its `hello`."""
+    if "error" in response:
+        return error_of(response)
+    if response["version"] < VERSION:
         return errors.Unsupported(
-            f"the agent speaks protocol version {answer['version']}, "
+            f"the agent speaks protocol version {response['version']}, "
             f"and this package needs {VERSION}: upgrade the program `leasehold`"
         )
     return None
@@ -112,17 +114,19 @@ def reason_of(loss: Message) -> str:
     return loss.get("reason") or next(guesses, "other")
 
 
-def log_warnings(answer: Message) -> None:
-    """Log the warnings that come with an answer."""
-    for warning in answer.get("warnings", ()):
+def log_warnings(response: Message) -> None:
+    """Log the warnings that come with a response."""
+    for warning in response.get("warnings", ()):
         log.warning("%s", warning)
 
 
-def log_capacities(answer: Message) -> None:
+def log_capacities(response: Message) -> None:
     """Log that a lock has another number of permits than this process asks for."""
-    for news in answer["capacities"]:
-        name, in_use, wanted = news["name"], news["in_use"], news["wanted"]
-        if _OF_RW_LOCK in (in_use, wanted):
+    for mismatch in response["capacities"]:
+        name = mismatch["name"]
+        in_use = mismatch["in_use"]
+        wanted = mismatch["wanted"]
+        if _RW_LOCK_PERMITS in (in_use, wanted):
             log.warning("%r is in use as another kind of lock: take another name", name)
         else:
             log.warning(

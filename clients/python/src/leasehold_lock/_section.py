@@ -27,7 +27,7 @@ Task = asyncio.Task[Any]
 _unentered: dict[FrameType, Section] = {}
 """The sections between the lookup of `__exit__` and the call of `__enter__`, by their frames."""
 
-_OF_WITH = ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
+_WITH_OPCODES = ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
 """The instructions by which a `with` statement looks up its exit function."""
 
 
@@ -84,7 +84,8 @@ class Section:
 
     def open(self, table: dict[Section, None], owner: object) -> None:
         """Begin the section, before its lock is acquired."""
-        self.owner, self.table = weakref.ref(owner), table
+        self.owner = weakref.ref(owner)
+        self.table = table
 
     def close(self) -> Hold | None:
         """Leave the section. Return its hold if no other section has it. May be repeated."""
@@ -93,6 +94,7 @@ class Section:
         self.table = None
         if self.on_close:
             self.on_close()
+
         hold = self.hold
         if hold is None:
             return None
@@ -124,7 +126,7 @@ class Section:
         if (
             frame is not None
             and self._frame == (id(frame), frame.f_code)
-            and dis.opname[frame.f_code.co_code[self._instruction]] in _OF_WITH
+            and dis.opname[frame.f_code.co_code[self._instruction]] in _WITH_OPCODES
         ):
             self.abort()
         self.disarm()
@@ -132,7 +134,8 @@ class Section:
     def cancel_on_loss(self, hold: Hold, task: object) -> None:
         """Cancel the body of an `async with` if the lock is lost."""
         if isinstance(task, asyncio.Task):
-            self._task, self._cancelled_before = weakref.ref(task), task.cancelling()
+            self._task = weakref.ref(task)
+            self._cancelled_before = task.cancelling()
             hold.loop = task.get_loop()
             hold.listen(self._on_lost)
 
@@ -146,18 +149,21 @@ class Section:
     def _cancel(self) -> None:
         if self.table is None or self.hold is None:
             return
+
         task = self._task() if self._task else None
         if task is None or task.done():
             # A helper task has entered the lock, as with `gather` or `wait_for`.
             task = _task_that_exits(self._guard and self._guard())
             self._cancelled_before = task.cancelling() if task else 0
+
         if task and id(task) not in self.hold.informed:
             self._cancelled = weakref.ref(task)
             task.cancel()
 
     def uncancel(self) -> bool:
         """Withdraw the cancellation by a loss. Return whether there was one, and no other."""
-        task, self._cancelled = self._cancelled() if self._cancelled else None, None
+        task = self._cancelled() if self._cancelled else None
+        self._cancelled = None
         return task is not None and task.uncancel() <= self._cancelled_before
 
 
@@ -165,7 +171,8 @@ class PairedExit:
     """An `__exit__` or `__aexit__` that gets the section of its own block as first argument."""
 
     def __init__(self, method: Callable[..., Any]) -> None:
-        self._method, self.__doc__ = method, method.__doc__
+        self._method = method
+        self.__doc__ = method.__doc__
 
     def __get__(self, instance: object, _class: object = None) -> Callable[..., Any]:
         section = Section()
@@ -173,6 +180,7 @@ class PairedExit:
             function = partial(self._unbound, section)
         else:
             function = partial(self._method, instance, section)
+
         section._frame = frame = sys._getframe(1)
         section._instruction = frame.f_lasti
         section._guard = weakref.ref(function, section._on_dropped)
@@ -191,6 +199,7 @@ def _task_that_exits(function: object) -> Task | None:
     """
     if function is None:
         return None
+
     candidates = []
     for task in asyncio.all_tasks():
         for value in _values(task):

@@ -12,7 +12,7 @@ from math import inf
 from typing import Any, TypeVar
 
 from ._agent import Agent
-from ._connection import LONGEST_SLEEP, Call, Connection
+from ._connection import MAX_POLL_INTERVAL, Call, Connection
 from ._os import system
 from ._protocol import Message, now
 from ._threads import Flow
@@ -31,7 +31,7 @@ async def run_async(flow: Flow[T]) -> T:
                 return result
 
             if isinstance(step, Call):
-                await answered(step)
+                await response_future(step)
             elif isinstance(step, Future):
                 await asyncio.wrap_future(step)
             else:
@@ -41,8 +41,8 @@ async def run_async(flow: Flow[T]) -> T:
         raise
 
 
-def answered(call: Call) -> asyncio.Future[None]:
-    """Return a future that is done when the call is, or when its time is over."""
+def response_future(call: Call) -> asyncio.Future[None]:
+    """Return a future that is done when the call is, or when it times out."""
     connection = call.connection
     if isinstance(connection, LoopConnection) and connection.is_current():
         return connection.future(call)
@@ -60,6 +60,7 @@ class LoopConnection(Connection):
         self._timer: asyncio.TimerHandle | None = None
         self._planned = inf
         self._is_batching = False
+
         # A loop has no hook for `close()`, but it drops its readers then.
         reader = self.read
         self._guard = weakref.ref(reader, self._end_waits)
@@ -107,17 +108,17 @@ class LoopConnection(Connection):
         self._is_batching = False
         if self.is_ours():
             with self.mutex:
-                if (delay := now() - since) > LONGEST_SLEEP:
+                if (delay := now() - since) > MAX_POLL_INTERVAL:
                     for call in self.calls.values():
                         call.until += delay  # the loop was blocked, not the agent
                 self.flush()
 
     def _flush_later(self) -> None:
-        self.in_loop(self._await_room)
+        self.in_loop(self._wait_writable)
 
-    def _await_room(self) -> None:
+    def _wait_writable(self) -> None:
         if not self.ended:
-            self._reader.await_room()
+            self._reader.wait_writable()
 
     def catch_up(self) -> None:
         """Read what has arrived, unless the loop does."""
@@ -131,15 +132,18 @@ class LoopConnection(Connection):
 
     def _set_timer(self, when: float) -> None:
         if when < self._planned and not self.ended:
-            delay = min(when - now(), LONGEST_SLEEP)
-            old, self._timer = self._timer, self.loop.call_later(delay, self._on_timer)
+            delay = min(when - now(), MAX_POLL_INTERVAL)
+            old = self._timer
+            self._timer = self.loop.call_later(delay, self._on_timer)
             self._planned = now() + delay
             if old:
                 old.cancel()
 
     def _on_timer(self) -> None:
         """Serve all holds and calls with one timer: most are over long before it is due."""
-        self._planned, self._timer = inf, None
+        self._planned = inf
+        self._timer = None
+
         when = 0.0  # if a signal handler raises, try again
         try:
             when = self.tick()

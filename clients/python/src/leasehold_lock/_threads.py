@@ -12,7 +12,7 @@ from math import inf
 from typing import Any, TypeVar
 
 from ._agent import Agent
-from ._connection import LONGEST_SLEEP, Call, Connection
+from ._connection import MAX_POLL_INTERVAL, Call, Connection
 from ._os import system
 from ._protocol import Message, now
 
@@ -55,13 +55,13 @@ def start_thread(work: Callable[[], None]) -> None:
 class ThreadConnection(Connection):
     """A connection for threads and greenlets.
 
-    At first it serves one hold at a time, whose thread reads the answers itself: that is fastest.
+    At first it serves one hold at a time, whose thread reads the responses itself: that is fastest.
     Once a hold needs watching, or several share it, a background thread reads instead.
     """
 
     def __init__(self, agent: Agent, hello: Message, on_hello: Callable[[Message], None]) -> None:
         super().__init__(agent, hello, on_hello)
-        self._bell: system.Bell | None = None
+        self._waker: system.Waker | None = None
         self._planned = inf
 
     def start_reader(self) -> None:
@@ -73,28 +73,30 @@ class ThreadConnection(Connection):
 
     def _serve(self) -> None:
         with self.mutex:
-            if self._bell or self.ended:
+            if self._waker or self.ended:
                 return  # two threads have started one at once
-            bell = self._bell = system.Bell()
-            self.has_reader, self._planned = True, 0.0
+            waker = self._waker = system.Waker()
+            self.has_reader = True
+            self._planned = 0.0
+
         try:
             while not self.ended:
-                self._turn(bell)
+                self._turn(waker)
         finally:
             with self.mutex:
                 self.has_reader = False
-                self._bell = None
-                bell.close()
+                self._waker = None
+                waker.close()
             self.close()
             self._close_socket()
 
-    def _turn(self, bell: system.Bell) -> None:
+    def _turn(self, waker: system.Waker) -> None:
         left = self._planned - now()
         if left > 0:
-            self.poll(min(left, LONGEST_SLEEP if self.leases else 3600), bell)
+            self.poll(min(left, MAX_POLL_INTERVAL if self.leases else 3600), waker)
             self.read()
             if not self.ended:
-                bell.clear()
+                waker.clear()
         else:
             self._planned = inf
             self.plan(self.tick())
@@ -104,14 +106,14 @@ class ThreadConnection(Connection):
         with self.mutex:
             if when < self._planned:
                 self._planned = when
-                self._ring()
+                self._wake_reader()
 
-    def _ring(self) -> None:
-        if self._bell:
-            self._bell.ring()
+    def _wake_reader(self) -> None:
+        if self._waker:
+            self._waker.wake()
 
     def _flush_later(self) -> None:
-        self._ring()
+        self._wake_reader()
 
     def catch_up(self) -> None:
         """Read what has arrived, unless the background thread does."""
@@ -119,6 +121,7 @@ class ThreadConnection(Connection):
             super().catch_up()
 
     def _sleep(self, call: Call, seconds: float) -> None:
+        # A held lock serves as a one-shot event, which `_wake` releases.
         gate = threading.Lock()
         gate.acquire()
         call.waiter = gate

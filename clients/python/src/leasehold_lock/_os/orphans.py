@@ -19,7 +19,7 @@ from pathlib import Path
 _ZOMBIE = b" (leasehold-agent) Z "
 """Only an agent that has left its parent has this name, so no other code waits for it."""
 
-_NOTABLE_ZOMBIES = 10
+_ZOMBIE_WARNING_THRESHOLD = 10
 
 
 def reap() -> None:
@@ -35,7 +35,7 @@ def reap() -> None:
 
 def warn_if_parent_collects_zombies() -> None:
     """Name the remedy if only the jobs import this package, so that the worker reaps nothing."""
-    if len(_zombie_agents(os.getppid())) >= _NOTABLE_ZOMBIES:
+    if len(_zombie_agents(os.getppid())) >= _ZOMBIE_WARNING_THRESHOLD:
         logging.getLogger("leasehold_lock").warning(
             "each job leaves a zombie agent: import leasehold_lock in the worker before it forks, "
             "or give the container an init process (docker run --init)"

@@ -24,6 +24,6 @@ def exited(program: str, code: int) -> NoAgent:
     )
 
 
-def is_of_system(error: OSError) -> bool:
+def is_system_error(error: OSError) -> bool:
     """Tell the error of a system call from that of a signal handler, which is the caller's."""
     return error.errno is not None and not isinstance(error, TimeoutError)

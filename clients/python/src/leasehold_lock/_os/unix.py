@@ -23,7 +23,7 @@ from urllib.parse import quote
 
 from .._errors import NoAgent
 from . import orphans
-from .shared import Address, exited, is_of_system, not_installed
+from .shared import Address, exited, is_system_error, not_installed
 
 PROGRAM = "leasehold"
 
@@ -32,9 +32,9 @@ SCRIPTS = ("../../../bin",)
 
 _HAS_ABSTRACT_SOCKETS = sys.platform == "linux"
 
-# While an agent's backlog is full, Linux lets a connection wait. macOS refuses it, as it does for
-# an agent that has exited, so it is tried again after each of these pauses, in seconds.
-_BACKLOG_PAUSES = () if sys.platform == "linux" else (0.01, 0.02, 0.05, 0.1, 0.2, 0.5)
+# While an agent's backlog is full, Linux lets a connection wait. macOS rejects it, as it does for
+# an agent that has exited, so it is tried again after each of these delays, in seconds.
+_BACKLOG_RETRY_DELAYS = () if sys.platform == "linux" else (0.01, 0.02, 0.05, 0.1, 0.2, 0.5)
 
 now: Callable[[], float] = functools.partial(
     time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
@@ -74,6 +74,7 @@ class Socket(_socket.socket):
         inode, self._inode = self._inode, None
         if inode is None or self.fileno() < 0:
             return
+
         try:
             is_ours = os.fstat(self.fileno()).st_ino == inode
         except OSError:
@@ -81,6 +82,7 @@ class Socket(_socket.socket):
         if not is_ours:
             self.detach()  # the child has closed it, and may use the number for another file
             return
+
         try:
             dead, peer = _socket.socketpair()
         except OSError:
@@ -90,19 +92,20 @@ class Socket(_socket.socket):
         dead.close()
         peer.close()
 
-    def poll(self, seconds: float, is_writing: bool, bell: Bell | None = None) -> None:
-        """Wait until the socket is ready, or the bell rings. Greenlets run meanwhile."""
+    def poll(self, seconds: float, is_writing: bool, waker: Waker | None = None) -> None:
+        """Wait until the socket is ready, or the waker is woken. Greenlets run meanwhile."""
         own = self.fileno()
         if own < 0:
             return
+
         if hasattr(select, "poll"):
             poll = select.poll()
             poll.register(own, select.POLLIN | select.POLLOUT if is_writing else select.POLLIN)
-            if bell:
-                poll.register(bell.ear.fileno(), select.POLLIN)
+            if waker:
+                poll.register(waker.receiver.fileno(), select.POLLIN)
             poll.poll(seconds * 1000)
         else:
-            readers = [own, bell.ear.fileno()] if bell else [own]
+            readers = [own, waker.receiver.fileno()] if waker else [own]
             _select(readers, [own] if is_writing else [], seconds)
 
     def hang_up(self) -> None:
@@ -121,7 +124,7 @@ _sockets: weakref.WeakSet[Socket] = weakref.WeakSet()
 def close_inherited() -> None:
     """Close the sockets of a forked child, or its parent's locks would outlive the parent.
 
-    Event loops are not told, since a child shares the epoll of its parent.
+    Event loops are not notified, since a child shares the epoll of its parent.
     """
     for inherited in list(_sockets):
         inherited.close_inherited()
@@ -137,28 +140,28 @@ def _select(readers: list[int], writers: list[int], seconds: float) -> None:
         time.sleep(0.001)
 
 
-class Bell:
+class Waker:
     """Wakes the thread that polls a socket."""
 
     def __init__(self) -> None:
-        self._button, self.ear = _socket.socketpair()
-        self._button.setblocking(False)
-        self.ear.setblocking(False)
+        self._sender, self.receiver = _socket.socketpair()
+        self._sender.setblocking(False)
+        self.receiver.setblocking(False)
 
-    def ring(self) -> None:
+    def wake(self) -> None:
         """End the current `poll`, or else the next."""
         with suppress(BlockingIOError):
-            self._button.send(b"!")
+            self._sender.send(b"!")
 
     def clear(self) -> None:
-        """Forget that it has rung."""
+        """Discard pending wake-ups."""
         with suppress(BlockingIOError):
-            self.ear.recv(4096)
+            self.receiver.recv(4096)
 
     def close(self) -> None:
         """Free its descriptors."""
-        self._button.close()
-        self.ear.close()
+        self._sender.close()
+        self.receiver.close()
 
 
 class LoopReader:
@@ -167,15 +170,16 @@ class LoopReader:
     def __init__(
         self, loop: asyncio.AbstractEventLoop, socket: Socket, read: Callable[[], None]
     ) -> None:
-        self._loop, self._descriptor = loop, socket.fileno()
+        self._loop = loop
+        self._descriptor = socket.fileno()
         self._read = weakref.ref(read)
         loop.add_reader(self._descriptor, read)
 
-    def await_room(self) -> None:
+    def wait_writable(self) -> None:
         """Also call `read` once when the socket is writable."""
-        self._loop.add_writer(self._descriptor, self._on_room)
+        self._loop.add_writer(self._descriptor, self._on_writable)
 
-    def _on_room(self) -> None:
+    def _on_writable(self) -> None:
         self._loop.remove_writer(self._descriptor)
         if read := self._read():
             read()
@@ -201,6 +205,7 @@ def start(program: str) -> tuple[Socket, Address]:
             listener.bind(os.path.join(tempfile.mkdtemp(prefix="leasehold-"), "agent"))
         listener.listen(1024)
         address: Address = listener.getsockname()
+
         # Connect first: if this call is interrupted, the agent sees its last connection close.
         connection = reach(address)
         try:
@@ -225,10 +230,12 @@ def _spawn(program: str, listener: int) -> None:
         *((os.POSIX_SPAWN_CLOSE, descriptor) for descriptor in _inheritable()),
     ]
     command = [program, "agent", "--detach"]
+
     try:
         child = posix.posix_spawnp(program, command, os.environ, file_actions=actions)
     except FileNotFoundError as error:
         raise not_installed(program) from error
+
     with suppress(ChildProcessError):  # the application reaps all children itself
         if code := os.waitstatus_to_exitcode(posix.waitpid(child, 0)[1]):
             raise exited(program, code)
@@ -242,16 +249,16 @@ def _inheritable() -> Iterator[int]:
             if descriptor > 2 and os.get_inheritable(descriptor):
                 yield descriptor
         except OSError as error:
-            if not is_of_system(error):
+            if not is_system_error(error):
                 raise
 
 
 def reach(address: Address) -> Socket:
     """Connect to an agent, and return a non-blocking socket."""
-    for pause in _BACKLOG_PAUSES:
+    for delay in _BACKLOG_RETRY_DELAYS:
         with suppress(ConnectionRefusedError):
             return _reach_once(address)
-        time.sleep(pause)
+        time.sleep(delay)
     return _reach_once(address)
 
 
@@ -267,7 +274,7 @@ def _reach_once(address: Address) -> Socket:
 
 
 def reach_own(address: Address) -> Socket:
-    """Refuse a socket of another user, who may have taken the name after our agent had exited."""
+    """Reject a socket of another user, who may have taken the name after our agent had exited."""
     connection = reach(address)
     if sys.platform == "linux":
         size = struct.calcsize("3i")

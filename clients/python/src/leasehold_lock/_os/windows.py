@@ -21,7 +21,7 @@ from types import BuiltinFunctionType
 from urllib.parse import quote, unquote
 
 from .._errors import NoAgent
-from .shared import Address, exited, is_of_system, not_installed
+from .shared import Address, exited, is_system_error, not_installed
 
 PROGRAM = "leasehold.exe"
 
@@ -35,10 +35,10 @@ _MAY_IDENTIFY = 0x0011_0000
 
 _ERROR_IO_INCOMPLETE = 996
 
-_START_LIMIT = 30.0
+_START_TIMEOUT = 30.0
 """How many seconds an agent may take to open its pipe. A virus scanner may read it first."""
 
-_BUSY_LIMIT = 5.0
+_CONNECT_TIMEOUT = 5.0
 """How many seconds an agent may take to accept a connection."""
 
 now: Callable[[], float] = time.perf_counter
@@ -91,16 +91,18 @@ class Socket:
                 writes.extend(map(_winapi.WriteFile, (self._handle,), (bytes(data),), (True,)))
             count, status = writes[0][0].GetOverlappedResult(False)
         except OSError as error:
-            if not is_of_system(error):
+            if not is_system_error(error):
                 raise
             writes.clear()
             raise BrokenPipeError from error
+
         if status == _ERROR_IO_INCOMPLETE:
             raise BlockingIOError
         if status:
             # Windows has cancelled it with its thread, and does not say how much was written.
             self.close()
             raise BrokenPipeError
+
         del writes[0]
         return count
 
@@ -120,26 +122,29 @@ class Socket:
                     self._arrived += data
                     del reads[0]
         except OSError as error:
-            if not is_of_system(error):
+            if not is_system_error(error):
                 raise
             reads.clear()
         else:
             if not self._arrived:
                 raise BlockingIOError(errno.EAGAIN, "nothing has arrived")
+
         data, self._arrived = self._arrived, b""
         return data
 
-    def poll(self, seconds: float, is_writing: bool, bell: Bell | None = None) -> None:
-        """Wait until the pipe is ready, or the bell rings."""
+    def poll(self, seconds: float, is_writing: bool, waker: Waker | None = None) -> None:
+        """Wait until the pipe is ready, or the waker is woken."""
         reads = self._reads[:]  # a copy keeps the events open
         if not reads or self._arrived:
             return  # `recv` has work to do
+
         operations = reads + self._writes
-        events = [each.event for each, _ in operations] + ([bell.event] if bell else [])
+        events = [each.event for each, _ in operations] + ([waker.event] if waker else [])
         if isinstance(time.sleep, BuiltinFunctionType):
             with suppress(InterruptedError):  # Ctrl-C, whose handler runs next
                 _winapi.WaitForMultipleObjects(events, False, int(seconds * 1000) + 1)
             return
+
         # gevent and eventlet cannot wait for an event, and other greenlets must run meanwhile.
         until = now() + seconds
         while all(_winapi.WaitForSingleObject(event, 0) for event in events) and now() < until:
@@ -150,10 +155,12 @@ class Socket:
         handle, self._handle = self._handle, -1
         if handle < 0:
             return
+
         for operation, _ in self._reads + self._writes:
             with suppress(OSError):  # it has failed before
                 operation.cancel()
                 operation.GetOverlappedResult(True)
+
         self._reads.clear()
         self._writes.clear()
         _winapi.CloseHandle(handle)
@@ -161,13 +168,13 @@ class Socket:
     hang_up = close_inherited = __del__ = close
 
 
-class Bell:
+class Waker:
     """Wakes the thread that polls a pipe."""
 
     def __init__(self) -> None:
         self.event = _overlapped.CreateEvent(None, False, False, None)
 
-    def ring(self) -> None:
+    def wake(self) -> None:
         """End the current `poll`, or else the next."""
         _overlapped.SetEvent(self.event)
 
@@ -188,24 +195,26 @@ class LoopReader:
     def __init__(
         self, loop: asyncio.AbstractEventLoop, socket: Socket, read: Callable[[], None]
     ) -> None:
-        self._socket, self._read, self._bell = socket, weakref.ref(read), Bell()
-        weakref.finalize(self, self._bell.close).atexit = False
+        self._socket = socket
+        self._read = weakref.ref(read)
+        self._waker = Waker()
+        weakref.finalize(self, self._waker.close).atexit = False
         # A loop drops its timers when it is closed. This one is due in 30 years.
         self._keeper = weakref.ref(loop.call_later(1e9, read))
         _thread.start_new_thread(self._serve, ())
 
     def _serve(self) -> None:
         while self._socket.fileno() >= 0 and self._read_once():
-            self._socket.poll(1.0, True, self._bell)
+            self._socket.poll(1.0, True, self._waker)
 
     def _read_once(self) -> bool:
         if read := self._read():
             read()
         return read is not None
 
-    def await_room(self) -> None:
+    def wait_writable(self) -> None:
         """Also call `read` when a write has finished."""
-        self._bell.ring()
+        self._waker.wake()
 
     def stop(self) -> None:
         """Let go of the pipe, before it is closed."""
@@ -226,9 +235,11 @@ def start(program: str) -> tuple[Socket, Address]:
     """Start an agent that serves a new pipe. Return its first connection and its address."""
     for gone in [address for address, agent in _agents.items() if agent.poll() is not None]:
         del _agents[gone]
+
     address = f"{_PIPES}leasehold-{os.urandom(16).hex()}"
     command = [program, "agent", "--detach", "--socket", address]
     null = subprocess.DEVNULL
+
     # With a console of its own, the agent gets no Ctrl-C of the user, and outlives the window.
     flags = subprocess.CREATE_NO_WINDOW | subprocess.CREATE_NEW_PROCESS_GROUP
     try:
@@ -236,13 +247,14 @@ def start(program: str) -> tuple[Socket, Address]:
     except FileNotFoundError as error:
         raise not_installed(program) from error
     _agents[address] = agent
-    give_up = now() + _START_LIMIT
+
+    deadline = now() + _START_TIMEOUT
     while (code := agent.poll()) is None:
         with suppress(FileNotFoundError):
             return reach(address), address
-        if now() > give_up:
+        if now() > deadline:
             agent.kill()
-            raise NoAgent(f"`{program} agent` did not start within {_START_LIMIT:.0f} s")
+            raise NoAgent(f"`{program} agent` did not start within {_START_TIMEOUT:.0f} s")
         time.sleep(0.002)
     raise exited(program, code)
 
@@ -252,22 +264,23 @@ def reach(address: Address) -> Socket:
     name = os.fsdecode(address)
     if not name.lower().startswith(_PIPES):  # or the requests would overwrite a file
         raise OSError(errno.EINVAL, f"the address of an agent is a named pipe, {_PIPES}NAME")
+
     access = _winapi.GENERIC_READ | _winapi.GENERIC_WRITE
     flags = _winapi.FILE_FLAG_OVERLAPPED | _MAY_IDENTIFY
-    give_up = now() + _BUSY_LIMIT
+    deadline = now() + _CONNECT_TIMEOUT
     while True:
         try:
             return Socket(_winapi.CreateFile(name, access, 0, 0, _winapi.OPEN_EXISTING, flags, 0))
         except OSError as error:
             if error.winerror != _winapi.ERROR_PIPE_BUSY:
                 raise
-        if now() > give_up:
+        if now() > deadline:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "it accepts no connection")
         time.sleep(0.002)
 
 
 def reach_own(address: Address) -> Socket:
-    """Refuse a pipe of another user, who may have taken the name after our agent had exited."""
+    """Reject a pipe of another user, who may have taken the name after our agent had exited."""
     if _is_running(address):
         connection = reach(address)
         if _is_running(address):

@@ -106,7 +106,8 @@ class _Instruments:
         return counter
 
     def _histogram(self, name: str, text: str) -> Histogram:
-        create, full_name = self._meter.create_histogram, f"leasehold.{name}.seconds"
+        create = self._meter.create_histogram
+        full_name = f"leasehold.{name}.seconds"
         try:
             return create(full_name, "s", text, explicit_bucket_boundaries_advisory=_BUCKETS)
         except TypeError:  # before OpenTelemetry 1.30
@@ -149,7 +150,8 @@ class _Gauges:
         if hasattr(os, "register_at_fork"):
             os.register_at_fork(after_in_child=self._reset)
 
-        level, gauge = meter.create_observable_up_down_counter, meter.create_observable_gauge
+        level = meter.create_observable_up_down_counter
+        gauge = meter.create_observable_gauge
         for create, name, read, text in (
             (level, "waiting", lambda: self._waiting, "Attempts in progress"),
             (level, "held", lambda: self._grants - self._ended, "Current holds"),

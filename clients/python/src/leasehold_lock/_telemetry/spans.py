@@ -19,10 +19,12 @@ class _Block(context.Context):
 
     def __init__(self, hold: trace.Span, outer: context.Context) -> None:
         super().__init__(trace.set_span_in_context(hold, outer))
-        self._outer, self._has_ended = outer, False
+        self._outer = outer
+        self._has_ended = False
 
     def leave(self) -> None:
-        self._outer, self._has_ended = self._resolve(self._outer), True
+        self._outer = self._resolve(self._outer)
+        self._has_ended = True
         # Not `detach`, which logs an error if another task or thread ends the block.
         current = context.get_current()
         if (outer := self._resolve(current)) is not current:

@@ -92,10 +92,12 @@ class Lock(_Base):
             blocking = self.blocking
         if blocking_timeout is None:
             blocking_timeout = self.blocking_timeout
+
         given: object = self.name
         name = bytes(given).decode() if isinstance(given, bytes | memoryview) else str(given)
         key = url_of(self.redis), name
         self._drop_if_deleted(key)
+
         terms = self._terms(blocking_timeout if blocking else 0)
         until = now() + fields(terms).get("wait_ms", math.inf) / 1000
         while True:
@@ -104,6 +106,7 @@ class Lock(_Base):
             except InvalidRequest as error:
                 if "key of another kind" not in str(error):
                     raise
+
             # Like redis-py, wait for a key that is no lock to disappear.
             time.sleep(max(min(self.sleep if sleep is None else sleep, until - now()), 0))
             if now() >= until:
@@ -115,6 +118,7 @@ class Lock(_Base):
         request = {"name": name, **fields(terms)}
         provider = _options(self.redis).get("credential_provider")
         pool = _locks(key[0], provider and provider.get_credentials)._pool
+
         # One connection for all: many programs never release their locks, and let them expire.
         acquisition = Acquisition(pool, pool.shared, name, request)
         try:
@@ -136,13 +140,15 @@ class Lock(_Base):
         terms: Terms = {"timeout": wait}
         if self.timeout:
             timeout = seconds("timeout", self.timeout)
-            terms["max_hold"], terms["ttl"] = timeout, min(max(timeout, _TTLS[0]), _TTLS[1])
+            terms["max_hold"] = timeout
+            terms["ttl"] = min(max(timeout, _TTLS[0]), _TTLS[1])
         return terms
 
     def _keep(self, key: tuple[str, str], hold: Hold) -> None:
         token = _Token(f"{_claim(hold)}+".encode())
         token.hold = hold
-        _holds[key], self.local.token = hold, token
+        _holds[key] = hold
+        self.local.token = token
         hold.logs_loss = False  # expiry is a normal end of such a lock
         hold.can_free = False  # `do_release` deletes the key itself
         hold.listen(partial(_on_lost, hold))
@@ -173,9 +179,11 @@ class Lock(_Base):
             if isinstance(expected_token, _Token):
                 return  # a forked child leaves the block of its parent
             raise self._not_owned("release")
+
         was_released = hold.is_closed and hold.state is not LOST
         release(hold)
         _forget(hold)
+
         # Without its agent, the key would stay until it expires.
         if hold.has_claim() and self.redis.eval(_DELETE, 1, self.name, _claim(hold)):
             return
@@ -212,7 +220,7 @@ class Lock(_Base):
                 if isinstance(error, Lost) and error.reason != "agent":
                     raise self._not_owned(verb) from None
                 raise exceptions.ConnectionError(str(error)) from error
-            hold.limit(duration, now())
+            hold.reset_max_hold(duration, now())
         return True
 
     def _hold(self, token: object) -> Hold | None:
@@ -221,6 +229,7 @@ class Lock(_Base):
             return token.hold if token.hold.connection.is_ours() else None
         if not isinstance(token, bytes | str):
             return None
+
         # The application has stored the token, and made another object for the release.
         text = token.decode(errors="replace") if isinstance(token, bytes) else token
         holds = (hold for hold in list(_holds.values()) if text == f"{_claim(hold)}+")
@@ -275,9 +284,11 @@ def _forget(hold: Hold) -> None:
 
 def _warn(what: str) -> None:
     """Warn at the line of the application that called us, directly or through redis-py."""
-    level, frame = 2, sys._getframe(1)
+    level = 2
+    frame = sys._getframe(1)
     while frame.f_back and frame.f_globals["__name__"] in (__name__, "redis.lock"):
-        level, frame = level + 1, frame.f_back
+        level = level + 1
+        frame = frame.f_back
     warnings.warn(f"leasehold_lock.compat.redis.Lock {what}", RuntimeWarning, stacklevel=level)
 
 
@@ -300,11 +311,13 @@ def url_of(client: Any) -> str:
         nodes = client.nodes_manager
         hosts = [_address(node.host, node.port) for node in nodes.startup_nodes.values()]
         return _url("+cluster", hosts, nodes.connection_kwargs, "")
+
     pool = client.connection_pool
     options = pool.connection_kwargs
     if issubclass(pool.connection_class, SSLConnection):
         options = {**options, "ssl": True}
     database = options.get("db") or 0
+
     if hasattr(pool, "sentinel_manager"):
         sentinels = [
             each.connection_pool.connection_kwargs for each in pool.sentinel_manager.sentinels
@@ -312,9 +325,11 @@ def url_of(client: Any) -> str:
         hosts = [_address(sentinel["host"], sentinel["port"]) for sentinel in sentinels]
         url = _url("+sentinel", hosts, options, f"{pool.service_name}/{database}")
         return url + _login("sentinel_", sentinels[0])
+
     if issubclass(pool.connection_class, UnixDomainSocketConnection):
         query = f"db={database}{_login('', options)}&prefix="
         return f"redis+unix://{quote(options['path'])}?{query}"
+
     host = _address(options.get("host", "localhost"), options.get("port", 6379))
     return _url("", [host], options, str(database))
 
@@ -339,6 +354,7 @@ def _opt_out(options: dict[str, Any]) -> str:
     """Return the option for a TLS opt-out that the application wrote. A default is none."""
     if options.get("ssl_cert_reqs", "required") in (None, 0, "none"):
         return "&ssl_cert_reqs=none"
+
     # `Redis()` passes on all its defaults, `from_url` none. Before redis-py 6, this one was false.
     default = inspect.signature(SSLConnection).parameters.get("ssl_check_hostname")
     is_written = "ssl_ocsp_context" not in options or (
@@ -359,5 +375,6 @@ def _credentials(options: dict[str, Any]) -> tuple[str, str]:
     if provider:
         user, password = ("", *provider.get_credentials())[-2:]
     else:
-        user, password = options.get("username"), options.get("password")
+        user = options.get("username")
+        password = options.get("password")
     return quote(user or "", safe=""), quote(password or "", safe="")
