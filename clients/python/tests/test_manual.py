@@ -1,0 +1,115 @@
+"""The Python examples of the manual. Each page has a process, since some change global state.
+
+`test_queues.py` runs the jobs guide, and `test_sale.py` the fencing guide.
+"""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from textwrap import dedent
+
+import redis
+
+from conformance.ports import free_port
+from conftest import LIMIT, Start, redis_server
+from manual import blocks
+
+TESTS = Path(__file__).parent
+DOCS = TESTS.parents[2] / "docs"
+
+
+def read(path: str) -> str:
+    return (DOCS / path).read_text()
+
+
+def run(start: Start, url: str, page: str, *, before: str = "", after: str = "") -> None:
+    """Run a page's examples between two scripts. The second finds their output in `printed`."""
+    page = page.replace("redis://localhost", url)
+    page = re.sub(r"\btimeout=5\b", f"timeout={LIMIT}", page)  # for a slow machine
+
+    script = [
+        f"sys.path.append({str(TESTS)!r}); import manual",
+        "del leasehold_lock, locks, threading",  # the page must define these itself
+        dedent(before),
+        f"printed = manual.run_page({page!r}, globals())",
+        dedent(after),
+        "say('done')",
+    ]
+    start("\n".join(script)).says("done", 4 * LIMIT)
+
+
+def test_the_readme_runs(start: Start, url: str) -> None:
+    run(start, url, read("../clients/python/README.md"))
+
+
+def test_the_python_page_runs(start: Start, url: str) -> None:
+    before = """
+        from django.conf import settings
+        database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
+        settings.configure(DATABASES={"default": database})
+    """
+    after = """
+        assert printed[-1].startswith("the fencing token is"), printed
+        assert len(printed) == 1, printed
+    """
+
+    run(start, url, read("clients/python.md"), before=before, after=after)
+
+
+def test_the_common_page_runs(start: Start, url: str) -> None:
+    after = "assert printed[-1].startswith('import stopped:'), printed"
+
+    run(start, url, read("clients/common.md"), after=after)
+
+
+def test_the_agent_page_runs(start: Start, url: str, agent: str) -> None:
+    run(start, url, read("clients/agent.md").replace("/run/leasehold/agent.sock", agent))
+
+
+def test_the_credentials_provider_logs_in(start: Start, tmp_path: Path) -> None:
+    secret = tmp_path / "password"
+    secret.write_text("first\n")
+
+    with redis_server(tmp_path) as (url, _), redis.Redis.from_url(url) as admin:
+        for rules in ("app on >first ~* &* +@all", "default off"):
+            admin.execute_command("ACL", "SETUSER", *rules.split())
+
+        page = read("stores/connecting.md").replace("/run/secrets/redis-password", str(secret))
+        page = page.replace("redis://app@localhost", url.replace("//", "//app@"))
+        run(start, url, page, after="with locks.lock('report'): pass")
+
+
+def test_the_telemetry_page_exports_a_loss_and_a_trace(start: Start, url: str) -> None:
+    port = free_port()
+    page = read("operations/telemetry.md").replace("(9464)", f"({port}, '127.0.0.1')")
+    before = """
+        from opentelemetry import trace
+        from opentelemetry.sdk.trace import TracerProvider
+        from opentelemetry.sdk.trace.export import SimpleSpanProcessor, in_memory_span_exporter
+
+        exporter = in_memory_span_exporter.InMemorySpanExporter()
+        trace.set_tracer_provider(TracerProvider())
+        trace.get_tracer_provider().add_span_processor(SimpleSpanProcessor(exporter))
+    """
+    after = f"""
+        import http.client, re
+
+        scraper = http.client.HTTPConnection("127.0.0.1", {port})
+        scraper.request("GET", "/metrics")
+        scraped = scraper.getresponse().read().decode()
+        assert re.search('(?m)^leasehold_losses_total.*cause="revoked".* 1.0$', scraped), scraped
+
+        wait, charge, hold, checkout = exporter.get_finished_spans()[-4:]
+        assert (wait.name, hold.name) == ("leasehold.acquire", "leasehold.hold")
+        assert wait.parent == hold.parent == checkout.context
+        assert charge.parent == hold.context
+    """
+
+    run(start, url, page, before=before, after=after)
+
+
+def test_the_alert_is_the_one_that_prometheus_tests() -> None:
+    rule = blocks(read("operations/telemetry.md"), "yaml")[0]
+
+    assert rule in re.sub(r"(?m)^ *#.*\n", "", read("operations/alerts.yml"))
