@@ -9,47 +9,51 @@ import (
 )
 
 const (
-	// firstContact bounds a wait without a timeout for a store that has never answered. Its URL is
+	// firstContactTimeout bounds a wait without a timeout for a store that has never responded. Its URL is
 	// probably wrong, and an error is more useful than a process that hangs.
-	firstContact = 10 * time.Second
-	// firstConnect is how long the agent's first attempt to connect may take, whatever the timeout.
-	firstConnect = 2 * time.Second
-	// leastLeft is the time that a grant must have left, or it is checked before the caller gets it.
-	leastLeft = 50 * time.Millisecond
-	// mostStale is how many grants may expire unused, as with a WithMaxHold of a nanosecond.
-	mostStale = 10
-	// mostAttempts is how many agents a request tries if it cannot wait for one to recover.
-	mostAttempts = 3
+	firstContactTimeout = 10 * time.Second
+	// firstConnectTimeout is how long the agent's first attempt to connect may take, whatever the timeout.
+	firstConnectTimeout = 2 * time.Second
+	// minTimeLeft is the time that a grant must have left, or it is checked before the caller gets it.
+	minTimeLeft = 50 * time.Millisecond
+	// maxStaleGrants is how many grants may expire unused, as with a WithMaxHold of a nanosecond.
+	maxStaleGrants = 10
+	// maxAttempts is how many agents a request tries if it cannot wait for one to recover.
+	maxAttempts = 3
 )
 
-// verdictWait is how long the agent gets, after a context's deadline, to say "busy" or "unavailable".
-var verdictWait = 100 * time.Millisecond
+// causeTimeout is how long the agent gets, after a context's deadline, to say "busy" or "unavailable".
+var causeTimeout = 100 * time.Millisecond
 
 // An acquisition is one wait for a lock. It survives stale grants and restarts of the agent.
 type acquisition struct {
 	client  *Client
 	request request
 	timeout time.Duration
+	// invalid is the error of an option, which has no other way to return one.
 	invalid error
 
+	// began and until are the start and the deadline of the whole wait, across all attempts.
 	began, until time.Duration
 	// endsWithContext is true if until is the context's deadline.
 	endsWithContext bool
+	// failures counts the agents that failed, and stale the grants that expired unused.
 	failures, stale int
 }
 
 func (c *Client) acquire(ctx context.Context, target request, opts []Option) (*Hold, error) {
-	a := &acquisition{client: c, request: target, timeout: never}
-	a.request.Do, a.request.Label = "acquire", c.label
+	a := &acquisition{client: c, request: acquireRequest(target, c.label), timeout: never}
 	for _, opt := range opts {
 		opt(a)
 	}
+
 	if permits, ok := a.request.Permits.([]int); ok && (permits[0] < 1 || permits[0] > permits[1]) {
 		a.invalid = errorf(ErrInvalid, "cannot take %d permits of a semaphore with a capacity of %d", permits[0], permits[1])
 	}
 	if a.invalid != nil {
 		return nil, a.invalid
 	}
+
 	if c.listener != nil {
 		return a.takeReported(ctx)
 	}
@@ -63,15 +67,18 @@ func (a *acquisition) takeReported(ctx context.Context) (*Hold, error) {
 		if err != nil || hold.Check() == nil {
 			return hold, err
 		}
-		if inBubble() { // its timeout counts fake time, and cannot go on
+		if inBubble() { // the timeout counts fake time, which another attempt cannot continue
 			return nil, hold.Release()
 		}
+
 		a.release(hold)
 		loss := hold.Release() // waits for OnEnded
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
-		if a.stale++; a.stale >= mostStale || now() >= a.until {
+
+		a.stale++
+		if a.stale >= maxStaleGrants || now() >= a.until {
 			return nil, loss
 		}
 	}
@@ -94,10 +101,12 @@ func (a *acquisition) run(ctx context.Context) (*Hold, error) {
 		a.until = min(a.began+a.timeout, never)
 	}
 	if deadline, ok := ctx.Deadline(); ok {
-		if until := now() + min(time.Until(deadline), longest); until < a.until {
-			a.until, a.endsWithContext = until, true
+		if until := now() + min(time.Until(deadline), maxDuration); until < a.until {
+			a.until = until
+			a.endsWithContext = true
 		}
 	}
+
 	for {
 		if err := ctx.Err(); err != nil {
 			return nil, err
@@ -121,31 +130,21 @@ func (a *acquisition) attempt(ctx context.Context) (*Hold, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	conn, err := a.client.connection(ctx)
 	if err != nil {
 		return nil, a.backOff(ctx, err, false)
 	}
+
 	// The hold is registered first, since its loss may follow the grant at once.
 	hold := newHold(ctx, a.client, conn, &a.request)
-	reply := a.wait(ctx, conn.request(hold.id, body, max(a.until, sent+firstConnect)))
+	reply := a.wait(ctx, conn.request(hold.id, body, max(a.until, sent+firstConnectTimeout)))
 	if reply.err != nil {
 		a.abandon(hold)
-		if reply.isDisconnect {
-			return nil, a.backOff(ctx, reply.err, conn.lines.Load() > 0)
-		}
-		// In protocol 1, an acquire has no label, so a client that shares its link goes without one.
-		if reply.Error == "config" && conn.greeting().Version == 1 && a.request.Label != "" && a.request.Label == a.client.label {
-			a.request.Label = ""
-			return nil, nil
-		}
-		// A timeout shorter than a round trip to the store looks like an outage to the agent. The next
-		// attempt is non-blocking, and so gets the store's answer.
-		if reply.Error == "unavailable" && !a.endsWithContext && a.until-a.began < time.Second && sent < a.until && now() >= a.until {
-			return nil, nil
-		}
-		return nil, reply.err
+		return nil, a.prepareRetry(ctx, conn, sent, reply)
 	}
-	a.client.noteStoreAnswer(reply)
+
+	a.client.noteStoreResponse(reply)
 	if reply.Busy {
 		conn.forget(hold.id)
 		return nil, a.busy()
@@ -153,71 +152,107 @@ func (a *acquisition) attempt(ctx context.Context) (*Hold, error) {
 	return a.accept(ctx, hold, sent, reply)
 }
 
-func (a *acquisition) wait(ctx context.Context, replies <-chan *answer) *answer {
+// prepareRetry returns the error of a failed attempt, or nil if another attempt should follow.
+func (a *acquisition) prepareRetry(ctx context.Context, conn *connection, sent time.Duration, reply *response) error {
+	if reply.isDisconnect {
+		hasResponded := conn.lines.Load() > 0
+		return a.backOff(ctx, reply.err, hasResponded)
+	}
+
+	// In protocol 1, an acquire has no label, so a client that shares its link goes without one.
+	isRejectedByOldAgent := reply.Error == "config" && conn.helloResponse().Version == 1
+	hasClientLabel := a.request.Label != "" && a.request.Label == a.client.label
+	if isRejectedByOldAgent && hasClientLabel {
+		a.request.Label = ""
+		return nil
+	}
+
+	// A timeout shorter than a round trip to the store looks like an outage to the agent. The next
+	// attempt is non-blocking, and so gets the store's response.
+	hasShortTimeout := !a.endsWithContext && a.until-a.began < time.Second
+	timedOutInFlight := sent < a.until && now() >= a.until
+	if reply.Error == "unavailable" && hasShortTimeout && timedOutInFlight {
+		return nil
+	}
+
+	return reply.err
+}
+
+// wait returns the response to an acquire or a resume, or a stand-in with the error that ended the wait.
+func (a *acquisition) wait(ctx context.Context, replies <-chan *response) *response {
 	var probe <-chan time.Time
 	if a.until == never && !a.client.hasSeenStore.Load() {
-		probe = time.After(a.began + firstContact - now())
+		probe = time.After(a.began + firstContactTimeout - now())
 	}
+
 	for {
 		select {
 		case reply := <-replies:
 			return a.unlessLate(ctx, reply)
 		case <-a.client.closed:
-			return &answer{err: ErrClosed}
+			return &response{err: ErrClosed}
 		case <-ctx.Done():
-			return a.verdict(ctx, replies)
+			return a.awaitCause(ctx, replies)
 		case <-probe:
-			// The request keeps its place in the queue meanwhile.
+			// The request keeps its queue entry meanwhile.
 			err := a.client.Ping(ctx)
-			if errors.Is(err, ErrUnavailable) && !a.client.hasSeenStore.Load() && len(replies) == 0 {
-				return &answer{err: err}
+			isUnreachable := errors.Is(err, ErrUnavailable) && !a.client.hasSeenStore.Load()
+			if isUnreachable && len(replies) == 0 {
+				return &response{err: err}
 			}
 		}
 	}
 }
 
-// verdict returns the result of a wait whose context is done.
-func (a *acquisition) verdict(ctx context.Context, replies <-chan *answer) *answer {
+// awaitCause returns the result of a wait whose context is done. After a deadline, the agent is
+// about to report whether the lock was busy or the store was down.
+func (a *acquisition) awaitCause(ctx context.Context, replies <-chan *response) *response {
 	if a.endsWithContext && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		select {
 		case reply := <-replies:
 			return a.unlessLate(ctx, reply)
-		case <-time.After(verdictWait):
+		case <-time.After(causeTimeout):
 		}
 	}
-	return &answer{err: contextError(ctx)}
+	return &response{err: contextError(ctx)}
 }
 
 // unlessLate replaces a grant by the error of a context that is done. Such a grant shows neither that
 // others held the lock nor an outage.
-func (a *acquisition) unlessLate(ctx context.Context, reply *answer) *answer {
+func (a *acquisition) unlessLate(ctx context.Context, reply *response) *response {
 	if reply.Busy || reply.err != nil || ctx.Err() == nil {
 		return reply
 	}
-	a.client.noteStoreAnswer(reply)
-	return &answer{err: ctx.Err()}
+	a.client.noteStoreResponse(reply)
+	return &response{err: ctx.Err()}
 }
 
 // accept hands a grant to the caller only if it has time left.
-func (a *acquisition) accept(ctx context.Context, hold *Hold, sent time.Duration, grant *answer) (*Hold, error) {
+func (a *acquisition) accept(ctx context.Context, hold *Hold, sent time.Duration, grant *response) (*Hold, error) {
+	// The deadline counts from the request, so after a long wait only a check shows the time left.
 	deadline := sent + fromMillis(grant.ForMillis)
-	if deadline-now() < leastLeft {
-		conn, sent := hold.conn, now()
-		reply := await(ctx, conn.request(conn.nextID(), aboutHold("check", hold.id, ""), sent))
+	if deadline-now() < minTimeLeft {
+		conn := hold.conn
+		sent := now()
+		reply := await(ctx, conn.request(conn.nextID(), checkRequest(hold.id), sent))
 		if reply.err != nil && !reply.isDisconnect {
 			a.abandon(hold)
 			return nil, reply.err
 		}
 		deadline = sent + fromMillis(reply.ForMillis)
 	}
-	if hold.start(grant, deadline, a.earliestMaxEnd(sent)) {
+
+	if hold.start(grant, deadline, a.earliestMaxHoldAt(sent)) {
 		if log := a.client.log(); log.Enabled(ctx, slog.LevelDebug) {
 			log.DebugContext(ctx, "leasehold: acquired", "lock", hold.name, "token", grant.Token, "waited", now()-a.began)
 		}
 		return hold, nil
 	}
+
 	a.release(hold)
-	if a.stale++; a.stale < mostStale {
+
+	a.stale++
+	if a.stale < maxStaleGrants {
 		return nil, nil
 	}
 	return nil, &LostError{hold.name, ReasonExpired, "each grant expired before it could be used; is WithMaxHold too short?"}
@@ -229,8 +264,9 @@ func (a *acquisition) abandon(hold *Hold) {
 		a.release(hold)
 		return
 	}
+
 	// A store never shortens a lease, so the shortest TTL leaves the detached lock as it was.
-	hold.conn.endHold(hold.id, aboutHold("detach", hold.id, `,"ttl_ms":400`))
+	hold.conn.endHold(hold.id, detachRequest(hold.id, minTTL))
 }
 
 // release withdraws a wait, or releases a grant that the caller has not seen.
@@ -239,39 +275,46 @@ func (a *acquisition) release(hold *Hold) {
 		hold.conn.cancel(hold.id)
 		return
 	}
+
 	// No work was done, so a cooldown would make every host skip the job.
 	hold.conn.forget(hold.id)
-	hold.conn.notify(aboutHold("check", hold.id, `,"min_hold_ms":0`), aboutHold("release", hold.id, ""))
+	hold.conn.notify(setMinHoldRequest(hold.id, 0), releaseRequest(hold.id))
 }
 
-// earliestMaxEnd returns the time from which an expiry is put down to WithMaxHold. It affects only the
+// earliestMaxHoldAt returns the time from which an expiry is put down to WithMaxHold. It affects only the
 // reason of a loss. The grant came after the request, and is assumed to be at most 2 s old.
-func (a *acquisition) earliestMaxEnd(sent time.Duration) time.Duration {
+func (a *acquisition) earliestMaxHoldAt(sent time.Duration) time.Duration {
 	if a.request.MaxHold == nil {
 		return never
 	}
-	return max(sent-leastLeft, now()-2*time.Second) + fromMillis(*a.request.MaxHold)
+	return max(sent-minTimeLeft, now()-2*time.Second) + fromMillis(*a.request.MaxHold)
 }
 
 // backOff sleeps before another agent is tried, or returns err if there is no point in that.
-func (a *acquisition) backOff(ctx context.Context, err error, hasAnswered bool) error {
+func (a *acquisition) backOff(ctx context.Context, err error, hasResponded bool) error {
 	until := a.until
 	if until == never && !a.client.hasSeenStore.Load() {
-		until = a.began + firstContact
+		until = a.began + firstContactTimeout
 	}
+
 	// A shared agent may be restarting, but a binary that does not start will not start later.
-	mayRecover := hasAnswered || a.client.link.endpoint.socket != ""
+	mayRecover := hasResponded || a.client.link.endpoint.socket != ""
 	left := until - now()
 	a.failures++
-	if !errors.Is(err, ErrUnavailable) || a.failures >= mostAttempts && (left <= 0 || !mayRecover) {
+	isExhausted := a.failures >= maxAttempts && (left <= 0 || !mayRecover)
+	if !errors.Is(err, ErrUnavailable) || isExhausted {
 		return err
 	}
+
+	delay := 10 * time.Millisecond << min(a.failures, 6)
 	select {
-	case <-time.After(min(10*time.Millisecond<<min(a.failures, 6), left)):
+	case <-time.After(min(delay, left)):
 	case <-a.client.closed:
 		return ErrClosed
 	case <-ctx.Done():
 	}
+
+	// At a deadline, the agent's failure is the cause. The caller's loop reports a cancellation.
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return err
 	}
@@ -288,14 +331,15 @@ func (a *acquisition) busy() error {
 
 // withDeadline makes the error of a wait that lasted until the context's deadline match that too.
 func (a *acquisition) withDeadline(err error) error {
-	isTimeout := errors.Is(err, ErrBusy) || errors.Is(err, ErrUnavailable) && now() >= a.until-time.Millisecond
+	isOutageUntilDeadline := errors.Is(err, ErrUnavailable) && now() >= a.until-time.Millisecond
+	isTimeout := errors.Is(err, ErrBusy) || isOutageUntilDeadline
 	if a.endsWithContext && isTimeout && !errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("%w: %w", err, context.DeadlineExceeded)
 	}
 	return err
 }
 
-func (c *Client) noteStoreAnswer(reply *answer) {
+func (c *Client) noteStoreResponse(reply *response) {
 	c.hasSeenStore.Store(true)
 	c.logWarnings(reply)
 	for _, other := range reply.Capacities {
@@ -304,7 +348,7 @@ func (c *Client) noteStoreAnswer(reply *answer) {
 	}
 }
 
-func (c *Client) logWarnings(reply *answer) {
+func (c *Client) logWarnings(reply *response) {
 	for _, warning := range reply.Warnings {
 		c.log().Warn("leasehold: " + warning)
 	}

@@ -32,6 +32,7 @@ func findAgent(config clientConfig) (found endpoint, err error) {
 	if config.socket == "" && config.program == "" && len(bundled.Commands) > 0 {
 		return endpoint{}, nil
 	}
+
 	// Paths are made absolute, since this process may change its directory.
 	if config.socket != "" {
 		found.socket, err = filepath.Abs(config.socket)
@@ -71,12 +72,14 @@ func (e endpoint) open() (*transport, error) {
 		}
 		return started, nil
 	}
+
 	socket, err := dialAgent(e.socket)
 	if errors.Is(err, os.ErrPermission) {
 		return nil, errorf(ErrPermission, "this user may not use the agent's socket: %v", err)
 	} else if err != nil {
 		return nil, errorf(ErrUnavailable, "no agent listens at the socket: %v", err)
 	}
+
 	describeEnd := func() string { return "the agent at " + e.socket + " closed the connection" }
 	return &transport{socket, socket, nil, describeEnd}, nil
 }
@@ -104,27 +107,32 @@ func startAgent(cmd *exec.Cmd) (*transport, error) {
 	cmd.Args = append(cmd.Args, "agent", "--quiet")
 	cmd.SysProcAttr = agentAttributes()
 	var stderr firstBytes
-	cmd.Stderr, cmd.WaitDelay = &stderr, time.Second
-	// Not StdoutPipe, which Wait would close before the last answers are read.
-	answers, stdout, err := os.Pipe()
+	cmd.Stderr = &stderr
+	cmd.WaitDelay = time.Second
+
+	// Not StdoutPipe, which Wait would close before the last responses are read.
+	responses, stdout, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
 	defer stdout.Close()
 	cmd.Stdout = stdout
+
 	requests, err := cmd.StdinPipe()
 	if err == nil {
 		err = cmd.Start()
 	}
 	if err != nil {
-		answers.Close()
+		responses.Close()
 		return nil, err
 	}
+
 	exited := make(chan struct{})
 	go func() {
 		_ = cmd.Wait() // the result is in ProcessState
 		close(exited)
 	}()
+
 	describeEnd := func() string {
 		select {
 		case <-exited:
@@ -133,7 +141,7 @@ func startAgent(cmd *exec.Cmd) (*transport, error) {
 			return "the agent " + program + " exited"
 		}
 	}
-	return &transport{answers, requests, cmd.Process, describeEnd}, nil
+	return &transport{responses, requests, cmd.Process, describeEnd}, nil
 }
 
 // firstBytes keeps the first kilobyte that is written to it.

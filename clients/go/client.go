@@ -56,19 +56,17 @@ func Connect(url string, opts ...ClientOption) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	hello := request{Do: "hello", Version: protocolVersion, Label: config.label}
-	identify(&hello)
-	if hello.URL, err = absoluteURL(cmp.Or(url, os.Getenv("LEASEHOLD_URL"))); err != nil {
+
+	store, err := absoluteURL(cmp.Or(url, os.Getenv("LEASEHOLD_URL")))
+	if err != nil {
 		return nil, err
 	}
-	if fallback := cmp.Or(config.fallback, os.Getenv("LEASEHOLD_FALLBACK")); fallback == "none" {
-		hello.NoFallback = true
-	} else {
-		hello.Fallback = fallback
-	}
+	fallback := cmp.Or(config.fallback, os.Getenv("LEASEHOLD_FALLBACK"))
+	var providerID string
 	if config.credentials != nil {
-		hello.Credentials = rand.Text()
+		providerID = rand.Text()
 	}
+	hello := helloRequest(store, fallback, config.label, providerID)
 
 	client := &Client{
 		link: joinLink(hello, endpoint), closed: newSignal(),
@@ -91,12 +89,14 @@ func newSignal() chan struct{} {
 // absoluteURL resolves the path of a SQLite file, since the agent may run in another directory.
 func absoluteURL(store string) (string, error) {
 	scheme, path, _ := strings.Cut(strings.TrimSpace(store), ":")
-	if !strings.EqualFold(scheme, "sqlite") || path == "" || strings.ContainsAny(path[:1], "?:") {
+	isFile := strings.EqualFold(scheme, "sqlite") && path != "" && !strings.ContainsAny(path[:1], "?:")
+	if !isFile {
 		return store, nil
 	}
 	if os.IsPathSeparator(path[0]) || filepath.VolumeName(path) != "" {
 		return store, nil
 	}
+
 	dir, err := filepath.Abs(".")
 	if err != nil {
 		return "", errorf(ErrInvalid, "the URL has a relative path: %v", err)
@@ -105,7 +105,7 @@ func absoluteURL(store string) (string, error) {
 	return "sqlite:" + filepath.FromSlash(escaped) + "/" + path, nil
 }
 
-// Lock waits for the mutex called name. Waiters are served in arrival order.
+// Lock waits for the mutex called name. Waiters are normally served in arrival order.
 //
 // ctx bounds only the wait. The lock is renewed until [Hold.Release], its loss, or the exit of this
 // process. If ctx is done first, the error matches ctx.Err(). After a deadline it also matches
@@ -152,11 +152,13 @@ func (c *Client) LockAll(ctx context.Context, names []string, opts ...Option) (*
 	if len(names) == 0 {
 		return nil, errorf(ErrInvalid, "LockAll needs at least one name")
 	}
+
 	var unique []string
 	seen := make(map[string]bool, len(names))
 	for _, name := range names {
 		if !seen[name] {
-			seen[name], unique = true, append(unique, name)
+			seen[name] = true
+			unique = append(unique, name)
 		}
 	}
 	return c.acquire(ctx, request{Names: unique}, opts)

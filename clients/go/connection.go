@@ -13,29 +13,30 @@ import (
 	"time"
 )
 
-// One sweep looks after all calls and holds, so a short hold needs no timer. Patience with the agent
-// is counted in sweeps instead of time, so a pause of this process is not blamed on the agent.
+// One sweep supervises all calls and holds, so a short hold needs no timer. Timeouts for the agent
+// are counted in sweeps instead of time, so a pause of this process is not blamed on the agent.
 const (
 	sweepInterval = 500 * time.Millisecond
-	// overdueSweeps is how long a call waits for an answer that is due: 10 s.
+	// overdueSweeps is how long a call waits for a response that is due: 10 s.
 	overdueSweeps = 20
-	// pingSweeps is how long the agent may be silent before it is asked for a sign of life.
+	// pingSweeps is how long the agent may be silent before it is pinged.
 	pingSweeps = 4
 	// frozenSweeps is how long it may be silent before it is replaced.
 	frozenSweeps = 28
 )
 
-// surelyBuffered is how many bytes an empty pipe or socket takes without blocking.
-const surelyBuffered = 512
+// maxDirectWriteSize is how many bytes an empty pipe or socket takes without blocking.
+const maxDirectWriteSize = 512
 
-// A call is a request that waits for its answer.
+// A call is a request that waits for its response.
 type call struct {
+	// due is when the response is expected, and overdue counts the sweeps since then.
 	due     time.Duration
 	overdue int
 	// isUnsent is true if the request could not be written.
 	isUnsent bool
-	// deliver gets exactly one answer, without the connection's mutex. It must not block.
-	deliver func(*answer)
+	// deliver gets exactly one response, without the connection's mutex. It must not block.
+	deliver func(*response)
 }
 
 // A connection multiplexes all requests of a link to one agent. Ids mean nothing outside of it.
@@ -46,7 +47,7 @@ type connection struct {
 	ended     chan struct{}
 
 	lastID atomic.Uint64
-	hello  atomic.Pointer[answer]
+	hello  atomic.Pointer[response]
 	// hasHungUp is true if the connection was ended by the agent's side.
 	hasHungUp atomic.Bool
 	// lines counts the messages of the agent.
@@ -56,11 +57,11 @@ type connection struct {
 	mu      sync.Mutex
 	output  []byte
 	calls   map[uint64]call
-	holds   map[uint64]*Hold // from the request until the loss, or the answer to the release
-	watches map[uint64]func(*answer)
+	holds   map[uint64]*Hold // from the request until the loss, or the response to the release
+	watches map[uint64]func(*response)
 	err     error
-	// unanswered counts the requests in flight, including those that no call waits for.
-	unanswered int
+	// inFlight counts the requests in flight, including those that no call waits for.
+	inFlight int
 }
 
 func openConnection(link *link, onDefaultStore func()) (*connection, error) {
@@ -72,19 +73,21 @@ func openConnection(link *link, onDefaultStore func()) (*connection, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	c := &connection{
 		link: link, transport: transport,
 		hasOutput: make(chan struct{}, 1), ended: make(chan struct{}),
-		calls: map[uint64]call{}, holds: map[uint64]*Hold{}, watches: map[uint64]func(*answer){},
+		calls: map[uint64]call{}, holds: map[uint64]*Hold{}, watches: map[uint64]func(*response){},
 	}
-	c.send(c.nextID(), hello, call{due: never, deliver: func(reply *answer) { c.onHello(reply, onDefaultStore) }})
+	c.send(c.nextID(), hello, call{due: never, deliver: func(reply *response) { c.onHello(reply, onDefaultStore) }})
+
 	go c.write()
 	go c.read()
 	go c.sweep()
 	return c, nil
 }
 
-func (c *connection) onHello(reply *answer, onDefaultStore func()) {
+func (c *connection) onHello(reply *response, onDefaultStore func()) {
 	c.hello.Store(reply)
 	if reply.err != nil {
 		c.end(reply.err)
@@ -93,8 +96,8 @@ func (c *connection) onHello(reply *answer, onDefaultStore func()) {
 	}
 }
 
-// greeting returns the answer to hello, which is empty until it has arrived.
-func (c *connection) greeting() *answer { return cmp.Or(c.hello.Load(), new(answer)) }
+// helloResponse returns the response to hello, which is empty until it has arrived.
+func (c *connection) helloResponse() *response { return cmp.Or(c.hello.Load(), new(response)) }
 
 func (c *connection) nextID() uint64 { return c.lastID.Add(1) }
 
@@ -108,15 +111,18 @@ func (c *connection) send(id uint64, body []byte, pending call) {
 func (c *connection) sendLocked(id uint64, body []byte, pending call) {
 	if c.err != nil {
 		if pending.deliver != nil {
-			go pending.deliver(&answer{err: c.err, isDisconnect: true, isUnsent: true})
+			go pending.deliver(&response{err: c.err, isDisconnect: true, isUnsent: true})
 		}
 		return
 	}
+
 	if pending.deliver != nil {
 		c.calls[id] = pending
 	}
 	c.output = appendLine(c.output, id, body)
-	if c.unanswered++; c.unanswered == 1 && len(c.output) <= surelyBuffered {
+	c.inFlight++
+
+	if c.inFlight == 1 && len(c.output) <= maxDirectWriteSize {
 		// The agent has read all earlier requests, so this cannot block, and saves waking the writer.
 		if n, _ := c.transport.out.Write(c.output); n == 0 && pending.deliver != nil {
 			pending.isUnsent = true // the reader notices the broken connection
@@ -125,13 +131,15 @@ func (c *connection) sendLocked(id uint64, body []byte, pending call) {
 		c.output = c.output[:0]
 		return
 	}
+
+	// If the channel is full, the writer is already about to wake up.
 	select {
 	case c.hasOutput <- struct{}{}:
 	default:
 	}
 }
 
-// notify sends requests whose answers do not matter.
+// notify sends requests whose responses do not matter.
 func (c *connection) notify(bodies ...[]byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -140,20 +148,20 @@ func (c *connection) notify(bodies ...[]byte) {
 	}
 }
 
-// request sends a request whose answer is expected by due.
-func (c *connection) request(id uint64, body []byte, due time.Duration) <-chan *answer {
-	replies := make(chan *answer, 1)
-	c.send(id, body, call{due: due, deliver: func(reply *answer) { replies <- reply }})
+// request sends a request whose response is expected by due.
+func (c *connection) request(id uint64, body []byte, due time.Duration) <-chan *response {
+	replies := make(chan *response, 1)
+	c.send(id, body, call{due: due, deliver: func(reply *response) { replies <- reply }})
 	return replies
 }
 
-// await returns the answer, or a stand-in with an error once ctx is done.
-func await(ctx context.Context, replies <-chan *answer) *answer {
+// await returns the response, or a stand-in with an error once ctx is done.
+func await(ctx context.Context, replies <-chan *response) *response {
 	select {
 	case reply := <-replies:
 		return reply
 	case <-ctx.Done():
-		return &answer{err: contextError(ctx)}
+		return &response{err: contextError(ctx)}
 	}
 }
 
@@ -165,15 +173,17 @@ func (c *connection) write() {
 		case <-c.ended:
 			return
 		}
+
 		runtime.Gosched() // lets other goroutines add their requests to this write
 		c.mu.Lock()
-		batch, c.output = c.output, batch[:0]
+		batch, c.output = c.output, batch[:0] // swaps the two buffers, to reuse their memory
 		c.mu.Unlock()
+
 		if len(batch) == 0 {
 			continue
 		}
 		if _, err := c.transport.out.Write(batch); err != nil {
-			return // the reader ends the connection, after the agent's last words
+			return // the reader ends the connection, after the agent's last message
 		}
 	}
 }
@@ -188,25 +198,30 @@ func (c *connection) read() {
 			c.end(errorf(ErrUnavailable, "%s", c.transport.describeEnd()))
 			return
 		}
+
 		reply, err := decode(line)
 		if err != nil {
 			c.end(err)
 			c.transport.kill()
 			return
 		}
+
 		c.lines.Add(1)
 		c.dispatch(reply)
 	}
 }
 
-func (c *connection) dispatch(reply *answer) {
+func (c *connection) dispatch(reply *response) {
 	c.mu.Lock()
-	pending, hold, watch := c.calls[reply.ID], c.holds[reply.Lost], c.watches[reply.Watch]
+	pending := c.calls[reply.ID]
+	hold := c.holds[reply.Lost]
+	watch := c.watches[reply.Watch]
 	if reply.ID != 0 {
-		c.unanswered--
+		c.inFlight--
 		delete(c.calls, reply.ID)
 	}
 	c.mu.Unlock()
+
 	switch {
 	case pending.deliver != nil:
 		pending.deliver(reply)
@@ -221,6 +236,7 @@ func (c *connection) dispatch(reply *answer) {
 func (c *connection) sweep() {
 	ticker := time.NewTicker(sweepInterval)
 	defer ticker.Stop()
+
 	var lines uint64
 	for silent := 0; ; {
 		select {
@@ -228,16 +244,20 @@ func (c *connection) sweep() {
 		case <-c.ended:
 			return
 		}
+
 		isAnyHeld := c.superviseHolds()
 		isAnyOpen := c.expireCalls()
 		if latest := c.lines.Load(); latest != lines {
-			lines, silent = latest, 0
+			lines = latest
+			silent = 0
 		} else if isAnyOpen || silent > 0 {
 			silent++
 		}
+
 		if silent == pingSweeps {
-			c.notify(aboutHold("check", 1, "")) // 1 is the id of hello, so this changes nothing
+			c.notify(pingRequest())
 		}
+
 		// While a hold has time left, the agent may yet recover and keep it.
 		if silent >= frozenSweeps && !isAnyHeld {
 			c.end(errorf(ErrUnavailable, "the agent has stopped answering"))
@@ -272,8 +292,9 @@ func (c *connection) expireCalls() (isAnyOpen bool) {
 	}
 	isAnyOpen = len(c.calls)+len(c.watches) > 0
 	c.mu.Unlock()
+
 	for _, pending := range expired {
-		pending.deliver(&answer{err: errorf(ErrUnavailable, "the store or the agent did not answer within 10 s")})
+		pending.deliver(&response{err: errorf(ErrUnavailable, "the store or the agent did not answer within 10 s")})
 	}
 	return isAnyOpen
 }
@@ -291,16 +312,16 @@ func (c *connection) forget(id uint64) {
 	delete(c.watches, id)
 }
 
-// cancel withdraws a wait or a watch, or releases a hold without waiting for the answer.
+// cancel withdraws a wait or a watch, or releases a hold without waiting for the response.
 func (c *connection) cancel(id uint64) {
 	c.forget(id)
-	c.notify(aboutHold("release", id, ""))
+	c.notify(releaseRequest(id))
 }
 
-// endHold sends the last request of a hold without waiting. The hold is forgotten only with the answer,
+// endHold sends the last request of a hold without waiting. The hold is forgotten only with the response,
 // so that closing the client cannot end the connection before the request is written.
 func (c *connection) endHold(id uint64, body []byte) {
-	c.send(c.nextID(), body, call{due: now(), deliver: func(*answer) { c.forget(id) }})
+	c.send(c.nextID(), body, call{due: now(), deliver: func(*response) { c.forget(id) }})
 }
 
 func (c *connection) hasHolds() bool {
@@ -316,8 +337,10 @@ func (c *connection) end(err error) {
 		c.mu.Unlock()
 		return
 	}
+
 	c.err = err
-	calls, holds := c.calls, slices.Collect(maps.Values(c.holds))
+	calls := c.calls
+	holds := slices.Collect(maps.Values(c.holds))
 	c.calls = nil
 	close(c.ended)
 	c.mu.Unlock()
@@ -329,9 +352,11 @@ func (c *connection) end(err error) {
 	for _, hold := range holds {
 		hold.lose(ReasonAgent, why)
 	}
+
 	c.transport.out.Close()
 	c.transport.in.Close()
+
 	for _, pending := range calls {
-		pending.deliver(&answer{err: err, isDisconnect: true, isUnsent: pending.isUnsent})
+		pending.deliver(&response{err: err, isDisconnect: true, isUnsent: pending.isUnsent})
 	}
 }

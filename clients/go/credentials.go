@@ -2,7 +2,6 @@ package leasehold
 
 import (
 	"context"
-	"encoding/json"
 	"time"
 )
 
@@ -42,12 +41,7 @@ func (c *Client) fetchCredentials() ([]byte, error) {
 
 	user, password, err := c.credentials(ctx)
 	if err != nil {
-		return []byte(`{"do":"credentials","wait":true}`), err
+		return keepCredentialsRequest(), err
 	}
-
-	fields := map[string]any{"do": "credentials", "wait": true, "password": password}
-	if user != "" {
-		fields["user"] = user
-	}
-	return json.Marshal(fields)
+	return credentialsRequest(user, password)
 }

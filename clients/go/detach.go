@@ -3,15 +3,14 @@ package leasehold
 import (
 	"context"
 	"errors"
-	"strconv"
 	"time"
 )
 
 const (
 	minTTL = 400 * time.Millisecond
 	maxTTL = 24 * time.Hour
-	// The agent may wait this long for the store before its answer counts as overdue.
-	detachDue = 5 * time.Second
+	// The agent may wait this long for the store before its response counts as overdue.
+	detachTimeout = 5 * time.Second
 )
 
 var errCannotDetach = errorf(errors.ErrUnsupported, "detaching a lock needs an agent of 0.3.0 or later, and no fallback")
@@ -29,9 +28,10 @@ func (h *Hold) Detach(ctx context.Context, ttl time.Duration) (ticket string, er
 	if ttl < minTTL || ttl > maxTTL {
 		return "", errorf(ErrInvalid, "invalid TTL %v for Detach: expected 400 ms to 24 h", ttl)
 	}
-	if !h.conn.greeting().CanDetach {
+	if !h.conn.helloResponse().CanDetach {
 		return "", errCannotDetach
 	}
+
 	err = h.whileHeld(ctx, func(context.Context) (err error) {
 		ticket, err = h.detach(ttl)
 		return err
@@ -45,7 +45,7 @@ func (h *Hold) detach(ttl time.Duration) (string, error) {
 	defer h.detaching.Unlock()
 
 	h.mu.Lock()
-	wasHeld := h.state == held
+	wasHeld := h.lease.state == held
 	if wasHeld {
 		h.isDetached = true
 		h.finish(nil)
@@ -54,17 +54,21 @@ func (h *Hold) detach(ttl time.Duration) (string, error) {
 	if !wasHeld {
 		return "", h.Check()
 	}
-	body := aboutHold("detach", h.id, `,"ttl_ms":`+strconv.FormatInt(millis(ttl), 10))
+
+	body := detachRequest(h.id, ttl)
 	sent := now()
-	reply := <-h.conn.request(h.conn.nextID(), body, sent+detachDue)
+	reply := <-h.conn.request(h.conn.nextID(), body, sent+detachTimeout)
 	h.hasTicket = reply.err == nil
-	if reply.err != nil && reply.Error == "" {
+
+	hasNoResponse := reply.err != nil && reply.Error == ""
+	if hasNoResponse {
 		// The agent may still detach the lock, but the caller gets no ticket.
-		h.conn.endHold(h.id, aboutHold("release", h.id, ""))
+		h.conn.endHold(h.id, releaseRequest(h.id))
 	} else {
 		h.conn.forget(h.id)
 	}
 	h.client.link.closeIfUnused()
+
 	h.client.logWarnings(reply)
 	if reply.Error == "lost" {
 		h.lose(ReasonStore, reply.Message) // unless the agent has reported a reason

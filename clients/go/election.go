@@ -51,7 +51,9 @@ func (e *Election) watch(ctx context.Context, yield func(*ClaimInfo, error) bool
 	if inBubble() {
 		return false, errorf(errors.ErrUnsupported, "Watch would stop the clock of testing/synctest: call Leader instead")
 	}
-	body, err := (&request{Do: "watch", Name: &e.name}).encode()
+
+	req := watchRequest(e.name)
+	body, err := req.encode()
 	if err != nil {
 		return false, err
 	}
@@ -59,9 +61,12 @@ func (e *Election) watch(ctx context.Context, yield func(*ClaimInfo, error) bool
 	if err != nil {
 		return false, err
 	}
-	id, latest := conn.nextID(), make(chan *answer, 1)
+
+	// A new change replaces an unread one, so a slow consumer never blocks the connection's reader.
+	id := conn.nextID()
+	latest := make(chan *response, 1)
 	conn.mu.Lock()
-	conn.watches[id] = func(change *answer) {
+	conn.watches[id] = func(change *response) {
 		select {
 		case <-latest:
 		default:
@@ -69,11 +74,20 @@ func (e *Election) watch(ctx context.Context, yield func(*ClaimInfo, error) bool
 		latest <- change
 	}
 	conn.mu.Unlock()
-	// The agent never answers a watch that is cancelled before its first answer, so that is awaited.
-	first, answered := make(chan *answer, 1), make(chan struct{})
-	conn.send(id, body, call{due: now() + firstConnect, deliver: func(reply *answer) { first <- reply; close(answered) }})
+
+	// The agent never responds to a watch that is cancelled before its first response, so that is awaited.
+	first := make(chan *response, 1)
+	responded := make(chan struct{})
+	deliver := func(reply *response) {
+		first <- reply
+		close(responded)
+	}
+	conn.send(id, body, call{due: now() + firstConnectTimeout, deliver: deliver})
 	defer func() {
-		go func() { <-answered; conn.cancel(id) }()
+		go func() {
+			<-responded
+			conn.cancel(id)
+		}()
 	}()
 
 	reply := await(ctx, first)

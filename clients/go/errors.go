@@ -16,11 +16,11 @@ var (
 	// ErrStale means that a fence rejected the hold, since a newer holder has written. Such an error
 	// also matches ErrLost.
 	ErrStale = errors.New("leasehold: a newer holder has written")
-	// ErrUnavailable means that the store or the agent does not answer.
+	// ErrUnavailable means that the store or the agent does not respond.
 	ErrUnavailable = errors.New("leasehold: the store or the agent is unavailable")
 	// ErrInvalid means that a name, an option or the URL is wrong.
 	ErrInvalid = errors.New("leasehold: invalid request")
-	// ErrPermission means that the store or the agent refuses this user.
+	// ErrPermission means that the store or the agent rejects this user.
 	ErrPermission = errors.New("leasehold: permission denied")
 	// ErrClosed means that [Client.Close] was called.
 	ErrClosed = errors.New("leasehold: the client is closed")
@@ -76,7 +76,7 @@ func errorf(kind error, format string, args ...any) error {
 	return &kindError{kind, fmt.Sprintf(format, args...)}
 }
 
-// contextError returns the error of a request that was still unanswered when ctx was done.
+// contextError returns the error of a request that was still pending when ctx was done.
 func contextError(ctx context.Context) error {
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return fmt.Errorf("%w: %w", errorf(ErrUnavailable, "the store or the agent did not answer in time"), ctx.Err())

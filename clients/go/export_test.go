@@ -6,7 +6,7 @@ import (
 )
 
 // On a busy machine, the agent may need longer than users would wait.
-func init() { verdictWait = 30 * time.Second }
+func init() { causeTimeout = 30 * time.Second }
 
 // OwnAgent returns the agent that the client has started last.
 func (c *Client) OwnAgent() *os.Process {
@@ -18,7 +18,7 @@ func (c *Client) OwnAgent() *os.Process {
 	return c.link.conn.transport.process
 }
 
-// TimeOutCalls ends each wait for an answer as if it were long overdue, and reports whether any was open.
+// TimeOutCalls ends each wait for a response as if it were long overdue, and reports whether any was open.
 func (c *Client) TimeOutCalls() bool {
 	conn := c.link.conn
 	conn.mu.Lock()
@@ -36,8 +36,9 @@ func (c *Client) TimeOutCalls() bool {
 func (h *Hold) SkipToDeadline() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	skip := h.deadline - now()
-	h.deadline, h.checkAt = h.deadline-skip, h.checkAt-skip
+	skip := h.lease.deadline - now()
+	h.lease.deadline = h.lease.deadline - skip
+	h.lease.checkAt = h.lease.checkAt - skip
 }
 
 // StandStill keeps the hold from sending checks, as a debugger would, until resume is called.

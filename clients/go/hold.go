@@ -10,26 +10,22 @@ import (
 	"time"
 )
 
-type state int
-
-const (
-	waiting state = iota
-	held
-	over // released or lost, which is final
-)
-
 // A Hold is one grant of a lock. It belongs to no goroutine, and is safe for concurrent use. Always
 // release it, also after a loss: garbage collection never does.
 type Hold struct {
 	client *Client
 	conn   *connection
-	id     uint64
-	name   string
-	grant  *answer
-	ctx    holdContext
+	// id is that of the acquire or resume request. Later requests and notifications refer to it.
+	id   uint64
+	name string
+	// grant is the response with the tokens and claims. It is constant once the caller has the hold.
+	grant *response
+	// ctx is cancelled when the lease is over.
+	ctx holdContext
 	// userCtx points to ctx, unless the hold was acquired in a synctest bubble.
 	userCtx *holdContext
 
+	// Only the first Release does the work, and later ones return its releaseErr.
 	releaseOnce sync.Once
 	releaseErr  error
 	// finishesJob is true for a resume with WithKeepOnFailure whose work has not failed.
@@ -39,33 +35,39 @@ type Hold struct {
 	detaching sync.Mutex
 	hasTicket bool
 
-	mu                        sync.Mutex
-	state                     state
-	share                     share
-	loss                      *LostError
-	report                    *report // nil without a listener; constant once the caller has the hold
-	deadline, checkAt, maxEnd time.Duration
-	cooldownEnd               time.Duration
-	ttl, minHold              time.Duration
-	isChecking, isDetached    bool
-	timer                     *time.Timer
-	// During the check after a pause, graceOver is open until graceEnd at the latest.
+	// mu guards the fields below. It is locked after detaching, and before the connection's mutex.
+	mu    sync.Mutex
+	lease lease
+	// timer calls supervise. It is nil until a tick is too near to be left to the connection's sweep.
+	timer *time.Timer
+	// graceOver exists during the lease's grace period, and is closed at its end to wake Check.
 	graceOver chan struct{}
-	graceEnd  time.Duration
+	// loss is the first loss, or nil.
+	loss *LostError
+	// isDetached is true once Detach has ended the lease, even if no ticket arrives.
+	isDetached bool
+	// share decides whether the hold is exclusive, and so may fence.
+	share share
+	// ttl and minHold bound how long the agent may retry a release during an outage.
+	ttl, minHold time.Duration
+	// cooldownEnd is when minHold is over, in case another agent has to free the lock.
+	cooldownEnd time.Duration
+	// report is nil without a listener. It is constant once the caller has the hold.
+	report *report
 }
 
 const defaultTTL = 30 * time.Second
 
-func newHold(ctx context.Context, client *Client, conn *connection, asked *request) *Hold {
-	h := &Hold{client: client, conn: conn, id: conn.nextID(), ttl: cmp.Or(fromMillis(asked.TTL), defaultTTL)}
-	if names := asked.names(); len(names) > 0 { // Resume learns the name from the answer
+func newHold(ctx context.Context, client *Client, conn *connection, req *request) *Hold {
+	h := &Hold{client: client, conn: conn, id: conn.nextID(), ttl: cmp.Or(fromMillis(req.TTL), defaultTTL)}
+	if names := req.names(); len(names) > 0 { // Resume learns the name from the response
 		h.name = names[0]
 	}
-	if asked.MinHold != nil {
-		h.minHold = fromMillis(*asked.MinHold)
+	if req.MinHold != nil {
+		h.minHold = fromMillis(*req.MinHold)
 	}
-	permits, _ := asked.Permits.([]int)
-	h.share = shareOf(permits, asked.Shared)
+	permits, _ := req.Permits.([]int)
+	h.share = shareOf(permits, req.Shared)
 
 	h.ctx = h.newContext(context.WithoutCancel(ctx))
 	h.userCtx = &h.ctx
@@ -97,7 +99,7 @@ func (h *Hold) Claim() string { return h.grant.Claim }
 // but neither its deadline nor its cancellation; [Hold.Do] keeps both.
 //
 // If a pause of this process has outlasted the deadline, Done is closed up to 200 ms late, while the
-// client asks the agent once. Err waits for that answer, so nil always means that the lock is held.
+// client asks the agent once. Err waits for that response, so nil always means that the lock is held.
 func (h *Hold) Context() context.Context { return h.userCtx }
 
 // Left returns how long the lock is certain to be held, or zero. It reads only the clock.
@@ -111,10 +113,7 @@ func (h *Hold) Left() time.Duration {
 func (h *Hold) left() time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.state != held {
-		return 0
-	}
-	return max(h.deadline-now(), 0)
+	return h.lease.left(now())
 }
 
 // Check returns nil if the lock is held, and otherwise a [*LostError], which is final. It reads the
@@ -123,11 +122,17 @@ func (h *Hold) Check() error {
 	if inBubble() {
 		return h.callOutside(h.Check)
 	}
+
+	// The timer may be late, so this call itself expires the lease or begins its grace period.
 	for h.left() == 0 {
 		h.supervise()
+
 		h.mu.Lock()
-		state, loss, graceOver := h.state, h.loss, h.graceOver
+		state := h.lease.state
+		loss := h.loss
+		graceOver := h.graceOver
 		h.mu.Unlock()
+
 		switch {
 		case loss != nil:
 			return loss
@@ -148,6 +153,8 @@ func (h *Hold) Do(ctx context.Context, work func(context.Context, *Hold) error) 
 		inner.values = h.report.workValues(ctx)
 	}
 	inner.outlivesDetach = true
+
+	// The work is cancelled with the hold, unless it has a ticket to enqueue.
 	stop := context.AfterFunc(h.userCtx.Context, func() {
 		if !h.isHandedOver() {
 			inner.cancel(context.Cause(h.ctx.Context))
@@ -168,6 +175,7 @@ func (h *Hold) Do(ctx context.Context, work func(context.Context, *Hold) error) 
 			err = errors.Join(err, lost)
 		}
 	}()
+
 	if err := h.Check(); err != nil {
 		return err
 	}
@@ -185,40 +193,45 @@ func (h *Hold) Downgrade(ctx context.Context) error {
 		h.share.permits = 1 // also if the response does not arrive
 		h.mu.Unlock()
 
-		return h.change(ctx, aboutHold("downgrade", h.id, ""))
+		return h.change(ctx, downgradeRequest(h.id))
 	})
 }
 
 // SetMinHold replaces the value of [WithMinHold], counted from now.
 func (h *Hold) SetMinHold(ctx context.Context, span time.Duration) error {
-	if h.conn.greeting().Version == 1 {
+	if h.conn.helloResponse().Version == 1 {
 		return errorf(errors.ErrUnsupported, "the agent is too old for SetMinHold: upgrade the leasehold binary")
 	}
+
 	return h.whileHeld(ctx, func(ctx context.Context) error {
-		span = min(span, longest)
-		err := h.change(ctx, aboutHold("check", h.id, `,"min_hold_ms":`+strconv.FormatInt(millis(span), 10)))
+		span = min(span, maxDuration)
+		err := h.change(ctx, setMinHoldRequest(h.id, span))
+
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		if err == nil {
-			h.minHold, h.cooldownEnd = span, now()+span
+			h.minHold = span
+			h.cooldownEnd = now() + span
 		} else if !errors.Is(err, ErrInvalid) { // the agent may have either value
-			h.minHold, h.cooldownEnd = max(h.minHold, span), max(h.cooldownEnd, now()+span)
+			h.minHold = max(h.minHold, span)
+			h.cooldownEnd = max(h.cooldownEnd, now()+span)
 		}
 		return err
 	})
 }
 
-// whileHeld calls ask, unless ctx is done or the hold is over.
-func (h *Hold) whileHeld(ctx context.Context, ask func(context.Context) error) error {
+// whileHeld calls send, unless ctx is done or the hold is over.
+func (h *Hold) whileHeld(ctx context.Context, send func(context.Context) error) error {
 	if err := errors.Join(ctx.Err(), h.Check()); err != nil {
 		return err
 	}
 	if inBubble() {
-		return h.callOutside(func() error { return ask(context.WithoutCancel(ctx)) })
+		return h.callOutside(func() error { return send(context.WithoutCancel(ctx)) })
 	}
-	return ask(ctx)
+	return send(ctx)
 }
 
+// change sends a request about the hold. A loss takes precedence over the error of the request.
 func (h *Hold) change(ctx context.Context, body []byte) error {
 	reply := await(ctx, h.conn.request(h.conn.nextID(), body, now()))
 	if reply.err == nil && reply.ForMillis == 0 {

@@ -27,7 +27,7 @@ type ClaimInfo struct {
 	Label     string
 	Permits   int           // how many it holds or waits for
 	Since     time.Duration // how long it has held or waited
-	LeaseLeft time.Duration // the time left of its lease, or of its place in the queue
+	LeaseLeft time.Duration // the time left of its lease, or of its queue entry
 }
 
 type wireLock struct {
@@ -45,7 +45,8 @@ type wireClaim struct {
 func (w wireLock) info() LockInfo {
 	convert := func(claims []wireClaim) (infos []ClaimInfo) {
 		for _, claim := range claims {
-			claim.Since, claim.LeaseLeft = fromMillis(claim.SinceMillis), fromMillis(claim.LeaseLeftMillis)
+			claim.Since = fromMillis(claim.SinceMillis)
+			claim.LeaseLeft = fromMillis(claim.LeaseLeftMillis)
 			infos = append(infos, claim.ClaimInfo)
 		}
 		return infos
@@ -56,7 +57,7 @@ func (w wireLock) info() LockInfo {
 // List returns every lock that has a holder or a waiter, sorted by name. On Redis, a lock may
 // appear up to a second after its grant.
 func (c *Client) List(ctx context.Context) ([]LockInfo, error) {
-	reply := c.ask(ctx, request{Do: "list"}, mostAttempts)
+	reply := c.roundTrip(ctx, listRequest(), maxAttempts)
 	var locks []LockInfo
 	for _, lock := range reply.Locks {
 		locks = append(locks, lock.info())
@@ -66,11 +67,11 @@ func (c *Client) List(ctx context.Context) ([]LockInfo, error) {
 
 // Inspect returns the holders and waiters of a lock.
 func (c *Client) Inspect(ctx context.Context, name string) (LockInfo, error) {
-	reply := c.ask(ctx, request{Do: "inspect", Name: &name}, mostAttempts)
+	reply := c.roundTrip(ctx, inspectRequest(name), maxAttempts)
 	return reply.Lock.info(), reply.err
 }
 
-// Ping returns nil if the agent and the store answer.
+// Ping returns nil if the agent and the store respond.
 func (c *Client) Ping(ctx context.Context) error {
 	_, err := c.Inspect(ctx, "leasehold-ping")
 	return err
@@ -79,39 +80,44 @@ func (c *Client) Ping(ctx context.Context) error {
 // Revoke force-releases a lock, and returns the number of holders that lost it. Waiters get the lock
 // once these have released it, or their leases have expired.
 func (c *Client) Revoke(ctx context.Context, name string) (int, error) {
-	reply := c.ask(ctx, request{Do: "revoke", Name: &name}, 1)
+	reply := c.roundTrip(ctx, revokeRequest(name), 1)
 	return reply.Revoked, reply.err
 }
 
 // Resize changes the capacity of a semaphore that is in use, and returns the earlier capacity. If no
 // client uses the semaphore, it changes nothing and returns zero.
 func (c *Client) Resize(ctx context.Context, name string, capacity int) (int, error) {
-	reply := c.ask(ctx, request{Do: "resize", Name: &name, Permits: capacity}, 1)
+	reply := c.roundTrip(ctx, resizeRequest(name, capacity), 1)
 	return reply.Before, reply.err
 }
 
-// ask performs a request that holds nothing. If the agent exits meanwhile, it tries up to attempts.
-func (c *Client) ask(ctx context.Context, r request, attempts int) *answer {
+// roundTrip performs a request that holds nothing. If the agent exits meanwhile, it tries up to attempts.
+func (c *Client) roundTrip(ctx context.Context, r request, attempts int) *response {
 	if inBubble() && ctx.Err() == nil {
-		return outside(func() *answer { return c.ask(context.WithoutCancel(ctx), r, attempts) })
+		return outside(func() *response { return c.roundTrip(context.WithoutCancel(ctx), r, attempts) })
 	}
+
 	body, err := r.encode()
 	if err != nil {
-		return &answer{err: err}
+		return &response{err: err}
 	}
+
 	for ; ; attempts-- {
 		if err := ctx.Err(); err != nil {
-			return &answer{err: err}
+			return &response{err: err}
 		}
 		conn, err := c.connection(ctx)
 		if err != nil {
-			return &answer{err: err}
+			return &response{err: err}
 		}
-		reply := await(ctx, conn.request(conn.nextID(), body, now()+firstConnect))
+
+		reply := await(ctx, conn.request(conn.nextID(), body, now()+firstConnectTimeout))
 		if reply.err == nil {
 			c.hasSeenStore.Store(true)
 		}
-		if attempts == 1 || !reply.isDisconnect || !errors.Is(reply.err, ErrUnavailable) {
+
+		isAgentGone := reply.isDisconnect && errors.Is(reply.err, ErrUnavailable)
+		if attempts == 1 || !isAgentGone {
 			return reply
 		}
 	}

@@ -32,7 +32,8 @@ func joinLink(hello request, endpoint endpoint) *link {
 	l := &link{hello: hello, endpoint: endpoint}
 	scheme, name, _ := strings.Cut(strings.TrimSpace(hello.URL), ":")
 	if strings.EqualFold(scheme, "memory") && endpoint.socket == "" {
-		l.hello.Label, l.hello.Credentials = "", ""
+		l.hello.Label = ""
+		l.hello.Credentials = ""
 		shared, _ := memoryLinks.LoadOrStore(memoryKey{endpoint, name, hello.Fallback}, l)
 		l = shared.(*link)
 	}

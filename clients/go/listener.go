@@ -55,12 +55,15 @@ type report struct {
 }
 
 // reported calls take, and reports the attempt.
-func (c *Client) reported(ctx context.Context, asked *request, isNonBlocking bool, take func() (*Hold, error)) (*Hold, error) {
-	r, began := &report{listener: c.listener, log: c.log()}, now()
-	if asked.Ticket == nil {
-		r.attempt.Names, r.attempt.Kind = asked.names(), kindOf(asked.Permits != nil, asked.Shared)
+func (c *Client) reported(ctx context.Context, req *request, isNonBlocking bool, take func() (*Hold, error)) (*Hold, error) {
+	r := &report{listener: c.listener, log: c.log()}
+	began := now()
+	if req.Ticket == nil {
+		r.attempt.Names = req.names()
+		r.attempt.Kind = kindOf(req.Permits != nil, req.Shared)
 	}
 	r.guard(func() { r.attempt.Data = r.listener.OnAttempt(ctx, r.attempt) })
+
 	hold, err := take()
 	r.grantedAt = now()
 	r.attempt.WaitTime = r.grantedAt - began
@@ -69,15 +72,21 @@ func (c *Client) reported(ctx context.Context, asked *request, isNonBlocking boo
 		r.guard(func() { r.listener.OnFailed(r.attempt) })
 		return nil, err
 	}
-	if grant := hold.grant; asked.Ticket != nil {
-		r.attempt.Names, r.attempt.Kind = grant.Names, kindOf(grant.Permits != nil, grant.Shared)
+
+	// A resume learns its names and kind only from the grant.
+	if grant := hold.grant; req.Ticket != nil {
+		r.attempt.Names = grant.Names
+		r.attempt.Kind = kindOf(grant.Permits != nil, grant.Shared)
 		if grant.Names == nil {
 			r.attempt.Names = []string{grant.Name}
 		}
 	}
-	r.attempt.Outcome, r.attempt.Token = "granted", hold.Token()
+	r.attempt.Outcome = "granted"
+	r.attempt.Token = hold.Token()
 	r.guard(func() { r.listener.OnAcquired(r.attempt) })
 	hold.userCtx.values = r.workValues(ctx)
+
+	// The hold gets the report only now, so that OnEnded cannot precede OnAcquired.
 	hold.mu.Lock()
 	hold.report = r
 	loss := hold.loss
@@ -128,20 +137,23 @@ func (r *report) workValues(ctx context.Context) (values context.Context) {
 	return values
 }
 
-// end reports the end of the hold at the given time, with any answer to its release or detach. A later
+// end reports the end of the hold at the given time, with any response to its release or detach. A later
 // call waits for the first, so that the event is delivered when Release returns. r may be nil.
-func (r *report) end(at time.Duration, loss *LostError, reply *answer) {
+func (r *report) end(at time.Duration, loss *LostError, reply *response) {
 	if r == nil {
 		return
 	}
+
 	r.endOnce.Do(func() {
 		attempt := r.attempt
-		attempt.Outcome, attempt.HoldTime = "released", max(at-r.grantedAt, 0)
+		attempt.Outcome = "released"
+		attempt.HoldTime = max(at-r.grantedAt, 0)
 		switch {
 		case reply != nil && reply.Ticket != "":
 			attempt.Outcome = "detached"
 		case loss != nil:
-			attempt.Outcome, attempt.Reason = "lost", loss.Reason
+			attempt.Outcome = "lost"
+			attempt.Reason = loss.Reason
 		case reply != nil && reply.ForMillis > 0 && len(reply.Warnings) == 0:
 			attempt.ReleaseTime = max(now()-at, 1) // the clock of Windows is coarse
 		}

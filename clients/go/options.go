@@ -62,7 +62,7 @@ type Option func(*acquisition)
 // WithTimeout bounds the wait, after which the error is [ErrBusy] or [ErrUnavailable]. Zero or less
 // does not wait. By default, only the context bounds the wait.
 func WithTimeout(timeout time.Duration) Option {
-	return func(a *acquisition) { a.timeout = min(max(timeout, 0), longest) }
+	return func(a *acquisition) { a.timeout = min(max(timeout, 0), maxDuration) }
 }
 
 // WithTTL sets how long the lock outlives a crashed host: 400 ms to 24 h. The lock is renewed, so the

@@ -1,5 +1,7 @@
 package leasehold
 
+// This file builds every request to the agent, and decodes its messages.
+
 import (
 	"encoding/json"
 	"errors"
@@ -10,8 +12,8 @@ import (
 
 const (
 	protocolVersion = 2
-	// longestRequest is the agent's limit for a line, less room for the id.
-	longestRequest = 1<<20 - 64
+	// maxRequestSize is the agent's limit for a line, less room for the id.
+	maxRequestSize = 1<<20 - 64
 )
 
 // A request is a message to the agent, without its id. docs/internals/protocol.md describes the protocol.
@@ -46,6 +48,50 @@ type request struct {
 	KeepOnFailure bool              `json:"keep_on_failure,omitempty"`
 }
 
+// helloRequest opens a connection. The fallback "none" overrides that of the agent's environment.
+// providerID is empty unless the client has a credential provider.
+func helloRequest(url, fallback, label, providerID string) request {
+	hello := request{Do: "hello", Version: protocolVersion, URL: url, Label: label, Credentials: providerID}
+	identify(&hello)
+
+	if fallback == "none" {
+		hello.NoFallback = true
+	} else {
+		hello.Fallback = fallback
+	}
+	return hello
+}
+
+// acquireRequest waits for the locks that target names. Each [Option] then sets its own field.
+func acquireRequest(target request, label string) request {
+	target.Do = "acquire"
+	target.Label = label
+	return target
+}
+
+func resumeRequest(ticket string) request { return request{Do: "resume", Ticket: &ticket} }
+
+func listRequest() request { return request{Do: "list"} }
+
+func inspectRequest(name string) request { return request{Do: "inspect", Name: &name} }
+
+func watchRequest(name string) request { return request{Do: "watch", Name: &name} }
+
+func revokeRequest(name string) request { return request{Do: "revoke", Name: &name} }
+
+func resizeRequest(name string, capacity int) request {
+	return request{Do: "resize", Name: &name, Permits: capacity}
+}
+
+// freeRequest releases the claims of an agent that has exited, which instance identifies.
+func freeRequest(instance string, claims map[string]string, worker string, cooldown time.Duration) request {
+	free := request{Do: "free", Instance: instance, Claims: claims, Worker: worker}
+	if ms := millis(cooldown); ms > 0 {
+		free.MinHold = &ms
+	}
+	return free
+}
+
 func (r *request) names() []string {
 	if r.Name != nil {
 		return []string{*r.Name}
@@ -60,26 +106,71 @@ func (r *request) encode() ([]byte, error) {
 			return nil, errorf(ErrInvalid, "the name %.64q is not valid UTF-8", name)
 		}
 	}
+
 	body, err := json.Marshal(r)
-	if len(body) > longestRequest {
+	if len(body) > maxRequestSize {
 		return nil, errorf(ErrInvalid, "the request has %d bytes, and the limit is 1 MiB: use shorter or fewer names", len(body))
 	}
 	return body, err
 }
 
-// aboutHold encodes a request whose only field is a hold.
-func aboutHold(verb string, hold uint64, moreFields string) []byte {
+// credentialsRequest supplies a password. The agent responds when it needs the next one.
+func credentialsRequest(user, password string) ([]byte, error) {
+	fields := map[string]any{"do": "credentials", "wait": true, "password": password}
+	if user != "" {
+		fields["user"] = user
+	}
+	return json.Marshal(fields)
+}
+
+// keepCredentialsRequest is like credentialsRequest, but makes the agent keep the last password.
+func keepCredentialsRequest() []byte { return []byte(`{"do":"credentials","wait":true}`) }
+
+// checkRequest fetches the time that a hold has left.
+func checkRequest(hold uint64) []byte { return encodeForHold("check", hold, "") }
+
+// pingRequest needs no store and changes nothing, since the id of hello belongs to no hold.
+func pingRequest() []byte {
+	const helloID = 1
+	return checkRequest(helloID)
+}
+
+// setMinHoldRequest replaces the cooldown, counted from now.
+func setMinHoldRequest(hold uint64, span time.Duration) []byte {
+	return encodeForHold("check", hold, `,"min_hold_ms":`+strconv.FormatInt(millis(span), 10))
+}
+
+// expireRequest makes the agent give the lock up at the last deadline that it has confirmed.
+func expireRequest(hold uint64) []byte { return encodeForHold("check", hold, `,"max_hold_ms":0`) }
+
+func downgradeRequest(hold uint64) []byte { return encodeForHold("downgrade", hold, "") }
+
+func detachRequest(hold uint64, ttl time.Duration) []byte {
+	return encodeForHold("detach", hold, `,"ttl_ms":`+strconv.FormatInt(millis(ttl), 10))
+}
+
+// releaseRequest releases a hold, or cancels a wait or a watch.
+func releaseRequest(hold uint64) []byte { return encodeForHold("release", hold, "") }
+
+// finishJobRequest releases a hold that was resumed with WithKeepOnFailure, and invalidates its ticket.
+func finishJobRequest(hold uint64) []byte { return encodeForHold("release", hold, `,"done":true`) }
+
+// encodeForHold avoids the cost of encoding/json on each release. None of its fields needs escaping.
+func encodeForHold(verb string, hold uint64, moreFields string) []byte {
 	return []byte(`{"do":"` + verb + `","hold":` + strconv.FormatUint(hold, 10) + moreFields + "}")
 }
 
 // appendLine appends an encoded request, with the id as its first field.
 func appendLine(out []byte, id uint64, body []byte) []byte {
-	out = strconv.AppendUint(append(out, `{"id":`...), id, 10)
-	return append(append(append(out, ','), body[1:]...), '\n')
+	out = append(out, `{"id":`...)
+	out = strconv.AppendUint(out, id, 10)
+	out = append(out, ',')
+	out = append(out, body[1:]...) // without its opening brace
+	return append(out, '\n')
 }
 
-// An answer is any message from the agent, or the lack of one.
-type answer struct {
+// A response is any message from the agent, or the lack of one.
+type response struct {
 	ID    uint64 `json:"id"`
 	Lost  uint64 `json:"lost"`
 	Watch uint64 `json:"watch"`
@@ -120,9 +211,9 @@ type answer struct {
 	TTLMillis     int64    `json:"ttl_ms"`
 	MinHoldMillis int64    `json:"min_hold_ms"`
 
-	// err is the agent's refusal, or the reason why no answer came.
+	// err is the agent's rejection, or the reason why no response came.
 	err error
-	// isDisconnect is true if the connection ended before an answer came.
+	// isDisconnect is true if the connection ended before a response came.
 	isDisconnect bool
 	// isUnsent is true if it is also certain that the request never reached the agent.
 	isUnsent bool
@@ -136,8 +227,8 @@ var errorKinds = map[string]error{
 	"unsupported": errors.ErrUnsupported,
 }
 
-func decode(line []byte) (*answer, error) {
-	reply := new(answer)
+func decode(line []byte) (*response, error) {
+	reply := new(response)
 	if err := json.Unmarshal(line, reply); err != nil {
 		return nil, errorf(ErrUnavailable, "the agent sent an unreadable line, %.64q: %v", line, err)
 	}
@@ -147,17 +238,17 @@ func decode(line []byte) (*answer, error) {
 	return reply, nil
 }
 
-// longest caps every span, so that no sum overflows.
-const longest = 100 * 365 * 24 * time.Hour
+// maxDuration caps every span, so that no sum overflows.
+const maxDuration = 100 * 365 * 24 * time.Hour
 
-// never is later than every reading of the clock plus the longest span.
-const never = 2 * longest
+// never is later than every reading of the clock plus maxDuration.
+const never = 2 * maxDuration
 
 // millis rounds up, so that a positive span stays positive.
 func millis(span time.Duration) int64 {
-	return int64((min(max(span, 0), longest) + time.Millisecond - 1) / time.Millisecond)
+	return int64((min(max(span, 0), maxDuration) + time.Millisecond - 1) / time.Millisecond)
 }
 
 func fromMillis(ms int64) time.Duration {
-	return time.Duration(min(ms, longest.Milliseconds())) * time.Millisecond
+	return time.Duration(min(ms, maxDuration.Milliseconds())) * time.Millisecond
 }

@@ -19,6 +19,7 @@ func (h *Hold) Release() error {
 	if inBubble() {
 		return h.callOutside(h.Release)
 	}
+
 	h.releaseOnce.Do(func() {
 		if loss := h.release(); loss != nil {
 			h.releaseErr = loss
@@ -30,19 +31,25 @@ func (h *Hold) Release() error {
 
 func (h *Hold) release() (loss *LostError) {
 	h.mu.Lock()
-	loss, isDetached, sent := h.loss, h.isDetached, now()
-	wasHeld := sent < h.deadline
+	loss = h.loss
+	isDetached := h.isDetached
+	sent := now()
+	wasHeld := sent < h.lease.deadline
 	// During an outage, the agent retries a cooldown until it is over or the lease expires.
 	due := sent + min(h.minHold, h.ttl)
 	h.finish(nil)
 	h.mu.Unlock()
+
 	if isDetached {
 		return nil
 	}
-	var reply *answer
+
+	var reply *response
 	if h.report != nil {
 		defer func() { h.report.end(sent, loss, reply) }()
 	}
+
+	// No response can undo a loss, so this release does not wait for one.
 	if loss != nil {
 		h.conn.cancel(h.id)
 		if loss.Reason == ReasonAgent {
@@ -51,20 +58,25 @@ func (h *Hold) release() (loss *LostError) {
 		return loss
 	}
 
-	done := ""
+	var body []byte
 	if h.finishesJob.Load() {
-		done = `,"done":true`
+		body = finishJobRequest(h.id)
+	} else {
+		body = releaseRequest(h.id)
 	}
-	reply = <-h.conn.request(h.conn.nextID(), aboutHold("release", h.id, done), due)
+	reply = <-h.conn.request(h.conn.nextID(), body, due)
 	h.conn.forget(h.id)
 	if reply.isUnsent && wasHeld && h.freeThroughNextAgent() {
 		return nil
 	}
 	h.logRelease(reply)
-	// Without an answer, the clock says whether the lock covered the work.
-	if reply.ForMillis > 0 || reply.err != nil && wasHeld {
+
+	// Without a response, the clock says whether the lock covered the work.
+	hasCoveredWork := reply.ForMillis > 0 || (reply.err != nil && wasHeld)
+	if hasCoveredWork {
 		return nil
 	}
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if wasHeld {
@@ -75,7 +87,7 @@ func (h *Hold) release() (loss *LostError) {
 	return h.loss
 }
 
-func (h *Hold) logRelease(reply *answer) {
+func (h *Hold) logRelease(reply *response) {
 	h.client.logWarnings(reply)
 	if log := h.client.log(); reply.err != nil {
 		log.WarnContext(h.ctx.Context, "leasehold: the release was not confirmed, so the lock may stay until its TTL expires",
@@ -91,21 +103,23 @@ func (h *Hold) logRelease(reply *answer) {
 // No release of this hold may have reached the earlier agent, which could have passed the claim on to
 // another hold.
 func (h *Hold) freeThroughNextAgent() bool {
-	free := request{Do: "free", Instance: h.conn.greeting().Instance, Claims: h.grant.Claims, Worker: h.grant.Worker}
-	if free.Instance == "" || !h.conn.hasHungUp.Load() {
+	instance := h.conn.helloResponse().Instance
+	if instance == "" || !h.conn.hasHungUp.Load() {
 		return false
 	}
-	if free.Claims == nil {
-		free.Claims = map[string]string{h.name: h.grant.Claim}
+
+	claims := h.grant.Claims
+	if claims == nil {
+		claims = map[string]string{h.name: h.grant.Claim}
 	}
 	h.mu.Lock()
-	if left := millis(h.cooldownEnd - now()); left > 0 {
-		free.MinHold = &left
-	}
+	cooldown := h.cooldownEnd - now()
 	h.mu.Unlock()
+	free := freeRequest(instance, claims, h.grant.Worker, cooldown)
+
 	ctx, cancel := context.WithTimeout(context.Background(), freeTimeout)
 	defer cancel()
-	reply := h.client.ask(ctx, free, 1)
+	reply := h.client.roundTrip(ctx, free, 1)
 	h.client.log().DebugContext(h.ctx.Context, "leasehold: asked the next agent to release", "lock", h.name, "freed", reply.Freed, "error", reply.err)
 	return reply.Freed
 }

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// resumeDue is how long after its timeout the answer to a resume counts as overdue.
-const resumeDue = 20 * time.Second
+// resumeTimeout is how long the response to a resume may take, beyond the caller's own timeout.
+const resumeTimeout = 20 * time.Second
 
 // Resume takes over the lock that [Hold.Detach] has left, with its fencing token and its TTL. It does
 // not wait: it returns [ErrBusy] if another worker has the ticket, and a [*LostError] if the lock has
@@ -29,7 +29,7 @@ func (c *Client) DoResumed(ctx context.Context, ticket string, work func(context
 }
 
 func (c *Client) resume(ctx context.Context, ticket string, opts []Option) (*Hold, error) {
-	a := &acquisition{client: c, request: request{Do: "resume", Ticket: &ticket}}
+	a := &acquisition{client: c, request: resumeRequest(ticket)}
 	for _, opt := range opts {
 		opt(a)
 	}
@@ -65,32 +65,37 @@ func (a *acquisition) resume(ctx context.Context) (*Hold, error) {
 		return nil, err
 	}
 
-	hold, sent := newHold(ctx, a.client, conn, &a.request), now()
+	hold := newHold(ctx, a.client, conn, &a.request)
+	sent := now()
 	hold.finishesJob.Store(a.request.KeepOnFailure)
-	reply := a.wait(ctx, conn.request(hold.id, body, sent+a.timeout+resumeDue))
+	reply := a.wait(ctx, conn.request(hold.id, body, sent+a.timeout+resumeTimeout))
 	if reply.err != nil && !reply.Busy {
 		a.abandon(hold)
 		return nil, resumeError(conn, reply)
 	}
 
-	a.client.noteStoreAnswer(reply)
+	a.client.noteStoreResponse(reply)
 	if reply.Busy {
 		conn.forget(hold.id)
 		return nil, errorf(ErrBusy, "another worker has resumed this ticket")
 	}
 
+	// A ticket is opaque, so only the response says which lock this is.
 	hold.mu.Lock()
-	hold.name, hold.ttl, hold.minHold = reply.Name, fromMillis(reply.TTLMillis), fromMillis(reply.MinHoldMillis)
+	hold.name = reply.Name
+	hold.ttl = fromMillis(reply.TTLMillis)
+	hold.minHold = fromMillis(reply.MinHoldMillis)
 	hold.share = shareOf(reply.Permits, reply.Shared)
 	hold.mu.Unlock()
+
 	if hold, err := a.accept(ctx, hold, sent, reply); hold != nil || err != nil {
 		return hold, err
 	}
 	return nil, &LostError{reply.Name, ReasonExpired, "it was lost before it could be used"}
 }
 
-func resumeError(conn *connection, reply *answer) error {
-	hello := conn.greeting()
+func resumeError(conn *connection, reply *response) error {
+	hello := conn.helloResponse()
 	switch {
 	case reply.Error == "lost":
 		return &LostError{"", ReasonStore, reply.Message}

@@ -28,6 +28,7 @@ var outsideTasks = make(chan func())
 func outside[T any](task func() T) (result T) {
 	var running sync.Mutex // unlike a channel, it may cross the border of a bubble
 	running.Lock()
+
 	for {
 		select {
 		case outsideTasks <- func() { defer running.Unlock(); result = task() }:
@@ -64,10 +65,12 @@ func holdOutside(ctx context.Context, take func(context.Context) (*Hold, error))
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
+
 	values := context.WithoutCancel(ctx)
 	if err := outside(func() error { hold, err = take(values); return err }); err != nil {
 		return nil, err
 	}
+
 	bubbled := hold.newContext(values)
 	hold.userCtx = &bubbled
 	hold.pollForLoss(time.Now())
@@ -76,14 +79,17 @@ func holdOutside(ctx context.Context, take func(context.Context) (*Hold, error))
 
 // acquireInBubble repeats a non-blocking acquire until its timeout, which counts fake time.
 func (a *acquisition) acquireInBubble(ctx context.Context) (*Hold, error) {
-	began, timeout := time.Now(), a.timeout
+	began := time.Now()
+	timeout := a.timeout
 	a.timeout = 0
+
 	for {
 		hold, busy := holdOutside(ctx, a.run)
 		left := timeout - time.Since(began)
 		if !errors.Is(busy, ErrBusy) || left <= 0 {
 			return hold, busy
 		}
+
 		select {
 		case <-time.After(min(pollInterval(began), left)):
 		case <-ctx.Done():
@@ -97,7 +103,7 @@ func (a *acquisition) acquireInBubble(ctx context.Context) (*Hold, error) {
 // pollForLoss asks the agent about the hold until the hold is over.
 func (h *Hold) pollForLoss(began time.Time) {
 	time.AfterFunc(pollInterval(began), func() {
-		check := func(ctx context.Context) error { return h.change(ctx, aboutHold("check", h.id, "")) }
+		check := func(ctx context.Context) error { return h.change(ctx, checkRequest(h.id)) }
 		if !errors.Is(h.whileHeld(context.Background(), check), ErrLost) {
 			h.pollForLoss(began)
 		}
