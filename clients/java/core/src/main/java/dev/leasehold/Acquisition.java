@@ -11,26 +11,25 @@ import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Function;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
-import java.util.stream.Collectors;
 import org.jspecify.annotations.Nullable;
 
 /** One wait for a lock. It survives stale grants and restarts of the agent (rules 3 and 10). */
 @SuppressWarnings("FutureReturnValueIgnored") // each dependent stage reports through `result`
 final class Acquisition {
-  /** How long a wait without a timeout tolerates a store that has never answered. */
-  private static final long FIRST_CONTACT = 10 * Clock.SECOND;
+  /** How long a wait without a timeout tolerates a store that has never responded. */
+  private static final long FIRST_CONTACT_TIMEOUT = 10 * Clock.SECOND;
 
   /** A grant with less time left is checked before user code starts. */
-  static final long LEAST_LEFT = 50 * Clock.MILLISECOND;
+  static final long MIN_TIME_LEFT = 50 * Clock.MILLISECOND;
 
-  /** A shorter timeout may be over before a healthy store has answered. */
+  /** A shorter timeout may be over before a healthy store has responded. */
   private static final long SHORT_TIMEOUT = Clock.SECOND;
 
   /** How many grants may expire unused, as with a lease of a millisecond. */
-  private static final int MOST_STALE = 10;
+  private static final int MAX_STALE_GRANTS = 10;
 
   /** How many agents in a row may fail, even if there is time left. */
-  private static final int MOST_RESTARTS = 3;
+  private static final int MAX_RESTARTS = 3;
 
   /** How Redlock names its limit when it rejects a TTL. */
   private static final String TTL_LIMIT = "is longer than ([0-9.]+)(m?s)\\b.*max_ttl";
@@ -38,10 +37,10 @@ final class Acquisition {
   private final Client client;
   private final List<String> names;
   private final String name;
-  private final String fields;
+  private final String request;
   private final LockOptions options;
   private final long began = Clock.now();
-  private final long until;
+  private final long deadline;
 
   /**
    * Empty if the lock was busy. Only this class waits for it, so no user code runs on the reader.
@@ -58,20 +57,20 @@ final class Acquisition {
   private int staleGrants;
   private int restarts;
   private long impliedTtl;
-  private boolean hasTriedAgain;
-  private long pause = 25 * Clock.MILLISECOND;
+  private boolean isNonBlockingRetry;
+  private long reconnectDelay = 25 * Clock.MILLISECOND;
 
   Acquisition(Client client, String name, LockOptions options) {
-    this(client, List.of(name), "\"name\":" + Json.quote(name), options);
+    this(client, List.of(name), Protocol.acquire(name, options), options);
   }
 
-  private Acquisition(Client client, List<String> names, String target, LockOptions options) {
+  private Acquisition(Client client, List<String> names, String request, LockOptions options) {
     this.client = client;
     this.names = names;
     this.name = names.get(0);
-    this.fields = "\"do\":\"acquire\"," + target + options.fields();
+    this.request = request;
     this.options = options;
-    this.until = Clock.after(began, options.timeoutNanos());
+    this.deadline = Clock.after(began, options.timeoutNanos());
     this.impliedTtl = withinLimit(options.impliedTtl());
   }
 
@@ -80,9 +79,9 @@ final class Acquisition {
     this.client = earlier.client;
     this.names = earlier.names;
     this.name = earlier.name;
-    this.fields = earlier.fields;
+    this.request = earlier.request;
     this.options = earlier.options;
-    this.until = earlier.until;
+    this.deadline = earlier.deadline;
     this.impliedTtl = earlier.impliedTtl;
     this.staleGrants = earlier.staleGrants;
   }
@@ -95,8 +94,7 @@ final class Acquisition {
     if (names.isEmpty()) {
       throw new IllegalArgumentException("at least one name is required");
     }
-    String list = names.stream().map(Json::quote).collect(Collectors.joining(","));
-    return new Acquisition(client, names, "\"names\":[" + list + "]", options);
+    return new Acquisition(client, names, Protocol.acquireAll(names, options), options);
   }
 
   /** Waits for the hold. An interrupt cancels the wait, and leaves nothing held. */
@@ -104,6 +102,7 @@ final class Acquisition {
     if (Thread.interrupted()) {
       throw new InterruptedException();
     }
+
     try {
       start();
       Optional<AgentHold> outcome = result.get();
@@ -118,6 +117,7 @@ final class Acquisition {
     } catch (Error e) {
       throw abort(e);
     }
+
     return new Acquisition(this).await();
   }
 
@@ -133,6 +133,7 @@ final class Acquisition {
     } catch (Error e) {
       throw abort(e);
     }
+
     return new Acquisition(this).awaitUninterruptibly();
   }
 
@@ -158,6 +159,8 @@ final class Acquisition {
     Runnable dispatch = () -> client.background.execute(handOver);
     result.whenComplete((hold, error) -> orAbort(future, dispatch));
     orAbort(future, this::start);
+
+    // If the user completes or cancels the future first, leave the queue.
     future.whenComplete(
         (value, error) -> {
           if (result.cancel(false)) {
@@ -179,6 +182,7 @@ final class Acquisition {
     if (result.isCancelled()) {
       return;
     }
+
     Runnable completion;
     try {
       Optional<AgentHold> hold = result.join();
@@ -193,6 +197,7 @@ final class Acquisition {
     } catch (LockLostException e) {
       completion = () -> future.completeExceptionally(e);
     }
+
     Runnable step = completion;
     client.background.runCallback(() -> orAbort(future, step));
   }
@@ -224,21 +229,22 @@ final class Acquisition {
       report = Report.ofAcquire(client.listeners, names, options.kindName());
     }
     attempt();
-    if (until == Clock.NEVER && !client.hasSeenStore()) {
-      client.background.schedule(FIRST_CONTACT, this::probeStore);
+    if (deadline == Clock.NEVER && !client.hasSeenStore()) {
+      client.background.schedule(FIRST_CONTACT_TIMEOUT, this::probeStore);
     }
   }
 
-  /** The URL of a store that has never answered is probably wrong: an error beats a hang. */
+  /** The URL of a store that has never responded is probably wrong: fail rather than hang. */
   private void probeStore() {
     if (result.isDone() || client.hasSeenStore() || client.isClosed()) {
       return;
     }
+
     client
         .probe()
         .thenAccept(
-            answer -> {
-              if (answer.toException() instanceof UnavailableException error
+            response -> {
+              if (response.toException() instanceof UnavailableException error
                   && result.completeExceptionally(error)) {
                 abandonCurrent();
               }
@@ -251,16 +257,14 @@ final class Acquisition {
       if (result.isDone()) {
         return;
       }
+
       Connection connection = client.connection();
       AgentHold hold = new AgentHold(client, connection, connection.nextId(), name, options);
       current = hold;
+
       long sent = Clock.now();
-      String wait =
-          until == Clock.NEVER
-              ? ""
-              : ",\"wait_ms\":" + (hasTriedAgain ? 0 : Clock.millis(Math.max(until - sent, 0)));
-      String ttl = LockOptions.field("ttl_ms", impliedTtl);
-      hold.request(fields + ttl + wait, until, answer -> onAnswer(connection, hold, sent, answer));
+      String attempt = Protocol.attempt(request, impliedTtl, timeoutAt(sent));
+      hold.request(attempt, deadline, response -> onResponse(connection, hold, sent, response));
     } catch (IllegalStateException closed) {
       result.completeExceptionally(closed);
     } catch (Error e) {
@@ -270,35 +274,43 @@ final class Acquisition {
     }
   }
 
-  private void onAnswer(Connection connection, AgentHold hold, long sent, Message answer) {
+  private long timeoutAt(long now) {
+    if (deadline == Clock.NEVER) {
+      return Clock.NEVER;
+    }
+    return isNonBlockingRetry ? 0 : Math.max(deadline - now, 0);
+  }
+
+  private void onResponse(Connection connection, AgentHold hold, long sent, Message response) {
     if (client.isClosed()) {
       hold.abandon();
       result.completeExceptionally(Client.closedException());
-    } else if (answer.isError()) {
+    } else if (response.isError()) {
       hold.abandon(); // a silent agent may still grant it
-      onError(connection, answer.toException());
-    } else if (answer.has("token")) {
-      onStoreAnswer(answer);
-      hold.onGrant(answer, sent);
-      if (hold.left() > LEAST_LEFT) {
+      onError(connection, response.toException());
+    } else if (response.has("token")) {
+      onStoreResponse(response);
+      hold.onGrant(response, sent);
+      if (hold.left() > MIN_TIME_LEFT) {
         succeed(hold);
       } else {
-        hold.sendCheck("", checked -> onChecked(hold));
+        // The grant is stale, as after a pause, but the agent may have renewed the lock.
+        hold.sendCheck(checked -> onChecked(hold));
       }
     } else {
-      onStoreAnswer(answer);
+      onStoreResponse(response);
       hold.forget();
       result.complete(Optional.empty());
     }
   }
 
-  private void onStoreAnswer(Message answer) {
-    // The agent answers a cancelled wait with "busy", even if the store is down.
+  private void onStoreResponse(Message response) {
+    // The agent responds to a cancelled wait with "busy", even if the store is down.
     if (!result.isDone()) {
-      client.onStoreAnswered();
+      client.onStoreResponse();
     }
-    answer.list("warnings", String.class).forEach(client.background::warn);
-    for (Message other : answer.list("capacities", Message.class)) {
+    response.list("warnings", String.class).forEach(client.background::warn);
+    for (Message other : response.list("capacities", Message.class)) {
       client.background.warn(
           "the lock \"%s\" is in use with %d permits, not %d; the number in use counts"
               .formatted(other.text("name"), other.number("in_use"), other.number("wanted")));
@@ -310,8 +322,9 @@ final class Acquisition {
       succeed(hold);
       return;
     }
+
     hold.abandon();
-    if (++staleGrants < MOST_STALE) {
+    if (++staleGrants < MAX_STALE_GRANTS) {
       attempt();
     } else {
       String why = "each of its grants expired before it could be used; is the lease too short?";
@@ -335,9 +348,9 @@ final class Acquisition {
       result.completeExceptionally(error);
     } else if (connection.hasEnded()) {
       reconnect(connection, error);
-    } else if (timeout > 0 && timeout < SHORT_TIMEOUT && !hasTriedAgain) {
-      // The second attempt is a non-blocking acquire, which waits for the store's answer.
-      hasTriedAgain = true;
+    } else if (timeout > 0 && timeout < SHORT_TIMEOUT && !isNonBlockingRetry) {
+      // The second attempt is a non-blocking acquire, which waits for the store's response.
+      isNonBlockingRetry = true;
       attempt();
     } else {
       result.completeExceptionally(error);
@@ -353,24 +366,32 @@ final class Acquisition {
       client.maxTtl = (long) (Double.parseDouble(limit.group(1)) * unit);
       impliedTtl = withinLimit(rejected);
     }
+
+    // Without a known limit, fall back to the default TTL.
     if (impliedTtl == rejected && rejected > LockOptions.DEFAULT_TTL) {
       impliedTtl = 0;
     }
+
     return impliedTtl < rejected;
   }
 
   private void reconnect(Connection connection, LeaseholdException error) {
-    long limit = (until == Clock.NEVER && !client.hasSeenStore()) ? began + FIRST_CONTACT : until;
+    long limit =
+        (deadline == Clock.NEVER && !client.hasSeenStore())
+            ? began + FIRST_CONTACT_TIMEOUT
+            : deadline;
     long left = limit - Clock.now();
+
     boolean wasServing = connection.version() > 0;
     // A shared agent may be restarting, but a binary that does not start will not start later.
     boolean mayRecover = wasServing || client.settings.agent() != null;
     restarts = wasServing && left > 0 ? 0 : restarts + 1;
-    if (left > 0
-        ? mayRecover || restarts < MOST_RESTARTS
-        : wasServing && restarts < MOST_RESTARTS) {
-      pause = Math.min(2 * pause, Clock.SECOND);
-      client.background.schedule(Math.min(pause, left), this::attempt);
+    boolean hasRestartsLeft = restarts < MAX_RESTARTS;
+    boolean shouldRetry = left > 0 ? mayRecover || hasRestartsLeft : wasServing && hasRestartsLeft;
+
+    if (shouldRetry) {
+      reconnectDelay = Math.min(2 * reconnectDelay, Clock.SECOND);
+      client.background.schedule(Math.min(reconnectDelay, left), this::attempt);
     } else {
       result.completeExceptionally(error);
     }
@@ -402,14 +423,16 @@ final class Acquisition {
       emitFailure(options.timeoutNanos() == 0 ? Failure.HELD : Failure.TIMEOUT);
       return true;
     }
+
     AgentHold hold = outcome.get();
     if (!hold.reportTo(report)) {
       hold.abandon();
-      if (++staleGrants < MOST_STALE && Clock.now() < until) {
+      if (++staleGrants < MAX_STALE_GRANTS && Clock.now() < deadline) {
         return false;
       }
       throw hold.lossException();
     }
+
     options.getOnLost().ifPresent(hold::onLost);
     if (thread != null && options.isInterruptOnLoss()) {
       hold.setThread(thread, false);

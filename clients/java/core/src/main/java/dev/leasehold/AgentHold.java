@@ -4,38 +4,34 @@ import java.time.Duration;
 import java.time.Instant;
 import java.time.temporal.ChronoUnit;
 import java.util.ArrayDeque;
-import java.util.HashMap;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Queue;
-import java.util.StringJoiner;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
 
-/** The state of one {@code acquire} request, which follows docs/internals/protocol.md. */
+/**
+ * One hold, from its request to its release or loss. Its {@link Lease} keeps the state and the
+ * deadline; this class reads the clock, sends the requests and notifies the user.
+ *
+ * <p>The user's threads, the connection's reader and the {@link Watchdog} all call it. The lease
+ * changes under the lock, together with the request that the change needs, so the agent receives
+ * requests in the order of the changes. Checking a valid hold takes no lock.
+ */
 final class AgentHold implements Hold {
   static final String LEASE_IS_OVER = "its lease is over";
 
-  /** How long the one check after a pause may take (rule 4). */
-  private static final long GRACE = 200 * Clock.MILLISECOND;
-
-  /** The shortest time between two checks, as a deadline that does not move comes closer. */
-  private static final long SHORTEST_INTERVAL = 10 * Clock.MILLISECOND;
-
-  /** A deadline this close to the end of the lease is that end. */
-  private static final long LEASE_TOLERANCE = 250 * Clock.MILLISECOND;
-
-  private static final Duration MIN_DETACHED_TTL = Duration.ofMillis(400);
+  static final Duration MIN_DETACHED_TTL = Duration.ofMillis(400);
   private static final Duration MAX_DETACHED_TTL = Duration.ofHours(24);
   private static final long DETACH_TIMEOUT = 15 * Clock.SECOND;
 
-  private enum State {
-    WAITING,
-    HELD,
-    /** Released or lost. */
-    OVER
+  /** The result of a release or a detach. */
+  private enum Outcome {
+    RELEASED,
+    LOST,
+    REPEATED
   }
 
   private record Loss(LossReason reason, String why, Instant time) {}
@@ -46,32 +42,33 @@ final class AgentHold implements Hold {
   private final String name;
   private final LockOptions options;
   private final ReentrantLock lock = new ReentrantLock();
+  private final Lease lease = new Lease();
+
+  /** The loss callbacks that have not been dispatched. Guarded by the lock. */
   private final Queue<Consumer<? super LockLostException>> callbacks = new ArrayDeque<>(1);
 
-  // These are written under the lock.
-  private volatile State state = State.WAITING;
-  private volatile Message grant = Message.unavailable("");
-  private volatile long deadline;
-  private volatile long leaseEnd = Clock.NEVER;
+  /** Wakes the callers of {@link #confirm} when a grace period ends. Guarded by the lock. */
+  private @Nullable CompletableFuture<Boolean> afterGrace;
+
+  /** Written once, under the lock, before the lease becomes held. */
+  private volatile Grant grant = Grant.NONE;
+
+  /** The first cause of a loss, unless the release proves it wrong. Written under the lock. */
   private volatile @Nullable Loss loss;
+
+  /** The end of the cooldown, for a new agent that frees the lock in place of a dead one. */
+  private volatile long minHoldEnd;
+
+  /** A downgraded hold shares its lock, so it can no longer fence. */
+  private volatile boolean isDowngraded;
+
+  // The code that hands the hold to the user sets these; each setter explains its field.
   private volatile @Nullable Thread thread;
   private volatile boolean isThreadBound;
+  private volatile @Nullable Report report;
   private volatile @Nullable Runnable onReleased;
   private volatile @Nullable Runnable beforeDetach;
-  private volatile @Nullable Report report;
-  private volatile long minHoldEnd;
-  private volatile boolean isDowngraded;
   private volatile boolean finishesJob;
-
-  // These are used only under the lock.
-  private long checkAt;
-  private int openChecks;
-  private int leases;
-  private long graceEnd = Clock.NEVER;
-  private @Nullable CompletableFuture<Boolean> afterGrace;
-  private boolean isReleased;
-  private boolean isSupervised;
-  private boolean isLossFinal;
 
   AgentHold(Client client, Connection connection, long id, String name, LockOptions options) {
     this.client = client;
@@ -84,22 +81,20 @@ final class AgentHold implements Hold {
   /**
    * Sends the request. The hold is registered first, since its loss may follow the grant at once.
    */
-  void request(String fields, long limit, Consumer<Message> onAnswer) {
+  void request(String request, long deadline, Consumer<Message> onResponse) {
     connection.holds().put(id, this);
-    connection.send(id, fields, new Connection.Call(limit, onAnswer));
+    connection.send(id, request, new Connection.Call(deadline, onResponse));
   }
 
-  /** Takes the grant for a request that was sent at {@code sent}. */
-  void onGrant(Message answer, long sent) {
+  /** Applies the grant for a request that was sent at {@code sent}. */
+  void onGrant(Message response, long sent) {
     locked(
         () -> {
-          if (state == State.WAITING) {
-            grant = answer;
+          if (lease.isWaiting()) {
+            grant = new Grant(response);
             long now = Clock.now();
-            leaseEnd = Clock.after(now, options.leaseNanos());
             minHoldEnd = now + options.minHoldNanos();
-            setDeadline(sent, answer);
-            state = State.HELD;
+            lease.grant(sent, response.validity(), options.leaseNanos(), now);
           }
         });
   }
@@ -108,12 +103,12 @@ final class AgentHold implements Hold {
   void startSupervision() {
     locked(
         () -> {
-          isSupervised = true;
-          connection.watchdog().wakeBy(Math.min(checkAt, deadline));
+          lease.startSupervision();
+          connection.watchdog().wakeBy(lease.nextCheckOrDeadline());
         });
   }
 
-  /** Drops a request that the agent has refused. */
+  /** Drops a request that the agent has rejected. */
   void forget() {
     connection.holds().remove(id);
   }
@@ -122,11 +117,10 @@ final class AgentHold implements Hold {
   void abandon() {
     locked(
         () -> {
-          state = State.OVER;
-          isReleased = true;
+          lease.release();
           forget();
           dropMinHold();
-          connection.release(id, answer -> {});
+          connection.release(id, response -> {});
         });
   }
 
@@ -134,7 +128,7 @@ final class AgentHold implements Hold {
   void dropMinHold() {
     if (options.minHoldNanos() > 0) {
       minHoldEnd = 0;
-      connection.send("\"do\":\"check\",\"min_hold_ms\":0,\"hold\":" + id, answer -> {});
+      connection.send(Protocol.setMinHold(id, 0), response -> {});
     }
   }
 
@@ -146,13 +140,13 @@ final class AgentHold implements Hold {
 
   /** Returns whether this hold is for that lock, alone or among others. */
   boolean covers(String lockName) {
-    return name.equals(lockName) || (grant.has("tokens") && grant.object("tokens").has(lockName));
+    return name.equals(lockName) || grant.includes(lockName);
   }
 
   void abandonIfWaiting() {
     locked(
         () -> {
-          if (state == State.WAITING) {
+          if (lease.isWaiting()) {
             abandon();
           }
         });
@@ -190,10 +184,10 @@ final class AgentHold implements Hold {
     }
   }
 
-  private void reportEndAnswer(Message answer) {
+  private void reportEndResponse(Message response) {
     Report known = report;
     if (known != null) {
-      known.onEndAnswered(answer);
+      known.onEndResponse(response);
     }
   }
 
@@ -205,6 +199,7 @@ final class AgentHold implements Hold {
     return outcome;
   }
 
+  /** Adds a callback that runs after a release or a detach, but not after a loss. */
   void onReleased(Runnable callback) {
     Runnable earlier = onReleased;
     onReleased =
@@ -231,35 +226,36 @@ final class AgentHold implements Hold {
     locked(
         () -> {
           Thread holder = thread;
-          if (holder != null && !isReleased) {
+          if (holder != null && !lease.isReleased()) {
             holder.interrupt();
           }
         });
   }
 
-  /** Does what is due, and returns when to come back. */
+  /** Sends a check or expires the hold if that is due. Returns when to call this again. */
   long supervise(long now) {
     lock.lock();
     try {
-      if (state == State.OVER && !isReleased) {
-        // It is lost, and the user may never release it.
-        if (now < deadline) {
-          return deadline;
+      if (lease.isLost() && !lease.isReleased()) {
+        // The user may never release a lost hold, so its deadline frees the lock.
+        if (now < lease.deadline()) {
+          return lease.deadline();
         }
         giveUp();
       }
-      if (state != State.HELD || !isSupervised) {
+      if (!lease.needsSupervision()) {
         return Clock.NEVER;
       }
+
       warnOfDeadThread();
-      if (now >= deadline) {
-        return expire(now);
+      if (now >= lease.deadline()) {
+        return onDeadlinePassed(now);
       }
-      // A little early, so that the checks of many holds share a sweep.
-      if (openChecks == 0 && now >= checkAt - (deadline - checkAt) / 8) {
-        sendCheck("", answer -> {});
+
+      if (lease.isCheckDue(now)) {
+        sendCheck(response -> {});
       }
-      return openChecks == 0 ? Math.min(checkAt, deadline) : deadline;
+      return lease.nextSweep();
     } finally {
       lock.unlock();
     }
@@ -267,7 +263,7 @@ final class AgentHold implements Hold {
 
   private void warnOfDeadThread() {
     Thread holder = thread;
-    if (isThreadBound && holder != null && leaseEnd == Clock.NEVER && !holder.isAlive()) {
+    if (isThreadBound && holder != null && lease.end() == Clock.NEVER && !holder.isAlive()) {
       isThreadBound = false;
       connection.background.warn(
           ("the thread \"%s\" has terminated without unlocking \"%s\";"
@@ -276,24 +272,23 @@ final class AgentHold implements Hold {
     }
   }
 
-  /** Handles a deadline that has passed. Returns when to come back. */
-  private long expire(long now) {
-    if (Math.max(now, deadline + LEASE_TOLERANCE) >= leaseEnd) {
-      loseToClock();
-    } else if (graceEnd == Clock.NEVER && openChecks == 0) {
-      // A pause kept this process from asking, and the agent has probably renewed the lock.
-      sendCheck("", answer -> {});
-      graceEnd = Clock.now() + GRACE;
+  /** Loses the hold, or gives it one check after a pause. Returns when to supervise it again. */
+  private long onDeadlinePassed(long now) {
+    if (!lease.mayRecover(now)) {
+      expire();
+    } else if (!lease.isInGrace()) {
+      sendCheck(response -> {});
+      lease.startGrace(Clock.now());
       afterGrace = new CompletableFuture<>();
-      connection.watchdog().wakeBy(graceEnd);
-    } else if (graceEnd == Clock.NEVER || now >= graceEnd) {
-      loseToClock();
+      connection.watchdog().wakeBy(lease.graceEnd());
     }
-    return state == State.HELD ? graceEnd : Clock.NEVER;
+
+    return lease.isHeld() ? lease.graceEnd() : Clock.NEVER;
   }
 
-  private void loseToClock() {
-    if (Math.max(deadline, Clock.now()) >= leaseEnd - LEASE_TOLERANCE) {
+  /** Loses the hold without a notification from the agent that says why. */
+  private void expire() {
+    if (lease.hasReachedEnd(Clock.now())) {
       lose(LossReason.LEASE_ENDED, LEASE_IS_OVER);
     } else {
       lose(LossReason.EXPIRED, "no renewal was confirmed before its deadline");
@@ -307,14 +302,15 @@ final class AgentHold implements Hold {
           if (loss == null) {
             loss = new Loss(reason, why, Instant.now().truncatedTo(ChronoUnit.MILLIS));
           }
-          if (isReleased && !isLossFinal) {
-            return; // the answer to the release decides
+          if (!lease.lose()) {
+            return; // the response to the release decides
           }
-          state = State.OVER;
+
           endGrace();
           notifyCallbacks();
+
           // The work may go on until the deadline that it was promised, so others wait that long.
-          connection.watchdog().wakeBy(deadline);
+          connection.watchdog().wakeBy(lease.deadline());
         });
   }
 
@@ -325,14 +321,13 @@ final class AgentHold implements Hold {
     }
     if (options.hasLockDelay()) {
       // A release would skip the delay.
-      connection.send("\"do\":\"check\",\"max_hold_ms\":0,\"hold\":" + id, answer -> {});
+      connection.send(Protocol.expire(id), response -> {});
     } else {
-      connection.release(id, answer -> {});
+      connection.release(id, response -> {});
     }
   }
 
   private void notifyCallbacks() {
-    isLossFinal = true;
     // One at a time, so that a later call can resume after an OutOfMemoryError.
     while (!callbacks.isEmpty()) {
       Consumer<? super LockLostException> callback = callbacks.element();
@@ -346,74 +341,67 @@ final class AgentHold implements Hold {
       afterGrace.complete(true);
     }
     afterGrace = null;
-    graceEnd = Clock.NEVER;
+    lease.endGrace();
   }
 
-  /** Asks for the current deadline. {@code then} runs after the answer has taken effect. */
-  void sendCheck(String fields, Consumer<Message> then) {
-    refresh("\"do\":\"check\"" + fields, then);
+  /** Requests the current deadline. {@code then} runs after the response has taken effect. */
+  void sendCheck(Consumer<Message> then) {
+    refresh(Protocol.check(id), then);
   }
 
+  /** Sends a request whose response confirms the deadline. */
   private void refresh(String request, Consumer<Message> then) {
     locked(
         () -> {
-          openChecks++;
+          int generation = lease.startCheck();
           long sent = Clock.now();
-          int lease = leases;
           connection.send(
-              request + ",\"hold\":" + id,
-              answer -> {
-                locked(() -> onRefreshed(sent, lease, answer));
-                then.accept(answer);
+              request,
+              response -> {
+                locked(() -> onRefreshed(sent, generation, response));
+                then.accept(response);
               });
         });
   }
 
-  private void onRefreshed(long sent, int lease, Message answer) {
-    openChecks--;
-    // An answer about an earlier lease may promise more than the current one allows.
-    if (state != State.HELD || lease != leases) {
+  private void onRefreshed(long sent, int generation, Message response) {
+    if (!lease.finishCheck(generation)) {
       return;
     }
-    if (answer.isError()) {
-      checkAt = Clock.now() + Clock.SECOND;
-    } else if (answer.number("for_ms") > 0) {
-      setDeadline(sent, answer);
-      if (deadline > Clock.now()) {
+
+    if (response.isError()) {
+      lease.retryCheckLater(Clock.now());
+    } else if (response.validity() > 0) {
+      lease.confirm(sent, response.validity(), Clock.now());
+      if (lease.deadline() > Clock.now()) {
         endGrace();
       }
     } else {
-      loseToClock();
+      expire();
     }
-    connection.watchdog().wakeBy(Math.min(checkAt, deadline));
-  }
 
-  private void setDeadline(long sent, Message answer) {
-    long now = Clock.now();
-    // A request that was delayed promises less than an earlier one, which still holds.
-    deadline = Math.max(deadline, sent + answer.number("for_ms") * Clock.MILLISECOND);
-    checkAt = now + Math.max((deadline - now) / 3, SHORTEST_INTERVAL);
+    connection.watchdog().wakeBy(lease.nextCheckOrDeadline());
   }
 
   /** Returns the nanoseconds until the deadline, or 0. */
   long left() {
-    long left = deadline - Clock.now();
-    return state == State.HELD && !connection.hasEnded() ? Math.max(left, 0) : 0;
+    long left = lease.deadline() - Clock.now();
+    return lease.isHeld() && !connection.hasEnded() ? Math.max(left, 0) : 0;
   }
 
   long leaseEnd() {
-    return leaseEnd;
+    return lease.end();
   }
 
   /** Returns the nanoseconds until the lease is over, or {@link Clock#NEVER} without a lease. */
   long leaseLeft() {
-    long end = leaseEnd;
+    long end = lease.end();
     return end == Clock.NEVER ? end : Math.max(end - Clock.now(), 0);
   }
 
   /** Like {@link #isHeld}, but after a pause it waits for the agent, so that false is final. */
   boolean confirm() {
-    while (left() == 0 && state == State.HELD) {
+    while (left() == 0 && lease.isHeld()) {
       CompletableFuture<Boolean> outcome;
       lock.lock();
       try {
@@ -423,11 +411,14 @@ final class AgentHold implements Hold {
       } finally {
         lock.unlock();
       }
+
+      // Wait outside the lock, which the reader needs to apply the response.
       if (outcome != null) {
         outcome.join();
       }
     }
-    return state == State.HELD;
+
+    return lease.isHeld();
   }
 
   LockLostException lossException() {
@@ -441,28 +432,26 @@ final class AgentHold implements Hold {
   void downgrade() {
     isDowngraded = true;
     try {
-      change("\"do\":\"downgrade\"");
+      change(Protocol.downgrade(id));
     } catch (UnavailableException e) {
       // Keeping more than the user needs is safe, and the release frees all of it.
     }
   }
 
   /** Replaces the lease by so many nanoseconds from now, or by none. */
-  void extend(long lease) {
+  void extend(long maxHold) {
     check();
-    await(sendLease(lease));
+    await(sendLease(maxHold));
   }
 
-  /** Sends a new lease. A shorter one counts at once, since the agent may act before it answers. */
-  CompletableFuture<Message> sendLease(long lease) {
+  /** Like {@link #extend(long)}, but neither checks the hold nor waits for the agent. */
+  CompletableFuture<Message> sendLease(long maxHold) {
     CompletableFuture<Message> done = new CompletableFuture<>();
     locked(
         () -> {
-          leases++;
-          leaseEnd = Clock.after(Clock.now(), lease);
-          deadline = Math.min(deadline, leaseEnd);
-          connection.watchdog().wakeBy(deadline);
-          sendCheck(",\"max_hold_ms\":" + Clock.millis(lease), done::complete);
+          lease.limit(maxHold, Clock.now());
+          connection.watchdog().wakeBy(lease.deadline());
+          refresh(Protocol.setMaxHold(id, maxHold), done::complete);
         });
     return done;
   }
@@ -475,10 +464,10 @@ final class AgentHold implements Hold {
   }
 
   private void await(CompletableFuture<Message> done) {
-    Message answer = done.join();
+    Message response = done.join();
     check();
-    if (answer.isError()) {
-      throw answer.toException();
+    if (response.isError()) {
+      throw response.toException();
     }
   }
 
@@ -489,17 +478,12 @@ final class AgentHold implements Hold {
 
   @Override
   public long token() {
-    return Long.parseUnsignedLong(grant.text("token", ""));
+    return grant.token();
   }
 
   @Override
   public Map<String, Long> tokens() {
-    Map<String, Long> tokens = new HashMap<>(Map.of(name, token()));
-    grant
-        .object("tokens")
-        .fields()
-        .forEach((each, token) -> tokens.put(each, Long.parseUnsignedLong(token.toString())));
-    return Map.copyOf(tokens);
+    return grant.tokens(name);
   }
 
   @Override
@@ -509,16 +493,7 @@ final class AgentHold implements Hold {
           "a reader of \"" + name + "\", or a holder of only some of its permits, cannot fence");
     }
 
-    // An agent before 0.3.0 sends only the first claim, which identifies the hold just as well.
-    String firstClaim = grant.text("claim", "");
-    Message claims = grant.object("claims");
-
-    Map<String, Fence> fences = new HashMap<>();
-    tokens()
-        .forEach(
-            (each, token) ->
-                fences.put(each, new Fence(each, token, claims.text(each, firstClaim))));
-    return Map.copyOf(fences);
+    return grant.fences(name);
   }
 
   @Override
@@ -549,7 +524,7 @@ final class AgentHold implements Hold {
     locked(
         () -> {
           callbacks.add(callback);
-          if (isLossFinal) {
+          if (lease.isLost()) {
             notifyCallbacks();
           }
         });
@@ -565,10 +540,11 @@ final class AgentHold implements Hold {
     if (connection.version() < 2) {
       throw new UnsupportedRequestException("this agent is too old to change a minimum hold");
     }
-    long millis = Clock.millis(LockOptions.nonNegative("minHold", minHold));
+    long nanos = Clock.millis(LockOptions.nonNegative("minHold", minHold)) * Clock.MILLISECOND;
     check();
-    minHoldEnd = Clock.now() + millis * Clock.MILLISECOND;
-    change("\"do\":\"check\",\"min_hold_ms\":" + millis);
+
+    minHoldEnd = Clock.now() + nanos;
+    change(Protocol.setMinHold(id, nanos));
   }
 
   @Override
@@ -586,54 +562,60 @@ final class AgentHold implements Hold {
     if (ttl.compareTo(MIN_DETACHED_TTL) < 0 || ttl.compareTo(MAX_DETACHED_TTL) > 0) {
       throw new InvalidRequestException("ttl must be between 400 ms and 24 hours, got " + ttl);
     }
+
     check();
     connection.requireDetach();
+
     CompletableFuture<Message> pending = new CompletableFuture<>();
     try {
-      locked(() -> sendDetach(Clock.millis(ttl.toNanos()), pending));
+      locked(() -> sendDetach(ttl.toNanos(), pending));
     } catch (Error e) {
       connection.abort(e);
       throw e;
     }
-    Message answer =
+
+    Message response =
         Threads.await(pending, DETACH_TIMEOUT)
             ? pending.join()
             : Message.unavailable("the agent did not confirm that \"" + name + "\" is detached");
-    if (answer.isError()) {
+    if (response.isError()) {
       connection.release(id, released -> {}); // no caller would get a late ticket
     }
-    finish(reportEnd(onDetachAnswer(answer)));
-    if (answer.isError()) {
-      throw answer.toException();
+
+    finish(reportEnd(onDetachResponse(response)));
+    if (response.isError()) {
+      throw response.toException();
     }
-    return answer.text("ticket", "");
+
+    return response.text("ticket", "");
   }
 
-  /** As with a release, the hold is over whatever the answer. */
-  private void sendDetach(long millis, CompletableFuture<Message> pending) {
-    if (state != State.HELD) {
+  /** As with a release, the hold is over whatever the response. */
+  private void sendDetach(long ttl, CompletableFuture<Message> pending) {
+    if (!lease.isHeld()) {
       throw lossException();
     }
+
     Runnable step = beforeDetach;
     if (step != null) {
       step.run();
     }
-    isReleased = true;
-    state = State.OVER;
+    lease.release();
     endGrace();
     reportEndSent();
-    connection.send(
-        "\"do\":\"detach\",\"hold\":" + id + ",\"ttl_ms\":" + millis, pending::complete);
+    connection.send(Protocol.detach(id, ttl), pending::complete);
   }
 
-  private Outcome onDetachAnswer(Message answer) {
-    reportEndAnswer(answer);
-    boolean isLost = "lost".equals(answer.text("error"));
+  private Outcome onDetachResponse(Message response) {
+    reportEndResponse(response);
+    boolean isLost = "lost".equals(response.text("error"));
+
     locked(
         () -> {
           forget();
           if (isLost) {
             lose(LossReason.STORE, "the store no longer had it when it was detached");
+            lease.loseAtRelease();
             notifyCallbacks();
           } else {
             loss = null;
@@ -666,30 +648,28 @@ final class AgentHold implements Hold {
     }
   }
 
-  private enum Outcome {
-    RELEASED,
-    LOST,
-    REPEATED
-  }
-
   private CompletableFuture<Outcome> sendRelease() {
     lock.lock();
     try {
-      if (isReleased) {
+      if (lease.isReleased()) {
         return CompletableFuture.completedFuture(Outcome.REPEATED);
       }
+
       connection.loseIfEnded(this);
-      isReleased = true;
-      if (state == State.OVER) {
+      if (lease.isLost()) {
+        lease.release();
         return releaseLost().thenApply(done -> Outcome.LOST);
       }
+
+      // The hold ends before the request leaves, since the agent may pass the lock on at once.
       boolean wasHeld = isHeld();
-      state = State.OVER;
+      lease.release();
       endGrace();
       reportEndSent();
+
       CompletableFuture<Outcome> outcome = new CompletableFuture<>();
-      String request = "\"do\":\"release\",\"hold\":" + id + (finishesJob ? ",\"done\":true" : "");
-      connection.send(request, answer -> outcome.complete(onReleaseAnswer(answer, wasHeld)));
+      String request = finishesJob ? Protocol.finishJob(id) : Protocol.release(id);
+      connection.send(request, response -> outcome.complete(onReleaseResponse(response, wasHeld)));
       return outcome;
     } finally {
       lock.unlock();
@@ -705,38 +685,32 @@ final class AgentHold implements Hold {
     if (instance == null || !isNeverReleased || lossException().reason() != LossReason.AGENT) {
       return CompletableFuture.completedFuture(true);
     }
-    Map<String, Object> claims =
-        grant.has("claims")
-            ? grant.object("claims").fields()
-            : Map.of(name, grant.text("claim", ""));
-    StringJoiner object = new StringJoiner(",", "{", "}");
-    claims.forEach(
-        (each, claim) -> object.add(Json.quote(each) + ":" + Json.quote(claim.toString())));
-    String cooldown = LockOptions.field("min_hold_ms", Math.max(minHoldEnd - Clock.now(), 0));
-    String worker =
-        grant.has("worker") ? ",\"worker\":" + Json.quote(grant.text("worker", "")) : "";
-    return client.free(
-        "\"instance\":" + Json.quote(instance) + ",\"claims\":" + object + cooldown + worker);
+
+    long cooldown = Math.max(minHoldEnd - Clock.now(), 0);
+    return client.free(Protocol.free(instance, grant.claims(name), cooldown, grant.worker()));
   }
 
-  private Outcome onReleaseAnswer(Message answer, boolean wasHeld) {
-    reportEndAnswer(answer);
-    if (answer.has("warnings")) {
-      answer.list("warnings", String.class).forEach(connection.background::warn);
+  private Outcome onReleaseResponse(Message response, boolean wasHeld) {
+    reportEndResponse(response);
+    if (response.has("warnings")) {
+      response.list("warnings", String.class).forEach(connection.background::warn);
     }
+
     lock.lock();
     try {
       forget();
-      // Without an answer, the clock says whether the work was covered.
-      if (answer.isError() ? wasHeld : answer.number("for_ms") > 0) {
+      // Without a response, the clock says whether the work was covered.
+      if (response.isError() ? wasHeld : response.validity() > 0) {
         loss = null;
         return Outcome.RELEASED;
       }
-      if (wasHeld && leaseLeft() > LEASE_TOLERANCE) {
+
+      if (wasHeld && leaseLeft() > Lease.END_TOLERANCE) {
         lose(LossReason.STORE, "the store no longer had it at its release");
       } else {
-        loseToClock();
+        expire();
       }
+      lease.loseAtRelease();
       notifyCallbacks();
       return Outcome.LOST;
     } finally {
@@ -765,6 +739,7 @@ final class AgentHold implements Hold {
 
   @Override
   public String toString() {
-    return "Hold[" + name + ", token " + grant.text("token") + (isHeld() ? "]" : ", not held]");
+    String token = grant.response().text("token");
+    return "Hold[" + name + ", token " + token + (isHeld() ? "]" : ", not held]");
   }
 }

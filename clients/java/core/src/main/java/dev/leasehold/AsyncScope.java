@@ -37,6 +37,7 @@ final class AsyncScope<T extends @Nullable Object> {
       hold.discard();
       return;
     }
+
     try {
       CompletionStage<T> stage;
       try (Report.Scope scope = hold.enter()) {

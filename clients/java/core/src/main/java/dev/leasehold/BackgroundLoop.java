@@ -5,7 +5,7 @@ import java.util.concurrent.locks.LockSupport;
 
 /** A thread that repeats a step until it or its client is closed, and pauses after errors. */
 abstract class BackgroundLoop implements Election.Registration {
-  private static final long PAUSE_MILLIS = 1000;
+  private static final long RETRY_DELAY_MILLIS = 1000;
 
   final Client client;
   final String name;
@@ -53,7 +53,7 @@ abstract class BackgroundLoop implements Election.Registration {
   private void run() {
     String lastError = "";
     try {
-      // Before the first look at the client, so that its close cannot miss this loop.
+      // Register before checking the client, so that its close cannot miss this loop.
       client.loops.add(this);
       while (!isClosed && !client.isClosed()) {
         try {
@@ -62,7 +62,7 @@ abstract class BackgroundLoop implements Election.Registration {
           // The loop's condition decides.
         } catch (VirtualMachineError e) {
           client.abort(e);
-          LockSupport.parkNanos(PAUSE_MILLIS * Clock.MILLISECOND);
+          LockSupport.parkNanos(RETRY_DELAY_MILLIS * Clock.MILLISECOND);
         }
       }
     } finally {
@@ -82,7 +82,7 @@ abstract class BackgroundLoop implements Election.Registration {
         if (!error.equals(lastError)) {
           client.background.warn("the election \"" + name + "\" will try again: " + error);
         }
-        Thread.sleep(PAUSE_MILLIS);
+        Thread.sleep(RETRY_DELAY_MILLIS);
       }
       return error;
     }

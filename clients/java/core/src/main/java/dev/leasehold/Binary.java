@@ -41,10 +41,12 @@ final class Binary {
     if (program != null) {
       return new ProcessTransport(run(program.toString()));
     }
+
     URL packed = find();
     if (packed != null) {
       return unpackAndRun(packed);
     }
+
     try {
       return new ProcessTransport(run("leasehold"));
     } catch (IOException e) {
@@ -68,6 +70,7 @@ final class Binary {
   private static @Nullable URL find() throws IOException {
     String file = Windows.IS_CURRENT ? "leasehold.exe" : "leasehold";
     String resource = "META-INF/leasehold/" + platform() + "/" + file;
+
     ClassLoader loader = Binary.class.getClassLoader();
     URL found =
         loader == null ? ClassLoader.getSystemResource(resource) : loader.getResource(resource);
@@ -75,6 +78,7 @@ final class Binary {
     if (found != null || modulePath == null) {
       return found;
     }
+
     // No module requires the jar with the binary, so the class loader does not know it.
     Path[] entries =
         Arrays.stream(modulePath.split(File.pathSeparator)).map(Path::of).toArray(Path[]::new);
@@ -83,6 +87,7 @@ final class Binary {
     if (module == null) {
       return null;
     }
+
     try (ModuleReader reader = module.open()) {
       URI uri = reader.find(resource).orElse(null);
       return uri == null ? null : uri.toURL();
@@ -100,6 +105,7 @@ final class Binary {
         failures.add(place + " (" + e + ")");
       }
     }
+
     throw new IOException(
         "its binary cannot be unpacked and run in "
             + String.join(" or ", failures)
@@ -142,6 +148,7 @@ final class Binary {
     try (InputStream bytes = open(packed)) {
       Files.copy(bytes, file);
     }
+
     Files.setPosixFilePermissions(file, PosixFilePermissions.fromString("r-x------"));
 
     Process agent = runNewFile(file);
@@ -161,6 +168,7 @@ final class Binary {
     try (DirectoryStream<Path> descriptors =
         Files.newDirectoryStream(Path.of("/proc/self/fd").toRealPath())) {
       InputStream opened = new FileInputStream(file.toFile());
+
       for (Path descriptor : descriptors) {
         if (isSameFile(descriptor, file)) {
           Copy earlier = shared;

@@ -17,9 +17,11 @@ final class Candidacy extends BackgroundLoop {
   void step() throws InterruptedException {
     Acquisition wait = new Acquisition(client, name, options);
     AgentHold term = wait.await().orElseThrow(wait::busy);
+
     CountDownLatch over = new CountDownLatch(1);
     term.whenLost(loss -> over.countDown());
     term.onReleased(over::countDown);
+
     try (term) {
       try {
         call(() -> listener.onElected(term));

@@ -11,8 +11,8 @@ import org.jspecify.annotations.Nullable;
 
 /** What all locks of one {@link Leasehold} share. It opens a connection whenever there is none. */
 final class Client {
-  /** How long a request that waits for no lock may take, in seconds. */
-  private static final long ANSWER_LIMIT = 30;
+  /** How long a request that waits for no lock may take. */
+  private static final long RESPONSE_TIMEOUT = 30 * Clock.SECOND;
 
   /** How long {@link #close} waits for the listeners of elections, and then for the agent. */
   private static final long CLOSE_TIMEOUT = 5 * Clock.SECOND;
@@ -24,7 +24,7 @@ final class Client {
   private static final long FREE_TIMEOUT = 5 * Clock.SECOND;
 
   private static final String CLOSED = "the client was closed";
-  private static final String PROBE = "\"do\":\"inspect\",\"name\":\"leasehold-ping\"";
+  private static final String PROBE_NAME = "leasehold-ping";
 
   final List<LockListener> listeners = new CopyOnWriteArrayList<>();
   final ThreadHolds threadHolds = new ThreadHolds();
@@ -52,11 +52,14 @@ final class Client {
     if (current != null && !current.hasEnded() && !isClosed) {
       return current;
     }
+
     lock.lock();
     try {
       if (isClosed) {
         throw closedException();
       }
+
+      // Another thread may have connected meanwhile.
       current = connection;
       if (current == null || current.hasEnded()) {
         current = Connection.open(settings, background);
@@ -88,7 +91,7 @@ final class Client {
     return hasSeenStore;
   }
 
-  void onStoreAnswered() {
+  void onStoreResponse() {
     if (!hasSeenStore) {
       hasSeenStore = true;
     }
@@ -105,9 +108,9 @@ final class Client {
         && current.holds().values().stream().anyMatch(it -> it.covers(name) && it.isHeld());
   }
 
-  /** Sends a request that holds nothing, and waits for its answer regardless of interrupts. */
-  Message ask(String fields) {
-    return await(send(fields), ANSWER_LIMIT * Clock.SECOND);
+  /** Sends a request that holds nothing, and waits for its response regardless of interrupts. */
+  Message call(String request) {
+    return await(send(request), RESPONSE_TIMEOUT);
   }
 
   static Message await(CompletableFuture<Message> pending, long timeout) {
@@ -115,19 +118,19 @@ final class Client {
       throw new UnavailableException(
           "the store did not answer within " + Clock.millis(timeout) + " ms");
     }
-    Message answer = pending.join();
-    if (answer.isError()) {
-      throw answer.toException();
+    Message response = pending.join();
+    if (response.isError()) {
+      throw response.toException();
     }
-    return answer;
+    return response;
   }
 
-  /** Asks whether the store answers. Concurrent callers share one request. */
+  /** Checks whether the store responds. Concurrent callers share one request. */
   CompletableFuture<Message> probe() {
     lock.lock();
     try {
       if (probe == null || probe.isDone()) {
-        probe = send(PROBE);
+        probe = send(Protocol.inspect(PROBE_NAME));
       }
       return probe;
     } finally {
@@ -135,28 +138,28 @@ final class Client {
     }
   }
 
-  private CompletableFuture<Message> send(String fields) {
+  private CompletableFuture<Message> send(String request) {
     CompletableFuture<Message> pending = new CompletableFuture<>();
     connection()
         .send(
-            fields,
-            answer -> {
-              if (!answer.isError()) {
-                onStoreAnswered();
+            request,
+            response -> {
+              if (!response.isError()) {
+                onStoreResponse();
               }
-              pending.complete(answer);
+              pending.complete(response);
             });
     return pending;
   }
 
   LockInfo inspect(String name) {
-    return LockInfo.of(ask("\"do\":\"inspect\",\"name\":" + Json.quote(name)).object("lock"));
+    return LockInfo.of(call(Protocol.inspect(name)).object("lock"));
   }
 
   int revoke(String name) {
     List<AgentHold> own =
         holds().stream().filter(it -> it.name().equals(name) && it.isHeld()).toList();
-    long revoked = ask("\"do\":\"revoke\",\"name\":" + Json.quote(name)).number("revoked");
+    long revoked = call(Protocol.revoke(name)).number("revoked");
     // The agent may learn of it only at its next renewal.
     for (AgentHold hold : own) {
       hold.lose(LossReason.REVOKED, "it was force-released");
@@ -169,10 +172,10 @@ final class Client {
    * Asks the current agent to free the claims of an earlier one. It does so only if that one has
    * exited. The future never fails, since the locks expire in any case.
    */
-  CompletableFuture<Boolean> free(String fields) {
+  CompletableFuture<Boolean> free(String request) {
     CompletableFuture<Boolean> done = new CompletableFuture<>();
     try {
-      connection().send("\"do\":\"free\"," + fields, answer -> done.complete(true));
+      connection().send(request, response -> done.complete(true));
       background.schedule(FREE_TIMEOUT, () -> done.complete(true));
     } catch (IllegalStateException closed) {
       done.complete(true);
@@ -181,8 +184,9 @@ final class Client {
   }
 
   void close() {
-    Connection last = refuseRequests();
+    Connection last = rejectRequests();
     holds().forEach(hold -> hold.lose(LossReason.CLOSED, CLOSED));
+
     // A leader stops its work before the agent lets the next one begin.
     Threads.await(stopLoops(), CLOSE_TIMEOUT);
     if (last != null) {
@@ -191,19 +195,21 @@ final class Client {
         last.kill();
       }
     }
+
     background.close();
     background.join(JOIN_TIMEOUT);
   }
 
   /** Returns whether the client has closed within {@code timeout}. */
   boolean closeWhenIdle(long timeout) {
-    Connection last = refuseRequests();
+    Connection last = rejectRequests();
     CompletableFuture<?> idle = stopLoops();
     if (last != null) {
       last.holds().values().forEach(AgentHold::abandonIfWaiting);
       last.watchdog().endWhenIdle();
       idle = CompletableFuture.allOf(idle, last.drained());
     }
+
     boolean isDone = Threads.await(idle.thenRun(background::close), timeout);
     if (isDone) {
       background.join(Math.min(timeout, JOIN_TIMEOUT));
@@ -216,7 +222,7 @@ final class Client {
         loops.stream().map(BackgroundLoop::stop).toArray(CompletableFuture<?>[]::new));
   }
 
-  private @Nullable Connection refuseRequests() {
+  private @Nullable Connection rejectRequests() {
     lock.lock();
     try {
       isClosed = true;

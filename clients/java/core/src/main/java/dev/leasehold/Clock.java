@@ -23,7 +23,7 @@ final class Clock {
   static final long NEVER = Long.MAX_VALUE;
 
   /** Longer spans are cut to this, so that no sum overflows. */
-  static final Duration LONGEST = Duration.ofDays(36_500);
+  static final Duration MAX_SPAN = Duration.ofDays(36_500);
 
   /** Twice the resolution of {@code /proc/uptime}. */
   private static final long TOLERANCE = 20 * MILLISECOND;
@@ -46,7 +46,7 @@ final class Clock {
   }
 
   static long after(long instant, long span) {
-    return span >= LONGEST.toNanos() ? NEVER : instant + span;
+    return span >= MAX_SPAN.toNanos() ? NEVER : instant + span;
   }
 
   static Duration since(long instant) {
@@ -54,12 +54,12 @@ final class Clock {
   }
 
   static long nanos(Duration span) {
-    return (span.compareTo(LONGEST) > 0 ? LONGEST : span).toNanos();
+    return (span.compareTo(MAX_SPAN) > 0 ? MAX_SPAN : span).toNanos();
   }
 
   /** Rounds up, so that a positive span stays positive. */
   static long millis(long nanos) {
-    return (Math.min(nanos, LONGEST.toNanos()) + MILLISECOND - 1) / MILLISECOND;
+    return (Math.min(nanos, MAX_SPAN.toNanos()) + MILLISECOND - 1) / MILLISECOND;
   }
 
   private static void measureSuspend() {

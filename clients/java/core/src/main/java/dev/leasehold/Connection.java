@@ -23,23 +23,23 @@ import org.jspecify.annotations.Nullable;
  * the connection. Otherwise the agent could renew a lock that no code will release.
  */
 final class Connection {
-  /** A request that waits for its answer. */
+  /** A request that waits for its response. */
   static final class Call {
     /**
      * Runs on a thread of the connection, and must not block. If it throws, it runs again with the
      * error that ends the connection.
      */
-    final Consumer<Message> onAnswer;
+    final Consumer<Message> onResponse;
 
     /** From when a silent agent fails this call. */
-    final long limit;
+    final long deadline;
 
-    final AtomicBoolean isAnswered = new AtomicBoolean();
+    final AtomicBoolean isCompleted = new AtomicBoolean();
     volatile long position;
 
-    Call(long limit, Consumer<Message> onAnswer) {
-      this.limit = limit;
-      this.onAnswer = onAnswer;
+    Call(long deadline, Consumer<Message> onResponse) {
+      this.deadline = deadline;
+      this.onResponse = onResponse;
     }
   }
 
@@ -96,20 +96,20 @@ final class Connection {
     return ids.incrementAndGet();
   }
 
-  /** Sends a request that the agent answers without waiting for a lock. */
-  void send(String fields, Consumer<Message> onAnswer) {
-    send(nextId(), fields, new Call(0, onAnswer));
+  /** Sends a request to which the agent responds without waiting for a lock. */
+  void send(String request, Consumer<Message> onResponse) {
+    send(nextId(), request, new Call(0, onResponse));
   }
 
-  void send(long id, String fields, Call call) {
+  void send(long id, String request, Call call) {
     try {
       calls.put(id, call);
       Ending end = ending();
       if (end == null) {
-        outbox.add(("{\"id\":" + id + "," + fields + "}\n").getBytes(UTF_8), call);
+        outbox.add(Protocol.encode(id, request), call);
       } else {
         // The caller may hold a lock that its callback needs.
-        background.execute(() -> answer(id, end.error));
+        background.execute(() -> complete(id, end.error));
       }
     } catch (Error e) {
       abort(e);
@@ -118,15 +118,15 @@ final class Connection {
   }
 
   /** Releases a hold, or cancels a wait or a watch. */
-  void release(long id, Consumer<Message> onAnswer) {
-    send("\"do\":\"release\",\"hold\":" + id, onAnswer);
+  void release(long id, Consumer<Message> onResponse) {
+    send(Protocol.release(id), onResponse);
   }
 
-  /** The agent never answers a watch that is cancelled before its first answer. */
+  /** The agent never responds to a watch that is cancelled before its first response. */
   void cancelWatch(long id) {
     watches.remove(id);
     calls.remove(id);
-    release(id, answer -> {});
+    release(id, response -> {});
   }
 
   Map<Long, AgentHold> holds() {
@@ -138,10 +138,10 @@ final class Connection {
     return watches;
   }
 
-  /** Sends the one request that may stay unanswered while the connection is idle. */
-  void longPoll(String fields, Consumer<Message> onAnswer) {
+  /** Sends the one request that may stay pending while the connection is idle. */
+  void longPoll(String request, Consumer<Message> onResponse) {
     longPollId = nextId();
-    send(longPollId, fields, new Call(Clock.NEVER, onAnswer));
+    send(longPollId, request, new Call(Clock.NEVER, onResponse));
   }
 
   boolean hasCalls() {
@@ -152,13 +152,13 @@ final class Connection {
     return watchdog;
   }
 
-  /** Returns the version of the protocol, or 0 until the agent has answered {@code hello}. */
+  /** Returns the version of the protocol, or 0 until the agent has responded to {@code hello}. */
   long version() {
     return greeting.number("version");
   }
 
   /**
-   * Throws if the agent has answered {@code hello}, and offers no {@code detach} and {@code
+   * Throws if the agent has responded to {@code hello}, and offers no {@code detach} and {@code
    * resume}.
    */
   void requireDetach() {
@@ -178,12 +178,12 @@ final class Connection {
     return failure != null || ending.get() != null;
   }
 
-  /** Fails the calls whose limit has passed. */
+  /** Fails the calls whose deadline has passed. */
   void failOverdue(long now, Message error) {
     calls.forEach(
         (id, call) -> {
-          if (call.limit <= now) {
-            answer(id, error);
+          if (call.deadline <= now) {
+            complete(id, error);
           }
         });
   }
@@ -230,7 +230,7 @@ final class Connection {
     if (end != null) {
       holds.values().forEach(this::loseIfEnded);
       outbox.close();
-      calls.keySet().forEach(id -> answer(id, end.error));
+      calls.keySet().forEach(id -> complete(id, end.error));
       watches.values().forEach(watch -> watch.accept(end.error));
       watchdog.wakeBy(0);
     }
@@ -260,7 +260,7 @@ final class Connection {
     }
   }
 
-  /** Gets rid of an agent that does not answer. The connection must have ended. */
+  /** Gets rid of an agent that does not respond. The connection must have ended. */
   void kill() {
     Transport open = transport;
     if (open != null) {
@@ -273,19 +273,20 @@ final class Connection {
     return drained;
   }
 
-  private void onGreeting(Message answer) {
-    if (answer.isError()) {
-      end(LossReason.AGENT, answer);
+  private void onGreeting(Message response) {
+    if (response.isError()) {
+      end(LossReason.AGENT, response);
       return;
     }
-    greeting = answer;
+
+    greeting = response;
 
     Callable<Credentials> provider = settings.credentials();
     if (provider != null) {
       new CredentialSupply(this, provider).supply();
     }
 
-    if (answer.has("default_store")) {
+    if (response.has("default_store")) {
       background.warn(
           "no store is named, so locks exclude only this user's processes on this host;"
               + " pass a URL or set LEASEHOLD_URL");
@@ -338,6 +339,7 @@ final class Connection {
       abort(e);
       finishAbort();
     }
+
     try {
       opened.close();
     } catch (Throwable e) {
@@ -345,12 +347,12 @@ final class Connection {
     }
   }
 
-  /** Lets the agent write its last answers, so that it can exit. */
+  /** Lets the agent write its last responses, so that it can exit. */
   private void discardInput() {
     Transport source = transport;
     try {
       while (source != null && source.read(buffer, 0) >= 0) {
-        // All calls have been answered with an error.
+        // All calls have been completed with an error.
       }
     } catch (IOException | RuntimeException | VirtualMachineError e) {
       stopRenewals();
@@ -367,6 +369,8 @@ final class Connection {
           start = i + 1;
         }
       }
+
+      // Keep the incomplete last line, and make room if it fills the buffer.
       end += count - start;
       System.arraycopy(buffer, start, buffer, 0, end);
       if (end == buffer.length) {
@@ -382,7 +386,7 @@ final class Connection {
       Call call = calls.get(id);
       if (call != null) {
         outbox.acknowledge(call);
-        answer(id, call, message);
+        complete(id, call, message);
       }
     } else if (message.has("lost")) {
       AgentHold hold = holds.get(message.number("lost"));
@@ -397,24 +401,26 @@ final class Connection {
     }
   }
 
-  private void answer(long id, Message message) {
+  private void complete(long id, Message message) {
     Call call = calls.get(id);
     if (call != null) {
-      answer(id, call, message);
+      complete(id, call, message);
     }
   }
 
-  private void answer(long id, Call call, Message message) {
-    if (call.isAnswered.getAndSet(true)) {
+  private void complete(long id, Call call, Message message) {
+    if (call.isCompleted.getAndSet(true)) {
       return;
     }
+
     try {
-      call.onAnswer.accept(message);
+      call.onResponse.accept(message);
     } catch (Throwable e) {
-      call.isAnswered.set(false);
+      call.isCompleted.set(false);
       abort(e);
       throw e;
     }
+
     calls.remove(id);
   }
 }

@@ -22,25 +22,22 @@ final class CredentialSupply {
 
   /** Returns at once, since the provider may block. A call that hangs does not stop later ones. */
   void supply() {
-    FutureTask<String> fields = new FutureTask<>(() -> provider.call().fields());
-    connection.background.execute(fields);
-    connection.background.execute(
-        () ->
-            connection.longPoll(
-                "\"do\":\"credentials\",\"wait\":true" + await(fields), this::onAnswer));
+    FutureTask<String> request = new FutureTask<>(() -> Protocol.credentials(provider.call()));
+    connection.background.execute(request);
+    connection.background.execute(() -> connection.longPoll(await(request), this::onResponse));
   }
 
-  /** Returns no fields after a failure, so that the agent keeps the last credentials. */
-  private String await(FutureTask<String> fields) {
+  /** Returns the request to send. If the provider fails, the agent keeps the last credentials. */
+  private String await(FutureTask<String> request) {
     try {
-      return fields.get(PROVIDER_TIMEOUT_SECONDS, TimeUnit.SECONDS);
+      return request.get(PROVIDER_TIMEOUT_SECONDS, TimeUnit.SECONDS);
     } catch (InterruptedException e) {
       Thread.currentThread().interrupt();
-      return "";
+      return Protocol.keepCredentials();
     } catch (ExecutionException | TimeoutException e) {
-      fields.cancel(true);
+      request.cancel(true);
       warnOf(Objects.requireNonNullElse(e.getCause(), e));
-      return "";
+      return Protocol.keepCredentials();
     }
   }
 
@@ -51,11 +48,11 @@ final class CredentialSupply {
     }
   }
 
-  private void onAnswer(Message answer) {
-    if (!answer.isError()) {
+  private void onResponse(Message response) {
+    if (!response.isError()) {
       supply();
     } else if (!connection.hasEnded()) {
-      connection.background.warn("the agent takes no credentials: " + answer.text("message"));
+      connection.background.warn("the agent takes no credentials: " + response.text("message"));
     }
   }
 }

@@ -14,12 +14,6 @@ public record Credentials(@Nullable String user, String password) {
     return new Credentials(null, password);
   }
 
-  String fields() {
-    return ",\"password\":"
-        + Json.quote(password)
-        + (user == null ? "" : ",\"user\":" + Json.quote(user));
-  }
-
   /** Leaves out the password. */
   @Override
   public String toString() {

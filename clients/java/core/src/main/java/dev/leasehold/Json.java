@@ -38,6 +38,7 @@ final class Json {
         out.appendCodePoint(c);
       }
     }
+
     return out.append('"').toString();
   }
 
@@ -63,6 +64,7 @@ final class Json {
         fields.put(key, value);
       }
     }
+
     return new Message(fields);
   }
 

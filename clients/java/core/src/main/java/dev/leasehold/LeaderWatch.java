@@ -13,7 +13,7 @@ final class LeaderWatch extends BackgroundLoop {
   LeaderWatch(Client client, String name, Consumer<Optional<ClaimInfo>> listener) {
     super(client, name);
     this.listener = listener;
-    this.request = "\"do\":\"watch\",\"name\":" + Json.quote(name);
+    this.request = Protocol.watch(name);
   }
 
   @Override
@@ -23,6 +23,7 @@ final class LeaderWatch extends BackgroundLoop {
     BlockingQueue<Message> changes = new LinkedBlockingQueue<>();
     connection.watches().put(id, changes::add);
     connection.send(id, request, new Connection.Call(0, changes::add));
+
     try {
       while (true) {
         Message change = changes.take();

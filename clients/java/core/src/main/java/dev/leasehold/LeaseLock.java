@@ -13,7 +13,7 @@ import java.util.concurrent.locks.Lock;
  *
  * <p>Without a lease, the lock is renewed until it is unlocked. With a lease, it expires. A lease
  * of zero or less means none. Re-entering never shortens a hold, and may extend it. When the last
- * entry without a lease is unlocked, the longest lease of the other entries starts anew.
+ * entry without a lease is unlocked, the longest lease of the other entries starts again.
  *
  * <p>Each method that locks throws {@link UnavailableException} if the store is down until its
  * timeout; {@code false} always means that another owner has the lock. Conditions are not

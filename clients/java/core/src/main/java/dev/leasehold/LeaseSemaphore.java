@@ -48,7 +48,7 @@ public final class LeaseSemaphore {
    * Changes the number of permits, for this client and for as long as the semaphore is in use. No
    * holder loses a permit, and one that acquired all permits at once gets the new ones too. A
    * semaphore of one permit is a mutex in the store, so a change from one permit takes effect once
-   * it is free, and a change to one is refused while it is in use.
+   * it is free, and a change to one is rejected while it is in use.
    */
   public void addPermits(int permits) {
     LockInfo info = client.inspect(name);
@@ -58,7 +58,7 @@ public final class LeaseSemaphore {
       throw new IllegalArgumentException("a semaphore needs at least one permit, not " + capacity);
     }
     if (info.permits() > 0) {
-      client.ask("\"do\":\"resize\",\"name\":" + Json.quote(name) + ",\"permits\":" + capacity);
+      client.call(Protocol.resize(name, capacity));
     }
     client.permits.capacities.put(name, capacity);
   }
@@ -92,7 +92,7 @@ public final class LeaseSemaphore {
 
   /** Waits until it gets so many permits at once. */
   public void acquire(int permits) throws InterruptedException {
-    tryAcquire(permits, Clock.LONGEST);
+    tryAcquire(permits, Clock.MAX_SPAN);
   }
 
   /** Acquires a permit if one is free and no other client waits. */

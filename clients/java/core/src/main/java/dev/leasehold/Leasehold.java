@@ -282,13 +282,13 @@ public final class Leasehold implements AutoCloseable {
 
   /** Returns every lock with a holder or a waiter, by name; on Redis, up to a second late. */
   public List<LockInfo> list() {
-    return client.ask("\"do\":\"list\"").list("locks", Message.class).stream()
+    return client.call(Protocol.list()).list("locks", Message.class).stream()
         .map(LockInfo::of)
         .toList();
   }
 
   /**
-   * Returns normally if the store answers a read within {@code timeout}, as for a health check.
+   * Returns normally if the store responds to a read within {@code timeout}, as for a health check.
    *
    * @throws LeaseholdException with the cause, if it does not
    */
@@ -322,7 +322,7 @@ public final class Leasehold implements AutoCloseable {
   }
 
   /**
-   * Ends all waits and candidacies and refuses new ones, but keeps each hold until it is released
+   * Ends all waits and candidacies and rejects new ones, but keeps each hold until it is released
    * or the JVM exits. This returns at once.
    */
   public void closeWhenIdle() {
@@ -421,29 +421,21 @@ public final class Leasehold implements AutoCloseable {
       String store = url != null ? url : variable("LEASEHOLD_URL");
       Matcher memory = MEMORY.matcher(store == null || socket != null ? "" : store);
       boolean isMemory = memory.matches();
+
       String hello =
-          "\"do\":\"hello\",\"version\":2,\"pid\":"
-              + ProcessHandle.current().pid()
-              + field("program", programName())
-              + field("url", isMemory ? "memory:" + memory.group(2) : store)
-              + fallbackField();
+          Protocol.hello(
+              ProcessHandle.current().pid(),
+              programName(),
+              isMemory ? "memory:" + memory.group(2) : store,
+              fallback != null ? fallback : variable("LEASEHOLD_FALLBACK"));
       Path binary = isChosen ? program : path("LEASEHOLD_PROGRAM");
 
       Callable<Credentials> provider = isMemory ? null : credentials;
       String providerId = provider == null ? null : UUID.randomUUID().toString();
-      String ownHello = hello + field("label", label) + field("credentials", providerId);
+      String ownHello = Protocol.withIdentity(hello, label, providerId);
 
       Settings settings = new Settings(ownHello, isMemory ? hello : null, socket, binary, provider);
       return new Leasehold(new Client(settings, callbackExecutor));
-    }
-
-    private String fallbackField() {
-      String chosen = fallback != null ? fallback : variable("LEASEHOLD_FALLBACK");
-      return "none".equals(chosen) ? ",\"no_fallback\":true" : field("fallback", chosen);
-    }
-
-    private static String field(String name, @Nullable String value) {
-      return value == null ? "" : ",\"" + name + "\":" + Json.quote(value);
     }
 
     /** Returns the main class or jar, without its arguments, which may be secret. */

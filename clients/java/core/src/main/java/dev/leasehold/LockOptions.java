@@ -151,17 +151,17 @@ public final class LockOptions {
     return with(it -> it.label = Objects.requireNonNull(label));
   }
 
-  /** Asks for the read side of a read-write lock. */
+  /** Requests the read side of a read-write lock. */
   public LockOptions read() {
     return with(it -> it.setKind(Kind.READ, 0, 0));
   }
 
-  /** Asks for the write side of a read-write lock. */
+  /** Requests the write side of a read-write lock. */
   public LockOptions write() {
     return with(it -> it.setKind(Kind.WRITE, 0, 0));
   }
 
-  /** Asks for {@code permits} of the {@code capacity} permits of a semaphore. */
+  /** Requests {@code permits} of the {@code capacity} permits of a semaphore. */
   public LockOptions permits(int permits, int capacity) {
     if (permits < 1 || permits > capacity) {
       throw new IllegalArgumentException(
@@ -177,7 +177,7 @@ public final class LockOptions {
 
   /**
    * Interrupts the acquiring thread if the hold is lost before its release. The asynchronous
-   * methods refuse this option, since they have no such thread.
+   * methods reject this option, since they have no such thread.
    */
   public LockOptions interruptOnLoss() {
     return with(it -> it.interrupts = true);
@@ -238,7 +238,7 @@ public final class LockOptions {
     return values.kind == Kind.WRITE;
   }
 
-  /** Returns how many {@link #permits} are asked for, or 0 if this is not a semaphore. */
+  /** Returns how many {@link #permits} are requested, or 0 if this is not a semaphore. */
   public int getPermits() {
     return values.permits;
   }
@@ -340,6 +340,18 @@ public final class LockOptions {
     return Math.min(Math.max(lease, MIN_IMPLIED_TTL), MAX_IMPLIED_TTL);
   }
 
+  long ttlNanos() {
+    return values.ttl;
+  }
+
+  long silenceNanos() {
+    return values.silence;
+  }
+
+  @Nullable String labelOrNull() {
+    return values.label;
+  }
+
   long minHoldNanos() {
     return values.minHold;
   }
@@ -352,7 +364,7 @@ public final class LockOptions {
     return values.lockDelay;
   }
 
-  /** Refuses options that choose a kind of lock, for a method that chooses its own. */
+  /** Rejects options that choose a kind of lock, for a method that chooses its own. */
   LockOptions withoutKind() {
     if (values.kind != Kind.MUTEX) {
       throw new IllegalArgumentException("read(), write() and permits() are options of acquire()");
@@ -360,31 +372,8 @@ public final class LockOptions {
     return this;
   }
 
-  /** Returns the fields of an {@code acquire} besides the name and the timeout. */
-  String fields() {
-    String kind =
-        switch (values.kind) {
-          case MUTEX -> "";
-          case READ, WRITE -> ",\"shared\":" + isRead();
-          case SEMAPHORE -> ",\"permits\":[" + values.permits + "," + values.capacity + "]";
-        };
-    return kind
-        + (values.label == null ? "" : ",\"label\":" + Json.quote(values.label))
-        + field("silence_ms", values.silence)
-        + field("max_hold_ms", values.lease)
-        + field("ttl_ms", values.ttl)
-        + field("min_hold_ms", values.minHold)
-        + field("lock_delay_ms", values.lockDelay)
-        + (values.replicas > 0 ? ",\"replicas\":" + values.replicas : "")
-        + (values.fsync ? ",\"fsync\":true" : "");
-  }
-
   String kindName() {
     return Report.word(values.kind);
-  }
-
-  static String field(String name, long nanos) {
-    return nanos == 0 || nanos == Clock.NEVER ? "" : ",\"" + name + "\":" + Clock.millis(nanos);
   }
 
   static long positive(String name, Duration span) {

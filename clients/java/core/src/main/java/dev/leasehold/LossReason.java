@@ -4,9 +4,9 @@ import org.jspecify.annotations.Nullable;
 
 /** Why a hold is no longer held. Later releases may add values. */
 public enum LossReason {
-  /** The lease that the caller asked for is over. */
+  /** The lease that the caller requested is over. */
   LEASE_ENDED,
-  /** No renewal was confirmed before the deadline: the store or the agent did not answer. */
+  /** No renewal was confirmed before the deadline: the store or the agent did not respond. */
   EXPIRED,
   /** The lock was force-released. */
   REVOKED,

@@ -27,7 +27,7 @@ final class MemoryAgent {
   /** By program and greeting. Its monitor also guards the joining and leaving of clients. */
   private static final Map<String, MemoryAgent> RUNNING = new HashMap<>();
 
-  /** The answer to the one {@code hello}, whose id is 1. */
+  /** The response to the one {@code hello}, whose id is 1. */
   final CompletableFuture<String> greeting = new CompletableFuture<>();
 
   final ProcessTransport process;
@@ -69,7 +69,7 @@ final class MemoryAgent {
   }
 
   private void start(String hello) {
-    write("{\"id\":1," + hello + "}");
+    write(Protocol.line(1, hello));
     try {
       Threads.daemon("memory", this::runReader).start();
     } catch (Error e) {

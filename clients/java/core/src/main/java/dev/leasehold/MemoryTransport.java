@@ -58,6 +58,7 @@ final class MemoryTransport implements Transport {
         return -1;
       }
     }
+
     int count = Math.min(unread.remaining(), buffer.length - offset);
     unread.get(buffer, offset, count);
     return count;
@@ -79,11 +80,11 @@ final class MemoryTransport implements Transport {
     Message request = Json.parse(line);
     long id = request.number("id");
     String action = request.text("do", "");
+
     switch (action) {
       case "hello" -> {
         label = request.text("label");
-        var unused =
-            agent.greeting.thenAccept(it -> deliver(it.replace("\"id\":1", "\"id\":" + id)));
+        var unused = agent.greeting.thenAccept(it -> deliver(Protocol.greetingWithId(it, id)));
         return;
       }
       case "acquire", "resume", "watch" ->
@@ -91,9 +92,11 @@ final class MemoryTransport implements Transport {
       case "release", "detach" -> open.remove(request.number("hold"));
       default -> {}
     }
+
+    // The shared hello has no label, so each acquire carries this client's.
     String own = label;
     if (own != null && action.equals("acquire") && !request.has("label")) {
-      agent.write(line.substring(0, line.length() - 1) + ",\"label\":" + Json.quote(own) + "}");
+      agent.write(Protocol.lineWithLabel(line, own));
     } else {
       agent.write(line);
     }
@@ -105,14 +108,16 @@ final class MemoryTransport implements Transport {
       finishCleanup();
       return;
     }
+
     if (message.isError() || message.has("busy")) {
       open.remove(id);
     } else if (message.has("token")) {
-      // The lock delay of a resumed hold is known only from its answer.
+      // The lock delay of a resumed hold is known only from its response.
       Cleanup before =
           message.number("lock_delay_ms") > 0 ? Cleanup.RELEASE : Cleanup.EXPIRE_IF_GRANTED;
       open.replace(id, before, Cleanup.EXPIRE);
     }
+
     deliver(line);
   }
 
@@ -144,11 +149,14 @@ final class MemoryTransport implements Transport {
     long id = MemoryAgent.lastIdOf(range) - left.size();
     openCleanups.addAndGet(left.size());
     firstCleanupId = id;
+
     for (Map.Entry<Long, Cleanup> each : left.entrySet()) {
-      String action =
-          each.getValue() == Cleanup.EXPIRE ? "\"check\",\"max_hold_ms\":0" : "\"release\"";
-      agent.write("{\"id\":" + id++ + ",\"do\":" + action + ",\"hold\":" + each.getKey() + "}");
+      long hold = each.getKey();
+      String request =
+          each.getValue() == Cleanup.EXPIRE ? Protocol.expire(hold) : Protocol.release(hold);
+      agent.write(Protocol.line(id++, request));
     }
+
     finishCleanup();
   }
 

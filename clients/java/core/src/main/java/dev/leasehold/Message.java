@@ -6,7 +6,7 @@ import org.jspecify.annotations.Nullable;
 
 /** A JSON object from the agent. A field that is {@code null} counts as absent. */
 record Message(Map<String, Object> fields) {
-  /** Returns an error that stands in for an answer that will not come. */
+  /** Returns an error that stands in for a response that will not come. */
   static Message unavailable(String why) {
     return new Message(Map.of("error", "unavailable", "message", why));
   }
@@ -36,6 +36,11 @@ record Message(Map<String, Object> fields) {
     return fields.get(key) instanceof List<?> items
         ? items.stream().map(type::cast).toList()
         : List.of();
+  }
+
+  /** Returns for how many nanoseconds after its request this response confirms a hold, or 0. */
+  long validity() {
+    return number("for_ms") * Clock.MILLISECOND;
   }
 
   boolean isError() {

@@ -49,6 +49,8 @@ final class MultiLock extends AbstractLeaseLock {
           }
           entered.add(lock);
         }
+
+        // The leases start only now, so that the wait does not use them up.
         if (locks.stream().allMatch(lock -> lock.startLease(terms))) {
           entered.clear();
           return true;
@@ -57,6 +59,7 @@ final class MultiLock extends AbstractLeaseLock {
         unlockAll(entered, SingleLock::backOut);
       }
     }
+
     throw new LeaseholdException(
         "the locks " + getName() + " expired before they could be used; is the lease too short?");
   }

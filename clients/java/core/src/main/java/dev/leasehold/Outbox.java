@@ -13,14 +13,14 @@ import org.jspecify.annotations.Nullable;
  * switch. Otherwise the writer thread does, together with all others that have queued up.
  */
 final class Outbox {
-  /** The smallest capacity of a pipe, in bytes. */
-  private static final int ROOM = 4096;
+  /** Every pipe holds this much, so a write within the limit cannot block. */
+  private static final int MAX_UNREAD_BYTES = 4096;
 
   private final ReentrantLock lock = new ReentrantLock();
   private final Condition hasWork = lock.newCondition();
   private @Nullable Transport transport;
-  private byte[] queued = new byte[ROOM];
-  private byte[] spare = new byte[ROOM];
+  private byte[] queued = new byte[MAX_UNREAD_BYTES];
+  private byte[] spare = new byte[MAX_UNREAD_BYTES];
   private int length;
   private long added;
   private boolean isWriting;
@@ -40,7 +40,9 @@ final class Outbox {
       length += line.length;
       added += line.length;
       call.position = added;
-      if (!isWriting && added - acknowledged <= ROOM) {
+
+      // The caller writes only while the pipe has room, so that it never blocks.
+      if (!isWriting && added - acknowledged <= MAX_UNREAD_BYTES) {
         flush();
       }
       if (!isWriting && length > 0) {
@@ -51,7 +53,7 @@ final class Outbox {
     }
   }
 
-  /** Notes an answer. The agent reads in order, so it has read all earlier requests too. */
+  /** Notes a response. The agent reads in order, so it has read all earlier requests too. */
   void acknowledge(Connection.Call call) {
     acknowledged = Math.max(acknowledged, call.position);
   }
@@ -89,17 +91,20 @@ final class Outbox {
     if (target == null) {
       return;
     }
+
+    // Swap the buffers, so that other threads can add requests during the write.
     byte[] bytes = queued;
     int count = length;
     queued = spare;
     spare = bytes;
     length = 0;
+
     isWriting = true;
     lock.unlock();
     try {
       target.write(bytes, count);
     } catch (IOException e) {
-      // The reader thread ends the connection, after it has read the agent's last words.
+      // The reader thread ends the connection, after it has read the agent's last messages.
       target.close();
     } finally {
       lock.lock();

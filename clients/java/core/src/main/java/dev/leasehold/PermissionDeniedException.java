@@ -1,6 +1,6 @@
 package dev.leasehold;
 
-/** The store or the agent refuses this user. */
+/** The store or the agent rejects this user. */
 public final class PermissionDeniedException extends LeaseholdException {
   private static final long serialVersionUID = 1;
 

@@ -37,7 +37,7 @@ final class Permits {
     }
   }
 
-  /** Counts permits as released, and returns the requests that tell the store. */
+  /** Counts permits as released, and returns the requests that update the store. */
   List<Runnable> takeBack(String name, int permits) {
     lock.lock();
     try {

@@ -88,6 +88,7 @@ final class Report {
     if (error instanceof UnsupportedRequestException) {
       return Failure.UNSUPPORTED;
     }
+
     boolean isCancelled =
         error instanceof IllegalStateException || error instanceof InterruptedException;
     return isCancelled ? Failure.CANCELLED : Failure.OTHER;
@@ -119,10 +120,10 @@ final class Report {
     endSent = Clock.now();
   }
 
-  /** Notes the answer to the release or the detach. It calls no listener. */
-  void onEndAnswered(Message answer) {
-    isDetached = answer.has("ticket");
-    if (answer.number("for_ms") > 0 && !answer.has("warnings")) {
+  /** Notes the response to the release or the detach. It calls no listener. */
+  void onEndResponse(Message response) {
+    isDetached = response.has("ticket");
+    if (response.validity() > 0 && !response.has("warnings")) {
       attempt.releaseTime = Clock.since(endSent);
     }
   }

@@ -28,10 +28,4 @@ public final class ResumeOptions {
   public ResumeOptions keepOnFailure() {
     return new ResumeOptions(timeoutNanos, true);
   }
-
-  /** Leaves out the defaults, since an agent of 0.3.0 rejects these fields. */
-  String fields() {
-    return (timeoutNanos > 0 ? ",\"wait_ms\":" + Clock.millis(timeoutNanos) : "")
-        + (keepsOnFailure ? ",\"keep_on_failure\":true" : "");
-  }
 }

@@ -31,11 +31,13 @@ final class Resumption {
     if (client.listeners.isEmpty()) {
       return request(ticket);
     }
+
     Report report = Report.ofResume(client.listeners);
     try {
       AgentHold hold = request(ticket);
       List<String> names = grant.list("names", String.class);
       report.describe(names.isEmpty() ? List.of(hold.name()) : names, optionsOf(grant).kindName());
+
       if (!hold.reportTo(report)) {
         hold.giveUp();
         throw hold.lossException();
@@ -72,10 +74,12 @@ final class Resumption {
   }
 
   private AgentHold request(String ticket) throws InterruptedException {
-    String fields = "\"do\":\"resume\",\"ticket\":" + Json.quote(ticket) + options.fields();
+    String request = Protocol.resume(ticket, options);
     try {
       connection.send(
-          id, fields, new Connection.Call(Clock.after(sent, options.timeoutNanos), this::onAnswer));
+          id,
+          request,
+          new Connection.Call(Clock.after(sent, options.timeoutNanos), this::onResponse));
       awaitOrCancel();
       return result.join();
     } catch (CompletionException e) {
@@ -116,50 +120,52 @@ final class Resumption {
   /** Keeps the lock for its ticket, whether or not the agent has resumed it. Never releases it. */
   private void abandon() {
     connection.holds().remove(id);
-    connection.send("\"do\":\"detach\",\"hold\":" + id + ",\"ttl_ms\":400", answer -> {});
+    connection.send(Protocol.detach(id, AgentHold.MIN_DETACHED_TTL.toNanos()), response -> {});
   }
 
-  private void onAnswer(Message answer) {
-    if (answer.isError() && !answer.has("busy")) {
+  private void onResponse(Message response) {
+    if (response.isError() && !response.has("busy")) {
       if (!result.isDone()) {
         abandon(); // a silent agent may still grant it
       }
-      result.completeExceptionally(failureOf(answer));
-    } else if (answer.has("token")) {
-      onGrant(answer);
+      result.completeExceptionally(failureOf(response));
+    } else if (response.has("token")) {
+      onGrant(response);
     } else {
       result.completeExceptionally(new LockBusyException("another worker has resumed this ticket"));
     }
   }
 
-  private static RuntimeException failureOf(Message answer) {
-    String message = answer.text("message", "");
+  private static RuntimeException failureOf(Message response) {
+    String message = response.text("message", "");
     if (message.contains("unknown field")) {
       return new UnsupportedRequestException(
           "the options of withResumed need an agent newer than 0.3.0");
     }
-    return "lost".equals(answer.text("error"))
+    return "lost".equals(response.text("error"))
         ? new LockLostException(message)
-        : answer.toException();
+        : response.toException();
   }
 
-  private void onGrant(Message answer) {
-    grant = answer;
-    client.onStoreAnswered();
-    answer.list("warnings", String.class).forEach(client.background::warn);
+  private void onGrant(Message response) {
+    grant = response;
+    client.onStoreResponse();
+    response.list("warnings", String.class).forEach(client.background::warn);
+
     AgentHold hold =
-        new AgentHold(client, connection, id, answer.text("name", ""), optionsOf(answer));
+        new AgentHold(client, connection, id, response.text("name", ""), optionsOf(response));
     // This thread reads the next message, so the hold is there before its loss.
     connection.holds().put(id, hold);
     if (result.isDone()) {
       hold.forget();
       return;
     }
-    hold.onGrant(answer, sent);
-    if (hold.left() > Acquisition.LEAST_LEFT) {
+
+    hold.onGrant(response, sent);
+    if (hold.left() > Acquisition.MIN_TIME_LEFT) {
       finish(hold);
     } else {
-      hold.sendCheck("", checked -> finish(hold));
+      hold.sendCheck(checked -> finish(hold));
     }
   }
 

@@ -6,10 +6,10 @@ import java.util.concurrent.Callable;
 import org.jspecify.annotations.Nullable;
 
 /**
- * How to reach an agent, and what to tell it first.
+ * How to reach an agent, and the first request to send it.
  *
- * @param hello the fields of the {@code hello} request
- * @param memoryHello those without the label, if the client shares a {@link MemoryAgent}
+ * @param hello the {@code hello} request
+ * @param memoryHello that request without the label, if the client shares a {@link MemoryAgent}
  */
 record Settings(
     String hello,

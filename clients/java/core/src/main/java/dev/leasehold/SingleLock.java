@@ -52,7 +52,7 @@ final class SingleLock extends AbstractLeaseLock {
       return false;
     }
     return isRenewedNeedlessly(entry)
-        ? setLease(entry.hold, entry.longestLease())
+        ? setLease(entry.hold, entry.maxLease())
         : lengthen(entry.hold, lease(terms));
   }
 
@@ -86,8 +86,9 @@ final class SingleLock extends AbstractLeaseLock {
   private boolean enter(Terms terms, long lease) throws InterruptedException {
     ThreadHold entry = entry();
     if (entry != null && side == Side.WRITE && entry.exclusive == 0 && entry.hold.confirm()) {
-      return refuseUpgrade(terms);
+      return rejectUpgrade(terms);
     }
+
     if (entry == null || !reenter(entry, lease)) {
       Acquisition wait = new Acquisition(client, name, optionsFor(terms, lease));
       Optional<AgentHold> hold =
@@ -135,7 +136,7 @@ final class SingleLock extends AbstractLeaseLock {
 
   /** Code that gave a lease may never unlock, so only a level without one keeps a hold renewed. */
   private static boolean isRenewedNeedlessly(ThreadHold entry) {
-    return entry.hold.leaseEnd() == Clock.NEVER && entry.longestLease() != Clock.NEVER;
+    return entry.hold.leaseEnd() == Clock.NEVER && entry.maxLease() != Clock.NEVER;
   }
 
   private LockOptions optionsFor(Terms terms, long lease) {
@@ -148,7 +149,7 @@ final class SingleLock extends AbstractLeaseLock {
         : chosen;
   }
 
-  private boolean refuseUpgrade(Terms terms) {
+  private boolean rejectUpgrade(Terms terms) {
     if (terms.timeout() == Clock.NEVER) {
       throw new IllegalMonitorStateException(
           "this thread holds the read lock of \"" + name + "\", so it would wait for itself");
@@ -185,6 +186,7 @@ final class SingleLock extends AbstractLeaseLock {
     if (entry == null || count(entry) == 0) {
       throw notHeld();
     }
+
     entry.leave(side);
     try {
       if (entry.exclusive + entry.shared == 0) {
@@ -192,14 +194,16 @@ final class SingleLock extends AbstractLeaseLock {
         entry.hold.release();
         return;
       }
+
       if (side == Side.WRITE && entry.exclusive == 0) {
         entry.hold.downgrade();
       } else {
         entry.hold.check();
         restoreLease(entry);
       }
+
       if (isRenewedNeedlessly(entry)) {
-        entry.hold.sendLease(entry.longestLease()).join();
+        entry.hold.sendLease(entry.maxLease()).join();
       }
     } catch (LockLostException loss) {
       IllegalMonitorStateException error = new IllegalMonitorStateException(loss.getMessage());

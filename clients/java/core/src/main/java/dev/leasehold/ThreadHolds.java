@@ -17,7 +17,7 @@ final class ThreadHolds {
    * How many lost holds are remembered for the message of {@code unlock()}. Programs often let a
    * lease expire and never unlock, so there must be a limit.
    */
-  private static final int MOST_LOST = 4096;
+  private static final int MAX_LOST_HOLDS = 4096;
 
   /** On JDK 17, the generated {@code equals} of a record pins its class loader. */
   record Owner(String name, boolean isReadWrite, Thread thread) {
@@ -77,8 +77,8 @@ final class ThreadHolds {
       count(side, -1);
     }
 
-    /** Returns the longest lease that a level asked for, or {@link Clock#NEVER}. */
-    long longestLease() {
+    /** Returns the longest lease that a level requested, or {@link Clock#NEVER}. */
+    long maxLease() {
       long longest = 0;
       for (Level level : levels) {
         if (level.lease() == Clock.NEVER) {
@@ -100,7 +100,7 @@ final class ThreadHolds {
   }
 
   private final Map<Owner, ThreadHold> entries = new ConcurrentHashMap<>();
-  private final Queue<ThreadHold> lost = new ArrayBlockingQueue<>(MOST_LOST);
+  private final Queue<ThreadHold> lost = new ArrayBlockingQueue<>(MAX_LOST_HOLDS);
 
   @Nullable ThreadHold get(Owner owner) {
     return entries.get(owner);

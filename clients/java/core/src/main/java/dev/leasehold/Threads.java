@@ -46,9 +46,11 @@ final class Threads {
         break;
       }
     }
+
     if (isInterrupted) {
       Thread.currentThread().interrupt();
     }
+
     return future.isDone();
   }
 

@@ -12,7 +12,7 @@ interface Transport {
   /** Ends the stream, after a write that is under way. The agent then releases all its locks. */
   void close();
 
-  /** Ends the stream without blocking, even if the agent does not answer. */
+  /** Ends the stream without blocking, even if the agent does not respond. */
   default void kill() {
     close();
   }

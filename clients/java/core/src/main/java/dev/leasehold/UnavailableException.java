@@ -1,6 +1,6 @@
 package dev.leasehold;
 
-/** The store or the agent does not answer, or the agent cannot be started. */
+/** The store or the agent does not respond, or the agent cannot be started. */
 public final class UnavailableException extends LeaseholdException {
   private static final long serialVersionUID = 1;
 

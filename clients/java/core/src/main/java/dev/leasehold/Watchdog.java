@@ -10,16 +10,16 @@ import java.util.concurrent.locks.LockSupport;
  */
 final class Watchdog {
   /** The longest sleep. A sleep does not count suspend, so the clock must be read now and then. */
-  private static final long TICK = 250 * Clock.MILLISECOND;
+  private static final long MAX_SWEEP_INTERVAL = 250 * Clock.MILLISECOND;
 
-  /** After this much silence with open requests, the agent is asked for a sign of life. */
-  private static final long PING_AFTER = Clock.SECOND;
+  /** After this much silence with open requests, the agent is pinged. */
+  private static final long PING_DELAY = Clock.SECOND;
 
   /** After this much silence, requests fail once their own timeout is over. */
-  private static final long FAIL_AFTER = 5 * Clock.SECOND;
+  private static final long RESPONSE_TIMEOUT = 5 * Clock.SECOND;
 
   /** After this much silence, the agent is replaced as soon as it has no hold left. */
-  private static final long REPLACE_AFTER = 15 * Clock.SECOND;
+  private static final long RESTART_TIMEOUT = 15 * Clock.SECOND;
 
   private static final Message SILENT = Message.unavailable("the agent does not answer");
 
@@ -30,7 +30,7 @@ final class Watchdog {
   /** An unpark alone is not enough: waiting for the lock of a hold during a sweep consumes it. */
   private volatile boolean isWoken;
 
-  private volatile boolean hasHeard;
+  private volatile boolean hasReceivedMessage;
   private volatile boolean endsWhenIdle;
   private long silence;
 
@@ -52,8 +52,8 @@ final class Watchdog {
   }
 
   void onMessage() {
-    if (!hasHeard) {
-      hasHeard = true;
+    if (!hasReceivedMessage) {
+      hasReceivedMessage = true;
     }
   }
 
@@ -75,16 +75,18 @@ final class Watchdog {
     for (long before = Clock.now(); !connection.hasEnded(); ) {
       long now = Clock.now();
       // Before the sweep, so that a hold that the sweep misses compares with this value.
-      wakesAt = now + TICK;
+      wakesAt = now + MAX_SWEEP_INTERVAL;
       isWoken = false;
-      long next = now + TICK;
+
+      long next = now + MAX_SWEEP_INTERVAL;
       for (AgentHold hold : connection.holds().values()) {
         // Not `now`: after a pause within the sweep, a hold would miss its one late check.
         next = Math.min(next, hold.supervise(Clock.now()));
       }
       // A pause of this process is not the agent's silence.
-      superviseAgent(now, Math.min(now - before, 2 * TICK));
+      superviseAgent(now, Math.min(now - before, 2 * MAX_SWEEP_INTERVAL));
       before = now;
+
       wakesAt = next;
       Thread.interrupted(); // a stray interrupt would end every sleep at once
       if (!isWoken && !connection.hasEnded()) {
@@ -97,20 +99,23 @@ final class Watchdog {
     if (endsWhenIdle && connection.holds().isEmpty() && !connection.hasCalls()) {
       connection.end(LossReason.CLOSED, Message.unavailable("the client was closed"));
     }
-    if (hasHeard || (silence == 0 && !connection.hasCalls())) {
-      hasHeard = false;
+
+    if (hasReceivedMessage || (silence == 0 && !connection.hasCalls())) {
+      hasReceivedMessage = false;
       silence = 0;
       return;
     }
-    if (silence < PING_AFTER && silence + elapsed >= PING_AFTER) {
-      connection.release(0, answer -> {}); // no hold has this id
+
+    if (silence < PING_DELAY && silence + elapsed >= PING_DELAY) {
+      connection.release(0, response -> {}); // no hold has this id
     }
+
     silence += elapsed;
-    if (silence >= REPLACE_AFTER
+    if (silence >= RESTART_TIMEOUT
         && connection.holds().values().stream().noneMatch(AgentHold::isHeld)) {
       connection.end(LossReason.AGENT, SILENT);
       connection.kill();
-    } else if (silence >= FAIL_AFTER && connection.version() > 0) {
+    } else if (silence >= RESPONSE_TIMEOUT && connection.version() > 0) {
       connection.failOverdue(now, SILENT);
     }
   }

@@ -28,16 +28,19 @@ final class Windows {
     try (InputStream bytes = Binary.open(packed)) {
       binary = bytes.readAllBytes();
     }
+
     CRC32 checksum = new CRC32();
     checksum.update(binary);
     Path directory = place.resolve("leasehold-" + Long.toHexString(checksum.getValue()));
     Path file = directory.resolve("leasehold.exe");
+
     if (Files.exists(file)) {
       if (Arrays.equals(Files.readAllBytes(file), binary)) {
         return file;
       }
       Files.deleteIfExists(file);
     }
+
     // The file appears only when it is complete, since other processes may start it at once.
     Path draft = Files.createTempFile(Files.createDirectories(directory), "leasehold-", ".tmp");
     try {

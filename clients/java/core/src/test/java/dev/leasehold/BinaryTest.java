@@ -138,7 +138,7 @@ class BinaryTest extends Fixture {
 
   @ParameterizedTest
   @ValueSource(strings = {"noexec", "ro"})
-  void aFileSystemThatRefusesTheBinaryIsReportedWithTheWaysOut(String option) throws Exception {
+  void aFileSystemThatRejectsTheBinaryIsReportedWithRemedies(String option) throws Exception {
     String probe = "unshare --map-root-user --mount true";
     assumeTrue(
         new ProcessBuilder("sh", "-c", probe).start().waitFor() == 0,

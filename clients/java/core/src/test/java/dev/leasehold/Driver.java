@@ -29,34 +29,34 @@ public final class Driver {
     BufferedReader input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
     for (String line; (line = input.readLine()) != null; ) {
       Message command = Json.parse(line);
-      Thread thread = Threads.daemon("command", () -> driver.answer(command));
+      Thread thread = Threads.daemon("command", () -> driver.respond(command));
       driver.threads.put(command.number("id"), thread);
       thread.start();
     }
   }
 
-  private void answer(Message command) {
-    String answer;
+  private void respond(Message command) {
+    String response;
     try {
-      answer = perform(command);
+      response = perform(command);
     } catch (LockBusyException e) {
-      answer = result("busy");
+      response = result("busy");
     } catch (UnavailableException e) {
-      answer = result("unavailable") + ",\"message\":" + Json.quote(e.getMessage());
+      response = result("unavailable") + ",\"message\":" + Json.quote(e.getMessage());
     } catch (InvalidRequestException e) {
-      answer = result("invalid");
+      response = result("invalid");
     } catch (UnsupportedRequestException e) {
-      answer = result("unsupported");
+      response = result("unsupported");
     } catch (LockLostException e) {
-      answer = result("lost") + ",\"reason\":" + Json.quote(e.getMessage());
+      response = result("lost") + ",\"reason\":" + Json.quote(e.getMessage());
     } catch (InterruptedException e) {
-      answer = result("cancelled");
+      response = result("cancelled");
     } catch (UserException e) {
-      answer = result("thrown");
+      response = result("thrown");
     } catch (RuntimeException e) {
-      answer = result("error") + ",\"message\":" + Json.quote(e.toString());
+      response = result("error") + ",\"message\":" + Json.quote(e.toString());
     }
-    out.println("{\"id\":" + command.number("id") + "," + answer + "}");
+    out.println("{\"id\":" + command.number("id") + "," + response + "}");
   }
 
   private String perform(Message command) throws InterruptedException, UserException {
@@ -67,12 +67,12 @@ public final class Driver {
         locks = Leasehold.connect(url);
         return result("ok") + ",\"cannot\":[\"fork\",\"silence\"]";
       case "acquire":
-        String answer = acquire(command);
+        String response = acquire(command);
         if (command.has("forget")) {
           holds.remove(command.number("id"));
           System.gc();
         }
-        return answer;
+        return response;
       case "status":
         Thread.sleep(command.number("block_ms"));
         return result("ok") + timeLeft(hold);

@@ -55,16 +55,16 @@ class HoldTest extends Fixture {
     Leasehold locks = client();
     Leasehold rival = client();
     LockOptions job = DEFAULTS.minHold(HOUR);
-    LockOptions patient = DEFAULTS.timeout(Duration.ofSeconds(LIMIT));
+    LockOptions longWait = DEFAULTS.timeout(Duration.ofSeconds(LIMIT));
 
     // As after an interrupt that races with the grant.
     ((AgentHold) locks.acquire(name, job)).abandon();
-    rival.acquire(name, patient).release();
+    rival.acquire(name, longWait).release();
 
     Hold second = rival.acquire(name + "b");
     assertThat(locks.getMultiLock(locks.getLock(name, job), locks.getLock(second.name())).tryLock())
         .isFalse();
-    Hold first = rival.acquire(name, patient);
+    Hold first = rival.acquire(name, longWait);
 
     CompletableFuture<CompletableFuture<Hold>> started = new CompletableFuture<>();
     locks.addListener(
@@ -78,7 +78,7 @@ class HoldTest extends Fixture {
     started.complete(waiter);
     first.release();
     until(waiter::isCancelled);
-    rival.acquire(name, patient).release();
+    rival.acquire(name, longWait).release();
   }
 
   @Test

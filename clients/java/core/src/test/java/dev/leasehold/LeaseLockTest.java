@@ -312,7 +312,7 @@ class LeaseLockTest extends Fixture {
   }
 
   @Test
-  void anInvalidNameIsRefusedAndHarmsNoOtherLock() throws Exception {
+  void anInvalidNameIsRejectedAndHarmsNoOtherLock() throws Exception {
     Leasehold locks = client();
     Hold hold = locks.acquire(name);
 

@@ -8,7 +8,7 @@ import org.junit.jupiter.api.Test;
 
 /** Several clients of one {@code memory:} store in a JVM. */
 class MemoryTest extends Fixture {
-  private static final LockOptions PATIENT = DEFAULTS.timeout(Duration.ofSeconds(LIMIT));
+  private static final LockOptions LONG_WAIT = DEFAULTS.timeout(Duration.ofSeconds(LIMIT));
 
   private final String url = "memory:test-" + name;
 
@@ -67,6 +67,6 @@ class MemoryTest extends Fixture {
 
     first.close();
 
-    assertThat(client(url).acquire(name, PATIENT).isHeld()).isTrue();
+    assertThat(client(url).acquire(name, LONG_WAIT).isHeld()).isTrue();
   }
 }

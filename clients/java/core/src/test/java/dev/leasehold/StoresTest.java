@@ -167,7 +167,7 @@ class StoresTest extends Fixture {
     redis.process.signal("STOP");
     Leasehold locks = client(redis.url());
     LeaseLock lock = locks.getLock(name);
-    Future<Boolean> patient = spawn(() -> locks.getLock(name + "b").tryLock(5 * LIMIT, SECONDS));
+    Future<Boolean> longWait = spawn(() -> locks.getLock(name + "b").tryLock(5 * LIMIT, SECONDS));
 
     assertThatThrownBy(() -> locks.ping(Duration.ofMillis(200)))
         .isInstanceOf(UnavailableException.class);
@@ -175,7 +175,7 @@ class StoresTest extends Fixture {
     assertThatThrownBy(lock::lock).isInstanceOf(UnavailableException.class);
     redis.process.signal("CONT");
 
-    assertThat(result(patient)).isTrue();
+    assertThat(result(longWait)).isTrue();
     locks.ping(Duration.ofSeconds(LIMIT));
   }
 }

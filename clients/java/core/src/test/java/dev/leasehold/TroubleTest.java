@@ -172,7 +172,7 @@ class TroubleTest extends Fixture {
   }
 
   @Test
-  void aShorterLeaseCountsBeforeTheAgentHasAnswered() throws Exception {
+  void aShorterLeaseCountsBeforeTheAgentHasResponded() throws Exception {
     Hold hold = tracedClient().acquire(name, DEFAULTS.ttl(Duration.ofHours(1)));
     Child.signal("STOP", agent());
 
@@ -188,19 +188,19 @@ class TroubleTest extends Fixture {
   void aDelayedCheckDoesNotShortenTheDeadline() throws Exception {
     AgentHold hold = (AgentHold) tracedClient().acquire(name, DEFAULTS.ttl(Duration.ofHours(1)));
     long earliest = Clock.now() + hold.left();
-    CompletableFuture<Message> answer = new CompletableFuture<>();
+    CompletableFuture<Message> response = new CompletableFuture<>();
 
     Child.signal("STOP", agent());
-    hold.sendCheck("", answer::complete);
+    hold.sendCheck(response::complete);
     Thread.sleep(1000);
     Child.signal("CONT", agent());
 
-    result(answer);
+    result(response);
     assertThat(hold.left() + Clock.now()).isGreaterThanOrEqualTo(earliest);
   }
 
   @Test
-  void aCancelledWaitDoesNotCountAsAnAnswerOfTheStore() throws Exception {
+  void aCancelledWaitDoesNotCountAsAResponseOfTheStore() throws Exception {
     ServerSocket silent = closing(new ServerSocket(0, 50, InetAddress.getLoopbackAddress()));
     Leasehold locks = client("redis://127.0.0.1:" + silent.getLocalPort());
 
@@ -290,7 +290,7 @@ class TroubleTest extends Fixture {
     holder.signal("CONT");
     holder.sendLine();
 
-    // On a starved machine the agent's answer may take more than 200 ms. Then the loss is right.
+    // On a starved machine the agent's response may take more than 200 ms. Then the loss is right.
     String[] outcome = holder.expect("outcome").split(" ");
     assertThat(outcome[1].equals("released") || Long.parseLong(outcome[2]) >= resumed + 200)
         .as(String.join(" ", outcome))

@@ -59,6 +59,7 @@ public final class Benchmark {
       benchmark.workers.forEach(Process::destroy);
       redis.destroy();
     }
+
     System.exit(met ? 0 : 1);
   }
 
@@ -69,11 +70,14 @@ public final class Benchmark {
       ProcessBuilder worker = new ProcessBuilder(java, "-cp", classPath, Worker.class.getName());
       workers.add(worker.redirectError(ProcessBuilder.Redirect.INHERIT).start());
     }
+
     for (String contender : CONTENDERS) {
       measure(contender, directPort, new Workload("", 4, 16, false, 0), 3 * WARM_UP_MILLIS);
     }
+
     System.out.println("| workload | Leasehold | Redisson | ratio | range | target |");
     System.out.println("|---|--:|--:|--:|--:|--:|");
+
     boolean met = true;
     for (Workload workload : WORKLOADS) {
       Result result = compare(workload, directPort, WARM_UP_MILLIS / 2);
@@ -81,6 +85,7 @@ public final class Benchmark {
       result.print(workload.name, workload.target + (missed ? " (missed)" : ""));
       met &= !missed;
     }
+
     for (Workload workload : WORKLOADS) {
       compare(workload, delayedPort, WARM_UP_MILLIS / 8).print(workload.name + ", +0.5 ms", "");
     }
@@ -91,6 +96,7 @@ public final class Benchmark {
     for (String contender : CONTENDERS) {
       measure(contender, port, workload, warmUpMillis);
     }
+
     double[][] rates = new double[2][ROUNDS];
     double[] ratios = new double[ROUNDS];
     for (int round = 0; round < ROUNDS; round++) {
@@ -100,6 +106,7 @@ public final class Benchmark {
       }
       ratios[round] = rates[0][round] / rates[1][round];
     }
+
     Arrays.sort(ratios);
     return new Result(
         median(rates[0]), median(rates[1]), median(ratios), ratios[0], ratios[ROUNDS - 1]);
@@ -110,17 +117,19 @@ public final class Benchmark {
     String command =
         "%s redis://127.0.0.1:%s %s %s %s\n"
             .formatted(contender, port, workload.threads, workload.shared, millis);
+
     List<Process> active = workers.subList(0, workload.jvms);
     for (Process worker : active) {
       worker.outputWriter(UTF_8).append(command).flush();
     }
+
     double rate = 0;
     for (Process worker : active) {
-      String answer = worker.inputReader(UTF_8).readLine();
-      if (answer == null) {
+      String response = worker.inputReader(UTF_8).readLine();
+      if (response == null) {
         throw new IOException("a worker has exited");
       }
-      rate += Double.parseDouble(answer);
+      rate += Double.parseDouble(response);
     }
     return rate;
   }

@@ -20,7 +20,8 @@ import org.redisson.config.Config;
 
 /**
  * A JVM that locks and unlocks on command, with the default settings of both libraries. It reads
- * lines of {@code CONTENDER URL THREADS SHARED MILLIS}, and answers each with cycles per second.
+ * lines of {@code CONTENDER URL THREADS SHARED MILLIS}, and responds to each with cycles per
+ * second.
  */
 final class Worker {
   private final ExecutorService pool = Executors.newCachedThreadPool();
@@ -36,6 +37,7 @@ final class Worker {
     } catch (Exception failure) {
       System.err.println("the worker failed: " + failure);
     }
+
     // Redisson's threads would keep the JVM alive.
     System.exit(0);
   }
@@ -51,10 +53,12 @@ final class Worker {
       Lock lock = client.apply(shared ? "shared" : ProcessHandle.current().pid() + ":" + i);
       loops.add(() -> cyclesUntil(end, lock));
     }
+
     long cycles = 0;
     for (Future<Long> loop : pool.invokeAll(loops)) {
       cycles += loop.get();
     }
+
     return cycles * 1e9 / (end - start);
   }
 

@@ -94,6 +94,7 @@ public class MigrationLock implements Lock {
       releaseOldAfter(failure);
       throw failure;
     }
+
     if (!acquired) {
       releaseOld();
     }

@@ -22,10 +22,10 @@ public final class RedissonMigrationLock extends MigrationLock {
   /** Covers a grant that arrives after the wait time, as while the agent starts. */
   private static final long MARGIN_MILLIS = 3_000;
 
-  private static final long ANSWER_MILLIS = 1_000;
+  private static final long RESPONSE_TIMEOUT_MILLIS = 1_000;
 
-  /** Redis refuses an expiry that overflows. */
-  private static final long LONGEST_MILLIS = Long.MAX_VALUE / 8;
+  /** Redis rejects an expiry that overflows. */
+  private static final long MAX_EXPIRY_MILLIS = Long.MAX_VALUE / 8;
 
   private final RLock oldLock;
   private final LeaseLock newLock;
@@ -59,6 +59,7 @@ public final class RedissonMigrationLock extends MigrationLock {
     if (leaseTime <= 0) {
       return tryLock(waitTime, unit);
     }
+
     long start = System.nanoTime();
     long wait = waitTime <= 0 ? 0 : millis(waitTime, unit);
     long lease = millis(leaseTime, unit);
@@ -72,7 +73,7 @@ public final class RedissonMigrationLock extends MigrationLock {
   }
 
   /**
-   * Returns whether this thread holds both locks. If Redis does not answer about Redisson's within
+   * Returns whether this thread holds both locks. If Redis does not respond about Redisson's within
    * a second, Leasehold's alone decides, so that a guarded {@code unlock()} runs in an outage too.
    */
   public boolean isHeldByCurrentThread() {
@@ -82,7 +83,7 @@ public final class RedissonMigrationLock extends MigrationLock {
 
   private boolean isOldLockGone() {
     try {
-      return oldLock.getHoldCountAsync().get(ANSWER_MILLIS, MILLISECONDS) == 0;
+      return oldLock.getHoldCountAsync().get(RESPONSE_TIMEOUT_MILLIS, MILLISECONDS) == 0;
     } catch (InterruptedException e) {
       Thread.currentThread().interrupt();
       return false;
@@ -116,6 +117,6 @@ public final class RedissonMigrationLock extends MigrationLock {
   }
 
   private static long millis(long time, TimeUnit unit) {
-    return Math.max(1, Math.min(unit.toMillis(time), LONGEST_MILLIS));
+    return Math.max(1, Math.min(unit.toMillis(time), MAX_EXPIRY_MILLIS));
   }
 }

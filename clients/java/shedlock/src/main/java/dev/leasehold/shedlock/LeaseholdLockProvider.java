@@ -27,13 +27,13 @@ public final class LeaseholdLockProvider implements ExtensibleLockProvider {
   private static final System.Logger LOG = System.getLogger("dev.leasehold.shedlock");
 
   /** A shorter lease could be over before its grant is read, so it is set after the grant. */
-  private static final Duration SHORTEST_INITIAL_LEASE = Duration.ofSeconds(1);
+  private static final Duration MIN_INITIAL_LEASE = Duration.ofSeconds(1);
 
-  private static final Duration SHORTEST_LEASE = Duration.ofMillis(1);
-  private static final Duration SHORTEST_TTL = Duration.ofSeconds(3);
+  private static final Duration MIN_LEASE = Duration.ofMillis(1);
+  private static final Duration MIN_TTL = Duration.ofSeconds(3);
 
   /** The longest TTL that every store accepts by default; the limit is Redlock's. */
-  private static final Duration LONGEST_TTL = Duration.ofMinutes(5);
+  private static final Duration MAX_TTL = Duration.ofMinutes(5);
 
   private final Leasehold locks;
   private final UnaryOperator<LockOptions> customizer;
@@ -56,7 +56,7 @@ public final class LeaseholdLockProvider implements ExtensibleLockProvider {
    * Acquires the lock if it is free.
    *
    * @return nothing only if another owner holds the lock, or it is in cooldown
-   * @throws LockException if the store is unavailable or refuses the lock
+   * @throws LockException if the store is unavailable or rejects the lock
    */
   @Override
   public Optional<SimpleLock> lock(LockConfiguration configuration) {
@@ -75,19 +75,19 @@ public final class LeaseholdLockProvider implements ExtensibleLockProvider {
   private LockOptions options(LockConfiguration configuration) {
     Duration atMost = configuration.getLockAtMostFor();
     // A job of ShedLock runs on after a loss, so its lock should outlast an outage of the store.
-    Duration ttl = atMost.compareTo(LONGEST_TTL) > 0 ? LONGEST_TTL : longer(atMost, SHORTEST_TTL);
+    Duration ttl = atMost.compareTo(MAX_TTL) > 0 ? MAX_TTL : longer(atMost, MIN_TTL);
     return customizer.apply(
         LockOptions.defaults()
-            .lease(longer(atMost, SHORTEST_INITIAL_LEASE))
+            .lease(longer(atMost, MIN_INITIAL_LEASE))
             .minHold(configuration.getLockAtLeastFor())
             .ttl(ttl));
   }
 
   private static SimpleLock begin(Hold hold, LockConfiguration configuration) {
     hold.onLost(loss -> LOG.log(WARNING, loss.getMessage() + "; its job may still be running"));
-    if (configuration.getLockAtMostFor().compareTo(SHORTEST_INITIAL_LEASE) < 0) {
+    if (configuration.getLockAtMostFor().compareTo(MIN_INITIAL_LEASE) < 0) {
       try {
-        hold.extend(longer(configuration.getLockAtMostFor(), SHORTEST_LEASE));
+        hold.extend(longer(configuration.getLockAtMostFor(), MIN_LEASE));
       } catch (LockLostException expired) {
         // ShedLock grants a lock however soon it expires. The callback logs the loss.
       }
@@ -119,7 +119,7 @@ public final class LeaseholdLockProvider implements ExtensibleLockProvider {
     @Override
     protected Optional<SimpleLock> doExtend(LockConfiguration next) {
       try {
-        hold.extend(longer(next.getLockAtMostFor(), SHORTEST_LEASE));
+        hold.extend(longer(next.getLockAtMostFor(), MIN_LEASE));
         hold.setMinHold(next.getLockAtLeastFor());
         return Optional.of(new HeldLock(hold, next));
       } catch (LockLostException logged) {

@@ -69,7 +69,7 @@ class LeaseholdLockProviderTest {
 
   @ParameterizedTest
   @ValueSource(ints = {0, 2, 50, 1200})
-  void aLockExpiresAfterLockAtMostForAndItsLateUnlockHarmsNobody(int millis) throws Exception {
+  void aLockExpiresAfterLockAtMostForAndALateUnlockIsHarmless(int millis) throws Exception {
     long start = System.nanoTime();
     SimpleLock lock = lock(ofMillis(millis), ZERO).orElseThrow();
 

@@ -33,6 +33,7 @@ final class ClientCloser implements BeanFactoryPostProcessor, DisposableBean {
     if (SpringProperties.getFlag(AbstractAotProcessor.AOT_PROCESSING)) {
       return;
     }
+
     // Not as a bean, which would miss a client that another post-processor needs.
     beans.addBeanPostProcessor(
         new BeanPostProcessor() {

@@ -28,6 +28,7 @@ public final class CurrentLock {
       throw new IllegalStateException(
           "this thread is not inside a @Locked method; a call that does not go through the bean's proxy takes no lock");
     }
+
     return holds.get(holds.size() - 1);
   }
 

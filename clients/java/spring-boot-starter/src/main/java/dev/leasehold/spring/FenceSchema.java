@@ -55,6 +55,7 @@ final class FenceSchema implements SmartInitializingSingleton {
       }
       // The database is down or ambiguous, so it is not an embedded one.
     }
+
     isInitialized = true;
   }
 

@@ -47,7 +47,7 @@ import org.springframework.util.StringUtils;
   HealthConfiguration.Boot4.class
 })
 public final class LeaseholdAutoConfiguration {
-  private static final Duration START_UP_PROBE = Duration.ofSeconds(2);
+  private static final Duration START_UP_PROBE_TIMEOUT = Duration.ofSeconds(2);
 
   LeaseholdAutoConfiguration() {}
 
@@ -62,6 +62,7 @@ public final class LeaseholdAutoConfiguration {
     if (!StringUtils.hasText(properties.url()) && !StringUtils.hasText(properties.agent())) {
       builder.url(SpringRedis.url(environment, beans));
     }
+
     ifSet(properties.url(), builder::url);
     ifSet(properties.fallback(), builder::fallback);
     ifSet(properties.agent(), path -> builder.agent(Path.of(path)));
@@ -82,7 +83,7 @@ public final class LeaseholdAutoConfiguration {
   /** A malformed URL stops the application; a store that is down does not. */
   private static void probe(Leasehold locks) {
     try {
-      locks.ping(START_UP_PROBE);
+      locks.ping(START_UP_PROBE_TIMEOUT);
     } catch (InvalidRequestException e) {
       locks.close();
       throw e;

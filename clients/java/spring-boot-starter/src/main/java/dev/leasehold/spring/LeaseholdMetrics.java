@@ -67,6 +67,7 @@ public final class LeaseholdMetrics implements MeterBinder {
     for (LockListener.Failure failure : LockListener.Failure.values()) {
       failureCounter(failure.name().toLowerCase(Locale.ROOT));
     }
+
     failureCounter("lost");
     List.of("max_hold", "expired", "revoked", "store", "other").forEach(this::lossCounter);
     Gauge.builder("leasehold.waiting", waiting::sum)
@@ -116,8 +117,8 @@ public final class LeaseholdMetrics implements MeterBinder {
     return heldMicros.doubleValue() * 1000 / Math.max(1, endedHolds.doubleValue());
   }
 
-  private LongAdder releaseCounter(String answer) {
-    return counter("leasehold.releases", "Holds that were released", "answer", answer);
+  private LongAdder releaseCounter(String response) {
+    return counter("leasehold.releases", "Holds that were released", "answer", response);
   }
 
   private LongAdder failureCounter(String cause) {

@@ -96,6 +96,7 @@ public final class LeaseholdObservations implements LockListener {
     if (observation == null) {
       return null;
     }
+
     Observation.Scope scope = open(observation);
     try {
       hold.check();
@@ -134,9 +135,11 @@ public final class LeaseholdObservations implements LockListener {
       observation.highCardinalityKeyValue("leasehold.lock.name", names.get(0));
       observation.lowCardinalityKeyValue("leasehold.lock.kind", attempt.kind());
     }
+
     if (names.size() > 1) {
       observation.highCardinalityKeyValue("leasehold.lock.count", Integer.toString(names.size()));
     }
+
     attempt
         .hold()
         .map(hold -> Long.toUnsignedString(hold.token()))

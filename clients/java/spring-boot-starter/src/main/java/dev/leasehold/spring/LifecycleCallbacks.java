@@ -49,6 +49,7 @@ record LifecycleCallbacks(Class<?> beanClass, AbstractBeanDefinition definition)
         return List.of(name);
       }
     }
+
     return List.of();
   }
 

@@ -137,6 +137,7 @@ final class LockName {
     if (value instanceof Map || (value instanceof Iterable && !(value instanceof Path))) {
       warnOfOneLock("pass a collection, such as its keySet() or toList()");
     }
+
     return List.of(text(value, origin));
   }
 
@@ -193,6 +194,7 @@ final class LockName {
                 .formatted(variable));
       }
     }
+
     for (int i = 0; i < node.getChildCount(); i++) {
       checkVariables(node.getChild(i));
     }

@@ -78,9 +78,10 @@ final class LockedCall {
     List<String> missing = HoldGroup.missing(names, outer);
     List<String> reentered = HoldGroup.held(names, outer);
     if (!reentered.isEmpty()) {
-      // Acquiring anew after a loss would hide the gap from this method.
+      // Acquiring again after a loss would hide the gap from this method.
       HoldGroup.of(reentered, outer).check();
     }
+
     List<LeaseLock> members =
         missing.stream().map(it -> locks.getLock(it, method.options)).toList();
     if (method.kind == ResultKind.FUTURE) {
@@ -91,6 +92,7 @@ final class LockedCall {
       }
       return holdUntilComplete();
     }
+
     // An outer @Locked method outlives this call, but code that called lock() itself may not
     // outlive this call's transaction.
     return missing.isEmpty()
@@ -106,8 +108,10 @@ final class LockedCall {
     if (!await(() -> lock.tryLock(method.timeout))) {
       return skipOrThrow();
     }
+
     Stream<Hold> own = members.stream().flatMap(member -> member.currentHold().stream());
     Hold hold = HoldGroup.of(names, Stream.concat(own, CurrentLock.holds().stream()).toList());
+
     // A loss becomes a suppressed exception if the method throws one of its own.
     try (AutoCloseable release = () -> leave(lock, hold);
         AutoCloseable scope = LeaseholdObservations.enter(hold)) {
@@ -202,7 +206,9 @@ final class LockedCall {
     if (hold.isEmpty()) {
       return skipOrThrow();
     }
+
     Supplier<CompletableFuture<Void>> release = releaseAfterTransaction(hold.get());
+
     Object result;
     try (AutoCloseable scope = LeaseholdObservations.enter(hold.get())) {
       result = CurrentLock.proceed(call, hold.get());
@@ -213,6 +219,7 @@ final class LockedCall {
     if (result instanceof CompletionStage<?> work) {
       return completeAfterRelease(work, release);
     }
+
     var unused = release.get();
     return null;
   }
@@ -233,6 +240,7 @@ final class LockedCall {
     if (!TransactionGuard.isActive()) {
       return hold::releaseAsync;
     }
+
     CompletableFuture<Boolean> transaction = new CompletableFuture<>();
     TransactionGuard.register(List.of(hold), () -> transaction.complete(true));
     return () -> {

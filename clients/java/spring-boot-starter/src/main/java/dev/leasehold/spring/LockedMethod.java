@@ -26,7 +26,7 @@ final class LockedMethod {
       "fence = true cannot protect a reactive or future result, whose work may run outside of the"
           + " transaction: fence a blocking method of another bean, and call that";
 
-  private static final Duration SHORTEST_TTL = Duration.ofMillis(400);
+  private static final Duration MIN_TTL = Duration.ofMillis(400);
   private static final Duration ONE_DAY = Duration.ofHours(24);
 
   private final List<LockName> names;
@@ -61,18 +61,18 @@ final class LockedMethod {
     kind.requireLibraries(method);
 
     isFenced = locked.fence();
-    refuseIf(isFenced && finishesLater(method), FENCE_NEEDS_VALUE);
+    rejectIf(isFenced && finishesLater(method), FENCE_NEEDS_VALUE);
 
-    refuseIf(
+    rejectIf(
         locked.skipIfBusy() && !kind.mayBeEmpty(method),
         "skipIfBusy needs a void method, a Mono or a Flux");
-    refuseIf(
+    rejectIf(
         locked.interruptOnLoss() && kind == ResultKind.FUTURE,
         "interruptOnLoss cannot stop a future: use CurrentLock.hold().onLost(...)");
-    refuseIf(
+    rejectIf(
         locked.interruptOnLoss() && kind.isReactive(),
         "interruptOnLoss has no thread to interrupt; a loss cancels the work anyway");
-    refuseIf(
+    rejectIf(
         isScheduled && locked.minHold().isBlank(),
         "a @Scheduled method needs a minHold, or a host whose clock is late repeats a short job");
 
@@ -116,12 +116,12 @@ final class LockedMethod {
 
   private static List<String> templates(Locked locked, Attributes text) {
     boolean hasSeveral = locked.names().length > 0;
-    refuseIf(hasSeveral && !locked.name().isEmpty(), "it has both name and names");
+    rejectIf(hasSeveral && !locked.name().isEmpty(), "it has both name and names");
     List<String> templates =
         (hasSeveral ? Arrays.stream(locked.names()) : Stream.of(locked.name()))
             .map(text::resolve)
             .toList();
-    refuseIf(templates.stream().anyMatch(String::isBlank), "it has no name");
+    rejectIf(templates.stream().anyMatch(String::isBlank), "it has no name");
     return templates;
   }
 
@@ -140,22 +140,24 @@ final class LockedMethod {
 
   private static LockOptions options(Locked locked, Attributes text, Duration ttl) {
     Duration minHold = text.duration("minHold", locked.minHold()).orElse(Duration.ZERO);
-    refuseIf(
-        ttl.compareTo(SHORTEST_TTL) < 0 || ttl.compareTo(ONE_DAY) > 0,
+    rejectIf(
+        ttl.compareTo(MIN_TTL) < 0 || ttl.compareTo(ONE_DAY) > 0,
         "ttl must be between 400ms and 24h");
-    refuseIf(minHold.compareTo(ONE_DAY) > 0, "minHold must be at most 24h");
+    rejectIf(minHold.compareTo(ONE_DAY) > 0, "minHold must be at most 24h");
     LockOptions renewed = LockOptions.defaults().minHold(minHold);
     Optional<Duration> lease = text.duration("lease", locked.lease());
     LockOptions options = lease.map(renewed::lease).orElse(renewed);
+
     // Without a TTL, the client derives one from a long lease.
     boolean isTtlSet = !text.resolve(locked.ttl()).isBlank() || text.isSet("leasehold.ttl");
     if (isTtlSet || lease.filter(it -> it.compareTo(ttl) > 0).isEmpty()) {
       options = options.ttl(ttl);
     }
+
     return locked.interruptOnLoss() ? options.interruptOnLoss() : options;
   }
 
-  private static void refuseIf(boolean isWrong, String reason) {
+  private static void rejectIf(boolean isWrong, String reason) {
     if (isWrong) {
       throw new IllegalArgumentException(reason);
     }
@@ -178,14 +180,14 @@ final class LockedMethod {
         return Optional.empty();
       }
       // Spring Boot would read "10" as milliseconds, where Redisson's users mean seconds.
-      refuseIf(value.matches("[1-9][0-9]*"), attribute + " needs a unit, as in " + value + "s");
+      rejectIf(value.matches("[1-9][0-9]*"), attribute + " needs a unit, as in " + value + "s");
       Duration duration;
       try {
         duration = DurationStyle.detectAndParse(value);
       } catch (IllegalArgumentException e) {
         throw new IllegalArgumentException(attribute + ": " + e.getMessage(), e);
       }
-      refuseIf(duration.isNegative(), attribute + " must not be negative");
+      rejectIf(duration.isNegative(), attribute + " must not be negative");
       return Optional.of(duration);
     }
   }

@@ -73,6 +73,7 @@ final class LockedTransaction implements TransactionSynchronization {
     if (TransactionSynchronizationManager.isCurrentTransactionReadOnly()) {
       throw cannotFence(method, "a read-write transaction, but this one is read-only");
     }
+
     if (transaction == null
         || !transaction.isInUse()
         || !HoldGroup.missing(names, transaction.holds).isEmpty()) {

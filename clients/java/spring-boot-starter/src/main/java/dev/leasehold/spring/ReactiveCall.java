@@ -17,7 +17,7 @@ import reactor.core.publisher.Flux;
 import reactor.core.publisher.Mono;
 import reactor.core.publisher.Operators;
 
-/** A call of a reactive {@link Locked} method. Each subscription takes the locks anew. */
+/** A call of a reactive {@link Locked} method. Each subscription takes the locks again. */
 final class ReactiveCall {
   private interface Work {
     @Nullable Object start(ReactiveSection section) throws Throwable;
@@ -55,6 +55,7 @@ final class ReactiveCall {
               Backlog backlog = new Backlog(method.ttl);
               return backlog.buffer(run(section, backlog.watch(guarded)));
             });
+
     // A Mono has its value only after the release, which may still find the lock lost.
     return kind == ResultKind.FLUX ? values : values.singleOrEmpty();
   }
@@ -84,6 +85,7 @@ final class ReactiveCall {
       Operators.complete(subscriber);
       return;
     }
+
     Map<String, Gate> outer = Turn.replaceGates(section.currentGates());
     try (Observation.Scope scope = section.openObservation()) {
       start(section, work).subscribe(subscriber);

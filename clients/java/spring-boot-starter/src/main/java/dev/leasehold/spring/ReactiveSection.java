@@ -199,6 +199,7 @@ final class ReactiveSection {
       hold = HoldGroup.of(names, outer);
       return Mono.just(true);
     }
+
     Sinks.One<Boolean> granted = Sinks.one();
     Observation caller = context.getOrDefault(OBSERVATION, null);
     try (Observation.Scope scope = LeaseholdObservations.open(caller)) {
@@ -215,15 +216,18 @@ final class ReactiveSection {
                 return unused;
               });
     }
+
     released.whenComplete(
         (value, error) -> {
           if (error != null && !hasLeft.get()) {
             granted.tryEmitError(error);
           }
         });
+
     if (hasLeft.get()) {
       released.cancel(false); // the subscriber left as its turn began
     }
+
     return granted.asMono();
   }
 

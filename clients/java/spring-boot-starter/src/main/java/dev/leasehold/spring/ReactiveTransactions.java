@@ -77,6 +77,7 @@ final class ReactiveTransactions extends StaticMethodMatcherPointcutAdvisor {
     if (transaction == null) {
       return null;
     }
+
     synchronized (transaction) {
       TransactionSynchronizationManager manager =
           new TransactionSynchronizationManager(transaction);

@@ -49,6 +49,7 @@ final class RedisDetails {
         return Optional.of(new RedisDetails(bean));
       }
     }
+
     return Optional.empty();
   }
 

@@ -170,6 +170,7 @@ enum ResultKind {
             deferredTypes(ResolvableType.forType(part.getGenericType()), Set.of(), depth - 1));
       }
     }
+
     return List.copyOf(found);
   }
 

@@ -58,12 +58,14 @@ final class Sequences {
     if (result instanceof Iterable<?> iterable && isLazy(iterable, declared)) {
       return Optional.of(toList(iterable.iterator()));
     }
+
     if (result instanceof BaseStream<?, ?> stream
         && (isSequence(declared) || declared.isAssignableFrom(BaseStream.class))) {
       try (stream) {
         return read(stream);
       }
     }
+
     return Optional.empty();
   }
 
@@ -100,6 +102,7 @@ final class Sequences {
     if (stream instanceof DoubleStream doubles) {
       return Optional.of(copy(doubles.boxed()).mapToDouble(Double::doubleValue));
     }
+
     return Optional.empty();
   }
 

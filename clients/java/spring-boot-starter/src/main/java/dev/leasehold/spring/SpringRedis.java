@@ -166,6 +166,7 @@ final class SpringRedis {
     if (uri.getHost() == null || !url.matches("rediss?://.*")) {
       throw unusable("url must have the form redis://HOST or rediss://HOST");
     }
+
     String login = Objects.requireNonNullElse(uri.getUserInfo(), "");
     int colon = login.indexOf(':');
     String database = uri.getPath().replaceFirst("^/", "");
@@ -182,6 +183,7 @@ final class SpringRedis {
     if (!binder.bind(PREFIX + "ssl.enabled", Boolean.class).orElseGet(() -> !bundle.isEmpty())) {
       return false;
     }
+
     if (!bundle.isEmpty()) {
       ConfigurationPropertyName name = ConfigurationPropertyName.adapt(bundle, '.');
       String pem = "spring.ssl.bundle.pem." + name;
@@ -196,6 +198,7 @@ final class SpringRedis {
       if (!secret(pem + ".keystore.private-key-password").isEmpty()) {
         throw unusable("ssl.bundle must not have an encrypted private key");
       }
+
       hasAuthority = !authority.isEmpty();
       option("ca", file(authority));
       option("cert", file(certificate));
@@ -209,6 +212,7 @@ final class SpringRedis {
     if (location.isEmpty()) {
       return "";
     }
+
     try {
       File file = ResourceUtils.getFile(location);
       if (file.isFile()) {
@@ -217,6 +221,7 @@ final class SpringRedis {
     } catch (FileNotFoundException e) {
       // The location may be a private key, so no message repeats it.
     }
+
     throw unusable(
         "ssl.bundle must name PEM files that exist outside of a jar, not contain their text");
   }

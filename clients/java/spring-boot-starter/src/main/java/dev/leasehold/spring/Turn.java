@@ -70,6 +70,7 @@ final class Turn {
         }
       }
     }
+
     return CompletableFuture.completedFuture(true);
   }
 
@@ -86,6 +87,7 @@ final class Turn {
       }
       gates.forEach(gate -> admitNext(gate, admitted));
     }
+
     admitted.forEach(next -> next.granted.complete(true));
   }
 

@@ -100,7 +100,7 @@ class ReactiveTest {
     }
 
     @Locked(name = "busy", timeout = "0")
-    public Mono<String> impatient() {
+    public Mono<String> withShortTimeout() {
       return Mono.just("ran");
     }
 
@@ -219,7 +219,7 @@ class ReactiveTest {
   @Test
   void aBusyLockFailsOrSkips() throws Exception {
     try (Hold other = locks.acquire("busy")) {
-      assertThatThrownBy(service.impatient()::block).isInstanceOf(LockBusyException.class);
+      assertThatThrownBy(service.withShortTimeout()::block).isInstanceOf(LockBusyException.class);
       assertThat(service.optional().block()).isNull();
     }
   }
@@ -321,14 +321,15 @@ class ReactiveTest {
     record.contextWrite(context).subscribe().dispose();
     CompletableFuture<String> last = record.contextWrite(context).toFuture();
 
-    assertThatThrownBy(service.impatient().contextWrite(context)::block)
+    assertThatThrownBy(service.withShortTimeout().contextWrite(context)::block)
         .isInstanceOf(LockBusyException.class);
     assertThat(service.optional().contextWrite(context).block()).isNull();
     assertThat(OUTCOMES).isEmpty();
     first.dispose();
     last.get();
     assertThat(OUTCOMES).containsExactly("ran");
-    assertThat(service.impatient().repeat(2).contextWrite(context).count().block()).isEqualTo(3);
+    assertThat(service.withShortTimeout().repeat(2).contextWrite(context).count().block())
+        .isEqualTo(3);
     outer.dispose();
   }
 
@@ -342,7 +343,7 @@ class ReactiveTest {
 
   @Test
   void aReactiveMethodDoesNotReenterTheLockOfABlockingOne() {
-    assertThatThrownBy(() -> service.blocking(() -> service.impatient().block()))
+    assertThatThrownBy(() -> service.blocking(() -> service.withShortTimeout().block()))
         .isInstanceOf(LockBusyException.class);
   }
 

@@ -20,7 +20,8 @@ import org.junit.jupiter.api.io.TempDir;
 /** {@code spring.data.redis.*} against a real Sentinel, Cluster and TLS server. */
 @Tag("long")
 class RedisTopologiesTest {
-  private static final LockOptions PATIENT = LockOptions.defaults().timeout(Duration.ofMinutes(1));
+  private static final LockOptions LONG_WAIT =
+      LockOptions.defaults().timeout(Duration.ofMinutes(1));
 
   @TempDir Path directory;
 
@@ -113,11 +114,11 @@ class RedisTopologiesTest {
         Leasehold other = Leasehold.connect(url)) {
       // Several names, so that they are spread over the nodes of a cluster.
       for (String name : List.of("a", "b", "c", "d", "e", "f")) {
-        Hold hold = app.getBean(Leasehold.class).acquire(name, PATIENT);
+        Hold hold = app.getBean(Leasehold.class).acquire(name, LONG_WAIT);
 
         assertThat(other.tryAcquire(name)).isEmpty();
         hold.release();
-        assertThat(other.acquire(name, PATIENT).token()).isGreaterThan(hold.token());
+        assertThat(other.acquire(name, LONG_WAIT).token()).isGreaterThan(hold.token());
       }
     }
   }

@@ -317,7 +317,7 @@ class StartUpTest {
   void aMissingOrMalformedUrlStopsTheApplication() {
     assertThatThrownBy(() -> Apps.minimal(Valid.class, "leasehold.url=").close())
         .hasMessageContaining("set leasehold.url");
-    // On a slow machine the agent may not answer during the start; then the first lock fails.
+    // On a slow machine the agent may not respond during the start; then the first lock fails.
     assertThatThrownBy(
             () -> {
               try (var app = Apps.minimal(Valid.class, "leasehold.url=rdis://localhost")) {
