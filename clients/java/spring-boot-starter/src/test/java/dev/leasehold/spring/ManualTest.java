@@ -2,17 +2,30 @@ package dev.leasehold.spring;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
+import dev.leasehold.Leasehold;
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
+import java.net.URL;
+import java.net.URLClassLoader;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.logging.Logger;
 import java.util.regex.Pattern;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import javax.tools.ToolProvider;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.springframework.boot.builder.SpringApplicationBuilder;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.context.expression.BeanFactoryResolver;
+import org.springframework.core.io.DefaultResourceLoader;
+import org.springframework.expression.spel.standard.SpelExpressionParser;
+import org.springframework.expression.spel.support.StandardEvaluationContext;
+import org.springframework.integration.support.leader.LockRegistryLeaderInitiator;
+import org.springframework.jdbc.core.JdbcTemplate;
 
 class ManualTest {
   private static final Path DOCS = Path.of("../../../docs");
@@ -23,8 +36,10 @@ class ManualTest {
               "dev.leasehold",
               "dev.leasehold.migration",
               "dev.leasehold.shedlock",
+              "java.time",
               "java.util",
               "java.util.concurrent",
+              "java.util.stream",
               "net.javacrumbs.shedlock.core",
               "net.javacrumbs.shedlock.spring.annotation",
               "org.redisson.api",
@@ -53,6 +68,91 @@ class ManualTest {
     String code =
         String.join("", snippets("clients/spring.md", "java"))
             + String.join("", snippets("guides/migrating.md", "java"));
+
+    compile(code, directory);
+
+    assertThat(code).contains("@Locked", "LeaseholdLockProvider", "RedissonMigrationLock");
+  }
+
+  @Test
+  void theSnippetsRunAsOneApplication(@TempDir Path directory) throws Exception {
+    compile(String.join("", snippets("clients/spring.md", "java")), directory);
+    URL[] classPath = {directory.toUri().toURL()};
+
+    try (URLClassLoader loader = new URLClassLoader(classPath, getClass().getClassLoader());
+        ConfigurableApplicationContext app = start(loader)) {
+      checkPayments(app);
+      checkOtherBeans(app);
+      checkLossAlert(app);
+    }
+  }
+
+  /** Uses the page's properties, but H2 and {@code memory:} in place of its servers. */
+  private static ConfigurableApplicationContext start(ClassLoader loader) throws Exception {
+    Stream<String> properties =
+        String.join("", snippets("clients/spring.md", "properties"))
+            .lines()
+            .filter(it -> !it.startsWith("spring.datasource.") && !it.startsWith("leasehold.url="));
+    Stream<String> overrides =
+        Stream.of("leasehold.url=memory:manual", "logging.level.locks=error");
+
+    return new SpringApplicationBuilder(
+            new DefaultResourceLoader(loader), loader.loadClass("shop.Shop"))
+        .run(Stream.concat(properties, overrides).map(it -> "--" + it).toArray(String[]::new));
+  }
+
+  private static void checkPayments(ConfigurableApplicationContext app) throws IOException {
+    JdbcTemplate database = app.getBean(JdbcTemplate.class);
+    snippets("clients/spring.md", "sql").forEach(database::execute);
+    database.update("insert into account values (8, 0)");
+
+    assertThat(call(app, "@checkout.submit(7, 1, 30)")).isEqualTo("paid");
+    assertThat(call(app, "@checkout.submit(7, 1, 30)")).as("a repeated request").isEqualTo("paid");
+    call(app, "@transfers.transfer(7, 8, 5)");
+
+    database.update("update leasehold_fence set token = ?", Long.MAX_VALUE); // a newer holder
+    assertThat(call(app, "@checkout.submit(7, 2, 30)")).isEqualTo("rolled back, try again");
+
+    assertThat(database.queryForList("select balance from account order by id", Long.class))
+        .containsExactly(65L, 5L);
+  }
+
+  private static void checkOtherBeans(ConfigurableApplicationContext app) throws Exception {
+    call(app, "@searchIndex.rebuild()");
+    call(app, "@imports.load({'a.csv'})");
+    call(app, "@stock.reserve({1L, 2L})");
+    call(app, "@expressOrders.place(1)");
+    call(app, "@shipments.shipAll({1L, 2L})");
+    call(app, "@reports.send()");
+    call(app, "@jobs.sendInvoices()");
+
+    assertThat(call(app, "@exports.export(1).join()")).asString().startsWith("exported");
+    assertThat(call(app, "@invoices.send(1).block()")).asString().startsWith("sent");
+    assertThat(((Stream<?>) call(app, "@labels.print({1L, 2L})")).count()).isEqualTo(2);
+    Apps.await(() -> app.getBean(LockRegistryLeaderInitiator.class).getContext().isLeader());
+  }
+
+  private static void checkLossAlert(ConfigurableApplicationContext app) throws Exception {
+    CompletableFuture<String> alert = new CompletableFuture<>();
+    Logger logger = Logger.getLogger("locks");
+    logger.setFilter(entry -> alert.complete(entry.getMessage()));
+
+    Leasehold locks = app.getBean(Leasehold.class);
+    locks.acquire("stuck");
+    locks.getLock("stuck").forceUnlock();
+
+    assertThat(alert.get()).isEqualTo("lost the lock stuck: REVOKED");
+    logger.setFilter(null);
+  }
+
+  /** Calls a bean through SpEL, since its class does not exist when this test is compiled. */
+  private static Object call(ConfigurableApplicationContext app, String expression) {
+    StandardEvaluationContext context = new StandardEvaluationContext();
+    context.setBeanResolver(new BeanFactoryResolver(app));
+    return new SpelExpressionParser().parseExpression(expression).getValue(context);
+  }
+
+  private static void compile(String code, Path directory) throws IOException {
     Path source = directory.resolve("Shop.java");
     Files.writeString(source, code.replaceFirst("package shop;\n", "$0" + IMPORTS));
     ByteArrayOutputStream errors = new ByteArrayOutputStream();
@@ -64,11 +164,13 @@ class ManualTest {
                 errors,
                 errors,
                 "-proc:none",
+                "-parameters",
+                "-d",
+                directory.toString(),
                 "-cp",
                 System.getProperty("java.class.path"),
                 source.toString());
 
     assertThat(status).as(errors.toString()).isZero();
-    assertThat(code).contains("@Locked", "LeaseholdLockProvider", "RedissonMigrationLock");
   }
 }
