@@ -1,4 +1,49 @@
-//! The Lua scripts.
+//! The Lua scripts, and the formats of the keys that they use.
+//!
+//! The formats are explained here, since every connection sends the scripts with their comments.
+//!
+//! # The value of a lock
+//!
+//! A lock is a string that expires `delay_ms` after its lease. A claim ID has 32 hexadecimal digits,
+//! of which the first 16 are its client's ID.
+//!
+//! | Value | Meaning |
+//! |---|---|
+//! | `<claim>+` | Held, and no claim has waited since the grant, so the release can ignore the queue |
+//! | `<claim>+<delay_ms>` | Held, and claims may be waiting |
+//! | `<claim>+<delay_ms>@<ballot>` | One node's vote on Redlock |
+//! | `~<claim>…` | Released, and in cooldown |
+//! | `!<claim>…` | Revoked by an operator: it can be released, but not renewed |
+//! | `=<write> <token_base> <base_us>\n<record>` | The record of a lock with several permits |
+//!
+//! Every other value belongs to a foreign client. Each write of a record reserves 16 tokens, and is
+//! numbered by the first. The record's tokens count from `token_base`, and its times from `base_us`.
+//!
+//! # Release modes
+//!
+//! - `keep` starts a cooldown.
+//! - `revoke` notifies the holder, which keeps the lock until it releases it or its lease expires.
+//! - `now` notifies the holder and force-releases the lock.
+//!
+//! # The queue
+//!
+//! The *queue* is a list of claims in arrival order. The hash of *queue entries* maps each of them to
+//! `<request> <until_us> <margin_us> <delay_ms> <spare>`: the number of its last request, when the
+//! entry expires, how much time must be left for a grant, its lock delay, and how many spare tokens
+//! it wants.
+//!
+//! # Redlock
+//!
+//! The hash of *ballots* maps each slot to the largest token that the node has accepted for it, and
+//! `largest` to the largest of all. The *gate* is an ordinary lock on one of the nodes, which the
+//! first waiter holds.
+//!
+//! # The registry
+//!
+//! The *clients* are a sorted set, by their expiry in ms. Each client has a hash of its *claims*,
+//! which maps the last 16 digits of a claim ID to `<since_ms> <state> <token in base 36> <resource>`.
+//! The state is `h` (held), `w` (waiting) or `d` (detached). The format is terse because every lock
+//! has such a field. The field `about` describes the client, and `gone` marks one that has closed.
 
 /// A Lua script.
 #[derive(Debug, PartialEq, Eq)]
@@ -9,29 +54,33 @@ pub struct Script {
     pub source: &'static str,
 }
 
+/// Redis scripts cannot import each other, so shared fragments are put in front of each script.
 macro_rules! script {
-    ($name:literal $(, after $shared:literal)?) => {
+    ($name:literal $(, after $($fragment:literal),+)?) => {
         Script {
             name: $name,
-            source: concat!($(include_str!(concat!("lua/", $shared, ".lua")), "\n",)? include_str!(concat!("lua/", $name, ".lua"))),
+            source: concat!(
+                $($(include_str!(concat!("lua/", $fragment, ".lua")), "\n",)+)?
+                include_str!(concat!("lua/", $name, ".lua"))
+            ),
         }
     };
 }
 
-pub(crate) static CLAIM: Script = script!("claim", after "queue");
-pub(crate) static RELEASE: Script = script!("release", after "queue");
+pub(crate) static CLAIM: Script = script!("claim", after "value", "queue");
+pub(crate) static RELEASE: Script = script!("release", after "value", "queue");
 pub(crate) static RELEASE_BATCH: Script = script!("release_batch");
-pub(crate) static RENEW: Script = script!("renew");
+pub(crate) static RENEW: Script = script!("renew", after "value");
 pub(crate) static RAISE: Script = script!("raise");
 pub(crate) static INSPECT: Script = script!("inspect");
 pub(crate) static REGISTRY: Script = script!("registry");
 pub(crate) static DETACH: Script = script!("detach");
 pub(crate) static FORGET: Script = script!("forget");
-pub(crate) static RECORD_CREATE: Script = script!("record_create");
-pub(crate) static RECORD_SWAP: Script = script!("record_swap");
-pub(crate) static QUORUM_VOTE: Script = script!("quorum_vote");
-pub(crate) static QUORUM_RELEASE: Script = script!("quorum_release");
-pub(crate) static QUORUM_RENEW: Script = script!("quorum_renew");
+pub(crate) static RECORD_CREATE: Script = script!("record_create", after "value", "record");
+pub(crate) static RECORD_SWAP: Script = script!("record_swap", after "value", "record");
+pub(crate) static QUORUM_VOTE: Script = script!("quorum_vote", after "value");
+pub(crate) static QUORUM_RELEASE: Script = script!("quorum_release", after "value");
+pub(crate) static QUORUM_RENEW: Script = script!("quorum_renew", after "value");
 pub(crate) static QUORUM_JOIN: Script = script!("quorum_join");
 pub(crate) static PROBE_SHARD: Script = script!("probe_shard");
 pub(crate) static PROBE_PUBLISH: Script = script!("probe_publish");

@@ -184,7 +184,7 @@ pub(crate) fn servers_with_claim(claim: ClaimId) -> Vec<usize> {
     })
 }
 
-/// When a claim's entry in the queue of a mutex expires. `queue.lua` describes its format.
+/// When a claim's entry in the queue of a mutex expires. `leasehold-wire` describes its format.
 pub(crate) fn queue_entry_end(claim: ClaimId) -> Option<Duration> {
     let end_in = |entry: &Entry| {
         let Data::Hash(fields) = &entry.data else {
@@ -221,8 +221,7 @@ pub(crate) fn replicated_lease_end(name: &str, claim: ClaimId) -> Option<Duratio
     })
 }
 
-/// Parses a lock's value, whose formats `queue.lua`, `quorum_vote.lua` and
-/// `record_create.lua` describe.
+/// Parses a lock's value, whose formats `scripts.rs` in `leasehold-wire` describes.
 fn lease_in_entry(entry: &Entry, claim: ClaimId) -> Option<Duration> {
     let Data::Text(value) = &entry.data else {
         return None;

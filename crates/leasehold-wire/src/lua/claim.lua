@@ -1,70 +1,103 @@
--- claim.lua: requests a lock. The holder's next request extends its lease, a waiter's its place.
--- KEYS    1 lock, 2 queue, 3 places, 4 token counter
--- ARGV    1 claim, 2 channel prefix, 3 number of the request, 4 wait (1 or 0), 5 ttl_ms,
---         6 delay_ms, 7 how many spare tokens are wanted, 8 life_us of a place, 9 margin_us of a
---         place
--- returns {1, token, spare} granted; {2, left_ms, value} queued; {3, left_ms, value} busy;
---         4 stale: the claim was released or revoked; 5 call again: nothing is decided yet
--- O(1) as a rule, O(queue) to leave it. At most 100 ended places are removed per call.
-local call, LOCK, QUEUE, PLACES = redis.call, KEYS[1], KEYS[2], KEYS[3]
-local claim, request, wait, spare, margin_us = ARGV[1], ARGV[3], ARGV[4], ARGV[7], ARGV[9]
-local ttl_ms, delay_ms, life_us = ARGV[5], ARGV[6], ARGV[8]
-local value, left_ms = call('GET', LOCK), call('PTTL', LOCK)
-local mark, holder, kept_ms = string.match(value or '', '^([~!]?)(%x+)%+?(%d*)$')
--- The record of a lock with several permits has a queue of its own, which the client enters.
-if string.sub(value or '', 1, 1) == '=' then wait = '0' end
+-- claim.lua: requests a lock. A repeated request extends the lease or the queue entry.
+-- KEYS    1 lock, 2 queue, 3 queue entries, 4 token counter
+-- ARGV    1 claim, 2 channel prefix, 3 request number, 4 wait (1 or 0), 5 ttl_ms, 6 delay_ms,
+--         7 number of spare tokens wanted, 8 life_us of a queue entry, 9 its margin_us
+-- returns {GRANTED, token, spare}, {QUEUED or BUSY, left_ms, value}, STALE or CALL_AGAIN
+-- O(1) usually, O(queue) to leave the queue.
+local GRANTED = 1
+local QUEUED = 2
+local BUSY = 3
+local STALE = 4 -- The claim was released or revoked.
+local CALL_AGAIN = 5 -- Nothing is decided yet.
+
+local PTTL_NO_KEY = -2
+local LOCK = KEYS[1]
+local QUEUE = KEYS[2]
+local ENTRIES = KEYS[3]
+local COUNTER = KEYS[4]
+
+local call = redis.call
+local claim = ARGV[1]
+local request = ARGV[3]
+local waits = ARGV[4] == '1'
+local ttl_ms = tonumber(ARGV[5])
+local delay_ms = ARGV[6]
+local spare = ARGV[7]
+local life_us = tonumber(ARGV[8])
+local margin_us = ARGV[9]
+
+local value = call('GET', LOCK)
+local left_ms = call('PTTL', LOCK)
+local mark, holder, old_delay_ms = string.match(value or '', HOLD_PATTERN)
+
+-- A record has a queue of its own, which the client joins instead.
+if string.sub(value or '', 1, 1) == RECORD then waits = false end
 
 if holder == claim then
-  if mark ~= '' then return 4 end
-  kept_ms = tonumber(kept_ms) or 0
-  -- Once only the delay is left, the lease has ended, and its claim waits like any other.
-  if left_ms < 0 or left_ms > kept_ms then
-    local token = call('INCRBY', KEYS[4], '1')
-    local delay, lease = math.max(kept_ms, delay_ms + 0), math.max(left_ms - kept_ms, ttl_ms + 0)
-    value = string.format('%s+%.0f', claim, delay)
-    call('SET', LOCK, value, 'PX', string.format('%.0f', lease + delay))
-    return { 1, token, 0 }
+  if mark ~= ACTIVE then return STALE end
+
+  -- Once only the delay is left, the lease has expired, and its claim waits like any other.
+  old_delay_ms = tonumber(old_delay_ms) or 0
+  if left_ms < 0 or left_ms > old_delay_ms then
+    local token = call('INCRBY', COUNTER, '1')
+    local new_delay_ms = math.max(old_delay_ms, tonumber(delay_ms))
+    local lease_ms = math.max(left_ms - old_delay_ms, ttl_ms)
+
+    value = string.format('%s+%.0f', claim, new_delay_ms)
+    call('SET', LOCK, value, 'PX', string.format('%.0f', lease_ms + new_delay_ms))
+    return { GRANTED, token, 0 }
   end
 end
 
-if wait == '1' or not value then
-  -- Queue and places end together. If one of them was lost, all claims enter again.
-  local queue_ms, places_ms = call('PTTL', QUEUE), call('PTTL', PLACES)
-  if (queue_ms == -2) ~= (places_ms == -2) then call('DEL', QUEUE, PLACES) end
+-- A free lock is also granted through the queue, so that the claim overtakes no waiter.
+if waits or not value then
+  -- These two keys expire together. If one of them was lost, all claims join again.
+  local queue_ms = call('PTTL', QUEUE)
+  local entries_ms = call('PTTL', ENTRIES)
+  if (queue_ms == PTTL_NO_KEY) ~= (entries_ms == PTTL_NO_KEY) then call('DEL', QUEUE, ENTRIES) end
+
   local time = call('TIME')
   local now_us = time[1] * 1000000 + time[2]
-  local until_us, place = now_us + life_us, call('HGET', PLACES, claim)
-  local last_request, last_until_us = string.match(place or '', '^(%d+) (%d+) ')
+  local until_us = now_us + life_us
+
+  local entry = call('HGET', ENTRIES, claim)
+  local last_request, last_until_us = string.match(entry or '', '^(%d+) (%d+) ')
   if last_request then
-    -- A place that has expired keeps its rank until a grant passes it, so that a pause of the server
-    -- does not shuffle the queue. A request that a later one has overtaken changes neither number
-    -- nor end.
-    if last_request + 0 > request + 0 then request = last_request end
-    until_us = math.max(until_us, last_until_us + 0)
+    -- An expired entry keeps its position until a grant passes it, so that a pause of the server
+    -- does not shuffle the queue. An overtaken request lowers neither its number nor its expiry.
+    if tonumber(last_request) > tonumber(request) then request = last_request end
+    until_us = math.max(until_us, tonumber(last_until_us))
   else
-    if place then call('LREM', QUEUE, '1', claim) end
+    if entry then call('LREM', QUEUE, '1', claim) end
     call('RPUSH', QUEUE, claim)
   end
-  place = string.format('%s %.0f %s %s %s', request, until_us, margin_us, delay_ms, spare)
-  call('HSET', PLACES, claim, place)
-  -- The keys outlive the places by a ttl, which is the longest pause that a holder survives.
-  if (math.min(queue_ms, places_ms) - ttl_ms) * 1000 <= life_us + 0 then
-    local end_ms = string.format('%.0f', (now_us + 2 * life_us) / 1000 + ttl_ms)
-    call('PEXPIREAT', QUEUE, end_ms)
-    call('PEXPIREAT', PLACES, end_ms)
+
+  entry = string.format('%s %.0f %s %s %s', request, until_us, margin_us, delay_ms, spare)
+  call('HSET', ENTRIES, claim, entry)
+
+  -- The keys outlive the entries by a TTL, which is the longest pause that a holder survives.
+  if (math.min(queue_ms, entries_ms) - ttl_ms) * 1000 <= life_us then
+    local expiry_ms = string.format('%.0f', (now_us + 2 * life_us) / 1000 + ttl_ms)
+    call('PEXPIREAT', QUEUE, expiry_ms)
+    call('PEXPIREAT', ENTRIES, expiry_ms)
   end
 end
 
 if not value then
-  local next, token, set_aside = grant_next(claim, ttl_ms)
-  if not next then return 5 end
-  if next == claim then return { 1, token, set_aside } end
-  value, left_ms = call('GET', LOCK), call('PTTL', LOCK)
+  local outcome, token, granted_spare = grant_next(claim, ttl_ms)
+  if outcome == 'unfinished' then return CALL_AGAIN end
+  if outcome == 'requester' then return { GRANTED, token, granted_spare } end
+
+  value = call('GET', LOCK)
+  left_ms = call('PTTL', LOCK)
 end
-if wait ~= '1' then
-  if call('HDEL', PLACES, claim) == 1 then call('LREM', QUEUE, '1', claim) end
-  return { 3, left_ms, value }
+
+if not waits then
+  if call('HDEL', ENTRIES, claim) == 1 then call('LREM', QUEUE, '1', claim) end
+  return { BUSY, left_ms, value }
 end
--- From now on, the holder's release looks at the queue.
-if holder and #value == 33 and value == holder .. '+' then call('APPEND', LOCK, '0') end
-return { 2, left_ms, value }
+
+-- The changed value takes the holder's release off its fast path, which ignores the queue.
+local is_uncontended = holder and #holder == CLAIM_ID_LENGTH and value == holder .. '+'
+if is_uncontended then call('APPEND', LOCK, '0') end
+return { QUEUED, left_ms, value }

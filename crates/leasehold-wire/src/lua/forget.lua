@@ -1,29 +1,43 @@
--- forget.lua: removes a client's list, but for the holds that outlive it, or one claim of it.
--- KEYS    1 clients, 2 that client's hash
--- ARGV    1 client, 2 claim (its own 16 digits; optional: only this one)
--- returns the number of entries that are left
--- O(entries); O(1) for one claim, since a job queue may have thousands of detached holds. A client
--- that is gone is marked so, and its list goes with the last hold that outlived it.
-local left, lives = 0, false
-if ARGV[2] then
-  redis.call('HDEL', KEYS[2], ARGV[2])
-  local about, gone = redis.call('HEXISTS', KEYS[2], 'about'), redis.call('HEXISTS', KEYS[2], 'gone')
-  left, lives = redis.call('HLEN', KEYS[2]) - about - gone, about == 1 and gone == 0
+-- forget.lua: removes one claim from a client's list, or all claims that are not detached.
+-- KEYS    1 clients, 2 that client's claims
+-- ARGV    1 client, 2 claim (optional)
+-- returns the number of claims that remain
+-- O(claims); O(1) for one claim, since a job queue may have thousands of detached holds.
+local CLAIM_FIELD_LENGTH = 16
+local CLIENTS = KEYS[1]
+local CLAIMS = KEYS[2]
+local call = redis.call
+local client = ARGV[1]
+local claim = ARGV[2]
+
+local remaining = 0
+local is_running = false
+if claim then
+  call('HDEL', CLAIMS, claim)
+
+  local about = call('HEXISTS', CLAIMS, 'about')
+  local gone = call('HEXISTS', CLAIMS, 'gone')
+  remaining = call('HLEN', CLAIMS) - about - gone
+  is_running = about == 1 and gone == 0
 else
-  local fields = redis.call('HGETALL', KEYS[2])
+  local fields = call('HGETALL', CLAIMS)
   for i = 1, #fields, 2 do
-    if string.len(fields[i]) == 16 then
-      if string.match(fields[i + 1], '^%d+ d ') then
-        left = left + 1
+    if string.len(fields[i]) == CLAIM_FIELD_LENGTH then
+      local is_detached = string.match(fields[i + 1], '^%d+ d ')
+      if is_detached then
+        remaining = remaining + 1
       else
-        redis.call('HDEL', KEYS[2], fields[i])
+        call('HDEL', CLAIMS, fields[i])
       end
     end
   end
-  if left > 0 then redis.call('HSET', KEYS[2], 'gone', '1') end
+
+  -- With this mark, the list is deleted together with its last detached hold.
+  if remaining > 0 then call('HSET', CLAIMS, 'gone', '1') end
 end
-if left == 0 and not lives then
-  redis.call('DEL', KEYS[2])
-  redis.call('ZREM', KEYS[1], ARGV[1])
+
+if remaining == 0 and not is_running then
+  call('DEL', CLAIMS)
+  call('ZREM', CLIENTS, client)
 end
-return left
+return remaining

@@ -3,7 +3,12 @@
 -- ARGV    1 as read ("" for none), 2 new
 -- returns the membership that is there now
 -- O(1).
-local found = redis.call('GET', KEYS[1]) or ''
-if found ~= ARGV[1] then return found end
-redis.call('SET', KEYS[1], ARGV[2])
-return ARGV[2]
+local MEMBERSHIP = KEYS[1]
+local expected = ARGV[1]
+local replacement = ARGV[2]
+
+local found = redis.call('GET', MEMBERSHIP) or ''
+if found ~= expected then return found end
+
+redis.call('SET', MEMBERSHIP, replacement)
+return replacement

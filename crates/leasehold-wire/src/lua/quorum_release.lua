@@ -1,55 +1,81 @@
--- quorum_release.lua: takes a claim's vote back, and notifies the first waiter.
--- KEYS    1 lock, 2 ballots, 3 gate: a lock on one of the nodes, which the first waiter holds
--- ARGV    1 claim, 2 largest ballot that it used ("" if not known: any vote is taken back), 3 slot
---         of the lock, 4 channel prefix, 5 mode (optional): "keep" keeps others out for a while,
---         "revoke" (by an operator) waits for the holder's release, "now" (by an operator) does
---         not, 6 keep_ms
--- returns 1 released; 2 the lock is free; {3, left_ms, value} another claim has it; 4 as 1, and
---         another claim waits; 5 as 2, and another claim waits
+-- quorum_release.lua: withdraws a claim's vote, and notifies the first waiter.
+-- KEYS    1 lock, 2 ballots, 3 gate
+-- ARGV    1 claim, 2 largest ballot that it used ("" withdraws any of its votes), 3 slot of the
+--         lock, 4 channel prefix, 5 release mode (optional), 6 cooldown_ms
+-- returns {HELD_BY_OTHER, left_ms, value}, or one of the other codes
 -- O(1).
-local call, LOCK, BALLOTS, mode = redis.call, KEYS[1], KEYS[2], ARGV[5]
+local RELEASED = 1
+local FREE = 2
+local HELD_BY_OTHER = 3
+local RELEASED_WITH_WAITERS = 4
+local FREE_WITH_WAITERS = 5
+
+local LOCK = KEYS[1]
+local BALLOTS = KEYS[2]
+local GATE = KEYS[3]
+
+local call = redis.call
+local claim = ARGV[1]
+local last_ballot = ARGV[2] ~= '' and tonumber(ARGV[2])
+local slot = ARGV[3]
+local mode = ARGV[5]
+local cooldown_ms = ARGV[6]
+
+local function first_waiter() return string.match(call('GET', GATE) or '', '^(%x+)%+') end
+
+-- Without permission to publish, a waiter finds the lock free with its next request.
+local function notify(recipient, event)
+  local channel = ARGV[4] .. string.sub(recipient, 1, CLIENT_ID_LENGTH)
+  return redis.pcall('PUBLISH', channel, event .. ' ' .. recipient)
+end
+
 local value = call('GET', LOCK)
-local mark, claim, delay_ms, ballot = string.match(value or '', '^([~!]?)(%x+)%+(%d+)@(%d+)$')
-local used = ARGV[2] ~= '' and ARGV[2] + 0
-if used and not (claim == ARGV[1] and ballot + 0 >= used) then
-  -- A vote request of this claim may still be on its way, on another connection. From now on, its
-  -- ballot is too low.
-  local largest = call('HGET', BALLOTS, ARGV[3]) or '0'
-  if largest + 0 < used then redis.pcall('HSET', BALLOTS, ARGV[3], ARGV[2]) end
+local mark, holder, delay_ms, ballot = string.match(value or '', VOTE_PATTERN)
+
+-- A vote request of this claim may still be in flight, on another connection. From now on, its
+-- ballot is too low.
+if last_ballot and not (holder == claim and tonumber(ballot) >= last_ballot) then
+  local slot_token = tonumber(call('HGET', BALLOTS, slot) or '0')
+  if slot_token < last_ballot then redis.pcall('HSET', BALLOTS, slot, ARGV[2]) end
 end
-local is_ours = claim == ARGV[1] and not (used and ballot + 0 > used)
-local function first_waiter() return string.match(call('GET', KEYS[3]) or '', '^(%x+)%+') end
--- Without the right to publish, the waiter finds the lock free by its next request.
-local function wake(waiter)
-  redis.pcall('PUBLISH', ARGV[4] .. string.sub(waiter, 1, 16), 'again ' .. waiter)
-end
-if value and not is_ours then
+
+-- A late release must leave the vote of a later round alone.
+local held = holder == claim and not (last_ballot and tonumber(ballot) > last_ballot)
+if value and not held then
   -- The first waiter may have this node's vote, while the released claim had the other nodes'.
-  if claim and claim ~= ARGV[1] and claim == first_waiter() then wake(claim) end
-  return { 3, call('PTTL', LOCK), value }
+  if holder and holder ~= claim and holder == first_waiter() then notify(holder, 'again') end
+  return { HELD_BY_OTHER, call('PTTL', LOCK), value }
 end
-if is_ours then
+
+if held then
   if mode == 'revoke' or mode == 'now' then
-    local sent = redis.pcall('PUBLISH', ARGV[4] .. string.sub(claim, 1, 16), 'revoked ' .. claim)
-    -- If the holder cannot be notified, nothing is taken away at once.
+    -- A lock is never force-released unless its holder can be notified.
+    local sent = notify(claim, 'revoked')
     if mode == 'now' and type(sent) == 'table' then
       return redis.error_reply('NOPUBLISH ' .. sent.err)
     end
   end
-  if mark == '~' and mode ~= 'now' then return 1 end
+
+  -- A repeated release must not cut the cooldown short.
+  if mark == COOLDOWN and mode ~= 'now' then return RELEASED end
+
   if mode == 'revoke' then
-    call('SET', LOCK, '!' .. claim .. '+' .. delay_ms .. '@' .. ballot, 'KEEPTTL')
-    return 1
+    call('SET', LOCK, REVOKED .. claim .. '+' .. delay_ms .. '@' .. ballot, 'KEEPTTL')
+    return RELEASED
   end
-  -- A lease that has ended keeps others out for its delay only.
-  if mode == 'keep' and mark == '' and call('PTTL', LOCK) > delay_ms + 0 then
-    call('SET', LOCK, '~' .. claim .. '+0@' .. ballot, 'PX', ARGV[6])
-    return 1
+
+  -- An expired lease, of which only the delay is left, starts no cooldown.
+  if mode == 'keep' and mark == ACTIVE and call('PTTL', LOCK) > tonumber(delay_ms) then
+    call('SET', LOCK, COOLDOWN .. claim .. '+0@' .. ballot, 'PX', cooldown_ms)
+    return RELEASED
   end
+
   call('DEL', LOCK)
 end
--- The claim may have had the votes of other nodes only, and the first waiter hears of it here.
-local next = first_waiter()
-if not next or next == ARGV[1] then return is_ours and 1 or 2 end
-wake(next)
-return is_ours and 4 or 5
+
+-- The claim may have had only the votes of other nodes, so the waiter is notified in either case.
+local waiter = first_waiter()
+if not waiter or waiter == claim then return held and RELEASED or FREE end
+
+notify(waiter, 'again')
+return held and RELEASED_WITH_WAITERS or FREE_WITH_WAITERS

@@ -1,20 +1,34 @@
--- quorum_renew.lua: extends a claim's vote on this node. Never votes, never shortens.
--- KEYS    1 lock, 2 gate: a lock on one of the nodes, which the first waiter holds
--- ARGV    1 claim, 2 ttl_ms, 3 largest ballot that it used, 0 if not known
--- returns 0 lost; 1 renewed; 2 renewed, and another claim waits
+-- quorum_renew.lua: extends a claim's vote on this node. It never casts or shortens one.
+-- KEYS    1 lock, 2 gate
+-- ARGV    1 claim, 2 ttl_ms, 3 largest ballot that it used, or 0 if unknown
+-- returns LOST, RENEWED or RENEWED_WITH_WAITERS
 -- O(1).
-local call, LOCK = redis.call, KEYS[1]
-local claim, delay_ms, ballot = string.match(call('GET', LOCK) or '', '^(%x+)%+(%d+)@(%d+)$')
-if claim ~= ARGV[1] then return 0 end
+local LOST = 0
+local RENEWED = 1
+local RENEWED_WITH_WAITERS = 2
+
+local LOCK = KEYS[1]
+local GATE = KEYS[2]
+
+local call = redis.call
+local claim = ARGV[1]
+local ttl_ms = tonumber(ARGV[2])
+local last_ballot = ARGV[3]
+
+local mark, holder, delay_ms, ballot = string.match(call('GET', LOCK) or '', VOTE_PATTERN)
+if holder ~= claim or mark ~= ACTIVE then return LOST end
+
+-- Once only the delay is left, the lease has expired.
 local left_ms = call('PTTL', LOCK)
--- Once only the delay is left, the lease has ended.
-if left_ms <= delay_ms + 0 then return 0 end
-local lease_ms = string.format('%.0f', math.max(left_ms, ARGV[2] + delay_ms))
-if ballot + 0 < ARGV[3] + 0 then
-  -- A vote of an earlier round counts from here on. The release of that round may still be on its
-  -- way, and must not take it back.
-  call('SET', LOCK, claim .. '+' .. delay_ms .. '@' .. ARGV[3], 'PX', lease_ms)
+if left_ms <= tonumber(delay_ms) then return LOST end
+
+local life_ms = string.format('%.0f', math.max(left_ms, ttl_ms + delay_ms))
+if tonumber(ballot) < tonumber(last_ballot) then
+  -- A vote of an earlier round counts from now on. The release of that round may still be in
+  -- flight, and must not withdraw it.
+  call('SET', LOCK, claim .. '+' .. delay_ms .. '@' .. last_ballot, 'PX', life_ms)
 else
-  call('PEXPIRE', LOCK, lease_ms)
+  call('PEXPIRE', LOCK, life_ms)
 end
-return 1 + call('EXISTS', KEYS[2])
+
+return call('EXISTS', GATE) == 0 and RENEWED or RENEWED_WITH_WAITERS

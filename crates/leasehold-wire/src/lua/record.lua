@@ -1,0 +1,21 @@
+-- A fragment with the reply codes and the write numbers of the record scripts.
+local WRITTEN = 1
+local APPENDED = 2
+local CONFLICT = 3 -- Another client has written first, or holds the lock.
+
+local LOCK = KEYS[1]
+local COUNTER = KEYS[2]
+local call = redis.call
+
+-- Reserves the tokens of one write, and returns the first, which is the write's number.
+local function next_write(now_us)
+  local TOKENS_PER_WRITE = 16
+  local MIN_TOKEN = 2 ^ 50
+
+  local write = call('INCRBY', COUNTER, TOKENS_PER_WRITE) - TOKENS_PER_WRITE + 1
+  if write >= MIN_TOKEN then return write end
+
+  -- The counter was lost. The clock is ahead of its last value.
+  call('SET', COUNTER, string.format('%.0f', now_us + TOKENS_PER_WRITE - 1))
+  return now_us
+end
