@@ -51,7 +51,7 @@ fn bench_args(options: &BenchOptions) -> Vec<String> {
         args.extend(["--only".into(), pattern.clone()]);
     }
     if !options.quick && options.only.is_empty() && options.rest.is_empty() {
-        args.extend(["--write".into(), "docs/reference".into()]);
+        args.extend(["--write".into(), "docs/internals".into()]);
     }
     args.extend(options.rest.iter().cloned());
     args
@@ -77,7 +77,7 @@ mod tests {
             ..full.clone()
         };
 
-        assert_eq!(bench_args(&full), ["--write", "docs/reference"]);
+        assert_eq!(bench_args(&full), ["--write", "docs/internals"]);
         assert_eq!(bench_args(&quick), ["--quick"]);
         assert_eq!(bench_args(&partial), ["--only", "latency"]);
     }

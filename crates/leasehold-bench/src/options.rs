@@ -16,7 +16,7 @@ pub struct Options {
     /// `1-task/ours`; may be given more than once.
     #[arg(long, value_name = "PATTERN")]
     pub only: Vec<String>,
-    /// Writes `benchmarks.md` and its pictures into this folder.
+    /// Writes `library-benchmarks.md` and its pictures into this folder.
     #[arg(long, value_name = "FOLDER")]
     pub write: Option<std::path::PathBuf>,
     /// Lists the names of all benchmarks, and runs none.

@@ -10,7 +10,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// Writes `benchmarks.md` and its plots into `folder`.
+/// Writes `library-benchmarks.md` and its plots into `folder`.
 pub fn write(
     results: &Results,
     server: &mut Server,
@@ -48,7 +48,7 @@ pub fn write(
     }
     text += "\n## Project targets\n\nThese are the project's own goals, judged by the medians of this run.\n\n";
     text += &thresholds::render(&results.checks());
-    fs::write(folder.join("benchmarks.md"), text)?;
+    fs::write(folder.join("library-benchmarks.md"), text)?;
     Ok(())
 }
 
@@ -58,7 +58,7 @@ const METRICS: [(&str, Metric); 3] = [
     ("From a release to the next grant", Metric::Latency),
 ];
 
-const HEADER: &str = "# Benchmarks
+const HEADER: &str = "# Library benchmarks
 
 <!-- Written by `cargo xtask bench`; a change by hand is lost at the next run. -->
 

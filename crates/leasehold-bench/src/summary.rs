@@ -7,7 +7,7 @@ use crate::table;
 
 const INTRODUCTION: &str = "The tables compare the Rust library with other locks on the same server. A ratio is Leasehold's throughput divided by
 the peer's. Under contention, throughput counts hand-offs to another task, so a polling task that takes the lock again does not count.
-The [client benchmarks](../internals/client-benchmarks.md) compare Java with Redisson, Node.js with redlock, and Go with redsync.
+The [client benchmarks](client-benchmarks.md) compare Python with redis-py, Java with Redisson, Node.js with redlock, and Go with redsync.
 ";
 
 /// The workloads on one Redis server: the group, its description, and the peer.
