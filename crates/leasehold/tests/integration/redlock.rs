@@ -427,6 +427,19 @@ async fn quarantined_server_gets_lost_names_back() {
     .await;
 }
 
+#[cfg(feature = "diagnose")]
+#[tokio::test]
+async fn read_only_diagnosis_names_unreachable_server() {
+    let mut servers = Servers::start(3);
+    servers.0[1].kill();
+
+    let url = servers.url("");
+    let findings = leasehold::diagnose::diagnose_read_only(&url, None).await;
+
+    let title = format!("127.0.0.1:{} does not vote", servers.0[1].port());
+    assert!(findings.unwrap().iter().any(|it| it.title == title));
+}
+
 #[tokio::test]
 async fn permits_are_rejected_with_reason() {
     let servers = Servers::start(3);

@@ -41,11 +41,16 @@ pub(crate) async fn diagnose(
     };
     findings.extend((urls.len() % 2 == 0).then(|| even_count_finding(urls.len())));
 
+    let mut failures = Vec::new();
     for (addr, url) in addrs.iter().zip(&urls) {
-        // An unreachable server already has a finding.
-        let found = single::diagnose(url, runtime, read_only)
-            .await
-            .unwrap_or_default();
+        let found = match single::diagnose(url, runtime, read_only).await {
+            Ok(found) => found,
+            Err(error) => {
+                failures.push((addr, error));
+                continue;
+            }
+        };
+
         let found = found
             .into_iter()
             .filter(|finding| !SKIPPED_CHECKS.iter().any(|id| finding.id.starts_with(id)));
@@ -53,6 +58,14 @@ pub(crate) async fn diagnose(
             title: format!("{addr}: {}", finding.title),
             ..finding
         }));
+    }
+
+    // Otherwise, the check of the votes has already reported these servers.
+    if read_only {
+        let has_majority = failures.len() <= (urls.len() - 1) / 2;
+        for (addr, error) in &failures {
+            findings.push(to_finding(addr, Some(error), has_majority));
+        }
     }
 
     Ok(findings)
