@@ -143,7 +143,10 @@ impl LibpqTls {
             url.set_default("channel_binding", binding);
         }
 
-        if url.get("channel_binding") != Some("require") || !url.prefers_tls || requires_tls(url)? {
+        let binds_channel = url
+            .get("channel_binding")
+            .is_some_and(|value| value.eq_ignore_ascii_case("require"));
+        if !binds_channel || !url.prefers_tls || requires_tls(url)? {
             return Ok(None);
         }
         url.set_default("sslmode", "require".to_owned());

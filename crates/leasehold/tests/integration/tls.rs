@@ -331,6 +331,7 @@ async fn postgres_supports_tls_modes_of_psql() {
     for url in [
         url("127.0.0.1", "sslmode=verify-ca"),
         url("localhost", "sslmode=require&channel_binding=require"),
+        url("localhost", "sslmode=require&channel_binding=REQUIRE"),
     ] {
         let client = Client::connect(&url)
             .await

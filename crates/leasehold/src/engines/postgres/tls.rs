@@ -59,7 +59,9 @@ impl Tls {
             Arc::make_mut(&mut config).alpn_protocols = vec![b"postgresql".to_vec()];
         }
 
-        let binds_channel = url.get("channel_binding") == Some("require");
+        let binds_channel = url
+            .get("channel_binding")
+            .is_some_and(|value| value.eq_ignore_ascii_case("require"));
         Ok(Tls {
             config,
             binds_channel,
