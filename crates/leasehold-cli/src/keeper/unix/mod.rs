@@ -213,13 +213,6 @@ impl Keeper {
             // Requests come before the clock, so that a renewal that has arrived still counts.
             self.receive();
             let action = self.rules.tick(now());
-
-            // Set the mark before any process is signalled, since it may react with an inner run.
-            if self.rules.is_lease_over() && !self.is_marked_lost {
-                tree::signal_loss_to_nested();
-                self.is_marked_lost = true;
-            }
-
             self.perform(action);
             if self.rules.is_killing() {
                 self.kill_round();
@@ -311,6 +304,12 @@ impl Keeper {
     }
 
     fn perform(&mut self, action: Option<TreeAction>) {
+        // Set the mark before any process is signalled, since it may react with an inner run.
+        if self.rules.is_lease_over() && !self.is_marked_lost {
+            tree::signal_loss_to_nested();
+            self.is_marked_lost = true;
+        }
+
         match action {
             Some(TreeAction::Terminate | TreeAction::TimeOut) => {
                 if action == Some(TreeAction::TimeOut) {
