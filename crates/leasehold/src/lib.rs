@@ -8,10 +8,10 @@
 //! let client = Client::connect("memory:").await?; // or redis://localhost, sqlite:/var/lib/app/locks.db
 //! let lock = client.mutex("order:123:pay")?.ttl(Duration::from_secs(30)); // a cheap handle
 //! let guard = lock.acquire().await?; // or try_acquire(), acquire_timeout(d) → Option<Guard>
-//! let fence = guard.token().as_i64(); // UPDATE … SET …, fence = $1 WHERE … AND fence <= $1
+//! let fence = guard.fence(); // lets a database reject the writes of earlier holders
+//! # let _ = fence;
 //! guard.run(async { /* dropped when the lock is lost */ }).await?;
 //! guard.release().await?; // or just drop it
-//! # let _ = fence;
 //! # Ok(())
 //! # }
 //! ```

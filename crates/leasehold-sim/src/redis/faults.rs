@@ -125,7 +125,7 @@ impl Deployment {
         self.disconnect(id, state == ServerState::Vanished);
         let server = self.server_mut(id);
         server.state = state;
-        server.restarts = server.restarts + 1;
+        server.restarts += 1;
         server.scripts.clear();
         server.start_quarantine();
     }

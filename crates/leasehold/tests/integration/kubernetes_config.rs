@@ -136,6 +136,10 @@ async fn kubeconfig_works_like_kubectl_or_fails_with_remedy() {
             .starts_with("CONNECT 127.0.0.1:")
     );
 
+    assert_errors_name_remedy(&fixture).await;
+}
+
+async fn assert_errors_name_remedy(fixture: &Fixture) {
     let untrusted = "certificate-authority: other.crt, tls-server-name: api.internal";
     for (cluster, user, kind, expected) in [
         (

@@ -63,7 +63,7 @@ async fn cycle_until(client: Client, task: u32, end: Instant) -> (u32, Duration)
         let start = Instant::now();
         let lock = client.mutex(format!("order:{task}:{cycles}")).unwrap();
         lock.acquire().await.unwrap().release().await.unwrap();
-        cycles = cycles + 1;
+        cycles += 1;
         slowest = slowest.max(start.elapsed());
     }
     (cycles, slowest)

@@ -535,7 +535,7 @@ mod tests {
                 holds_until,
                 ..
             } = &mut self.clients[client];
-            *number = *number + 1;
+            *number += 1;
             *holds_until = 0;
             sent.clear();
             if releases {

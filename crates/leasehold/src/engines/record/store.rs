@@ -264,6 +264,7 @@ pub(crate) struct Change<'a> {
     /// The store's time that the times in `text` count from. `None` means the time of this write.
     pub(crate) time_base: Option<Instant>,
     /// The write must fail once this much time has passed since the record's old `time_base`.
+    /// A store without a clock ignores this, since its clients measure the leases.
     pub(crate) valid_for: Duration,
     pub(crate) text: &'a str,
     /// Sent in the same commit.
