@@ -14,7 +14,7 @@ export interface ClaimInfo {
   permits: number | null;
   /** For how many milliseconds it has held or waited. */
   since: number | null;
-  /** The milliseconds until its lease or its place in the queue expires, unless it is renewed. */
+  /** The milliseconds until its lease or its queue entry expires, unless it is renewed. */
   leaseLeft: number | null;
   /** The stored value, if this is the lock of another library. */
   foreign: string | null;

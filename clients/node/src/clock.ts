@@ -21,6 +21,7 @@ export function now(): number {
   const awake = performance.now();
   const offset = Date.now() - awake;
   if (Math.abs(offset - wallOffset) <= TOLERANCE) return awake + suspended;
+
   wallOffset = offset;
   if (process.platform === "linux") measureSuspend();
   return performance.now() + suspended;
@@ -31,6 +32,7 @@ function measureSuspend(): void {
   const sinceBoot = uptime() * 1000;
   const after = performance.now();
   if (after - before > TOLERANCE) wallOffset = -Infinity; // preempted: measure again next time
+
   // A pause between the readings must not pass for suspend, so each offset errs against it.
   bootOffset = Math.min(bootOffset ?? Infinity, sinceBoot - before);
   const total = sinceBoot - after - bootOffset;

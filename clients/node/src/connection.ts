@@ -2,15 +2,16 @@
 
 import { open } from "./agent.js";
 import { now } from "./clock.js";
-import { credentialsRequest, type CredentialProvider } from "./credentials.js";
+import { nextCredentialsRequest, type CredentialProvider } from "./credentials.js";
 import type { Settings } from "./options.js";
-import { decode, encode, warn, warnOf, type Message } from "./protocol.js";
+import * as protocol from "./protocol.js";
+import { decode, warn, warnOf, type Message } from "./protocol.js";
 import { Table } from "./table.js";
 import { defer, KeepAlive, Timer } from "./timers.js";
 import type { Receiver, Transport } from "./transport.js";
 
 /** The milliseconds between two heartbeats. */
-export const HEARTBEAT = 1000;
+export const HEARTBEAT_INTERVAL = 1000;
 
 /** After so many seconds of silence, the agent gets a request that needs no store. */
 const PING_AFTER = 2;
@@ -21,11 +22,11 @@ const FROZEN_AFTER = 10;
 /** After so many seconds without a hold, a wait, a watch or a request, a private agent is closed. */
 const IDLE_AFTER = 60;
 
-/** The milliseconds between two reads while the thread blocks for an answer. */
+/** The milliseconds between two reads while the thread blocks for a response. */
 const POLL_INTERVAL = 0.2;
 
 /** So many requests leave at once, so that the agent works while this process makes more. */
-const BATCH = 16;
+const MAX_BATCH_SIZE = 16;
 
 /** A hold or a watch, which gets notifications until it is released. */
 export interface Subscriber {
@@ -35,7 +36,7 @@ export interface Subscriber {
 }
 
 export class Connection implements Receiver {
-  /** The protocol version, or 0 until the agent has answered `hello`. */
+  /** The protocol version, or 0 until the agent has responded to `hello`. */
   version = 0;
   /** Identifies the agent's process. An agent before 0.3.0 does not say. */
   instance: string | undefined;
@@ -46,40 +47,46 @@ export class Connection implements Receiver {
   /** The label of `hello`. */
   readonly label: string | undefined;
 
-  readonly #calls = new Table<(answer: Message) => void>();
+  readonly #calls = new Table<(response: Message) => void>();
   readonly #transport: Transport;
-  readonly #heartbeat = new Timer(() => this.#beat()).start(HEARTBEAT);
+  readonly #heartbeat = new Timer(() => this.#onHeartbeat()).start(HEARTBEAT_INTERVAL);
   readonly #keepAlive = new KeepAlive();
   readonly #closesWhenIdle: boolean;
   #pid: number | undefined;
+  /** Why the connection has ended. Every later request gets this as its response. */
   #failure: Message | undefined;
   #lastId = 0;
   /** The request that waits until the agent wants credentials. It is no sign of use. */
   #credentialsId = 0;
+  /** Heartbeats since the agent's last message, while one was expected. */
   #silentFor = 0;
+  /** Heartbeats without any use since the last request. */
   #idleFor = 0;
+  /** Whether `blockUntil` has timed out since the agent's last message. */
   #isStalled = false;
   #input = "";
   #output = "";
+  /** The number of requests in `#output`. */
   #unwritten = 0;
 
   constructor(settings: Settings) {
     this.label = settings.hello.label;
     this.#closesWhenIdle = !settings.socket && !settings.memory;
     this.#transport = open(settings, this);
-    this.send(encode({ do: "hello", version: 2, ...settings.hello }), (answer) => {
-      if (answer.error) this.#end(answer);
-      this.version = answer.version ?? 0;
-      this.instance = answer.instance;
-      this.canDetach = answer.detach ?? false;
-      this.#pid = answer.pid;
-      warnOf(answer);
-      if (settings.credentials && !answer.error) void this.#supply(settings.credentials);
+
+    this.send(protocol.helloRequest(settings.hello), (response) => {
+      if (response.error) this.#end(response);
+      this.version = response.version ?? 0;
+      this.instance = response.instance;
+      this.canDetach = response.detach ?? false;
+      this.#pid = response.pid;
+      warnOf(response);
+      if (settings.credentials && !response.error) void this.#supply(settings.credentials);
     });
   }
 
   async #supply(provider: CredentialProvider): Promise<void> {
-    const request = await credentialsRequest(provider);
+    const request = await nextCredentialsRequest(provider);
 
     this.#credentialsId = this.send(request, ({ error, message = "" }) => {
       if (!error) void this.#supply(provider);
@@ -91,37 +98,43 @@ export class Connection implements Receiver {
     return this.#calls.size > (this.#calls.get(this.#credentialsId) ? 1 : 0);
   }
 
-  /** Sends a request, and returns its id. `onAnswer` is called once, and never synchronously. */
-  send(fields: string, onAnswer: (answer: Message) => void): number {
+  /** Sends a request, and returns its id. `onResponse` is called once, and never synchronously. */
+  send(request: string, onResponse: (response: Message) => void): number {
     const id = ++this.#lastId;
     const failure = this.#failure;
     if (failure) {
-      defer(() => onAnswer(failure));
+      defer(() => onResponse(failure));
       return id;
     }
-    this.#calls.set(id, onAnswer);
+
+    this.#calls.set(id, onResponse);
     this.#idleFor = 0;
+
     if (!this.#output) defer(this.flush); // one write for all requests of this turn
-    this.#output += `{"id":${id},${fields}}\n`;
-    if (++this.#unwritten === BATCH) this.flush();
+    this.#output += protocol.lineOf(id, request);
+    if (++this.#unwritten === MAX_BATCH_SIZE) this.flush();
     return id;
   }
 
   /** Releases a hold, or cancels a wait or a watch. `isDone` is for `keepOnFailure`. */
-  release(id: number, onAnswer: (answer: Message) => void = () => undefined, isDone = false): void {
-    this.#endRequest(id, isDone ? '"do":"release","done":true' : '"do":"release"', onAnswer);
+  release(
+    id: number,
+    onResponse: (response: Message) => void = () => undefined,
+    isDone = false,
+  ): void {
+    this.#endRequest(id, protocol.releaseRequest(id, isDone), onResponse);
   }
 
-  /** Cancels a `resume`. A store never shortens a lease, so the shortest TTL changes nothing. */
+  /** Cancels a `resume`, and leaves its ticket valid. */
   keepDetached(id: number): void {
-    this.#endRequest(id, '"do":"detach","ttl_ms":400', () => undefined);
+    this.#endRequest(id, protocol.keepDetachedRequest(id), () => undefined);
   }
 
-  #endRequest(id: number, fields: string, onAnswer: (answer: Message) => void): void {
-    this.send(`${fields},"hold":${id}`, (answer) => {
+  #endRequest(id: number, request: string, onResponse: (response: Message) => void): void {
+    this.send(request, (response) => {
       this.subscribers.delete(id);
-      this.#calls.delete(id); // a watch that is cancelled before it has begun gets no answer
-      onAnswer(answer);
+      this.#calls.delete(id); // a watch that is cancelled before it has begun gets no response
+      onResponse(response);
     });
   }
 
@@ -141,7 +154,7 @@ export class Connection implements Receiver {
   /**
    * Blocks the thread until `isDone`, but for at most `timeout` milliseconds.
    *
-   * After one timeout it does not block until the agent has answered again. Otherwise a frozen agent
+   * After one timeout it does not block until the agent has responded again. Otherwise a frozen agent
    * would stop the process once for each hold.
    */
   blockUntil(isDone: () => boolean, timeout: number): void {
@@ -191,7 +204,8 @@ export class Connection implements Receiver {
   }
 
   #dispatch(line: string): void {
-    let message: Message, id: number | undefined;
+    let message: Message;
+    let id: number | undefined;
     try {
       message = decode(line);
       id = message.id;
@@ -199,27 +213,34 @@ export class Connection implements Receiver {
       this.#close(`the agent sent ${JSON.stringify(line.slice(0, 80))}, which is not a message`);
       return;
     }
+
+    // A notification names its hold or watch instead of a request.
     if (id === undefined) {
       this.subscribers.get(message.lost ?? message.watch ?? 0)?.notify(message);
       return;
     }
-    const onAnswer = this.#calls.get(id);
+
+    const onResponse = this.#calls.get(id);
     this.#calls.delete(id);
-    onAnswer?.(message);
+    onResponse?.(message);
   }
 
-  #beat(): void {
-    this.#heartbeat.start(HEARTBEAT);
+  #onHeartbeat(): void {
+    this.#heartbeat.start(HEARTBEAT_INTERVAL);
     if (this.#hasCalls() || this.#keepAlive.isActive) this.#watchAgent();
-    if (this.#closesWhenIdle && this.#isUnused() && ++this.#idleFor > IDLE_AFTER) this.retire();
+
+    const isIdle = this.#closesWhenIdle && this.#isUnused();
+    if (isIdle && ++this.#idleFor > IDLE_AFTER) this.retire();
+
     for (const subscriber of this.subscribers.values()) subscriber.onHeartbeat?.();
   }
 
   /** Counts ticks instead of time, so that a blocked event loop is not blamed on the agent. */
   #watchAgent(): void {
     this.poll(); // a stream does not report its end while `process.nextTick` is faked
-    if (++this.#silentFor === PING_AFTER) this.send('"do":"check","hold":1', () => undefined);
+    if (++this.#silentFor === PING_AFTER) this.send(protocol.pingRequest(), () => undefined);
     if (this.#silentFor < FROZEN_AFTER) return;
+
     // The connection stays open for its holds, which are safe until their deadlines.
     this.isRetired = true;
     this.#fail({ error: "frozen", message: `the agent has not answered for ${FROZEN_AFTER} s` });
@@ -240,9 +261,11 @@ export class Connection implements Receiver {
 
   #end(failure: Message): void {
     if (this.#failure) return;
+
     this.#failure = failure;
     this.isRetired = true;
     this.#fail(failure); // first, because closing lets other clients have the locks
+
     this.subscribers.clear();
     this.#heartbeat.stop();
     this.#keepAlive.close();
@@ -254,6 +277,6 @@ export class Connection implements Receiver {
     const calls = this.#calls.values();
     this.#calls.clear();
     for (const subscriber of this.subscribers.values()) subscriber.notify(failure);
-    for (const onAnswer of calls) onAnswer(failure);
+    for (const onResponse of calls) onResponse(failure);
   }
 }

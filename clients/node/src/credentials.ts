@@ -1,7 +1,7 @@
 // Fetches the credentials that the agent needs for a new connection to the store.
 
 import { randomUUID } from "node:crypto";
-import { encode, warnOnce } from "./protocol.js";
+import { credentialsRequest, warnOnce } from "./protocol.js";
 import { Timer } from "./timers.js";
 
 /** A password or a token, not percent-encoded, and optionally a user instead of the URL's. */
@@ -21,14 +21,12 @@ export function idOf(provider: CredentialProvider): string {
 }
 
 /** @internal Never rejects. After a failure it has no password, so the agent keeps the last one. */
-export async function credentialsRequest(provider: CredentialProvider): Promise<string> {
-  const request = { do: "credentials", wait: true };
-
+export async function nextCredentialsRequest(provider: CredentialProvider): Promise<string> {
   try {
-    return encode({ ...request, ...fieldsOf(await callWithTimeout(provider)) });
+    return credentialsRequest(validate(await callWithTimeout(provider)));
   } catch (error) {
     warnOnce(`the credential provider has failed: ${String(error)}`);
-    return encode(request);
+    return credentialsRequest();
   }
 }
 
@@ -46,7 +44,7 @@ async function callWithTimeout(provider: CredentialProvider): Promise<Credential
   }
 }
 
-function fieldsOf(result: unknown): object {
+function validate(result: unknown): { user?: string; password: string } {
   if (typeof result === "string") return { password: result };
 
   const { user, password } = Object(result) as Record<string, unknown>;

@@ -47,7 +47,7 @@ export class LostError extends LockError {
   }
 }
 
-/** The store or the agent does not answer: try again later. */
+/** The store or the agent does not respond: try again later. */
 export class UnavailableError extends LockError {
   override name = "UnavailableError";
 }
@@ -62,7 +62,7 @@ export class InvalidRequestError extends LockError {
   override name = "InvalidRequestError";
 }
 
-/** The store or the agent refuses this user. */
+/** The store or the agent rejects this user. */
 export class PermissionDeniedError extends LockError {
   override name = "PermissionDeniedError";
 }

@@ -8,7 +8,7 @@ export interface Held extends AsyncDisposable {
   readonly name: string;
   /**
    * The fencing token, which is larger than that of every earlier grant. Store it with each write,
-   * and refuse writes with a smaller one.
+   * and reject writes with a smaller one.
    */
   readonly token: bigint;
   /** The token of each lock, if several are held at once. */

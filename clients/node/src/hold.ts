@@ -1,104 +1,124 @@
-// One grant of a lock: its deadline, its refreshes, and its release or loss.
+// One grant of a lock: it connects a lease to the clock, the agent and user code.
 
 import { onAbort } from "./abort.js";
 import { now } from "./clock.js";
-import { HEARTBEAT, type Connection, type Subscriber } from "./connection.js";
+import { HEARTBEAT_INTERVAL, type Connection, type Subscriber } from "./connection.js";
 import { InvalidRequestError, LostError, type LossReason } from "./errors.js";
 import { fencedValue, fenceTransaction } from "./fence.js";
 import type { Fence, FencedValue, RedisClient, SqlConnection } from "./fence.js";
 import type { Held } from "./held.js";
+import { Lease, MIN_TIME_LEFT } from "./lease.js";
 import type { Report } from "./listener.js";
 import { detachedTtl, duration, type LockOptions } from "./options.js";
-import { cannotDetach, errorOf, nameOfSet, tooOld, warnOf, type Message } from "./protocol.js";
+import * as protocol from "./protocol.js";
+import { cannotDetach, errorOf, nameOfSet, tooOld, warnOf } from "./protocol.js";
+import type { LockSpec, Message } from "./protocol.js";
 import type { Session } from "./session.js";
 import { Timer } from "./timers.js";
-
-/** @internal A deadline that is nearer than this, in milliseconds, is about to expire. */
-export const LEAST_LEFT = 50;
-
-/** How long the agent may take to confirm a lock after a pause, or while the thread blocks for it. */
-const GRACE = 200;
-
-/** The milliseconds after which `left` reads the agent's messages again, to notice a loss. */
-const READ_INTERVAL = 10;
 
 /** @internal */
 export class Hold implements Held, Subscriber {
   token = 0n;
   tokens: Record<string, bigint> = {};
   claim = "";
+  /** Passes the events of this hold to the listener, if the client has one. */
   report: Report | undefined;
   /** Whether it was resumed with `keepOnFailure`, and its callback has not failed. */
   finishesJob = false;
 
   readonly #connection: Connection;
   readonly #session: Session;
-  #claims: Record<string, string> | undefined;
-  /** The fields of the `acquire`, or the response to the `resume`. Both have the kind of the lock. */
-  #terms: string | Message = {};
-  #isDowngraded = false;
-  #minHoldAt = 0;
+  readonly #lease = new Lease();
+  /** The id of the `acquire` or `resume`. Later requests and notifications refer to it. */
   #id = 0;
-  #deadline = 0;
-  #promised = 0;
-  #refreshAt = 0;
-  #readAt = 0;
-  #askedAt = 0;
-  #graceUntil = 0;
-  #maxHoldAt = Infinity;
-  #isAsking = false;
-  #isSupervised = false;
-  #timer: Timer | undefined;
-  #isTimerSet = false;
-  #controller: AbortController | undefined;
-  #loss: LostError | undefined;
-  #isLossThrown = false;
+
+  /** The kind of lock, which with `#isDowngraded` decides whether this hold may fence. */
+  #spec: LockSpec;
+  #isDowngraded = false;
+  /** The claim of each lock of a set. */
+  #claims: Record<string, string> | undefined;
+
   /** Whether the agent went away while the hold was live, so that the store may still have it. */
   #isOrphaned = false;
+  /** The claim on the mutex of a resumed ticket, for freeing an orphaned hold. */
+  #worker: string | undefined;
+  /** When `minHold` is over, for freeing an orphaned hold. */
+  #minHoldAt = 0;
+
+  #timer: Timer | undefined;
+  /** Whether `#timer` triggers the next tick. Otherwise the connection's heartbeat does. */
+  #isTimerSet = false;
+
+  /** Is created by the first use of `signal`. */
+  #controller: AbortController | undefined;
+  /** The first loss. It may follow the release, whose response can reveal one. */
+  #loss: LostError | undefined;
+  /** Whether user code has got the error already, so that `await using` need not throw it. */
+  #isLossThrown = false;
+  /** Is set once a release or a detach has begun, and resolves when that is complete. */
   #released: Promise<void> | undefined;
 
+  /** For a `resume`, `name` and `spec` are empty until the grant. */
   constructor(
     public name: string,
+    spec: LockSpec,
     connection: Connection,
     session: Session,
   ) {
+    this.#spec = spec;
     this.#session = session;
     this.#connection = connection;
   }
 
   /** Sends the `acquire` or `resume`. */
-  request(fields: string, options: LockOptions, onAnswer: (answer: Message) => void): void {
+  request(request: string, options: LockOptions, onResponse: (response: Message) => void): void {
     const sent = now();
-    this.#id = this.#connection.send(fields, (answer) => {
-      if (answer.token) {
-        this.token = BigInt(answer.token);
-        this.claim = answer.claim ?? "";
-        const { maxHold = Infinity, minHold = answer.min_hold_ms } = options;
-        this.name ||= nameOfSet(answer.names ?? [answer.name ?? ""]);
-        this.#claims = answer.claims;
-        this.#terms = answer.name === undefined ? fields : answer;
-        if (minHold) this.#minHoldAt = now() + minHold;
-        if (answer.tokens) this.tokens = parseTokens(answer.tokens);
-        // The agent allows for clock drift.
-        if (maxHold < Infinity) this.#maxHoldAt = now() + maxHold * 0.98 - LEAST_LEFT;
-        this.#learn(sent, answer);
-      } else if (answer.error !== "frozen") {
+    this.#id = this.#connection.send(request, (response) => {
+      if (response.token) {
+        this.token = BigInt(response.token);
+        this.#onGrant(response, options);
+        this.#onConfirmation(sent, response);
+      } else if (response.error !== "frozen") {
+        // Nothing is left to release. A frozen agent, however, may still grant the lock.
         this.#connection.subscribers.delete(this.#id);
-        this.#released = Promise.resolve();
+        void this.#endWith(Promise.resolve());
       }
-      onAnswer(answer);
+      onResponse(response);
     });
+
     this.#connection.subscribers.set(this.#id, this);
   }
 
-  /** Asks for the deadline of a grant that user code has not seen, so that no timer must run. */
-  confirm(onAnswer: (answer: Message) => void): void {
-    this.#ask('"do":"check"', onAnswer);
+  #onGrant(grant: Message, options: LockOptions): void {
+    this.name ||= nameOfSet(grant.names ?? [grant.name ?? ""]);
+    this.claim = grant.claim ?? "";
+    this.#claims = grant.claims;
+    if (grant.tokens) this.tokens = parseTokens(grant.tokens);
+
+    const isResumed = grant.name !== undefined;
+    if (isResumed) {
+      this.#spec = grant;
+      this.#worker = grant.worker;
+    }
+
+    const { maxHold = Infinity, minHold = grant.min_hold_ms } = options;
+    if (minHold) this.#minHoldAt = now() + minHold;
+    if (maxHold < Infinity) this.#lease.setMaxHold(maxHold, now());
+  }
+
+  /** A deadline counts from the request, so after a long wait only a check shows the time left. */
+  get needsConfirmation(): boolean {
+    return !this.#loss && this.knownLeft < MIN_TIME_LEFT;
+  }
+
+  /** Fetches the deadline of a grant that user code has not seen, so that no timer must run. */
+  confirm(onResponse: (response: Message) => void): void {
+    this.#sendCheck(protocol.checkRequest(this.#id), onResponse);
   }
 
   /** Begins to refresh the deadline, and to report a loss at it. */
   supervise(report: Report | undefined, grant: Message): void {
-    this.#isSupervised = true;
+    this.#lease.start();
     this.#schedule();
     this.report = report;
     report?.grant(this, this.#connection, grant);
@@ -106,22 +126,23 @@ export class Hold implements Held, Subscriber {
 
   /** Timers stop during suspend, so a hold reads the clock with each heartbeat. */
   onHeartbeat(): void {
-    if (this.#isSupervised && !this.#isTimerSet) this.#tick();
+    if (this.#lease.isHeld && !this.#isTimerSet) this.#tick();
   }
 
   /** Cancels the wait, or releases a grant that user code has not seen. */
   abandon(hasMinHold: boolean): void {
     if (this.#released) return;
-    this.#released = Promise.resolve();
+    void this.#endWith(Promise.resolve());
+
     // No work was done, so a cooldown would make every host skip the job.
-    if (hasMinHold) this.#tell('"do":"check","min_hold_ms":0');
+    if (hasMinHold) this.#sendAndForget(protocol.setMinHoldRequest(this.#id, 0));
     this.#connection.release(this.#id);
   }
 
   /** Cancels a `resume` whose grant user code has not seen, so that its ticket stays valid. */
   keepDetached(): void {
     if (this.#released) return;
-    this.#released = Promise.resolve();
+    void this.#endWith(Promise.resolve());
     this.#connection.keepDetached(this.#id);
   }
 
@@ -137,7 +158,7 @@ export class Hold implements Held, Subscriber {
 
   /** The time left until the last deadline that the agent has sent. */
   get knownLeft(): number {
-    return this.#isOver() ? 0 : Math.max(this.#deadline - now(), 0);
+    return this.#lease.left(now());
   }
 
   get left(): number {
@@ -163,7 +184,7 @@ export class Hold implements Held, Subscriber {
   }
 
   async refresh(minLeft = 0): Promise<void> {
-    await this.#call('"do":"check"');
+    await this.#call(protocol.checkRequest(this.#id));
     this.check(minLeft);
   }
 
@@ -199,49 +220,52 @@ export class Hold implements Held, Subscriber {
   }
 
   #isExclusive(): boolean {
-    if (typeof this.#terms === "string") this.#terms = JSON.parse(`{${this.#terms}}`) as Message;
-    if (this.#terms.shared !== undefined) return !this.#terms.shared && !this.#isDowngraded;
+    if (this.#spec.shared !== undefined) return !this.#spec.shared && !this.#isDowngraded;
 
-    const [permits, capacity] = this.#terms.permits ?? [1, 1];
+    const [permits, capacity] = this.#spec.permits ?? [1, 1];
     return capacity === (this.#isDowngraded ? 1 : permits);
   }
 
   downgrade(): Promise<void> {
     this.#isDowngraded = true; // also if the response does not arrive
-    return this.#change('"do":"downgrade"');
+    return this.#change(protocol.downgradeRequest(this.#id));
   }
 
   async setMinHold(minHold: number): Promise<void> {
     if (this.#connection.version < 2) throw tooOld("it cannot change minHold");
     const span = duration("minHold", minHold);
-    await this.#change(`"do":"check","min_hold_ms":${span}`);
+    await this.#change(protocol.setMinHoldRequest(this.#id, span));
     this.#minHoldAt = now() + span;
   }
 
   async detach(ttl: number): Promise<string> {
-    const fields = `"do":"detach","hold":${this.#id},"ttl_ms":${detachedTtl(ttl)}`;
+    const request = protocol.detachRequest(this.#id, detachedTtl(ttl));
     const connection = this.#connection;
     this.check();
     if (!connection.canDetach) throw cannotDetach();
+
     // From here on, a loss is only the reason for this call's error.
     let reason = "store";
     connection.subscribers.set(this.#id, { notify: (loss) => (reason = loss.reason ?? reason) });
     this.#timer?.stop();
     this.report?.beginEnd();
+
     connection.ref();
-    const answered = new Promise<Message>((resolve) => {
-      connection.send(fields, (answer) => {
+    const responded = new Promise<Message>((resolve) => {
+      connection.send(request, (response) => {
         connection.subscribers.delete(this.#id);
         // The agent may still detach the lock, but the caller gets no ticket.
-        if (answer.error === "frozen") connection.release(this.#id);
+        if (response.error === "frozen") connection.release(this.#id);
         connection.unref();
-        if (answer.error === "lost") this.report?.lose(reason);
-        else this.report?.end(answer);
-        resolve(answer);
+
+        if (response.error === "lost") this.report?.lose(reason);
+        else this.report?.end(response);
+        resolve(response);
       });
     });
-    this.#released = answered.then(warnOf);
-    const { ticket, ...failure } = await answered;
+    void this.#endWith(responded.then(warnOf));
+
+    const { ticket, ...failure } = await responded;
     if (ticket) return ticket;
     if (failure.error !== "lost") throw errorOf(failure);
     throw new LostError(this.name, reason, failure.message ?? "it was lost");
@@ -261,32 +285,46 @@ export class Hold implements Held, Subscriber {
   /** Releases the lock, and never rejects. Afterwards, `loss` is final. */
   finish(): Promise<void> {
     // Once a release is written, the next agent cannot free the lock if this one has exited.
-    if (!this.#isOver() && now() >= this.#readAt) this.#connection.poll();
-    if (this.#isOrphaned) return (this.#released ??= this.#free());
-    return (this.#released ??= new Promise((resolve) => {
+    if (!this.#isOver() && this.#lease.isPollDue(now())) this.#connection.poll();
+
+    return this.#released ?? this.#endWith(this.#isOrphaned ? this.#free() : this.#sendRelease());
+  }
+
+  #endWith(released: Promise<void>): Promise<void> {
+    this.#lease.end();
+    this.#released = released;
+    return released;
+  }
+
+  #sendRelease(): Promise<void> {
+    return new Promise((resolve) => {
       const wasCertain = this.knownLeft > 0;
       const connection = this.#connection;
       this.#timer?.stop();
       this.report?.beginEnd();
-      // The agent or the store is silent then, and the answer could not change the outcome.
+
+      // After an expiry, the agent or the store is silent, and no response could undo the loss.
       const waits = this.#loss?.reason !== "expired";
       if (waits) connection.ref();
       else resolve();
 
-      const onAnswer = (answer: Message): void => {
+      const onResponse = (response: Message): void => {
         if (waits) connection.unref();
-        warnOf(answer);
-        if (answer.for_ms === 0 && now() < this.#deadline) {
+        warnOf(response);
+
+        const wasGone = response.for_ms === 0;
+        if (wasGone && now() < this.#lease.deadline) {
           this.#lose("store", "the store no longer had it at its release");
-        } else if (answer.for_ms === 0 || (answer.error && !wasCertain)) {
+        } else if (wasGone || (response.error && !wasCertain)) {
           // Without a confirmation, the work was protected only if it finished before the deadline.
           this.#expire();
         }
-        this.report?.end(answer);
+
+        this.report?.end(response);
         resolve();
       };
-      connection.release(this.#id, onAnswer, this.finishesJob && !this.#loss);
-    }));
+      connection.release(this.#id, onResponse, this.finishesJob && !this.#loss);
+    });
   }
 
   notify(message: Message): void {
@@ -301,14 +339,14 @@ export class Hold implements Held, Subscriber {
   async #free(): Promise<void> {
     const { instance } = this.#connection;
     if (!instance) return;
+
     const claims = this.#claims ?? { [this.name]: this.claim };
     const cooldown = Math.max(Math.ceil(this.#minHoldAt - now()), 0);
-    const worker = typeof this.#terms === "string" ? undefined : this.#terms.worker;
-    await this.#session.free({ instance, claims, worker, min_hold_ms: cooldown });
+    await this.#session.free({ instance, claims, worker: this.#worker, cooldown });
   }
 
   #isOver(): boolean {
-    return this.#loss !== undefined || this.#released !== undefined;
+    return this.#lease.isOver;
   }
 
   #notHeld(): LostError {
@@ -319,116 +357,122 @@ export class Hold implements Held, Subscriber {
   /** Returns the time left, without relying on the event loop. A result of 0 is final. */
   #currentLeft(needed: number): number {
     if (this.#isOver()) return 0;
+
+    // Most calls only read the clock.
+    const lease = this.#lease;
     const at = now();
-    if (at < this.#readAt && this.#deadline - at > needed) return this.#deadline - at;
+    if (!lease.isPollDue(at) && lease.left(at) > needed) return lease.left(at);
+
+    // A loss or a confirmation may be waiting behind a blocked event loop.
     this.#connection.poll();
     if (this.#isOver()) return 0;
-    const isTooShort = needed > 0 && this.#deadline - at <= needed && !this.#isAsking;
-    const asks = isTooShort || this.#isRefreshDue(at);
-    if (asks) this.#ask('"do":"check"');
-    const until = Math.min(this.#askedAt + GRACE, Math.max(this.#deadline, this.#graceUntil));
-    const isAnswered = (): boolean => !this.#isAsking || this.#isOver();
-    if (until > at) this.#connection.blockUntil(isAnswered, until - now());
-    this.#readAt = now() + READ_INTERVAL;
+
+    const isTooShort = needed > 0 && lease.left(at) <= needed && !lease.isChecking;
+    const sendsCheck = isTooShort || lease.isCheckDue(at);
+    if (sendsCheck) this.#sendCheck(protocol.checkRequest(this.#id));
+
+    const until = lease.responseDeadline;
+    const isSettled = (): boolean => !lease.isChecking || lease.isOver;
+    if (until > at) this.#connection.blockUntil(isSettled, until - now());
+    lease.notePoll(now());
+
     const left = this.knownLeft;
     if (left > 0 || this.#isOver()) return left;
-    if (!asks && this.#isRefreshDue(now())) return this.#currentLeft(needed); // paused just now
+
+    // A pause during this call deserves its one late check too.
+    if (!sendsCheck && lease.isCheckDue(now())) return this.#currentLeft(needed);
     this.#expire();
     return 0;
   }
 
-  #isRefreshDue(at: number): boolean {
-    if (at < this.#deadline) return at >= this.#refreshAt;
-    // Past the deadline, the agent is asked only if a pause has prevented the regular check.
-    return !this.#isAsking && this.#promised > LEAST_LEFT;
-  }
+  /** Sends a request that changes the hold. A loss takes precedence over the request's error. */
+  async #change(request: string): Promise<void> {
+    const response = await this.#call(request);
 
-  async #change(fields: string): Promise<void> {
-    const answer = await this.#call(fields);
-    if (answer.error && answer.error !== "lost" && !this.#isOver()) throw errorOf(answer);
-    if (answer.error === "lost") this.#lose("other", answer.message ?? "it was lost");
+    const hasFailed = response.error && response.error !== "lost";
+    if (hasFailed && !this.#isOver()) throw errorOf(response);
+    if (response.error === "lost") this.#lose("other", response.message ?? "it was lost");
     this.check();
   }
 
-  /** Resolves with the answer, or as soon as the lock is lost. */
-  async #call(fields: string): Promise<Message> {
+  /** Resolves with the response, or as soon as the lock is lost. */
+  async #call(request: string): Promise<Message> {
     if (this.#isOver()) return {};
+
     let stopListening: (() => void) | undefined;
     this.#connection.ref();
-    const answer = await new Promise<Message>((resolve) => {
+    const response = await new Promise<Message>((resolve) => {
       stopListening = onAbort(this.signal, () => resolve({}));
-      this.#ask(fields, resolve);
+      this.#sendCheck(request, resolve);
       this.#connection.flush(); // the caller may block before the next microtask
     });
+
     this.#connection.unref();
     stopListening?.();
-    return answer;
+    return response;
   }
 
-  #ask(fields: string, onAnswer?: (answer: Message) => void): void {
+  /** Sends a request whose response confirms the lease, as that of a `check` does. */
+  #sendCheck(request: string, onResponse?: (response: Message) => void): void {
     const sent = now();
-    const wasPaused = sent >= Math.min(this.#deadline, this.#refreshAt + GRACE);
-    if (wasPaused && !this.#isAsking) this.#graceUntil = sent + GRACE;
-    this.#isAsking = true;
-    this.#askedAt = sent;
-    this.#refreshAt = sent + (this.#deadline - sent) / 3;
-    this.#connection.send(`${fields},"hold":${this.#id}`, (answer) => {
-      if (!answer.error) this.#learn(sent, answer);
-      onAnswer?.(answer);
+    this.#lease.beginCheck(sent);
+
+    this.#connection.send(request, (response) => {
+      if (!response.error) this.#onConfirmation(sent, response);
+      onResponse?.(response);
     });
   }
 
-  /** Sends a request whose answer does not matter. */
-  #tell(fields: string): void {
-    this.#connection.send(`${fields},"hold":${this.#id}`, () => undefined);
+  /** Sends a request whose response does not matter. */
+  #sendAndForget(request: string): void {
+    this.#connection.send(request, () => undefined);
   }
 
-  #learn(sent: number, { for_ms = 0 }: Message): void {
+  #onConfirmation(sent: number, { for_ms = 0 }: Message): void {
     if (this.#isOver()) return;
-    const at = now();
-    this.#isAsking = false;
-    this.#graceUntil = 0;
-    this.#promised = for_ms;
-    // A request that was delayed does not shorten the deadline: the earlier promise still holds.
-    this.#deadline = Math.max(sent + for_ms, this.#deadline);
-    this.#refreshAt = at + (this.#deadline - at) / 3;
-    this.#readAt = Math.min(at + READ_INTERVAL, this.#refreshAt);
+
+    this.#lease.confirm(sent, for_ms, now());
     if (for_ms === 0) this.#expire();
-    else if (this.#isSupervised) this.#schedule();
+    else if (this.#lease.isHeld) this.#schedule();
   }
 
   #schedule(): void {
     const at = now();
-    const next = at < this.#deadline ? this.#refreshAt : this.#graceUntil;
-    const delay = Math.max(Math.floor(next - at), 1);
+    const delay = Math.max(Math.floor(this.#lease.nextTick(at) - at), 1);
+
     // Most holds are released long before their first refresh, and never need a timer.
-    this.#isTimerSet = delay <= HEARTBEAT;
+    this.#isTimerSet = delay <= HEARTBEAT_INTERVAL;
     if (this.#isTimerSet) (this.#timer ??= new Timer(() => this.#tick())).start(delay);
     else this.#timer?.stop();
   }
 
   #tick(): void {
     const at = now();
-    // Timers run before I/O, so an answer that arrived during a pause has not been read yet.
-    if (at >= this.#deadline && !this.#isOver()) this.#connection.poll();
+    // Timers run before I/O, so a response that arrived during a pause has not been read yet.
+    if (at >= this.#lease.deadline && !this.#isOver()) this.#connection.poll();
     if (this.#isOver()) return;
-    if (this.#isRefreshDue(at)) this.#ask('"do":"check"');
-    if (at < Math.max(this.#deadline, this.#graceUntil)) this.#schedule();
+
+    if (this.#lease.isCheckDue(at)) this.#sendCheck(protocol.checkRequest(this.#id));
+    if (at < this.#lease.expiresAt) this.#schedule();
     else this.#expire();
   }
 
   #expire(): void {
-    if (this.#deadline >= this.#maxHoldAt) this.#lose("max_hold", "it reached its maxHold");
+    if (this.#lease.hasReachedMaxHold) this.#lose("max_hold", "it reached its maxHold");
     else this.#lose("expired", "it was not confirmed before its deadline");
   }
 
   #lose(reason: LossReason, why: string): void {
     if (this.#loss) return;
+
     this.#loss = new LostError(this.name, reason, why);
+    this.#lease.end();
     this.#timer?.stop();
+
     // The work may still be running, so the lock is not released. The agent gives it up at the last
     // deadline that it has promised, in case `release` is never called.
-    if (!this.#released) this.#tell('"do":"check","max_hold_ms":0');
+    if (!this.#released) this.#sendAndForget(protocol.expireRequest(this.#id));
+
     this.#controller?.abort(this.#loss);
     this.report?.lose(reason);
   }

@@ -24,12 +24,15 @@ export function launch(
 ): Transport | undefined {
   const folder = process.platform === "linux" ? undefined : privateFolder();
   if (folder === null) return undefined;
+
   // An abstract socket needs no writable file system. The agent rejects other users.
   const path = folder ? join(folder, "agent") : `\0leasehold-${Math.random().toString(36)}`;
   const server = createServer().on("error", ignore);
+
   try {
     const listener = descriptorOf(server.listen({ path, exclusive: true }));
     if (listener === undefined) return undefined;
+
     const args = ["agent", "--quiet", ...(shouldDetach() ? ["--detach"] : [])];
     // `detached` keeps Ctrl-C away from the agent.
     const child = spawn(program, args, { detached: true, stdio: [listener, "ignore", "pipe"] });
@@ -66,7 +69,7 @@ class PrivateAgent implements Transport, Receiver {
   readonly #receiver: Receiver;
   /** The events of a child do not come while `process.nextTick` is faked. */
   readonly #giveUp: Timer;
-  #hasAnswered = false;
+  #hasResponded = false;
   #hasEnded = false;
 
   constructor(
@@ -79,28 +82,30 @@ class PrivateAgent implements Transport, Receiver {
     this.#socket = new SocketTransport(path, this);
     const why = child.pid ? "the agent exited" : explain(`spawn ${child.spawnfile} failed`);
     this.#giveUp = new Timer(() => receiver.onEnd(why));
+
     let stderr = "";
     const errors = child.stderr as Socket | undefined;
     errors?.unref().on("error", ignore);
     errors?.setEncoding("utf8").on("data", (text: string) => {
       stderr = (stderr + text).slice(-MAX_STDERR);
     });
+
     child.on("error", (error) => receiver.onEnd(explain(error.message)));
     child.on("close", (code, signal) => {
-      if (code !== 0 && !this.#hasAnswered) receiver.onEnd(describeExit(code, signal, stderr));
+      if (code !== 0 && !this.#hasResponded) receiver.onEnd(describeExit(code, signal, stderr));
     });
     child.unref();
   }
 
   onText(text: string): void {
-    this.#hasAnswered = true;
+    this.#hasResponded = true;
     this.#receiver.onText(text);
   }
 
   onEnd(): void {
     if (this.#hasEnded) return;
     this.#hasEnded = true;
-    if (this.#hasAnswered) this.#receiver.onEnd("the agent exited");
+    if (this.#hasResponded) this.#receiver.onEnd("the agent exited");
     else this.#giveUp.start(this.#child.pid ? EXIT_TIMEOUT : 0);
   }
 

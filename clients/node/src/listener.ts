@@ -3,7 +3,7 @@
 import { inspect } from "node:util";
 import { now } from "./clock.js";
 import * as errors from "./errors.js";
-import { warn, type Message } from "./protocol.js";
+import { warn, type LockSpec, type Message } from "./protocol.js";
 import { defer } from "./timers.js";
 
 /** Why an attempt ended without a grant. `held` is a busy lock for which the caller did not wait. */
@@ -96,15 +96,15 @@ export class Report {
   #since = now();
   #endingSince: number | undefined;
 
-  /** `target` is the request, unless that is a ticket. */
-  constructor(listener: LockListener, target?: Message) {
+  /** A `resume` has no `spec` until its grant. */
+  constructor(listener: LockListener, spec?: LockSpec) {
     this.#listener = listener;
-    if (target) this.#describe(target);
+    if (spec) this.#describe(spec);
     this.#emit("onAttempt");
   }
 
-  grant(hold: Grant, source: Source, answer: Message): void {
-    if (!this.#attempt.kind) this.#describe(answer);
+  grant(hold: Grant, source: Source, response: Message): void {
+    if (!this.#attempt.kind) this.#describe(response);
     this.#attempt.token = hold.token;
     holds.set(this, { hold, source });
     this.#endWait("granted");
@@ -128,6 +128,7 @@ export class Report {
         lock.check();
         resolve(work(lock));
       }));
+
     guard(() => this.#listener.aroundWork?.(this.#attempt, () => void start()));
     return start();
   }
@@ -137,7 +138,7 @@ export class Report {
     this.#endingSince ??= now();
   }
 
-  /** Reports the end of the hold, given the answer to its release or detach. */
+  /** Reports the end of the hold, given the response to its release or detach. */
   end({ ticket, for_ms, warnings }: Message): void {
     if (this.#attempt.outcome !== "granted") return;
     if (for_ms && !warnings?.length) this.#attempt.releaseTime = now() - (this.#endingSince ?? 0);
@@ -150,6 +151,8 @@ export class Report {
     if (this.#attempt.outcome !== "granted") return;
     this.#attempt.reason = reason;
     this.#endHold("lost");
+
+    // The first loss schedules one microtask for all of them.
     if (losses.push(this) > 1) return;
     defer(() => {
       abortLost();
@@ -158,8 +161,8 @@ export class Report {
     });
   }
 
-  #describe({ name = "", names = [name], permits, shared }: Message): void {
-    this.#attempt.names = names;
+  #describe({ name = "", names = [name], permits, shared }: LockSpec): void {
+    this.#attempt.names = [...names]; // a listener must not be able to change the lock's own array
     if (shared === undefined) this.#attempt.kind = permits ? "semaphore" : "mutex";
     else this.#attempt.kind = shared ? "read" : "write";
   }

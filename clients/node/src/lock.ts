@@ -7,6 +7,7 @@ import { BusyError } from "./errors.js";
 import type { Held } from "./held.js";
 import type { Hold } from "./hold.js";
 import { invalid, object, type LockOptions } from "./options.js";
+import { inspectRequest } from "./protocol.js";
 import type { Session } from "./session.js";
 import { watch } from "./watch.js";
 
@@ -41,6 +42,7 @@ export class Lock {
     if (isLast && second !== undefined) throw invalid("the last argument", "the callback", second);
     const work = isLast ? first : second;
     if (typeof work !== "function") throw invalid("the last argument", "the callback", work);
+
     const acquisition = this.#acquisition(isLast ? {} : first);
     return await acquisition.run((hold, connection) => perform(work, hold, connection), this.#busy);
   }
@@ -88,6 +90,7 @@ export async function perform<T>(work: Work<T>, hold: Hold, connection: Connecti
     await hold.finish();
     connection.unref();
   }
+
   if (hold.loss) throw hold.loss;
   return result;
 }
@@ -109,7 +112,7 @@ export class Election extends Lock {
 
   /** Resolves with the current leader, or `null`. */
   async leader(): Promise<ClaimInfo | null> {
-    const { lock } = await this.#session.ask({ do: "inspect", name: this.name });
+    const { lock } = await this.#session.request(inspectRequest(this.name), { isReadOnly: true });
     return leaderOf(readLock(lock as WireLock));
   }
 

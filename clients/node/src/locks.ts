@@ -7,7 +7,8 @@ import type { Held } from "./held.js";
 import { Election, Lock, perform, type Work } from "./lock.js";
 import { count, flag, invalid, object, settingsOf, text } from "./options.js";
 import type { ConnectOptions, LockOptions, ResumeOptions } from "./options.js";
-import { nameOfSet } from "./protocol.js";
+import * as protocol from "./protocol.js";
+import { encodeSpec, nameOfSet, type LockSpec } from "./protocol.js";
 import { resume } from "./resume.js";
 import { Session } from "./session.js";
 
@@ -66,6 +67,7 @@ export class Locks implements AsyncDisposable {
     if (second !== undefined && (isLast || typeof second !== "function")) {
       throw invalid("the last argument", "the callback", second);
     }
+
     const work = isLast ? first : second;
     const options = isLast ? {} : object(first);
     if (options.keepOnFailure && !work) {
@@ -91,18 +93,18 @@ export class Locks implements AsyncDisposable {
     options: LockOptions & { permits?: number } = {},
   ): Lock {
     const { permits = 1, ...rest } = object(options);
-    const share = `,"permits":[${count("permits", permits)},${count("the capacity", capacity)}]`;
-    return new Lock(this.#session, target(name, share), rest);
+    const share: [number, number] = [count("permits", permits), count("the capacity", capacity)];
+    return new Lock(this.#session, target(name, { permits: share }), rest);
   }
 
   /** Returns a lock that readers share, while the `writeLock` of the same name waits. */
   readLock(name: string, options: LockOptions = {}): Lock {
-    return new Lock(this.#session, target(name, ',"shared":true'), options);
+    return new Lock(this.#session, target(name, { shared: true }), options);
   }
 
   /** Returns a lock that excludes the readers and the other writers of the same name. */
   writeLock(name: string, options: LockOptions = {}): Lock {
-    return new Lock(this.#session, target(name, ',"shared":false'), options);
+    return new Lock(this.#session, target(name, { shared: false }), options);
   }
 
   /**
@@ -115,12 +117,14 @@ export class Locks implements AsyncDisposable {
     if (typeof names === "string" || !(Symbol.iterator in Object(names))) {
       throw invalid("the names", "an array of strings", names);
     }
+
     const unique = [...new Set(names)].map(lockName);
     const [first] = unique;
     if (first === undefined) throw new InvalidRequestError("at least one name is required");
-    const kind = shared === undefined ? "" : `,"shared":${String(flag("shared", shared))}`;
-    const fields = `"names":${JSON.stringify(unique)}${kind}`;
-    return new Lock(this.#session, { name: nameOfSet(unique), first, fields }, rest);
+
+    const spec = { names: unique, shared: shared === undefined ? shared : flag("shared", shared) };
+    const set = { name: nameOfSet(unique), first, spec, encodedSpec: encodeSpec(spec) };
+    return new Lock(this.#session, set, rest);
   }
 
   /** Returns a lock whose holder is the leader. */
@@ -130,34 +134,33 @@ export class Locks implements AsyncDisposable {
 
   /** Resolves with every lock in use, sorted by name; on Redis, up to a second late. */
   async list(): Promise<LockInfo[]> {
-    const { locks = [] } = await this.#session.ask({ do: "list" });
+    const { locks = [] } = await this.#session.request(protocol.listRequest(), {
+      isReadOnly: true,
+    });
     return locks.map(readLock);
   }
 
   /** Resolves with the holders and waiters of a lock. */
   async inspect(name: string): Promise<LockInfo> {
-    const { lock } = await this.#session.ask({ do: "inspect", name: lockName(name) });
+    const request = protocol.inspectRequest(lockName(name));
+    const { lock } = await this.#session.request(request, { isReadOnly: true });
     return readLock(lock as WireLock);
   }
 
   /** Force-releases a lock, and resolves with the number of holders that lost it. */
   async revoke(name: string): Promise<number> {
-    const { revoked = 0 } = await this.#session.ask({ do: "revoke", name: lockName(name) });
+    const { revoked = 0 } = await this.#session.request(protocol.revokeRequest(lockName(name)));
     return revoked;
   }
 
   /** Changes the capacity of a semaphore. Resolves with the old one, or `null` if it is unused. */
   async resize(name: string, capacity: number): Promise<number | null> {
-    const request = {
-      do: "resize",
-      name: lockName(name),
-      permits: count("the capacity", capacity),
-    };
-    const { before = null } = await this.#session.ask(request);
+    const request = protocol.resizeRequest(lockName(name), count("the capacity", capacity));
+    const { before = null } = await this.#session.request(request);
     return before;
   }
 
-  /** Cancels all waits and watches, and refuses new ones. Locks stay held until their release. */
+  /** Cancels all waits and watches, and rejects new ones. Locks stay held until their release. */
   close(): Promise<void> {
     this.#session.close();
     return Promise.resolve();
@@ -172,8 +175,9 @@ export class Locks implements AsyncDisposable {
   }
 }
 
-function target(name: string, kind = ""): Target {
-  return { name, first: name, fields: `"name":${JSON.stringify(lockName(name))}${kind}` };
+function target(name: string, kind?: Pick<LockSpec, "permits" | "shared">): Target {
+  const spec = { name: lockName(name), permits: kind?.permits, shared: kind?.shared };
+  return { name, first: name, spec, encodedSpec: encodeSpec(spec) };
 }
 
 function lockName(name: unknown): string {

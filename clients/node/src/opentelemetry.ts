@@ -146,11 +146,11 @@ class Metrics {
     const counter = (name: string, description: string, series?: api.Attributes[]): api.Counter =>
       startAtZero(meter.createCounter(`leasehold.${name}`, { description }), series);
     const failures = by("cause", [...EXPECTED_FAILURES, ...ERRORS]);
-    const answers = by("answer", ["released", "unknown"]);
+    const confirmations = by("answer", ["released", "unknown"]);
     this.#attempts = counter("attempts", "Attempts to acquire");
     this.#grants = counter("grants", "Attempts that were granted");
     this.#failures = counter("failures", "Attempts that were not granted", failures);
-    this.#releases = counter("releases", "Holds that were released", answers);
+    this.#releases = counter("releases", "Holds that were released", confirmations);
     this.#losses = counter("losses", "Holds that were lost", by("cause", LOSS_CAUSES.values()));
     this.#detached = counter("detached", "Holds that were detached");
 

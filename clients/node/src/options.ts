@@ -5,6 +5,7 @@ import { inspect } from "node:util";
 import { idOf, type CredentialProvider } from "./credentials.js";
 import { InvalidRequestError } from "./errors.js";
 import type { LockListener } from "./listener.js";
+import type { WireOptions } from "./protocol.js";
 
 export interface ConnectOptions {
   /** A database that serves while Redis is down, or `"none"`. Default: `LEASEHOLD_FALLBACK`. */
@@ -30,8 +31,8 @@ export interface ResumeOptions {
   keepOnFailure?: boolean | undefined;
 }
 
-/** @internal Leaves out the defaults, since an agent of 0.3.0 rejects these fields. */
-export function resumeFieldsOf(options: ResumeOptions): string {
+/** @internal Validates the options, and fills in their defaults. */
+export function resumeOptionsOf(options: ResumeOptions): { wait: number; keepOnFailure: boolean } {
   const { timeout = 0, signal, keepOnFailure = false, ...rest } = object(options);
   for (const key of Object.keys(rest)) {
     throw new InvalidRequestError(`resume() has no option ${inspect(key)}`);
@@ -39,8 +40,7 @@ export function resumeFieldsOf(options: ResumeOptions): string {
   if (signal !== undefined) abortSignal(signal);
 
   const wait = limit("timeout", timeout) ?? Number.MAX_SAFE_INTEGER;
-  const keep = flag("keepOnFailure", keepOnFailure);
-  return field("wait_ms", wait || undefined) + field("keep_on_failure", keep || undefined);
+  return { wait, keepOnFailure: flag("keepOnFailure", keepOnFailure) };
 }
 
 /** All durations are in milliseconds. */
@@ -67,29 +67,27 @@ export interface LockOptions {
   label?: string | undefined;
 }
 
-/** @internal Returns the fields of `acquire` for all options but `timeout` and `signal`. */
-export function fieldsOf(options: LockOptions): string {
-  let fields = "";
+/** @internal Validates the options, and returns all but `timeout` and `signal`. */
+export function wireOptionsOf(options: LockOptions): WireOptions {
+  const wire: WireOptions = {};
+
   for (const key of Object.keys(options)) {
     const value: unknown = options[key as keyof LockOptions];
     if (value === undefined) continue;
+
     if (key === "timeout") limit(key, value);
     else if (key === "signal") abortSignal(value);
-    else if (key === "ttl") fields += field("ttl_ms", duration(key, value));
-    else if (key === "maxHold") fields += field("max_hold_ms", limit(key, value));
-    else if (key === "minHold") fields += field("min_hold_ms", duration(key, value));
-    else if (key === "lockDelay") fields += field("lock_delay_ms", duration(key, value));
-    else if (key === "silence") fields += field("silence_ms", limit(key, value));
-    else if (key === "replicas") fields += field(key, count(key, value));
-    else if (key === "fsync") fields += field(key, flag(key, value));
-    else if (key === "label") fields += field(key, text(key, value));
+    else if (key === "ttl") wire.ttl_ms = duration(key, value);
+    else if (key === "maxHold") wire.max_hold_ms = limit(key, value);
+    else if (key === "minHold") wire.min_hold_ms = duration(key, value);
+    else if (key === "lockDelay") wire.lock_delay_ms = duration(key, value);
+    else if (key === "silence") wire.silence_ms = limit(key, value);
+    else if (key === "replicas") wire.replicas = count(key, value);
+    else if (key === "fsync") wire.fsync = flag(key, value);
+    else if (key === "label") wire.label = text(key, value);
     else throw new InvalidRequestError(`a lock has no option ${inspect(key)}`);
   }
-  return fields;
-}
-
-function field(name: string, value: unknown): string {
-  return value === undefined ? "" : `,"${name}":${JSON.stringify(value)}`;
+  return wire;
 }
 
 /** @internal Where the agent is, and the fields of its `hello`. */
@@ -114,10 +112,12 @@ export function settingsOf(url: unknown, options: ConnectOptions): Settings {
   for (const key of Object.keys(rest)) {
     throw new InvalidRequestError(`connect() has no option ${inspect(key)}`);
   }
+
   const store = setting("the URL", url instanceof URL ? url.href : url, "LEASEHOLD_URL");
-  const second = setting("fallback", fallback, "LEASEHOLD_FALLBACK");
+  const fallbackUrl = setting("fallback", fallback, "LEASEHOLD_FALLBACK");
   const socket = setting("agent", agent, "LEASEHOLD_AGENT");
   const binary = setting("program", program, "LEASEHOLD_PROGRAM");
+
   return {
     socket: socket && resolve(socket),
     program: binary && basename(binary) !== binary ? resolve(binary) : binary,
@@ -129,7 +129,7 @@ export function settingsOf(url: unknown, options: ConnectOptions): Settings {
       program: basename(process.argv[1] ?? "") || "node",
       url: store && absolute(store),
       label: label === undefined ? undefined : text("label", label),
-      ...(second === "none" ? { no_fallback: true } : { fallback: second }),
+      ...(fallbackUrl === "none" ? { no_fallback: true } : { fallback: fallbackUrl }),
     },
   };
 }

@@ -1,12 +1,15 @@
-// The agent's messages, which docs/internals/protocol.md describes.
+// Builds every request to the agent, and decodes its messages. See docs/internals/protocol.md.
+//
+// A request is a string: the fields of a JSON object, to which `lineOf` adds the id and the braces.
+// This lets a lock encode its names once, and spares each release a call of `JSON.stringify`.
 
 import type { WireLock } from "./claims.js";
 import * as errors from "./errors.js";
 
-/** An answer or a notification. */
+/** A response or a notification. */
 export interface Message {
   id?: number;
-  /** Besides the agent's own errors, `exited` and `frozen` stand for an answer that never came. */
+  /** Besides the agent's own errors, `exited` and `frozen` stand for a response that never came. */
   error?: string;
   message?: string;
   /** With `exited`: this process closed the connection, and not the agent. */
@@ -41,17 +44,167 @@ export interface Message {
   before?: number | null;
 }
 
+/** The names and the kind of one lock or a set, in an `acquire` or in the response to a `resume`. */
+export type LockSpec = Pick<Message, "name" | "names" | "permits" | "shared">;
+
+/** The validated options of an `acquire`. */
+export interface WireOptions {
+  ttl_ms?: number;
+  max_hold_ms?: number;
+  min_hold_ms?: number;
+  lock_delay_ms?: number;
+  silence_ms?: number;
+  replicas?: number;
+  fsync?: boolean;
+  label?: string;
+}
+
+/** The claims of an agent that has exited, which `instance` identifies. */
+export interface Orphan {
+  instance: string;
+  claims: Record<string, string>;
+  worker: string | undefined;
+  cooldown: number;
+}
+
+const PROTOCOL_VERSION = 2;
+
+/** `hello` is the first request of each connection. */
+const HELLO_ID = 1;
+
+export function helloRequest(settings: object): string {
+  return encode({ do: "hello", version: PROTOCOL_VERSION, ...settings });
+}
+
+/** The agent responds when it needs the next password. Without one, it keeps the last. */
+export function credentialsRequest(credentials?: { user?: string; password: string }): string {
+  return encode({ do: "credentials", wait: true, ...credentials });
+}
+
+/** Encodes the part of an `acquire` that is the same for each use of a lock. */
+export function encodeSpec({ name, names, permits, shared }: LockSpec): string {
+  return (
+    field("name", name) +
+    field("names", names) +
+    field("permits", permits) +
+    field("shared", shared)
+  );
+}
+
+/** Returns the request that `acquireAttempt` completes. */
+export function acquireRequest(encodedSpec: string, options: WireOptions): string {
+  let request = `"do":"acquire"${encodedSpec}`;
+  for (const key of Object.keys(options)) request += field(key, options[key as keyof WireOptions]);
+  return withinLimit(request);
+}
+
+/** Adds the fields that may change when an `acquire` is retried. `wait` may be `Infinity`. */
+export function acquireAttempt(request: string, wait: number, label: string | undefined): string {
+  const waitField = wait < Infinity ? `,"wait_ms":${Math.ceil(wait)}` : "";
+  return request + waitField + field("label", label);
+}
+
+/** Leaves out the defaults, since an agent of 0.3.0 rejects these fields. */
+export function resumeRequest(
+  ticket: string,
+  options: { wait: number; keepOnFailure: boolean },
+): string {
+  return (
+    encode({ do: "resume", ticket }) +
+    field("wait_ms", options.wait || undefined) +
+    field("keep_on_failure", options.keepOnFailure || undefined)
+  );
+}
+
+/** Fetches the time that a hold has left. `hold` is the id of its `acquire` or `resume`. */
+export function checkRequest(hold: number): string {
+  return `"do":"check","hold":${hold}`;
+}
+
+/** Needs no store and changes nothing, since the id of `hello` belongs to no hold. */
+export function pingRequest(): string {
+  return checkRequest(HELLO_ID);
+}
+
+/** Replaces the cooldown, counted from now. */
+export function setMinHoldRequest(hold: number, minHold: number): string {
+  return `"do":"check","min_hold_ms":${minHold},"hold":${hold}`;
+}
+
+/** Makes the agent give the lock up at the last deadline that it has confirmed. */
+export function expireRequest(hold: number): string {
+  return `"do":"check","max_hold_ms":0,"hold":${hold}`;
+}
+
+export function downgradeRequest(hold: number): string {
+  return `"do":"downgrade","hold":${hold}`;
+}
+
+export function detachRequest(hold: number, ttl: number): string {
+  return `"do":"detach","hold":${hold},"ttl_ms":${ttl}`;
+}
+
+/** Cancels a `resume`. A store never shortens a lease, so the shortest TTL changes nothing. */
+export function keepDetachedRequest(hold: number): string {
+  return `"do":"detach","ttl_ms":400,"hold":${hold}`;
+}
+
+/** Also cancels a wait or a watch. `isDone` invalidates a ticket despite `keepOnFailure`. */
+export function releaseRequest(hold: number, isDone: boolean): string {
+  return isDone ? `"do":"release","done":true,"hold":${hold}` : `"do":"release","hold":${hold}`;
+}
+
+/** Never throws, since a release must not. If a huge set exceeds the limit, the agent rejects it. */
+export function freeRequest({ instance, claims, worker, cooldown }: Orphan): string {
+  return fieldsOf({ do: "free", instance, claims, worker, min_hold_ms: cooldown });
+}
+
+export function listRequest(): string {
+  return encode({ do: "list" });
+}
+
+export function inspectRequest(name: string): string {
+  return encode({ do: "inspect", name });
+}
+
+export function watchRequest(name: string): string {
+  return encode({ do: "watch", name });
+}
+
+export function revokeRequest(name: string): string {
+  return encode({ do: "revoke", name });
+}
+
+export function resizeRequest(name: string, capacity: number): string {
+  return encode({ do: "resize", name, permits: capacity });
+}
+
+/** Returns the line that is written to the agent. */
+export function lineOf(id: number, request: string): string {
+  return `{"id":${id},${request}}\n`;
+}
+
 /** The agent reads lines of up to 1 MiB, of which the id and the timeout take a few bytes. */
-const LONGEST_REQUEST = 2 ** 20 - 100;
+const MAX_REQUEST_SIZE = 2 ** 20 - 100;
 
 /** Returns the fields of a request as JSON, without the braces. */
 export function encode(request: object): string {
-  return withinLimit(JSON.stringify(request).slice(1, -1));
+  return withinLimit(fieldsOf(request));
+}
+
+function fieldsOf(request: object): string {
+  return JSON.stringify(request).slice(1, -1);
+}
+
+function field(name: string, value: unknown): string {
+  return value === undefined ? "" : `,"${name}":${JSON.stringify(value)}`;
 }
 
 /** Returns `fields`, or throws if the agent would not read so many. */
-export function withinLimit(fields: string): string {
-  if (fields.length > LONGEST_REQUEST / 3 && Buffer.byteLength(fields) > LONGEST_REQUEST) {
+function withinLimit(fields: string): string {
+  // A UTF-16 code unit takes at most three bytes, so a short request needs no exact count.
+  const mayBeTooLong = fields.length > MAX_REQUEST_SIZE / 3;
+  if (mayBeTooLong && Buffer.byteLength(fields) > MAX_REQUEST_SIZE) {
     throw new errors.InvalidRequestError("a request exceeds 1 MiB: use shorter or fewer names");
   }
   return fields;
@@ -93,15 +246,20 @@ export function nameOfSet(names: string[]): string {
   return names.slice(0, 10).join(", ") + (names.length > 10 ? ", …" : "");
 }
 
-/** Emits the warnings that come with an answer. */
-export function warnOf(answer: Message): void {
-  answer.warnings?.forEach(answer.token ? warnOnce : warn);
-  answer.capacities?.forEach(({ name, in_use, wanted }) => {
-    const isReadWrite = in_use === 65536 || wanted === 65536;
+/** The number of permits of a read-write lock. */
+const READ_WRITE_CAPACITY = 65536;
+
+/** Emits the warnings that come with a response. */
+export function warnOf(response: Message): void {
+  response.warnings?.forEach(response.token ? warnOnce : warn);
+
+  response.capacities?.forEach(({ name, in_use, wanted }) => {
+    const isReadWrite = in_use === READ_WRITE_CAPACITY || wanted === READ_WRITE_CAPACITY;
     const use = isReadWrite ? "as another kind of lock" : `with ${in_use} permits, not ${wanted}`;
     warn(`the lock ${JSON.stringify(name)} is in use ${use}; this process follows the others`);
   });
-  if (answer.default_store) {
+
+  if (response.default_store) {
     warnOnce("no store URL is set, so locks exclude only this user's processes on this host");
   }
 }

@@ -2,46 +2,49 @@
 
 import type { Connection } from "./connection.js";
 import { BusyError, LostError } from "./errors.js";
-import { Hold, LEAST_LEFT } from "./hold.js";
+import { Hold } from "./hold.js";
 import { causeOf, Report } from "./listener.js";
-import { resumeFieldsOf, text, type ResumeOptions } from "./options.js";
-import { cannotDetach, encode, errorOf, warnOf, type Message } from "./protocol.js";
+import { resumeOptionsOf, text, type ResumeOptions } from "./options.js";
+import { cannotDetach, errorOf, resumeRequest, warnOf, type Message } from "./protocol.js";
 import type { Session } from "./session.js";
 
-/** Resolves with the result of `onGrant`, which is called in the turn of the last look at the deadline. */
+/** Resolves with the result of `onGrant`, which is called in the turn of the last check of the deadline. */
 export async function resume<T>(
   session: Session,
   ticket: string,
   options: ResumeOptions,
   onGrant: (hold: Hold, connection: Connection) => T | Promise<T>,
 ): Promise<T> {
-  const fields =
-    encode({ do: "resume", ticket: text("the ticket", ticket) }) + resumeFieldsOf(options);
+  const request = resumeRequest(text("the ticket", ticket), resumeOptionsOf(options));
   const { signal, timeout, keepOnFailure = false } = options;
   signal?.throwIfAborted();
 
   const connection = session.connection();
-  const hold = new Hold("", connection, session);
+  const hold = new Hold("", {}, connection, session);
   hold.finishesJob = keepOnFailure;
+
   let cancelled: { reason: unknown } | undefined;
-  let wake: ((answer: Message) => void) | undefined;
+  let wake: ((response: Message) => void) | undefined;
   const stopListening = session.onCancel(signal, (reason) => {
     cancelled = { reason };
     wake?.({});
   });
+
   const report = session.listener && new Report(session.listener);
-  let answer: Message;
+  let response: Message;
   connection.ref();
   try {
-    answer = await new Promise<Message>((resolve) => hold.request(fields, {}, (wake = resolve)));
-    warnOf(answer);
-    if (answer.token && !hold.loss && hold.knownLeft < LEAST_LEFT && !cancelled) {
+    response = await new Promise<Message>((resolve) => hold.request(request, {}, (wake = resolve)));
+    warnOf(response);
+    if (response.token && hold.needsConfirmation && !cancelled) {
       await new Promise((resolve) => hold.confirm((wake = resolve)));
     }
+
     if (cancelled) throw cancelled.reason;
-    if (answer.error && !answer.busy) throw failureOf(answer, connection);
+    if (response.error && !response.busy) throw failureOf(response, connection);
+
     session.link.hasSeenStore = true;
-    if (!answer.token) {
+    if (!response.token) {
       report?.fail(timeout ? "timeout" : "held");
       throw new BusyError("");
     }
@@ -50,7 +53,8 @@ export async function resume<T>(
     }
   } catch (error) {
     // A lost lock is released. Its cooldown stays: the process that detached it may have done work.
-    if (hold.loss || (hold.token && !cancelled)) hold.abandon(false);
+    const hasExpiredUnused = hold.token !== 0n && !cancelled;
+    if (hold.loss || hasExpiredUnused) hold.abandon(false);
     else hold.keepDetached();
     report?.fail(causeOf(error, signal));
     throw error;
@@ -58,7 +62,8 @@ export async function resume<T>(
     stopListening();
     connection.unref();
   }
-  hold.supervise(report, answer);
+
+  hold.supervise(report, response);
   const loss = report && hold.error; // the listener may have blocked
   if (loss) {
     hold.abandon(false);
@@ -67,8 +72,9 @@ export async function resume<T>(
   return onGrant(hold, connection);
 }
 
-function failureOf(answer: Message, connection: Connection): Error {
+function failureOf(response: Message, connection: Connection): Error {
   if (connection.version > 0 && !connection.canDetach) return cannotDetach();
-  if (answer.error === "lost") return new LostError("", "store", answer.message ?? "it was lost");
-  return errorOf(answer);
+  if (response.error === "lost")
+    return new LostError("", "store", response.message ?? "it was lost");
+  return errorOf(response);
 }

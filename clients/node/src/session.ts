@@ -6,7 +6,7 @@ import { Connection } from "./connection.js";
 import { LockError } from "./errors.js";
 import type { LockListener } from "./listener.js";
 import type { Settings } from "./options.js";
-import { encode, errorOf, type Message } from "./protocol.js";
+import { encode, errorOf, freeRequest, type Message, type Orphan } from "./protocol.js";
 import { Table } from "./table.js";
 import { Timer } from "./timers.js";
 
@@ -71,34 +71,34 @@ export class Session {
     };
   }
 
-  /** Returns the answer to a request that holds nothing, or throws its error. */
-  async ask(request: { do: string; name?: string; permits?: number }): Promise<Message> {
-    let answer = await this.call(request);
-    const onlyReads = request.do === "list" || request.do === "inspect";
-    if (answer.error === "exited" && onlyReads) answer = await this.call(request);
-    if (answer.error) throw errorOf(answer);
-    return answer;
+  /** Returns the response to a request that holds nothing, or throws its error. */
+  async request(request: string, { isReadOnly = false } = {}): Promise<Message> {
+    let response = await this.call(request);
+
+    // An agent that exited may have performed the request, so only a read is safe to retry.
+    if (response.error === "exited" && isReadOnly) response = await this.call(request);
+    if (response.error) throw errorOf(response);
+    return response;
   }
 
-  async call(request: object): Promise<Message> {
-    const fields = encode(request);
+  /** Sends a request once, and resolves with its response, even if that is an error. */
+  async call(request: string): Promise<Message> {
     const connection = this.connection();
     connection.ref();
-    const answer = await new Promise<Message>((resolve) => connection.send(fields, resolve));
+    const response = await new Promise<Message>((resolve) => connection.send(request, resolve));
     connection.unref();
-    this.link.hasSeenStore ||= !answer.error;
-    return answer;
+    this.link.hasSeenStore ||= !response.error;
+    return response;
   }
 
   /** Asks the current agent to free the locks of one that has exited. Never rejects. */
-  async free(request: object): Promise<void> {
+  async free(orphan: Orphan): Promise<void> {
     if (this.#isClosed) return;
     const connection = this.connection();
     connection.ref();
     await new Promise<void>((resolve) => {
       const timer = new Timer(resolve).start(FREE_TIMEOUT);
-      // For a huge set this exceeds the agent's limit, which is an error like any other here.
-      connection.send(JSON.stringify({ do: "free", ...request }).slice(1, -1), () => {
+      connection.send(freeRequest(orphan), () => {
         timer.stop();
         resolve();
       });
@@ -110,6 +110,7 @@ export class Session {
     if (this.#isClosed) return;
     this.#isClosed = true;
     for (const cancel of this.#waits.values()) cancel(closed());
+
     // A second agent would have a second memory, while locks in the first may still be held.
     if (--this.link.sessions > 0 || this.settings.memory) return;
     allLinks().delete(this.#key);

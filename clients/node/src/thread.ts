@@ -33,7 +33,8 @@ const SOURCE = `(async () => {
       const { spawn } = await import("node:child_process");
       child = spawn(program, ["agent", "--quiet"], { detached: true, windowsHide: true });
       child.on("error", fail).on("close", (code, signal) => report({ code, signal, stderr }));
-      [input, output] = [child.stdin, child.stdout];
+      input = child.stdin;
+      output = child.stdout;
       for (const stream of [input, output, child.stderr]) stream.on("error", () => {});
       child.stderr.setEncoding("utf8").on("data", (text) => {
         stderr = (stderr + text).slice(-${MAX_STDERR});
@@ -64,6 +65,7 @@ export class ThreadTransport implements Transport {
     this.#target = target;
     this.#receiver = receiver;
     this.#explain = explain;
+
     const { port1, port2: port } = this.#channel;
     const workerData = { ...target, port, reports: this.#reports };
     const worker = new Worker(SOURCE, {
@@ -74,6 +76,7 @@ export class ThreadTransport implements Transport {
     });
     worker.on("error", (error) => receiver.onEnd(`the agent's thread failed: ${error.message}`));
     worker.unref();
+
     port1.on("message", (report: Report) => this.#deliver(report));
     port1.unref();
   }

@@ -1,7 +1,7 @@
 // Follows the holders of a lock, across restarts of the agent.
 
 import { readLock, type LockInfo } from "./claims.js";
-import { encode, errorOf, type Message } from "./protocol.js";
+import { errorOf, watchRequest, type Message } from "./protocol.js";
 import type { Session } from "./session.js";
 
 /** Yields the lock as it is now, and after each change of its holders. */
@@ -28,8 +28,9 @@ async function* subscribe(
   signal: AbortSignal | undefined,
 ): AsyncGenerator<Message, void> {
   signal?.throwIfAborted();
-  const fields = encode({ do: "watch", name });
+  const request = watchRequest(name);
   const connection = session.connection();
+
   const queue: Message[] = [];
   let cancelled: { reason: unknown } | undefined;
   let wake: (() => void) | undefined;
@@ -37,13 +38,15 @@ async function* subscribe(
     queue.push(message);
     wake?.();
   };
-  const id = connection.send(fields, notify);
+
+  const id = connection.send(request, notify);
   connection.subscribers.set(id, { notify });
   const stopListening = session.onCancel(signal, (reason) => {
     cancelled = { reason };
     connection.release(id); // the consumer may never resume this generator
     wake?.();
   });
+
   try {
     while (!cancelled) {
       const message = queue.shift();
