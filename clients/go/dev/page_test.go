@@ -3,6 +3,7 @@ package dev
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"regexp"
 	"strings"
 	"sync"
@@ -69,6 +70,71 @@ func TestSnippetsDoWhatThePageSays(t *testing.T) {
 
 	if got := strings.Join(events, ", "); got != "pay, export, import, term, term, report" {
 		t.Error(got)
+	}
+}
+
+func TestSnippetsOfEachLockTypeRunTheirWork(t *testing.T) {
+	ctx := t.Context()
+	client := connect(t, "memory:")
+	var events []string
+	note := func(event string) job {
+		return func(ctx context.Context) error { events = append(events, event); return ctx.Err() }
+	}
+
+	ok(t, connectAndPing(ctx, "memory:", slog.Default()))
+	ok(t, releaseYourself(ctx, client, note("release")))
+	ok(t, waitWithTimeout(ctx, client, note("wait")))
+	ok(t, writeThenRead(ctx, client, note("write"), note("read")))
+	ok(t, lockBoth(ctx, client, note("transfer")))
+
+	if got := strings.Join(events, ", "); got != "release, wait, write, read, transfer" {
+		t.Error(got)
+	}
+}
+
+func TestSnippetsReportALoss(t *testing.T) {
+	panicIfHung(t)
+	var alerts []string
+	client, err := connectWithAlerts("memory:", func(alert string) { alerts = append(alerts, alert) })
+	ok(t, err)
+	defer client.Close()
+
+	err = logLoss(t.Context(), client, func(ctx context.Context) error {
+		_, err := client.Revoke(t.Context(), "import")
+		ok(t, err)
+		<-ctx.Done()
+		return ctx.Err()
+	})
+
+	wantError(t, err, leasehold.ErrLost)
+	if got := strings.Join(alerts, ", "); got != "lost [import]: revoked" {
+		t.Error(got)
+	}
+}
+
+func TestSnippetOfALoopStopsWithItsHold(t *testing.T) {
+	hold, err := connect(t, "memory:").Lock(t.Context(), "rows")
+	ok(t, err)
+
+	err = checkEachRow(hold, []string{"first", "second"}, func(string) { ok(t, hold.Release()) })
+
+	wantError(t, err, leasehold.ErrLost)
+}
+
+func TestSnippetOfAFenceWritesItsValue(t *testing.T) {
+	server := testkit.NewRedis(t)
+	client := connect(t, server.URL())
+	conn, err := redis.Dial("tcp", server.Addr)
+	ok(t, err)
+	defer conn.Close()
+	eval := func(_ context.Context, script string, keys []string, args ...any) (string, error) {
+		return redis.String(conn.Do("EVAL", redis.Args{script, len(keys)}.AddFlat(keys).Add(args...)...))
+	}
+
+	ok(t, fenceStatus(t.Context(), client, eval))
+
+	if got, err := redis.String(conn.Do("GET", "status:7")); got != "paid" {
+		t.Error(got, err)
 	}
 }
 

@@ -14,7 +14,23 @@ import { connected, PACKAGE, runModule, startRedis } from "./support.mjs";
 const { url } = await startRedis();
 
 /** The application's functions that a snippet may call. Each prints its name and arguments. */
-const WORK = ["pay", "rebuildReport", "importRow", "callPartner", "transfer", "schedule"];
+const WORK = [
+  "pay",
+  "rebuildReport",
+  "importRow",
+  "callPartner",
+  "transfer",
+  "schedule",
+  "sendAlert",
+];
+
+/** Follows a snippet that alerts on lost locks. */
+const LOSE_A_LOCK = `
+  await locks.using("revoked", { ttl: 6000 }, async ({ signal }) => {
+    const lost = new Promise((resolve) => signal.addEventListener("abort", resolve));
+    await locks.revoke("revoked");
+    await lost;
+  }).catch(() => {});`;
 
 const withContext = (code) => `
   import { connect as connectForTest } from "leasehold-lock";
@@ -34,7 +50,8 @@ for (const page of [
   assert(snippets.length > 0, `${page} has no snippet`);
   for (const { 1: loader, 2: source, index } of snippets) {
     test(`${page}:${text.slice(0, index).split("\n").length} runs`, async () => {
-      const { code } = await transform(source, { loader, target: "node20" });
+      const program = source.includes("sendAlert(") ? source + LOSE_A_LOCK : source;
+      const { code } = await transform(program, { loader, target: "node20" });
 
       const output = await runModule(withContext(code));
 
