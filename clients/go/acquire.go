@@ -67,7 +67,7 @@ func (a *acquisition) takeReported(ctx context.Context) (*Hold, error) {
 		if err != nil || hold.Check() == nil {
 			return hold, err
 		}
-		if inBubble() { // the timeout counts fake time, which another attempt cannot continue
+		if inBubble() { // under testing/synctest, the timeout counts fake time, which another attempt cannot continue
 			return nil, hold.Release()
 		}
 
@@ -96,7 +96,7 @@ func (a *acquisition) run(ctx context.Context) (*Hold, error) {
 		return a.resume(ctx)
 	}
 
-	if a.stale == 0 { // otherwise the timeout is running
+	if a.stale == 0 { // a retry after a stale grant keeps the first deadline
 		a.began = now()
 		a.until = min(a.began+a.timeout, never)
 	}
@@ -233,13 +233,15 @@ func (a *acquisition) accept(ctx context.Context, hold *Hold, sent time.Duration
 	deadline := sent + fromMillis(grant.ForMillis)
 	if deadline-now() < minTimeLeft {
 		conn := hold.conn
-		sent := now()
-		reply := await(ctx, conn.request(conn.nextID(), checkRequest(hold.id), sent))
+		checkSent := now()
+		reply := await(ctx, conn.request(conn.nextID(), checkRequest(hold.id), checkSent))
 		if reply.err != nil && !reply.isDisconnect {
 			a.abandon(hold)
 			return nil, reply.err
 		}
-		deadline = sent + fromMillis(reply.ForMillis)
+
+		// After a disconnect, ForMillis is 0, so start fails and the grant counts as stale.
+		deadline = checkSent + fromMillis(reply.ForMillis)
 	}
 
 	if hold.start(grant, deadline, a.earliestMaxHoldAt(sent)) {

@@ -106,10 +106,11 @@ export class Acquisition {
 
         if (isUsable) {
           hold.supervise(report, response);
+          // Not awaited, since an error of the work is not a failed acquire.
           // eslint-disable-next-line @typescript-eslint/return-await
           if (!report || hold.left > 0) return onGrant(hold, connection);
 
-          // It was lost while the listener blocked, which gets the next wait as a new attempt.
+          // The lock was lost while the listener blocked. Retry, and report that as a new attempt.
           hold.abandon(Boolean(this.#options.minHold));
           await Promise.resolve(); // the listener gets the loss in a microtask
           if (hold.loss && now() >= this.#until) throw hold.loss;

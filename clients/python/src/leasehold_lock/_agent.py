@@ -50,7 +50,7 @@ class Agent:
                     return system.reach_own(address), address
 
             connection, address = system.start(find_program())
-            # One statement, so that an interrupt cannot pair the address with the previous user.
+            # The call runs before both stores, so an interrupt changes both fields or neither.
             self._own, self._user = address, system.user()
             return connection, address
 

@@ -297,7 +297,7 @@ class Connection:
             if (call := self.calls.get(message["watch"])) and call.events is not None:
                 call.events.append(message)
                 self._finish(call)
-        elif not (self.version or self.ended):  # a grant may follow a rejectd `hello`
+        elif not (self.version or self.ended):  # a grant may follow a rejected `hello`
             if error := protocol.error_of_hello(message):
                 self._end(error)
             else:
@@ -360,7 +360,8 @@ class Connection:
 
     def disown(self) -> None:
         """Let go of the connection in a forked child, without notifying the agent."""
-        # The fork may have copied a locked mutex. One statement, so no interrupt leaves it behind.
+        # The fork may have copied a locked mutex. The call runs before both stores, so an interrupt
+        # changes both fields or neither.
         self.pid, self.mutex = -1, new_mutex()
         self.ended = NoAgent("the connection belongs to the parent process")
         self.socket.close_inherited()

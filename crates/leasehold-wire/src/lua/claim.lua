@@ -4,6 +4,7 @@
 --         7 number of spare tokens wanted, 8 life_us of a queue entry, 9 its margin_us
 -- returns {GRANTED, token, spare}, {QUEUED or BUSY, left_ms, value}, STALE or CALL_AGAIN
 -- O(1) usually, O(queue) to leave the queue.
+-- Runs after value.lua and queue.lua. The formats are explained in scripts.rs.
 local GRANTED = 1
 local QUEUED = 2
 local BUSY = 3
@@ -68,6 +69,7 @@ if waits or not value then
     if tonumber(last_request) > tonumber(request) then request = last_request end
     until_us = math.max(until_us, tonumber(last_until_us))
   else
+    -- A claim with a malformed entry rejoins at the back.
     if entry then call('LREM', QUEUE, '1', claim) end
     call('RPUSH', QUEUE, claim)
   end

@@ -3,6 +3,7 @@
 -- ARGV    1 client, 2 life_ms, 3 claim, 4 token in base 36, 5 resource
 -- returns 1
 -- O(log clients).
+-- The formats are explained in scripts.rs.
 local UNKNOWN_TOKEN = '0'
 local CLIENTS = KEYS[1]
 local CLAIMS = KEYS[2]

@@ -3,6 +3,7 @@
 -- ARGV    1 client, 2 claim (optional)
 -- returns the number of claims that remain
 -- O(claims); O(1) for one claim, since a job queue may have thousands of detached holds.
+-- The formats are explained in scripts.rs.
 local CLAIM_FIELD_LENGTH = 16
 local CLIENTS = KEYS[1]
 local CLAIMS = KEYS[2]

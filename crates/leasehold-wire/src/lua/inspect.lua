@@ -3,6 +3,7 @@
 -- ARGV    1 maximum number of waiters to read
 -- returns {value or '', left_ms (-1: no expiry, -2: free), now_us, {claim, left_us, …}}
 -- O(waiters read). Writes nothing.
+-- The formats are explained in scripts.rs.
 local LOCK = KEYS[1]
 local QUEUE = KEYS[2]
 local ENTRIES = KEYS[3]

@@ -4,6 +4,7 @@
 --         lock, 4 channel prefix, 5 release mode (optional), 6 cooldown_ms
 -- returns {HELD_BY_OTHER, left_ms, value}, or one of the other codes
 -- O(1).
+-- Runs after value.lua. The formats are explained in scripts.rs.
 local RELEASED = 1
 local FREE = 2
 local HELD_BY_OTHER = 3

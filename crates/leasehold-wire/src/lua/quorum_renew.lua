@@ -3,6 +3,7 @@
 -- ARGV    1 claim, 2 ttl_ms, 3 largest ballot that it used, or 0 if unknown
 -- returns LOST, RENEWED or RENEWED_WITH_WAITERS
 -- O(1).
+-- Runs after value.lua. The formats are explained in scripts.rs.
 local LOST = 0
 local RENEWED = 1
 local RENEWED_WITH_WAITERS = 2

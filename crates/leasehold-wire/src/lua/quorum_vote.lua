@@ -4,6 +4,7 @@
 --         6 slot of the lock, 7 membership as the client read it
 -- returns VOTED, {TOO_LOW, largest token of the slot}, {BUSY, left_ms, value}, STALE or NO_MEMBER
 -- O(1).
+-- Runs after value.lua. The formats are explained in scripts.rs.
 local VOTED = 1
 local TOO_LOW = 2
 local BUSY = 3

@@ -5,6 +5,7 @@
 -- returns {WRITTEN, write}, with 0 if the lock stays free;
 --         {APPENDED or CONFLICT, left_ms, value, now_us}
 -- O(record).
+-- Runs after value.lua and record.lua. The formats are explained in scripts.rs.
 local MAX_NOTIFIED = 100
 local new_record = ARGV[1]
 local entry = ARGV[2]

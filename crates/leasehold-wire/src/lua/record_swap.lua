@@ -6,6 +6,7 @@
 --         offset of its token in the write
 -- returns {WRITTEN, write} or {CONFLICT, left_ms, value, now_us}
 -- O(record).
+-- Runs after value.lua and record.lua. The formats are explained in scripts.rs.
 local FIRST_MESSAGE = 7
 local ARGS_PER_MESSAGE = 3
 local expected_write = ARGV[1]

@@ -4,6 +4,7 @@
 --         then for each new or changed claim: claim, age_us, state, token in base 36, resource
 -- returns the number of fields: one for each claim, and the client's description
 -- O(changes + log clients).
+-- The formats are explained in scripts.rs.
 local FIRST_REMOVED = 5
 local ARGS_PER_CLAIM = 5
 local CLIENTS = KEYS[1]

@@ -4,6 +4,7 @@
 -- returns RELEASED, FREE, {HELD_BY_OTHER, left_ms, value} or CALL_AGAIN; the error NOPUBLISH if
 --         the holder cannot be notified in mode "now"
 -- O(1) usually, O(queue) to leave the queue.
+-- Runs after value.lua and queue.lua. The formats are explained in scripts.rs.
 local RELEASED = 1
 local FREE = 2 -- The claim is unknown, as with the next code.
 local HELD_BY_OTHER = 3

@@ -3,6 +3,7 @@
 -- ARGV    1 claim, 2 ttl_ms, 3 delay_ms, 4 queue, 5 token counter, 6 number of tokens to reserve
 -- returns {LOST}, {LOST_AND_FREE}, or {RENEWED or RENEWED_WITH_WAITERS, last token, count}
 -- O(1).
+-- Runs after value.lua. The formats are explained in scripts.rs.
 local LOST = 0
 local LOST_AND_FREE = 1
 local RENEWED = 2

@@ -33,8 +33,8 @@ impl Locks {
         let mut claims = self.claims();
         let mut conns = claims.on_follow_up(&request);
 
-        // A waiter marks the key only if its value has no lock delay. With a delay, a plain delete
-        // would succeed despite waiters, and skip the hand-off.
+        // A waiter changes the value (`APPEND` in `claim.lua`) only if it has no lock delay. With
+        // a delay, a plain delete would succeed despite waiters, and skip the hand-off.
         let is_plain = conns.is_empty()
             && mode == NO_COOLDOWN
             && request.terms.lock_delay.is_zero()
@@ -143,6 +143,7 @@ fn on_released(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, Comm
 
     let request = script.request;
     let reply = match outcome {
+        // `Again` was handled above.
         Ok(ReleaseOutcome::Released | ReleaseOutcome::Again) => ReleaseReply::Released,
         Ok(ReleaseOutcome::Absent) => ReleaseReply::Absent,
         // The lock has a record with permits, which may contain the claim. An operator's request

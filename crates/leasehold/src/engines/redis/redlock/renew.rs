@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a successful renewal waits for the gate's server, which knows whether others wait.
+/// The gate is an ordinary lock on one server, which the first waiter holds.
 const GATE_REPLY_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The replies of all servers in order of arrival, each with its server's index.
@@ -21,6 +22,8 @@ pub(super) type Replies =
     FuturesUnordered<Pin<Box<dyn Future<Output = (usize, Result<WireReply, Error>)> + Send>>>;
 
 impl Quorum {
+    /// Sends `call` to the servers. A renewal sets `only_voters`, since only their replies count.
+    /// Without it, the call also goes to quarantined servers, and may arrive after the deadline.
     pub(super) fn broadcast(&self, request: &Request, call: &Call, only_voters: bool) -> Replies {
         let replies = self.members.iter().enumerate().map(|(i, member)| {
             let conn = match member.voter(request.awaited) {
