@@ -187,7 +187,7 @@ final class LockedCall {
       unlock(lock);
     } catch (LockLostException loss) {
       LOG.warn(
-          "%s; the outcome of %s stands, since it is fenced"
+          "%s; the transaction of %s either committed safely or rolled back, since it is fenced"
               .formatted(loss.getMessage(), call.getMethod().getName()));
     }
   }
