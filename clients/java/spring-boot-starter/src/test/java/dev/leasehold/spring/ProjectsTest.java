@@ -29,7 +29,7 @@ import org.junit.jupiter.params.provider.MethodSource;
 @Tag("long")
 @Timeout(1800)
 class ProjectsTest {
-  private static final String LAST_RELEASE = "b25a8772";
+  private static final String LAST_RELEASE = "3c8d29ff";
   private static final String JAPICMP = "com.github.siom79.japicmp:japicmp:0.23.1";
   private static final int REQUESTS = 20_000;
   private static final int BROWSERS = 16;
@@ -178,7 +178,7 @@ class ProjectsTest {
               "--ignore-missing-classes",
               // An attribute with a default breaks no user of an annotation.
               "--exclude",
-              "dev.leasehold.spring.Locked#names()",
+              "dev.leasehold.spring.Locked#fence()",
               "--error-on-binary-incompatibility",
               "--error-on-source-incompatibility");
       assertThat(report).contains("dev.leasehold");
