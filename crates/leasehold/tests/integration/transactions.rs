@@ -47,10 +47,8 @@ macro_rules! check_transactions {
             .execute(&pool)
             .await
             .unwrap();
-        let (client, other) = (
-            Client::connect(url).await.unwrap(),
-            Client::connect(url).await.unwrap(),
-        );
+        let client = Client::connect(url).await.unwrap();
+        let other = Client::connect(url).await.unwrap();
         let guard = acquire(&client, "it's one").await;
 
         sell!(pool, guard.transaction_check().unwrap(), async {})

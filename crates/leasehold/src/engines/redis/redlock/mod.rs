@@ -12,6 +12,7 @@ mod gate;
 mod inspect;
 mod member;
 mod membership;
+mod membership_plan;
 mod release;
 mod renew;
 mod votes;
