@@ -71,6 +71,10 @@ impl MysqlServer {
         let socket = file("socket", "s");
         let pid = file("pid-file", "pid");
         let port_option = format!("--port={port}");
+
+        // At its start, a server deletes all temporary tables in this directory, even another's.
+        let temp_dir = format!("--tmpdir={}", folder.display());
+
         let speed_options = [
             "--innodb-flush-log-at-trx-commit=0",
             "--innodb-buffer-pool-size=64M",
@@ -85,6 +89,7 @@ impl MysqlServer {
                 &data,
                 &socket,
                 &pid,
+                &temp_dir,
                 &port_option,
             ][..],
             &speed_options,
