@@ -17,8 +17,8 @@ use std::time::{Duration, SystemTime};
 
 /// Requests are sent only in the first part of each window, and leases expire only in the middle of
 /// one. It is therefore certain whether a lease has expired when a request arrives.
-const WINDOW_INTERVAL: Duration = Duration::from_millis(60);
-const MAX_SEND_DELAY: Duration = Duration::from_millis(12);
+const MIN_WINDOW_INTERVAL: Duration = Duration::from_millis(60);
+const MAX_WINDOW_INTERVAL: Duration = Duration::from_millis(1_920);
 const WINDOW_COUNT: u128 = 40;
 
 const CLIENTS: u64 = 3;
@@ -111,18 +111,24 @@ fn lease_is_renewed_during_cluster_slot_migration() {
     );
 }
 
-/// Sends random requests, and retries until one walk finishes without a stall of the machine.
+/// Sends random requests. If the machine stalls for too much of a window, the expected replies are
+/// unknown, so a new walk begins with longer windows.
 fn run_random_walk(server: &Server, layout: fn(Space) -> Space) {
     let seed = std::env::var("LEASEHOLD_SEED")
         .ok()
         .map(|seed| seed.parse().expect("LEASEHOLD_SEED is a number"));
+
+    let mut window = MIN_WINDOW_INTERVAL;
     for attempt in 0..30 {
         let seed = seed.unwrap_or_else(|| u64::try_from(now().as_nanos()).unwrap()) + attempt;
         eprintln!("LEASEHOLD_SEED={seed} makes the same requests");
-        if RandomWalk::new(server, layout, seed).run() {
+        if RandomWalk::new(server, layout, seed, window).run() {
             return;
         }
+
+        window = (window * 2).min(MAX_WINDOW_INTERVAL);
     }
+
     panic!("the machine was too slow for each of 30 walks");
 }
 
@@ -143,6 +149,7 @@ struct RandomWalk {
     table: Table,
     resources: Vec<Resource>,
     rng_state: u64,
+    window: Duration,
 }
 
 struct Resource {
@@ -154,7 +161,7 @@ struct Resource {
 }
 
 impl RandomWalk {
-    fn new(server: &Server, layout: fn(Space) -> Space, seed: u64) -> RandomWalk {
+    fn new(server: &Server, layout: fn(Space) -> Space, seed: u64, window: Duration) -> RandomWalk {
         let space = layout(Space::new(Space::DEFAULT_PREFIX).unwrap());
         let mut connection = server.connect();
         let mut messages = server.connect();
@@ -185,24 +192,26 @@ impl RandomWalk {
             table: Table::new(0),
             resources,
             rng_state: seed,
+            window,
         }
     }
 
     /// Returns false if the machine was too slow to know which replies are correct.
     fn run(mut self) -> bool {
-        let first = now().as_nanos() / WINDOW_INTERVAL.as_nanos() + 1;
+        let max_send_delay = self.window / 5;
+        let first = now().as_nanos() / self.window.as_nanos() + 1;
         for window in first..first + WINDOW_COUNT {
             let start =
-                Duration::from_nanos(u64::try_from(window * WINDOW_INTERVAL.as_nanos()).unwrap());
+                Duration::from_nanos(u64::try_from(window * self.window.as_nanos()).unwrap());
             sleep(start.saturating_sub(now()));
             for _ in 0..12 {
                 let sent_at = now();
-                if sent_at >= start + MAX_SEND_DELAY {
+                if sent_at >= start + max_send_delay {
                     break;
                 }
                 let step = catch_unwind(AssertUnwindSafe(|| self.step(to_instant(sent_at))));
                 // If the machine stalled, a lease may have expired before the request arrived.
-                if now() >= start + MAX_SEND_DELAY * 2 {
+                if now() >= start + max_send_delay * 2 {
                     return false;
                 }
                 step.unwrap_or_else(|panic| resume_unwind(panic));
@@ -475,12 +484,12 @@ impl RandomWalk {
 
     /// Returns whole windows minus a half, so that a lease expires between two request periods.
     fn random_duration(&mut self) -> Duration {
-        WINDOW_INTERVAL * (1 + self.random(4) as u32) - WINDOW_INTERVAL / 2
+        self.window * (1 + self.random(4) as u32) - self.window / 2
     }
 
     fn terms(&mut self) -> LeaseTerms {
-        let lock_delay = WINDOW_INTERVAL * self.random(3) as u32;
-        let place_margin = WINDOW_INTERVAL * self.random(2) as u32;
+        let lock_delay = self.window * self.random(3) as u32;
+        let place_margin = self.window * self.random(2) as u32;
         LeaseTerms {
             ttl: self.random_duration(),
             lock_delay,

@@ -166,25 +166,28 @@ async fn postgres_nested_checks_do_not_starve_a_lock() {
 }
 
 /// The limit is below the size of a batch with all claims or all renewals.
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mysql_batches_fit_max_allowed_packet() {
     let database = Database::mysql_with(&["--max-allowed-packet=64K"]);
     let client = Client::connect(&database.url()).await.unwrap();
 
-    let mut guards = acquire_all(&mutexes(&client, &"x".repeat(500), 256, TTL * 2)).await;
+    let guards = acquire_all(&mutexes(&client, &"x".repeat(500), 256, TTL * 2)).await;
     assert_renewed(&guards).await;
 
-    // A release has a fixed timeout, so few are sent at once. They still exceed one packet.
-    while !guards.is_empty() {
-        for released in join_all(guards.drain(..32).map(Guard::release)).await {
-            released.unwrap();
+    // On a slow machine, a release times out and continues in the background.
+    for released in join_all(guards.into_iter().map(Guard::release)).await {
+        if let Err(error) = released {
+            assert!(
+                error.to_string().contains("did not answer in time"),
+                "{error}"
+            );
         }
     }
+    until("a lock is not released", async || {
+        database.query("SELECT COUNT(*) FROM {table} WHERE body <> ''") == ["0"]
+    })
+    .await;
 
-    assert_eq!(
-        database.query("SELECT COUNT(*) FROM {table} WHERE body <> ''"),
-        ["0"]
-    );
     let Database::Mysql(server) = &database else {
         unreachable!()
     };

@@ -5,6 +5,7 @@ use crate::support::scenarios::{self, acquire, acquire_short, open_error};
 use leasehold::{Client, ErrorKind, Guard, GuardState};
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::proxy::Proxy;
+use sqlx::{Connection, Executor, MySqlConnection};
 use std::time::Duration;
 
 fn start_server() -> MysqlServer {
@@ -171,17 +172,25 @@ async fn stalled_commit_leaves_no_lock_behind() {
     let server = start_server();
     let proxy = Proxy::for_port(server.port());
     Client::connect(&server.url("app")).await.unwrap();
-    let stall = "FOR EACH ROW SET @stalled = IF(NEW.body <> '', SLEEP(1), 0)";
-    server.query(&format!(
-        "USE app; CREATE TRIGGER stall AFTER INSERT ON leasehold_lock {stall}"
-    ));
-    let is_stalled = || {
-        server
-            .query("SELECT id FROM information_schema.processlist WHERE state = 'User sleep'")
-            .len()
-            == 1
-    };
-    scenarios::stall_commit(&server.url("app"), &proxy_url(&proxy), &proxy, is_stalled).await;
+
+    let mut blocker = MySqlConnection::connect(&server.url("app")).await.unwrap();
+    blocker.execute("DO GET_LOCK('stall', 0)").await.unwrap();
+    server.query(
+        "USE app; CREATE TRIGGER stall AFTER INSERT ON leasehold_lock FOR EACH ROW
+         SET @stalled = IF(NEW.body <> '', GET_LOCK('stall', 600) + RELEASE_LOCK('stall'), 0)",
+    );
+
+    let stalled_sql = "SELECT id FROM information_schema.processlist WHERE state = 'User lock'";
+    let is_stalled = || !server.query(stalled_sql).is_empty();
+    let resume = async || blocker.close().await.unwrap();
+    scenarios::stall_commit(
+        &server.url("app"),
+        &proxy_url(&proxy),
+        &proxy,
+        is_stalled,
+        resume,
+    )
+    .await;
 }
 
 #[tokio::test]

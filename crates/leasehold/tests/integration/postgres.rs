@@ -275,7 +275,11 @@ async fn stalled_commit_leaves_no_lock_behind() {
     let proxy = Proxy::for_port(server.port());
     Client::connect(&server.url()).await.unwrap();
     server.query(
-        "CREATE FUNCTION stall() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(1); RETURN NULL; END';
+        "CREATE TABLE public.stall AS SELECT true AS is_on;
+         CREATE FUNCTION stall() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN
+           WHILE (SELECT is_on FROM public.stall) LOOP PERFORM pg_sleep(0.1); END LOOP;
+           RETURN NULL;
+         END';
          CREATE CONSTRAINT TRIGGER stall AFTER INSERT ON leasehold.lock DEFERRABLE INITIALLY DEFERRED
          FOR EACH ROW WHEN (NEW.body <> '') EXECUTE FUNCTION stall()",
     );
@@ -285,7 +289,15 @@ async fn stalled_commit_leaves_no_lock_behind() {
             .len()
             == 1
     };
-    scenarios::stall_commit(&server.url(), &proxy_url(&proxy), &proxy, is_stalled).await;
+    let resume = async || drop(server.query("UPDATE public.stall SET is_on = false"));
+    scenarios::stall_commit(
+        &server.url(),
+        &proxy_url(&proxy),
+        &proxy,
+        is_stalled,
+        resume,
+    )
+    .await;
 }
 
 /// The queue entry is written before the statement that fails.

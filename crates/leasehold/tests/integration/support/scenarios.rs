@@ -344,13 +344,26 @@ pub async fn miss_deadlines(proxy_url: &str, proxy: &Proxy) {
 }
 
 /// A stalled commit leaves no orphaned lock after its connection is lost and the caller cancels.
-pub async fn stall_commit(url: &str, proxy_url: &str, proxy: &Proxy, stalls: impl Fn() -> bool) {
+/// The server must stall the commit until `resume` is called.
+pub async fn stall_commit(
+    url: &str,
+    proxy_url: &str,
+    proxy: &Proxy,
+    stalls: impl Fn() -> bool,
+    resume: impl AsyncFnOnce(),
+) {
     let client = Client::connect(proxy_url).await.unwrap();
     let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(60));
     let waiting = tokio::spawn(async move { lock.acquire().await });
     until("the commit does not stall", async || stalls()).await;
+
     waiting.abort();
     proxy.reset_connections();
+
+    // Meanwhile, the client's release reaches the server on a new connection.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    resume().await;
+
     until("the commit stays stalled", async || !stalls()).await;
     assert_no_locks(url).await;
 }
