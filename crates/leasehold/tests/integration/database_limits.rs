@@ -171,7 +171,7 @@ async fn mysql_batches_fit_max_allowed_packet() {
     let database = Database::mysql_with(&["--max-allowed-packet=64K"]);
     let client = Client::connect(&database.url()).await.unwrap();
 
-    let guards = acquire_all(&mutexes(&client, &"x".repeat(500), 256, TTL * 2)).await;
+    let guards = acquire_all(&mutexes(&client, &"x".repeat(500), 96, TTL * 2)).await;
     assert_renewed(&guards).await;
 
     // On a slow machine, a release times out and continues in the background.

@@ -74,6 +74,8 @@ pub(super) struct Queue {
     /// writes of one lock keep their order across connections.
     writing: FxHashMap<ResourceName, usize>,
     connections: [Activity; MAX_CONNECTIONS],
+    /// The limit on the bytes of the last batch, which depends on the server.
+    max_bytes: Option<usize>,
     /// How many batches have ended.
     finished: u64,
     /// How many statements were recently queued or in flight at once.
@@ -93,8 +95,12 @@ impl Queue {
     /// With a backlog, the newest statement goes first. Otherwise, once the backlog is as long as
     /// the request timeout, each would be sent just before it times out, and all would fail.
     pub(super) fn push(&mut self, pending: Pending) {
+        // A backlog is more than one batch, which has room for few statements if they are large.
+        let max_bytes = self.max_bytes.unwrap_or(MAX_BATCH_BYTES);
+        let per_batch = (max_bytes / pending.statement.size().max(1)).min(MAX_RENEWALS_PER_BATCH);
+
         let queue = self.queue_of(&pending.statement);
-        if queue.len() < MAX_RENEWALS_PER_BATCH {
+        if queue.len() < per_batch {
             queue.push_back(pending);
         } else {
             queue.push_front(pending);
@@ -204,7 +210,9 @@ impl Queue {
         role: Role,
         max_bytes: usize,
     ) -> Vec<Pending> {
-        let mut batch = Batch::new(connection, max_bytes.min(MAX_BATCH_BYTES));
+        let max_bytes = max_bytes.min(MAX_BATCH_BYTES);
+        self.max_bytes = Some(max_bytes);
+        let mut batch = Batch::new(connection, max_bytes);
 
         // A statement that waits for its row blocks the connection, so renewals go first.
         let has_renewals = role.classes.contains(&Class::Renewal)
@@ -400,6 +408,25 @@ mod tests {
 
         assert_eq!(batch.len(), MAX_BATCH_SIZE);
         assert_eq!(batch[MAX_BATCH_SIZE - 2..], ["promoted", "renewal"]);
+    }
+
+    #[test]
+    fn newest_statement_of_a_backlog_is_in_next_batch_of_any_size() {
+        let text = "x".repeat(500);
+
+        for max_bytes in [256, 4096, 65_536, MAX_BATCH_BYTES] {
+            let mut fixture = Fixture::default();
+            fixture.queue.take_batch(0, ALL_CLASSES, max_bytes);
+            (100..300).for_each(|number| fixture.write(&number.to_string(), &text));
+
+            let batch = fixture.queue.take_batch(0, ALL_CLASSES, max_bytes);
+
+            assert_eq!(
+                batch.last().unwrap().statement.name,
+                name("299"),
+                "{max_bytes}"
+            );
+        }
     }
 
     #[test]
