@@ -181,7 +181,7 @@ pub(crate) fn check_releases(scene: &Scene) {
     let leftovers: Vec<_> = history::with(|history| {
         let checker = Checker::new(scene, history);
         let due = releases.extract_if(.., |it| {
-            it.sent + checker.max_heartbeat + checker.slack() < now()
+            it.sent + checker.max_heartbeat + checker.backlog_delay + checker.slack() < now()
         });
         due.filter(|release| checker.has_left_claim_behind(release))
             .collect()

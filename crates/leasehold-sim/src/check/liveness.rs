@@ -302,7 +302,7 @@ impl Checker<'_> {
         } else {
             2
         };
-        backoff * attempts + poll_delay + self.slack()
+        backoff * attempts + poll_delay + self.backlog_delay + self.slack()
     }
 
     pub(super) fn queue_may_overflow(&self, waiters: usize) -> bool {

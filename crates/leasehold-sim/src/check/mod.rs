@@ -41,6 +41,8 @@ struct Checker<'a> {
     max_heartbeat: Duration,
     /// How far the slowest gateway's clock is behind.
     max_gateway_lag: Duration,
+    /// How long a request may wait for the earlier batches of its client.
+    backlog_delay: Duration,
     end_of_quarantine: OnceCell<Duration>,
 }
 
@@ -86,6 +88,7 @@ impl Checker<'_> {
             min_heartbeat,
             max_heartbeat,
             max_gateway_lag,
+            backlog_delay: health::backlog_delay(scene),
             end_of_quarantine: OnceCell::new(),
         }
     }
