@@ -60,7 +60,9 @@ impl Group {
     }
 
     pub fn lane(&self, long: bool) -> Lane {
-        if EXCLUSIVE.contains(&self.name.as_str()) || long && self.is_in("python") {
+        let measures_load = long && (self.is_in("python") || self.is_in("page"));
+
+        if EXCLUSIVE.contains(&self.name.as_str()) || measures_load {
             Lane::Exclusive
         } else if BACKGROUND.contains(&self.name.as_str()) {
             Lane::Background

@@ -268,7 +268,11 @@ fn list_of_20000_locks_is_truncated_but_searchable() {
     let _held = hold_many(&env, 20_000);
     let serve = env.serve(&[]);
     let mut browser = open_dashboard(&env, &serve);
-    browser.expect(&["Held 20,000", "19,800 more locks are not shown"]);
+    browser.expect_within(
+        STEP_TIMEOUT * 4,
+        "body",
+        &["Held 20,000", "19,800 more locks are not shown"],
+    );
     browser.evaluate(
         "const box = document.getElementById('search'); box.value = 'order:1999'; box.dispatchEvent(new Event('input'))",
     );

@@ -121,6 +121,11 @@ impl Browser {
 
     /// Waits until an element matching `selector` shows all these texts, with whitespace collapsed.
     pub fn expect_in(&mut self, selector: &str, texts: &[&str]) {
+        self.expect_within(STEP_TIMEOUT, selector, texts);
+    }
+
+    /// Like [`Browser::expect_in`], for a step that needs more time than usual.
+    pub fn expect_within(&mut self, timeout: Duration, selector: &str, texts: &[&str]) {
         let elements = format!("[...document.querySelectorAll({})]", json!(selector));
         let read_texts = format!("{elements}.map((it) => it.innerText.replace(/\\s+/g, ' '))");
         let started = Instant::now();
@@ -133,7 +138,7 @@ impl Browser {
                 return;
             }
             assert!(
-                started.elapsed() < STEP_TIMEOUT,
+                started.elapsed() < timeout,
                 "{texts:?} are not in {selector}:\n{shown:#?}"
             );
             thread::sleep(Duration::from_millis(50));
