@@ -245,10 +245,11 @@ pub fn recipe(tool: Tool) -> Recipe {
             &["iproute2", "nftables"],
         ),
         // Debian's `wine` only chooses between a 32-bit and a 64-bit loader.
+        // Without the preloader, a process sometimes fails to start because an address is taken.
         Tool::Wine => apt(
             "Wine",
-            "command -v wine && test -f /usr/lib/wine/wine64",
-            &["wine", "wine64"],
+            "command -v wine && test -f /usr/lib/wine/wine64-preloader",
+            &["wine", "wine64", "wine64-preloader"],
         ),
         Tool::Micromamba => manual(
             "micromamba",
