@@ -64,12 +64,16 @@ JAEGER_LISTENERS = (
     "collector.grpc-server.host-port",
     "collector.http-server.host-port",
     "http-server.host-port",
-    "processor.jaeger-binary.server-host-port",
-    "processor.jaeger-compact.server-host-port",
-    "processor.zipkin-compact.server-host-port",
     "query.grpc-server.host-port",
 )
 """Its other listeners, which would use fixed ports on all interfaces."""
+
+JAEGER_UDP_LISTENERS = (
+    "processor.jaeger-binary.server-host-port",
+    "processor.jaeger-compact.server-host-port",
+    "processor.zipkin-compact.server-host-port",
+)
+"""These cannot use `free_port`, which reserves a TCP port by binding its number for UDP."""
 
 
 def free_addresses(count: int) -> list[str]:
@@ -117,6 +121,7 @@ class Site:
         (self._place / "prometheus.yml").write_text(json.dumps(config))
         self._start("prometheus", f"--web.listen-address={self._prometheus}")
         listeners = dict(zip(JAEGER_LISTENERS, self._spare, strict=True))
+        listeners |= dict.fromkeys(JAEGER_UDP_LISTENERS, "127.0.0.1:0")
         listeners["collector.zipkin.host-port"] = self._zipkin
         listeners["query.http-server.host-port"] = self._jaeger
         listeners["reporter.grpc.host-port"] = listeners["collector.grpc-server.host-port"]
