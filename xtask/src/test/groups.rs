@@ -341,6 +341,7 @@ fn long_groups() -> Vec<Group> {
         "deleted_records",
         "fence",
         "group_commit",
+        "mysql_versions",
         "records",
         "transactions",
     ];

@@ -57,7 +57,7 @@ pub fn of_rust_group(name: &str) -> Needs {
 
         "postgres" => &[&[Postgres, Pgbouncer]],
         "libpq_tls" => &[&[Postgres, Openssl]],
-        "mysql" => &[&[Mariadb]],
+        "mysql" | "mysql_versions" => &[&[Mariadb]],
         "databases" => &[&SQL],
         "fence" => &[&SQL, &[Redis]],
         "group_commit" | "many_locks" | "transactions" => &[&SQL, &[Pgbouncer]],

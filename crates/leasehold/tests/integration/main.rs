@@ -47,6 +47,8 @@ mod many_locks;
 #[cfg(feature = "_servers")]
 mod mysql;
 #[cfg(feature = "_servers")]
+mod mysql_versions;
+#[cfg(feature = "_servers")]
 mod network;
 mod objects;
 #[cfg(feature = "_servers")]

@@ -7,8 +7,8 @@
 
 use super::session::{QueryResult, ScriptError, Session};
 use super::{
-    NOW, SAME_FORMAT, TOKENS_PER_WRITE, WRITABLE, column, errors, not_replaced, parse_row,
-    select_sql,
+    CHECK_VERSION, NOW, SAME_FORMAT, TOKENS_PER_WRITE, WRITABLE, column, errors, not_replaced,
+    parse_row, select_sql,
 };
 use crate::engines::record::batch::BatchError;
 use crate::engines::record::batch_statement::{Statement, StatementKind};
@@ -222,6 +222,7 @@ fn put_sql(writes: &[&Statement]) -> String {
             "{body}",
             &case(&rewrites, "VALUES(body)", |it| literal(&it.text)),
         ),
+        ("{check_version}", CHECK_VERSION),
         ("{may}", &may_write),
         ("{names}", &name_list(writes)),
         ("{place}", &case(&appends, "''", |it| literal(&it.entry))),
@@ -232,6 +233,9 @@ fn put_sql(writes: &[&Statement]) -> String {
 
 /// The row that a statement inserts if its name has none.
 fn row_sql(statement: &Statement) -> String {
+    // While this is NULL, the server assigns the version: see `put_batch.sql`.
+    const VERSION: &str = "@leasehold_version:=@leasehold_version+@@auto_increment_increment";
+
     let name = literal(statement.name.as_str());
     let body = literal(if statement.kind == StatementKind::Create {
         &statement.text
@@ -241,8 +245,8 @@ fn row_sql(statement: &Statement) -> String {
 
     match statement.time_base_micros() {
         // The product keeps the NULL of a read-only server.
-        Some(time_base) => format!("({name},{time_base} + 0 * @leasehold_now,{body})"),
-        None => format!("({name},@leasehold_now,{body})"),
+        Some(time_base) => format!("({name},{VERSION},{time_base} + 0 * @leasehold_now,{body})"),
+        None => format!("({name},{VERSION},@leasehold_now,{body})"),
     }
 }
 

@@ -17,6 +17,9 @@ const READ_ONLY: [u16; 6] = [1036, 1048, 1290, 1792, 1836, 1874];
 /// The server has lost a prepared statement, as a proxy may.
 const LOST_STATEMENT: u16 = 1243;
 
+/// The overflow that [`CHECK_VERSION`](super::CHECK_VERSION) causes. A retry draws another version.
+const VERSION_IN_USE: u16 = 1690;
+
 /// For a lock wait timeout. Table locks and row locks have the same error code.
 const LOCK_WAIT_MESSAGE: &str = "the server has the table leasehold_lock locked for another session, such as mysqldump, LOCK TABLES or a long transaction: dump with --single-transaction, or keep locks in a database of their own";
 
@@ -91,7 +94,7 @@ pub(super) fn read_only_error(server: &str) -> Error {
 /// True if the statement lost against a concurrent write or a change of the table. Galera reports
 /// conflicts between its nodes as deadlocks.
 pub(super) fn is_conflict(code: u16) -> bool {
-    matches!(code, 1020 | 1213 | 1412 | 1615)
+    matches!(code, 1020 | 1213 | 1412 | 1615 | VERSION_IN_USE)
 }
 
 /// True if only a new connection can succeed, as after another server has become the primary.
@@ -180,6 +183,7 @@ mod tests {
             (1213, "deadlock", Retry),
             (1412, "table definition changed", Retry),
             (1615, "statement must be prepared again", Retry),
+            (1690, "our own check of the drawn version", Retry),
             (1021, "full disk", Outage),
             (1041, "out of memory", Outage),
             (1047, "Galera node without its cluster", Outage),

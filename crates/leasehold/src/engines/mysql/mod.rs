@@ -98,6 +98,10 @@ const NOW: &str = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))";
 /// True on a server that accepts writes. MariaDB 12 reports a word, older servers a number.
 const WRITABLE: &str = "CONCAT(@@global.read_only) IN ('0', 'OFF')";
 
+/// Evaluates to 0, or aborts a write by an overflow if its row already has the version that it drew.
+/// The write's later assignments would mistake that for a successful compare-and-swap.
+const CHECK_VERSION: &str = "0 * (9223372036854775807 + (version = VALUES(version)))";
+
 /// Creates the table. Also shown to users who may not create it.
 const SCHEMA: &str = include_str!("sql/schema.sql");
 

@@ -1,7 +1,7 @@
 //! The prepared statements that write one record.
 
 use super::session::QueryResult;
-use super::{NOW, SAME_FORMAT, TOKENS_PER_WRITE, WRITABLE};
+use super::{CHECK_VERSION, NOW, SAME_FORMAT, TOKENS_PER_WRITE, WRITABLE};
 use crate::engines::record::batch_statement::{Statement, StatementKind};
 use mysql_async::Value;
 use std::sync::LazyLock;
@@ -16,6 +16,7 @@ static SWAP: LazyLock<String> = LazyLock::new(|| fill(include_str!("sql/swap.sql
 
 fn fill(template: &str) -> String {
     template
+        .replace("{check_version}", CHECK_VERSION)
         .replace("{now}", NOW)
         .replace("{writable}", WRITABLE)
 }
