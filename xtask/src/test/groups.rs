@@ -341,7 +341,6 @@ fn long_groups() -> Vec<Group> {
         "deleted_records",
         "fence",
         "group_commit",
-        "mysql_versions",
         "records",
         "transactions",
     ];
@@ -351,7 +350,7 @@ fn long_groups() -> Vec<Group> {
     };
     groups.push(Group::new(
         "mysql-9/faults",
-        Kind::Rust(Selection::new(&["mysql"])),
+        Kind::Rust(Selection::new(&["mysql", "mysql_versions"])),
         mysql.clone(),
     ));
     groups.push(Group::new("mysql-9/suites", Kind::Rust(suites), mysql));
