@@ -142,12 +142,17 @@ async fn batch_keeps_the_outcomes_of_its_locks_apart() {
 async fn tokens_rise_after_counter_and_scripts_are_lost() {
     let server = RedisServer::start();
     let client = Client::open(&server.url()).await;
-    let before = cycle(&client).await;
+    let mut before = cycle(&client).await;
 
-    server.query::<()>(&["FLUSHALL"]);
-    server.query::<()>(&["SCRIPT", "FLUSH"]);
+    // Each claim raises the counter, and the order in which they see their replies varies.
+    for _ in 0..100 {
+        server.query::<()>(&["FLUSHALL"]);
+        server.query::<()>(&["SCRIPT", "FLUSH"]);
 
-    assert!(before.last() < cycle(&client).await.first());
+        let after = cycle(&client).await;
+        assert!(before.last() < after.first());
+        before = after;
+    }
 }
 
 #[tokio::test]

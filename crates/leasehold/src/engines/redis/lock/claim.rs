@@ -285,6 +285,9 @@ impl Locks {
         resource: &ResourceName,
         deadline: Instant,
     ) -> Result<(), Error> {
+        // Read the floor before sending. By the time of the reply, it may reflect a later request.
+        let floor = self.token_floor(resource).load(Ordering::Acquire);
+
         let reply = self
             .eval(conn, &raise(&self.space.keys(resource).counter), deadline)
             .await;
@@ -294,9 +297,6 @@ impl Locks {
 
         // The script returns at least the server's time, so a counter below the previous floor
         // means that this clock went back.
-        let floor = self
-            .token_floor(resource)
-            .fetch_max(counter, Ordering::AcqRel);
         if counter < floor {
             let skew = Duration::from_micros(floor - counter);
             return Err(Error::unavailable(format!(
@@ -304,6 +304,8 @@ impl Locks {
             )));
         }
 
+        self.token_floor(resource)
+            .fetch_max(counter, Ordering::AcqRel);
         Ok(())
     }
 
