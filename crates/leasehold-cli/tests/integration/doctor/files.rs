@@ -1,11 +1,12 @@
 //! `leasehold doctor` on SQLite.
 
 use super::{Report, doctor_at, run_remedy};
-use crate::support::{TestDir, code, wait_for};
+use crate::support::{Process, TestDir, code, wait_for};
 use leasehold_testkit::tool::Tool;
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// Returns false for findings that depend on the temporary directory, not on the lock database.
@@ -24,6 +25,21 @@ fn problems(dir: &TestDir) -> Vec<String> {
         .filter(is_about_database)
         .map(String::from)
         .collect()
+}
+
+/// Runs `sql` on the lock database, in a connection that stays open.
+fn start_sqlite3(dir: &TestDir, sql: &str) -> Process {
+    Tool::Sqlite.require();
+    let mut command = Command::new("sqlite3");
+    command.arg(dir.path("locks.db")).stdin(Stdio::piped());
+    let mut sqlite3 = dir.start_command("sqlite3", command);
+
+    let stdin = sqlite3.0.stdin.as_mut().unwrap();
+    writeln!(stdin, ".timeout 60000\n{sql}\n.print done").unwrap();
+    wait_for("the statements", || {
+        dir.read("sqlite3.out").contains("done").then_some(())
+    });
+    sqlite3
 }
 
 #[test]
@@ -175,22 +191,12 @@ fn corrupt_or_foreign_file_is_reported() {
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn blocking_transaction_is_reported_promptly() {
-    Tool::Sqlite.require();
     let dir = TestDir::new();
     let holder = dir.start("holder", &["run", "a", "--ttl", "1m", "--", "sleep", "60"]);
     wait_for("the lock", || {
         (dir.inspect("a")["holders"].as_array()?.len() == 1).then_some(())
     });
-    let mut sqlite3 = Command::new("sqlite3");
-    sqlite3
-        .arg(dir.path("locks.db"))
-        .stdin(std::process::Stdio::piped());
-    let mut sqlite3 = dir.start_command("sqlite3", sqlite3);
-    let mut stdin = sqlite3.0.stdin.take().unwrap();
-    std::io::Write::write_all(&mut stdin, b"BEGIN IMMEDIATE;\n.print begun\n").unwrap();
-    wait_for("the transaction", || {
-        dir.read("sqlite3.out").contains("begun").then_some(())
-    });
+    let mut sqlite3 = start_sqlite3(&dir, "BEGIN IMMEDIATE;");
     let started = Instant::now();
     let report = run_doctor(&dir);
     assert_eq!(
@@ -200,10 +206,34 @@ fn blocking_transaction_is_reported_promptly() {
         report.json
     );
     assert!(started.elapsed() < Duration::from_secs(30));
-    drop(stdin);
+    drop(sqlite3.0.stdin.take());
     sqlite3.wait();
     assert_eq!(run_doctor(&dir).severity("sqlite.transaction"), "ok");
     drop(holder);
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+fn new_database_is_recognized_before_its_first_checkpoint() {
+    let dir = TestDir::new();
+    let read_sql = "PRAGMA journal_mode = WAL; BEGIN; SELECT * FROM sqlite_schema;";
+    let _reader = start_sqlite3(&dir, read_sql);
+    assert_eq!(run_doctor(&dir).severity("sqlite.schema"), "note");
+
+    assert_eq!(code(&dir.output(&["run", "a", "--", "true"])), 0);
+
+    let bytes = fs::read(dir.path("locks.db")).unwrap();
+    assert_eq!(bytes[68..72], [0; 4], "the reader prevents a checkpoint");
+    assert_eq!(run_doctor(&dir).severity("sqlite.schema"), "ok");
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+fn foreign_database_is_reported_before_its_first_checkpoint() {
+    let dir = TestDir::new();
+    let _owner = start_sqlite3(&dir, "PRAGMA journal_mode = WAL; CREATE TABLE orders (id);");
+
+    assert_eq!(run_doctor(&dir).severity("sqlite.schema"), "danger");
 }
 
 #[test]

@@ -52,12 +52,12 @@ fn check_schema(path: &Path) -> (Finding, bool) {
         return (finding, false);
     }
 
+    let empty = |observed: &str| {
+        Finding::note(id, "the lock database is empty", observed)
+            .means("nothing: it is initialized on first use")
+    };
     if header.is_empty() {
-        return (
-            Finding::note(id, "the lock database is empty", "0 bytes")
-                .means("nothing: it is initialized on first use"),
-            false,
-        );
+        return (empty("0 bytes"), false);
     }
 
     let int_at = |offset: usize| {
@@ -68,13 +68,24 @@ fn check_schema(path: &Path) -> (Finding, bool) {
 
     // These offsets are fixed by SQLite's file format: 68 has `application_id`, and 60 has
     // `user_version`.
-    let application = int_at(68).unwrap_or(0);
-    let version = int_at(60).unwrap_or(0);
-    if !header.starts_with(b"SQLite format 3\0")
-        || application != APPLICATION_ID
-        || version != SCHEMA
+    let mut application = int_at(68).unwrap_or(0);
+    let mut version = int_at(60).unwrap_or(0);
+    let is_sqlite = header.starts_with(b"SQLite format 3\0");
+
+    // Until its first checkpoint, which a reader can delay, a new database has them only in its WAL.
+    if is_sqlite
+        && application == 0
+        && let Ok(schema) = read_schema(path)
     {
-        let observed = if !header.starts_with(b"SQLite format 3\0") {
+        application = schema.application;
+        version = schema.version;
+        if application == 0 && version == 0 && !schema.has_tables {
+            return (empty("no tables"), false);
+        }
+    }
+
+    if !is_sqlite || application != APPLICATION_ID || version != SCHEMA {
+        let observed = if !is_sqlite {
             "it has no SQLite header".into()
         } else if application != APPLICATION_ID {
             format!("application id 0x{application:08x}, not 0x{APPLICATION_ID:08x}")
@@ -113,6 +124,27 @@ fn check_schema(path: &Path) -> (Finding, bool) {
         ),
         true,
     )
+}
+
+/// What clients look at when they decide whether to accept a file.
+struct Schema {
+    application: i32,
+    version: i32,
+    has_tables: bool,
+}
+
+fn read_schema(path: &Path) -> rusqlite::Result<Schema> {
+    let is_unused = !with_suffix(path, "-wal").exists();
+    let sql = "SELECT application_id, user_version, EXISTS (SELECT 1 FROM sqlite_schema)
+               FROM pragma_application_id, pragma_user_version";
+
+    open(path, is_unused)?.query_row(sql, [], |row| {
+        Ok(Schema {
+            application: row.get(0)?,
+            version: row.get(1)?,
+            has_tables: row.get(2)?,
+        })
+    })
 }
 
 /// Checks that the WAL and its index belong together.
