@@ -279,6 +279,8 @@ fn forbids_locks(finding: &Finding) -> bool {
             finding.severity != Severity::Ok && finding.title.contains("has no permission")
         }
         "sqlite.file" => !matches!(finding.severity, Severity::Ok | Severity::Note),
+        // It may belong to an application that has not run its first migration yet.
+        "sqlite.schema" if finding.title.contains("has no tables") => true,
         "sqlite.owner" => finding.severity != Severity::Ok,
         id => id.starts_with("sqlite.") && finding.severity == Severity::Danger,
     }

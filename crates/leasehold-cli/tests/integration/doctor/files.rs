@@ -219,6 +219,7 @@ fn new_database_is_recognized_before_its_first_checkpoint() {
     let read_sql = "PRAGMA journal_mode = WAL; BEGIN; SELECT * FROM sqlite_schema;";
     let _reader = start_sqlite3(&dir, read_sql);
     assert_eq!(run_doctor(&dir).severity("sqlite.schema"), "note");
+    assert_eq!(fs::metadata(dir.path("locks.db-wal")).unwrap().len(), 0);
 
     assert_eq!(code(&dir.output(&["run", "a", "--", "true"])), 0);
 

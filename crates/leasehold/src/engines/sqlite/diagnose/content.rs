@@ -52,12 +52,12 @@ fn check_schema(path: &Path) -> (Finding, bool) {
         return (finding, false);
     }
 
-    let empty = |observed: &str| {
-        Finding::note(id, "the lock database is empty", observed)
-            .means("nothing: it is initialized on first use")
-    };
     if header.is_empty() {
-        return (empty("0 bytes"), false);
+        return (
+            Finding::note(id, "the lock database is empty", "0 bytes")
+                .means("nothing: it is initialized on first use"),
+            false,
+        );
     }
 
     let int_at = |offset: usize| {
@@ -80,7 +80,10 @@ fn check_schema(path: &Path) -> (Finding, bool) {
         application = schema.application;
         version = schema.version;
         if application == 0 && version == 0 && !schema.has_tables {
-            return (empty("no tables"), false);
+            let finding = Finding::note(id, "the database has no tables", quoted(path)).means(
+                "the first lock makes it a lock database, so it must not be another application's",
+            );
+            return (finding, false);
         }
     }
 
