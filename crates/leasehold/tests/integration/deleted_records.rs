@@ -106,8 +106,10 @@ async fn mysql_batch_creates_no_record_after_its_check() {
     };
     let guards = join_all((0..MANY).map(acquire)).await;
 
+    // A new connection writes a row of its own, which must stay in place.
     database.query(
-        "CREATE TRIGGER app.moves BEFORE INSERT ON {table} FOR EACH ROW SET NEW.name = CONCAT('moved:', NEW.version, UUID())",
+        "CREATE TRIGGER app.moves BEFORE INSERT ON {table} FOR EACH ROW
+         SET NEW.name = IF(NEW.name LIKE 'mutex-%', CONCAT('moved:', UUID()), NEW.name)",
     );
 
     let moved = || database.query("SELECT LENGTH(body) FROM {table} WHERE name LIKE 'moved:%'");
