@@ -1,10 +1,11 @@
-"""Builds other clients in copies, since their own tests may be running in the checkout."""
+"""Provides the other clients. Their own tests share these builds, and may be running."""
 
 from __future__ import annotations
 
 import os
 import shutil
 import subprocess
+import sys
 from functools import partial
 from pathlib import Path
 
@@ -14,13 +15,17 @@ CLIENTS = Path(__file__).parents[2]
 run_tool = partial(subprocess.run, check=True, stdin=subprocess.DEVNULL, env=dict(os.environ))
 
 
-def copy_client(name: str, place: Path) -> Path:
-    built = shutil.ignore_patterns("target", "node_modules", "dist")
-    return shutil.copytree(CLIENTS / name, place / name, ignore=built)
+def build_client(name: str) -> Path:
+    """Bring the client `java` or `node` up to date. Return its directory, which is for reading."""
+    run_tool([sys.executable, CLIENTS / "build.py", name])
+    return CLIENTS / name
 
 
 def build_node(place: Path) -> Path:
-    package = copy_client("node", place)
-    run_tool(["npm", "ci", "--no-audit", "--no-fund"], cwd=package)
-    run_tool(["npm", "run", "build"], cwd=package)
+    """Return a new directory whose scripts can import the Node.js client and its test libraries."""
+    client, package = build_client("node"), place / "node"
+
+    shutil.copytree(client / "dist", package / "dist")
+    shutil.copy(client / "package.json", package)
+    (package / "node_modules").symlink_to(client / "node_modules")
     return package

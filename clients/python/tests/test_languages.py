@@ -23,7 +23,7 @@ from typing import Protocol
 
 import pytest
 
-from builds import CLIENTS, build_node, copy_client, run_tool
+from builds import CLIENTS, build_client, run_tool
 from conformance import processes
 from conformance.driver import Driver, Hold, require
 from conformance.verdicts import LIMIT
@@ -160,8 +160,7 @@ class Ledger:
 @pytest.fixture(scope="module")
 def drivers(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[str]]:
     place = tmp_path_factory.mktemp("drivers")
-    java, node = copy_client("java", place), build_node(place)
-    run_tool(["mvn", "-B", "-q", "-Dquick", "-pl", "core", "-am", "test-compile"], cwd=java)
+    java, node = build_client("java"), build_client("node")
     run_tool(["go", "build", "-o", place / "go", "./driver"], cwd=CLIENTS / "go/dev")
 
     classes = f"{java}/core/target/classes:{java}/core/target/test-classes"

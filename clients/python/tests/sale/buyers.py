@@ -20,7 +20,7 @@ import threading
 from contextlib import suppress
 from pathlib import Path
 
-from builds import CLIENTS, build_node, copy_client, run_tool
+from builds import CLIENTS, build_client, run_tool
 from leasehold_lock._program import find_program
 
 LANGUAGES = ["Rust", "Python", "Spring", "Node.js", "Go"]
@@ -33,7 +33,7 @@ _JVM_OPTIONS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData
 
 def build(place: Path) -> dict[str, list[str]]:
     """Return the command of each buyer."""
-    java, node = copy_client("java", place), build_node(place)
+    java, node = build_client("java"), build_client("node")
 
     # With -race, this shares its compiled packages with the Go tests.
     go_build = ["go", "build", "-race", "-buildvcs=false", "-o", f"{place}/go", "./buyer"]
@@ -43,28 +43,16 @@ def build(place: Path) -> dict[str, list[str]]:
     return {
         "Rust": [str(Path(find_program()).with_name("examples") / "buyer")],
         "Python": ["env", python_path, sys.executable, "-X", "utf8", "-m", "sale.buyer"],
-        "Spring": ["java", *_JVM_OPTIONS, "-cp", _build_spring(java), "sale.Buyer"],
+        "Spring": ["java", *_JVM_OPTIONS, "-cp", _spring_class_path(java), "sale.Buyer"],
         "Node.js": ["node", str(node / "test/sale/buyer.mjs")],
         "Go": [f"{place}/go"],
     }
 
 
-def _build_spring(java: Path) -> str:
-    """Return the class path."""
-    module = "spring-tests/boot-4"
-    goals = ["package", "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath"]
-    options = ["-Dquick", "-Dmaven.test.skip", "-Dmdep.outputFile=classpath", "-pl", module, "-am"]
-    run_tool(
-        ["env", f"MAVEN_OPTS={' '.join(_JVM_OPTIONS)}", "mvn", "-B", "-q", *options, *goals],
-        cwd=java,
-    )
-
-    libraries = (java / module / "classpath").read_text()
-    sources = map(str, (java / module).glob("src/test/java/sale/*.java"))
-    run_tool(
-        ["javac", "-parameters", "-proc:none", "-cp", libraries, "-d", f"{java}/buyer", *sources]
-    )
-    return f"{java}/buyer:{libraries}"
+def _spring_class_path(java: Path) -> str:
+    target = java / "spring-tests/boot-4/target"
+    libraries = (target / "classpath").read_text()
+    return f"{target}/test-classes:{libraries}"
 
 
 class Buyer:
