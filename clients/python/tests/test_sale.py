@@ -77,7 +77,7 @@ def buyers(commands: Commands, stores: Stores, lock_server: LockServer) -> Itera
         yield buyers
 
 
-def plan(buyers: list[Buyer], store: str, form: str) -> list[Overlap]:
+def plan(buyers: list[Buyer], form: str) -> list[Overlap]:
     """Let each buyer lose its lock before and after its fence. Only flushes are quick."""
 
     def for_each_buyer(fault: Fault) -> list[Overlap]:
@@ -89,15 +89,17 @@ def plan(buyers: list[Buyer], store: str, form: str) -> list[Overlap]:
 
     stops, failovers = for_each_buyer("stop"), for_each_buyer("failover")
     if form == "short":
-        sample = 3 * STORES.index(store)
-        stops, failovers = [stops[sample]], [failovers[-1 - sample]]
+        stops, failovers = stops[:1], failovers[-1:]
 
     return for_each_buyer("flush") + stops + failovers
 
 
-@pytest.mark.parametrize("form", ["short", pytest.param("long", marks=pytest.mark.long)])
 @pytest.mark.parametrize("mode", ["fenced", "unfenced"])
-@pytest.mark.parametrize("store", STORES)
+@pytest.mark.parametrize(
+    ("store", "form"),
+    [("postgres", "short")]
+    + [pytest.param(store, "long", marks=pytest.mark.long) for store in STORES],
+)
 def test_only_an_unfenced_sale_oversells(
     buyers: list[Buyer], stores: Stores, lock_server: LockServer, store: str, mode: str, form: str
 ) -> None:
@@ -105,7 +107,7 @@ def test_only_an_unfenced_sale_oversells(
     stores[store].reset(pieces)
     sale = Sale(lock_server, store, is_fenced=mode == "fenced")
 
-    for overlap in plan(buyers, store, form):
+    for overlap in plan(buyers, form):
         outcomes = sale.play(overlap)
 
         if mode == "fenced" and (store == "redis" or not overlap.is_after_fence):
@@ -119,6 +121,18 @@ def test_only_an_unfenced_sale_oversells(
         assert sorted(sale.reported) == sorted(ledger)
     else:
         assert len(ledger) > pieces
+
+
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_mariadb_rejects_a_stale_buyer(buyers: list[Buyer], stores: Stores, language: str) -> None:
+    buyer, store = buyers[LANGUAGES.index(language)], stores["mariadb"]
+    store.reset(pieces=2)
+
+    for purchase, outcome in (("first", "sold"), ("second", "stale")):
+        buyer.acquire(f"fenced mariadb {purchase} stock")
+
+        assert (buyer.finish(), store.ledger()) == (outcome, ["first"])
+        store.record_newer_holder()
 
 
 def test_tokens_above_2_to_the_53_are_stored_exactly(
