@@ -32,8 +32,8 @@ import time
 from collections import Counter
 from collections.abc import Callable
 
-from conformance.runner import MOST_RUNNING, Outcome, Run, run_all, variants
-from conformance.scenes import SCENES
+from conformance.runner import MOST_RUNNING, Outcome, Run, quick_variant, run_all, variants
+from conformance.scenes import SCENES, Scene
 from conformance.stage import Program, Variant
 from conformance.verdicts import LIMIT
 
@@ -88,10 +88,14 @@ def check_holder(command: list[str], repeats: int) -> int:
 
 def check_driver(arguments: argparse.Namespace) -> int:
     """Run the suite for a driver, and return how many runs failed."""
+
+    def variants_of(scene: Scene) -> list[Variant]:
+        return [quick_variant(scene)] if arguments.quick else variants(scene, full=arguments.full)
+
     runs = [
         Run(SCENES[name], variant, Program(arguments.command))
         for name in arguments.scene or SCENES
-        for variant in variants(SCENES[name], full=arguments.full)
+        for variant in variants_of(SCENES[name])
         for _ in range(arguments.runs)
     ]
 
@@ -113,6 +117,7 @@ def parse() -> argparse.Namespace:
     add("--runs", type=int, default=1, help="how often each check runs")
     add("--driver", action="store_true", help="COMMAND is a driver: run the whole suite")
     add("--full", action="store_true", help="run every combination of kind, agent and TTL")
+    add("--quick", action="store_true", help="run one variant of each scene instead of three")
     add("--scene", action="append", choices=SCENES, metavar="NAME", help="run only this scene")
     add("--store", help="`sqlite`, or a running server: redis://127.0.0.1:PORT")
     add("--jobs", type=int, default=MOST_RUNNING, help="how many scenes run at once")
@@ -120,6 +125,8 @@ def parse() -> argparse.Namespace:
     arguments = parser.parse_args()
     if (arguments.full or arguments.scene or arguments.store) and not arguments.driver:
         parser.error("--full, --scene and --store need --driver")
+    if arguments.quick and (arguments.full or not arguments.driver):
+        parser.error("--quick needs --driver, and cannot be combined with --full")
     if not re.fullmatch(r"sqlite|redis://127\.0\.0\.1:[1-9]\d{0,4}", arguments.store or "sqlite"):
         parser.error("--store is `sqlite` or redis://127.0.0.1:PORT")
     if arguments.jobs < 1:

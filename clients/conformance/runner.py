@@ -12,6 +12,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from . import processes
+from .controls import CONTROLS
 from .scenes import SCENES, Scene
 from .stage import AGENTS, KINDS, TTLS, Program, Shared, Stage, Variant
 from .verdicts import Failed, Skipped
@@ -63,6 +64,13 @@ def variants(scene: Scene, *, full: bool = False) -> list[Variant]:
         for n, ttl in enumerate([ttls[0], ttls[-1], ttls[-1]])
     )
     return list(dict.fromkeys(chosen))
+
+
+def quick_variant(scene: Scene) -> Variant:
+    """Return one of a scene's three variants, at the shortest TTL that catches all its controls."""
+    ttls = {control.ttl for control in CONTROLS if control.scene == scene.name and control.ttl}
+    fitting = [variant for variant in variants(scene) if ttls <= {variant.ttl}]
+    return fitting[-1]
 
 
 def run_all(

@@ -7,12 +7,13 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
+from itertools import product
 from pathlib import Path
 
 import pytest
 
 from conformance.controls import CONTROLS, Control, reference
-from conformance.runner import Outcome, Run, run_all, variants
+from conformance.runner import Outcome, Run, quick_variant, run_all, variants
 from conformance.scenes import SCENES, Scene
 from conformance.stage import AGENTS, KINDS, TTLS, Program, Stage, Variant
 
@@ -38,9 +39,13 @@ runpy.run_path({HOLDER[1]!r})
 """
 """A holder whose client never learns a second deadline."""
 
+HOLDERS = {
+    "sync": HOLDER,
+    "async": [*HOLDER, "--async"],
+}
+
 COMMANDS = {
     "sync": [*CHECK, "--", *HOLDER],
-    "async": [*CHECK, "--", *HOLDER, "--async"],
     "one deadline": [*CHECK, "--", sys.executable, "-c", ONE_DEADLINE],
 }
 
@@ -57,19 +62,22 @@ def run_cases(cases: list[Case]) -> dict[Case, Outcome]:
     return dict(zip(unique, run_all(runs), strict=True))
 
 
+def variants_of(scene: str, *, full: bool) -> list[Variant]:
+    return variants(SCENES[scene], full=True) if full else [quick_variant(SCENES[scene])]
+
+
 def cases_of(client: str, scene: str, *, full: bool = False) -> list[Case]:
-    return [(client, scene, variant) for variant in variants(SCENES[scene], full=full)]
+    return [(client, scene, variant) for variant in variants_of(scene, full=full)]
 
 
 def control_cases(control: Control, *, full: bool = False) -> list[Case]:
-    """Return pairs of cases: with the bug, and without. By default one pair, at the shorter TTL."""
+    """Return pairs of cases: with the bug, and without. By default one pair, as `--quick` runs."""
     fitting = [
         variant
-        for variant in variants(SCENES[control.scene], full=full)
+        for variant in variants_of(control.scene, full=full)
         if control.ttl in (None, variant.ttl)
     ]
-    chosen = fitting if full else fitting[-1:]
-    return [(bug, control.scene, variant) for variant in chosen for bug in (control.bug, "")]
+    return [(bug, control.scene, variant) for variant in fitting for bug in (control.bug, "")]
 
 
 def assert_passed(outcomes: dict[Case, Outcome], cases: list[Case]) -> None:
@@ -128,11 +136,15 @@ def test_each_rule_is_checked_for_each_kind_agent_and_ttl(rule: int) -> None:
     assert {variant.ttl for variant in used} == set(TTLS)
 
 
-@pytest.mark.parametrize("holder", ["sync", "async"])
-def test_a_holder_passes_the_basic_checks(
-    commands: dict[str, subprocess.Popen[str]], holder: str
-) -> None:
-    assert commands[holder].communicate()[0].splitlines() == [
+def test_the_quick_variants_have_each_kind_agent_and_ttl() -> None:
+    used = [quick_variant(scene) for scene in SCENES.values()]
+
+    assert {(variant.kind, variant.agent) for variant in used} == set(product(KINDS, AGENTS))
+    assert {variant.ttl for variant in used} == set(TTLS)
+
+
+def assert_holder_passed(check: subprocess.Popen[str]) -> None:
+    assert check.communicate()[0].splitlines() == [
         "one_at_a_time: ok",
         "killed: ok",
         "stopped: ok",
@@ -141,7 +153,11 @@ def test_a_holder_passes_the_basic_checks(
         "store_stopped: ok",
         "6 passed, 0 failed",
     ]
-    assert commands[holder].returncode == 0
+    assert check.returncode == 0
+
+
+def test_a_holder_passes_the_basic_checks(commands: dict[str, subprocess.Popen[str]]) -> None:
+    assert_holder_passed(commands["sync"])
 
 
 def test_a_holder_that_never_learns_a_second_deadline_fails(
@@ -157,6 +173,22 @@ def test_what_a_driver_cannot_do_is_reported_as_skipped() -> None:
     lines = subprocess.check_output(command, text=True).splitlines()
     assert lines[0].endswith(": skipped: the driver cannot do silence")
     assert lines[-1] == "3 passed, 0 failed, 3 skipped"
+
+
+def test_quick_runs_one_variant() -> None:
+    command = [*CHECK, "--driver", "--quick", "--scene", "connects_lazily", "--", *DRIVER]
+
+    lines = subprocess.check_output(command, text=True).splitlines()
+
+    assert lines[-1] == "1 passed, 0 failed, 0 skipped"
+
+
+@pytest.mark.parametrize("options", [["--quick"], ["--driver", "--quick", "--full"]])
+def test_quick_needs_a_driver_and_excludes_full(options: list[str]) -> None:
+    check = subprocess.run([*CHECK, *options, "--", *DRIVER], capture_output=True, text=True)
+
+    assert check.returncode == 2
+    assert "--quick needs --driver" in check.stderr
 
 
 @pytest.mark.parametrize(
@@ -197,6 +229,14 @@ def test_a_broken_client_is_caught_in_every_variant() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("holder", ["sync", "async"])
+def test_an_asyncio_holder_passes_the_basic_checks() -> None:
+    command = [*CHECK, "--", *HOLDERS["async"]]
+
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as check:
+        assert_holder_passed(check)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("holder", HOLDERS)
 def test_the_client_keeps_the_rules_twenty_times(holder: str) -> None:
-    subprocess.run([*CHECK, "--runs", "20", *COMMANDS[holder][len(CHECK) :]], check=True)
+    subprocess.run([*CHECK, "--runs", "20", "--", *HOLDERS[holder]], check=True)
