@@ -4,13 +4,14 @@
 
     locks = leasehold_lock.connect("redis://localhost")
     with locks.lock("order:123:pay", ttl=30, timeout=5) as held:
-        pay(token=held.token)  # protect writes with held.fence()
+        pay(token=held.token)  # protect writes with held.fence(transaction)
         held.check()           # raises Lost if another process may have the lock
 
 `async with` is the same, and cancels the task if the lock is lost.
 """
 
 from ._claims import ClaimInfo, LockInfo
+from ._drivers import Database
 from ._election import Election
 from ._errors import (
     Busy,
@@ -35,6 +36,7 @@ __all__ = [
     "Attempt",
     "Busy",
     "ClaimInfo",
+    "Database",
     "DetachedLock",
     "Duration",
     "Election",

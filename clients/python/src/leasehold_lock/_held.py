@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import lru_cache, partial
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar, overload
 
 from . import _handover as handover
 from . import _protocol as protocol
 from ._connection import Call
 from ._coroutines import OptionalCoroutine, mark_as_async
+from ._drivers import Database, Execute
 from ._errors import InvalidRequest, Lost
 from ._fence import Fence
+from ._fence_call import fence_connection, fence_with, require_awaited
 from ._hold import Hold
 from ._lease import LOST
 from ._options import Duration, OnLost, seconds
@@ -24,6 +26,13 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 _CANNOT_FENCE = "a reader of {!r}, or a holder of only some of its permits, cannot fence"
+_FENCES_ONE_OF_SEVERAL = (
+    "fence() without an argument covers only the first of several locks, and `name` is not that "
+    "lock's name: call fence(transaction), or use fences()"
+)
+
+_OMITTED = object()
+"""Unlike `None`, it cannot be a connection that the caller has failed to open."""
 
 
 class BaseHeld:
@@ -35,7 +44,7 @@ class BaseHeld:
         self.name = hold.name
         self.token = int(grant["token"])
         """The fencing token: larger than that of every earlier grant. To protect a write, use
-        `fence()`, which also tells two holders with equal tokens apart."""
+        `fence`, which also tells two holders with equal tokens apart."""
         self.tokens: dict[str, int] = {}
         """The token of each lock, if several are held at once."""
         if "tokens" in grant:
@@ -51,14 +60,44 @@ class BaseHeld:
         """
         return self._hold.remaining()
 
-    def fence(self) -> Fence:
-        """Return the token and the claim in one value; of several locks, those of the first name.
+    @overload
+    def fence(self, /) -> Fence: ...
 
-        What you write to compares it in one call, and rejects a holder whose successor has written.
-        A reader, or a holder of only some permits, cannot fence, and gets a warning in the log.
+    @overload
+    def fence(self, transaction: object, /) -> Awaitable[None]: ...
+
+    @overload
+    def fence(self, database: Database, execute: Execute, /) -> Awaitable[None]: ...
+
+    def fence(self, target: object = _OMITTED, execute: Any = _OMITTED, /) -> Any:
+        """Make a transaction safe from stale holders. Call it before the transaction's first read.
+
+        Pass a connection of psycopg, psycopg2, asyncpg, PyMySQL, mysqlclient, sqlite3 or Django, or
+        a session or a connection of SQLAlchemy. With another driver, name the database, and pass a
+        function that executes SQL in the transaction. Await the call if the driver is async::
+
+            held.fence(connection)
+            await held.fence(async_session)
+            held.fence("mysql", cursor.execute)
+
+        If a newer holder has written, raise `Lost` with the reason `stale`; you must then roll
+        back. Otherwise newer holders wait until the transaction ends. Raise `InvalidRequest`
+        outside a transaction, and for a reader or a holder of only some permits.
+
+        Without an argument, return the token and the claim in one value, for a resource that
+        compares them itself. Of several locks, they are those of the first name.
         """
+        if target is _OMITTED:
+            return self._first_fence()
+        if execute is _OMITTED:
+            return fence_connection(self._hold, self.fences(), target)
+        return fence_with(self._hold, self.fences(), target, execute)
+
+    def _first_fence(self) -> Fence:
         if not self._hold.is_exclusive():
             _warn_once(_CANNOT_FENCE.format(self.name))
+        if len(self.tokens) > 1:
+            _warn_once(_FENCES_ONE_OF_SEVERAL)
 
         return Fence(self.token, self.claim)
 
@@ -134,6 +173,8 @@ class Held(BaseHeld):
     def release(self) -> None:
         """Release this hold, from any thread. Raise `Lost` if it was lost before."""
         release(self._hold)
+
+        require_awaited(self._hold)
         if self._hold.state is LOST:
             raise self._hold.error()
 
@@ -205,6 +246,8 @@ class AsyncHeld(BaseHeld):
     async def release(self) -> None:
         """Release this hold, from any task. Raise `Lost` if it was lost before."""
         await release_async(self._hold, self._hold.begin_release())
+
+        require_awaited(self._hold)
         if self._hold.state is LOST:
             raise self._informing(self._hold.error())
 

@@ -49,6 +49,8 @@ class Hold(Lease):
     """How many calls of `to_thread` run."""
     is_release_due = False
     """Whether the last of those threads is to release it."""
+    unawaited_fences = 0
+    """How many asynchronous calls of `fence` have not begun to run."""
     informed: tuple[int, ...] = ()
     """The ids of the tasks to which a check has raised the loss."""
     report: Report | None = None

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar, cast, overl
 
 from . import _flows as flows
 from ._errors import InvalidRequest, NotHeld
+from ._fence_call import require_awaited
 from ._flows import Acquisition, Connect
 from ._handover import Resumption
 from ._held import AsyncHeld, Held, release, release_async
@@ -167,6 +168,8 @@ class BaseLock:
             raise
 
         # A loss never masks the body's own exception (rule 11).
+        if error is None and hold:
+            require_awaited(hold)
         if error is None and section.hold and section.hold.state is LOST:
             _raise_loss(section.hold)
 
@@ -457,6 +460,8 @@ async def _leave(section: Section, hold: Hold | None, call: Any, error: object) 
     if hold:
         await release_async(hold, call)
 
+    if hold and error is None:
+        require_awaited(hold)
     if section.hold and section.hold.state is LOST:
         if is_our_cancellation:
             raise section.hold.error() from cast(BaseException, error)

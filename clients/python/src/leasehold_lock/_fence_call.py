@@ -1,0 +1,114 @@
+"""Runs `held.fence(transaction)`, with or without asyncio."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from functools import partial
+from typing import Any, get_args
+
+from . import _drivers as drivers
+from ._coroutines import OptionalCoroutine
+from ._drivers import Database, Execute, Transaction
+from ._errors import InvalidRequest
+from ._fence import Fence
+from ._fence_steps import Steps, fence_steps
+from ._hold import Hold
+
+Fences = Mapping[str, Fence]
+
+
+def fence_connection(hold: Hold, fences: Fences, connection: object) -> Awaitable[None]:
+    """Fence through a driver or an ORM. A synchronous one has finished when this returns."""
+    if drivers.is_async(connection):
+        return _must_be_awaited(hold, partial(_fence_async, connection, fences))
+
+    _fence_sync(connection, fences)
+    return OptionalCoroutine(_do_nothing)
+
+
+def fence_with(hold: Hold, fences: Fences, database: Any, execute: Execute) -> Awaitable[None]:
+    """Fence through the caller's function, whose first result shows whether it is asynchronous."""
+    if database not in get_args(Database):
+        expected = ", ".join(get_args(Database))
+        raise InvalidRequest(f"invalid database {database!r}: expected one of {expected}")
+    if not callable(execute):
+        raise InvalidRequest(f"execute must be a function, got {type(execute).__name__}")
+
+    steps = fence_steps(Transaction(database, execute), fences)
+    if (pending := _run(steps, execute)) is not None:
+        return _must_be_awaited(hold, partial(_run_async, steps, execute, pending))
+    return OptionalCoroutine(_do_nothing)
+
+
+def require_awaited(hold: Hold) -> None:
+    """Raise if the hold has ended with a fence that never ran."""
+    if hold.unawaited_fences:
+        raise InvalidRequest(
+            f"fence() of the lock {hold.name!r} was never awaited, so its transaction was not "
+            "protected, and may have been committed: write `await held.fence(...)`"
+        )
+
+
+def _must_be_awaited(hold: Hold, run: Callable[[], Coroutine[Any, Any, None]]) -> Awaitable[None]:
+    def start() -> Coroutine[Any, Any, None]:
+        with hold.connection.mutex:
+            hold.unawaited_fences -= 1
+        return run()
+
+    with hold.connection.mutex:
+        hold.unawaited_fences += 1
+    return OptionalCoroutine(start)
+
+
+def _fence_sync(connection: object, fences: Fences) -> None:
+    transaction = drivers.transaction_of(connection)
+    _run(fence_steps(transaction, fences), transaction.execute)
+
+
+async def _fence_async(connection: Any, fences: Fences) -> None:
+    if drivers.is_async_sqlalchemy(connection):
+        # A scoped session returns the current session when it is called.
+        current = connection() if callable(connection) else connection
+        await current.run_sync(_fence_sync, fences)
+        return
+
+    transaction = drivers.transaction_of(connection)
+    steps = fence_steps(transaction, fences)
+    await _run_async(steps, transaction.execute, _run(steps, transaction.execute))
+
+
+def _run(steps: Steps, execute: Execute, error: Exception | None = None) -> Awaitable[Any] | None:
+    """Execute statements until the last one, or until one has to be awaited.
+
+    `error` is that of the previous statement.
+    """
+    while True:
+        try:
+            statement = next(steps) if error is None else steps.throw(error)
+        except StopIteration:
+            return None
+
+        try:
+            result = execute(statement)
+        except Exception as failure:
+            error = failure
+        else:
+            error = None
+            if inspect.isawaitable(result):
+                return result
+
+
+async def _run_async(steps: Steps, execute: Execute, pending: Awaitable[Any] | None) -> None:
+    while pending is not None:
+        error = None
+        try:
+            await pending
+        except Exception as failure:
+            error = failure
+
+        pending = _run(steps, execute, error)
+
+
+async def _do_nothing() -> None:
+    """Let the caller await a fence that has already run."""

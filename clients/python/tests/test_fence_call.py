@@ -1,0 +1,259 @@
+"""What `held.fence(transaction)` accepts and rejects. `test_orms.py` tries each data layer."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import sqlite3
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, closing
+from pathlib import Path
+from typing import Any
+
+import asyncpg
+import pytest
+from sqlalchemy import create_engine
+from sqlalchemy.ext.asyncio import (
+    AsyncEngine,
+    async_scoped_session,
+    async_sessionmaker,
+    create_async_engine,
+)
+from sqlalchemy.orm import scoped_session, sessionmaker
+
+from leasehold_lock import Fence, InvalidRequest, Locks, Lost, _held
+
+TABLE = Fence(1, "").sql("").create_table
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    return tmp_path / "bank"
+
+
+@pytest.fixture
+def database(file: Path) -> Iterator[sqlite3.Connection]:
+    with closing(sqlite3.connect(file)) as connection:
+        connection.execute(TABLE)
+        yield connection
+
+
+def fenced(database: sqlite3.Connection) -> list[str]:
+    return [name for (name,) in database.execute("SELECT resource FROM leasehold_fence")]
+
+
+@asynccontextmanager
+async def async_engine(file: Path) -> AsyncIterator[AsyncEngine]:
+    engine = create_async_engine(f"sqlite+aiosqlite:///{file}")
+    try:
+        yield engine
+    finally:
+        await engine.dispose()
+
+
+def test_a_stale_holder_learns_the_name_and_the_cause(
+    locks: Locks, name: str, database: sqlite3.Connection
+) -> None:
+    with locks.lock_all([f"{name}:a", f"{name}:b"]) as older:
+        pass
+    with locks.lock(f"{name}:b") as newer, database:
+        newer.fence(database)
+
+    with pytest.raises(Lost, match="Resetting fences") as loss, database:
+        older.fence(database)
+
+    assert (loss.value.name, loss.value.reason) == (f"{name}:b", "stale")
+    assert isinstance(loss.value.__cause__, sqlite3.IntegrityError)
+
+
+def test_the_longest_name_is_stored_exactly_in_utf_16(locks: Locks) -> None:
+    name = "账" + "x" * 509
+
+    with closing(sqlite3.connect(":memory:")) as database, locks.lock(name) as held:
+        database.execute("PRAGMA encoding = 'UTF-16'")
+        database.execute(TABLE)
+
+        held.fence(database)
+
+        assert fenced(database) == [name]
+
+
+def test_pools_and_other_objects_are_rejected(
+    locks: Locks, name: str, database: sqlite3.Connection
+) -> None:
+    async def main() -> None:
+        pools = [create_engine("sqlite://"), asyncpg.create_pool(min_size=0)]
+
+        async with locks.lock(name) as held:
+            for wrong in (*pools, database.cursor(), None, "postgres"):
+                with pytest.raises(InvalidRequest, match="not a pool"):
+                    await held.fence(wrong)
+
+    asyncio.run(main())
+
+
+def test_the_general_form_checks_its_arguments(
+    locks: Locks, name: str, database: sqlite3.Connection
+) -> None:
+    with locks.lock(name) as held:
+        untyped: Any = held
+
+        with pytest.raises(InvalidRequest, match="postgres, mysql, sqlite"):
+            untyped.fence("oracle", database.execute)
+        with pytest.raises(InvalidRequest, match="must be a function"):
+            untyped.fence("sqlite", None)
+
+
+def test_another_error_is_passed_on_while_a_loss_is_handled(
+    locks: Locks, name: str, database: sqlite3.Connection
+) -> None:
+    with locks.lock(name) as held:
+        with database:
+            held.fence(database)
+            database.execute("UPDATE leasehold_fence SET token = token + 1")
+
+        try:
+            with database:
+                held.fence(database)
+        except Lost:
+            database.execute("PRAGMA query_only = true")
+            with pytest.raises(sqlite3.OperationalError, match="readonly"):
+                held.fence(database)
+        else:
+            pytest.fail("the holder is stale")
+
+
+def test_a_reader_cannot_fence(locks: Locks, name: str, database: sqlite3.Connection) -> None:
+    with locks.read_lock(name) as held, pytest.raises(InvalidRequest, match="a reader"):
+        held.fence(database)
+
+    assert fenced(database) == []
+
+
+def test_a_fence_without_an_argument_warns_only_for_a_set(
+    locks: Locks, name: str, database: sqlite3.Connection, caplog: pytest.LogCaptureFixture
+) -> None:
+    _held._warn_once.cache_clear()
+
+    with locks.lock_all([name]) as one:
+        one.fence()
+    with locks.lock_all([name, f"{name}:too"]) as both:
+        both.fence(database)
+        assert "only the first" not in caplog.text
+
+        assert both.fence() == both.fences()[name]
+        assert "only the first" in caplog.text
+
+
+def test_scoped_sessions_are_accepted(
+    locks: Locks, name: str, database: sqlite3.Connection, file: Path
+) -> None:
+    async def main() -> None:
+        async with async_engine(file) as engine, locks.lock(f"{name}:async") as held:
+            session = async_scoped_session(async_sessionmaker(engine), asyncio.current_task)
+            await held.fence(session)
+            await session.commit()
+
+    engine = create_engine(f"sqlite:///{file}")
+    session = scoped_session(sessionmaker(engine))
+
+    asyncio.run(main())
+    with locks.lock(name) as held:
+        held.fence(session)
+        session.commit()
+    engine.dispose()
+
+    assert sorted(fenced(database)) == [name, f"{name}:async"]
+
+
+def test_a_synchronous_fence_may_be_awaited_or_not(
+    locks: Locks, name: str, database: sqlite3.Connection
+) -> None:
+    async def main() -> None:
+        async with locks.lock(f"{name}:a") as held:
+            held.fence(database)
+        async with locks.lock(f"{name}:b") as held:
+            await held.fence(database)
+
+    asyncio.run(main())
+
+    assert fenced(database) == [f"{name}:a", f"{name}:b"]
+
+
+@pytest.mark.usefixtures("database")
+@pytest.mark.parametrize("ending", ["async with", "with", "release", "release_async"])
+def test_a_fence_that_is_never_awaited_fails_its_block(
+    locks: Locks, name: str, file: Path, ending: str
+) -> None:
+    lock = locks.lock(name)
+
+    async def forget_to_await(connection: object) -> None:
+        match ending:
+            case "async with":
+                async with lock as held:
+                    held.fence(connection)
+            case "with":
+                with lock as blocking:
+                    blocking.fence(connection)
+            case "release":
+                await lock.acquire_async()
+                lock.held.fence(connection)
+                await lock.held.release()
+            case "release_async":
+                await lock.acquire_async()
+                lock.held.fence(connection)
+                await lock.release_async()
+
+    async def main() -> None:
+        async with async_engine(file) as engine, engine.begin() as connection:
+            await forget_to_await(connection)
+
+    with pytest.raises(InvalidRequest, match="never awaited"):
+        asyncio.run(main())
+    assert not locks.inspect(name).holders
+
+
+@pytest.mark.usefixtures("database")
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_a_general_fence_that_is_never_awaited_fails_its_block(
+    locks: Locks, name: str, file: Path
+) -> None:
+    async def main() -> None:
+        async with async_engine(file) as engine, engine.begin() as connection:
+            with pytest.raises(InvalidRequest, match="never awaited"):
+                async with locks.lock(name) as held:
+                    held.fence("sqlite", connection.exec_driver_sql)
+
+    asyncio.run(main())
+    gc.collect()  # Python's own warning belongs to this test
+
+
+@pytest.mark.usefixtures("database")
+def test_a_fence_that_is_never_awaited_masks_no_error(locks: Locks, name: str, file: Path) -> None:
+    async def main() -> None:
+        async with async_engine(file) as engine, engine.begin() as connection:  # noqa: SIM117
+            async with locks.lock(name) as held:
+                held.fence(connection)
+                raise KeyError
+
+    with pytest.raises(KeyError):
+        asyncio.run(main())
+
+
+def test_a_fence_may_be_awaited_later_or_by_another_task(
+    locks: Locks, name: str, database: sqlite3.Connection, file: Path
+) -> None:
+    lock = locks.lock(name, reentrant=True)
+
+    async def main() -> None:
+        async with async_engine(file) as engine, lock as held, engine.begin() as connection:
+            later = held.fence(connection)
+            async with lock:
+                pass
+            await later
+
+            await asyncio.gather(held.fence(connection))
+
+    asyncio.run(main())
+
+    assert fenced(database) == [name]
