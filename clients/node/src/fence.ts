@@ -1,7 +1,8 @@
 // Makes a database or a Redis value reject stale holders. A test compares the statements with Rust's.
 
-import { InvalidRequestError, LostError } from "./errors.js";
+import { InvalidRequestError, LockError, LostError } from "./errors.js";
 import { invalid, text } from "./options.js";
+import { mentions, requireTransaction, type Database, type Transaction } from "./transaction.js";
 
 /** The statements that create the table `leasehold_fence`. Run one once, or put it in a migration. */
 export const FENCE_TABLE: Readonly<{ postgres: string; mysql: string }> = {
@@ -42,14 +43,6 @@ redis.call('SET', KEYS[2], token .. ' ' .. ARGV[2])
 const REDIS_READ = REDIS_CHECK + "return redis.call('GET', KEYS[1])";
 const REDIS_WRITE = REDIS_CHECK + "return redis.call('SET', KEYS[1], ARGV[3])";
 
-/** The flag in the status of a MySQL response that says that a transaction is open. */
-const MYSQL_IN_TRANSACTION = 1;
-
-/** A client of `pg`, or a connection of `mysql2`. */
-export interface SqlConnection {
-  query(sql: string, values: string[]): unknown;
-}
-
 /** A client of `ioredis` or `redis`. */
 export interface RedisClient {
   eval: (...args: never) => unknown;
@@ -69,56 +62,39 @@ export interface Fence {
   claim: string;
 }
 
-interface PostgresClient extends SqlConnection {
-  /** Older versions of `pg` lack it. */
-  getTransactionStatus?(): string | null;
-}
-
-interface MysqlConnection extends SqlConnection {
-  execute(sql: string, values: string[]): Promise<[{ serverStatus: number }]>;
-  /** Only the API with callbacks has it. */
-  promise?(): MysqlConnection;
-}
-
 /** @internal Runs one statement per lock, in the order that all languages use. */
-export async function fenceTransaction(connection: SqlConnection, fences: Fence[]): Promise<void> {
-  const run = statementFor(connection);
+export async function fenceTransaction(transaction: Transaction, fences: Fence[]): Promise<void> {
   const sorted = fences.toSorted((a, b) =>
     Buffer.compare(Buffer.from(a.name), Buffer.from(b.name)),
   );
 
-  for (const { name, token, claim } of sorted) {
-    const isInTransaction = await explainFailure(name, run([name, String(token), claim]));
+  try {
+    await requireTransaction(transaction);
 
-    if (!isInTransaction) {
-      throw new InvalidRequestError("a fence protects only its own transaction: begin one first");
+    for (const fence of sorted) {
+      const statement = writeStatement(transaction.database, fence);
+      await explainRejection(fence.name, transaction.execute(statement));
     }
+  } catch (cause) {
+    // Our own errors quote the name of a lock, which may contain anything.
+    if (cause instanceof LockError || !mentions(cause, /42P01|42S02|Code: `1146`/)) throw cause;
+
+    const why = "the table leasehold_fence is missing: create it with a statement of FENCE_TABLE";
+    throw new InvalidRequestError(why, { cause });
   }
 }
 
-/** The returned function resolves with false if the statement certainly ran outside a transaction. */
-function statementFor(connection: SqlConnection): (values: string[]) => Promise<boolean> {
-  const has = (member: string): boolean => member in Object(connection);
+/** Spells the texts in hex, so that nothing in them can pass for a quote or a placeholder. */
+function writeStatement(database: Database, { name, token, claim }: Fence): string {
+  const hex = (value: string): string => Buffer.from(value).toString("hex");
 
-  if (has("escapeIdentifier")) {
-    const client: PostgresClient = connection;
-    return async (values) => {
-      await client.query(POSTGRES_WRITE, values);
-      return client.getTransactionStatus?.() !== "I";
-    };
+  if (database === "mysql") {
+    return MYSQL_WRITE.replace("?, ?, ?", `X'${hex(name)}', ${String(token)}, X'${hex(claim)}'`);
   }
 
-  if (has("beginTransaction") && has("execute")) {
-    const client = connection as MysqlConnection;
-    return async (values) => {
-      const [result] = await (client.promise?.() ?? client).execute(MYSQL_WRITE, values);
-      return (result.serverStatus & MYSQL_IN_TRANSACTION) !== 0;
-    };
-  }
-
-  throw new InvalidRequestError(
-    "fence() needs the connection of your transaction, from pg or mysql2, and not a pool",
-  );
+  const literal = (value: string): string => `convert_from(decode('${hex(value)}', 'hex'), 'UTF8')`;
+  const values = `${literal(name)}, ${String(token)}, ${literal(claim)}`;
+  return POSTGRES_WRITE.replace("$1, $2, $3", values);
 }
 
 /** @internal */
@@ -135,7 +111,7 @@ export function fencedValue(client: RedisClient, key: string, fence: Fence): Fen
       ? redis.eval(script, keys.length, ...keys, ...args)
       : redis.eval(script, { keys, arguments: args });
 
-    return explainFailure(fence.name, response);
+    return explainRejection(fence.name, response);
   };
 
   return {
@@ -149,21 +125,14 @@ export function fencedValue(client: RedisClient, key: string, fence: Fence): Fen
   };
 }
 
-/** Replaces the driver's error for a stale holder or a missing table, and passes on all others. */
-async function explainFailure<T>(lock: string, response: Promise<T>): Promise<T> {
+/** Replaces the driver's error for a stale holder, and passes on all others. */
+async function explainRejection<T>(lock: string, response: Promise<T>): Promise<T> {
   try {
     return await response;
   } catch (cause) {
-    const { code, message = "" } = Object(cause) as { code?: unknown; message?: string };
+    if (!mentions(cause, /a_newer_holder_has_written|STALE a newer holder/)) throw cause;
 
-    if (/a_newer_holder_has_written|STALE a newer holder/.test(message)) {
-      const why = `a newer holder has written. If every holder fails like this, see "Resetting fences" in the fencing guide`;
-      throw Object.assign(new LostError(lock, "stale", why), { cause });
-    }
-    if (code === "42P01" || code === "ER_NO_SUCH_TABLE") {
-      const why = "the table leasehold_fence is missing: create it with a statement of FENCE_TABLE";
-      throw new InvalidRequestError(why, { cause });
-    }
-    throw cause;
+    const why = `a newer holder has written. If every holder fails like this, see "Resetting fences" in the fencing guide`;
+    throw Object.assign(new LostError(lock, "stale", why), { cause });
   }
 }

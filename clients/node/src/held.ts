@@ -1,7 +1,8 @@
 // The interface of a held lock that user code gets.
 
 import type { LostError } from "./errors.js";
-import type { FencedValue, RedisClient, SqlConnection } from "./fence.js";
+import type { FencedValue, RedisClient } from "./fence.js";
+import type { Database, ExecuteSql, SqlConnection } from "./transaction.js";
 
 /** A lock that was granted. It is renewed until it is released or lost, or the process exits. */
 export interface Held extends AsyncDisposable {
@@ -39,13 +40,20 @@ export interface Held extends AsyncDisposable {
   /** Asks the agent for the current deadline without blocking, and then calls {@link check}. */
   refresh(minLeft?: number): Promise<void>;
   /**
-   * Makes a transaction of `pg` or `mysql2` safe from stale holders. Call it right after `BEGIN`.
+   * Makes a transaction of `pg`, `mysql2` or `mariadb` safe from stale holders. Call it right after
+   * `BEGIN`: outside a transaction, it rejects with an `InvalidRequestError`.
    *
    * If a newer holder has written, it rejects with a {@link LostError} whose reason is `stale`, and
    * you must roll back. Otherwise newer holders wait until the transaction ends. A reader, or a
    * holder of only some permits, cannot fence.
    */
   fence(connection: SqlConnection): Promise<void>;
+  /**
+   * Fences a transaction of any other library, through a function that executes SQL in it:
+   *
+   *     await lock.fence("postgres", (sql) => trx.raw(sql));
+   */
+  fence(database: Database, execute: ExecuteSql): Promise<void>;
   /**
    * Returns the string at `key` in Redis, which rejects stale holders. If several locks are held,
    * `lock` names the one that protects it.

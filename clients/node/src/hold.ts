@@ -5,7 +5,7 @@ import { now } from "./clock.js";
 import { HEARTBEAT_INTERVAL, type Connection, type Subscriber } from "./connection.js";
 import { InvalidRequestError, LostError, type LossReason } from "./errors.js";
 import { fencedValue, fenceTransaction } from "./fence.js";
-import type { Fence, FencedValue, RedisClient, SqlConnection } from "./fence.js";
+import type { Fence, FencedValue, RedisClient } from "./fence.js";
 import type { Held } from "./held.js";
 import { Lease, MIN_TIME_LEFT } from "./lease.js";
 import type { Report } from "./listener.js";
@@ -15,6 +15,8 @@ import { cannotDetach, errorOf, nameOfSet, tooOld, warnOf } from "./protocol.js"
 import type { LockSpec, Message } from "./protocol.js";
 import type { Session } from "./session.js";
 import { Timer } from "./timers.js";
+import { transactionOf } from "./transaction.js";
+import type { Database, ExecuteSql, SqlConnection } from "./transaction.js";
 
 /** @internal */
 export class Hold implements Held, Subscriber {
@@ -188,8 +190,9 @@ export class Hold implements Held, Subscriber {
     this.check(minLeft);
   }
 
-  async fence(connection: SqlConnection): Promise<void> {
-    await fenceTransaction(connection, this.#fences());
+  async fence(target: SqlConnection | Database, execute?: ExecuteSql): Promise<void> {
+    const fences = this.#fences();
+    await fenceTransaction(transactionOf(target, execute), fences);
   }
 
   fenceValue(client: RedisClient, key: string, lock?: string): FencedValue {

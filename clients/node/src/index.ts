@@ -13,9 +13,10 @@ export {
   UnsupportedError,
   type LossReason,
 } from "./errors.js";
-export { FENCE_TABLE, type FencedValue, type RedisClient, type SqlConnection } from "./fence.js";
+export { FENCE_TABLE, type FencedValue, type RedisClient } from "./fence.js";
 export type { Held } from "./held.js";
 export type { Attempt, FailureCause, LockListener } from "./listener.js";
 export type { Election, Lock, Work } from "./lock.js";
 export { connect, type Locks } from "./locks.js";
 export type { ConnectOptions, LockOptions, ResumeOptions } from "./options.js";
+export type { Database, ExecuteSql, SqlConnection } from "./transaction.js";

@@ -1,4 +1,4 @@
-// Fenced values, and which holds can fence. The sale tries the SQL databases.
+// Fenced values, and which holds can fence. The sale and `orms` try the SQL databases.
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
@@ -64,5 +64,33 @@ test("a value uses the token of the lock that is named", async () => {
 
     const [token] = (await clients.ioredis.get("value:fence")).split(" ");
     assert.equal(BigInt(token), lock.tokens.b);
+  });
+});
+
+test("the general form rejects what cannot execute its statements", async () => {
+  await locks.using("general", async (lock) => {
+    const rejects = (fence, message) =>
+      assert.rejects(fence, { name: "InvalidRequestError", message });
+
+    await rejects(lock.fence("oracle", Promise.resolve), /"postgres" or "mysql"/);
+    await rejects(lock.fence("postgres"), /a function/);
+
+    // With a lazy query builder, such a function would execute nothing.
+    const forgetsToReturn = () => {};
+    await rejects(lock.fence("postgres", forgetsToReturn), /promise/);
+    await rejects(lock.fence("mysql", forgetsToReturn), /promise/);
+  });
+});
+
+test("the general form passes on other errors, even with a cycle of causes", async () => {
+  const failure = new Error("the connection is closed");
+  failure.cause = failure;
+
+  await locks.using("failing", async (lock) => {
+    for (const database of ["postgres", "mysql"]) {
+      const fence = lock.fence(database, () => Promise.reject(failure));
+
+      await assert.rejects(fence, (error) => error === failure);
+    }
   });
 });

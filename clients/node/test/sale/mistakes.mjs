@@ -21,7 +21,9 @@ for (const [connection, table] of [
 ]) {
   const database = connection.promise?.() ?? connection;
   await database.query("DROP TABLE leasehold_fence");
+  await database.query("BEGIN");
   await rejects(connection, /FENCE_TABLE/);
+  await database.query("ROLLBACK");
 
   await database.query(table);
   await rejects(connection, /begin one first/);
@@ -30,5 +32,10 @@ for (const [connection, table] of [
   await lock.fence(connection);
   await database.query("COMMIT");
 }
+
+// A statement that is still running decides whether the fence is in a transaction.
+const client = await pool.connect();
+await Promise.all([client.query("BEGIN"), lock.fence(client)]);
+await Promise.all([client.query("COMMIT"), rejects(client, /begin one first/)]);
 
 process.exit();
