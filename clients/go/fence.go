@@ -55,40 +55,67 @@ type PgxTx[Result any] interface {
 }
 
 // FencePostgres makes a PostgreSQL transaction safe from stale holders. Call it before the
-// transaction's first read. It runs one statement for each lock of the hold.
+// transaction's first read. It checks that the transaction is open, and runs one statement for each
+// lock of the hold.
 //
 // If a newer holder has written, the error matches [ErrStale], and you must roll back. Otherwise
-// newer holders wait until the transaction ends. A reader, or a holder of only some permits, gets
-// [ErrInvalid].
+// newer holders wait until the transaction ends. A call outside a transaction, a reader, and a holder
+// of only some permits get [ErrInvalid].
+//
+// Begin the transaction with [context.WithoutCancel], or a loss of the lock can cancel its commit.
 func (h *Hold) FencePostgres(ctx context.Context, tx Tx) error {
-	return fenceTransaction(ctx, h, tx.ExecContext, postgresWrite)
+	return h.Fence(Postgres, withContext(ctx, tx.ExecContext))
 }
 
 // FenceMySQL is [Hold.FencePostgres] for MySQL 8.0.16 or newer, and MariaDB.
 func (h *Hold) FenceMySQL(ctx context.Context, tx Tx) error {
-	return fenceTransaction(ctx, h, tx.ExecContext, mysqlWrite)
+	return h.Fence(MySQL, withContext(ctx, tx.ExecContext))
 }
 
 // FencePgx is [Hold.FencePostgres] for a pgx.Tx.
 func FencePgx[Result any](ctx context.Context, hold *Hold, tx PgxTx[Result]) error {
-	return fenceTransaction(ctx, hold, tx.Exec, postgresWrite)
+	return hold.Fence(Postgres, withContext(ctx, tx.Exec))
 }
 
-type execFunc[Result any] func(ctx context.Context, query string, args ...any) (Result, error)
+func withContext[Result any](ctx context.Context, exec func(context.Context, string, ...any) (Result, error)) ExecFunc {
+	return func(statement string) error {
+		_, err := exec(ctx, statement)
+		return err
+	}
+}
 
-func fenceTransaction[Result any](ctx context.Context, h *Hold, exec execFunc[Result], statement string) error {
+// Fence is [Hold.FencePostgres] for any library, through a function that executes SQL in your
+// transaction. With GORM:
+//
+//	err := hold.Fence(leasehold.Postgres, func(sql string) error { return tx.Exec(sql).Error })
+func (h *Hold) Fence(database Database, exec ExecFunc) error {
 	if err := h.requireExclusive(); err != nil {
 		return err
+	}
+	if err := requireTransaction(database, exec); err != nil {
+		return explainMissingTable(err)
 	}
 
 	// All languages use this order, so that transactions cannot deadlock.
 	tokens := h.Tokens()
 	for _, name := range slices.Sorted(maps.Keys(tokens)) {
-		if _, err := exec(ctx, statement, name, int64(tokens[name]), h.claimOf(name)); err != nil {
+		if err := exec(writeStatement(database, name, tokens[name], h.claimOf(name))); err != nil {
 			return explainFenceError(name, err)
 		}
 	}
 	return nil
+}
+
+// writeStatement spells the texts in hex, so that nothing in them can pass for a quote or a placeholder.
+func writeStatement(database Database, name string, token uint64, claim string) string {
+	if database == MySQL {
+		values := fmt.Sprintf("X'%x', %d, X'%x'", name, token, claim)
+		return strings.Replace(mysqlWrite, "?, ?, ?", values, 1)
+	}
+
+	const text = "convert_from(decode('%x', 'hex'), 'UTF8')"
+	values := fmt.Sprintf(text+", %d, "+text, name, token, claim)
+	return strings.Replace(postgresWrite, "$1, $2, $3", values, 1)
 }
 
 // claimOf falls back on the first claim of a set, since an agent before 0.3.0 sends no others.
@@ -124,15 +151,20 @@ func shareOf(permits []int, shared *bool) share {
 	return share{permits: readWriteCapacity, capacity: readWriteCapacity}
 }
 
-// explainFenceError has to read the message, since the drivers have no error type in common.
-func explainFenceError(name string, err error) error {
-	mentions := func(text string) bool { return strings.Contains(err.Error(), text) }
+// gormCheckViolation is the text of gorm.ErrCheckConstraintViolated, which GORM's TranslateError returns
+// instead of the driver's error. The fence's table has only one such constraint.
+const gormCheckViolation = "violates check constraint"
 
-	switch {
-	case mentions("a_newer_holder_has_written") || mentions("STALE a newer holder"):
+func explainFenceError(name string, err error) error {
+	if mentions(err, "a_newer_holder_has_written", "STALE a newer holder") || err.Error() == gormCheckViolation {
 		why := `a newer holder has written. If every holder fails like this, see "Resetting fences" in the fencing guide`
 		return &LostError{name, ReasonStale, why}
-	case mentions("42P01") || mentions("42S02"):
+	}
+	return explainMissingTable(err)
+}
+
+func explainMissingTable(err error) error {
+	if mentions(err, "42P01", "42S02") {
 		remedy := errorf(ErrInvalid, "create the table leasehold_fence with PostgresFenceTable or MySQLFenceTable")
 		return fmt.Errorf("%w: %w", remedy, err)
 	}

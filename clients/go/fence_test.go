@@ -1,9 +1,10 @@
 package leasehold_test
 
-// Which holds can fence. The sale tries the databases.
+// Which holds can fence. The sale and the teller try the databases.
 
 import (
 	"context"
+	"errors"
 	"strconv"
 	"testing"
 	"time"
@@ -48,4 +49,17 @@ func TestAValueUsesTheTokenOfTheLockThatIsNamed(t *testing.T) {
 	if got, want := must(value.ForLock("b").Get(ctx)), strconv.FormatUint(hold.Tokens()["b"], 10); got != want {
 		t.Errorf("got the token %s, want %s", got, want)
 	}
+}
+
+func TestTheGeneralFormRejectsWrongCallsAndPassesOnOtherErrors(t *testing.T) {
+	ctx, client, _ := twoClients(t)
+	hold := must(client.Lock(ctx, "mutex"))
+	reader := must(client.ReadLock(ctx, "reader"))
+	failure := errors.New("the connection is closed")
+	fail := func(string) error { return failure }
+
+	wantError(t, hold.Fence("oracle", fail), leasehold.ErrInvalid)
+	wantError(t, reader.Fence(leasehold.Postgres, fail), leasehold.ErrInvalid)
+	wantError(t, hold.Fence(leasehold.Postgres, fail), failure)
+	wantError(t, hold.Fence(leasehold.MySQL, fail), failure)
 }

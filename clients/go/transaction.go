@@ -1,0 +1,85 @@
+package leasehold
+
+import (
+	"errors"
+	"slices"
+	"strings"
+)
+
+// A Database is a kind of SQL server, for [Hold.Fence].
+type Database string
+
+// The databases that can be fenced.
+const (
+	Postgres Database = "postgres"
+	MySQL    Database = "mysql" // 8.0.16 or newer, or MariaDB
+)
+
+// An ExecFunc executes a statement without parameters in your transaction, and returns its error.
+type ExecFunc func(sql string) error
+
+var errNoTransaction = errorf(ErrInvalid, "a fence protects only its own transaction: begin one first")
+
+// requireTransaction asks the server, since a statement such as MySQL's CREATE TABLE ends even a sql.Tx
+// unnoticed. Its statements change no row and take no snapshot.
+func requireTransaction(database Database, exec ExecFunc) error {
+	switch database {
+	case Postgres:
+		return requirePostgresTransaction(exec)
+	case MySQL:
+		return requireMySQLTransaction(exec)
+	}
+	return errorf(ErrInvalid, "invalid database %q: expected %q or %q", database, Postgres, MySQL)
+}
+
+func requirePostgresTransaction(exec ExecFunc) error {
+	// The write takes this lock anyway.
+	err := exec("LOCK TABLE leasehold_fence IN ROW EXCLUSIVE MODE")
+	if mentions(err, "25P01") {
+		return errNoTransaction
+	}
+	return err
+}
+
+func requireMySQLTransaction(exec ExecFunc) error {
+	// A savepoint outlasts its statement only in a transaction.
+	if exec("SAVEPOINT leasehold_probe") == nil && exec("RELEASE SAVEPOINT leasehold_probe") == nil {
+		return nil
+	}
+
+	// That proves nothing yet. MySQL cannot prepare these two statements, and a concurrent fence in this
+	// transaction may have released the savepoint.
+	return confirmMySQLTransaction(exec)
+}
+
+func confirmMySQLTransaction(exec ExecFunc) error {
+	// With autocommit off, this begins the transaction.
+	if err := exec("DO (SELECT 1 FROM leasehold_fence WHERE FALSE)"); err != nil {
+		return err
+	}
+
+	err := exec("SET TRANSACTION READ WRITE")
+	switch {
+	case err == nil:
+		return errNoTransaction
+	case mentions(err, "Error 1568"): // a transaction is in progress
+		return nil
+	}
+	return err
+}
+
+// mentions searches the messages and the SQLSTATE of an error and of those that it wraps, since the drivers
+// have no error type in common.
+func mentions(err error, texts ...string) bool {
+	var description strings.Builder
+	for each := err; each != nil; each = errors.Unwrap(each) {
+		description.WriteString(each.Error() + "\n")
+	}
+
+	var coded interface{ SQLState() string }
+	if errors.As(err, &coded) {
+		description.WriteString(coded.SQLState())
+	}
+
+	return slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(description.String(), text) })
+}
