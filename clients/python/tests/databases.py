@@ -7,6 +7,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
+import textwrap
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -74,19 +75,54 @@ def postgres_server() -> Iterator[str]:
 
 
 @contextmanager
-def mariadb_server() -> Iterator[str]:
-    """Start a MariaDB server, and return the URL of an empty database."""
+def pgbouncer_server(postgres_url: str) -> Iterator[str]:
+    """Start PgBouncer in transaction mode, in front of a server. Return its URL."""
     port = free_port()
+    user = "postgres" if os.geteuid() == 0 else None
+    settings = f"""
+        [databases]
+        postgres = host=127.0.0.1 port={urlsplit(postgres_url).port} user=postgres
+        [pgbouncer]
+        listen_addr = 127.0.0.1
+        listen_port = {port}
+        unix_socket_dir =
+        auth_type = any
+        pool_mode = transaction
+    """
+
+    with tempfile.TemporaryDirectory() as folder:
+        if user:
+            shutil.chown(folder, user)
+        Path(folder, "pgbouncer.ini").write_text(textwrap.dedent(settings))
+
+        serve = ["pgbouncer", "--quiet", "pgbouncer.ini"]
+        server = subprocess.Popen(serve, user=user, cwd=folder)
+        yield from _serve(server, f"postgres://postgres@127.0.0.1:{port}/postgres")
+
+
+@contextmanager
+def mariadb_server() -> Iterator[str]:
+    """Start MariaDB, or the MySQL in LEASEHOLD_MYSQL_SERVER. Return an empty database's URL."""
+    port = free_port()
+    mysqld = os.environ.get("LEASEHOLD_MYSQL_SERVER")
 
     with tempfile.TemporaryDirectory() as folder:
         options = ["--no-defaults", f"--datadir={folder}/data", f"--tmpdir={folder}"]
-        options += ["--innodb-log-file-size=16M", "--innodb-flush-log-at-trx-commit=0"]
+        options.append("--innodb-flush-log-at-trx-commit=0")
         if os.geteuid() == 0:
             options.append("--user=root")
-        install = ["mariadb-install-db", *options, "--auth-root-authentication-method=normal"]
+
+        if mysqld:
+            Path(folder, "init.sql").write_text("CREATE DATABASE IF NOT EXISTS test;\n")
+            options += [f"--init-file={folder}/init.sql", "--skip-log-bin", "--mysqlx=OFF"]
+            install = [mysqld, *options, "--initialize-insecure"]
+        else:
+            options.append("--innodb-log-file-size=16M")
+            install = ["mariadb-install-db", *options, "--auth-root-authentication-method=normal"]
         subprocess.run(install, check=True, stdout=subprocess.DEVNULL)
 
-        serve = ["mariadbd", *options, "--socket=s", "--bind-address=127.0.0.1", f"--port={port}"]
+        address = ["--socket=s", "--bind-address=127.0.0.1", f"--port={port}"]
+        serve = [mysqld or "mariadbd", *options, *address]
         server = subprocess.Popen(serve, stderr=subprocess.DEVNULL)
         yield from _serve(server, f"mysql://root@127.0.0.1:{port}/test")
 

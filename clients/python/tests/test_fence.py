@@ -15,6 +15,7 @@ from leasehold_lock import Fence, InvalidRequest, Locks, _fence
 ROOT = Path(__file__).parents[3]
 RUST = ROOT / "crates/leasehold/src/fence"
 GUIDE = "docs/guides/fencing.md"
+ORM_GUIDE = "docs/guides/fencing-orms.md"
 
 
 @pytest.fixture
@@ -169,19 +170,43 @@ def test_the_guide_has_the_same_statements() -> None:
         assert squeeze(statement) in read_all(GUIDE)
 
 
-def test_the_code_of_the_guide_is_what_the_tests_run() -> None:
-    tested = read_all(
+def as_in_the_manual(code: str) -> str:
+    """Remove the tellers' type annotations, and choose PostgreSQL wherever they take a database."""
+    code = re.sub(r"(?m)^ *(async )?def .*", lambda line: without_types(line[0]), code)
+
+    for general, for_postgres in {
+        "lock.fence(database,": 'lock.fence("postgres",',
+        "hold.Fence(database,": "hold.Fence(leasehold.Postgres,",
+        "fence(hold, ctx, tx)": "hold.FencePostgres(ctx, tx)",
+    }.items():
+        code = code.replace(general, for_postgres)
+    return code
+
+
+def without_types(signature: str) -> str:
+    return re.sub(r": \w+| -> None", "", signature)
+
+
+@pytest.mark.parametrize(("page", "count"), [(GUIDE, 16), (ORM_GUIDE, 16)])
+def test_the_code_of_the_guide_is_what_the_tests_run(page: str, count: int) -> None:
+    sources = [
         "crates/leasehold-bench/examples/buyer/guide.rs",
         "clients/python/tests/sale/guide.py",
+        "clients/python/tests/orms/*.py",
         "clients/java/spring-tests/boot-3/src/test/java/bank/*",
         "clients/java/spring-tests/boot-4/src/test/java/sale/Guide.java",
         "clients/node/test/sale/guide.mjs",
+        "clients/node/test/orms/*/*.mjs",
         "clients/go/dev/buyer/guide.go",
-    )
+        "clients/go/dev/teller/*.go",
+    ]
+    code = "".join(file.read_text() for each in sources for file in ROOT.glob(each))
+    tested = squeeze(as_in_the_manual(code))
+
     pattern = r"```(?:java|python|js|go|rust,no_run)\n(.*?)```"
-    blocks = re.findall(pattern, (ROOT / GUIDE).read_text(), re.DOTALL)
+    blocks = re.findall(pattern, (ROOT / page).read_text(), re.DOTALL)
+    assert len(blocks) >= count
     blocks += re.findall(r"```java\n(@Locked.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
 
     without_imports = [re.sub(r"(?m)^use .*", "", block) for block in blocks]
-    assert len(blocks) >= 15
     assert [block for block in without_imports if squeeze(block) not in tested] == []

@@ -186,14 +186,15 @@ def test_node_rejects_unsuitable_connections(commands: Commands, stores: Stores)
 
 @pytest.mark.parametrize(
     ("language", "example"),
-    [(language, store) for language in LANGUAGES for store in ("postgres", "redis")]
-    + [("Python", "django"), ("Python", "sqlalchemy")],
+    # `test_orms.py` runs the SQL examples of the other languages.
+    [(language, "redis") for language in LANGUAGES]
+    + [("Rust", "postgres"), ("Spring", "postgres")],
 )
 def test_the_guide_withdraws_unless_its_holder_is_stale(
     buyers: list[Buyer], stores: Stores, language: str, example: str
 ) -> None:
     buyer = buyers[LANGUAGES.index(language)]
-    store = stores.get(example, stores["postgres"])
+    store = stores[example]
     store.reset(pieces=0)
 
     for outcome in ("done", "stale"):
@@ -214,7 +215,7 @@ def run_shell_recipe(postgres: SqlStore, lock_server: LockServer) -> int:
 def test_the_shell_recipe_rejects_a_stale_holder_until_a_reset(
     postgres: SqlStore, lock_server: LockServer
 ) -> None:
-    create_table, _, reset = re.findall(r"```sql\n(.*?)```", GUIDE, re.DOTALL)
+    _, create_table, _, reset = re.findall(r"```sql\n(.*?)```", GUIDE, re.DOTALL)
     postgres.query("DROP TABLE leasehold_fence", create_table)
     assert (run_shell_recipe(postgres, lock_server), postgres.balance()) == (0, 90)
 

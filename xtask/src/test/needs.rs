@@ -91,6 +91,7 @@ pub fn of_python_file(name: &str) -> Needs {
         "backends" => &[Redis, Prometheus, Jaeger],
         "credentials" => &[Redis, Openssl],
         "languages" => &[Redis, Maven, Node, Go],
+        "orms" | "payments" => &[Redis, Postgres, Pgbouncer, Mariadb, Node, Go],
         "queues" => &[Redis, Postgres, Node],
         "sale" => &[Redis, Postgres, Mariadb, Maven, Node, Go],
         _ => &[Redis],

@@ -16,7 +16,6 @@ import (
 	leasehold "github.com/OWNER/leasehold/clients/go"
 	_ "github.com/go-sql-driver/mysql"
 	"github.com/jackc/pgx/v5"
-	_ "github.com/jackc/pgx/v5/stdlib"
 	"github.com/redis/go-redis/v9"
 )
 
@@ -60,10 +59,8 @@ func pause(report ...any) {
 
 func execute(command []string) (string, error) {
 	verb, store := command[0], command[1]
-	if verb == "guide" && store == "redis" {
+	if verb == "guide" {
 		return "done", guideForRedis(ctx, locks, rdb)
-	} else if verb == "guide" {
-		return "done", guideForSQL(ctx, locks, must(sql.Open("pgx", os.Getenv("POSTGRES_URL"))))
 	}
 
 	hold := must(locks.LockAll(ctx, command[3:], leasehold.WithTTL(4*time.Second)))

@@ -5,7 +5,7 @@ import Redis from "ioredis";
 import { connect } from "leasehold-lock";
 import mysql from "mysql2/promise";
 import pg from "pg";
-import { guideForRedis, guideForSql } from "./guide.mjs";
+import { guideForRedis } from "./guide.mjs";
 
 const locks = connect();
 const redis = new Redis(process.env.REDIS_URL);
@@ -32,7 +32,7 @@ async function pause(report) {
 
 async function execute(verb, store, purchase, ...names) {
   if (verb === "guide") {
-    await (store === "redis" ? guideForRedis(locks, redis) : guideForSql(locks, pool));
+    await guideForRedis(locks, redis);
     return "done";
   }
 

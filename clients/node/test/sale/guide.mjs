@@ -1,23 +1,4 @@
-// The code of the fencing guide.
-
-const withdraw = (client) => client.query("UPDATE account SET balance = balance - 10");
-
-export async function guideForSql(locks, pool) {
-  await locks.using("account:7", async (lock) => {
-    const client = await pool.connect();
-    try {
-      await client.query("BEGIN");
-      await lock.fence(client);
-      await withdraw(client);
-      await client.query("COMMIT");
-    } catch (error) {
-      await client.query("ROLLBACK");
-      throw error;
-    } finally {
-      client.release();
-    }
-  });
-}
+// The code of the fencing guide for Redis. ../orms has that for SQL.
 
 export async function guideForRedis(locks, redis) {
   await locks.using("account:7", async (lock) => {

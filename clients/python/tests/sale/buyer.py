@@ -9,13 +9,11 @@ import redis
 
 import leasehold_lock
 from databases import connect
-from leasehold_lock import Fence, Lost
+from leasehold_lock import Fence, Held, Lost
 from sale import guide
 
-POSTGRES_URL = os.environ["POSTGRES_URL"]
-
 locks = leasehold_lock.connect()
-databases = {"postgres": connect(POSTGRES_URL), "mariadb": connect(os.environ["MARIADB_URL"])}
+databases = {name: connect(os.environ[f"{name.upper()}_URL"]) for name in ("postgres", "mariadb")}
 client: Any = redis.Redis.from_url(os.environ["REDIS_URL"])
 
 
@@ -26,40 +24,28 @@ def pause(report: str) -> None:
 
 def execute(verb: str, store: str, purchase: str = "", *names: str) -> str:
     if verb == "guide":
-        run_guide(store)
+        guide.for_redis(locks, client)
         return "done"
 
-    # Whatever the release finds, the outcome stands.
+    # Whatever the release finds, the outcome stands. Inside the block, only a fence raises `Lost`.
+    outcome = "stale"
     with suppress(Lost), locks.lock_all(names, ttl=4) as held:
         pause(f"locked {held.token}")
 
-        fences = held.fences() if verb == "fenced" else {}
+        fenced = held if verb == "fenced" else None
         if store == "redis":
-            outcome = buy_in_redis(purchase, fences.get(names[0]))
+            outcome = buy_in_redis(purchase, fenced.fence() if fenced else None)
         else:
-            outcome = buy_in_sql(store, purchase, fences)
+            outcome = buy_in_sql(store, purchase, fenced)
     return outcome
 
 
-def run_guide(example: str) -> None:
-    match example:
-        case "postgres":
-            guide.for_psycopg(locks, databases["postgres"])
-        case "django":
-            guide.for_django(locks, POSTGRES_URL)
-        case "sqlalchemy":
-            guide.for_sqlalchemy(locks, POSTGRES_URL)
-        case "redis":
-            guide.for_redis(locks, client)
-
-
-def buy_in_sql(store: str, purchase: str, fences: dict[str, Fence]) -> str:
+def buy_in_sql(store: str, purchase: str, held: Held | None) -> str:
     cursor = databases[store].cursor()
     cursor.execute("BEGIN")
     try:
-        for name, fence in fences.items():
-            statement = fence.sql(name) if store == "postgres" else fence.mysql(name)
-            cursor.execute(statement.sql, statement.parameters)
+        if held:
+            held.fence(databases[store])
 
         cursor.execute("SELECT pieces FROM stock")
         (pieces,) = cursor.fetchone()

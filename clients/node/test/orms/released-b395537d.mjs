@@ -1,0 +1,38 @@
+// A change that breaks this program breaks programs of users. It fences transactions as the package
+// offered at commit b395537d, and passes with the package and the binary of that commit. It never
+// loses an assertion. Its arguments are the URLs of PostgreSQL and MariaDB.
+
+import assert from "node:assert/strict";
+import { connect, FENCE_TABLE } from "leasehold-lock";
+import mysql from "mysql2";
+import pg from "pg";
+
+const [postgresUrl, mysqlUrl] = process.argv.slice(2);
+const locks = connect("memory:");
+const pool = new pg.Pool({ connectionString: postgresUrl });
+
+for (const [connection, table] of [
+  [await pool.connect(), FENCE_TABLE.postgres],
+  [mysql.createConnection(mysqlUrl), FENCE_TABLE.mysql],
+  [mysql.createConnection(mysqlUrl).promise(), FENCE_TABLE.mysql],
+]) {
+  const database = connection.promise?.() ?? connection;
+  await database.query(table);
+  const older = await locks.using("b", (lock) => lock);
+  const newer = await locks.using(["b", "a"], (lock) => lock);
+
+  await database.query("BEGIN");
+  await older.fence(connection);
+  await newer.fence(connection);
+  await newer.fence(connection);
+  await database.query("COMMIT");
+
+  await database.query("BEGIN");
+  await assert.rejects(older.fence(connection), { name: "LostError", reason: "stale", lock: "b" });
+  await database.query("ROLLBACK");
+
+  await assert.rejects(newer.fence(connection), { name: "InvalidRequestError" });
+  await assert.rejects(newer.fence(pool), { name: "InvalidRequestError" });
+}
+
+process.exit();

@@ -1,0 +1,99 @@
+// The Node.js teller. clients/python/tests/orms/tellers.py describes its commands.
+//
+// Each data layer is a module whose `open(url, database)` returns:
+// - `example(locks)`, the code of the manual;
+// - `transaction(work)` and `savepoint(handle, work)`, which pass a handle to `work`;
+// - `fence(lock, handle)` and `withdraw(handle)`;
+// - `outside`, a handle that is in no transaction.
+
+import { createInterface } from "node:readline";
+import { connect, InvalidRequestError } from "leasehold-lock";
+
+const [file, url] = process.argv.slice(2);
+const { open } = await import(`./${file}.mjs`);
+const layer = await open(url, url.startsWith("postgres") ? "postgres" : "mysql");
+
+const client = connect();
+const commands = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
+
+for await (const line of commands) {
+  try {
+    await play(JSON.parse(line));
+    report("done");
+  } catch (error) {
+    report(outcomeOf(error), String(error));
+  }
+}
+
+function report(outcome, detail = "") {
+  console.log(JSON.stringify({ outcome, detail }));
+}
+
+function outcomeOf(error) {
+  if (error instanceof InvalidRequestError) return "invalid";
+  if (error.name === "LostError") return error.reason === "stale" ? "stale" : "lost";
+  return "failed";
+}
+
+async function play({ scene, names, ttl, order }) {
+  // The manual's code always asks for the same lock, and gets that of the scene.
+  const name = names.length === 1 ? names[0] : names;
+  const underLock = (work) => client.using(name, { ttl: ttl * 1000 }, work);
+  const locks = { using: (_name, work) => underLock(work) };
+
+  switch (scene) {
+    case "example":
+      return await layer.example(locks);
+    case "pay":
+      return await layer.pay(locks, order);
+    case "idle":
+      return await layer.example({ using: (_name, work) => underLock((it) => work(idling(it))) });
+    case "outside":
+      return await underLock((lock) => layer.fence(lock, layer.outside));
+    case "savepoints":
+      return await underLock(withdrawInSavepoints);
+    case "concurrent":
+      return await underLock(fenceConcurrently);
+  }
+  throw new Error(`unknown scene ${scene}`);
+}
+
+/** Returns a lock that waits for the test after its fence. */
+function idling(lock) {
+  return {
+    async fence(...args) {
+      await lock.fence(...args);
+
+      report("idle");
+      await commands.next();
+    },
+  };
+}
+
+async function withdrawInSavepoints(lock) {
+  const undo = new Error("roll back to the savepoint");
+
+  await layer.transaction(async (transaction) => {
+    await layer.savepoint(transaction, async (handle) => {
+      await layer.fence(lock, handle);
+      await layer.withdraw(handle);
+    });
+
+    try {
+      await layer.savepoint(transaction, async (handle) => {
+        await layer.fence(lock, handle);
+        await layer.withdraw(handle);
+        throw undo;
+      });
+    } catch (error) {
+      if (error !== undo) throw error;
+    }
+  });
+}
+
+async function fenceConcurrently(lock) {
+  await layer.transaction(async (handle) => {
+    await Promise.all([layer.fence(lock, handle), layer.fence(lock, handle)]);
+    await layer.withdraw(handle);
+  });
+}

@@ -1,0 +1,74 @@
+"""The test's own view of the database that a teller uses."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing
+from typing import Any
+
+from databases import connect
+from leasehold_lock import Fence, SqlFence
+
+LARGEST_TOKEN = 2**63 - 1
+
+
+class Bank:
+    """Account 7, the paid orders and the fence's table."""
+
+    def __init__(self, url: str) -> None:
+        self.url = url
+        self.query(
+            "CREATE TABLE IF NOT EXISTS account "
+            "(id int PRIMARY KEY, balance int CHECK (balance >= 0))",
+            "CREATE TABLE IF NOT EXISTS payment (order_id bigint PRIMARY KEY)",
+        )
+
+    def connect(self) -> Any:
+        """Return a connection in autocommit mode."""
+        if self.url.startswith("sqlite"):
+            return sqlite3.connect(self.url.removeprefix("sqlite:///"), isolation_level=None)
+        return connect(self.url)
+
+    def query(self, *statements: str) -> list[Any]:
+        """Return the rows of the last statement."""
+        with closing(self.connect()) as connection:
+            cursor = connection.cursor()
+            for statement in statements:
+                cursor.execute(statement)
+            return list(cursor) if cursor.description else []
+
+    def reset(self) -> None:
+        self.query(
+            self.statement("", 1).create_table,
+            *(f"DELETE FROM {table}" for table in ("leasehold_fence", "account", "payment")),
+            "INSERT INTO account VALUES (7, 100)",
+        )
+
+    def balance(self) -> int:
+        return int(self.query("SELECT balance FROM account")[0][0])
+
+    def tokens(self) -> dict[str, int]:
+        """Return the newest token of each lock."""
+        rows = self.query("SELECT resource, token FROM leasehold_fence")
+        return {name if isinstance(name, str) else name.decode(): token for name, token in rows}
+
+    def statement(self, name: str, token: int) -> SqlFence:
+        """Return the statement with parameters, which Rust, Java and older clients use."""
+        fence = Fence(token, "0" * 32)
+
+        if self.url.startswith("mysql"):
+            return fence.mysql(name)
+        return fence.sql(name, "qmark" if self.url.startswith("sqlite") else "format")
+
+    def record_holder(self, name: str, token: int = LARGEST_TOKEN) -> None:
+        statement = self.statement(name, token)
+
+        with closing(self.connect()) as connection:
+            connection.cursor().execute(statement.sql, statement.parameters)
+
+    def has_blocked_statement(self) -> bool:
+        """Return whether a fence or a commit waits for another transaction."""
+        if self.url.startswith("mysql"):
+            fences = "FROM information_schema.processlist WHERE info LIKE 'INSERT INTO leasehold_%'"
+            return bool(self.query(f"SELECT 1 {fences}"))
+        return bool(self.query("SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock'"))

@@ -1,0 +1,79 @@
+"""The table of data layers."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal
+
+Language = Literal["python", "node", "go"]
+
+POSTGRES = ("postgres",)
+POOLED = ("postgres", "pgbouncer")
+MARIADB = ("mariadb",)
+SQLITE = ("sqlite",)
+
+
+@dataclass(frozen=True)
+class Layer:
+    language: Language
+    name: str
+    """What its teller takes as an argument."""
+    servers: tuple[str, ...]
+    short_servers: tuple[str, ...] = ()
+    """The servers on which it also runs without `--long`."""
+
+
+PSYCOPG = Layer("python", "drivers:Psycopg", POOLED, POOLED)
+ASYNCPG = Layer("python", "async_drivers:Asyncpg", POSTGRES, POSTGRES)
+DJANGO = Layer("python", "with_django:Django", POOLED + MARIADB + SQLITE, POSTGRES)
+ASYNC_DJANGO = Layer("python", "with_django:AsyncDjango", POSTGRES + MARIADB)
+ASYNC_SQLALCHEMY = Layer("python", "with_sqlalchemy:WithAsyncSession", POSTGRES + MARIADB + SQLITE)
+PG = Layer("node", "drivers/pg", POOLED, POSTGRES)
+DATABASE_SQL = Layer("go", "sql", POOLED + MARIADB, POSTGRES + MARIADB)
+GORM = Layer("go", "gorm", POSTGRES + MARIADB)
+SQLX = Layer("go", "sqlx", POSTGRES + MARIADB)
+BUN = Layer("go", "bun", POOLED + MARIADB)
+
+LAYERS = [
+    PSYCOPG,
+    Layer("python", "drivers:ImplicitPsycopg", POSTGRES),
+    Layer("python", "drivers:Psycopg2", POOLED),
+    Layer("python", "drivers:PyMySql", MARIADB, MARIADB),
+    Layer("python", "drivers:MysqlClient", MARIADB),
+    Layer("python", "drivers:Sqlite", SQLITE, SQLITE),
+    Layer("python", "drivers:Pg8000", POOLED),
+    Layer("python", "drivers:GeneralPyMySql", MARIADB),
+    Layer("python", "drivers:PreparedPyMySql", MARIADB),
+    Layer("python", "drivers:GeneralSqlite", SQLITE, SQLITE),
+    ASYNCPG,
+    Layer("python", "async_drivers:AsyncPsycopg", POSTGRES),
+    Layer("python", "async_drivers:AioMysql", MARIADB, MARIADB),
+    Layer("python", "async_drivers:AioSqlite", SQLITE),
+    DJANGO,
+    Layer("python", "with_django:SecondAlias", POSTGRES + MARIADB),
+    ASYNC_DJANGO,
+    Layer("python", "with_sqlalchemy:WithSession", POOLED + MARIADB + SQLITE, POSTGRES),
+    Layer("python", "with_sqlalchemy:WithConnection", POSTGRES + MARIADB + SQLITE),
+    ASYNC_SQLALCHEMY,
+    Layer("python", "with_sqlalchemy:WithAsyncConnection", POSTGRES + MARIADB),
+    PG,
+    Layer("node", "drivers/mysql2", MARIADB, MARIADB),
+    Layer("node", "drivers/mysql2-implicit", MARIADB),
+    Layer("node", "drivers/mysql2-prepared", MARIADB, MARIADB),
+    Layer("node", "libraries/pg-old", POOLED),
+    Layer("node", "libraries/mariadb", MARIADB),
+    Layer("node", "libraries/knex", POOLED + MARIADB),
+    Layer("node", "libraries/typeorm", POSTGRES + MARIADB),
+    Layer("node", "libraries/sequelize", POSTGRES + MARIADB),
+    Layer("node", "libraries/drizzle", POSTGRES + MARIADB),
+    Layer("node", "libraries/kysely", POSTGRES + MARIADB),
+    Layer("node", "libraries/postgres-js", POSTGRES),
+    Layer("node", "libraries/prisma", POSTGRES + MARIADB),
+    DATABASE_SQL,
+    Layer("go", "pgx", POSTGRES),
+    Layer("go", "implicit", MARIADB),
+    GORM,
+    Layer("go", "gorm-translated", POSTGRES + MARIADB),
+    SQLX,
+    BUN,
+]

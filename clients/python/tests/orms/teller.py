@@ -1,0 +1,67 @@
+"""The Python teller. `tellers.py` describes its commands.
+
+Each data layer is a class with one method per scene, which may be asynchronous.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import json
+import pkgutil
+import sys
+from dataclasses import dataclass
+from typing import Any
+
+import leasehold_lock
+from leasehold_lock import InvalidRequest, Lock, Lost
+
+client = leasehold_lock.connect()
+
+
+@dataclass
+class SceneLocks:
+    """The manual's code always asks for the same lock, and gets that of the scene."""
+
+    names: list[str]
+    ttl: float
+
+    def lock(self, _name: str) -> Lock:
+        if len(self.names) == 1:
+            return client.lock(self.names[0], ttl=self.ttl)
+        return client.lock_all(self.names, ttl=self.ttl)
+
+
+def main() -> None:
+    layer = pkgutil.resolve_name(f"orms.{sys.argv[1]}")()
+
+    # The loop also runs between two commands, as in a service.
+    with asyncio.Runner() as runner:
+        while line := runner.run(asyncio.to_thread(sys.stdin.readline)):
+            try:
+                play(runner, layer, json.loads(line))
+                report = {"outcome": "done", "detail": ""}
+            except (Exception, KeyboardInterrupt) as error:
+                report = {"outcome": outcome_of(error), "detail": repr(error)}
+
+            print(json.dumps(report), flush=True)
+
+
+def play(runner: asyncio.Runner, layer: object, command: dict[str, Any]) -> None:
+    arguments = [SceneLocks(command["names"], command["ttl"])]
+    if command["scene"] == "pay":
+        arguments.append(command["order"])
+
+    result = getattr(layer, command["scene"])(*arguments)
+    if inspect.iscoroutine(result):
+        runner.run(result)  # on SIGINT, this cancels the task
+
+
+def outcome_of(error: BaseException) -> str:
+    if isinstance(error, Lost):
+        return "stale" if error.reason == "stale" else "lost"
+    return "invalid" if isinstance(error, InvalidRequest) else "failed"
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,156 @@
+"""Builds and drives the tellers, each of which is a process that uses one data layer.
+
+A teller reads one JSON command per line, with a `scene`, the `names` of its locks and their `ttl`:
+
+- `example` fences and withdraws 10, with the manual's code if it has some for this layer.
+- `pay` does so unless its `order` is paid.
+- `savepoints` fences and withdraws in two savepoints, and rolls the second one back.
+- `outside` fences outside a transaction.
+- `concurrent`, in Node.js, runs two fences at once, and withdraws.
+- `idle`, in Node.js, is `example`, but reports `idle` after the fence, and waits for a line.
+
+It then reports the `outcome`: `done`, `stale`, `lost`, `invalid` or `failed`. In Python and Go,
+SIGINT cancels the command.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import queue
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Sequence
+from functools import cached_property
+from pathlib import Path
+
+from builds import CLIENTS, build_client, run_tool
+from orms.layers import Layer
+
+LOCK = "account:7"
+ORDER = 123
+
+RESPONSE_TIMEOUT = 120.0
+"""In seconds. The first response includes the start of the teller."""
+
+_LONG_GO_LAYERS = ("gorm", "sqlx", "bun")
+
+
+class Programs:
+    """Builds or installs what a layer needs, when that layer is first used."""
+
+    def __init__(self, place: Path) -> None:
+        self._place = place
+
+    def command(self, layer: Layer, url: str) -> list[str]:
+        match layer.language:
+            case "python":
+                path = [CLIENTS / "python/src", CLIENTS / "python/tests"]
+                if url.startswith("mysql") and ("Client" in layer.name or "django" in layer.name):
+                    path.append(self._mysqlclient)
+
+                settings = [f"PYTHONPATH={':'.join(map(str, path))}", f"DATABASE_URL={url}"]
+                return ["env", *settings, sys.executable, "-m", "orms.teller", layer.name]
+            case "node":
+                is_library = layer.name.startswith("libraries/")
+                folder = self._node_with_libraries if is_library else self._node
+                return ["node", str(folder / "teller.mjs"), layer.name, url]
+            case "go":
+                is_library = layer.name.startswith(_LONG_GO_LAYERS)
+                return [self._go_with_libraries if is_library else self._go, layer.name, url]
+
+    def released_b395537d(self, language: str) -> list[str]:
+        """Return the command of the program that fences as that release did."""
+        if language == "node":
+            return ["node", str(self._node / "released-b395537d.mjs")]
+        return [self._build_go("released_b395537d")]
+
+    @cached_property
+    def _mysqlclient(self) -> Path:
+        """It has no wheel, and compiling it needs MariaDB's headers."""
+        folder = self._place / "mysqlclient"
+        requirements = Path(__file__).with_name("requirements.txt")
+
+        options = ["--quiet", "--disable-pip-version-check", "--require-hashes", "--target", folder]
+        run_tool([sys.executable, "-m", "pip", "install", *options, "--requirement", requirements])
+        return folder
+
+    @cached_property
+    def _node(self) -> Path:
+        return build_client("node") / "test/orms"
+
+    @cached_property
+    def _node_with_libraries(self) -> Path:
+        run_tool(["npm", "run", "--silent", "setup"], cwd=self._node / "libraries")
+        return self._node
+
+    @cached_property
+    def _go(self) -> str:
+        return self._build_go("teller")
+
+    @cached_property
+    def _go_with_libraries(self) -> str:
+        return self._build_go("teller", tags="long")
+
+    def _build_go(self, package: str, tags: str = "") -> str:
+        program = str(self._place / f"{package}-{tags}")
+
+        # With -race, this shares its compiled packages with the Go tests.
+        build = ["go", "build", "-race", "-buildvcs=false", f"-tags={tags}", "-o", program]
+        run_tool([*build, f"./{package}"], cwd=CLIENTS / "go/dev")
+        return program
+
+
+class Teller:
+    """A running teller."""
+
+    def __init__(self, command: list[str], store_url: str) -> None:
+        self.detail = ""
+        """The error of its last command."""
+
+        self._process = subprocess.Popen(
+            command,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            process_group=0,
+            env={**os.environ, "LEASEHOLD_URL": store_url},
+        )
+        self._reports: queue.SimpleQueue[str] = queue.SimpleQueue()
+        self._reader = threading.Thread(target=self._read)
+        self._reader.start()
+
+    def _read(self) -> None:
+        assert self._process.stdout
+        for line in self._process.stdout:
+            self._reports.put(line)
+        self._reports.put(json.dumps({"outcome": "exited", "detail": ""}))
+
+    def play(self, scene: str, names: Sequence[str] = (LOCK,)) -> str:
+        """Return the outcome of a scene."""
+        self.begin(scene, names)
+        return self.outcome()
+
+    def begin(self, scene: str, names: Sequence[str] = (LOCK,), *, ttl: float = 60) -> None:
+        command = {"scene": scene, "names": list(names), "ttl": ttl, "order": ORDER}
+        print(json.dumps(command), file=self._process.stdin, flush=True)
+
+    def outcome(self) -> str:
+        """Wait for the next report."""
+        report = json.loads(self._reports.get(timeout=RESPONSE_TIMEOUT))
+
+        self.detail = report["detail"]
+        return str(report["outcome"])
+
+    def cancel(self) -> None:
+        self._process.send_signal(signal.SIGINT)
+
+    def signal_with_agent(self, number: int) -> None:
+        os.killpg(self._process.pid, number)
+
+    def close(self) -> None:
+        with self._process:
+            self.signal_with_agent(signal.SIGKILL)
+            self._reader.join()

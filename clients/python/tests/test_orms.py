@@ -1,0 +1,225 @@
+"""The same scenes through every data layer of Python, Node.js and Go, on each of its databases."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
+from functools import cache
+from typing import Any
+
+import pytest
+
+from conftest import eventually
+from databases import mariadb_server, pgbouncer_server, postgres_server
+from orms.bank import LARGEST_TOKEN, Bank
+from orms.layers import LAYERS, Layer
+from orms.tellers import LOCK, Programs, Teller
+
+# The builds belong to no single test, and may have to download their dependencies.
+pytestmark = pytest.mark.timeout(func_only=True)
+
+ODD_NAME = "it's \"账户\" \\' ? $1 :name %s; -- \U0001f600 42P01"
+"""It has quotes, the placeholders of all libraries, and the code of another error."""
+
+IDLE_TIMEOUT = "3s"
+
+UrlOf = Callable[[str], str]
+
+
+def cases(condition: Callable[[Layer, str], bool] = lambda *_: True) -> pytest.MarkDecorator:
+    """Run a test for each layer and server that meet a condition."""
+    chosen = [
+        pytest.param(
+            (layer, server),
+            id=f"{layer.language}-{layer.name}-{server}",
+            marks=[] if server in layer.short_servers else [pytest.mark.long],
+        )
+        for layer in LAYERS
+        for server in layer.servers
+        if condition(layer, server)
+    ]
+    return pytest.mark.parametrize("case", chosen)
+
+
+@pytest.fixture(scope="module")
+def url_of(tmp_path_factory: pytest.TempPathFactory) -> Iterator[UrlOf]:
+    """Start each server when it is first used."""
+    with ExitStack() as stack:
+
+        @cache
+        def url_of(server: str) -> str:
+            match server:
+                case "postgres":
+                    return stack.enter_context(postgres_server())
+                case "pgbouncer":
+                    return stack.enter_context(pgbouncer_server(url_of("postgres")))
+                case "mariadb":
+                    return stack.enter_context(mariadb_server())
+            return f"sqlite:///{tmp_path_factory.mktemp('sqlite')}/bank"
+
+        yield url_of
+
+
+@pytest.fixture(scope="module")
+def programs(tmp_path_factory: pytest.TempPathFactory) -> Programs:
+    return Programs(tmp_path_factory.mktemp("tellers"))
+
+
+@pytest.fixture
+def bank(case: tuple[Layer, str], url_of: UrlOf) -> Bank:
+    _, server = case
+
+    bank = Bank(url_of(server))
+    bank.reset()
+    return bank
+
+
+@pytest.fixture
+def command(case: tuple[Layer, str], programs: Programs, bank: Bank) -> list[str]:
+    layer, _ = case
+    return programs.command(layer, bank.url)
+
+
+def a_holder_withdraws_in_each_of_its_holds(teller: Teller, bank: Bank) -> None:
+    assert teller.play("example") == "done", teller.detail
+    first = bank.tokens()[LOCK]
+
+    assert teller.play("example") == "done", teller.detail
+    assert (bank.balance(), bank.tokens()[LOCK] > first) == (80, True)
+
+
+def a_stale_holder_withdraws_nothing(teller: Teller, bank: Bank) -> None:
+    bank.record_holder(LOCK)
+
+    assert teller.play("example") == "stale", teller.detail
+    assert (bank.balance(), bank.tokens()) == (100, {LOCK: LARGEST_TOKEN})
+
+
+def a_set_fences_each_name(teller: Teller, bank: Bank) -> None:
+    assert teller.play("example", ["b", "a"]) == "done", teller.detail
+
+    tokens = bank.tokens()
+    assert (bank.balance(), set(tokens), len(set(tokens.values()))) == (90, {"a", "b"}, 2)
+
+
+def a_set_is_stale_if_its_last_name_is(teller: Teller, bank: Bank) -> None:
+    bank.record_holder("b")
+
+    assert teller.play("example", ["a", "b"]) == "stale", teller.detail
+    assert (bank.balance(), bank.tokens()) == (100, {"b": LARGEST_TOKEN})
+
+
+def a_name_stays_text(teller: Teller, bank: Bank) -> None:
+    assert teller.play("example", [ODD_NAME]) == "done", teller.detail
+    assert list(bank.tokens()) == [ODD_NAME]
+
+    bank.record_holder(ODD_NAME)
+    assert teller.play("example", [ODD_NAME]) == "stale", teller.detail
+
+
+def a_fence_outside_a_transaction_writes_nothing(teller: Teller, bank: Bank) -> None:
+    assert teller.play("outside") == "invalid", teller.detail
+
+    assert "begin one first" in teller.detail
+    assert bank.tokens() == {}
+
+
+def a_fence_rolls_back_with_its_transaction(teller: Teller, bank: Bank) -> None:
+    bank.query("UPDATE account SET balance = 5")
+
+    assert teller.play("example") == "failed", teller.detail
+    assert (bank.balance(), bank.tokens()) == (5, {})
+
+
+def fences_leave_savepoints_alone(teller: Teller, bank: Bank) -> None:
+    assert teller.play("savepoints") == "done", teller.detail
+
+    assert (bank.balance(), list(bank.tokens())) == (90, [LOCK])
+
+
+def a_missing_table_is_named(teller: Teller, bank: Bank) -> None:
+    bank.query("DROP TABLE leasehold_fence")
+
+    assert teller.play("example") == "invalid", teller.detail
+    assert "the table leasehold_fence" in teller.detail
+
+
+def a_holder_reads_what_the_previous_one_commits(teller: Teller, bank: Bank) -> None:
+    """On MySQL, a snapshot from before the fence would still have the old balance."""
+    statement = bank.statement(LOCK, token=1)
+
+    with closing(bank.connect()) as previous:
+        cursor = previous.cursor()
+        cursor.execute("BEGIN")
+        cursor.execute(statement.sql, statement.parameters)
+
+        teller.begin("example")
+        eventually(bank.has_blocked_statement)
+        cursor.execute("UPDATE account SET balance = 50")
+        cursor.execute("COMMIT")
+
+    assert teller.outcome() == "done", teller.detail
+    assert bank.balance() == 40
+
+
+def two_fences_may_run_at_once(teller: Teller, bank: Bank) -> None:
+    assert teller.play("concurrent") == "done", teller.detail
+
+    assert (bank.balance(), list(bank.tokens())) == (90, [LOCK])
+
+
+@cases()
+def test_a_layer_plays_every_scene(
+    case: tuple[Layer, str], command: list[str], bank: Bank, url: str, subtests: Any
+) -> None:
+    layer, server = case
+    scenes = [
+        a_holder_withdraws_in_each_of_its_holds,
+        a_stale_holder_withdraws_nothing,
+        a_set_fences_each_name,
+        a_set_is_stale_if_its_last_name_is,
+        a_name_stays_text,
+        a_fence_outside_a_transaction_writes_nothing,
+        a_fence_rolls_back_with_its_transaction,
+        fences_leave_savepoints_alone,
+        a_missing_table_is_named,
+    ]
+    if server != "sqlite":  # it does not show who waits
+        scenes.append(a_holder_reads_what_the_previous_one_commits)
+    if layer.language == "node":
+        scenes.append(two_fences_may_run_at_once)
+
+    with closing(Teller(command, url)) as teller:
+        for scene in scenes:
+            with subtests.test(scene.__name__):
+                bank.reset()
+                scene(teller, bank)
+
+
+@cases(lambda layer, server: layer.language == "node" and server == "postgres")
+def test_node_survives_the_idle_timeout(command: list[str], bank: Bank, url: str) -> None:
+    setting = "idle_in_transaction_session_timeout"
+    idle = "SELECT 1 FROM pg_stat_activity WHERE state = 'idle in transaction'"
+    bank.query(f"ALTER ROLE postgres SET {setting} = '{IDLE_TIMEOUT}'")
+
+    with closing(Teller(command, url)) as teller:
+        try:
+            assert teller.play("idle") == "idle", teller.detail
+        finally:
+            bank.query(f"ALTER ROLE postgres RESET {setting}")
+        eventually(lambda: not bank.query(idle))
+
+        assert teller.play("go on") == "failed", teller.detail
+        assert teller.play("example") == "done", teller.detail
+
+    assert bank.balance() == 90
+
+
+@pytest.mark.parametrize("language", ["node", "go"])
+def test_a_program_of_0_4_0_still_fences(language: str, url_of: UrlOf, programs: Programs) -> None:
+    urls = [url_of("postgres"), url_of("mariadb")]
+    for url in urls:
+        Bank(url).query("DROP TABLE IF EXISTS leasehold_fence")
+
+    assert subprocess.run([*programs.released_b395537d(language), *urls]).returncode == 0
