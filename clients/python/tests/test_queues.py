@@ -17,6 +17,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import groupby
 from pathlib import Path
 
@@ -24,7 +25,7 @@ import pytest
 import redis
 
 from builds import CLIENTS, build_node
-from conftest import eventually
+from conftest import eventually, redis_server
 from databases import postgres_server
 from leasehold_lock import Locks
 from sale.stores import SqlStore
@@ -119,6 +120,19 @@ startWorker({ concurrency: 4, lockDuration: 2000, stalledInterval: 1000 });
 """
 
 
+CELERY_ENQUEUE = "import jobs; jobs.queue_export(7)"
+
+BULLMQ_ENQUEUE = """
+import { queue, queueExport } from "./jobs.mjs";
+
+try {
+  await queueExport(7);
+} finally {
+  await queue.close();
+}
+"""
+
+
 def recipe(language: str, one_second: int) -> str:
     """Return code of the guide, with a shorter delay between two attempts."""
     (code,) = re.findall(rf"```{language}\n(.*?)```", GUIDE, re.DOTALL)
@@ -184,6 +198,43 @@ def test_bullmq_runs_each_job_once(
 
         assert not broker.exists("bull:exports:failed")
         assert_each_job_ran_once(place, database, broker)
+
+
+def test_celery_unlocks_a_job_that_it_cannot_queue(tmp_path: Path) -> None:
+    (tmp_path / "jobs.py").write_text(recipe("python", one_second=1))
+    (tmp_path / "exports.py").write_text("write_export = None")
+
+    enqueue_after_a_failure(tmp_path, [sys.executable, "-c", CELERY_ENQUEUE], "celery")
+
+
+def test_bullmq_unlocks_a_job_that_it_cannot_queue(tmp_path: Path) -> None:
+    place = build_node(tmp_path)
+    (place / "jobs.mjs").write_text(recipe("js", one_second=1000))
+    (place / "exports.mjs").write_text("export const writeExport = null;")
+    (place / "enqueue.mjs").write_text(BULLMQ_ENQUEUE)
+
+    enqueue_after_a_failure(place, ["node", "enqueue.mjs"], "bull:exports:wait")
+
+
+def enqueue_after_a_failure(place: Path, command: list[str], queue: str) -> None:
+    """Assert that a job which the broker has rejected is later queued, and only once."""
+    with (
+        redis_server(place) as (store_url, _),
+        redis_server(place) as (broker_url, _),
+        redis.Redis.from_url(broker_url) as broker,
+    ):
+        settings = os.environ | {"BROKER_URL": broker_url, "LEASEHOLD_URL": store_url}
+        enqueue = partial(subprocess.run, command, cwd=place, env=settings)
+
+        broker.config_set("min-replicas-to-write", 1)
+        failed = enqueue(capture_output=True, text=True)
+        assert failed.returncode != 0
+        assert "Not enough good replicas" in failed.stderr
+
+        broker.config_set("min-replicas-to-write", 0)
+        for _attempt in range(2):
+            enqueue(check=True)
+            assert broker.llen(queue) == 1
 
 
 def queue_jobs(place: Path, producer: list[str]) -> None:
