@@ -15,7 +15,8 @@ async def pay(order: int) -> dict[str, int]:
     """Pay an order. If the lock is lost, the request is cancelled, and answers with an error."""
     try:
         async with locks.lock(f"order:{order}:pay", timeout=2) as held:
-            # Run the statement of held.fence().sql(held.name) first in your transaction.
+            # Begin your transaction with `await held.fence(connection)`, and run it in
+            # asyncio.shield. Record the order in it, since a retry may follow its commit.
             return {"order": order, "token": held.token}
     except leasehold_lock.Busy as error:
         raise HTTPException(409, "the order is being paid") from error
