@@ -21,6 +21,7 @@
     <spring-boot.version>4.2.1</spring-boot.version>
     <mybatis-spring.version>4.0.0</mybatis-spring.version>
     <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx512m</argLine>
+    <database.servers>true</database.servers>
     <maven.install.skip>true</maven.install.skip>
   </properties>
 
@@ -143,6 +144,9 @@
           <environmentVariables>
             <LC_ALL>C</LC_ALL>
           </environmentVariables>
+          <systemPropertyVariables>
+            <database.servers>${database.servers}</database.servers>
+          </systemPropertyVariables>
         </configuration>
       </plugin>
     </plugins>

@@ -13,6 +13,9 @@
   <properties>
     <spring-boot.version>3.5.0</spring-boot.version>
     <mybatis-spring.version>3.0.5</mybatis-spring.version>
+    <!-- Only the profile `long` repeats the tests on PostgreSQL and MariaDB with this version. -->
+    <excludedGroups>long,servers</excludedGroups>
+    <database.servers>false</database.servers>
   </properties>
 
   <dependencies>
@@ -23,4 +26,15 @@
       <scope>test</scope>
     </dependency>
   </dependencies>
+
+  <profiles>
+    <profile>
+      <id>long</id>
+      <properties>
+        <groups>any() | none()</groups>
+        <excludedGroups />
+        <database.servers>true</database.servers>
+      </properties>
+    </profile>
+  </profiles>
 </project>

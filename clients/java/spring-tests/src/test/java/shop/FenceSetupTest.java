@@ -14,6 +14,7 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import javax.sql.DataSource;
 import org.assertj.core.api.AbstractThrowableAssert;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
@@ -35,6 +36,7 @@ class FenceSetupTest {
     return assertThatThrownBy(() -> app.bean(Scopes.class).fenced(() -> fail("the body ran")));
   }
 
+  @Tag("servers")
   @ParameterizedTest
   @CsvSource({"POSTGRESQL, embedded", "MARIADB, embedded", "H2, never"})
   void aMissingTableNamesTheFileThatCreatesIt(Database database, String mode) throws Exception {
@@ -109,6 +111,7 @@ class FenceSetupTest {
     }
   }
 
+  @Tag("servers")
   @Test
   void aDatabaseThatIgnoresChecksIsRejected() throws Exception {
     String url = Database.MARIADB.create() + "&sessionVariables=check_constraint_checks=0";
@@ -126,6 +129,7 @@ class FenceSetupTest {
     }
   }
 
+  @Tag("servers")
   @ParameterizedTest
   @EnumSource(names = {"POSTGRESQL", "MARIADB"})
   void aTimeoutKeepsItsOwnException(Database database) throws Exception {

@@ -33,14 +33,14 @@ import org.junit.jupiter.params.AfterParameterizedClassInvocation;
 import org.junit.jupiter.params.BeforeParameterizedClassInvocation;
 import org.junit.jupiter.params.Parameter;
 import org.junit.jupiter.params.ParameterizedClass;
-import org.junit.jupiter.params.provider.EnumSource;
+import org.junit.jupiter.params.provider.MethodSource;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /** Fenced methods in every kind of transaction, on each database. */
 @ParameterizedClass
-@EnumSource(Database.class)
+@MethodSource("databases")
 class FenceTest {
   private static RedisServer redis;
   private static App app;
@@ -49,6 +49,11 @@ class FenceTest {
   private static AtomicInteger statements;
 
   @Parameter Database database;
+
+  static Stream<Database> databases() {
+    boolean usesServers = Boolean.parseBoolean(System.getProperty("database.servers", "true"));
+    return usesServers ? Stream.of(Database.values()) : Stream.of(Database.H2);
+  }
 
   @BeforeParameterizedClassInvocation
   static void start(Database database) throws Exception {

@@ -17,6 +17,7 @@ import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.apache.ibatis.annotations.Select;
 import org.apache.ibatis.annotations.Update;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.Arguments;
@@ -125,12 +126,26 @@ class LostUpdateTest {
                     .map(bean -> Arguments.of(database, bean)));
   }
 
+  @Tag("long")
   @ParameterizedTest
   @MethodSource("frameworks")
   void bothDepositsCount(Database database, Class<?> bean) throws Exception {
     assertBothDepositsCount(database.create(), bean);
   }
 
+  @Tag("servers")
+  @Test
+  void bothDepositsCountWithJpa() throws Exception {
+    assertBothDepositsCount(Database.POSTGRESQL.create(), WithJpa.class);
+  }
+
+  @Tag("servers")
+  @Test
+  void bothDepositsCountWithMyBatis() throws Exception {
+    assertBothDepositsCount(Database.MARIADB.create(), WithMyBatis.class);
+  }
+
+  @Tag("servers")
   @Test
   void bothDepositsCountWithTheDriverOfMysql() throws Exception {
     assertBothDepositsCount(
