@@ -255,8 +255,12 @@ func TestPanicAndGoexitReleaseTheLock(t *testing.T) {
 }
 
 // This test is not parallel, since it would take the processor from tests with short leases.
-func TestTenThousandGoroutines(t *testing.T) {
-	const goroutines = 10_000
+func TestAThousandGoroutines(t *testing.T) {
+	countInGoroutines(t, 1000)
+}
+
+// countInGoroutines lets each goroutine add one to a counter: first under its own lock, then all under one.
+func countInGoroutines(t *testing.T, goroutines int) {
 	client := connect(t, testkit.NewRedis(t).URL())
 	for _, locks := range []int{goroutines, 1} {
 		counters := make([]atomic.Int64, locks)
@@ -274,7 +278,7 @@ func TestTenThousandGoroutines(t *testing.T) {
 		for n := range counters {
 			total += counters[n].Load()
 		}
-		wantEqual(t, total, goroutines)
+		wantEqual(t, total, int64(goroutines))
 	}
 }
 

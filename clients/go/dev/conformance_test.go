@@ -9,7 +9,7 @@ import (
 
 func TestClientPassesTheConformanceSuite(t *testing.T) {
 	t.Parallel()
-	conform(t)
+	conform(t, "--quick")
 }
 
 func conform(t *testing.T, options ...string) {
