@@ -25,33 +25,37 @@ pub const CLIENTS: [Client; 3] = [
     Client {
         name: "java",
         toolchain: Tool::Maven,
+        // The Python tests run the same classes. The phase `test` leaves them alone, whereas new
+        // jars would make Maven compile the modules that depend on them again.
         steps: &[
-            "mvn --batch-mode --no-transfer-progress verify -Dquick",
+            "python3 ../build.py java && mvn --batch-mode --no-transfer-progress test -Dquick",
+            "python3 ../check.py --driver --quick -- java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC \
+             -XX:-UsePerfData -cp core/target/classes:core/target/test-classes dev.leasehold.Driver",
+        ],
+        long_steps: &[
+            "python3 ../build.py java && mvn --batch-mode --no-transfer-progress test -Plong -Dquick",
             "python3 ../check.py --driver -- java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC \
              -XX:-UsePerfData -cp core/target/classes:core/target/test-classes dev.leasehold.Driver",
         ],
-        long_steps: &["mvn --batch-mode --no-transfer-progress verify -Plong -Dquick"],
     },
     Client {
         name: "node",
         toolchain: Tool::Node,
-        steps: &[
-            "{ [ node_modules/.package-lock.json -nt package-lock.json ] || npm ci --no-audit --no-fund; } \
-             && npm test",
-        ],
+        steps: &["npm test"],
         long_steps: &["npm run test:long"],
     },
     Client {
         name: "go",
         toolchain: Tool::Go,
         // At its timeout, `go test` names the tests that still run. Those in `dev` take longer
-        // together, so each has a watchdog of its own.
+        // together, so each has a watchdog of its own. `dev/lint` runs all checks of `go vet`.
         steps: &[
-            "go test -count=1 -race -v -timeout 290s ./...",
-            "cd dev && go test -count=1 -race -v -timeout 10m ./...",
+            "go test -count=1 -race -vet=off -v -timeout 290s ./...",
+            "cd dev && go test -count=1 -race -vet=off -v -timeout 10m ./...",
         ],
         long_steps: &[
             "cd dev && ./lint long",
+            "go test -count=1 -race -v -timeout 20m -tags long -run Long ./...",
             "cd dev && go test -count=1 -race -v -timeout 1h -tags long -run Long ./...",
         ],
     },
