@@ -6,68 +6,49 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-/// Each release's environment variable for the tests, commit and Cargo options. Add new ones here.
-const RELEASES: [(&str, &str, &[&str]); 4] = [
-    ("LEASEHOLD_RELEASE_F572E2C", "f572e2c", &[]),
-    ("LEASEHOLD_RELEASE_BEBB3F0", "bebb3f0", &["--all-features"]),
-    (
-        "LEASEHOLD_RELEASE_B25A8772",
-        "b25a8772",
-        &["--all-features"],
-    ),
-    (
-        "LEASEHOLD_RELEASE_3C8D29FF",
-        "3c8d29ff",
-        &["--all-features"],
-    ),
-];
+/// The commit of each release that has the CLI. Add new ones here.
+const RELEASES: [&str; 5] = ["f572e2c", "bebb3f0", "b25a8772", "3c8d29ff", "b395537d"];
 
 /// Returns the variable and path of each release's binary, which is built once and then cached.
 ///
 /// # Errors
 /// Fails if a commit is missing from the history, or does not build.
-pub fn binaries(root: &Path) -> io::Result<Vec<(&'static str, PathBuf)>> {
-    let entry = |(variable, commit, options)| Ok((variable, build_release(root, commit, options)?));
-    RELEASES.into_iter().map(entry).collect()
+pub fn binaries(root: &Path) -> io::Result<Vec<(String, PathBuf)>> {
+    let folder = tree::target(root).join("releases");
+
+    let mut binaries = Vec::new();
+    for commit in RELEASES {
+        let binary = folder.join("bin").join(commit).join("leasehold");
+        if !binary.is_file() {
+            println!("building release {commit}");
+            build_release(root, commit, &folder.join("build"), &binary)?;
+        }
+        binaries.push((
+            format!("LEASEHOLD_RELEASE_{}", commit.to_uppercase()),
+            binary,
+        ));
+    }
+    Ok(binaries)
 }
 
-fn build_release(root: &Path, commit: &str, options: &[&str]) -> io::Result<PathBuf> {
-    let folder = tree::target(root).join(format!("release-{commit}"));
-    let binary = folder.join("built/debug/leasehold");
-    if binary.is_file() {
-        return Ok(binary);
-    }
-    println!("building release {commit}");
-    let source = folder.join("source");
-    let archive = folder.join("source.tar");
-    fs::create_dir_all(&source)?;
+/// All releases share `target`, so that a dependency which has not changed is compiled once.
+fn build_release(root: &Path, commit: &str, target: &Path, binary: &Path) -> io::Result<()> {
+    let source = tempfile::tempdir()?;
+    let archive = source.path().join("source.tar");
     let mut pack = Command::new("git");
-    must_run(
-        pack.args(["archive", "--output"])
-            .arg(&archive)
-            .arg(commit)
-            .current_dir(root),
-    )?;
-    must_run(
-        Command::new("tar")
-            .arg("-xf")
-            .arg(&archive)
-            .arg("-C")
-            .arg(&source),
-    )?;
+    pack.args(["archive", "--output"]).arg(&archive).arg(commit);
+    must_run(pack.current_dir(root))?;
+
+    // With their old timestamps, Cargo would take the files for those of the previous build.
+    let mut unpack = Command::new("tar");
+    unpack.args(["--touch", "-xf"]).arg(&archive);
+    must_run(unpack.current_dir(&source))?;
+
     let mut build = Command::new(cargo());
-    build.args([
-        "build",
-        "--locked",
-        "--package",
-        "leasehold-cli",
-        "--target-dir",
-    ]);
-    must_run(
-        build
-            .arg(folder.join("built"))
-            .args(options)
-            .current_dir(&source),
-    )?;
-    Ok(binary)
+    build.args(["build", "--locked", "--package", "leasehold-cli"]);
+    build.args(["--all-features", "--target-dir"]).arg(target);
+    must_run(build.env("CARGO_INCREMENTAL", "0").current_dir(&source))?;
+
+    fs::create_dir_all(binary.parent().expect("the binary is in a folder"))?;
+    fs::rename(target.join("debug/leasehold"), binary)
 }

@@ -45,6 +45,7 @@ mod read_only;
 #[cfg(feature = "_servers")]
 mod redlock;
 mod released_3c8d29ff;
+mod released_b395537d;
 mod released_bebb3f0;
 mod released_f572e2c;
 #[cfg(feature = "_servers")]

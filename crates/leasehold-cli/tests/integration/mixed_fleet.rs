@@ -1,8 +1,10 @@
 //! During an upgrade, processes of an earlier release and of this build take turns on one lock.
 
+use crate::support::agent::Agent;
 use crate::support::server::Server;
 use crate::support::{TestDir, wait_for, wait_for_file};
 use leasehold_testkit::postgres::PostgresServer;
+use serde_json::json;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -22,7 +24,7 @@ macro_rules! release {
         mod $release {
             $($(#[$only])?
             #[test]
-            #[ignore = "needs an earlier release: cargo xtask test --long --only mixed_fleet"]
+            #[ignore = "needs an earlier release: cargo xtask test --long mixed_fleet"]
             fn $test() {
                 super::$test(&std::env::var($variable).expect("`cargo xtask test --long` sets it"));
             })*
@@ -70,6 +72,19 @@ release!(release_3c8d29ff in "LEASEHOLD_RELEASE_3C8D29FF":
     #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
     nested_run_joins_across_versions,
     semaphore_keeps_limit_after_old_reader_or_mutex
+);
+
+release!(b395537d in "LEASEHOLD_RELEASE_B395537D":
+    versions_take_turns_on_redis,
+    versions_take_turns_on_sqlite,
+    versions_take_turns_on_postgres,
+    versions_take_turns_on_mysql,
+    versions_take_turns_on_etcd,
+    #[cfg(feature = "objects")] versions_take_turns_on_objects,
+    #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
+    nested_run_joins_across_versions,
+    semaphore_keeps_limit_after_old_reader_or_mutex,
+    ticket_has_one_worker_across_versions
 );
 
 fn versions_take_turns_on_redis(old: &str) {
@@ -188,6 +203,27 @@ fn nested_run_joins_across_versions(old: &str) {
         let output = run.env("LEASEHOLD_URL", url).output().unwrap();
 
         assert_eq!(output.stdout, b"joined\n", "{output:?}");
+    }
+}
+
+fn ticket_has_one_worker_across_versions(old: &str) {
+    const HOUR_MS: u64 = 3_600_000;
+    let dir = TestDir::new();
+    let server = Server::start(&dir, &[]);
+
+    for programs in [[old, NEW_BINARY], [NEW_BINARY, old]] {
+        let [mut first, mut second] =
+            programs.map(|program| Agent::start_program(program, &dir, &server.url()));
+        let reservation = second.acquire(json!({"name": "job", "ttl_ms": HOUR_MS}));
+        let ticket = second.detach(&reservation, HOUR_MS);
+
+        let attempt = first.resume_job(&ticket);
+        assert_eq!(second.resume(&ticket)["busy"], true);
+
+        first.release(&attempt);
+        let retry = second.resume_job(&ticket);
+        assert_eq!(retry["token"], reservation["token"]);
+        assert!(second.finish_job(&retry) && first.is_free("job"));
     }
 }
 

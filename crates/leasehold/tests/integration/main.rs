@@ -86,6 +86,7 @@ mod redlock_quarantine;
 mod redlock_speed;
 mod released_3c8d29ff;
 mod released_b25a8772;
+mod released_b395537d;
 mod released_bebb3f0;
 mod released_f572e2c;
 mod resume;

@@ -25,9 +25,16 @@ pub struct Connection {
 
 impl Agent {
     pub fn start(dir: &TestDir, url: &str) -> Agent {
+        Agent::start_program(env!("CARGO_BIN_EXE_leasehold"), dir, url)
+    }
+
+    /// Starts the agent of another binary, such as an earlier release.
+    pub fn start_program(program: &str, dir: &TestDir, url: &str) -> Agent {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!("agent{}", COUNT.fetch_add(1, Ordering::Relaxed));
-        let process = dir.start(&name, &["agent", "--socket", &name, "--url", url]);
+        let command = dir.command(program, &["agent", "--socket", &name, "--url", url]);
+        let process = dir.start_command(&name, command);
+
         let socket = dir.path(&name);
         let stream = wait_for("the agent", || UnixStream::connect(&socket).ok());
         Agent {

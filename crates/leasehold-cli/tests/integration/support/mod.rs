@@ -49,14 +49,19 @@ impl TestDir {
     /// Returns a `leasehold` command that uses this directory and its store, and joins no outer
     /// run.
     pub fn leasehold(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_leasehold"));
+        self.command(env!("CARGO_BIN_EXE_leasehold"), args)
+    }
+
+    /// Like [`TestDir::leasehold`], for another binary.
+    pub fn command(&self, program: &str, args: &[&str]) -> Command {
+        let mut command = Command::new(program);
         command
             .args(args)
             .current_dir(self.root.path())
             .stdin(Stdio::null());
         command
             .env("LEASEHOLD_URL", self.url())
-            .env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold"));
+            .env("LEASEHOLD", program);
         command.env_remove("LEASEHOLD_HELD");
 
         // The user's own files, such as a default lock file, must not change the outcome.
