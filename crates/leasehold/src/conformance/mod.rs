@@ -91,6 +91,13 @@ pub trait Store: Send + Sync {
         Duration::from_secs(30)
     }
 
+    /// Waits until every server has executed the releases of `resource`. Only a store that replies
+    /// once a majority of its servers has executed a request needs it. Returns at once by default.
+    fn settle<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, ()> {
+        let _ = resource;
+        Box::pin(async {})
+    }
+
     /// Returns the names of all entries that the store still keeps for `resource`. The suites call
     /// it when the resource has no holders and no waiters. Optional: returns nothing by default.
     fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {

@@ -474,6 +474,8 @@ pub(super) fn name(text: &str) -> ResourceName {
 
 /// Asserts that `resource` has no holders or waiters, and that the store keeps nothing of it.
 pub(super) async fn assert_clean(store: &dyn Store, client: &TestClient, resource: &ResourceName) {
+    store.settle(resource).await;
+
     let inspection = client.inspect(resource).await;
     assert!(
         inspection.holders.is_empty() && inspection.waiters.is_empty(),

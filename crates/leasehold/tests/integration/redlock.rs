@@ -3,13 +3,15 @@
 
 use crate::support::redis::{RedisServer, call_counts, count};
 use crate::support::redis_client::{eventually, long_terms, name};
-use crate::support::redlock::Servers;
+use crate::support::redlock::{self, Servers};
 use crate::support::stopwatch::Stopwatch;
+use leasehold::conformance::cooldowns;
 use leasehold::engine::{ClientInfo, Context, Engine, EventSender, Operation, Reply, Request};
 use leasehold::engines::redis::quorum::RedlockEngine;
 use leasehold::runtime::Runtime;
 use leasehold::{ClaimId, Client, Error, ErrorKind, GuardState, Mutex, Released};
 use leasehold_core::{ClaimOptions, PermitRequest, ReqNo};
+use leasehold_testkit::proxy::Proxy;
 use std::time::{Duration, Instant};
 
 const TTL: Duration = Duration::from_secs(4);
@@ -88,6 +90,34 @@ async fn exactly_one_concurrent_try_acquire_succeeds() {
             .count();
         assert_eq!(held, 1, "in round {round}");
     }
+}
+
+/// The other two servers grant and release the lock before the gate's server learns of either.
+#[tokio::test]
+async fn gate_on_lagging_server_is_released() {
+    let servers = Servers::start(3);
+    let proxies: Vec<Proxy> = servers.ports().into_iter().map(Proxy::for_port).collect();
+    let ports: Vec<u16> = proxies.iter().map(Proxy::port).collect();
+    let store = redlock::open_at(servers, &ports);
+
+    // Only a release of the gate calls this script.
+    let script = leasehold_wire::scripts().find(|script| script.name == "release");
+    let hash = redis::Script::new(script.unwrap().source);
+    for proxy in &proxies {
+        proxy.hold_back_from(hash.get_hash().as_bytes());
+    }
+    let lag = async {
+        eventually("the gate is released", || {
+            proxies.iter().any(Proxy::has_held_back)
+        })
+        .await;
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        proxies.iter().for_each(Proxy::resume_request);
+    };
+
+    // The suite ends by asserting that no server has a holder or a waiter left.
+    let suite = cooldowns::a_lost_hold_keeps_others_out_for_its_lock_delay(&store);
+    tokio::join!(suite, lag);
 }
 
 /// The simulator covers three servers.

@@ -14,14 +14,32 @@ use std::time::Duration;
 
 /// Opens an isolated store on three fresh servers.
 pub fn open() -> impl Store {
+    let servers = Servers::start(3);
+    let ports = servers.ports();
+    open_at(servers, &ports)
+}
+
+/// Opens a store whose clients reach `servers` at these ports, such as those of proxies.
+pub fn open_at(servers: Servers, ports: &[u16]) -> impl Store + use<> {
     Fixture {
-        servers: Servers::start(3),
+        servers,
+        // The suites use leases of up to several hours.
+        url: url_of(ports, "?max_ttl=24h"),
         runtime: Runtime::with_thread("redlock").unwrap(),
     }
 }
 
+fn url_of(ports: &[u16], options: &str) -> String {
+    let hosts: Vec<String> = ports
+        .iter()
+        .map(|port| format!("127.0.0.1:{port}"))
+        .collect();
+    format!("redlock://{}{options}", hosts.join(","))
+}
+
 struct Fixture {
     servers: Servers,
+    url: String,
     runtime: Runtime,
 }
 
@@ -35,8 +53,7 @@ impl Store for Fixture {
             let channel = Space::new(Space::DEFAULT_PREFIX)
                 .unwrap()
                 .channel(context.client);
-            // The suites use leases of up to several hours.
-            let engine = RedlockEngine::connect(&self.servers.url("?max_ttl=24h"), context).await;
+            let engine = RedlockEngine::connect(&self.url, context).await;
             let engine = engine.expect("the servers are reachable");
             // Connecting needs only a majority. A client that lacks the server with the queue would
             // wait on another one at first, and lose its position.
@@ -54,17 +71,21 @@ impl Store for Fixture {
         })
     }
 
-    fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {
+    /// A release succeeds once a majority has replied, so the last server may get it later. If that
+    /// server has the gate, it still shows the claim as a waiter.
+    fn settle<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, ()> {
         Box::pin(async {
-            // A release succeeds once a majority has replied, so the last server may get it later.
             for _ in 0..1_000 {
                 if self.servers.residue(resource).is_empty() {
-                    return Vec::new();
+                    return;
                 }
                 self.runtime.sleep(Duration::from_millis(10)).await;
             }
-            self.servers.residue(resource)
         })
+    }
+
+    fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {
+        Box::pin(async { self.servers.residue(resource) })
     }
 }
 
@@ -78,12 +99,11 @@ impl Servers {
 
     /// Returns the `redlock://` URL of the servers, followed by `options`.
     pub fn url(&self, options: &str) -> String {
-        let hosts: Vec<String> = self
-            .0
-            .iter()
-            .map(|server| format!("127.0.0.1:{}", server.port()))
-            .collect();
-        format!("redlock://{}{options}", hosts.join(","))
+        url_of(&self.ports(), options)
+    }
+
+    pub fn ports(&self) -> Vec<u16> {
+        self.0.iter().map(RedisServer::port).collect()
     }
 
     pub fn residue(&self, resource: &ResourceName) -> Vec<String> {
