@@ -14,6 +14,9 @@ pub(crate) mod simulation;
 #[cfg_attr(windows, path = "windows/mod.rs")]
 pub(crate) mod system;
 mod unpoisoned;
+#[cfg(feature = "_virtual_time")]
+#[doc(hidden)]
+pub mod virtual_time;
 
 // Unit tests use the portable alarm even on Linux; all other tests use the system's.
 #[cfg(any(test, not(target_os = "linux")))]
@@ -322,6 +325,10 @@ pub(crate) fn boottime() -> Instant {
     #[cfg(feature = "_simulation")]
     if let Some(simulator) = simulation::current() {
         return simulator.now();
+    }
+    #[cfg(feature = "_virtual_time")]
+    if let Some(now) = virtual_time::now() {
+        return now;
     }
     system::now()
 }

@@ -2,9 +2,9 @@
 #![cfg(feature = "conformance")]
 
 use crate::support::broken::{self, Flaw};
-use crate::support::stopwatch::Stopwatch;
 use leasehold::conformance::SUITES;
 use leasehold::conformance::differential::differential;
+use leasehold::runtime::virtual_time;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 const DIFFERENTIAL: &str = "differential::random_commands_are_answered_as_by_the_reference";
@@ -14,9 +14,7 @@ macro_rules! flaw_tests {
         $(#[test]
         fn $name() {
             for suite in [$($suite),+] {
-                assert!(suite_detects(Flaw::$flaw, suite), "{suite} must detect {:?}", Flaw::$flaw);
-                // Control: the suite fails because of the flaw, not because of the wrapper.
-                assert!(!suite_fails(Flaw::None, suite), "{suite} must pass the wrapper without a flaw");
+                assert!(suite_fails(Flaw::$flaw, suite), "{suite} must detect {:?}", Flaw::$flaw);
             }
         })+
     };
@@ -143,16 +141,11 @@ flaw_tests! {
     detects_unreported_capacity: CapacityIsNotReported by ["permits::claims_follow_the_number_in_use"],
 }
 
-/// A stall can hide a lease that ends too early, so a run with a stall does not count.
-fn suite_detects(flaw: Flaw, name: &str) -> bool {
-    loop {
-        let stopwatch = Stopwatch::start();
-        if suite_fails(flaw, name) {
-            return true;
-        }
-        if !stopwatch.has_stalled() {
-            return false;
-        }
+/// The control: the suites fail because of the flaws, not because of the wrapper.
+#[test]
+fn every_suite_passes_the_wrapper_without_a_flaw() {
+    for (suite, _) in SUITES {
+        assert!(!suite_fails(Flaw::None, suite), "{suite}");
     }
 }
 
@@ -162,14 +155,11 @@ fn suite_fails(flaw: Flaw, name: &str) -> bool {
         .find(|(suite, _)| *suite == name)
         .unwrap_or_else(|| panic!("there is no suite {name}"));
     let store = broken::open(flaw);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+
     let run = || match name {
         // This suite is random, so use a seed that is known to catch the flaw.
-        DIFFERENTIAL => runtime.block_on(differential(&store, 1, 900)),
-        _ => runtime.block_on(suite(&store)),
+        DIFFERENTIAL => virtual_time::block_on(differential(&store, 1, 900)),
+        _ => virtual_time::block_on(suite(&store)),
     };
     catch_unwind(AssertUnwindSafe(run)).is_err()
 }

@@ -3,6 +3,7 @@
 
 use crate::support::capabilities;
 use leasehold::conformance::{SUITES, Store, Suite};
+use leasehold::runtime::virtual_time;
 use leasehold::{engines, for_each_suite};
 
 /// Generates an engine's module: one test per suite, each on a new store, and their names.
@@ -22,7 +23,7 @@ macro_rules! suite_tests {
                     #[test]
                     fn $suite() {
                         let suite: leasehold::conformance::Suite = |store| Box::pin(leasehold::conformance::$topic::$suite(store));
-                        crate::conformance::run(suite, &crate::support::$engine::open());
+                        crate::conformance::run(stringify!($engine), suite, &crate::support::$engine::open());
                     }
                 }, {});)*
             })*
@@ -143,7 +144,12 @@ fn every_engine_runs_exactly_the_suites_that_apply() {
     assert_eq!(ENGINES_UNDER_TEST.len(), engines::COMPILED.len());
 }
 
-fn run(suite: Suite, store: &dyn Store) {
+fn run(engine: &str, suite: Suite, store: &dyn Store) {
+    // Only this store shares the test's clock, and needs no other thread.
+    if engine == "memory" {
+        return virtual_time::block_on(suite(store));
+    }
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -118,14 +118,6 @@ impl Store for Fixture {
         };
         Box::pin(async { Arc::new(broken) as Arc<dyn Engine> })
     }
-
-    fn timeout(&self) -> Duration {
-        match self.flaw {
-            Flaw::None => Duration::from_secs(30),
-            // Suites wait for events that this engine never sends, so keep the timeout short.
-            _ => Duration::from_secs(3),
-        }
-    }
 }
 
 #[derive(Clone)]

@@ -18,7 +18,6 @@ impl Stopwatch {
         let reading = Reading {
             last_tick: Instant::now(),
             elapsed: Duration::ZERO,
-            has_stalled: false,
         };
         let reading = Arc::new(Mutex::new(reading));
 
@@ -36,16 +35,11 @@ impl Stopwatch {
     pub fn elapsed(&self) -> Duration {
         self.0.lock().unwrap().tick().elapsed
     }
-
-    pub fn has_stalled(&self) -> bool {
-        self.0.lock().unwrap().tick().has_stalled
-    }
 }
 
 struct Reading {
     last_tick: Instant,
     elapsed: Duration,
-    has_stalled: bool,
 }
 
 impl Reading {
@@ -55,7 +49,6 @@ impl Reading {
 
         self.last_tick = now;
         self.elapsed += gap.min(MAX_TICK_INTERVAL);
-        self.has_stalled |= gap > MAX_TICK_INTERVAL;
         self
     }
 }
