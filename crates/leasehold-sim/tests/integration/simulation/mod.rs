@@ -14,15 +14,19 @@ use leasehold_sim::{
 use std::ops::Range;
 use std::time::Duration;
 
-const SEEDS: Range<u64> = 0..400;
+const SEEDS: Range<u64> = 0..2000;
+
+/// The default run simulates only these, and `--long` the others.
+const FIRST_SEEDS: Range<u64> = 0..64;
 
 #[test]
 fn at_least_half_of_seeds_use_redis() {
-    let on_redis = SEEDS
-        .filter(|seed| CAMPAIGN.scene(*seed).store.is_redis())
-        .count();
+    for seeds in [FIRST_SEEDS, SEEDS] {
+        let scenes = seeds.clone().map(|seed| CAMPAIGN.scene(seed));
+        let on_redis = scenes.filter(|scene| scene.store.is_redis()).count();
 
-    assert!(on_redis * 2 >= SEEDS.count(), "{on_redis}");
+        assert!(on_redis * 2 >= seeds.count(), "{on_redis}");
+    }
 }
 
 #[test]
@@ -40,13 +44,27 @@ fn random_scenes_have_batches_and_interrupt_them() {
 
 #[test]
 fn random_scenes_violate_no_guarantee() {
-    assert_seeds_pass(SEEDS);
+    assert_seeds_pass(FIRST_SEEDS);
+}
+
+/// Simulates one scene on each store that the first seeds leave out.
+#[test]
+fn rare_stores_violate_no_guarantee() {
+    let mut stores: Vec<StoreKind> = FIRST_SEEDS.map(|seed| CAMPAIGN.scene(seed).store).collect();
+
+    for seed in FIRST_SEEDS.end..SEEDS.end {
+        let store = CAMPAIGN.scene(seed).store;
+        if !stores.contains(&store) {
+            stores.push(store);
+            assert_seeds_pass(seed..seed + 1);
+        }
+    }
 }
 
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
 fn more_random_scenes_violate_no_guarantee() {
-    assert_seeds_pass(SEEDS.end..2000);
+    assert_seeds_pass(FIRST_SEEDS.end..SEEDS.end);
 }
 
 fn assert_seeds_pass(seeds: Range<u64>) {
@@ -135,8 +153,18 @@ fn documented_delays_are_not_violations() {
 
 #[test]
 fn same_seed_gives_same_run() {
-    let digests = || {
-        (0..30)
+    assert_runs_repeat(8);
+}
+
+#[test]
+#[ignore = "run by `cargo xtask test --long`"]
+fn more_seeds_give_same_run() {
+    assert_runs_repeat(30);
+}
+
+fn assert_runs_repeat(seeds: u64) {
+    let digests = move || {
+        (0..seeds)
             .map(|seed| run(&CAMPAIGN.scene(seed)).digest())
             .collect::<Vec<_>>()
     };
