@@ -24,30 +24,26 @@ const ZIG_PACKAGES: &str = include_str!("../requirements.txt");
 
 const STD_SRC: &str = "lib/rustlib/src/rust/library";
 
-/// Type-checks the library, the CLI, xtask and their tests for macOS.
+/// Returns the command that type-checks the library, the CLI, xtask and their tests for macOS.
 ///
 /// # Errors
-/// Fails if the tools cannot be installed or started.
-pub fn check_for_macos(root: &Path) -> io::Result<bool> {
+/// Fails if the tools cannot be installed.
+pub fn check_for_macos(root: &Path) -> io::Result<Command> {
     let mut check = cargo(root, "check", "aarch64-apple-darwin")?;
-    Ok(check
-        .args(TEST_CRATES)
-        .args(["-pxtask", "--all-targets"])
-        .status()?
-        .success())
+    check.args(TEST_CRATES).args(["-pxtask", "--all-targets"]);
+    Ok(check)
 }
 
-/// Runs Clippy for Windows on the library, the CLI and their tests.
+/// Returns the command that runs Clippy for Windows on the library, the CLI and their tests.
 ///
 /// # Errors
-/// Fails if the tools cannot be installed or started.
-pub fn lint_for_windows(root: &Path) -> io::Result<bool> {
+/// Fails if the tools cannot be installed.
+pub fn clippy_for_windows(root: &Path) -> io::Result<Command> {
     let mut clippy = cargo(root, "clippy", WINDOWS_TARGET)?;
-    Ok(clippy
+    clippy
         .args(TEST_CRATES)
-        .args(["--all-targets", "--", "-D", "warnings"])
-        .status()?
-        .success())
+        .args(["--all-targets", "--", "-D", "warnings"]);
+    Ok(clippy)
 }
 
 /// Returns a Cargo command for `target`, which may have a glibc version as a suffix.

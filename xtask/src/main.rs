@@ -68,7 +68,9 @@ fn main() -> ExitCode {
         Task::Tidy => tidy::run(&root),
         Task::Python => python::lint(&root),
         Task::Page => dashboard::check_types(&root),
-        Task::Windows => cross::lint_for_windows(&root),
+        Task::Windows => {
+            cross::clippy_for_windows(&root).and_then(|mut clippy| Ok(clippy.status()?.success()))
+        }
         Task::Wheel => python::build_wheel(&root),
         Task::Dist => dist::run(&root),
         Task::Docs => docs::run(&root),

@@ -1,6 +1,6 @@
 """Installing from source, and bundling with PyInstaller.
 
-A stand-in for cargo keeps these tests quick. `cargo xtask test --long --only install` compiles.
+A stand-in for cargo keeps these tests quick. `cargo xtask test --long install` compiles.
 """
 
 from __future__ import annotations

@@ -9,40 +9,52 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, io};
 
-/// A client that is tested with its language's own tools.
+/// A group that tests a client with its language's own tools.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Client {
-    /// The name of its group, and of its directory under `clients`.
+    /// The name of the group. Up to a slash, it is also that of its directory under `clients`.
     pub name: &'static str,
     toolchain: Tool,
-    /// Shell commands, which run in its directory.
+    /// Shell commands, which run in that directory.
     steps: &'static [&'static str],
-    /// Additional commands for `--long`.
-    long_steps: &'static [&'static str],
+    /// The tools that only a few of its tests use.
+    optional_tools: &'static [Tool],
+}
+
+/// The Python tests run the same Java classes. The phase `test` leaves them alone, whereas new jars
+/// would make Maven compile the modules that depend on them again.
+macro_rules! maven_test {
+    ($options:literal) => {
+        concat!(
+            "python3 ../build.py java && mvn --batch-mode --no-transfer-progress test -Dquick",
+            $options
+        )
+    };
+}
+
+macro_rules! java_conformance {
+    ($options:literal) => {
+        concat!(
+            "python3 ../check.py --driver",
+            $options,
+            " -- java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData \
+             -cp core/target/classes:core/target/test-classes dev.leasehold.Driver"
+        )
+    };
 }
 
 pub const CLIENTS: [Client; 3] = [
     Client {
         name: "java",
         toolchain: Tool::Maven,
-        // The Python tests run the same classes. The phase `test` leaves them alone, whereas new
-        // jars would make Maven compile the modules that depend on them again.
-        steps: &[
-            "python3 ../build.py java && mvn --batch-mode --no-transfer-progress test -Dquick",
-            "python3 ../check.py --driver --quick -- java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC \
-             -XX:-UsePerfData -cp core/target/classes:core/target/test-classes dev.leasehold.Driver",
-        ],
-        long_steps: &[
-            "python3 ../build.py java && mvn --batch-mode --no-transfer-progress test -Plong -Dquick",
-            "python3 ../check.py --driver -- java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC \
-             -XX:-UsePerfData -cp core/target/classes:core/target/test-classes dev.leasehold.Driver",
-        ],
+        steps: &[maven_test!(""), java_conformance!(" --quick")],
+        optional_tools: &[Tool::Jdk21, Tool::UserNamespaces],
     },
     Client {
         name: "node",
         toolchain: Tool::Node,
         steps: &["npm test"],
-        long_steps: &["npm run test:long"],
+        optional_tools: &[],
     },
     Client {
         name: "go",
@@ -53,26 +65,70 @@ pub const CLIENTS: [Client; 3] = [
             "go test -count=1 -race -vet=off -v -timeout 290s ./...",
             "cd dev && go test -count=1 -race -vet=off -v -timeout 10m ./...",
         ],
-        long_steps: &[
+        optional_tools: &[],
+    },
+];
+
+/// The groups that `--long` adds.
+pub const LONG_CLIENTS: [Client; 4] = [
+    Client {
+        name: "java/combinations",
+        toolchain: Tool::Maven,
+        steps: &[
+            maven_test!(
+                " -Plong -Dtest='*Test,!ProjectsTest,!FatJarTest' -Dsurefire.failIfNoSpecifiedTests=false"
+            ),
+            java_conformance!(""),
+        ],
+        optional_tools: &[Tool::Jdk21, Tool::UserNamespaces],
+    },
+    Client {
+        name: "java/projects",
+        toolchain: Tool::Maven,
+        steps: &[maven_test!(
+            " -Plong -Dtest=ProjectsTest,FatJarTest -Dsurefire.failIfNoSpecifiedTests=false"
+        )],
+        optional_tools: &[Tool::Jdk21, Tool::Gradle],
+    },
+    Client {
+        name: "node/long",
+        toolchain: Tool::Node,
+        steps: &["npm run test:long"],
+        optional_tools: &[],
+    },
+    Client {
+        name: GO_LONG,
+        toolchain: Tool::Go,
+        steps: &[
             "cd dev && ./lint long",
             "go test -count=1 -race -v -timeout 20m -tags long -run Long ./...",
             "cd dev && go test -count=1 -race -v -timeout 1h -tags long -run Long ./...",
         ],
+        optional_tools: &[],
     },
 ];
 
+/// This group embeds the static binary.
+const GO_LONG: &str = "go/long";
+
 impl Client {
-    pub fn needs(&self, long: bool) -> Needs {
+    pub fn needs(&self) -> Needs {
         // The conformance suite is written in Python.
-        let mut needs = Needs::for_all_tests(&[self.toolchain, Tool::Python, Tool::Redis]);
+        let mut all_tests = vec![self.toolchain, Tool::Python, Tool::Redis];
         if self.toolchain == Tool::Maven {
-            needs
-                .all_tests
-                .extend([Tool::Openssl, Tool::Postgres, Tool::Mariadb]);
-            needs.some_tests = vec![Tool::Jdk21, Tool::UserNamespaces];
-            needs.some_tests.extend(long.then_some(Tool::Gradle));
+            all_tests.extend([Tool::Openssl, Tool::Postgres, Tool::Mariadb]);
         }
-        needs
+
+        Needs {
+            all_tests,
+            some_tests: self.optional_tools.to_vec(),
+        }
+    }
+
+    fn folder(&self) -> &'static str {
+        self.name
+            .split_once('/')
+            .map_or(self.name, |(folder, _)| folder)
     }
 }
 
@@ -82,18 +138,13 @@ const MAVEN_OPTIONS: &str = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC";
 impl GroupRun<'_> {
     pub(super) fn run_client(&mut self, client: &Client) -> io::Result<()> {
         let root = self.setup.root;
-        let long = self.setup.long;
-        for step in client
-            .steps
-            .iter()
-            .chain(client.long_steps.iter().filter(|_| long))
-        {
+        for step in client.steps {
             let mut command = processes::with_default_signals("sh".as_ref());
             command
                 .args(["-c", step])
-                .current_dir(root.join("clients").join(client.name));
+                .current_dir(root.join("clients").join(client.folder()));
             command.envs(test_env(root));
-            if long && client.toolchain == Tool::Go {
+            if client.name == GO_LONG {
                 command.env(
                     "LEASEHOLD_SHIPPED_PROGRAM",
                     dist::build(root, env::consts::ARCH)?,

@@ -1,8 +1,9 @@
 //! The test groups: their names, and how and when they run.
 
-use super::clients::{CLIENTS, Client};
+use super::clients::{CLIENTS, Client, LONG_CLIENTS};
 use super::needs::{self, DEBIAN_STORES, Needs};
 use super::schedule::Job;
+use super::windows::WindowsSuite;
 use crate::python;
 use crate::tools::Tool;
 use std::collections::BTreeSet;
@@ -23,7 +24,7 @@ impl Job for Group {
         CPU_BOUND
             .iter()
             .chain(&EXCLUSIVE)
-            .any(|name| *name == self.name)
+            .any(|name| self.is_in(name))
     }
 }
 
@@ -54,15 +55,23 @@ impl Group {
         Group::new(name, Kind::Rust(selection), needs::of_rust_group(name))
     }
 
+    fn for_client(client: &'static Client) -> Group {
+        Group::new(client.name, Kind::Client(client), client.needs())
+    }
+
     /// Returns true if the group is `name` or a part of it, as `python/fence` is of `python`.
     pub fn is_in(&self, name: &str) -> bool {
         self.name == name || self.name.split('/').next() == Some(name)
     }
 
     pub fn lane(&self, long: bool) -> Lane {
-        let measures_load = long && (self.is_in("python") || self.is_in("page"));
+        // Maven must not run twice in one directory, and the others measure speed or load.
+        let runs_alone = long
+            && ["java", "node/long", "page", "python"]
+                .iter()
+                .any(|name| self.is_in(name));
 
-        if EXCLUSIVE.contains(&self.name.as_str()) || measures_load {
+        if EXCLUSIVE.iter().any(|name| self.is_in(name)) || runs_alone {
             Lane::Exclusive
         } else if BACKGROUND.contains(&self.name.as_str()) {
             Lane::Background
@@ -99,7 +108,14 @@ pub enum Lane {
 const CPU_BOUND: [&str; 3] = ["cross_process", "kinds", "page"];
 
 /// These groups only compute, and their result does not depend on real time.
-const BACKGROUND: [&str; 3] = ["builds", CROWDS, "simulation"];
+const BACKGROUND: [&str; 6] = [
+    "builds",
+    CROWDS,
+    "features",
+    "macos",
+    "simulation",
+    "windows-lints",
+];
 
 /// These groups compare speeds, renew hundreds of leases a second, or start so many processes that
 /// other groups would lose their leases.
@@ -152,10 +168,14 @@ pub enum Kind {
     Install,
     /// Compiles the CLI and the library with the documented commands.
     Builds,
+    /// Lints the library with each engine alone.
+    Features,
+    /// Lints the library, the CLI and their tests for Windows.
+    WindowsLints,
     /// Type-checks the library, the CLI, xtask and their tests for macOS.
     Macos,
     /// Runs the Windows build under Wine.
-    Windows,
+    Windows(WindowsSuite),
     /// Runs the network test briefly, with its negative controls and scripted faults.
     Chaos,
 }
@@ -255,13 +275,7 @@ pub fn all(root: &Path, long: bool, builds: bool) -> io::Result<Vec<Group>> {
     ));
 
     groups.extend(python_groups(root, long)?);
-    for client in &CLIENTS {
-        groups.push(Group::new(
-            client.name,
-            Kind::Client(client),
-            client.needs(long),
-        ));
-    }
+    groups.extend(CLIENTS.iter().map(Group::for_client));
 
     let python = Needs::for_all_tests(&[Tool::PythonPackages]);
     groups.push(Group::new(
@@ -325,12 +339,20 @@ fn long_groups() -> Vec<Group> {
         &[Tool::PythonPackages, Tool::NetworkTools],
     ]
     .concat();
+    let zig = Needs::for_all_tests(&[Tool::Python]);
+    let under_wine =
+        |name, suite| Group::new(name, Kind::Windows(suite), Needs::for_all_tests(&wine));
     let mut groups = vec![
-        Group::new("macos", Kind::Macos, Needs::for_all_tests(&[Tool::Python])),
-        Group::new("windows", Kind::Windows, Needs::for_all_tests(&wine)),
+        Group::new("features", Kind::Features, Needs::default()),
+        Group::new("windows-lints", Kind::WindowsLints, zig.clone()),
+        Group::new("macos", Kind::Macos, zig),
+        under_wine("windows/library", WindowsSuite::Library),
+        under_wine("windows/cli", WindowsSuite::Cli),
+        under_wine("windows/clients", WindowsSuite::Clients),
         Group::new("chaos", Kind::Chaos, Needs::for_all_tests(&network)),
     ];
     groups.extend(LONG_ONLY.map(Group::for_module));
+    groups.extend(LONG_CLIENTS.iter().map(Group::for_client));
 
     // These repeat MariaDB's tests on Oracle's MySQL, which is a large download.
     let mysql = Needs::for_all_tests(&[Tool::OracleMysql]);
@@ -437,8 +459,10 @@ mod tests {
         assert_eq!(
             added,
             [
-                &["builds", "macos", "windows", "chaos"][..],
+                &["builds", "features", "windows-lints", "macos"][..],
+                &["windows/library", "windows/cli", "windows/clients", "chaos"],
                 &LONG_ONLY,
+                &LONG_CLIENTS.map(|client| client.name),
                 &mysql
             ]
             .concat()

@@ -73,10 +73,14 @@ pub fn show_as_skipped(lines: &[String], skipped: &[&str]) -> Vec<String> {
         .into_iter()
         .filter(|test| !skipped.contains(test))
     {
-        shown.push(heading(test));
-        shown.extend_from_slice(output_of(lines, test));
+        shown.extend(report_of(lines, test));
     }
     shown
+}
+
+/// Returns what a failed test has printed, under its heading.
+pub fn report_of(lines: &[String], test: &str) -> Vec<String> {
+    [&[heading(test)], output_of(lines, test)].concat()
 }
 
 /// Finds the tests of a running binary that take too long.

@@ -2,11 +2,15 @@
 
 mod binaries;
 mod clients;
+mod failures;
 mod groups;
 mod install;
 mod last_release;
 mod libtest;
+mod lints;
 pub mod needs;
+mod parts;
+mod progress;
 mod report;
 mod runner;
 mod rust;
@@ -15,12 +19,13 @@ mod windows;
 
 use crate::tools::Toolbox;
 use groups::{Group, Lane, MIXED_FLEET};
+use parts::{PARTS, Part};
+use progress::Progress;
 use report::{Report, Row};
 use runner::Setup;
-use std::io::{self, Write};
 use std::path::Path;
 use std::time::Instant;
-use std::{panic, thread};
+use std::{io, panic, thread};
 
 /// Gives the background lane a third of the CPU time that another process gets.
 const BACKGROUND_NICENESS: i32 = 5;
@@ -31,29 +36,31 @@ pub struct TestOptions {
     /// Runs this group alone, and installs only what it needs; may be given more than once.
     #[arg(long, value_name = "GROUP")]
     only: Vec<String>,
-    /// Lists the groups, and runs no tests.
+    /// Lists the groups, or with `--long` the parts, and runs no tests.
     #[arg(long)]
     list: bool,
     /// Runs at most so many groups at once [default: one per core].
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
-    /// Adds the group `builds`, which compiles everything again: with the README's `cargo run`, with
-    /// `cargo install --git` and with `cargo add --git`.
-    #[arg(long)]
+    /// Adds the group `builds`, which is also a part of `--long`.
+    #[arg(long, hide = true)]
     builds: bool,
-    /// Repeats each decisive test (`faults`, `rivals`) 100 times instead of 7, lets processes
-    /// contend for longer, and adds the tests that take minutes: the slowest suites, `builds`, a
-    /// type-check for macOS, `windows` under Wine, `chaos` in network namespaces, and `mixed_fleet`, for which it builds the earlier releases.
+    /// Tries the combinations, repeats the decisive tests, and adds those that take minutes. Runs
+    /// the named parts, or all of them, which takes hours.
+    #[arg(long, value_name = "PART", num_args = 0.., value_parser = PARTS.map(|part| part.name))]
+    long: Option<Vec<String>>,
+    /// Prints the whole output of each group when it finishes.
     #[arg(long)]
-    long: bool,
+    verbose: bool,
 }
 
 impl TestOptions {
     /// Returns the command that runs the same groups again.
     fn command_line(&self) -> String {
         let mut line = String::from("cargo xtask test");
-        if self.long {
+        if let Some(parts) = &self.long {
             line += " --long";
+            parts.iter().for_each(|part| line += &format!(" {part}"));
         }
         if self.builds {
             line += " --builds";
@@ -70,12 +77,17 @@ impl TestOptions {
 /// # Errors
 /// Fails if the tests cannot be run at all.
 pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
-    let groups = select(
-        groups::all(root, options.long, options.builds)?,
-        &options.only,
-    )?;
+    let long = options.long.is_some();
+    let mut groups = groups::all(root, long, options.builds)?;
+    if let Some(parts) = &options.long
+        && !parts.is_empty()
+    {
+        groups.retain(|group| parts.iter().any(|part| part == Part::of(group).name));
+    }
+    let groups = select(groups, &options.only)?;
+
     if options.list {
-        groups.iter().for_each(|group| println!("{}", group.name));
+        print_list(&groups, long);
         return Ok(true);
     }
     if !cfg!(target_os = "linux") {
@@ -104,15 +116,13 @@ pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
     let remedy = toolbox.remedy(&options.command_line());
     let setup = Setup {
         root,
-        long: options.long,
+        long,
         toolbox,
         binaries,
     };
-    let rows = run_groups(
-        &setup,
-        groups,
-        options.jobs.unwrap_or_else(core_count).max(1),
-    );
+    let jobs = options.jobs.unwrap_or_else(core_count).max(1);
+    let progress = Progress::start(groups.len(), options.verbose);
+    let rows = run_groups(&setup, groups, jobs, &progress);
 
     let report = Report {
         rows,
@@ -123,20 +133,37 @@ pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
     Ok(report.total().failed == 0)
 }
 
+fn print_list(groups: &[Group], long: bool) {
+    if !long {
+        groups.iter().for_each(|group| println!("{}", group.name));
+        return;
+    }
+
+    for part in &PARTS {
+        if groups.iter().any(|group| Part::of(group) == part) {
+            println!("{:20}{}", part.name, part.description);
+        }
+    }
+}
+
 fn core_count() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Runs the groups, and prints each one's output when it finishes.
-fn run_groups(setup: &Setup<'_>, mut groups: Vec<Group>, jobs: usize) -> Vec<Row> {
+fn run_groups(
+    setup: &Setup<'_>,
+    mut groups: Vec<Group>,
+    jobs: usize,
+    progress: &Progress,
+) -> Vec<Row> {
     groups.sort_by_key(Group::start_order);
     let run = |lane, jobs| {
         let own: Vec<_> = groups
             .iter()
-            .filter(|it| it.lane(setup.long) == lane)
+            .filter(|group| group.lane(setup.long) == lane)
             .cloned()
             .collect();
-        run_lane(setup, &own, jobs)
+        run_lane(setup, &own, jobs, progress)
     };
     let mut rows = thread::scope(|scope| {
         let background = scope.spawn(|| {
@@ -158,19 +185,13 @@ fn run_groups(setup: &Setup<'_>, mut groups: Vec<Group>, jobs: usize) -> Vec<Row
     rows
 }
 
-fn run_lane(setup: &Setup<'_>, groups: &[Group], jobs: usize) -> Vec<Row> {
+fn run_lane(setup: &Setup<'_>, groups: &[Group], jobs: usize, progress: &Progress) -> Vec<Row> {
     let mut rows = Vec::new();
     let work = |group: &Group| runner::run(setup, group);
     schedule::run(groups, jobs, work, |group, result| {
         let result = result.unwrap_or_else(|_| Err(io::Error::other("xtask panicked")));
         let row = result.unwrap_or_else(|error| Row::failed(&group.name, &error));
-        // Keep running the tests even if stdout has been closed.
-        let _ = writeln!(
-            io::stdout(),
-            "\n=== {} ===\n{}",
-            group.name,
-            row.output.join("\n")
-        );
+        progress.finish(&row);
         rows.push(row);
     });
     rows

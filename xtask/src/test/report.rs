@@ -114,6 +114,8 @@ pub struct Row {
     pub cpu: Duration,
     /// The output of its commands.
     pub output: Vec<String>,
+    /// The part of that output which belongs to failed tests.
+    pub failure_output: Vec<String>,
     /// Messages about its failures and skips.
     pub notes: Vec<String>,
     /// The number of tests that were retried because their server did not start.
@@ -155,6 +157,18 @@ impl Report {
         sum
     }
 
+    fn write_failures(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for row in self
+            .rows
+            .iter()
+            .filter(|row| !row.failure_output.is_empty())
+        {
+            let output = row.failure_output.join("\n");
+            writeln!(f, "\n=== failures of {} ===\n{output}\n", row.group)?;
+        }
+        Ok(())
+    }
+
     /// Lists the groups that lacked a tool, under the names of those tools.
     fn write_skipped_groups(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut by_tools: BTreeMap<&str, Vec<String>> = BTreeMap::new();
@@ -184,7 +198,8 @@ impl Report {
     }
 }
 
-/// Writes the table, the notes, the skipped groups, and a last line that scripts can parse.
+/// Writes the table, the output of failed tests, the notes, the skipped groups, and a last line
+/// that scripts can parse.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let width = self
@@ -219,6 +234,7 @@ impl fmt::Display for Report {
                 cpu.as_secs_f64()
             )?;
         }
+        self.write_failures(f)?;
         for note in self.rows.iter().flat_map(|row| &row.notes) {
             writeln!(f, "{note}")?;
         }
@@ -357,6 +373,24 @@ mod tests {
             text.contains("Skipped groups:\n  without Redis: a, b (in part)\nRun this.\n"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn report_has_output_of_failed_tests_only() {
+        let row = Row {
+            output: vec!["test a ... ok".into(), "b: 1 != 2".into()],
+            failure_output: vec!["b: 1 != 2".into()],
+            ..Row::failed("units", &"b failed")
+        };
+
+        let text = Report {
+            rows: vec![row],
+            ..Report::default()
+        }
+        .to_string();
+
+        assert!(text.contains("=== failures of units ===\nb: 1 != 2\n"));
+        assert!(!text.contains("test a"), "{text}");
     }
 
     #[test]

@@ -2,13 +2,13 @@
 
 use super::binaries::TestBinary;
 use super::groups::{Group, Kind, Lane};
-use super::install;
 use super::libtest::Watchdog;
 use super::report::{Counts, Row};
+use super::{failures, install};
 use crate::docs::{self, Check};
 use crate::processes::{self, LeakedProcess, Outcome};
 use crate::tools::{self, Tool, Toolbox};
-use crate::{cross, tree};
+use crate::tree;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::process::Command;
@@ -92,7 +92,7 @@ impl GroupRun<'_> {
             Kind::Rust(selection) => return self.run_selection(selection),
             Kind::DocTests => return self.run_doc_tests(),
             Kind::Python(tests) => return self.run_python(tests),
-            Kind::Windows => return self.run_windows(),
+            Kind::Windows(suite) => return self.run_windows(*suite),
             Kind::Chaos => return self.run_pytest(self.pytest_command(".")?.arg("chaos")),
             Kind::Client(client) => return self.run_client(client),
             Kind::Completions => self.check_completions()?,
@@ -107,13 +107,9 @@ impl GroupRun<'_> {
                 ]
                 .concat()
             }
-            Kind::Macos => {
-                let failure = (!cross::check_for_macos(root)?).then(|| "see above".to_owned());
-                vec![Check {
-                    name: "type-check for macOS".into(),
-                    failure,
-                }]
-            }
+            Kind::Features => self.lint_features()?,
+            Kind::WindowsLints => vec![self.lint_for_windows()?],
+            Kind::Macos => vec![self.check_for_macos()?],
         };
         for Check { name, failure } in checks {
             let verdict = if failure.is_none() { "ok" } else { "FAILED" };
@@ -164,7 +160,9 @@ impl GroupRun<'_> {
             for test in watchdog.observe(lines, Instant::now()) {
                 let message = format!("{test} has not finished in {:?}", Watchdog::TEST_TIMEOUT);
                 println!("{}: {message}", self.group.name);
-                hung.extend(Some(message).filter(|_| !may_be_slow));
+                if !may_be_slow {
+                    hung.push(message);
+                }
             }
             if hung.is_empty() {
                 ControlFlow::Continue(())
@@ -182,11 +180,25 @@ impl GroupRun<'_> {
         Ok(outcome)
     }
 
-    /// Adds the test counts that a command has reported.
+    /// Adds the test counts that a command has reported, and the output of its failed tests.
     pub(super) fn record(&mut self, outcome: &Outcome, counts: Counts) {
+        if counts.failed > 0 {
+            self.result
+                .failure_output
+                .extend(failures::excerpt(outcome));
+        }
+        self.record_counts(outcome, counts);
+    }
+
+    /// Like [`GroupRun::record`], but leaves the output of failed tests to the caller.
+    pub(super) fn record_counts(&mut self, outcome: &Outcome, counts: Counts) {
         self.result.counts.add(counts);
+
         // A test binary that crashed or did not build prints no summary line.
         if !outcome.success() && counts.failed == 0 {
+            self.result
+                .failure_output
+                .extend(failures::excerpt(outcome));
             self.fail("a command failed without a result for each test");
         }
     }

@@ -4,7 +4,7 @@ use super::binaries::TestBinary;
 use super::groups::{MIXED_FLEET, Selection};
 use super::report::Counts;
 use super::runner::GroupRun;
-use super::{core_count, last_release, libtest};
+use super::{core_count, failures, last_release, libtest};
 use crate::{cargo, processes, tools};
 use std::process::Command;
 use std::{env, io};
@@ -31,15 +31,10 @@ impl GroupRun<'_> {
     /// Runs the selected tests of every binary.
     pub(super) fn run_selection(&mut self, selection: &Selection) -> io::Result<()> {
         let setup = self.setup;
-        let slow = SLOW_SUITES
-            .iter()
-            .filter(|_| !setup.long)
-            .copied()
-            .collect::<Vec<_>>();
+        let slow: &[&str] = if setup.long { &[] } else { &SLOW_SUITES };
         let mut is_empty = true;
         for binary in &setup.binaries {
-            let is_selected =
-                |test: &&str| selection.selects(binary.target.as_deref(), test, &slow);
+            let is_selected = |test: &&str| selection.selects(binary.target.as_deref(), test, slow);
             let tests: Vec<&str> = binary
                 .tests
                 .iter()
@@ -104,12 +99,23 @@ impl GroupRun<'_> {
         // failed, and one that skipped itself as passed.
         let skips = libtest::skips(lines);
         let counts = Counts::from_cargo(lines);
-        self.record(&outcome, counts);
+        self.record_counts(&outcome, counts);
         self.result.counts.failed -= counts.failed.min(lacked_tool.len() as u64);
         self.result.counts.passed -= counts.passed.min(skips.len() as u64);
         self.skip_for_missing_tools(lacked_tool.len() as u64);
         for (test, reason) in skips {
             self.skip(test, reason);
+        }
+
+        // The harness captures neither the output of a test's child processes, nor that of a crash.
+        if !failed.is_empty() {
+            let shown = &mut self.result.failure_output;
+            shown.extend(
+                failed
+                    .iter()
+                    .flat_map(|test| libtest::report_of(lines, test)),
+            );
+            shown.extend_from_slice(failures::tail(&outcome.stderr));
         }
 
         for test in failed {
@@ -143,6 +149,8 @@ impl GroupRun<'_> {
         if passed {
             self.result.counts.passed += 1;
             self.result.counts.failed = self.result.counts.failed.saturating_sub(1);
+        } else {
+            self.result.failure_output.extend(failures::excerpt(&retry));
         }
         let verdict = if passed { "passed" } else { "failed" };
         self.note(&format!(

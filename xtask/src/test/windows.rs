@@ -1,8 +1,8 @@
 //! Runs the Windows build under Wine: the library's tests, then the CLI and the clients end to end.
 
-use super::libtest;
 use super::report::Counts;
 use super::runner::GroupRun;
+use super::{core_count, libtest};
 use crate::processes::must_run;
 use crate::{cross, tree};
 use leasehold_testkit::redis::RedisServer;
@@ -13,8 +13,19 @@ use std::process::Command;
 /// Selects the unit tests and conformance suites, including those that need a Redis server.
 const CARGO_TEST_ARGS: &str = "--no-fail-fast --lib --bins --test windows -- --include-ignored";
 
+/// The files of `clients/windows` that test the CLI. All others test a client.
+const CLI_TESTS: [&str; 2] = ["test_commands.py", "test_run.py"];
+
+/// What a group runs under Wine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WindowsSuite {
+    Library,
+    Cli,
+    Clients,
+}
+
 impl GroupRun<'_> {
-    pub(super) fn run_windows(&mut self) -> io::Result<()> {
+    pub(super) fn run_windows(&mut self, suite: WindowsSuite) -> io::Result<()> {
         let root = self.setup.root;
         // With a test among the targets, the dependencies get the same features as in the test
         // build.
@@ -26,9 +37,15 @@ impl GroupRun<'_> {
         )?;
         let out_dir = tree::target(root).join(cross::WINDOWS_TARGET).join("debug");
         build_shim(root, &out_dir)?;
-        self.run_rust_under_wine(&out_dir)?;
+
+        let files = match suite {
+            WindowsSuite::Library => return self.run_rust_under_wine(&out_dir),
+            WindowsSuite::Cli => CLI_TESTS.map(String::from),
+            WindowsSuite::Clients => CLI_TESTS.map(|file| format!("--ignore={file}")),
+        };
 
         let mut pytest = self.pytest_command("clients/windows")?;
+        pytest.args(files);
         pytest.env("LEASEHOLD_WINDOWS_PROGRAM", out_dir.join("leasehold.exe"));
         self.run_pytest(pytest.env(
             "LEASEHOLD_WINDOWS_CACHE",
@@ -49,6 +66,7 @@ impl GroupRun<'_> {
             .args(CARGO_TEST_ARGS.split(' '));
         cargo.envs(wine).env("WINEDEBUG", "-all");
         cargo.env("CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER", "wine");
+        cargo.env("RUST_TEST_THREADS", core_count().max(2).to_string());
         cargo.env("LEASEHOLD_TEST_REDIS_URL", redis.url());
         // Wine's server outlives its last program by several seconds, so wait for it.
         let mut command = Command::new("sh");
