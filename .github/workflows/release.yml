@@ -37,6 +37,10 @@ jobs:
     needs: version
     uses: ./.github/workflows/test.yml
 
+  long:
+    needs: version
+    uses: ./.github/workflows/long.yml
+
   # Also builds the files for Windows.
   linux:
     runs-on: ubuntu-24.04
@@ -153,7 +157,7 @@ jobs:
 
   # Each of these can be run again by itself, if its service was down.
   crates:
-    needs: [test, linux, macos]
+    needs: [test, long, linux, macos]
     if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     environment: release
@@ -176,7 +180,7 @@ jobs:
           CARGO_REGISTRY_TOKEN: ${{ steps.crates-io.outputs.token }}
 
   wheels:
-    needs: [test, linux, macos]
+    needs: [test, long, linux, macos]
     if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     environment: release
@@ -194,7 +198,7 @@ jobs:
           skip-existing: true
 
   jars:
-    needs: [test, linux, macos]
+    needs: [test, long, linux, macos]
     runs-on: ubuntu-24.04
     environment: release
     steps:
@@ -233,7 +237,7 @@ jobs:
           MAVEN_GPG_PASSPHRASE: ${{ secrets.MAVEN_GPG_PASSPHRASE }}
 
   npm:
-    needs: [test, tarballs]
+    needs: [test, long, tarballs]
     if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     environment: release
@@ -259,7 +263,7 @@ jobs:
           done
 
   files:
-    needs: [test, linux, macos, tarballs]
+    needs: [test, long, linux, macos, tarballs]
     if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     permissions:
@@ -294,7 +298,7 @@ jobs:
 
   # This module has a repository of its own, so that no binary enters this one. It requires the client's tag.
   go-binary:
-    needs: [test, linux, macos, go]
+    needs: [test, long, linux, macos, go]
     if: ${{ !failure() && !cancelled() }} # `go` is skipped in a run that publishes nothing
     runs-on: ubuntu-24.04
     environment: release

@@ -15,36 +15,20 @@ env:
 
 jobs:
   linux:
+    strategy:
+      fail-fast: false
+      matrix:
+        half: [lints, tests]
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-node@v7
+      - uses: ./.github/actions/run-on-linux
         with:
-          node-version: 20
-          package-manager-cache: false
-      - name: Install Java. The last version is the default, and the other has virtual threads
-        uses: actions/setup-java@v6
-        with:
-          distribution: temurin
-          java-version: |
-            25
-            17
-      - uses: actions/setup-go@v7
-        with:
-          go-version-file: clients/go/dev/go.mod
-          cache: false
-      - name: Allow user namespaces, in which some tests hide a part of the system
-        run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
-      - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt
-      - name: Install micromamba, which brings actionlint and the servers for object storage and Kubernetes
-        uses: mamba-org/setup-micromamba@v3
-      - name: Let the other users of some tests reach the checkout
-        run: chmod o+x "$HOME"
-      - name: Run all checks as root, since some tests act as other users
-        run: sudo --preserve-env env "PATH=$PATH" .ci/run
+          command: .ci/run ${{ matrix.half }}
+          cache: ${{ matrix.half }}
 
   # These runners have no Redis, so the store is SQLite.
   native:
@@ -67,6 +51,7 @@ jobs:
       - uses: actions/setup-python@v7
         with:
           python-version: "3.12"
+      - uses: Swatinem/rust-cache@v2
       - name: Run the unit tests
         run: cargo test --locked -p leasehold-core -p leasehold -p leasehold-cli --lib --bins --test windows
       - run: cargo build --locked --package leasehold-cli

@@ -1,0 +1,83 @@
+# Runs each part of `cargo xtask test --long`, and audits the dependencies. The release calls it too.
+name: long
+
+on:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+  workflow_call:
+
+permissions:
+  contents: read
+
+jobs:
+  part:
+    strategy:
+      fail-fast: false
+      matrix:
+        # A test of xtask compares this list with its own.
+        part:
+          - lints
+          - builds
+          - install
+          - conformance
+          - contention
+          - faults
+          - rivals
+          - redis-versions
+          - databases
+          - simulation
+          - crowds
+          - mixed_fleet
+          - chaos
+          - dashboard
+          - python-conformance
+          - languages
+          - data-layers
+          - python
+          - java-projects
+          - java
+          - node
+          - go
+          - windows-library
+          - windows-cli
+          - windows-clients
+          - rest
+    runs-on: ubuntu-24.04
+    timeout-minutes: 75 # with the build
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+          fetch-depth: 0 # the earlier releases are built from the history
+      - name: Restore the binaries of the earlier releases
+        if: matrix.part == 'mixed_fleet'
+        uses: actions/cache@v5
+        with:
+          path: target/releases/bin
+          key: releases-${{ hashFiles('xtask/src/test/last_release.rs') }}
+          restore-keys: releases-
+      - uses: ./.github/actions/run-on-linux
+        with:
+          command: cargo xtask test --long ${{ matrix.part }}
+          cache: tests
+          save-cache: "false"
+
+  # The Python, Node.js and Go clients and Java's core have no dependencies. The Spring starter
+  # runs on the application's own versions.
+  audit:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v7
+        with:
+          go-version: stable
+          cache: false
+      - run: cargo install --locked cargo-audit
+      - run: cargo audit
+      - run: go install golang.org/x/vuln/cmd/govulncheck@latest
+      - run: govulncheck -C clients/go ./...
+      - run: govulncheck -C clients/go/otelleasehold ./...
