@@ -97,7 +97,7 @@ def pgbouncer_server(postgres_url: str) -> Iterator[str]:
 
         serve = ["pgbouncer", "--quiet", "pgbouncer.ini"]
         server = subprocess.Popen(serve, user=user, cwd=folder)
-        yield from _serve(server, f"postgres://postgres@127.0.0.1:{port}/postgres")
+        yield from _serve(server, f"postgres://postgres@127.0.0.1:{port}/postgres", signal.SIGKILL)
 
 
 @contextmanager
@@ -127,10 +127,10 @@ def mariadb_server() -> Iterator[str]:
         yield from _serve(server, f"mysql://root@127.0.0.1:{port}/test")
 
 
-def _serve(server: subprocess.Popen[bytes], url: str) -> Iterator[str]:
+def _serve(server: subprocess.Popen[bytes], url: str, stop: int = signal.SIGQUIT) -> Iterator[str]:
     try:
         wait_until(lambda: connect(url).close())
         yield url
     finally:
-        server.send_signal(signal.SIGQUIT)
+        server.send_signal(stop)
         server.wait()

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-import signal
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from typing import Any
 
 import psycopg
 import pytest
@@ -27,7 +27,8 @@ pytestmark = pytest.mark.timeout(func_only=True)
 
 GUIDE = (CLIENTS.parent / "docs/guides/fencing.md").read_text()
 
-PAYERS = [layers.PSYCOPG, layers.ASYNCPG, layers.PG, layers.DATABASE_SQL]
+ONE_PER_LANGUAGE = [layers.ASYNCPG, layers.PG, layers.DATABASE_SQL]
+PAYERS = [layers.PSYCOPG, *ONE_PER_LANGUAGE]
 
 TTL = 4.0
 """In seconds, for an attempt that is to lose its lock."""
@@ -54,11 +55,22 @@ class Stage:
     locks: Locks
 
 
+@dataclass
+class Result:
+    outcomes: list[str]
+    """Of each attempt."""
+    payments: int
+
+
 Fault = Callable[[Stage, Gate], None]
 
 
 def name_of(value: object) -> str | None:
     return f"{value.language}-{value.name}" if isinstance(value, Layer) else None
+
+
+def long(*values: object) -> Any:
+    return pytest.param(*values, marks=pytest.mark.long)
 
 
 @pytest.fixture(scope="module")
@@ -99,7 +111,7 @@ def cancel(stage: Stage, gate: Gate) -> None:
 
 def pause(stage: Stage, gate: Gate) -> None:
     """Stop the teller until a rival has had its lock. The message at the gate goes on meanwhile."""
-    stage.teller.signal_with_agent(signal.SIGSTOP)
+    stage.teller.stop()
     gate.is_open.set()
 
     with (
@@ -110,7 +122,7 @@ def pause(stage: Stage, gate: Gate) -> None:
         with suppress(psycopg.errors.LockNotAvailable):  # the teller has fenced
             rival.fence(database)
 
-    stage.teller.signal_with_agent(signal.SIGCONT)
+    stage.teller.resume()
 
 
 def steps_of(stage: Stage, scene: str) -> range:
@@ -126,8 +138,8 @@ def is_commit(request: bytes) -> bool:
     return b"COMMIT" in request.upper()
 
 
-def withdrawals(stage: Stage, scene: str, fault: Fault, step: int) -> int:
-    """Interrupt a call at one step, and retry it as the guide says. Return how often it paid."""
+def interrupt(stage: Stage, scene: str, fault: Fault, step: int) -> Result:
+    """Interrupt a call at one step, and retry it as the guide says."""
     stage.bank.reset()
     gate = stage.relay.watch_next_connection(stop_at=step)
     stage.teller.begin(scene, ttl=TTL if fault is pause else 60)
@@ -141,42 +153,51 @@ def withdrawals(stage: Stage, scene: str, fault: Fault, step: int) -> int:
     while outcomes[-1] != "done":
         assert len(outcomes) < MAX_ATTEMPTS, (outcomes, stage.teller.detail)
         outcomes.append(stage.teller.play(scene))
-    print(f"step {step}: {outcomes}")
 
     # A transaction that its caller has abandoned may still commit.
     busy = "SELECT FROM pg_stat_activity WHERE xact_start IS NOT NULL AND pid <> pg_backend_pid()"
     eventually(lambda: not stage.bank.query(f"{busy} AND backend_type = 'client backend'"))
-    return (100 - stage.bank.balance()) // 10
+    return Result(outcomes, payments=(100 - stage.bank.balance()) // 10)
 
 
 @pytest.mark.parametrize(
     ("layer", "fault"),
-    [(layer, disconnect) for layer in PAYERS]
-    + [(layer, cancel) for layer in PAYERS if layer is not layers.PG]  # pg takes no signal
-    + [pytest.param(layer, pause, marks=pytest.mark.long) for layer in PAYERS],
+    [
+        (layers.ASYNCPG, cancel),
+        (layers.DATABASE_SQL, cancel),
+        (layers.PG, disconnect),  # a statement of pg cannot be cancelled
+        long(layers.PSYCOPG, cancel),
+        *(long(layer, disconnect) for layer in PAYERS if layer is not layers.PG),
+        *(long(layer, pause) for layer in PAYERS),
+    ],
     ids=name_of,
 )
 def test_a_payment_is_made_once_after_a_fault_at_any_step(stage: Stage, fault: Fault) -> None:
     steps = steps_of(stage, "pay")
 
-    payments = [withdrawals(stage, "pay", fault, step) for step in steps]
+    results = [interrupt(stage, "pay", fault, step) for step in steps]
 
-    assert payments == [1] * len(steps)
-    assert len(steps) >= 12
+    print("first outcomes:", [result.outcomes[0] for result in results])
+    assert [result.payments for result in results] == [1] * len(steps)
+    assert sum(len(result.outcomes) > 1 for result in results) > len(steps) / 2
 
 
-@pytest.mark.parametrize("layer", PAYERS[1:], ids=name_of)
+@pytest.mark.parametrize("layer", ONE_PER_LANGUAGE, ids=name_of)
 def test_a_payment_is_made_once_after_a_pause_in_its_commit(stage: Stage) -> None:
     commit = steps_of(stage, "pay")[-2]
 
-    assert withdrawals(stage, "pay", pause, commit) == 1
+    result = interrupt(stage, "pay", pause, commit)
+
+    assert (result.outcomes[0], result.payments) == ("lost", 1)
 
 
-@pytest.mark.parametrize("layer", PAYERS, ids=name_of)
+@pytest.mark.parametrize("layer", ONE_PER_LANGUAGE, ids=name_of)
 def test_a_retry_without_a_key_pays_twice(stage: Stage) -> None:
     response_to_commit = steps_of(stage, "example")[-1]
 
-    assert withdrawals(stage, "example", disconnect, response_to_commit) == 2
+    result = interrupt(stage, "example", disconnect, response_to_commit)
+
+    assert result.payments == 2
 
 
 @pytest.mark.parametrize(
@@ -184,20 +205,17 @@ def test_a_retry_without_a_key_pays_twice(stage: Stage) -> None:
     [
         layers.ASYNCPG,
         layers.DATABASE_SQL,
-        *(
-            pytest.param(layer, marks=pytest.mark.long)
-            for layer in (
-                layers.ASYNC_DJANGO,
-                layers.ASYNC_SQLALCHEMY,
-                layers.GORM,
-                layers.SQLX,
-                layers.BUN,
-            )
-        ),
+        long(layers.ASYNC_DJANGO),
+        long(layers.ASYNC_SQLALCHEMY),
+        long(layers.GORM),
+        long(layers.SQLX),
+        long(layers.BUN),
     ],
     ids=name_of,
 )
 def test_a_loss_does_not_cancel_the_commit_of_an_example(stage: Stage) -> None:
+    assert stage.teller.play("example") == "done", stage.teller.detail
+
     with stage.bank.connect() as blocker:
         blocker.execute("SELECT pg_advisory_lock(1)")
         stage.teller.begin("example", ttl=TTL)
@@ -208,4 +226,4 @@ def test_a_loss_does_not_cancel_the_commit_of_an_example(stage: Stage) -> None:
         assert stage.bank.has_blocked_statement()
 
     assert stage.teller.outcome() == "lost", stage.teller.detail
-    eventually(lambda: stage.bank.balance() == 90)
+    eventually(lambda: stage.bank.balance() == 80)

@@ -12,7 +12,15 @@ import (
 	_ "github.com/jackc/pgx/v5/stdlib"
 )
 
-func init() { layers["sql"] = openSQL }
+func init() {
+	layers["sql"] = openSQL
+
+	// The named statements that pgx prepares by default need PgBouncer 1.21.
+	layers["sql-unnamed"] = func(s server) layer {
+		s.source += "&default_query_exec_mode=exec"
+		return openSQL(s)
+	}
+}
 
 type fenceFunc func(*leasehold.Hold, context.Context, leasehold.Tx) error
 

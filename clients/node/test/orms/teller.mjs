@@ -9,6 +9,9 @@
 import { createInterface } from "node:readline";
 import { connect, InvalidRequestError } from "leasehold-lock";
 
+// Some libraries log their errors to the standard output, which is for the reports.
+console.log = console.error;
+
 const [file, url] = process.argv.slice(2);
 const { open } = await import(`./${file}.mjs`);
 const layer = await open(url, url.startsWith("postgres") ? "postgres" : "mysql");
@@ -26,7 +29,7 @@ for await (const line of commands) {
 }
 
 function report(outcome, detail = "") {
-  console.log(JSON.stringify({ outcome, detail }));
+  process.stdout.write(`${JSON.stringify({ outcome, detail })}\n`);
 }
 
 function outcomeOf(error) {

@@ -23,13 +23,13 @@ class Layer:
     """The servers on which it also runs without `--long`."""
 
 
-PSYCOPG = Layer("python", "drivers:Psycopg", POOLED, POOLED)
-ASYNCPG = Layer("python", "async_drivers:Asyncpg", POSTGRES, POSTGRES)
+PSYCOPG = Layer("python", "drivers:Psycopg", POOLED, ("pgbouncer",))
+ASYNCPG = Layer("python", "async_drivers:Asyncpg", POSTGRES)
 DJANGO = Layer("python", "with_django:Django", POOLED + MARIADB + SQLITE, POSTGRES)
 ASYNC_DJANGO = Layer("python", "with_django:AsyncDjango", POSTGRES + MARIADB)
 ASYNC_SQLALCHEMY = Layer("python", "with_sqlalchemy:WithAsyncSession", POSTGRES + MARIADB + SQLITE)
 PG = Layer("node", "drivers/pg", POOLED, POSTGRES)
-DATABASE_SQL = Layer("go", "sql", POOLED + MARIADB, POSTGRES + MARIADB)
+DATABASE_SQL = Layer("go", "sql", POSTGRES + MARIADB, MARIADB)
 GORM = Layer("go", "gorm", POSTGRES + MARIADB)
 SQLX = Layer("go", "sqlx", POSTGRES + MARIADB)
 BUN = Layer("go", "bun", POOLED + MARIADB)
@@ -38,9 +38,9 @@ LAYERS = [
     PSYCOPG,
     Layer("python", "drivers:ImplicitPsycopg", POSTGRES),
     Layer("python", "drivers:Psycopg2", POOLED),
-    Layer("python", "drivers:PyMySql", MARIADB, MARIADB),
+    Layer("python", "drivers:PyMySql", MARIADB),
     Layer("python", "drivers:MysqlClient", MARIADB),
-    Layer("python", "drivers:Sqlite", SQLITE, SQLITE),
+    Layer("python", "drivers:Sqlite", SQLITE),
     Layer("python", "drivers:Pg8000", POOLED),
     Layer("python", "drivers:GeneralPyMySql", MARIADB),
     Layer("python", "drivers:PreparedPyMySql", MARIADB),
@@ -52,12 +52,12 @@ LAYERS = [
     DJANGO,
     Layer("python", "with_django:SecondAlias", POSTGRES + MARIADB),
     ASYNC_DJANGO,
-    Layer("python", "with_sqlalchemy:WithSession", POOLED + MARIADB + SQLITE, POSTGRES),
+    Layer("python", "with_sqlalchemy:WithSession", POOLED + MARIADB + SQLITE),
     Layer("python", "with_sqlalchemy:WithConnection", POSTGRES + MARIADB + SQLITE),
     ASYNC_SQLALCHEMY,
     Layer("python", "with_sqlalchemy:WithAsyncConnection", POSTGRES + MARIADB),
     PG,
-    Layer("node", "drivers/mysql2", MARIADB, MARIADB),
+    Layer("node", "drivers/mysql2", MARIADB),
     Layer("node", "drivers/mysql2-implicit", MARIADB),
     Layer("node", "drivers/mysql2-prepared", MARIADB, MARIADB),
     Layer("node", "libraries/pg-old", POOLED),
@@ -70,6 +70,7 @@ LAYERS = [
     Layer("node", "libraries/postgres-js", POSTGRES),
     Layer("node", "libraries/prisma", POSTGRES + MARIADB),
     DATABASE_SQL,
+    Layer("go", "sql-unnamed", ("pgbouncer",)),
     Layer("go", "pgx", POSTGRES),
     Layer("go", "implicit", MARIADB),
     GORM,

@@ -9,6 +9,7 @@ import asyncio
 import inspect
 import json
 import pkgutil
+import signal
 import sys
 from dataclasses import dataclass
 from typing import Any
@@ -33,6 +34,8 @@ class SceneLocks:
 
 
 def main() -> None:
+    # A shell makes its background jobs ignore this signal.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     layer = pkgutil.resolve_name(f"orms.{sys.argv[1]}")()
 
     # The loop also runs between two commands, as in a service.

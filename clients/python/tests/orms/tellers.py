@@ -147,10 +147,15 @@ class Teller:
     def cancel(self) -> None:
         self._process.send_signal(signal.SIGINT)
 
-    def signal_with_agent(self, number: int) -> None:
-        os.killpg(self._process.pid, number)
+    def stop(self) -> None:
+        """Return once all its threads have stopped, since each does so only when it next runs."""
+        os.killpg(self._process.pid, signal.SIGSTOP)
+        os.waitid(os.P_PID, self._process.pid, os.WSTOPPED)
+
+    def resume(self) -> None:
+        os.killpg(self._process.pid, signal.SIGCONT)
 
     def close(self) -> None:
         with self._process:
-            self.signal_with_agent(signal.SIGKILL)
+            os.killpg(self._process.pid, signal.SIGKILL)
             self._reader.join()

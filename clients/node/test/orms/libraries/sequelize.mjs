@@ -1,7 +1,6 @@
 import { DataTypes, Sequelize } from "sequelize";
 
 export function open(url, database) {
-  // By default, it logs to the teller's output.
   const sequelize = new Sequelize(url, { logging: false });
   const options = { tableName: "account", timestamps: false };
   const Account = sequelize.define("Account", { balance: DataTypes.INTEGER }, options);
