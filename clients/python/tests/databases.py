@@ -36,6 +36,7 @@ def connect(url: str) -> Any:
             user=server.username,
             database=server.path[1:],
             autocommit=True,
+            ssl_disabled=True,  # loading the root certificates would take longer than most queries
         )
     except (psycopg.OperationalError, pymysql.OperationalError) as error:
         raise ConnectionError(url) from error

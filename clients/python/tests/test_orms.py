@@ -216,7 +216,7 @@ def test_node_survives_the_idle_timeout(command: list[str], bank: Bank, url: str
     assert bank.balance() == 90
 
 
-@pytest.mark.parametrize("language", ["node", pytest.param("go", marks=pytest.mark.long)])
+@pytest.mark.parametrize("language", ["node", "go"])
 def test_a_program_of_0_4_0_still_fences(language: str, url_of: UrlOf, programs: Programs) -> None:
     urls = [url_of("postgres"), url_of("mariadb")]
     for url in urls:
