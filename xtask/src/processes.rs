@@ -16,6 +16,9 @@ use tempfile::NamedTempFile;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// How long a process may outlive its test. The tests of this file leak processes on purpose.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 35 });
+
 /// The unit of the times in `/proc/PID/stat`.
 const CLOCK_TICK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -219,7 +222,7 @@ pub struct LeakedProcess {
 pub fn kill_leaked(dir: &Path) -> Vec<LeakedProcess> {
     let started = Instant::now();
     let mut leaked = find_by_dir(dir);
-    while !leaked.is_empty() && started.elapsed() < Duration::from_secs(35) {
+    while !leaked.is_empty() && started.elapsed() < EXIT_TIMEOUT {
         thread::sleep(POLL_INTERVAL);
         leaked = find_by_dir(dir);
     }

@@ -135,15 +135,15 @@ const REPEATED: [&str; 2] = ["faults", "rivals"];
 
 const SLOWEST: [&str; 13] = [
     "java",
-    "python/sale",
-    "page",
     "conformance",
+    "node",
+    "page",
     "python/check",
     "docs",
     "go",
-    "node",
+    "python/sale",
     "network",
-    "cross_process",
+    "python/trouble",
     "units",
     "kinds",
     "doctor",
@@ -202,16 +202,13 @@ impl Selection {
         }
     }
 
-    /// Returns true if the test with this full name is selected and matches none of `skips`. The
-    /// filters of `cargo test` cannot distinguish the module `redis` from `conformance::redis`.
-    pub fn selects(&self, target: Option<&str>, test: &str, skips: &[&str]) -> bool {
+    /// Returns true if the test with this full name is selected. The filters of `cargo test`
+    /// cannot distinguish the module `redis` from `conformance::redis`.
+    pub fn selects(&self, target: Option<&str>, test: &str) -> bool {
         let is_in_module = |(module, name): (&str, &str)| {
             self.modules.iter().any(|selected| selected == module)
                 && (self.only.is_empty() || self.only.iter().any(|part| name.contains(part)))
-                && !skips
-                    .iter()
-                    .chain(&self.skip)
-                    .any(|skip| name.contains(skip))
+                && !self.skip.is_some_and(|skip| name.contains(skip))
         };
         target == self.target
             && (self.modules.is_empty() || test.split_once("::").is_some_and(is_in_module))
@@ -495,8 +492,7 @@ mod tests {
                 .iter()
                 .any(|group| match &group.kind {
                     Kind::Rust(it) => {
-                        group.name.starts_with("redis-8")
-                            && it.selects(Some(INTEGRATION), test, &[])
+                        group.name.starts_with("redis-8") && it.selects(Some(INTEGRATION), test)
                     }
                     _ => false,
                 })
@@ -513,18 +509,10 @@ mod tests {
             ..Selection::new(&["redis"])
         };
 
-        assert!(redis.selects(Some(INTEGRATION), "redis::a_lock_is_free", &["redis"]));
-        assert!(!redis.selects(None, "redis::a_unit_test", &[]));
-        for other in [
-            "conformance::redis::a",
-            "redis_list::a",
-            "redis::a_cluster",
-            "redis::slow",
-        ] {
-            assert!(
-                !redis.selects(Some(INTEGRATION), other, &["slow"]),
-                "{other}"
-            );
+        assert!(redis.selects(Some(INTEGRATION), "redis::a_lock_is_free"));
+        assert!(!redis.selects(None, "redis::a_unit_test"));
+        for other in ["conformance::redis::a", "redis_list::a", "redis::a_cluster"] {
+            assert!(!redis.selects(Some(INTEGRATION), other), "{other}");
         }
     }
 }

@@ -2,6 +2,7 @@
 
 mod binaries;
 mod clients;
+mod combinations;
 mod failures;
 mod groups;
 mod install;
@@ -107,6 +108,7 @@ pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
         println!("the build failed, so no test was run\n0 passed, 1 failed");
         return Ok(false);
     };
+    combinations::check(&binaries)?;
     if groups.iter().any(|group| group.name == MIXED_FLEET) {
         last_release::binaries(root)?;
     }

@@ -4,7 +4,7 @@ use super::binaries::TestBinary;
 use super::groups::{MIXED_FLEET, Selection};
 use super::report::Counts;
 use super::runner::GroupRun;
-use super::{core_count, failures, last_release, libtest};
+use super::{combinations, core_count, failures, last_release, libtest};
 use crate::{cargo, processes, tools};
 use std::process::Command;
 use std::{env, io};
@@ -13,28 +13,24 @@ const LONG_FAULT_RUNS: &str = "100";
 
 const LONG_CONTENTION_SECONDS: &str = "60";
 
+const LONG_PROPTEST_CASES: &str = "10000";
+
 /// The variables that seed randomized tests. Only `--long` uses random seeds.
 const SEED_VARIABLES: [&str; 2] = ["LEASEHOLD_SEED", "PROPTEST_RNG_SEED"];
 
 /// How many tests of a group run concurrently, unless they are CPU-bound.
 const TEST_THREADS: usize = 4;
 
-/// Only `--long` runs these suites, which send thousands of requests that each take milliseconds.
-const SLOW_SUITES: [&str; 4] = [
-    "kubernetes::differential",
-    "kubernetes::exclusion::never_two",
-    "kubernetes::names::strange_names_are",
-    "objects::exclusion::never_two",
-];
-
 impl GroupRun<'_> {
     /// Runs the selected tests of every binary.
     pub(super) fn run_selection(&mut self, selection: &Selection) -> io::Result<()> {
         let setup = self.setup;
-        let slow: &[&str] = if setup.long { &[] } else { &SLOW_SUITES };
         let mut is_empty = true;
         for binary in &setup.binaries {
-            let is_selected = |test: &&str| selection.selects(binary.target.as_deref(), test, slow);
+            let is_selected = |test: &&str| {
+                selection.selects(binary.target.as_deref(), test)
+                    && (setup.long || !combinations::contains(&self.group.name, test))
+            };
             let tests: Vec<&str> = binary
                 .tests
                 .iter()
@@ -185,6 +181,7 @@ impl GroupRun<'_> {
         if self.setup.long {
             command.env("LEASEHOLD_FAULT_RUNS", LONG_FAULT_RUNS);
             command.env("LEASEHOLD_CONTENTION_SECONDS", LONG_CONTENTION_SECONDS);
+            command.env("PROPTEST_CASES", LONG_PROPTEST_CASES);
         } else {
             let unset = SEED_VARIABLES
                 .iter()

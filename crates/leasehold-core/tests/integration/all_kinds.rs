@@ -172,7 +172,7 @@ fn terms() -> LeaseTerms {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 3000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn mixed_kinds_keep_exclusion_and_semaphore_limits(steps in steps()) {

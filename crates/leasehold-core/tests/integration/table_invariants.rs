@@ -634,7 +634,7 @@ fn without_tokens(mut view: View) -> View {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn table_invariants_hold_for_random_operations(steps in steps()) {

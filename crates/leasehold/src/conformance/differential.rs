@@ -12,15 +12,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::time::Duration;
 
-/// Three random walks of 300 commands. The environment variable `LEASEHOLD_SEED` sets the first
-/// one's seed.
+/// Three random walks of 300 commands, or only the one whose seed is in the environment variable
+/// `LEASEHOLD_SEED`.
 pub async fn random_commands_are_answered_as_by_the_reference(store: &dyn Store) {
-    let from_env = std::env::var("LEASEHOLD_SEED")
-        .ok()
-        .map(|seed| parse_seed(&seed));
-    let first = from_env.unwrap_or_else(|| store.world().random());
-    for round in 0..3 {
-        differential(store, first.wrapping_add(round), 300).await;
+    let seeds = match std::env::var("LEASEHOLD_SEED") {
+        Ok(seed) => vec![parse_seed(&seed)],
+        Err(_) => (0..3).map(|_| store.world().random()).collect(),
+    };
+
+    for seed in seeds {
+        differential(store, seed, 300).await;
     }
 }
 

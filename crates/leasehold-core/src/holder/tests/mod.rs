@@ -933,7 +933,7 @@ impl InvariantChecker {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 10_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 1000, ..ProptestConfig::default() })]
 
     #[test]
     fn invariants_hold_for_random_inputs(steps in steps(), once in any::<bool>(), full in any::<bool>(), fixed in any::<bool>()) {
