@@ -2,7 +2,7 @@
 
 import { InvalidRequestError, LockError, LostError } from "./errors.js";
 import { invalid, text } from "./options.js";
-import { mentions, requireTransaction, type Database, type Transaction } from "./transaction.js";
+import { mentions, type Database, type Transaction } from "./transaction.js";
 
 /** The statements that create the table `leasehold_fence`. Run one once, or put it in a migration. */
 export const FENCE_TABLE: Readonly<{ postgres: string; mysql: string }> = {
@@ -69,11 +69,12 @@ export async function fenceTransaction(transaction: Transaction, fences: Fence[]
   );
 
   try {
-    await requireTransaction(transaction);
+    // Without a probe, the first write must be sent before this function yields.
+    if (transaction.probe) await transaction.probe();
 
     for (const fence of sorted) {
       const statement = writeStatement(transaction.database, fence);
-      await explainRejection(fence.name, transaction.execute(statement));
+      await explainRejection(fence.name, transaction.write(statement));
     }
   } catch (cause) {
     // Our own errors quote the name of a lock, which may contain anything.
@@ -89,7 +90,8 @@ function writeStatement(database: Database, { name, token, claim }: Fence): stri
   const hex = (value: string): string => Buffer.from(value).toString("hex");
 
   if (database === "mysql") {
-    return MYSQL_WRITE.replace("?, ?, ?", `X'${hex(name)}', ${String(token)}, X'${hex(claim)}'`);
+    const values = `X'${hex(name)}', ${String(token)}, _ascii X'${hex(claim)}'`;
+    return MYSQL_WRITE.replace("?, ?, ?", values);
   }
 
   const literal = (value: string): string => `convert_from(decode('${hex(value)}', 'hex'), 'UTF8')`;

@@ -2,6 +2,7 @@
 
 import { InvalidRequestError } from "./errors.js";
 import { invalid } from "./options.js";
+import { warnOnce } from "./protocol.js";
 
 /** MariaDB counts as `mysql`. */
 export type Database = "postgres" | "mysql";
@@ -14,20 +15,15 @@ export interface SqlConnection {
   query(sql: string, values: string[]): unknown;
 }
 
-/** @internal */
+/** @internal Either `probe` or `write` rejects outside a transaction. */
 export interface Transaction {
   database: Database;
-  execute(sql: string): Promise<unknown>;
-  /** Resolves with true if the driver says that the next statement runs in a transaction. */
-  isCertain?(): Promise<boolean>;
+  probe?(): Promise<void>;
+  write(sql: string): Promise<unknown>;
 }
 
 interface PostgresClient {
   query(sql: string): unknown;
-  /** Older versions of `pg` lack it. */
-  getTransactionStatus?(): string | null;
-  /** False while a statement is running, which may yet change the status. */
-  readyForQuery?: boolean;
 }
 
 interface MysqlConnection {
@@ -38,11 +34,14 @@ interface MysqlConnection {
   info?: { status?: number } | null;
 }
 
-// The flags in the status of a MySQL response.
+/** The flag in the status of a MySQL response that says that a transaction is open. */
 const MYSQL_IN_TRANSACTION = 1;
-const MYSQL_AUTOCOMMIT = 2;
 
 const NO_TRANSACTION = "a fence protects only its own transaction: begin one first";
+
+const NO_RESULT =
+  "the function that was passed to fence() resolved with nothing, so its statement may not have run " +
+  "or may have failed: return the promise of your library, and do not catch its errors";
 
 /** @internal Takes the arguments of `fence`. */
 export function transactionOf(target: unknown, execute: unknown): Transaction {
@@ -52,7 +51,7 @@ export function transactionOf(target: unknown, execute: unknown): Transaction {
     }
     if (typeof execute !== "function") throw invalid("the last argument", "a function", execute);
 
-    return { database: target, execute: requiringPromise(execute as ExecuteSql) };
+    return generalTransaction(target, execute as ExecuteSql);
   }
 
   const has = (member: string): boolean => member in Object(target);
@@ -65,12 +64,38 @@ export function transactionOf(target: unknown, execute: unknown): Transaction {
   );
 }
 
+function generalTransaction(database: Database, callback: ExecuteSql): Transaction {
+  const execute = requiringPromise(callback);
+  const isInTransaction = database === "mysql" ? isInMysqlTransaction : isInPostgresTransaction;
+
+  return {
+    database,
+    async probe() {
+      if (!(await isInTransaction(execute))) throw new InvalidRequestError(NO_TRANSACTION);
+    },
+    async write(sql) {
+      // A lazy query builder sends nothing unless its query is awaited or returned.
+      if ((await execute(sql)) === undefined) warnOnce(NO_RESULT);
+    },
+  };
+}
+
+// The drivers need no probe. Their callers may queue a statement right behind the fence, which would
+// overtake a write that waited for a probe.
+
 function postgresTransaction(client: PostgresClient): Transaction {
+  const execute = requiringPromise((sql) => client.query(sql));
+
   return {
     database: "postgres",
-    execute: requiringPromise((sql) => client.query(sql)),
-    isCertain: () =>
-      Promise.resolve(client.readyForQuery === true && client.getTransactionStatus?.() === "T"),
+    async write(sql) {
+      try {
+        // Unlike `LOCK TABLE`, a savepoint also fails in the implicit transaction of one message.
+        await execute(`SAVEPOINT leasehold_probe; RELEASE SAVEPOINT leasehold_probe; ${sql}`);
+      } catch (error) {
+        throw mentions(error, /25P01/) ? new InvalidRequestError(NO_TRANSACTION) : error;
+      }
+    },
   };
 }
 
@@ -80,18 +105,17 @@ function mysqlTransaction(connection: MysqlConnection): Transaction {
 
   return {
     database: "mysql",
-    execute,
-    async isCertain() {
-      const response = (await execute("DO 0")) as { serverStatus?: number }[];
-      const status = response[0]?.serverStatus ?? client.info?.status ?? MYSQL_AUTOCOMMIT;
+    async write(sql) {
+      const response = (await execute(sql)) as { serverStatus?: number }[];
 
-      return (status & MYSQL_IN_TRANSACTION) !== 0 || (status & MYSQL_AUTOCOMMIT) === 0;
+      const status = response[0]?.serverStatus ?? client.info?.status ?? 0;
+      if ((status & MYSQL_IN_TRANSACTION) === 0) throw new InvalidRequestError(NO_TRANSACTION);
     },
   };
 }
 
 /** Without a promise, a statement might never run, and its failure would go unnoticed. */
-function requiringPromise(execute: (sql: string) => unknown): Transaction["execute"] {
+function requiringPromise(execute: (sql: string) => unknown): ExecuteSql {
   return async (sql) => {
     const result = execute(sql);
 
@@ -102,18 +126,12 @@ function requiringPromise(execute: (sql: string) => unknown): Transaction["execu
   };
 }
 
-/** @internal Rejects outside a transaction. Its statements change no row and take no snapshot. */
-export async function requireTransaction(transaction: Transaction): Promise<void> {
-  if (await transaction.isCertain?.()) return;
+// These probes change no row and take no snapshot.
 
-  const probe = transaction.database === "mysql" ? isInMysqlTransaction : isInPostgresTransaction;
-  if (!(await probe(transaction))) throw new InvalidRequestError(NO_TRANSACTION);
-}
-
-async function isInPostgresTransaction(transaction: Transaction): Promise<boolean> {
+async function isInPostgresTransaction(execute: ExecuteSql): Promise<boolean> {
   try {
     // The write takes this lock anyway.
-    await transaction.execute("LOCK TABLE leasehold_fence IN ROW EXCLUSIVE MODE");
+    await execute("LOCK TABLE leasehold_fence IN ROW EXCLUSIVE MODE");
     return true;
   } catch (error) {
     if (mentions(error, /25P01/)) return false;
@@ -121,27 +139,27 @@ async function isInPostgresTransaction(transaction: Transaction): Promise<boolea
   }
 }
 
-async function isInMysqlTransaction(transaction: Transaction): Promise<boolean> {
+async function isInMysqlTransaction(execute: ExecuteSql): Promise<boolean> {
   try {
     // A savepoint outlasts its statement only in a transaction.
-    await transaction.execute("SAVEPOINT leasehold_probe");
-    await transaction.execute("RELEASE SAVEPOINT leasehold_probe");
+    await execute("SAVEPOINT leasehold_probe");
+    await execute("RELEASE SAVEPOINT leasehold_probe");
     return true;
   } catch (error) {
     if (error instanceof InvalidRequestError) throw error;
 
     // That proves nothing yet. MySQL cannot prepare these two statements, and a concurrent fence in
     // this transaction may have released the savepoint.
-    return await confirmMysqlTransaction(transaction);
+    return await confirmMysqlTransaction(execute);
   }
 }
 
-async function confirmMysqlTransaction(transaction: Transaction): Promise<boolean> {
+async function confirmMysqlTransaction(execute: ExecuteSql): Promise<boolean> {
   // With autocommit off, this begins the transaction.
-  await transaction.execute("DO (SELECT 1 FROM leasehold_fence WHERE FALSE)");
+  await execute("DO (SELECT 1 FROM leasehold_fence WHERE FALSE)");
 
   try {
-    await transaction.execute("SET TRANSACTION READ WRITE");
+    await execute("SET TRANSACTION READ WRITE");
     return false;
   } catch (error) {
     if (mentions(error, /^25001$|Code: `1568`/)) return true; // a transaction is in progress

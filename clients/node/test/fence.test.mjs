@@ -1,6 +1,7 @@
 // Fenced values, and which holds can fence. The sale and `orms` try the SQL databases.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { after, test } from "node:test";
 import { createClient } from "@redis/client";
 import Redis from "ioredis";
@@ -80,6 +81,14 @@ test("the general form rejects what cannot execute its statements", async () => 
     await rejects(lock.fence("postgres", forgetsToReturn), /promise/);
     await rejects(lock.fence("mysql", forgetsToReturn), /promise/);
   });
+});
+
+test("the general form warns of a function that resolves with nothing", async () => {
+  const warned = once(process, "warning");
+
+  await locks.using("lazy", (lock) => lock.fence("postgres", async () => {}));
+
+  assert.match((await warned)[0].message, /resolved with nothing/);
 });
 
 test("the general form passes on other errors, even with a cycle of causes", async () => {

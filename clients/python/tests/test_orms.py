@@ -118,10 +118,15 @@ def a_name_stays_text(teller: Teller, bank: Bank) -> None:
     assert teller.play("example", [ODD_NAME]) == "stale", teller.detail
 
 
-def a_fence_outside_a_transaction_writes_nothing(teller: Teller, bank: Bank) -> None:
+def a_fence_outside_a_transaction_fails(teller: Teller, _bank: Bank) -> None:
     assert teller.play("outside") == "invalid", teller.detail
 
     assert "begin one first" in teller.detail
+
+
+def a_fence_outside_a_transaction_writes_nothing(teller: Teller, bank: Bank) -> None:
+    assert teller.play("outside") == "invalid", teller.detail
+
     assert bank.tokens() == {}
 
 
@@ -180,11 +185,13 @@ def test_a_layer_plays_every_scene(
         a_set_fences_each_name,
         a_set_is_stale_if_its_last_name_is,
         a_name_stays_text,
-        a_fence_outside_a_transaction_writes_nothing,
+        a_fence_outside_a_transaction_fails,
         a_fence_rolls_back_with_its_transaction,
         fences_leave_savepoints_alone,
         a_missing_table_is_named,
     ]
+    if not layer.checks_after_writing:
+        scenes.append(a_fence_outside_a_transaction_writes_nothing)
     if server != "sqlite":  # it does not show who waits
         scenes.append(a_holder_reads_what_the_previous_one_commits)
     if layer.language == "node":

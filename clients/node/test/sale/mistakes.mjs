@@ -38,4 +38,18 @@ const client = await pool.connect();
 await Promise.all([client.query("BEGIN"), lock.fence(client)]);
 await Promise.all([client.query("COMMIT"), rejects(client, /begin one first/)]);
 
+// A statement that is queued right behind the fence runs after it.
+for (const connection of [client, withCallbacks.promise()]) {
+  await connection.query("DELETE FROM leasehold_fence");
+  await connection.query("BEGIN");
+
+  const [, read] = await Promise.all([
+    lock.fence(connection),
+    connection.query("SELECT resource FROM leasehold_fence"),
+  ]);
+
+  assert.equal((read.rows ?? read[0]).length, 1);
+  await connection.query("ROLLBACK");
+}
+
 process.exit();

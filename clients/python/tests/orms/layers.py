@@ -21,6 +21,8 @@ class Layer:
     servers: tuple[str, ...]
     short_servers: tuple[str, ...] = ()
     """The servers on which it also runs without `--long`."""
+    checks_after_writing: bool = False
+    """Whether it learns from the response to its write that no transaction is open."""
 
 
 PSYCOPG = Layer("python", "drivers:Psycopg", POOLED, ("pgbouncer",))
@@ -57,11 +59,11 @@ LAYERS = [
     ASYNC_SQLALCHEMY,
     Layer("python", "with_sqlalchemy:WithAsyncConnection", POSTGRES + MARIADB),
     PG,
-    Layer("node", "drivers/mysql2", MARIADB),
-    Layer("node", "drivers/mysql2-implicit", MARIADB),
+    Layer("node", "drivers/mysql2", MARIADB, checks_after_writing=True),
+    Layer("node", "drivers/mysql2-implicit", MARIADB, checks_after_writing=True),
     Layer("node", "drivers/mysql2-prepared", MARIADB, MARIADB),
     Layer("node", "libraries/pg-old", POOLED),
-    Layer("node", "libraries/mariadb", MARIADB),
+    Layer("node", "libraries/mariadb", MARIADB, checks_after_writing=True),
     Layer("node", "libraries/knex", POOLED + MARIADB),
     Layer("node", "libraries/typeorm", POSTGRES + MARIADB),
     Layer("node", "libraries/sequelize", POSTGRES + MARIADB),
