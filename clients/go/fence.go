@@ -64,17 +64,17 @@ type PgxTx[Result any] interface {
 //
 // Begin the transaction with [context.WithoutCancel], or a loss of the lock can cancel its commit.
 func (h *Hold) FencePostgres(ctx context.Context, tx Tx) error {
-	return h.Fence(Postgres, withContext(ctx, tx.ExecContext))
+	return h.fence(Postgres, withContext(ctx, tx.ExecContext))
 }
 
 // FenceMySQL is [Hold.FencePostgres] for MySQL 8.0.16 or newer, and MariaDB.
 func (h *Hold) FenceMySQL(ctx context.Context, tx Tx) error {
-	return h.Fence(MySQL, withContext(ctx, tx.ExecContext))
+	return h.fence(MySQL, withContext(ctx, tx.ExecContext))
 }
 
 // FencePgx is [Hold.FencePostgres] for a pgx.Tx.
 func FencePgx[Result any](ctx context.Context, hold *Hold, tx PgxTx[Result]) error {
-	return hold.Fence(Postgres, withContext(ctx, tx.Exec))
+	return hold.fence(Postgres, withContext(ctx, tx.Exec))
 }
 
 func withContext[Result any](ctx context.Context, exec func(context.Context, string, ...any) (Result, error)) ExecFunc {
@@ -88,7 +88,17 @@ func withContext[Result any](ctx context.Context, exec func(context.Context, str
 // transaction. With GORM:
 //
 //	err := hold.Fence(leasehold.Postgres, func(sql string) error { return tx.Exec(sql).Error })
+//
+// At its first use, a function also gets one statement that must fail. If it reports no error, it
+// executes nothing or hides errors, and the result is [ErrInvalid].
 func (h *Hold) Fence(database Database, exec ExecFunc) error {
+	if err := h.fence(database, exec); err != nil {
+		return err
+	}
+	return requireErrorReports(database, exec)
+}
+
+func (h *Hold) fence(database Database, exec ExecFunc) error {
 	if err := h.requireExclusive(); err != nil {
 		return err
 	}
@@ -109,11 +119,12 @@ func (h *Hold) Fence(database Database, exec ExecFunc) error {
 // writeStatement spells the texts in hex, so that nothing in them can pass for a quote or a placeholder.
 func writeStatement(database Database, name string, token uint64, claim string) string {
 	if database == MySQL {
-		values := fmt.Sprintf("X'%x', %d, X'%x'", name, token, claim)
+		values := fmt.Sprintf("X'%x', %d, _ascii X'%x'", name, token, claim)
 		return strings.Replace(mysqlWrite, "?, ?, ?", values, 1)
 	}
 
-	const text = "convert_from(decode('%x', 'hex'), 'UTF8')"
+	// The server reads a parameter in this encoding too, so earlier releases use the same row.
+	const text = "convert_from(decode('%x', 'hex'), pg_client_encoding())"
 	values := fmt.Sprintf(text+", %d, "+text, name, token, claim)
 	return strings.Replace(postgresWrite, "$1, $2, $3", values, 1)
 }

@@ -63,3 +63,13 @@ func TestTheGeneralFormRejectsWrongCallsAndPassesOnOtherErrors(t *testing.T) {
 	wantError(t, hold.Fence(leasehold.Postgres, fail), failure)
 	wantError(t, hold.Fence(leasehold.MySQL, fail), failure)
 }
+
+func TestTheGeneralFormRejectsAFunctionThatExecutesNothing(t *testing.T) {
+	ctx, client, _ := twoClients(t)
+	hold := must(client.Lock(ctx, "mutex"))
+	doNothing := func(string) error { return nil }
+
+	for _, database := range []leasehold.Database{leasehold.Postgres, leasehold.MySQL} {
+		wantError(t, hold.Fence(database, doNothing), leasehold.ErrInvalid)
+	}
+}

@@ -2,8 +2,10 @@ package leasehold
 
 import (
 	"errors"
+	"reflect"
 	"slices"
 	"strings"
+	"sync"
 )
 
 // A Database is a kind of SQL server, for [Hold.Fence].
@@ -66,6 +68,42 @@ func confirmMySQLTransaction(exec ExecFunc) error {
 		return nil
 	}
 	return err
+}
+
+var errNoErrorReports = errorf(ErrInvalid,
+	"the function that was passed to Fence reported no error for a statement that fails: "+
+		"execute each statement, as with GORM's Exec and not Raw, and return its error")
+
+// reportingFuncs has the code address of each function that has reported an error. The server logs
+// that error, so each function is checked only once.
+var reportingFuncs sync.Map
+
+// requireErrorReports rejects a function with which a stale holder would pass unnoticed.
+func requireErrorReports(database Database, exec ExecFunc) error {
+	code := reflect.ValueOf(exec).Pointer()
+	if _, ok := reportingFuncs.Load(code); ok {
+		return nil
+	}
+
+	// On PostgreSQL, an error aborts everything since the last savepoint.
+	if database == Postgres {
+		if err := exec("SAVEPOINT leasehold_probe"); err != nil {
+			return err
+		}
+	}
+	failure := exec("RELEASE SAVEPOINT leasehold_expects_this_error")
+	if database == Postgres {
+		err := errors.Join(exec("ROLLBACK TO SAVEPOINT leasehold_probe"), exec("RELEASE SAVEPOINT leasehold_probe"))
+		if err != nil {
+			return err
+		}
+	}
+
+	if failure == nil {
+		return errNoErrorReports
+	}
+	reportingFuncs.Store(code, struct{}{})
+	return nil
 }
 
 // mentions searches the messages and the SQLSTATE of an error and of those that it wraps, since the drivers
