@@ -32,7 +32,10 @@ from sale.stores import SqlStore
 
 GUIDE = (CLIENTS.parent / "docs/guides/jobs.md").read_text()
 
-JOBS = 200
+with_few_and_many_jobs = pytest.mark.parametrize(
+    "jobs", [24, pytest.param(200, marks=pytest.mark.long)]
+)
+"""The first 24 jobs of the plan have each fate."""
 
 LOSE_MUTEX = """
 for _, mutex in ipairs(redis.call('KEYS', '*:ticket:*')) do
@@ -160,8 +163,9 @@ def database(url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[SqlStore]:
         yield store
 
 
+@with_few_and_many_jobs
 def test_celery_runs_each_job_once(
-    database: SqlStore, locks: Locks, url: str, tmp_path: Path
+    database: SqlStore, locks: Locks, url: str, tmp_path: Path, jobs: int
 ) -> None:
     (tmp_path / "jobs.py").write_text(recipe("python", one_second=1))
     (tmp_path / "exports.py").write_text(CELERY_EXPORTS)
@@ -170,16 +174,17 @@ def test_celery_runs_each_job_once(
     worker += ["--loglevel", "CRITICAL", "--without-mingle", "--without-gossip"]
 
     with redis.Redis.from_url(url) as broker:
-        queue_jobs(tmp_path, producer)
+        queue_jobs(tmp_path, producer, jobs)
         work_until(
             tmp_path, worker, lambda: not broker.exists("celery", "unacked") and not locks.list()
         )
 
-        assert_each_job_ran_once(tmp_path, database, broker)
+        assert_each_job_ran_once(tmp_path, database, broker, jobs)
 
 
+@with_few_and_many_jobs
 def test_bullmq_runs_each_job_once(
-    database: SqlStore, locks: Locks, url: str, tmp_path: Path
+    database: SqlStore, locks: Locks, url: str, tmp_path: Path, jobs: int
 ) -> None:
     place = build_node(tmp_path)
     (place / "jobs.mjs").write_text(recipe("js", one_second=1000))
@@ -189,7 +194,7 @@ def test_bullmq_runs_each_job_once(
     unfinished = [f"bull:exports:{state}" for state in ("wait", "active", "delayed")]
 
     with redis.Redis.from_url(url) as broker:
-        queue_jobs(place, ["node", "producer.mjs"])
+        queue_jobs(place, ["node", "producer.mjs"], jobs)
         work_until(
             place,
             ["node", "worker.mjs"],
@@ -197,7 +202,7 @@ def test_bullmq_runs_each_job_once(
         )
 
         assert not broker.exists("bull:exports:failed")
-        assert_each_job_ran_once(place, database, broker)
+        assert_each_job_ran_once(place, database, broker, jobs)
 
 
 def test_celery_unlocks_a_job_that_it_cannot_queue(tmp_path: Path) -> None:
@@ -237,10 +242,10 @@ def enqueue_after_a_failure(place: Path, command: list[str], queue: str) -> None
             assert broker.llen(queue) == 1
 
 
-def queue_jobs(place: Path, producer: list[str]) -> None:
+def queue_jobs(place: Path, producer: list[str], jobs: int) -> None:
     """The producer tries each account twice, and the second try must find its lock held."""
     chance = random.Random(1)
-    fates = chance.choices(["succeed", "fail", "die", "lose"], weights=[62, 23, 7, 8], k=JOBS)
+    fates = chance.choices(["succeed", "fail", "die", "lose"], weights=[62, 23, 7, 8], k=jobs)
     lose_mutex = ["redis-cli", "-u", os.environ["LEASEHOLD_URL"], "EVAL", LOSE_MUTEX, "1"]
     plan = [
         {
@@ -274,14 +279,16 @@ def work_until(place: Path, command: list[str], is_finished: Callable[[], bool])
             worker.wait()
 
 
-def assert_each_job_ran_once(place: Path, database: SqlStore, store: redis.Redis) -> None:
-    logs = {account: (place / f"{account}.log").read_text().split() for account in range(JOBS)}
+def assert_each_job_ran_once(
+    place: Path, database: SqlStore, store: redis.Redis, jobs: int
+) -> None:
+    logs = {account: (place / f"{account}.log").read_text().split() for account in range(jobs)}
     attempts = Counter(len(set(steps)) for steps in logs.values())
     print(f"jobs by their number of attempts: {dict(attempts)}")
 
     assert [account for account, steps in logs.items() if overlaps(steps)] == []
-    assert sorted(database.query("SELECT account FROM export")) == list(range(JOBS))
-    assert attempts[1] < JOBS * 0.8
+    assert sorted(database.query("SELECT account FROM export")) == list(range(jobs))
+    assert attempts[1] < jobs * 0.8
     assert store.get("lost mutexes")
     assert store.keys("leasehold:export:*") == []
 
