@@ -12,16 +12,16 @@ from typing import Any
 
 import asyncpg
 import pytest
-from sqlalchemy import create_engine
+from sqlalchemy import MetaData, Table, create_engine
 from sqlalchemy.ext.asyncio import (
     AsyncEngine,
     async_scoped_session,
     async_sessionmaker,
     create_async_engine,
 )
-from sqlalchemy.orm import scoped_session, sessionmaker
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
-from leasehold_lock import Fence, InvalidRequest, Locks, Lost, _held
+from leasehold_lock import Fence, InvalidRequest, Locks, Lost, _protocol
 
 TABLE = Fence(1, "").sql("").create_table
 
@@ -133,7 +133,7 @@ def test_a_reader_cannot_fence(locks: Locks, name: str, database: sqlite3.Connec
 def test_a_fence_without_an_argument_warns_only_for_a_set(
     locks: Locks, name: str, database: sqlite3.Connection, caplog: pytest.LogCaptureFixture
 ) -> None:
-    _held._warn_once.cache_clear()
+    _protocol.warn_once.cache_clear()
 
     with locks.lock_all([name]) as one:
         one.fence()
@@ -164,6 +164,37 @@ def test_scoped_sessions_are_accepted(
     engine.dispose()
 
     assert sorted(fenced(database)) == [name, f"{name}:async"]
+
+
+@pytest.mark.usefixtures("database")
+def test_only_a_session_with_another_bind_gets_a_warning(
+    locks: Locks, name: str, file: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    default, other = create_engine(f"sqlite:///{file}"), create_engine("sqlite://")
+    account = Table("account", MetaData())
+
+    for bind, is_warned in [(default, False), (other, True)]:
+        with locks.lock(name) as held, Session(default, binds={account: bind}) as session:
+            held.fence(session)
+
+        assert ("default bind" in caplog.text) == is_warned
+    default.dispose()
+
+
+def test_an_async_function_may_return_its_coroutine(
+    locks: Locks, name: str, database: sqlite3.Connection, file: Path
+) -> None:
+    async def main() -> None:
+        async with async_engine(file) as engine, locks.lock(name) as held, engine.begin() as link:
+
+            async def execute(sql: str) -> object:
+                return link.exec_driver_sql(sql)
+
+            await held.fence("sqlite", execute)
+
+    asyncio.run(main())
+
+    assert fenced(database) == [name]
 
 
 def test_a_synchronous_fence_may_be_awaited_or_not(

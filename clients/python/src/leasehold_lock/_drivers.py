@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Literal
 
 from ._errors import InvalidRequest
+from ._protocol import warn_once
 
 Database = Literal["postgres", "mysql", "sqlite"]
 
@@ -31,6 +32,11 @@ _DJANGO = (
 )
 
 _LIBPQ_IN_TRANSACTION = 2
+
+_SEVERAL_BINDS = (
+    "fence(session) protects only the session's default bind, but it has others: pass the "
+    'connection that you write to, as in session.connection(bind_arguments={"mapper": Account})'
+)
 
 
 @dataclass(frozen=True)
@@ -59,7 +65,7 @@ def is_async_sqlalchemy(connection: object) -> bool:
 def transaction_of(connection: Any) -> Transaction:
     """Raise `InvalidRequest` for a pool, and for any other object that is not a connection."""
     if _is_instance(connection, "sqlalchemy.orm.Session", "sqlalchemy.orm.scoped_session"):
-        connection = connection.connection()
+        connection = _connection_of_session(connection)
 
     if _is_instance(connection, "sqlalchemy.engine.Connection"):
         # SQLAlchemy itself also reports a transaction at the isolation level AUTOCOMMIT.
@@ -88,6 +94,18 @@ def transaction_of(connection: Any) -> Transaction:
         "of your transaction, and not a pool. With another driver, name the database and pass a "
         'function that executes SQL, as in fence("postgres", cursor.execute)'
     )
+
+
+def _connection_of_session(session: Any) -> Any:
+    # A scoped session returns the current session when it is called.
+    current = session() if callable(session) else session
+
+    # Before SQLAlchemy 2.1, the attribute was private.
+    binds = getattr(current, "binds", None) or getattr(current, "_Session__binds", {})
+    if any(engine is not current.bind for engine in binds.values()):
+        warn_once(_SEVERAL_BINDS)
+
+    return current.connection()
 
 
 def _is_in_transaction(connection: Any) -> bool:

@@ -103,7 +103,9 @@ async def _run_async(steps: Steps, execute: Execute, pending: Awaitable[Any] | N
     while pending is not None:
         error = None
         try:
-            await pending
+            # An async function may return its driver's coroutine without awaiting it.
+            while inspect.iscoroutine(result := await pending):
+                pending = result
         except Exception as failure:
             error = failure
 

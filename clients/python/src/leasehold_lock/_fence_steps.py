@@ -72,9 +72,7 @@ def _confirm_mysql_transaction() -> Steps:
     try:
         yield "SET TRANSACTION READ WRITE"
     except Exception as error:
-        if not _mentions(
-            error, r"\b1568\b|transaction is in progress"
-        ):  # a transaction is in progress
+        if not _mentions(error, r"\b1568\b|transaction is in progress"):
             raise
     else:
         raise InvalidRequest(_NO_TRANSACTION)
@@ -96,7 +94,10 @@ def _require_sqlite_transaction() -> Steps:
 
 def _write(database: Database, name: str, fence: Fence) -> Steps:
     template = MYSQL_WRITE if database == "mysql" else WRITE
-    values = f"{_literal(database, name)}, {fence.token:d}, {_literal(database, fence.claim)}"
+    claim = _literal(database, fence.claim)
+    if database == "mysql":
+        claim = f"_ascii {claim}"  # the column may have a wide character set
+    values = f"{_literal(database, name)}, {fence.token:d}, {claim}"
 
     try:
         yield template.replace("$1, $2, $3", values)

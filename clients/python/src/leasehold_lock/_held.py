@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any, ParamSpec, TypeVar, overload
 
 from . import _handover as handover
@@ -95,9 +95,9 @@ class BaseHeld:
 
     def _first_fence(self) -> Fence:
         if not self._hold.is_exclusive():
-            _warn_once(_CANNOT_FENCE.format(self.name))
+            protocol.warn_once(_CANNOT_FENCE.format(self.name))
         if len(self.tokens) > 1:
-            _warn_once(_FENCES_ONE_OF_SEVERAL)
+            protocol.warn_once(_FENCES_ONE_OF_SEVERAL)
 
         return Fence(self.token, self.claim)
 
@@ -268,11 +268,6 @@ class AsyncHeld(BaseHeld):
 def _min_left_seconds(min_left: Duration) -> float:
     is_past = isinstance(min_left, int | float) and min_left <= 0
     return 0.0 if is_past else seconds("min_left", min_left)
-
-
-@lru_cache
-def _warn_once(message: str) -> None:
-    protocol.log.warning("%s", message)
 
 
 def release(hold: Hold) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Any
 
 from . import _errors as errors
@@ -134,3 +135,9 @@ def log_capacities(response: Message) -> None:
                 "to change it, call resize(%r, %d)",
                 *(name, in_use, wanted, name, wanted),
             )
+
+
+@lru_cache
+def warn_once(message: str) -> None:
+    """Log a warning about the caller's code, which would otherwise recur with each call."""
+    log.warning("%s", message)

@@ -22,8 +22,8 @@ def withdraw(database: Any) -> None:
 
 
 def pay(database: Any, order: int) -> None:
-    key = database.execute("INSERT INTO payment VALUES (%s) ON CONFLICT DO NOTHING", [order])
-    if key.rowcount == 1:
+    insert = "INSERT INTO payment VALUES (%s) ON CONFLICT DO NOTHING RETURNING true"
+    if database.execute(insert, [order]).fetchone():
         withdraw(database)
 
 
