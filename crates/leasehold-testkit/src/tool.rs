@@ -20,6 +20,7 @@ pub enum Tool {
     Postgres,
     Pgbouncer,
     Mariadb,
+    MariadbHeaders,
     OracleMysql,
     Etcd,
     Zookeeper,

@@ -133,7 +133,7 @@ const EXCLUSIVE: [&str; 8] = [
 /// These groups run many copies of each test concurrently, and far more with `--long`.
 const REPEATED: [&str; 2] = ["faults", "rivals"];
 
-const SLOWEST: [&str; 13] = [
+const SLOWEST: [&str; 15] = [
     "java",
     "conformance",
     "node",
@@ -143,6 +143,8 @@ const SLOWEST: [&str; 13] = [
     "go",
     "python/sale",
     "network",
+    "python/orms",
+    "python/payments",
     "python/trouble",
     "units",
     "kinds",
@@ -158,8 +160,8 @@ pub enum Kind {
     DocTests,
     /// Checks the CLI's shell completion scripts and man page.
     Completions,
-    /// Runs one test file of the Python client.
-    Python(String),
+    /// Runs tests of the Python client, which these arguments of pytest select.
+    Python(Vec<String>),
     /// Runs the tests of the Java, Node.js or Go client.
     Client(&'static Client),
     /// Checks the documents.
@@ -373,6 +375,16 @@ fn long_groups() -> Vec<Group> {
         mysql.clone(),
     ));
     groups.push(Group::new("mysql-9/suites", Kind::Rust(suites), mysql));
+
+    // Only MySQL cannot prepare the savepoints with which a fence looks for its transaction.
+    let layers = ["tests/test_orms.py", "-k", "mariadb"].map(String::from);
+    let mut needs = needs::of_python_file("orms", true);
+    needs.all_tests.push(Tool::OracleMysql);
+    groups.push(Group::new(
+        "python/orms-mysql-9",
+        Kind::Python(layers.into()),
+        needs,
+    ));
     groups
 }
 
@@ -390,11 +402,11 @@ fn python_groups(root: &Path, long: bool) -> io::Result<Vec<Group>> {
             .and_then(|rest| rest.strip_suffix(".py"))
             && (long || !fs::read_to_string(&path)?.contains("pytestmark = pytest.mark.long"))
         {
-            let kind = Kind::Python(format!("tests/{file}"));
+            let kind = Kind::Python(vec![format!("tests/{file}")]);
             groups.push(Group::new(
                 &format!("python/{name}"),
                 kind,
-                needs::of_python_file(name),
+                needs::of_python_file(name, long),
             ));
         }
     }
@@ -452,7 +464,7 @@ mod tests {
         let long = names(true);
         let (first, added) = long.split_at(short.len());
         assert_eq!(first, short);
-        let mysql = ["mysql-9/faults", "mysql-9/suites"];
+        let mysql = ["mysql-9/faults", "mysql-9/suites", "python/orms-mysql-9"];
         assert_eq!(
             added,
             [
@@ -476,8 +488,8 @@ mod tests {
             fs::write(tests.join(file), text).unwrap();
         }
 
-        let kind = Kind::Python("tests/test_b.py".into());
-        let b = Group::new("python/b", kind, needs::of_python_file("b"));
+        let kind = Kind::Python(vec!["tests/test_b.py".into()]);
+        let b = Group::new("python/b", kind, needs::of_python_file("b", false));
         assert_eq!(python_groups(dir.path(), false).unwrap(), [b]);
         assert_eq!(python_groups(dir.path(), true).unwrap()[0].name, "python/a");
     }

@@ -85,13 +85,23 @@ pub fn of_rust_group(name: &str) -> Needs {
 }
 
 /// Returns the needs of the Python client's file `test_NAME.py`.
-pub fn of_python_file(name: &str) -> Needs {
+pub fn of_python_file(name: &str, long: bool) -> Needs {
     let for_all_tests: &[Tool] = match name {
         "host" | "install" | "lease" => &[],
         "backends" => &[Redis, Prometheus, Jaeger],
         "credentials" => &[Redis, Openssl],
         "languages" => &[Redis, Maven, Node, Go],
-        "orms" | "payments" => &[Redis, Postgres, Pgbouncer, Mariadb, Node, Go],
+        "orms" if long => &[
+            Redis,
+            Postgres,
+            Pgbouncer,
+            Mariadb,
+            MariadbHeaders,
+            Node,
+            Go,
+        ],
+        "orms" => &[Redis, Postgres, Pgbouncer, Mariadb, Node, Go],
+        "payments" => &[Redis, Postgres, Node, Go],
         "queues" => &[Redis, Postgres, Node],
         "sale" => &[Redis, Postgres, Mariadb, Maven, Node, Go],
         _ => &[Redis],

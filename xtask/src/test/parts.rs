@@ -103,7 +103,7 @@ pub const PARTS: [Part; 26] = [
     Part {
         name: "data-layers",
         description: "fences through every ORM and driver",
-        groups: &["python/orms", "python/payments"],
+        groups: &["python/orms", "python/orms-mysql-9", "python/payments"],
     },
     Part {
         name: "python",

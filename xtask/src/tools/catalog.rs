@@ -198,6 +198,12 @@ pub fn recipe(tool: Tool) -> Recipe {
             "command -v mariadbd && command -v mariadb",
             &["mariadb-server"],
         ),
+        // pip compiles mysqlclient with them.
+        Tool::MariadbHeaders => apt(
+            "MariaDB's headers",
+            "pkg-config --exists libmariadb",
+            &["libmariadb-dev", "pkg-config"],
+        ),
         // The tests use MariaDB's client for it.
         Tool::OracleMysql => Recipe {
             variable: Some("LEASEHOLD_MYSQL_SERVER"),
