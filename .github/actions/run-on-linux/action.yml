@@ -51,8 +51,8 @@ runs:
     - name: Run the command as root, since some tests act as other users
       run: |
         mkdir -p "$HOME/.m2"
-        sudo rm -rf /root/.m2
-        sudo ln -s "$HOME/.m2" /root/.m2
+        sudo rm -rf ~root/.m2
+        sudo ln -s "$HOME/.m2" ~root/.m2
         sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" CI=true bash -c "$COMMAND"
       env:
         COMMAND: ${{ inputs.command }}

@@ -1,5 +1,4 @@
-//! Compatibility tests for the agent's messages that commit b395537d added, and for the mutex of a
-//! ticket's worker.
+//! Compatibility tests for the agent's messages that commit b395537d added for a ticket's worker.
 //!
 //! A change that breaks them breaks users' programs. Never edit an assertion or a request.
 
