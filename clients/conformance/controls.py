@@ -43,6 +43,8 @@ CONTROLS = [
     Control("expired_grant_is_not_used", "uses_stale_grant", _ENTERED),
     Control("stale_grant_is_refreshed", "uses_stale_grant", "started with no time left"),
     Control("second_wait_keeps_the_timeout", "timeout_starts_again", "waited 6.0 s again"),
+    Control("lost_grant_is_requested_again", "reports_lost_grant", "acquire gave 'lost'"),
+    Control("lost_grant_is_requested_again", "timeout_starts_again", "s again"),
     Control("holder_is_stopped", "never_loses", _STILL_HELD),
     Control("agent_is_frozen", "silence_means_held", _STILL_HELD),
     Control("store_is_frozen", "check_renews_the_ttl", _OVERLAP),

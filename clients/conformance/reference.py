@@ -286,6 +286,8 @@ class Client:
             try:
                 hold = self._attempt(fields, cancelled)
             except Refusal as refusal:
+                if refusal.args[0] == "lost" and not bug("reports_lost_grant"):
+                    continue
                 if refusal.args[0] != "unavailable" or now() > give_up:
                     raise
                 if bug("needs_the_store") or bug("never_reconnects"):

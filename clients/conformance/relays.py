@@ -79,6 +79,14 @@ class StoreGate(Relay):
                 writer.write(data)
 
 
+_OWN_REQUEST_ID = 2**53 - 1
+"""The id of the tap's own requests, which no client reaches."""
+
+
+def _line(message: Message) -> bytes:
+    return json.dumps(message).encode() + b"\n"
+
+
 @dataclass
 class Exchange:
     """A request of the client, and the agent's answer once there is one."""
@@ -96,6 +104,8 @@ class Tap(Relay):
         super().__init__()
         self.most_left: float | None = None
         """If set, no answer promises more seconds than this. An agent may always promise less."""
+        self.grants_to_lose = 0
+        """So many grants are released, and reported as lost instead, as an agent may do."""
         self._agent = agent
         self._exchanges: list[Exchange] = []
         self._verbs: tuple[str, ...] = ()
@@ -146,7 +156,7 @@ class Tap(Relay):
             if writer not in self._clients:
                 await asyncio.Event().wait()
 
-        await _both_ways(agent, requests(), self._answers(answers, writer, asked))
+        await _both_ways(agent, requests(), self._answers(answers, writer, agent, asked))
 
     async def _requests(
         self, reader: StreamReader, writer: StreamWriter, asked: dict[int, Exchange]
@@ -159,16 +169,29 @@ class Tap(Relay):
             writer.write(line)
 
     async def _answers(
-        self, reader: StreamReader, writer: StreamWriter, asked: dict[int, Exchange]
+        self,
+        reader: StreamReader,
+        writer: StreamWriter,
+        agent: StreamWriter,
+        asked: dict[int, Exchange],
     ) -> None:
         while line := await reader.readline():
             answer, verb = json.loads(line), "lost"
+            if answer.get("id") == _OWN_REQUEST_ID:
+                continue
+
+            if self.grants_to_lose and "token" in answer:
+                self.grants_to_lose -= 1
+                agent.write(_line({"id": _OWN_REQUEST_ID, "do": "release", "hold": answer["id"]}))
+                answer = {"id": answer["id"], "error": "lost", "message": "the lease was lost"}
+                line = _line(answer)
+
             if exchange := asked.get(answer.get("id")):
                 exchange.answer, verb = answer, exchange.request.get("do", "")
                 if self.most_left is not None and "for_ms" in answer:
                     most = time.time() - exchange.seen + self.most_left
                     answer["for_ms"] = min(answer["for_ms"], int(most * 1000))
-                    line = json.dumps(answer).encode() + b"\n"
+                    line = _line(answer)
             if verb in self._verbs:
                 self._withheld.append((writer, line))
             elif not writer.is_closing():

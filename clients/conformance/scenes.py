@@ -172,6 +172,23 @@ async def second_wait_keeps_the_timeout(stage: Stage) -> None:
         expect(wait < rest + CLOCK_ERROR, f"it waited {wait:.1f} s again, with {rest:.1f} s left")
 
 
+@scene(3, "tap")
+async def lost_grant_is_requested_again(stage: Stage) -> None:
+    """The agent answers `lost`, since the grant did not last until it could be reported."""
+    stage.tap.grants_to_lose = 1
+    stage.tap.withhold("acquire")
+    hold = stage.request(wait_ms=int(LIMIT * 1000))
+    await until(stage.tap.withheld, "the client sent no acquire")
+    await asyncio.sleep(1)
+    stage.tap.resume()
+
+    await hold.granted()
+    require(await hold.check(), "held", "check")
+
+    wait = stage.tap.exchanges("acquire")[-1].request.get("wait_ms", 0) / 1000
+    expect(wait < LIMIT - 1 + CLOCK_ERROR, f"it waited {wait:.1f} s again")
+
+
 @scene(4)
 async def holder_is_stopped(stage: Stage) -> None:
     """A holder that was stopped for longer than its TTL knows that it has lost the lock."""

@@ -159,6 +159,14 @@ func (a *acquisition) prepareRetry(ctx context.Context, conn *connection, sent t
 		return a.backOff(ctx, reply.err, hasResponded)
 	}
 
+	// The grant was lost before the agent could report it.
+	if reply.Error == "lost" {
+		a.stale++
+		if a.stale < maxStaleGrants {
+			return nil
+		}
+	}
+
 	// In protocol 1, an acquire has no label, so a client that shares its link goes without one.
 	isRejectedByOldAgent := reply.Error == "config" && conn.helloResponse().Version == 1
 	hasClientLabel := a.request.Label != "" && a.request.Label == a.client.label

@@ -119,9 +119,10 @@ export class Acquisition {
           continue;
         }
 
+        // The error `lost` stands for a grant that was lost before the agent could report it.
         if (this.#mayBeTooShort(response, connection)) this.#isNonBlocking = true;
+        else if (response.token || response.error === "lost") this.#countStale(hold);
         else if (response.error) await this.#recover(response, connection);
-        else if (response.token) this.#countStale(hold);
         else break; // the lock was busy until the timeout
       }
 

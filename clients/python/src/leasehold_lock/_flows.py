@@ -124,6 +124,10 @@ class Acquisition:
 
             if (response := call.response) is None:
                 yield from self._recover(hold, call)
+            elif response.get("error") == "lost":
+                # The grant was lost before the agent could report it.
+                hold.forget()
+                self._count_stale_grant(protocol.error_of(response))
             elif "error" in response:
                 raise protocol.error_of(response)
             elif not self._is_grant(response):
@@ -251,12 +255,16 @@ class Acquisition:
             return True
 
         self.abandon()
+        self._count_stale_grant(hold.error())
+        return False
+
+    def _count_stale_grant(self, loss: LockError) -> None:
+        """Raise `loss` if there have been too many to try again."""
         self._stale_grants += 1
         if self._stale_grants >= _MAX_STALE_GRANTS:
-            raise hold.error()
+            raise loss
 
         log.info("the grant of the lock %r expired before it was used; waiting again", self._name)
-        return False
 
     def _shorten_wait(self) -> None:
         if self._until < inf:

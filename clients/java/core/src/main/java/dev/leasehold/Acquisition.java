@@ -285,6 +285,9 @@ final class Acquisition {
     if (client.isClosed()) {
       hold.abandon();
       result.completeExceptionally(Client.closedException());
+    } else if (response.text("error", "").equals("lost")) {
+      // The grant was lost before the agent could report it.
+      retryAfterStaleGrant(hold);
     } else if (response.isError()) {
       hold.abandon(); // a silent agent may still grant it
       onError(connection, response.toException());
@@ -320,9 +323,12 @@ final class Acquisition {
   private void onChecked(AgentHold hold) {
     if (hold.isHeld()) {
       succeed(hold);
-      return;
+    } else {
+      retryAfterStaleGrant(hold);
     }
+  }
 
+  private void retryAfterStaleGrant(AgentHold hold) {
     hold.abandon();
     if (++staleGrants < MAX_STALE_GRANTS) {
       attempt();
