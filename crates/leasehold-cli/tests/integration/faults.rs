@@ -87,6 +87,22 @@ fn is_tree_gone(dir: &TestDir) -> bool {
 }
 
 impl Scenario {
+    /// Stops the holder between two transactions. Inside one, it would block the whole file.
+    fn stop_holder(&self) {
+        let use_file = ["run", "probe", "--wait", "0s", "--", "true"];
+
+        wait_for("a stop outside a transaction", || {
+            self.holder.signal("STOP");
+            if self.dir.output(&use_file).status.success() {
+                return Some(());
+            }
+
+            self.holder.signal("CONT");
+            std::thread::sleep(Duration::from_millis(100));
+            None
+        });
+    }
+
     fn assert_tree_gone_at_grant(&mut self) {
         assert_eq!(
             self.waiter.wait().code(),
@@ -123,7 +139,7 @@ fn killed_leasehold_leaves_no_tree() {
 fn stopped_leasehold_leaves_no_tree() {
     run_rounds(|ttl| {
         let mut scenario = set_up(ttl);
-        scenario.holder.signal("STOP");
+        scenario.stop_holder();
         scenario.assert_tree_gone_at_grant();
         scenario.holder.signal("CONT");
         assert_eq!(scenario.holder.wait().code(), Some(70));
