@@ -7,11 +7,13 @@ import static org.assertj.core.api.Assertions.fail;
 import dev.leasehold.Fence;
 import dev.leasehold.FenceTable;
 import dev.leasehold.LockLostException;
+import dev.leasehold.spring.CurrentLock;
 import dev.leasehold.spring.Locked;
 import java.sql.Connection;
 import java.sql.DriverManager;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.assertj.core.api.AbstractThrowableAssert;
 import org.junit.jupiter.api.Tag;
@@ -26,6 +28,7 @@ import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.init.ResourceDatabasePopulator;
 import org.springframework.transaction.TransactionException;
+import org.springframework.transaction.annotation.Transactional;
 import reactor.core.publisher.Mono;
 
 /** The table of the fences, and the databases and methods that cannot fence. */
@@ -46,6 +49,7 @@ class FenceSetupTest {
       String message =
           assertCallFails(app)
               .hasMessageContaining("initialize-schema=always")
+              .hasMessageFindingMatch("missing from the schema \"(public|PUBLIC|shop\\d+)\"")
               .actual()
               .getMessage();
 
@@ -53,6 +57,24 @@ class FenceSetupTest {
       new ResourceDatabasePopulator(app.context().getResource(file))
           .execute(app.bean(DataSource.class));
 
+      assertThat(app.bean(Scopes.class).fencedResult(() -> "paid")).isEqualTo("paid");
+    }
+  }
+
+  @Tag("servers")
+  @Test
+  void aTableInAnotherSchemaNamesTheSearchedOne() throws Exception {
+    String url = Database.POSTGRESQL.create();
+    try (Connection connection = DriverManager.getConnection(url)) {
+      connection.createStatement().execute("create schema store");
+      connection.setSchema("store");
+      FenceTable.create(connection);
+    }
+
+    try (App app = App.start(BEANS, "database=" + url)) {
+      assertCallFails(app).hasMessageContaining("missing from the schema \"public\"");
+    }
+    try (App app = App.start(BEANS, "database=" + url + "&currentSchema=public,store")) {
       assertThat(app.bean(Scopes.class).fencedResult(() -> "paid")).isEqualTo("paid");
     }
   }
@@ -142,6 +164,23 @@ class FenceSetupTest {
 
       assertThatThrownBy(() -> app.bean(Scopes.class).fencedWithTimeout(() -> fail("the body ran")))
           .isInstanceOfAny(DataAccessException.class, TransactionException.class);
+    }
+  }
+
+  static class Catalog {
+    @Locked(name = "item:#{#sku.toLowerCase(T(java.util.Locale).ROOT)}", fence = true)
+    @Transactional
+    public String lockOf(String sku) {
+      return CurrentLock.hold().name();
+    }
+  }
+
+  @Test
+  void theGuidesNameIsTheSameForBothSpellings() throws Exception {
+    try (App app = Pool.start(Database.H2.create(), "memory:", Catalog.class)) {
+      Stream<String> locks = Stream.of("sku-1", "SKU-1").map(app.bean(Catalog.class)::lockOf);
+
+      assertThat(locks).containsExactly("item:sku-1", "item:sku-1");
     }
   }
 

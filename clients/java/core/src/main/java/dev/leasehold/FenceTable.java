@@ -4,6 +4,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.sql.Connection;
 import java.sql.PreparedStatement;
+import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
 import java.util.Arrays;
@@ -12,6 +13,7 @@ import java.util.Comparator;
 import java.util.Locale;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import org.jspecify.annotations.Nullable;
 
 /** The table {@code leasehold_fence}, in PostgreSQL, MySQL, MariaDB or H2. */
 public final class FenceTable {
@@ -20,12 +22,19 @@ public final class FenceTable {
   private static final Set<String> MISSING_TABLE_STATES =
       Set.of("42P01", "42S02", "42S03", "42S04");
 
+  /** Returns the schemas that PostgreSQL searches, for use between a pair of quotes. */
+  private static final String SEARCH_PATH =
+      "SELECT array_to_string(current_schemas(false), '\" or \"')";
+
   /** All languages use this order, so that transactions cannot deadlock. */
   private static final Comparator<Fence> ORDER =
       Comparator.comparing(fence -> fence.name().getBytes(UTF_8), Arrays::compareUnsigned);
 
   /** The MySQL databases that are known to enforce the constraint. */
   private static final Set<String> VERIFIED = ConcurrentHashMap.newKeySet();
+
+  /** The PostgreSQL databases in which the last fence has found the table. */
+  private static final Set<String> WITH_TABLE = ConcurrentHashMap.newKeySet();
 
   private FenceTable() {}
 
@@ -47,6 +56,53 @@ public final class FenceTable {
           "a fence protects only its own transaction: call setAutoCommit(false) first");
     }
 
+    if (dialect == SqlDialect.POSTGRESQL) {
+      writeOnPostgresql(connection, fences);
+      return;
+    }
+
+    try {
+      write(connection, dialect, fences);
+    } catch (SQLException e) {
+      if (isMissingTable(e)) {
+        // The drivers of MySQL report its database as either of the two.
+        String schema = connection.getSchema();
+        throw missingTable(dialect, schema == null ? connection.getCatalog() : schema, e);
+      }
+      throw e;
+    }
+  }
+
+  /**
+   * PostgreSQL answers nothing in a transaction after an error. So this asks for the schemas
+   * beforehand, but only until a fence has found the table.
+   */
+  private static void writeOnPostgresql(Connection connection, Collection<Fence> fences)
+      throws SQLException {
+    String database = connection.getMetaData().getURL();
+    String schemas = WITH_TABLE.contains(database) ? null : searchPath(connection);
+
+    try {
+      write(connection, SqlDialect.POSTGRESQL, fences);
+      WITH_TABLE.add(database);
+    } catch (SQLException e) {
+      if (isMissingTable(e)) {
+        WITH_TABLE.remove(database);
+        throw missingTable(SqlDialect.POSTGRESQL, schemas, e);
+      }
+      throw e;
+    }
+  }
+
+  private static @Nullable String searchPath(Connection connection) throws SQLException {
+    try (Statement statement = connection.createStatement();
+        ResultSet row = statement.executeQuery(SEARCH_PATH)) {
+      return row.next() ? row.getString(1) : null;
+    }
+  }
+
+  private static void write(Connection connection, SqlDialect dialect, Collection<Fence> fences)
+      throws SQLException {
     try (PreparedStatement statement = connection.prepareStatement(dialect.write)) {
       if (dialect == SqlDialect.MYSQL) {
         verifyConstraint(connection, statement);
@@ -54,11 +110,6 @@ public final class FenceTable {
       for (Fence fence : fences.stream().sorted(ORDER).toList()) {
         execute(statement, fence);
       }
-    } catch (SQLException e) {
-      if (MISSING_TABLE_STATES.contains(String.valueOf(e.getSQLState()))) {
-        throw missingTable(dialect, e);
-      }
-      throw e;
     }
   }
 
@@ -103,13 +154,24 @@ public final class FenceTable {
             + " check_constraint_checks on");
   }
 
-  private static InvalidRequestException missingTable(SqlDialect dialect, SQLException cause) {
+  private static boolean isMissingTable(SQLException error) {
+    return MISSING_TABLE_STATES.contains(String.valueOf(error.getSQLState()));
+  }
+
+  private static InvalidRequestException missingTable(
+      SqlDialect dialect, @Nullable String schema, SQLException cause) {
+    String searched =
+        schema == null || schema.isEmpty()
+            ? "the connection's schema"
+            : "the schema \"" + schema + "\"";
+
     InvalidRequestException missing =
         new InvalidRequestException(
-            ("the table leasehold_fence is missing: add classpath:%s to your migrations, call"
-                    + " FenceTable.create, or for Spring's primary data source set"
-                    + " leasehold.fence.initialize-schema=always")
-                .formatted(dialect.schemaFile()));
+            ("the table leasehold_fence is missing from %s: add classpath:%s to your migrations,"
+                    + " call FenceTable.create, or for Spring's primary data source set"
+                    + " leasehold.fence.initialize-schema=always. If it is in another schema,"
+                    + " select that one for the connection, as with spring.datasource.hikari.schema")
+                .formatted(searched, dialect.schemaFile()));
 
     missing.initCause(cause);
     return missing;
