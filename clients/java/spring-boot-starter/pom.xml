@@ -56,6 +56,19 @@
       <version>${spring.version}</version>
       <optional>true</optional>
     </dependency>
+    <!-- Only to compile. This module's tests run without JPA, and those in spring-tests with it. -->
+    <dependency>
+      <groupId>org.springframework</groupId>
+      <artifactId>spring-orm</artifactId>
+      <version>${spring.version}</version>
+      <scope>provided</scope>
+    </dependency>
+    <dependency>
+      <groupId>org.hibernate.orm</groupId>
+      <artifactId>hibernate-core</artifactId>
+      <version>6.6.15.Final</version>
+      <scope>provided</scope>
+    </dependency>
     <!-- Only to compile the health indicator for Spring Boot 3. -->
     <dependency>
       <groupId>org.springframework.boot</groupId>
@@ -190,7 +203,7 @@
       <plugin>
         <artifactId>maven-surefire-plugin</artifactId>
         <configuration>
-          <classpathDependencyExcludes>org.springframework.boot:spring-boot-actuator,org.jetbrains.kotlin:kotlin-stdlib,org.jetbrains.kotlinx:kotlinx-coroutines-core-jvm</classpathDependencyExcludes>
+          <classpathDependencyExcludes>org.springframework.boot:spring-boot-actuator,org.jetbrains.kotlin:kotlin-stdlib,org.jetbrains.kotlinx:kotlinx-coroutines-core-jvm,org.springframework:spring-orm,org.hibernate.orm:hibernate-core,jakarta.persistence:jakarta.persistence-api,jakarta.transaction:jakarta.transaction-api</classpathDependencyExcludes>
           <systemPropertyVariables>
             <leasehold.version>${project.version}</leasehold.version>
             <spring-boot.versions>${spring-boot-3.version},${spring-boot.version}</spring-boot.versions>

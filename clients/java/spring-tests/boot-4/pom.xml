@@ -17,5 +17,21 @@
       <artifactId>spring-security-access</artifactId>
       <scope>test</scope>
     </dependency>
+    <!-- In Spring Boot 3.5, these are part of spring-boot-autoconfigure. -->
+    <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-hibernate</artifactId>
+      <scope>test</scope>
+    </dependency>
+    <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-tomcat</artifactId>
+      <scope>test</scope>
+    </dependency>
+    <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-webmvc</artifactId>
+      <scope>test</scope>
+    </dependency>
   </dependencies>
 </project>

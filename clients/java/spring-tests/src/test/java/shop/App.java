@@ -37,7 +37,10 @@ record App(ConfigurableApplicationContext context, ListAppender<ILoggingEvent> l
         new SpringApplicationBuilder(Starter.class)
             .sources(beans.toArray(Class<?>[]::new))
             .properties(
-                "spring.main.banner-mode=off", "logging.level.root=off", "leasehold.url=memory:")
+                "spring.main.web-application-type=none",
+                "spring.main.banner-mode=off",
+                "logging.level.root=off",
+                "leasehold.url=memory:")
             .initializers(unused -> captureWarnings(log))
             .run(Stream.of(properties).map(it -> "--" + it).toArray(String[]::new));
     return new App(context, log);

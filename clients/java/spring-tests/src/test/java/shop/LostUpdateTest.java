@@ -10,6 +10,7 @@ import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
 import jakarta.persistence.Id;
 import jakarta.persistence.PersistenceContext;
+import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
@@ -25,16 +26,17 @@ import org.junit.jupiter.params.provider.MethodSource;
 import org.mybatis.spring.SqlSessionFactoryBean;
 import org.mybatis.spring.SqlSessionTemplate;
 import org.springframework.beans.factory.annotation.Autowired;
+import org.springframework.boot.context.properties.bind.Bindable;
+import org.springframework.boot.context.properties.bind.Binder;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Primary;
+import org.springframework.core.env.Environment;
 import org.springframework.jdbc.core.JdbcTemplate;
-import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
 import org.springframework.orm.jpa.persistenceunit.PersistenceManagedTypes;
 import org.springframework.orm.jpa.vendor.HibernateJpaVendorAdapter;
 import org.springframework.transaction.annotation.Transactional;
-import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /** Two hosts hold one lock, since Redis has lost it. Each deposits by reading and then writing. */
 class LostUpdateTest {
@@ -73,11 +75,21 @@ class LostUpdateTest {
       account.balance++;
     }
 
+    public EntityManager entities() {
+      return entities;
+    }
+
+    /** Passes the properties that begin with {@code jpa.} to Hibernate. */
     @Bean
-    static LocalContainerEntityManagerFactoryBean entityManagerFactory(DataSource pool) {
+    static LocalContainerEntityManagerFactoryBean entityManagerFactory(
+        DataSource pool, Environment properties) {
       var factory = new LocalContainerEntityManagerFactoryBean();
       factory.setDataSource(pool);
       factory.setJpaVendorAdapter(new HibernateJpaVendorAdapter());
+      factory.setJpaPropertyMap(
+          Binder.get(properties)
+              .bind("jpa", Bindable.mapOf(String.class, String.class))
+              .orElse(Map.of()));
       factory.setManagedTypes(PersistenceManagedTypes.of(Account.class.getName()));
       return factory;
     }
@@ -116,6 +128,10 @@ class LostUpdateTest {
       afterRead.run();
       mapper.setBalance(balance + 1);
     }
+
+    public void depositUnlocked() {
+      mapper.setBalance(mapper.balance() + 1);
+    }
   }
 
   static Stream<Arguments> frameworks() {
@@ -150,27 +166,6 @@ class LostUpdateTest {
   void bothDepositsCountWithTheDriverOfMysql() throws Exception {
     assertBothDepositsCount(
         Database.MARIADB.create().replace("mariadb:", "mysql:"), WithJdbc.class);
-  }
-
-  @Test
-  void entitiesFromEarlierInTheRequestCauseAWarning() throws Exception {
-    try (App app = Pool.start(Database.H2.create(), "memory:", WithJpa.class)) {
-      app.bean(JdbcTemplate.class).execute("create table account as select 1 as id, 0 as balance");
-      EntityManagerFactory factory = app.bean(EntityManagerFactory.class);
-
-      // This is what open-in-view does for each request.
-      try (EntityManager entities = factory.createEntityManager()) {
-        TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(entities));
-
-        app.bean(Accounts.class).deposit(() -> {});
-        assertThat(app.warnings()).isEmpty();
-
-        app.bean(Accounts.class).deposit(() -> {});
-        assertThat(app.warnings()).singleElement().asString().contains("open-in-view=false");
-      } finally {
-        TransactionSynchronizationManager.unbindResource(factory);
-      }
-    }
   }
 
   private static void assertBothDepositsCount(String url, Class<?> bean) throws Exception {

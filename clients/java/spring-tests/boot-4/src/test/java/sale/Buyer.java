@@ -21,6 +21,7 @@ import org.aspectj.lang.annotation.Aspect;
 import org.aspectj.lang.annotation.Before;
 import org.springframework.beans.factory.BeanFactory;
 import org.springframework.beans.factory.annotation.Autowired;
+import org.springframework.boot.WebApplicationType;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
 import org.springframework.boot.autoconfigure.aop.AopAutoConfiguration;
 import org.springframework.boot.builder.SpringApplicationBuilder;
@@ -50,6 +51,7 @@ public class Buyer {
   public static void main(String[] args) {
     ConfigurableApplicationContext context =
         new SpringApplicationBuilder(Buyer.class)
+            .web(WebApplicationType.NONE)
             .properties("spring.main.banner-mode=off", "logging.level.root=off", "leasehold.ttl=4s")
             .run();
 

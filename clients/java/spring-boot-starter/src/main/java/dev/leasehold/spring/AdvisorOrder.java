@@ -80,7 +80,7 @@ final class AdvisorOrder implements SmartInstantiationAwareBeanPostProcessor, Or
         lockBeforeTransaction(proxy, lock);
         authorizeBeforeLock(proxy, lock);
       } else if (advisor instanceof FenceAdvisor fence) {
-        fenceFirstInTransaction(proxy, fence);
+        fenceAroundAspects(proxy, fence);
       }
     }
 
@@ -102,11 +102,21 @@ final class AdvisorOrder implements SmartInstantiationAwareBeanPostProcessor, Or
     }
   }
 
-  private static void fenceFirstInTransaction(Advised proxy, FenceAdvisor fence) {
-    for (Advisor advisor : proxy.getAdvisors()) {
+  /** The application's aspects in the transaction end up between the two advisors of the fence. */
+  private static void fenceAroundAspects(Advised proxy, FenceAdvisor fence) {
+    List<Advisor> advisors = List.of(proxy.getAdvisors());
+    if (advisors.stream().anyMatch(EarlyFenceAdvisor.class::isInstance)) {
+      return;
+    }
+
+    EarlyFenceAdvisor early = new EarlyFenceAdvisor(fence);
+    proxy.replaceAdvisor(fence, early);
+    proxy.addAdvisor(fence);
+
+    for (Advisor advisor : advisors) {
       if (advisor.getAdvice() instanceof TransactionInterceptor) {
-        proxy.removeAdvisor(fence);
-        proxy.addAdvisor(proxy.indexOf(advisor) + 1, fence);
+        proxy.removeAdvisor(early);
+        proxy.addAdvisor(proxy.indexOf(advisor) + 1, early);
       }
     }
   }

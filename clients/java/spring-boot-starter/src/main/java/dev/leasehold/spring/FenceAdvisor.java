@@ -8,8 +8,8 @@ import org.jspecify.annotations.Nullable;
 import org.springframework.aop.support.StaticMethodMatcherPointcutAdvisor;
 
 /**
- * Runs the fence statements of a {@link Locked} method. {@link AdvisorOrder} puts it right inside
- * the method's transaction; anywhere else, it finds no transaction and fails.
+ * Runs the fence statements of a {@link Locked} method, unless the {@link EarlyFenceAdvisor} has.
+ * {@link AdvisorOrder} puts it inside the method's transaction and the application's aspects.
  */
 @SuppressWarnings("serial") // a proxy that takes locks is never serialized
 final class FenceAdvisor extends StaticMethodMatcherPointcutAdvisor {
@@ -28,13 +28,17 @@ final class FenceAdvisor extends StaticMethodMatcherPointcutAdvisor {
   }
 
   private @Nullable Object invoke(MethodInvocation call) throws Throwable {
+    fence(call);
+
+    Object result = call.proceed();
+    return result == null ? null : finish(call, result);
+  }
+
+  void fence(MethodInvocation call) {
     LockedTransaction.fence(call.getMethod(), CurrentLock.hold(), lock.findings());
 
     // The lock may have been lost during the wait for the row, or before a retry under the lock.
     CurrentLock.hold().check();
-
-    Object result = call.proceed();
-    return result == null ? null : finish(call, result);
   }
 
   /** Keeps the work of a lazy result inside the transaction, or else rolls that back. */

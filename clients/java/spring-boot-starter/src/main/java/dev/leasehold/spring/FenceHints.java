@@ -5,9 +5,13 @@ import org.jspecify.annotations.Nullable;
 import org.springframework.aot.hint.ExecutableMode;
 import org.springframework.aot.hint.RuntimeHints;
 import org.springframework.aot.hint.RuntimeHintsRegistrar;
+import org.springframework.aot.hint.TypeReference;
+import org.springframework.util.ClassUtils;
 
 /** Puts what fenced methods need into a native image. */
 final class FenceHints implements RuntimeHintsRegistrar {
+  private static final String DATA_SOURCES = "org.springframework.jdbc.datasource.";
+
   @Override
   public void registerHints(RuntimeHints hints, @Nullable ClassLoader loader) {
     hints.resources().registerPattern("dev/leasehold/schema-*.sql");
@@ -17,5 +21,26 @@ final class FenceHints implements RuntimeHintsRegistrar {
             loader,
             "org.springframework.orm.jpa.JpaTransactionManager",
             type -> type.withMethod("getDataSource", List.of(), ExecutableMode.INVOKE));
+
+    registerRouting(hints, loader);
+  }
+
+  private static void registerRouting(RuntimeHints hints, @Nullable ClassLoader loader) {
+    if (!ClassUtils.isPresent(DATA_SOURCES + "ConnectionHolder", loader)) {
+      return;
+    }
+
+    List<TypeReference> connection = List.of(TypeReference.of("java.sql.Connection"));
+    hints.proxies().registerJdkProxy(TypeReference.of(DATA_SOURCES + "ConnectionProxy"));
+    hints
+        .reflection()
+        .registerType(
+            TypeReference.of(DATA_SOURCES + "ConnectionHolder"),
+            type -> type.withMethod("setConnection", connection, ExecutableMode.INVOKE))
+        .registerType(
+            TypeReference.of(DATA_SOURCES + "lookup.AbstractRoutingDataSource"),
+            type ->
+                type.withMethod("determineCurrentLookupKey", List.of(), ExecutableMode.INVOKE)
+                    .withMethod("determineTargetDataSource", List.of(), ExecutableMode.INVOKE));
   }
 }

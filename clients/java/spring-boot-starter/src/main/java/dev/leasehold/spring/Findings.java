@@ -36,6 +36,13 @@ final class Findings {
     report(Action.WARN, "@Locked may not take effect on %s: %s".formatted(name, reason));
   }
 
+  /** States a rule that the application may well follow, so this never fails. */
+  void advise(String message) {
+    if (override != Action.OFF) {
+      warnOnce(message);
+    }
+  }
+
   static String describeMistake(Method method, String reason) {
     String name = ClassUtils.getQualifiedMethodName(method);
     return "@Locked cannot take effect on %s: %s".formatted(name, reason);
@@ -47,7 +54,13 @@ final class Findings {
     if (action == Action.FAIL) {
       throw new IllegalStateException(message + " (leasehold.verify=warn only logs this)");
     }
-    if (action == Action.WARN && logged.add(message)) {
+    if (action == Action.WARN) {
+      warnOnce(message);
+    }
+  }
+
+  private void warnOnce(String message) {
+    if (logged.add(message)) {
       LogFactory.getLog(Locked.class).warn(message);
     }
   }

@@ -23,6 +23,7 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
   private static final int ORDER = 1000;
 
   private final Map<Method, LockedMethod> methods = new ConcurrentHashMap<>();
+  private final JoinedTransactions joined = new JoinedTransactions();
   private final ConfigurableBeanFactory beans;
   private final Supplier<Leasehold> client;
   private final Supplier<Findings> findings;
@@ -102,7 +103,7 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
     LockedMethod settings = settings(call);
     return settings.kind.isReactive()
         ? new ReactiveCall(client.get(), settings, settings.evaluateNames(call)).intercept(call)
-        : new LockedCall(client.get(), settings, call, findings()).run();
+        : new LockedCall(client.get(), settings, call, findings(), joined).run();
   }
 
   static Method implementation(Method method, Class<?> targetClass) {

@@ -40,9 +40,16 @@ final class LockedCall {
   private final MethodInvocation call;
   private final List<String> names;
   private final Findings findings;
+  private final JoinedTransactions joined;
 
-  LockedCall(Leasehold locks, LockedMethod method, MethodInvocation call, Findings findings) {
+  LockedCall(
+      Leasehold locks,
+      LockedMethod method,
+      MethodInvocation call,
+      Findings findings,
+      JoinedTransactions joined) {
     this.findings = findings;
+    this.joined = joined;
     this.locks = locks;
     this.method = method;
     this.call = call;
@@ -84,6 +91,10 @@ final class LockedCall {
 
     List<LeaseLock> members =
         missing.stream().map(it -> locks.getLock(it, method.options)).toList();
+    if (!method.isFenced && !members.stream().allMatch(LeaseLock::isHeldByCurrentThread)) {
+      joined.check(call, findings);
+    }
+
     if (method.kind == ResultKind.FUTURE) {
       if (!reentered.isEmpty() || members.stream().anyMatch(LeaseLock::isHeldByCurrentThread)) {
         throw new IllegalStateException(
@@ -95,9 +106,15 @@ final class LockedCall {
 
     // An outer @Locked method outlives this call, but code that called lock() itself may not
     // outlive this call's transaction.
-    return missing.isEmpty()
-        ? CurrentLock.proceed(call, HoldGroup.of(names, outer))
-        : holdUntilReturn(members);
+    return missing.isEmpty() ? proceed(HoldGroup.of(names, outer)) : holdUntilReturn(members);
+  }
+
+  private @Nullable Object proceed(Hold hold) throws Throwable {
+    try {
+      return CurrentLock.proceed(call, hold);
+    } catch (RuntimeException e) {
+      throw method.isFenced ? LockedTransaction.explain(call, e) : e;
+    }
   }
 
   private @Nullable Object holdUntilReturn(List<LeaseLock> members) throws Throwable {
@@ -115,7 +132,7 @@ final class LockedCall {
     // A loss becomes a suppressed exception if the method throws one of its own.
     try (AutoCloseable release = () -> leave(lock, hold);
         AutoCloseable scope = LeaseholdObservations.enter(hold)) {
-      Object result = CurrentLock.proceed(call, hold);
+      Object result = proceed(hold);
       return result == null ? null : cover(result);
     }
   }

@@ -4,13 +4,15 @@ import dev.leasehold.Fence;
 import dev.leasehold.Hold;
 import dev.leasehold.LockLostException;
 import java.lang.reflect.Method;
-import java.util.Collection;
 import java.util.Collections;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Objects;
+import java.util.Optional;
 import java.util.Set;
+import org.aopalliance.intercept.MethodInvocation;
 import org.jspecify.annotations.Nullable;
+import org.springframework.aop.ProxyMethodInvocation;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionManager;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
@@ -21,6 +23,8 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 final class LockedTransaction implements TransactionSynchronization {
   /** The innermost of this thread's transactions that has not completed. */
   private static final ThreadLocal<LockedTransaction> CURRENT = new ThreadLocal<>();
+
+  private static final String ATTRIBUTE = LockedTransaction.class.getName();
 
   private final @Nullable LockedTransaction outer = CURRENT.get();
   private final TransactionManager manager;
@@ -34,7 +38,8 @@ final class LockedTransaction implements TransactionSynchronization {
   private final Set<String> rows = new HashSet<>();
 
   private @Nullable String databaseId;
-  private @Nullable LockLostException rejection;
+  private @Nullable FencedConnection connection;
+  private @Nullable RuntimeException rejection;
   private boolean isSuspended;
 
   private LockedTransaction(
@@ -59,68 +64,136 @@ final class LockedTransaction implements TransactionSynchronization {
     }
   }
 
+  /** Returns whether this thread's transaction may choose its database at its first statement. */
+  static boolean choosesDatabaseLater() {
+    LockedTransaction transaction = CURRENT.get();
+    if (transaction == null || transaction.connection != null) {
+      return false;
+    }
+
+    return TransactionDatabase.of(transaction.manager)
+        .filter(database -> database.mayBeChosenLater(JpaSession.of(transaction.manager)))
+        .isPresent();
+  }
+
   /** Fences the locks of a method in this thread's transaction, or throws if that is not safe. */
   static void fence(Method method, Hold hold, Findings findings) {
-    LockedTransaction transaction = CURRENT.get();
-    List<String> names = List.copyOf(hold.tokens().keySet());
-
     if (!TransactionGuard.isActive()) {
       throw cannotFence(
           method,
           "a transaction around the whole method: add @Transactional, with a transaction manager."
               + " A Spring Data repository begins its own too late, so fence the service that calls it");
     }
+
+    LockedTransaction current = CURRENT.get();
+    LockedTransaction transaction = current != null && current.isInUse() ? current : null;
     if (TransactionSynchronizationManager.isCurrentTransactionReadOnly()) {
-      throw cannotFence(method, "a read-write transaction, but this one is read-only");
+      throw rejectReadOnly(method, transaction);
     }
 
-    if (transaction == null
-        || !transaction.isInUse()
-        || !HoldGroup.missing(names, transaction.holds).isEmpty()) {
-      throw cannotFence(
-          method,
-          "an open transaction that began under its lock, but it has joined its caller's:"
-              + " put @Locked(fence = true) on the outermost transactional method, or use REQUIRES_NEW");
+    List<String> names = List.copyOf(hold.tokens().keySet());
+    if (transaction != null && transaction.fenced.containsAll(names)) {
+      return;
+    }
+    if (transaction == null || !HoldGroup.missing(names, transaction.holds).isEmpty()) {
+      throw rejectJoined(method, transaction);
     }
 
-    if (!transaction.fenced.containsAll(names)) {
-      transaction.reportEarlierReads(method, findings);
-      transaction.write(method, hold.fences().values());
-    }
+    transaction.addFences(method, hold, findings);
   }
 
-  /** Whether they matter depends on what the method reads, so this only warns. */
-  private void reportEarlierReads(Method method, Findings findings) {
-    if (holds.size() < CurrentLock.holds().size()) {
-      findings.reportSuspicion(
-          method,
-          "its transaction began in a caller without fence = true, and an earlier read there can"
-              + " make this method see old data: fence that caller");
-    } else if (TransactionDatabase.hasCachedEntities(manager)) {
-      findings.reportSuspicion(
-          method,
-          "JPA has entities from before the fence, and would not read them again, so an update can"
-              + " be lost: set spring.jpa.open-in-view=false");
+  private static IllegalStateException rejectReadOnly(
+      Method method, @Nullable LockedTransaction transaction) {
+    if (transaction != null && !transaction.beganInCaller()) {
+      return cannotFence(method, "a read-write transaction, but this one is read-only");
     }
+
+    return cannotFence(
+        method,
+        "a read-write transaction, but it has joined the read-only one of %s: call the method outside of it"
+            .formatted(describeCaller()));
+  }
+
+  private static IllegalStateException rejectJoined(
+      Method method, @Nullable LockedTransaction transaction) {
+    boolean isCallerFenced = transaction != null && !transaction.rows.isEmpty();
+    String remedy =
+        isCallerFenced
+            ? "that one is fenced by other locks, so list all of them in its @Locked(names = {...})"
+            : "move the lock outward, by putting @Locked(fence = true) on the outermost"
+                + " transactional method. Use REQUIRES_NEW only in an after-commit listener, since"
+                + " it takes a second connection from the pool";
+
+    return cannotFence(
+        method,
+        "an open transaction that began under its lock, but it has joined that of %s: %s"
+            .formatted(describeCaller(), remedy));
+  }
+
+  /** Spring names a declared transaction after its method. */
+  private static String describeCaller() {
+    String name = TransactionSynchronizationManager.getCurrentTransactionName();
+    return name == null ? "its caller" : "its caller " + name;
   }
 
   private boolean isInUse() {
     return !isSuspended && DeclaredTransaction.mayBe(this);
   }
 
-  private void write(Method method, Collection<Fence> fences) {
-    List<Fence> missing = fences.stream().filter(it -> !fenced.contains(it.name())).toList();
+  private boolean beganInCaller() {
+    return holds.size() < CurrentLock.holds().size();
+  }
+
+  private void addFences(Method method, Hold hold, Findings findings) {
+    JpaSession session = JpaSession.of(manager);
+    reportEarlierReads(method, session, findings);
+
+    // Only the first fence can choose the database.
+    TransactionDatabase database = requireDatabase(method);
+    Optional<Routing> routing = Optional.empty();
+    if (connection == null) {
+      routing = database.routing(session);
+      connection = FencedConnection.watch(database, session, hold);
+      session.bypassCaches();
+    }
+
+    write(method, hold, database);
+    reload(session);
+
+    if (routing.isPresent()) {
+      Routing.warn(findings);
+      RoutingGuard.watch(method, routing.get(), database, session);
+    }
+  }
+
+  /** Whether they matter depends on what the method reads, so this only warns. */
+  private void reportEarlierReads(Method method, JpaSession session, Findings findings) {
+    if (beganInCaller()) {
+      findings.reportSuspicion(
+          method,
+          "its transaction began in a caller without fence = true, and an earlier read there can"
+              + " make this method see old data: fence that caller");
+    } else if (session.hasUnflushedChanges()) {
+      findings.reportSuspicion(
+          method,
+          "JPA has modified entities from before the fence, and would not read them again, so an"
+              + " update can be lost: modify them inside the method, or set"
+              + " spring.jpa.open-in-view=false");
+    }
+  }
+
+  private TransactionDatabase requireDatabase(Method method) {
+    String requirement = "a JDBC connection, which " + manager.getClass().getName();
+
+    return TransactionDatabase.of(manager)
+        .orElseThrow(() -> cannotFence(method, requirement + " does not expose"));
+  }
+
+  private void write(Method method, Hold hold, TransactionDatabase database) {
+    List<Fence> missing =
+        hold.fences().values().stream().filter(it -> !fenced.contains(it.name())).toList();
     List<String> names = missing.stream().map(Fence::name).toList();
 
-    TransactionDatabase database =
-        TransactionDatabase.of(manager)
-            .orElseThrow(
-                () ->
-                    cannotFence(
-                        method,
-                        "a JDBC connection, which "
-                            + manager.getClass().getName()
-                            + " does not expose"));
     databaseId = database.id();
     rejectSelfDeadlock(method, names);
 
@@ -131,6 +204,16 @@ final class LockedTransaction implements TransactionSynchronization {
     } catch (LockLostException stale) {
       rejection = stale;
       throw stale;
+    }
+  }
+
+  /** After a failure, some entities are old and one is no longer managed, so nothing may commit. */
+  private void reload(JpaSession session) {
+    try {
+      session.reloadEntities();
+    } catch (RuntimeException e) {
+      rejection = e;
+      throw e;
     }
   }
 
@@ -153,6 +236,40 @@ final class LockedTransaction implements TransactionSynchronization {
   private static IllegalStateException cannotFence(Method method, String requirement) {
     return new IllegalStateException(
         Findings.describeMistake(method, "fence = true needs " + requirement));
+  }
+
+  /** Notes the exception of a fenced method, before Spring rolls its transaction back. */
+  static void noteFailure(Throwable failure) {
+    LockedTransaction transaction = CURRENT.get();
+    if (transaction != null && transaction.connection != null) {
+      transaction.connection.noteFailure(failure);
+    }
+  }
+
+  /** Notes that Spring begins to commit one of this thread's transactions. */
+  static void noteCommit(TransactionExecution execution) {
+    for (LockedTransaction each = CURRENT.get(); each != null; each = each.outer) {
+      if (each.execution.equals(execution) && each.connection != null) {
+        each.connection.noteCommit();
+      }
+    }
+  }
+
+  /** Lets {@link #explain} find this thread's transaction after it has completed. */
+  static void attachTo(MethodInvocation call) {
+    if (call instanceof ProxyMethodInvocation invocation) {
+      invocation.setUserAttribute(ATTRIBUTE, CURRENT.get());
+    }
+  }
+
+  /** Returns the exception for the caller of a fenced method that has ended with this one. */
+  static RuntimeException explain(MethodInvocation call, RuntimeException thrown) {
+    if (call instanceof ProxyMethodInvocation invocation
+        && invocation.getUserAttribute(ATTRIBUTE) instanceof LockedTransaction transaction
+        && transaction.connection != null) {
+      return transaction.connection.explain(thrown);
+    }
+    return thrown;
   }
 
   /** The application's after-commit callbacks must find this transaction completed. */

@@ -24,6 +24,9 @@ import org.springframework.util.ReflectionUtils.MethodFilter;
 
 /** Reports at start-up if a {@link Locked} method would run without its lock. */
 final class LockedVerifier implements BeanFactoryPostProcessor, SmartInitializingSingleton {
+  private static final String ROUTER =
+      "org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource";
+
   private final ConfigurableListableBeanFactory beans;
   private final LockedAdvisor advisor;
 
@@ -82,6 +85,12 @@ final class LockedVerifier implements BeanFactoryPostProcessor, SmartInitializin
         }
         advisor.prepare(method);
       }
+    }
+
+    boolean hasFence =
+        verified.values().stream().flatMap(Set::stream).anyMatch(LockedMethod::isFenced);
+    if (hasFence && ClassUtils.isPresent(ROUTER, LockedVerifier.class.getClassLoader())) {
+      Routing.warnAtStartUp(beans, advisor.findings());
     }
 
     hasStarted = true;

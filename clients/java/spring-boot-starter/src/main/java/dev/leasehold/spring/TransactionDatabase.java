@@ -10,6 +10,7 @@ import java.util.regex.Pattern;
 import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.transaction.TransactionManager;
 import org.springframework.transaction.support.ResourceTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
@@ -22,15 +23,21 @@ final class TransactionDatabase {
   /** It applies the transaction's timeout, and translates errors as the application expects. */
   private final JdbcTemplate template;
 
-  private TransactionDatabase(DataSource source) {
-    template = new JdbcTemplate(source);
+  private final DataSource source;
+  private final ConnectionHolder holder;
+
+  private TransactionDatabase(DataSource source, ConnectionHolder holder) {
+    this.template = new JdbcTemplate(source);
+    this.source = source;
+    this.holder = holder;
   }
 
   /** Returns nothing unless statements would certainly run inside the manager's transaction. */
   static Optional<TransactionDatabase> of(TransactionManager manager) {
     return dataSourceOf(manager) instanceof DataSource source
-            && TransactionSynchronizationManager.hasResource(source)
-        ? Optional.of(new TransactionDatabase(source))
+            && TransactionSynchronizationManager.getResource(source)
+                instanceof ConnectionHolder holder
+        ? Optional.of(new TransactionDatabase(source, holder))
         : Optional.empty();
   }
 
@@ -41,25 +48,28 @@ final class TransactionDatabase {
     }
 
     // The managers for JPA and Hibernate have this method, but no interface that declares it.
-    return callIfPresent(manager, "getDataSource");
-  }
-
-  private static @Nullable Object callIfPresent(@Nullable Object target, String getter) {
-    Method method = target == null ? null : ReflectionUtils.findMethod(target.getClass(), getter);
-    return method != null && method.trySetAccessible()
-        ? ReflectionUtils.invokeMethod(method, target)
+    Method getter = ReflectionUtils.findMethod(manager.getClass(), "getDataSource");
+    return getter != null && getter.trySetAccessible()
+        ? ReflectionUtils.invokeMethod(getter, manager)
         : null;
   }
 
-  /** Returns whether Hibernate's session has entities. JPA itself cannot tell. */
-  static boolean hasCachedEntities(TransactionManager manager) {
-    if (!(manager instanceof ResourceTransactionManager resources)) {
-      return false;
-    }
+  boolean mayBeChosenLater(JpaSession session) {
+    return Routing.isPossible(source, session);
+  }
 
-    Object holder = TransactionSynchronizationManager.getResource(resources.getResourceFactory());
-    Object statistics = callIfPresent(callIfPresent(holder, "getEntityManager"), "getStatistics");
-    return callIfPresent(statistics, "getEntityCount") instanceof Integer count && count > 0;
+  /** Ask before the first statement. */
+  Optional<Routing> routing(JpaSession session) {
+    return Routing.of(source, session);
+  }
+
+  Connection connection() {
+    return holder.getConnection();
+  }
+
+  /** Adds a callback that runs before each statement of JDBC or MyBatis. */
+  void beforeStatement(Runnable callback) {
+    ObservedConnection.install(holder, callback);
   }
 
   /** Returns the URL without options but the schema, so that two pools of one table have one ID. */

@@ -34,6 +34,14 @@ final class TransactionGuard implements BeanPostProcessor {
       this.manager = manager;
     }
 
+    /** Any later, this would also commit what the transaction's own set-up has executed. */
+    @Override
+    public void beforeBegin(TransactionExecution transaction) {
+      if (!CurrentLock.holds().isEmpty()) {
+        JpaSession.of(manager).endImplicitTransaction();
+      }
+    }
+
     @Override
     public void afterBegin(TransactionExecution transaction, @Nullable Throwable failure) {
       List<Hold> holds = CurrentLock.holds();
@@ -47,6 +55,11 @@ final class TransactionGuard implements BeanPostProcessor {
       if (transaction.isNewTransaction()) {
         LockedTransaction.track(manager, transaction, holds);
       }
+    }
+
+    @Override
+    public void beforeCommit(TransactionExecution transaction) {
+      LockedTransaction.noteCommit(transaction);
     }
 
     /** Before Spring 6.2, a synchronization is not notified of savepoints. */

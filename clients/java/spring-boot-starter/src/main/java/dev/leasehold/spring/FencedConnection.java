@@ -1,0 +1,149 @@
+package dev.leasehold.spring;
+
+import dev.leasehold.Hold;
+import dev.leasehold.LockLostException;
+import dev.leasehold.LossReason;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.sql.SQLTimeoutException;
+import java.time.Instant;
+import java.time.temporal.ChronoUnit;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.IdentityHashMap;
+import java.util.List;
+import java.util.Set;
+import org.jspecify.annotations.Nullable;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+
+/**
+ * Finds out whether the connection of a fenced transaction ended before its commit, as by the
+ * database's idle timeout. The fence is then gone, and nothing was committed.
+ */
+final class FencedConnection implements TransactionSynchronization {
+  private static final int PING_TIMEOUT_SECONDS = 5;
+
+  /** PostgreSQL's idle timeout, its transaction timeout, and a terminated session. */
+  private static final Set<String> SESSION_ENDED_STATES = Set.of("25P03", "25P04", "57P01");
+
+  private static final String CONNECTION_ERROR_CLASS = "08";
+
+  private final Connection connection;
+  private final Hold hold;
+
+  private boolean flushesInCommit;
+  private boolean mayHaveCommitted;
+  private boolean isBroken;
+  private boolean hasRollbackFailed;
+  private @Nullable Throwable failure;
+  private @Nullable LockLostException loss;
+
+  private FencedConnection(Connection connection, Hold hold) {
+    this.connection = connection;
+    this.hold = hold;
+  }
+
+  /** Watches this thread's transaction. */
+  static FencedConnection watch(TransactionDatabase database, JpaSession session, Hold hold) {
+    FencedConnection watched = new FencedConnection(database.connection(), hold);
+
+    TransactionSynchronizationManager.registerSynchronization(watched);
+    watched.flushesInCommit = session.afterLastFlush(() -> watched.mayHaveCommitted = true);
+    return watched;
+  }
+
+  /** Notes that Spring begins the commit. JPA's flush can then still fail before it is sent. */
+  void noteCommit() {
+    if (!flushesInCommit) {
+      mayHaveCommitted = true;
+    }
+  }
+
+  /** Notes the method's exception, which that of a failed rollback would replace. */
+  void noteFailure(Throwable failure) {
+    this.failure = failure;
+  }
+
+  @Override
+  public void afterCompletion(int status) {
+    if (status == STATUS_COMMITTED || mayHaveCommitted) {
+      return;
+    }
+
+    // A rollback does not always fail on a broken connection. An ordinary exception needs no ping.
+    hasRollbackFailed = status == STATUS_UNKNOWN;
+    boolean isSuspect = hasRollbackFailed || failure == null || isDisconnect(failure);
+    isBroken = isSuspect && !responds();
+
+    if (isBroken) {
+      loss = findLoss();
+    }
+  }
+
+  private boolean responds() {
+    try {
+      return connection.isValid(PING_TIMEOUT_SECONDS);
+    } catch (SQLException e) {
+      return false;
+    }
+  }
+
+  private @Nullable LockLostException findLoss() {
+    try {
+      hold.check();
+      return null;
+    } catch (LockLostException e) {
+      return e;
+    }
+  }
+
+  /** Returns the exception for the caller, once the transaction has ended with this one. */
+  RuntimeException explain(RuntimeException thrown) {
+    // After a failed rollback, the method's exception may be any: Hibernate 7's find returns null.
+    boolean hasEnded = hasRollbackFailed || isDisconnect(thrown) || isDisconnect(failure);
+
+    // A pool closes the connection after a statement's timeout, which the caller should see.
+    boolean hasTimedOut = isTimeout(thrown) || isTimeout(failure);
+
+    if (!isBroken || !hasEnded || hasTimedOut || thrown instanceof LockLostException) {
+      return thrown;
+    }
+
+    LockLostException explained =
+        new LockLostException(
+            loss == null ? hold.name() : loss.name(),
+            loss == null ? LossReason.OTHER : loss.reason(),
+            "the database connection of its fence ended, as by an idle timeout, and nothing was"
+                + " committed",
+            loss == null ? Instant.now().truncatedTo(ChronoUnit.MILLIS) : loss.time());
+
+    explained.initCause(thrown);
+    if (failure != null && !failure.equals(thrown)) {
+      explained.addSuppressed(failure);
+    }
+    return explained;
+  }
+
+  private static boolean isDisconnect(@Nullable Throwable failure) {
+    return sqlErrors(failure).stream()
+        .map(error -> String.valueOf(error.getSQLState()))
+        .anyMatch(it -> it.startsWith(CONNECTION_ERROR_CLASS) || SESSION_ENDED_STATES.contains(it));
+  }
+
+  private static boolean isTimeout(@Nullable Throwable failure) {
+    return sqlErrors(failure).stream().anyMatch(SQLTimeoutException.class::isInstance);
+  }
+
+  private static List<SQLException> sqlErrors(@Nullable Throwable failure) {
+    Set<Throwable> seen = Collections.newSetFromMap(new IdentityHashMap<>());
+    List<SQLException> errors = new ArrayList<>();
+
+    for (Throwable each = failure; each != null && seen.add(each); each = each.getCause()) {
+      if (each instanceof SQLException error) {
+        errors.add(error);
+      }
+    }
+    return errors;
+  }
+}

@@ -1,0 +1,106 @@
+package dev.leasehold.spring;
+
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
+import org.aopalliance.intercept.MethodInvocation;
+import org.springframework.aop.support.AopUtils;
+import org.springframework.jdbc.datasource.ConnectionHolder;
+import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.annotation.AnnotationTransactionAttributeSource;
+import org.springframework.transaction.interceptor.TransactionAttribute;
+import org.springframework.transaction.interceptor.TransactionAttributeSource;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.util.ClassUtils;
+
+/** Reports an unfenced method that joins a transaction whose snapshot may precede its lock. */
+final class JoinedTransactions {
+  private static final boolean HAS_JDBC =
+      ClassUtils.isPresent(
+          "org.springframework.jdbc.datasource.ConnectionHolder",
+          JoinedTransactions.class.getClassLoader());
+
+  private final TransactionAttributeSource attributes =
+      new AnnotationTransactionAttributeSource(/* publicMethodsOnly= */ false);
+
+  /** The isolation level of each data source, since asking for it can take a round trip. */
+  private final Map<Object, Integer> defaultLevels = new ConcurrentHashMap<>();
+
+  /** Is called before the method acquires a lock that this thread does not hold yet. */
+  void check(MethodInvocation call, Findings findings) {
+    if (TransactionGuard.isActive() && joins(call) && isRepeatableRead()) {
+      findings.reportSuspicion(
+          call.getMethod(),
+          "it joins a transaction that began before its lock, and at REPEATABLE READ it can read a"
+              + " snapshot from before the lock, so an update can be lost: put @Locked on the"
+              + " outermost transactional method, or give that one READ_COMMITTED");
+    }
+  }
+
+  private boolean joins(MethodInvocation call) {
+    Object target = call.getThis();
+    Class<?> type = target == null ? null : AopUtils.getTargetClass(target);
+    TransactionAttribute declared = attributes.getTransactionAttribute(call.getMethod(), type);
+
+    return declared == null
+        || switch (declared.getPropagationBehavior()) {
+          case TransactionDefinition.PROPAGATION_REQUIRES_NEW,
+                  TransactionDefinition.PROPAGATION_NOT_SUPPORTED,
+                  TransactionDefinition.PROPAGATION_NEVER ->
+              false;
+          default -> true;
+        };
+  }
+
+  /** At SERIALIZABLE, the database itself prevents a lost update. */
+  private boolean isRepeatableRead() {
+    Integer declared = TransactionSynchronizationManager.getCurrentTransactionIsolationLevel();
+    if (declared != null) {
+      return declared == TransactionDefinition.ISOLATION_REPEATABLE_READ;
+    }
+    return HAS_JDBC && Connections.haveRepeatableRead(defaultLevels);
+  }
+
+  /** A separate class, since a runtime without spring-jdbc must load the outer one. */
+  private static final class Connections {
+    static boolean haveRepeatableRead(Map<Object, Integer> levels) {
+      Map<Object, Object> resources = TransactionSynchronizationManager.getResourceMap();
+
+      // Such a transaction has read nothing, and the question would choose its database.
+      if (resources.values().stream()
+          .anyMatch(it -> JpaSession.ofResource(it).awaitsConnection())) {
+        return false;
+      }
+
+      for (Map.Entry<Object, Object> resource : Map.copyOf(resources).entrySet()) {
+        if (resource.getValue() instanceof ConnectionHolder holder
+            && level(resource.getKey(), holder, levels) == Connection.TRANSACTION_REPEATABLE_READ) {
+          return true;
+        }
+      }
+      return false;
+    }
+
+    private static int level(Object source, ConnectionHolder holder, Map<Object, Integer> levels) {
+      Integer known = levels.get(source);
+      if (known != null) {
+        return known;
+      }
+
+      // A holder has no connection while its transaction is suspended.
+      if (holder.getConnectionHandle() == null) {
+        return Connection.TRANSACTION_NONE;
+      }
+
+      try {
+        int level = holder.getConnection().getTransactionIsolation();
+        levels.put(source, level);
+        return level;
+      } catch (SQLException e) {
+        // The method's own statements report a broken connection.
+        return Connection.TRANSACTION_NONE;
+      }
+    }
+  }
+}

@@ -1,0 +1,85 @@
+package dev.leasehold.spring;
+
+import java.lang.reflect.Method;
+import java.util.Objects;
+import org.jspecify.annotations.Nullable;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+
+/**
+ * Rolls a transaction back if its fence has chosen another database than the application's first
+ * statement would have. Later statements could not choose one without the fence either.
+ */
+final class RoutingGuard implements TransactionSynchronization {
+  private final Method method;
+  private final Routing routing;
+  private final @Nullable Object fencedKey;
+  private final @Nullable Object fencedTarget;
+
+  private @Nullable IllegalStateException rejection;
+  private boolean isCommitting;
+  private boolean isSettled;
+
+  private RoutingGuard(Method method, Routing routing) {
+    this.method = method;
+    this.routing = routing;
+    this.fencedKey = routing.currentKey();
+    this.fencedTarget = routing.currentTarget();
+  }
+
+  /** Guards this thread's transaction, whose fence has just taken the connection. */
+  static void watch(
+      Method method, Routing routing, TransactionDatabase database, JpaSession session) {
+    RoutingGuard guard = new RoutingGuard(method, routing);
+
+    TransactionSynchronizationManager.registerSynchronization(guard);
+    database.beforeStatement(guard::checkStatement);
+    session.beforeStatement(guard::checkStatement);
+  }
+
+  private void checkStatement() {
+    if (!isSettled) {
+      isSettled = true;
+      rejection = hasRouteChanged() ? describeChange() : null;
+    }
+
+    if (rejection != null) {
+      throw rejection;
+    }
+  }
+
+  private boolean hasRouteChanged() {
+    Object key = routing.currentKey();
+
+    // JPA flushes at the commit, when an aspect has cleared its key.
+    if (Objects.equals(key, fencedKey) || (isCommitting && key == null)) {
+      return false;
+    }
+    return !Objects.equals(routing.currentTarget(), fencedTarget);
+  }
+
+  private IllegalStateException describeChange() {
+    String problem =
+        "the routing key changed from %s to %s after the fence had chosen the database: %s"
+            .formatted(fencedKey, routing.currentKey(), Routing.RULE);
+
+    return new IllegalStateException(Findings.describeMistake(method, problem));
+  }
+
+  /** The method may have caught the rejection. */
+  @Override
+  public void beforeCommit(boolean readOnly) {
+    isCommitting = true;
+
+    if (rejection != null) {
+      throw rejection;
+    }
+  }
+
+  /** With open-in-view, the session and its listeners outlive the transaction. */
+  @Override
+  public void afterCompletion(int status) {
+    isSettled = true;
+    rejection = null;
+  }
+}
