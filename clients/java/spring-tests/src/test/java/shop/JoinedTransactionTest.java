@@ -10,6 +10,8 @@ import dev.leasehold.spring.Locked;
 import java.util.List;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.transaction.annotation.Isolation;
 import org.springframework.transaction.annotation.Propagation;
 import org.springframework.transaction.annotation.Transactional;
@@ -76,6 +78,24 @@ class JoinedTransactionTest {
       scopes.inTransaction(() -> scopes.unfenced(() -> {}));
 
       assertThat(app.warnings()).singleElement().asString().contains("REPEATABLE READ");
+    }
+  }
+
+  @Tag("servers")
+  @Test
+  void aReadOfMariadbWithAutoCommitCausesNoWarning() throws Exception {
+    JdbcTemplate archive = new JdbcTemplate(new DriverManagerDataSource(Database.MARIADB.create()));
+
+    try (App app = start(Database.H2, "")) {
+      Scopes scopes = app.bean(Scopes.class);
+
+      scopes.inTransaction(
+          () -> {
+            archive.execute("select 1");
+            scopes.unfenced(() -> {});
+          });
+
+      assertThat(app.warnings()).isEmpty();
     }
   }
 

@@ -12,6 +12,7 @@ import java.util.Set;
 import org.hibernate.Hibernate;
 import org.hibernate.Session;
 import org.hibernate.SessionFactory;
+import org.hibernate.stat.Statistics;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.BeforeEach;
@@ -116,6 +117,24 @@ class OpenInViewTest {
 
     assertThat(stock()).isEqualTo(98);
     assertThat(app.warnings()).isEmpty();
+  }
+
+  @Test
+  void onlyAnEarlierEntityCostsAQuery() throws Throwable {
+    Statistics statistics =
+        entities.getEntityManagerFactory().unwrap(SessionFactory.class).getStatistics();
+    statistics.setStatisticsEnabled(true);
+
+    shop.request(
+        () -> {
+          scopes.fenced(() -> {});
+          assertThat(statistics.getPrepareStatementCount()).isZero();
+
+          entities.find(Price.class, 1L);
+          statistics.clear();
+          scopes.fenced(() -> {});
+          assertThat(statistics.getPrepareStatementCount()).isEqualTo(1);
+        });
   }
 
   @Test

@@ -75,31 +75,33 @@ final class JoinedTransactions {
 
       for (Map.Entry<Object, Object> resource : Map.copyOf(resources).entrySet()) {
         if (resource.getValue() instanceof ConnectionHolder holder
-            && level(resource.getKey(), holder, levels) == Connection.TRANSACTION_REPEATABLE_READ) {
+            && hasSnapshot(resource.getKey(), holder, levels)) {
           return true;
         }
       }
       return false;
     }
 
-    private static int level(Object source, ConnectionHolder holder, Map<Object, Integer> levels) {
-      Integer known = levels.get(source);
-      if (known != null) {
-        return known;
-      }
-
+    private static boolean hasSnapshot(
+        Object source, ConnectionHolder holder, Map<Object, Integer> levels) {
       // A holder has no connection while its transaction is suspended.
       if (holder.getConnectionHandle() == null) {
-        return Connection.TRANSACTION_NONE;
+        return false;
       }
 
       try {
-        int level = holder.getConnection().getTransactionIsolation();
-        levels.put(source, level);
-        return level;
+        Connection connection = holder.getConnection();
+        Integer level = levels.get(source);
+        if (level == null) {
+          level = connection.getTransactionIsolation();
+          levels.put(source, level);
+        }
+
+        // Spring also keeps the connections of data sources that are outside of the transaction.
+        return level == Connection.TRANSACTION_REPEATABLE_READ && !connection.getAutoCommit();
       } catch (SQLException e) {
         // The method's own statements report a broken connection.
-        return Connection.TRANSACTION_NONE;
+        return false;
       }
     }
   }
