@@ -13,8 +13,8 @@
   <properties>
     <spring-boot.version>3.5.0</spring-boot.version>
     <mybatis-spring.version>3.0.5</mybatis-spring.version>
-    <!-- Only the profile `long` repeats the tests on PostgreSQL and MariaDB with this version. -->
-    <excludedGroups>long,servers</excludedGroups>
+    <!-- Only the profile `long` repeats the tests with the tag `servers` or `slow` on this version. -->
+    <excludedGroups>long,servers,slow</excludedGroups>
     <database.servers>false</database.servers>
   </properties>
 

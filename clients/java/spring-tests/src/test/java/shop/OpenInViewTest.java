@@ -192,7 +192,7 @@ class OpenInViewTest {
           Review first = item.reviews.get(0);
           Hibernate.initialize(item.tags);
           addReview(2);
-          otherHost.execute("update review set stars = 4, version = 1");
+          otherHost.execute("update review set stars = 4");
           otherHost.execute("update item_tags set tags = 'used'");
 
           scopes.fenced(
@@ -242,6 +242,80 @@ class OpenInViewTest {
     assertThat(stock()).isEqualTo(99);
     assertThat(stored("select width from item")).isEqualTo(11);
     assertThat(stored("select count(*) from item_tags")).isEqualTo(2);
+  }
+
+  @Test
+  void aChangeToAnOutdatedCollectionOrEmbeddedValueFails() throws Throwable {
+    shop.request(
+        () -> {
+          Box box = findItem().box;
+          otherHost.execute("update item set width = 20");
+
+          assertThatThrownBy(() -> scopes.fenced(() -> box.width++))
+              .isInstanceOf(OptimisticLockingFailureException.class);
+
+          scopes.fenced(() -> findItem().box.width++);
+        });
+    shop.request(
+        () -> {
+          Set<String> tags = findItem().tags;
+          Hibernate.initialize(tags);
+          otherHost.execute("update item_tags set tags = 'used'");
+          scopes.fenced(() -> {});
+
+          assertThatThrownBy(() -> scopes.fenced(() -> tags.add("cheap")))
+              .isInstanceOf(OptimisticLockingFailureException.class);
+        });
+
+    assertThat(stored("select width from item")).isEqualTo(21);
+  }
+
+  @Test
+  void aPassedListIsKeptWhateverTheOrderOfItsRows() throws Throwable {
+    shop.request(
+        () -> {
+          Item item = findItem();
+          List<Review> reviews = item.reviews;
+          Hibernate.initialize(reviews);
+
+          for (long id : List.of(9L, 5L, 7L)) {
+            Review review = new Review();
+            review.id = id;
+            review.item = item;
+            scopes.fenced(() -> reviews.add(0, review));
+          }
+        });
+
+    assertThat(stored("select count(*) from review")).isEqualTo(4);
+  }
+
+  @Test
+  void aVersionThatTheControllerHasSeenStillProtectsTheRow() throws Throwable {
+    shop.request(
+        () -> {
+          Review review = entities.find(Review.class, 1L);
+          otherHost.execute("update review set stars = 4, version = 1");
+
+          scopes.fenced(() -> assertThat(review.stars).isEqualTo(4));
+          assertThatThrownBy(() -> scopes.fenced(() -> review.stars = 1))
+              .isInstanceOf(OptimisticLockingFailureException.class);
+
+          scopes.fenced(() -> entities.find(Review.class, 1L).stars++);
+        });
+
+    assertThat(stored("select stars from review")).isEqualTo(5);
+  }
+
+  @Test
+  void anEntityWithAnUnchangedRowIsNotLoadedAgain() throws Throwable {
+    shop.request(
+        () -> {
+          Price price = entities.find(Price.class, 1L);
+
+          scopes.fenced(() -> {});
+
+          assertThat(price.loads).isEqualTo(1);
+        });
   }
 
   @Test

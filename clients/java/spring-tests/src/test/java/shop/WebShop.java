@@ -14,6 +14,8 @@ import jakarta.persistence.ManyToOne;
 import jakarta.persistence.OneToMany;
 import jakarta.persistence.OneToOne;
 import jakarta.persistence.PersistenceContext;
+import jakarta.persistence.PostLoad;
+import jakarta.persistence.Transient;
 import jakarta.persistence.Version;
 import java.io.InputStream;
 import java.net.URI;
@@ -85,6 +87,12 @@ class WebShop {
   static class Price {
     @Id long id;
     long cents;
+    @Transient int loads;
+
+    @PostLoad
+    void countLoad() {
+      loads++;
+    }
   }
 
   /** The result of a native query. The tests drop its table. */

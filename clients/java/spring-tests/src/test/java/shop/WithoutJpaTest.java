@@ -9,11 +9,13 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.regex.Pattern;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.springframework.jdbc.core.JdbcTemplate;
 import shop.LostUpdateTest.WithMyBatis;
 
 /** An application whose class path has neither Hibernate nor JPA. */
+@Tag("slow")
 class WithoutJpaTest {
   private static final Pattern JPA_JARS =
       Pattern.compile("hibernate-.*|jakarta\\.(persistence|transaction)-.*|spring-orm-.*");
