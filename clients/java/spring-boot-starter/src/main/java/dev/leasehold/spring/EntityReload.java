@@ -1,16 +1,12 @@
 package dev.leasehold.spring;
 
 import dev.leasehold.spring.ManagedEntity.CollectionProperty;
-import java.sql.Connection;
-import java.sql.SQLException;
-import java.sql.Savepoint;
-import java.sql.Statement;
-import java.util.Collections;
-import java.util.List;
+import java.util.Arrays;
 import java.util.Objects;
-import java.util.Set;
-import java.util.WeakHashMap;
+import java.util.function.BooleanSupplier;
 import org.hibernate.LockMode;
+import org.hibernate.SessionEventListener;
+import org.hibernate.StaleStateException;
 import org.hibernate.bytecode.enhance.spi.interceptor.LazyAttributeLoadingInterceptor;
 import org.hibernate.bytecode.spi.BytecodeEnhancementMetadata;
 import org.hibernate.collection.spi.PersistentCollection;
@@ -19,10 +15,13 @@ import org.hibernate.engine.spi.CollectionKey;
 import org.hibernate.engine.spi.EntityEntry;
 import org.hibernate.engine.spi.EntityKey;
 import org.hibernate.engine.spi.PersistenceContext;
+import org.hibernate.engine.spi.SessionFactoryImplementor;
 import org.hibernate.engine.spi.SessionImplementor;
 import org.hibernate.persister.collection.CollectionPersister;
 import org.hibernate.persister.entity.EntityPersister;
+import org.hibernate.type.OneToOneType;
 import org.hibernate.type.Type;
+import org.jspecify.annotations.Nullable;
 
 /**
  * Reads one unmodified entity again, into the same instance.
@@ -30,19 +29,17 @@ import org.hibernate.type.Type;
  * <p>JPA's {@code refresh} would break correct applications. It cascades to modified entities and
  * drops their changes, it detaches the collections that a caller still uses, and it dooms the
  * transaction if the row was deleted.
+ *
+ * <p>Loading calls the entity's setters and its {@code @PostLoad} method, so an entity is not
+ * loaded if its row is known to be unchanged.
  */
 final class EntityReload {
-  /** The class of SQL states for an unknown table, and for a missing privilege. */
-  private static final String ACCESS_RULE_VIOLATION = "42";
-
-  /** The entity types that are known to have a table. */
-  private static final Set<EntityPersister> WITH_TABLE =
-      Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>()));
-
   private final SessionImplementor session;
   private final PersistenceContext context;
   private final ManagedEntity entity;
   private final EntityPersister persister;
+
+  private boolean hasRow;
 
   EntityReload(SessionImplementor session, ManagedEntity entity) {
     this.session = session;
@@ -51,7 +48,7 @@ final class EntityReload {
     this.persister = entity.entry.getPersister();
   }
 
-  void run() {
+  void reloadRow() {
     if (isSuperseded()) {
       detach();
       return;
@@ -59,24 +56,62 @@ final class EntityReload {
 
     // This transaction has locked the row, or will verify the version that it has read.
     boolean isLocked = entity.entry.getLockMode().greaterThan(LockMode.READ);
-    if (isLocked || !hasTable()) {
+    if (isLocked || !EntityTable.exists(session, persister)) {
       return;
     }
 
-    List<CollectionProperty> loaded = entity.collections().stream().filter(this::isLoaded).toList();
-    if (!loadRow()) {
+    hasRow = isRowUnchanged() || loadRow();
+  }
+
+  /** Is called after all rows were read, since the hash codes of a set's elements can change. */
+  void reloadCollections() {
+    if (!hasRow) {
       return;
     }
 
     boolean hasNewCollection = false;
-    for (CollectionProperty collection : loaded) {
-      hasNewCollection |= replaceIfChanged(collection);
+    for (CollectionProperty collection : entity.collections()) {
+      if (isLoaded(collection)) {
+        hasNewCollection |= replaceIfChanged(collection);
+      }
     }
 
     // Loading assigns the session's collections to the entity, also inside of embedded values.
     if (hasNewCollection) {
       loadRow();
     }
+  }
+
+  /** Returns false if in doubt. */
+  private boolean isRowUnchanged() {
+    Object[] stored = persister.getDatabaseSnapshot(entity.entry.getId(), session);
+    if (stored == null) {
+      return false;
+    }
+
+    Type[] types = persister.getPropertyTypes();
+    Object[] values = persister.getValues(entity.instance);
+    for (int i = 0; i < types.length; i++) {
+      if (!types[i].isCollectionType() && !isUnchanged(types[i], stored[i], values[i])) {
+        return false;
+      }
+    }
+    return true;
+  }
+
+  private boolean isUnchanged(Type type, @Nullable Object stored, @Nullable Object value) {
+    // Hibernate's snapshot leaves out embedded values, and references that another table stores.
+    boolean mayBeLeftOut =
+        type.isComponentType()
+            || type instanceof OneToOneType
+            || (type.isAssociationType() && stored == null);
+    if (mayBeLeftOut || !ManagedEntity.isFetched(value)) {
+      return false;
+    }
+
+    boolean[] allColumns = new boolean[persister.getJdbcTypeCount()];
+    Arrays.fill(allColumns, true);
+    return !type.isModified(stored, value, allColumns, session);
   }
 
   /** Returns whether the row was deleted, and another instance has its ID by now. */
@@ -117,32 +152,6 @@ final class EntityReload {
     return collection != null && collection.wasInitialized();
   }
 
-  /** Applications also declare entities without a table, for the results of native queries. */
-  private boolean hasTable() {
-    if (!WITH_TABLE.contains(persister) && session.doReturningWork(this::canReadTable)) {
-      WITH_TABLE.add(persister);
-    }
-    return WITH_TABLE.contains(persister);
-  }
-
-  /** This bypasses Hibernate, which does not commit after a failed statement on PostgreSQL. */
-  private boolean canReadTable(Connection connection) throws SQLException {
-    String table = persister.getMappedTableDetails().getTableName();
-    Savepoint savepoint = connection.setSavepoint();
-
-    try (Statement statement = connection.createStatement()) {
-      statement.execute("SELECT 1 FROM " + table + " probe WHERE 1 = 0");
-      connection.releaseSavepoint(savepoint);
-      return true;
-    } catch (SQLException e) {
-      if (!String.valueOf(e.getSQLState()).startsWith(ACCESS_RULE_VIOLATION)) {
-        throw e;
-      }
-      connection.rollback(savepoint);
-      return false;
-    }
-  }
-
   /** Returns false if the row was deleted. */
   private boolean loadRow() {
     Object instance = entity.instance;
@@ -164,11 +173,39 @@ final class EntityReload {
     if (proxy != null) {
       context.addProxy(key, proxy);
     }
+    keepVersion(entry);
     if (persister.isMutable()) {
       session.setReadOnly(instance, wasReadOnly);
     }
     keepUnchangedValues(earlier);
+    rejectChangedCollections();
     return true;
+  }
+
+  /**
+   * The caller may have compared the earlier version with that of its user's form. So a write must
+   * still fail if the row has another one.
+   */
+  private void keepVersion(EntityEntry earlier) {
+    EntityEntry loaded = context.getEntry(entity.instance);
+
+    if (!Objects.equals(earlier.getVersion(), loaded.getVersion())) {
+      context.removeEntry(entity.instance);
+      track(loaded, earlier.getVersion());
+    }
+  }
+
+  /** A setter that clears and fills its collection empties it if it gets that very collection. */
+  private void rejectChangedCollections() {
+    for (CollectionProperty property : entity.collections()) {
+      PersistentCollection<?> collection = entity.wrapperOf(property);
+
+      if (collection != null && collection.isDirty()) {
+        throw new StaleStateException(
+            "%s has changed since it was read, and its setter modifies %s when it is read again"
+                .formatted(persister.getEntityName(), property.type().getRole()));
+      }
+    }
   }
 
   private void forgetLazyProperties() {
@@ -188,13 +225,20 @@ final class EntityReload {
    * change to it still fails the flush, whereas that of a detached entity would vanish silently.
    */
   private void keepDeleted(EntityEntry entry) {
+    track(entry, entry.getVersion());
+
+    // If a restriction merely hides the row, Hibernate's update would still find it.
+    rejectFlushIf(entity::isModified, "its deleted row");
+  }
+
+  private void track(EntityEntry entry, @Nullable Object version) {
     context.addEntry(
         entity.instance,
         entry.getStatus(),
         entry.getLoadedState(),
         entry.getRowId(),
         entry.getId(),
-        entry.getVersion(),
+        version,
         LockMode.NONE,
         /* existsInDatabase= */ true,
         persister,
@@ -210,10 +254,19 @@ final class EntityReload {
       boolean isMutableValue = types[i].isMutable() && !types[i].isAssociationType();
       boolean isFetched = ManagedEntity.isFetched(earlier[i]) && ManagedEntity.isFetched(values[i]);
 
-      if (isMutableValue
-          && isFetched
-          && types[i].isEqual(earlier[i], values[i], session.getFactory())) {
-        persister.setValue(entity.instance, i, earlier[i]);
+      if (!isMutableValue || !isFetched) {
+        continue;
+      }
+
+      Type type = types[i];
+      Object value = earlier[i];
+      SessionFactoryImplementor factory = session.getFactory();
+      if (type.isEqual(value, values[i], factory)) {
+        persister.setValue(entity.instance, i, value);
+      } else if (value != null) {
+        Object copy = type.deepCopy(value, factory);
+        String name = persister.getPropertyNames()[i];
+        rejectFlushIf(() -> !type.isEqual(value, copy, factory), "the earlier value of " + name);
       }
     }
   }
@@ -233,10 +286,40 @@ final class EntityReload {
     PersistentCollection<?> current = context.getCollection(key);
     current.forceInitialization();
 
-    boolean hasChanged = !Objects.deepEquals(earlier.disassemble(role), current.disassemble(role));
+    boolean hasChanged = !CollectionContent.isEqual(earlier, current, role);
     context.addCollectionByKey(key, hasChanged ? current : earlier);
     discard(hasChanged ? earlier : current);
 
+    if (hasChanged) {
+      rejectFlushIf(earlier::isDirty, "the earlier collection " + role.getRole());
+    }
     return hasChanged;
+  }
+
+  /**
+   * The caller may still have an object that Hibernate no longer saves. A change to it must fail
+   * rather than vanish, also in a later transaction of the session.
+   */
+  private void rejectFlushIf(BooleanSupplier isModified, String object) {
+    String message =
+        ("%s has changed since it was read, and the application has modified %s: read it inside"
+                + " the fenced method")
+            .formatted(persister.getEntityName(), object);
+
+    session.addEventListeners(
+        new SessionEventListener() {
+          @Override
+          public void partialFlushStart() {
+            flushStart();
+          }
+
+          @Override
+          public void flushStart() {
+            // A rollback clears the session.
+            if (context.getEntry(entity.instance) != null && isModified.getAsBoolean()) {
+              throw new StaleStateException(message);
+            }
+          }
+        });
   }
 }

@@ -108,11 +108,15 @@ final class HibernateSession implements JpaSession {
 
   @Override
   public void reloadEntities() {
-    List<ManagedEntity> unmodified =
-        ManagedEntity.listIn(session).stream().filter(it -> !it.isModified()).toList();
+    List<EntityReload> reloads =
+        ManagedEntity.listIn(session).stream()
+            .filter(entity -> !entity.isModified())
+            .map(entity -> new EntityReload(session, entity))
+            .toList();
 
     try {
-      unmodified.forEach(entity -> new EntityReload(session, entity).run());
+      reloads.forEach(EntityReload::reloadRow);
+      reloads.forEach(EntityReload::reloadCollections);
     } catch (PersistenceException e) {
       throw new JpaSystemException(e);
     }
