@@ -2,7 +2,7 @@
 
 use super::groups::Group;
 
-/// A set of groups that takes less than 30 minutes on two cores, once everything is built.
+/// A set of groups. Split one that takes over 30 minutes on two cores, once everything is built.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Part {
     pub name: &'static str,
