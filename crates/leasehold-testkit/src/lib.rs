@@ -10,6 +10,7 @@ pub mod clock;
 pub mod crowd;
 pub mod etcd;
 pub mod fake_bucket;
+pub mod galera;
 pub mod kubernetes;
 pub mod minio;
 pub mod mysql;

@@ -63,9 +63,27 @@ impl MysqlServer {
     /// Starts a server with extra options, such as `["--max-connections=3"]`.
     pub fn start_with(options: &[&str]) -> MysqlServer {
         Tool::Mariadb.require();
+        MysqlServer::start_in(EMPTY_DATABASE.copy(), user_option(), options)
+    }
+
+    /// Like [`MysqlServer::start_with`], but never runs the server as root.
+    pub(crate) fn start_unprivileged(options: &[&str]) -> MysqlServer {
+        if !rustix::process::geteuid().is_root() {
+            return MysqlServer::start_with(options);
+        }
+
+        Tool::Mariadb.require();
         let folder = EMPTY_DATABASE.copy();
+        let chown = Command::new("chown")
+            .args(["-R", "nobody"])
+            .arg(&*folder)
+            .status();
+        assert!(chown.unwrap().success(), "chown {}", folder.display());
+        MysqlServer::start_in(folder, "--user=nobody", options)
+    }
+
+    fn start_in(folder: TempFolder, user: &str, options: &[&str]) -> MysqlServer {
         let data = format!("--datadir={}", folder.join("data").display());
-        let user = user_option();
         let port = free_port();
         let file = |option: &str, name: &str| format!("--{option}={}", folder.join(name).display());
         let socket = file("socket", "s");

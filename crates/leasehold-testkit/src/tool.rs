@@ -21,6 +21,7 @@ pub enum Tool {
     Pgbouncer,
     Mariadb,
     MariadbHeaders,
+    Galera,
     OracleMysql,
     Etcd,
     Zookeeper,

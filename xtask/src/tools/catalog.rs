@@ -204,6 +204,12 @@ pub fn recipe(tool: Tool) -> Recipe {
             "pkg-config --exists libmariadb",
             &["libmariadb-dev", "pkg-config"],
         ),
+        Tool::Galera => apt(
+            "Galera",
+            "test -f /usr/lib/galera/libgalera_smm.so && command -v rsync && command -v lsof",
+            &["galera-4", "rsync", "lsof"],
+        )
+        .requiring(&[Tool::Mariadb]),
         // The tests use MariaDB's client for it.
         Tool::OracleMysql => Recipe {
             variable: Some("LEASEHOLD_MYSQL_SERVER"),
