@@ -4,7 +4,7 @@
     allow(
         dead_code,
         unused_imports,
-        reason = "`bench` and job control are left out"
+        reason = "`bench`, `verify` and job control are left out"
     )
 )]
 
@@ -17,6 +17,8 @@ mod monitor;
 mod os;
 mod output;
 mod store;
+#[cfg(unix)]
+mod stress;
 
 use args::hints;
 use clap::Parser;
@@ -38,6 +40,9 @@ fn main() -> ExitCode {
         return keeper::standby::main(&argv[2..]);
     }
     if let Some(code) = commands::bench::run_hidden(&argv) {
+        return code;
+    }
+    if let Some(code) = commands::verify::run_hidden(&argv) {
         return code;
     }
 

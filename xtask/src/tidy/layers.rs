@@ -13,7 +13,7 @@ const LAYERS: [(&str, &str); 2] = [
     ),
     (
         "crates/leasehold-cli/src/",
-        "main commands lease keeper monitor checkup store args output os",
+        "main commands stress lease keeper monitor checkup store args output os",
     ),
 ];
 

@@ -26,6 +26,13 @@ pub struct Bench {
     pub sale: SaleArgs,
 }
 
+impl Bench {
+    /// True if no progress is shown.
+    pub fn is_quiet(&self) -> bool {
+        self.store.quiet || self.json
+    }
+}
+
 /// The options of a measurement.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Measuring")]

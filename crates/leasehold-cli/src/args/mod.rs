@@ -12,6 +12,7 @@ mod serve;
 mod share;
 mod times;
 mod top;
+mod verify;
 
 pub use agent::Agent;
 pub use bench::{Bench, Protocol, SaleArgs};
@@ -21,6 +22,7 @@ pub use run::{OnLost, Run};
 pub use serve::Serve;
 pub use share::ShareArgs;
 pub use top::{COLUMNS_HELP, Top};
+pub use verify::Verify;
 
 use crate::output::fault::Fault;
 use clap::{Args, Parser, Subcommand};
@@ -45,8 +47,8 @@ The store is named by --url, by the first line of --url-file, or by LEASEHOLD_UR
 is a file of this user on this host. A URL with a password belongs in LEASEHOLD_URL or in a file: \
 every user on the host can read command lines.
 
-Exit codes: 0 done · 1 `doctor` warns, `bench --verify` found a fault · 2 `doctor` found a danger · \
-64 bad usage · 69 store unreachable · 70 lease lost · 75 not granted in time · \
+Exit codes: 0 done · 1 `doctor` warns, `verify` or `bench --verify` found a fault · 2 `doctor` found a \
+danger, `verify` is inconclusive · 64 bad usage · 69 store unreachable · 70 lease lost · 75 not granted in time · \
 77 permission refused; `run` otherwise exits as its command does (128+N if signal N terminated it, 126 or \
 127 if it cannot be started).";
 
@@ -84,6 +86,8 @@ pub enum Command {
     Agent(Agent),
     /// Measure a store, or verify that nothing is sold twice under its locks
     Bench(Bench),
+    /// Check a store's guarantees under load, while holders are killed and paused
+    Verify(Verify),
     /// Find settings of a store and of this host that endanger locks
     Doctor(Doctor),
     /// Print completions for a shell

@@ -16,6 +16,8 @@ pub mod resize;
 pub mod run;
 pub mod serve;
 pub mod top;
+#[cfg_attr(windows, path = "verify/windows.rs")]
+pub mod verify;
 pub mod watch;
 
 use crate::args::Command;
@@ -38,6 +40,7 @@ pub fn execute(command: Command) -> Code {
         Command::Serve(args) => serve::serve(args),
         Command::Agent(args) => agent::agent(args),
         Command::Bench(args) => bench::bench(args),
+        Command::Verify(args) => verify::verify(args),
         Command::Doctor(args) => doctor::doctor(args),
         Command::Completions(args) => completions::completions(args),
         Command::Man(args) => man::man(args),

@@ -13,6 +13,8 @@ pub const VIOLATED: Code = Code::new(1);
 pub const WARNING: Code = Code::new(1);
 /// `doctor` found a danger.
 pub const DANGER: Code = Code::new(2);
+/// `verify` found no violation, but has too little evidence for a pass.
+pub const INCONCLUSIVE: Code = Code::new(2);
 /// The command line, a name, a policy or a URL is wrong, or the store does not support the request
 /// (`EX_USAGE`).
 pub const USAGE: Code = Code::new(64);

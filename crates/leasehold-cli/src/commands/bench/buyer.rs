@@ -3,13 +3,14 @@
 use super::measure::join_tasks;
 use super::messages::{BuyerHold, BuyerMessage, BuyerSetup, ShopMessage, ShopReply};
 use super::protocols::{BenchHold, BenchLock};
-use crate::os::{self, child_process, json_lines, signals};
+use crate::os::{self, json_lines};
 use crate::output::exit;
 use crate::output::fault::{Fault, os_fault};
 use crate::store::Store;
 use crate::store::client::block_on;
+use crate::stress::children::connect_to_parent;
 use std::ffi::OsString;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::net::UnixStream as StdStream;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -40,13 +41,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
 }
 
 fn parent_socket(args: &[OsString]) -> io::Result<StdStream> {
-    let [fd] = args else {
-        return Err(ErrorKind::InvalidInput.into());
-    };
-
-    let socket = child_process::parent_link(fd)?;
-    // The parent handles the signals that a terminal sends to the whole process group.
-    signals::block(&signals::FORWARDED)?;
+    let socket = connect_to_parent(args)?;
     socket.set_nonblocking(true)?;
     Ok(socket)
 }

@@ -1,14 +1,12 @@
 //! `leasehold bench`: measures a store, or verifies its guarantees while holders fail.
 
 mod buyer;
-mod children;
 mod contended;
 mod faults;
 mod hand_off;
 mod measure;
 mod messages;
 mod overlap;
-mod progress;
 mod protocols;
 mod report;
 mod sale;
@@ -19,14 +17,14 @@ mod verify;
 mod workers;
 
 use crate::args::Bench;
-use crate::os::signals::{self, ReceivedSignal, Signals};
+use crate::os::signals::{self, Signals};
 use crate::output::exit::{self, Code};
 use crate::output::fault::{Fault, os_fault};
 use crate::output::stdout::print_as;
 use crate::store::Store;
 use crate::store::client::block_on;
+use crate::stress::{interrupted, random_hex};
 use leasehold::HoldPolicy;
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Duration;
 
 /// Measures or verifies, and prints the results.
@@ -90,17 +88,4 @@ pub fn run_hidden(argv: &[std::ffi::OsString]) -> Option<std::process::ExitCode>
 /// Returns a lock name that no other run uses.
 fn unique_name(suffix: &str) -> String {
     format!("leasehold-bench:{}{suffix}", random_hex())
-}
-
-/// Returns 64 random bits. The standard library seeds its hashers from the operating system.
-fn random_hex() -> String {
-    format!("{:016x}", RandomState::new().build_hasher().finish())
-}
-
-fn interrupted(signal: ReceivedSignal) -> Fault {
-    let message = format!("ended by {}", signals::name(signal.signal));
-    Fault {
-        code: Code::from_received(signal),
-        message,
-    }
 }

@@ -1,8 +1,7 @@
 //! One sale: replies to the buyers, injects the faults on schedule, and detects the end.
 
-use super::children::BuyerProcesses;
 use super::faults::{FaultPlan, InjectedFault, PausedProcess};
-use super::messages::{BuyerHold, BuyerMessage, ShopReply};
+use super::messages::{BuyerHold, BuyerMessage, ShopMessage, ShopReply};
 use super::overlap::{BelievedHold, check_holds};
 use super::report::{SaleMode, SaleReport};
 use super::shop::{Buyer, Shop};
@@ -12,6 +11,7 @@ use crate::os;
 use crate::output::exit;
 use crate::output::fault::Fault;
 use crate::output::view::millis;
+use crate::stress::children::ChildProcesses;
 use leasehold::Instant;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(20);
 /// A sale in progress.
 #[derive(Debug)]
 pub struct Sale {
-    children: BuyerProcesses,
+    children: ChildProcesses<BuyerMessage>,
     shop: Shop,
     plan: FaultPlan,
     mode: SaleMode,
@@ -57,7 +57,12 @@ pub enum SaleOutcome {
 
 impl Sale {
     /// Creates a sale to the buyers of `children`. It opens once all processes are connected.
-    pub fn new(children: BuyerProcesses, args: &SaleArgs, mode: SaleMode, ttl: Duration) -> Sale {
+    pub fn new(
+        children: ChildProcesses<BuyerMessage>,
+        args: &SaleArgs,
+        mode: SaleMode,
+        ttl: Duration,
+    ) -> Sale {
         Sale {
             children,
             shop: Shop::new(args.stock, mode.token_check),
@@ -133,7 +138,7 @@ impl Sale {
         if self.connected == self.processes {
             self.opened_at = Some(os::now());
             self.stalled_for = Duration::ZERO;
-            self.children.open_shop();
+            self.children.broadcast(&ShopMessage::Open);
         }
     }
 
@@ -141,7 +146,7 @@ impl Sale {
         self.waits.record(Duration::from_nanos(hold.waited_ns));
         let stock = self.shop.read_stock(hold.proof.as_ref());
         self.holders.insert(buyer, hold);
-        self.children.reply(
+        self.reply(
             buyer,
             stock.map_or(ShopReply::TokenRefused, ShopReply::Stock),
         );
@@ -160,7 +165,7 @@ impl Sale {
                     sold: self.shop.sold,
                 });
             }
-            None => self.children.reply(buyer, ShopReply::Go),
+            None => self.reply(buyer, ShopReply::Go),
         }
     }
 
@@ -192,7 +197,7 @@ impl Sale {
             }
             Err(_) => ShopReply::TokenRefused,
         };
-        self.children.reply(buyer, reply);
+        self.reply(buyer, reply);
     }
 
     fn on_left(&mut self, buyer: Buyer, until: Instant) {
@@ -203,11 +208,16 @@ impl Sale {
         }
     }
 
+    fn reply(&self, buyer: Buyer, reply: ShopReply) {
+        let (process, task) = buyer;
+        self.children.send(process, &ShopMessage::To(task, reply));
+    }
+
     fn resume_paused(&mut self, now: Instant) {
         let max_pause = self.stall_timeout() / 2;
         while let Some(buyer) = self.plan.next_to_resume(now, self.shop.sold, max_pause) {
             self.children.resume(buyer.0);
-            self.children.reply(buyer, ShopReply::Go);
+            self.reply(buyer, ShopReply::Go);
         }
     }
 

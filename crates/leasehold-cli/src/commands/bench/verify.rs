@@ -1,8 +1,7 @@
 //! `leasehold bench --verify`: sells a stock under the lock while holders are killed and paused.
 
-use super::children::BuyerProcesses;
+use super::buyer::SUBCOMMAND;
 use super::messages::BuyerSetup;
-use super::progress::progress_bar;
 use super::protocols::BenchLock;
 use super::report::{SaleMode, SaleReport, VerifyReport};
 use super::sale::{Sale, SaleOutcome};
@@ -12,6 +11,8 @@ use crate::os;
 use crate::output::fault::{Fault, os_fault};
 use crate::output::view::millis;
 use crate::store::Store;
+use crate::stress::children::ChildProcesses;
+use crate::stress::progress::progress_bar;
 use leasehold::url::Scheme;
 use leasehold::{Client, Instant, Mutex};
 use std::time::Duration;
@@ -127,13 +128,15 @@ async fn drive_sale(
         ttl_ms: millis(ttl),
         buyers: sale_args.buyers,
     };
-    let children = match BuyerProcesses::start(sale_args.processes, &setup) {
-        Ok(children) => children,
-        Err(error) => return (Err(os_fault(error)), None),
-    };
+    let mut children = ChildProcesses::new(SUBCOMMAND);
+    for _ in 0..sale_args.processes {
+        if let Err(error) = children.start(&setup) {
+            return (Err(os_fault(error)), None);
+        }
+    }
 
     let mut sale = Sale::new(children, sale_args, mode, ttl);
-    let bar = progress_bar(args, sale_args.stock, &mode.to_string());
+    let bar = progress_bar(args.is_quiet(), sale_args.stock, &mode.to_string());
     let result = loop {
         tokio::select! {
             step = sale.step() => match step {

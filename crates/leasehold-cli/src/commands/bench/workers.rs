@@ -1,12 +1,12 @@
 //! Runs several clients in parallel, each on its own thread and runtime, with one start and end.
 
 use super::measure::join_tasks;
-use super::progress::progress_bar;
 use super::{BenchContext, interrupted};
 use crate::os;
 use crate::output::fault::Fault;
 use crate::output::{exit, view};
 use crate::store::client::{block_on, disconnect};
+use crate::stress::progress::progress_bar;
 use leasehold::Client;
 use std::sync::Arc;
 use std::time::Duration;
@@ -130,7 +130,7 @@ pub async fn run_workers<T: Send + 'static>(
 async fn show_progress(context: BenchContext<'_>, label: &str) -> Duration {
     let started = os::now();
     let total = context.args.load.seconds;
-    let bar = progress_bar(context.args, view::millis(total), label);
+    let bar = progress_bar(context.args.is_quiet(), view::millis(total), label);
 
     loop {
         let elapsed = os::now().since(started);

@@ -1,12 +1,13 @@
-//! The parent's side of the buyer processes: starts, messages, pauses and kills them.
+//! Child processes that put load on a store: starts, messages, pauses and kills them.
 
-use super::buyer::SUBCOMMAND;
-use super::messages::{BuyerMessage, BuyerSetup, ShopMessage, ShopReply};
-use super::shop::Buyer;
-use crate::os::{self, child_process, json_lines};
+use crate::os::child_process::{self, ProcessLink};
+use crate::os::{self, json_lines, signals};
 use nix::sys::signal::SigSet;
 use rustix::process::{Pid, Signal, kill_process};
-use std::io;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::ffi::OsString;
+use std::io::{self, ErrorKind};
 use std::process::Child;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -18,65 +19,77 @@ use tokio::time::{sleep, timeout};
 /// How long the processes may take to disconnect from the store and exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// All buyer processes of one run. Those that are left are killed on drop.
+/// All child processes of one run, which send messages of type `M`. Those that are left are killed
+/// on drop.
 #[derive(Debug)]
-pub struct BuyerProcesses {
-    processes: Vec<BuyerProcess>,
-    messages: UnboundedReceiver<(usize, Option<BuyerMessage>)>,
+pub struct ChildProcesses<M> {
+    subcommand: &'static str,
+    processes: Vec<ChildProcess>,
+    sender: UnboundedSender<(usize, Option<M>)>,
+    messages: UnboundedReceiver<(usize, Option<M>)>,
 }
 
 #[derive(Debug)]
-struct BuyerProcess {
+struct ChildProcess {
     process: Child,
     /// `None` once the socket is closed for writing.
     writer: Option<OwnedWriteHalf>,
     exited: bool,
 }
 
-impl BuyerProcesses {
-    /// Starts `count` processes. Must run inside a `LocalSet`.
+impl<M: DeserializeOwned + 'static> ChildProcesses<M> {
+    /// Returns an empty group, whose processes will run the hidden `subcommand`.
+    pub fn new(subcommand: &'static str) -> ChildProcesses<M> {
+        let (sender, messages) = unbounded_channel();
+        ChildProcesses {
+            subcommand,
+            processes: Vec::new(),
+            sender,
+            messages,
+        }
+    }
+
+    /// Starts one more process, and sends it `setup`. Must run inside a `LocalSet`.
     ///
     /// # Errors
     /// The operating system cannot create a process or a socket.
-    pub fn start(count: u32, setup: &BuyerSetup) -> io::Result<BuyerProcesses> {
-        let (sender, messages) = unbounded_channel();
-        let mut children = BuyerProcesses {
-            processes: Vec::new(),
-            messages,
-        };
+    pub fn start(&mut self, setup: &impl Serialize) -> io::Result<()> {
+        let index = self.processes.len();
+        let (process, socket) = spawn(self.subcommand, setup)?;
+        let (reader, writer) = socket.into_split();
 
-        for index in 0..count as usize {
-            let (process, socket) = spawn(setup)?;
-            let (reader, writer) = socket.into_split();
-            tokio::task::spawn_local(read_messages(index, reader, sender.clone()));
-            children.processes.push(BuyerProcess {
-                process,
-                writer: Some(writer),
-                exited: false,
-            });
-        }
-
-        Ok(children)
+        tokio::task::spawn_local(read_messages(index, reader, self.sender.clone()));
+        self.processes.push(ChildProcess {
+            process,
+            writer: Some(writer),
+            exited: false,
+        });
+        Ok(())
     }
 
     /// Returns a process's index and its next message, or `None` once it has exited. Cancel safe.
-    pub async fn next_message(&mut self) -> (usize, Option<BuyerMessage>) {
+    pub async fn next_message(&mut self) -> (usize, Option<M>) {
         self.messages
             .recv()
             .await
-            .expect("each reader task sends `None` before it exits")
+            .expect("this group keeps a sender")
     }
 
-    /// Notifies all processes that the shop is open.
-    pub fn open_shop(&self) {
-        self.processes
-            .iter()
-            .for_each(|child| child.send(ShopMessage::Open));
+    /// Sends a message to a process, which must have sent one before.
+    pub fn send(&self, index: usize, message: &impl Serialize) {
+        self.processes[index].send(message);
     }
 
-    /// Sends a reply to a buyer.
-    pub fn reply(&self, (process, buyer): Buyer, reply: ShopReply) {
-        self.processes[process].send(ShopMessage::To(buyer, reply));
+    /// Sends a message to all processes.
+    pub fn broadcast(&self, message: &impl Serialize) {
+        for child in &self.processes {
+            child.send(message);
+        }
+    }
+
+    /// Returns the ID that the operating system gave a process.
+    pub fn pid(&self, index: usize) -> u32 {
+        self.processes[index].process.id()
     }
 
     /// Kills a process, and waits until it is dead.
@@ -110,7 +123,7 @@ impl BuyerProcesses {
         }
 
         let all_exited = async {
-            while !self.processes.iter_mut().all(BuyerProcess::has_exited) {
+            while !self.processes.iter_mut().all(ChildProcess::has_exited) {
                 sleep(Duration::from_millis(5)).await;
             }
         };
@@ -118,11 +131,11 @@ impl BuyerProcesses {
     }
 }
 
-impl BuyerProcess {
+impl ChildProcess {
     /// Ignores errors: they mean that the process is dead, which its reader task reports.
-    fn send(&self, message: ShopMessage) {
+    fn send(&self, message: &impl Serialize) {
         if let Some(writer) = &self.writer {
-            let _ = writer.try_write(&json_lines::encode(&message));
+            let _ = writer.try_write(&json_lines::encode(message));
         }
     }
 
@@ -146,28 +159,43 @@ impl BuyerProcess {
     }
 }
 
-impl Drop for BuyerProcess {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         self.kill();
     }
 }
 
-fn spawn(setup: &BuyerSetup) -> io::Result<(Child, UnixStream)> {
+/// In a child process, returns the socket to its parent, given the arguments of its subcommand.
+///
+/// # Errors
+/// The subcommand was started by hand.
+pub fn connect_to_parent(args: &[OsString]) -> io::Result<ProcessLink> {
+    let [fd] = args else {
+        return Err(ErrorKind::InvalidInput.into());
+    };
+
+    let socket = child_process::parent_link(fd)?;
+    // The parent handles the signals that a terminal sends to the whole process group.
+    signals::block(&signals::FORWARDED)?;
+    Ok(socket)
+}
+
+fn spawn(subcommand: &str, setup: &impl Serialize) -> io::Result<(Child, UnixStream)> {
     let mask = SigSet::thread_get_mask()?;
     let input = os::open_dev_null()?;
     let output = os::open_dev_null()?;
 
-    child_process::start(SUBCOMMAND, setup, |command| {
-        // The buyers exit with this process, even if it is killed.
+    child_process::start(subcommand, setup, |command| {
+        // The children exit with this process, even if it is killed.
         os::before_exec(command, mask, || {});
         command.stdin(input).stdout(output);
     })
 }
 
-async fn read_messages(
+async fn read_messages<M: DeserializeOwned>(
     index: usize,
     reader: OwnedReadHalf,
-    sender: UnboundedSender<(usize, Option<BuyerMessage>)>,
+    sender: UnboundedSender<(usize, Option<M>)>,
 ) {
     let mut lines = BufReader::new(reader).lines();
     while let Ok(Some(line)) = lines.next_line().await {

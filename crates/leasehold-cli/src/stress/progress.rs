@@ -1,12 +1,11 @@
 //! The progress bar, which is drawn on stderr if that is a terminal.
 
-use crate::args::Bench;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
 
-/// Returns a bar of `length` steps. It is hidden with `--quiet` or `--json`, or without a terminal.
-pub fn progress_bar(args: &Bench, length: u64, label: &str) -> ProgressBar {
-    let is_shown = std::io::stderr().is_terminal() && !args.store.quiet && !args.json;
+/// Returns a bar of `length` steps. It is hidden if `is_quiet`, or without a terminal.
+pub fn progress_bar(is_quiet: bool, length: u64, label: &str) -> ProgressBar {
+    let is_shown = std::io::stderr().is_terminal() && !is_quiet;
     let target = if is_shown {
         ProgressDrawTarget::stderr()
     } else {
