@@ -119,19 +119,28 @@ async fn postgres_serialization_failure_is_retried() {
     assert_eq!(database.query("SELECT last_value FROM writes"), ["2"]);
 }
 
-/// A user variable is not rolled back, so only the first write fails.
+/// A user variable is not rolled back, so only the first write of each connection fails.
 #[tokio::test]
-async fn mysql_deadlock_is_retried() {
+async fn mysql_conflicts_are_retried() {
     let database = Database::mysql();
-    let client = Client::connect(&database.url()).await.unwrap();
-    database.query(
-        "DELIMITER //
-         CREATE TRIGGER app.conflict BEFORE INSERT ON {table} FOR EACH ROW IF @failed IS NULL THEN
-           SET @failed = 1; SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213;
-         END IF//",
-    );
+    let conflicts = [
+        (1213, "a deadlock, or a conflict in Galera"),
+        (3101, "a conflict in Group Replication"),
+        (1180, "Got error 149 - Lock deadlock during COMMIT"),
+    ];
 
-    let guard = client.mutex("a").unwrap().try_acquire().await.unwrap();
+    for (code, message) in conflicts {
+        let client = Client::connect(&database.url()).await.unwrap();
+        database.query(&format!(
+            "DELIMITER //
+             CREATE TRIGGER app.conflict BEFORE INSERT ON {{table}} FOR EACH ROW IF @failed IS NULL THEN
+               SET @failed = 1; SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = {code}, MESSAGE_TEXT = '{message}';
+             END IF//"
+        ));
 
-    assert!(guard.is_some());
+        let guard = client.mutex(message).unwrap().try_acquire().await.unwrap();
+
+        assert!(guard.is_some(), "{message}");
+        database.query("DROP TRIGGER app.conflict");
+    }
 }

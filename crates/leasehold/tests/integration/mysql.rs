@@ -255,12 +255,12 @@ async fn administrator_loses_lock_on_demoted_server() {
     assert!(!names.contains(&"b".to_owned()), "{names:?}");
 }
 
-/// 1047 comes from a Galera node that has lost its cluster; 1969 (MariaDB) and 3101 (MySQL) come
+/// 1047 comes from a Galera node that has lost its cluster; 1969 (MariaDB) and 3100 (MySQL) come
 /// from server limits. No version knows all such codes.
 #[tokio::test]
 async fn transient_error_does_not_fail_waiter() {
     let server = start_server();
-    for (code, text) in [(1969, "1969"), (3101, "3101"), (1047, "Galera")] {
+    for (code, text) in [(1969, "1969"), (3100, "3100"), (1047, "Galera")] {
         let fault =
             format!("SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = {code}, MESSAGE_TEXT = 'odd'");
         let create = format!(

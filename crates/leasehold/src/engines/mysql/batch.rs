@@ -5,35 +5,60 @@
 //! the batch is sent again without the locked rows. New rows are written separately from existing
 //! ones: an insert can wait for a gap lock, and must not keep other holders' rows locked meanwhile.
 
+use super::literals::{fill, literal, literals, name_list};
+use super::outcome::Outcome;
+use super::put::{self, Texts};
 use super::session::{QueryResult, ScriptError, Session};
-use super::{
-    CHECK_VERSION, NOW, SAME_FORMAT, TOKENS_PER_WRITE, WRITABLE, column, errors, not_replaced,
-    parse_row, select_sql,
-};
+use super::{TOKENS_PER_WRITE, WRITABLE, column, errors, parse_row, select_sql};
 use crate::engines::record::batch::BatchError;
 use crate::engines::record::batch_statement::{Statement, StatementKind};
-use crate::engines::record::store::{Change, Stored, Write};
+use crate::engines::record::store::{Claims, Stored, Write};
 use crate::error::Error;
 use leasehold_core::ResourceName;
 use mysql_async::Row;
 use rustc_hash::{FxHashMap, FxHashSet};
 
+/// Executes a write as a batch of its own without a guard, so that it waits for its row.
+pub(super) async fn execute_alone(
+    session: &Session,
+    write: &Statement,
+    claims: &Claims,
+) -> Result<Write, Error> {
+    let writes = [write];
+    let read = read_sql(&writes);
+
+    let outcome = match run_unguarded(session, &writes, Texts::Inline, &read).await {
+        Err(BatchError::RolledBack(error)) if errors::is_too_large(&error) => {
+            let texts = vec![write.text.as_str().into(), write.entry.as_str().into()];
+            session.run(put::SET_TEXTS, texts).await?;
+            run_unguarded(session, &writes, Texts::InVariables, &read).await
+        }
+        outcome => outcome,
+    };
+
+    match outcome {
+        Ok(outcome) => Ok(outcome
+            .result(write, &writes, claims)
+            .expect("a write that was sent is not skipped")),
+        Err(BatchError::RolledBack(error) | BatchError::Failed(error)) => Err(error),
+    }
+}
+
 /// See [`BatchDatabase::execute_batch`](crate::engines::record::batch::BatchDatabase::execute_batch).
 pub(super) async fn execute(
     session: &Session,
     statements: &[&Statement],
+    claims: &Claims,
 ) -> Result<Vec<Option<Write>>, BatchError> {
-    let writes: Vec<&Statement> = statements
-        .iter()
-        .copied()
-        .filter(|it| it.is_write())
-        .collect();
-    let read = select_sql(&format!("name IN ({})", name_list(statements)));
+    let mut writes = statements.to_vec();
+    writes.retain(|statement| statement.is_write());
+    let read = read_sql(statements);
 
-    if let Some(outcome) = run_writes(session, Some(guard_sql(&writes)), &writes, &read).await? {
+    let guard = Some(guard_sql(&writes));
+    if let Some(outcome) = run_writes(session, guard, &writes, Texts::Inline, &read).await? {
         return Ok(statements
             .iter()
-            .map(|it| outcome.result(it, &writes))
+            .map(|statement| outcome.result(statement, &writes, claims))
             .collect());
     }
 
@@ -49,72 +74,44 @@ pub(super) async fn execute(
     let unlocked = parse_names(&results[0])?;
     let records = parse_records(&results[1])?;
 
-    let is_new = |it: &Statement| {
-        it.kind == StatementKind::Create && !records.contains_key(it.name.as_str())
+    let is_new = |statement: &Statement| {
+        statement.kind == StatementKind::Create && !records.contains_key(statement.name.as_str())
     };
-    let (new, mut existing): (Vec<&Statement>, Vec<_>) = writes.iter().partition(|it| is_new(it));
-    existing.retain(|it| unlocked.contains(it.name.as_str()));
+    let (new, mut existing): (Vec<&Statement>, Vec<_>) =
+        writes.iter().partition(|write| is_new(write));
+    existing.retain(|write| unlocked.contains(write.name.as_str()));
 
     // Rows that were unlocked a moment ago are worth waiting for: in a busy table, another client
     // is always committing some of them.
-    let write_unguarded = async |writes: &[&Statement]| {
-        let outcome = run_writes(session, None, writes, &read).await?;
-        Ok::<_, BatchError>(outcome.expect("only a guard stops a script"))
-    };
-
-    let updated = write_unguarded(&existing).await?;
+    let updated = run_unguarded(session, &existing, Texts::Inline, &read).await?;
     let inserted = match &new[..] {
         [] => None,
-        new => match write_unguarded(new).await {
+        new => match run_unguarded(session, new, Texts::Inline, &read).await {
             // The first part is committed, so only the new rows are retried.
             Err(BatchError::RolledBack(_)) if !existing.is_empty() => None,
             outcome => Some(outcome?),
         },
     };
 
-    let result = |it: &&Statement| match &inserted {
-        Some(inserted) if is_new(it) => inserted.result(it, &new),
-        _ => updated.result(it, &existing),
+    let result = |statement: &&Statement| match &inserted {
+        Some(inserted) if is_new(statement) => inserted.result(statement, &new, claims),
+        _ => updated.result(statement, &existing, claims),
     };
     Ok(statements.iter().map(result).collect())
 }
 
-/// What a script has written and read.
-struct Outcome {
-    /// For each write (by index) whose row existed: the new version, or 0 if it replaced nothing.
-    log: FxHashMap<usize, u64>,
-    /// The records after the commit.
-    records: FxHashMap<String, Stored>,
+fn read_sql(statements: &[&Statement]) -> String {
+    select_sql(&format!("name IN ({})", name_list(statements)))
 }
 
-impl Outcome {
-    /// `writes` are the statements that were sent, sorted by name.
-    fn result(&self, statement: &Statement, writes: &[&Statement]) -> Option<Write> {
-        let record = self.records.get(statement.name.as_str());
-        let stored = || record.cloned().unwrap_or_else(Stored::absent);
-
-        // The statement is a load or a skipped write. A skipped swap whose version is outdated
-        // would fail anyway, so it need not wait for its row.
-        let Ok(index) = writes.binary_search_by(|it| it.name.cmp(&statement.name)) else {
-            let version = record.map_or(0, |record| record.version);
-            let is_outdated = statement.kind == StatementKind::Swap && version != statement.version;
-            return (!statement.is_write() || is_outdated).then(|| Write::Conflict(stored()));
-        };
-
-        Some(match (self.log.get(&index), record) {
-            (Some(0), _) => not_replaced(statement, stored()),
-            (Some(version), _) => Write::Done(version * TOKENS_PER_WRITE),
-            // The row was deleted after the guard had seen it, so the swap has inserted a free lock.
-            (None, _) if statement.kind == StatementKind::Swap => Write::Conflict(stored()),
-            // The row is new, and other clients have at most appended queue entries since.
-            (None, Some(record)) if record.text.starts_with(&statement.text) => {
-                Write::Done(record.token_base)
-            }
-            // Another client has already rewritten the new row, so this write's version is unknown.
-            // Claims are idempotent, so the engine applies this one to the record again.
-            (None, _) => Write::Conflict(stored()),
-        })
-    }
+async fn run_unguarded(
+    session: &Session,
+    writes: &[&Statement],
+    texts: Texts,
+    read: &str,
+) -> Result<Outcome, BatchError> {
+    let outcome = run_writes(session, None, writes, texts, read).await?;
+    Ok(outcome.expect("only a guard stops a script"))
 }
 
 /// Runs the guard, the writes and `read` in one round trip. `None` if the guard failed.
@@ -122,6 +119,7 @@ async fn run_writes(
     session: &Session,
     guard: Option<String>,
     writes: &[&Statement],
+    texts: Texts,
     read: &str,
 ) -> Result<Option<Outcome>, BatchError> {
     if writes.is_empty() {
@@ -137,13 +135,9 @@ async fn run_writes(
 
     let is_guarded = guard.is_some();
     let mut script = Vec::from_iter(guard);
-    let begin = fill(
-        include_str!("sql/begin_batch.sql"),
-        &[("{writable}", WRITABLE), ("{now}", NOW)],
-    );
-    script.extend([begin, put_sql(writes)]);
+    script.extend(put::script(writes, texts));
     let read_index = script.len();
-    script.extend([read.to_owned(), "SELECT @leasehold_log".to_owned()]);
+    script.extend([read.to_owned(), put::READ_LOG.to_owned()]);
 
     let results = match session.run_script(script).await {
         Ok(results) => results,
@@ -163,7 +157,10 @@ async fn run_writes(
         .rows
         .first()
         .and_then(|row| column::<String>(row, 0).ok());
-    let log = log.as_deref().and_then(parse_log).ok_or_else(missing_log)?;
+    let log = log
+        .as_deref()
+        .and_then(put::parse_log)
+        .ok_or_else(missing_log)?;
     let records = parse_records(&results[read_index]).map_err(Error::with_unknown_outcome)?;
     Ok(Some(Outcome { log, records }))
 }
@@ -178,109 +175,12 @@ fn batch_error(ScriptError { error, .. }: ScriptError) -> BatchError {
 
 fn guard_sql(writes: &[&Statement]) -> String {
     // A swap of a missing row would insert a free lock, and so could wait for a gap lock.
-    let has_swaps = writes.iter().any(|it| it.kind == StatementKind::Swap);
+    let has_swaps = writes.iter().any(|write| write.kind == StatementKind::Swap);
     let counts = format!("{}{}", if has_swaps { "" } else { "0, " }, writes.len());
     fill(
         include_str!("sql/guard.sql"),
         &[("{counts}", &counts), ("{names}", &name_list(writes))],
     )
-}
-
-fn put_sql(writes: &[&Statement]) -> String {
-    let (swaps, creates): (Vec<&Statement>, Vec<&Statement>) =
-        writes.iter().partition(|it| it.kind == StatementKind::Swap);
-    let (appends, others): (Vec<&Statement>, Vec<&Statement>) =
-        creates.iter().partition(|it| !it.entry.is_empty());
-    let may_create = format!(
-        "(body = '' OR {} AND {SAME_FORMAT})",
-        is_one_of(&appends, &others)
-    );
-
-    let may_write = case(&swaps, &may_create, |it| {
-        let version = it.version / TOKENS_PER_WRITE;
-        let valid_for = it.valid_for_micros();
-        if it.valid_for == Change::NO_LIMIT {
-            return format!("version = {version}");
-        }
-        format!("version = {version} AND @leasehold_now - time_base < {valid_for}")
-    });
-
-    // A release writes an empty text, which its row already has.
-    let rewrites: Vec<&Statement> = swaps
-        .iter()
-        .copied()
-        .filter(|it| !it.text.is_empty())
-        .collect();
-    let rows = writes.iter().copied().map(row_sql);
-
-    let values = [
-        (
-            "{appends}",
-            &*format!("body <> '' AND {}", is_one_of(&creates, &swaps)),
-        ),
-        (
-            "{body}",
-            &case(&rewrites, "VALUES(body)", |it| literal(&it.text)),
-        ),
-        ("{check_version}", CHECK_VERSION),
-        ("{may}", &may_write),
-        ("{names}", &name_list(writes)),
-        ("{place}", &case(&appends, "''", |it| literal(&it.entry))),
-        ("{rows}", &rows.collect::<Vec<_>>().join(",")),
-    ];
-    fill(include_str!("sql/put_batch.sql"), &values)
-}
-
-/// The row that a statement inserts if its name has none.
-fn row_sql(statement: &Statement) -> String {
-    // While this is NULL, the server assigns the version: see `put_batch.sql`.
-    const VERSION: &str = "@leasehold_version:=@leasehold_version+@@auto_increment_increment";
-
-    let name = literal(statement.name.as_str());
-    let body = literal(if statement.kind == StatementKind::Create {
-        &statement.text
-    } else {
-        ""
-    });
-
-    match statement.time_base_micros() {
-        // The product keeps the NULL of a read-only server.
-        Some(time_base) => format!("({name},{VERSION},{time_base} + 0 * @leasehold_now,{body})"),
-        None => format!("({name},{VERSION},@leasehold_now,{body})"),
-    }
-}
-
-/// A condition that is true for the rows of `included`, and false for those of `excluded`.
-fn is_one_of(included: &[&Statement], excluded: &[&Statement]) -> String {
-    match (included, excluded) {
-        ([], _) => "FALSE".to_owned(),
-        (_, []) => "TRUE".to_owned(),
-        _ => format!("name IN ({})", name_list(included)),
-    }
-}
-
-/// An expression that yields `value` for the row of each statement, and `default` for other rows.
-fn case(statements: &[&Statement], default: &str, value: impl Fn(&Statement) -> String) -> String {
-    if statements.is_empty() {
-        return default.to_owned();
-    }
-
-    let when = |it: &&Statement| format!("WHEN {} THEN {} ", literal(it.name.as_str()), value(it));
-    format!(
-        "CASE name {}ELSE {default} END",
-        statements.iter().map(when).collect::<String>()
-    )
-}
-
-fn parse_log(log: &str) -> Option<FxHashMap<usize, u64>> {
-    let parse_entry = |parse_entry: &str| {
-        let (position, version) = parse_entry.split_once(':')?;
-        Some((
-            position.parse::<usize>().ok()?.checked_sub(1)?,
-            version.parse().ok()?,
-        ))
-    };
-    log.split_whitespace().map(parse_entry).collect()
 }
 
 /// The number of records that [`load_changed`] and [`remove`] can handle in one packet.
@@ -365,34 +265,4 @@ fn parse_records(result: &QueryResult) -> Result<FxHashMap<String, Stored>, Erro
         .iter()
         .map(|row| Ok((column(row, 5)?, parse_row(row)?)))
         .collect()
-}
-
-/// Strips the comments from a statement, and substitutes its placeholders.
-fn fill(template: &str, values: &[(&str, &str)]) -> String {
-    let sql: String = template
-        .split_inclusive('\n')
-        .filter(|it| !it.starts_with("--"))
-        .collect();
-    values.iter().fold(sql, |sql, (placeholder, value)| {
-        sql.replace(placeholder, value)
-    })
-}
-
-fn name_list(statements: &[&Statement]) -> String {
-    literals(statements.iter().map(|statement| statement.name.as_str()))
-}
-
-fn literals<'a>(texts: impl Iterator<Item = &'a str>) -> String {
-    texts.map(literal).collect::<Vec<_>>().join(",")
-}
-
-/// A script cannot have parameters, so user input is hex-encoded, which needs no escaping.
-fn literal(text: &str) -> String {
-    let digit = |nibble: u8| char::from(b"0123456789abcdef"[usize::from(nibble)]);
-    let mut literal = String::with_capacity(2 * text.len() + 3);
-    literal.push_str("X'");
-    for byte in text.bytes() {
-        literal.extend([digit(byte >> 4), digit(byte & 15)]);
-    }
-    literal + "'"
 }

@@ -3,25 +3,35 @@
 use super::config::Target;
 use super::settings::{AUTOINC_REMEDY, AUTOINC_RISK};
 use super::{Mysql, MysqlOpener, database, errors};
-use crate::engines::record::store::RecordStore;
+use crate::engine::EventSender;
+use crate::engines::record::store::{Claims, RecordStore};
 use crate::error::Error;
 use crate::finding::Finding;
 use crate::net::dial;
 use crate::runtime::Runtime;
+use futures_util::future::join_all;
 use mysql_async::prelude::Queryable;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::time::Duration;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How many connections look for a balancer that spreads them over the nodes of a Galera cluster.
+const BALANCER_PROBES: usize = 4;
+
+const VARIABLES: &str = "'version', 'innodb_flush_log_at_trx_commit', 'sync_binlog', 'log_bin', \
+    'innodb_autoinc_lock_mode', 'wsrep_on', 'wsrep_cluster_name', 'group_replication_group_name', \
+    'group_replication_single_primary_mode'";
 
 /// Checks the server at `url`, and creates nothing. Fails if it is unreachable or rejects the user.
 pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding>, Error> {
     let target = Target::parse(url).map_err(|error| error.with_engine(Mysql::NAME))?;
     let timed_out = dial::no_connection(&target.endpoint, ErrorKind::TimedOut);
     let name = target.database().to_owned();
-    let settings =
-        dial::with_stall_timeout(runtime, QUERY_TIMEOUT, read_settings(target, runtime)).await;
+    let claims = Claims::new(EventSender::new(|_| {}).with_read_only(true));
+    let opener = MysqlOpener::new(target, runtime, claims);
+    let settings = dial::with_stall_timeout(runtime, QUERY_TIMEOUT, read_settings(&opener)).await;
     let (settings, tables) = settings
         .unwrap_or(Err(timed_out))
         .map_err(|error| error.with_engine(Mysql::NAME))?;
@@ -54,9 +64,64 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
         );
     }
 
+    if value("wsrep_on") == "ON" {
+        let nodes = dial::with_stall_timeout(runtime, QUERY_TIMEOUT, count_nodes(&opener)).await;
+        findings.push(check_galera(
+            value("wsrep_cluster_name"),
+            nodes.unwrap_or(0),
+        ));
+    }
+    let group = value("group_replication_group_name");
+    if !group.is_empty() {
+        let is_single_primary = value("group_replication_single_primary_mode") == "ON";
+        findings.push(check_group_replication(group, is_single_primary));
+    }
+
     findings.push(check_autoinc(value("innodb_autoinc_lock_mode")));
     findings.push(check_dedicated(&name, &tables));
     Ok(findings)
+}
+
+fn check_galera(cluster: &str, nodes_reached: usize) -> Finding {
+    if nodes_reached > 1 {
+        let observed =
+            format!("this URL leads to {nodes_reached} nodes of the Galera cluster {cluster}");
+        return several_writers(observed).remedy("send the connections of all clients to one node");
+    }
+
+    let observed = format!("a node of the Galera cluster {cluster}");
+    Finding::note("mysql.cluster", "all clients must use the same node", observed).means(
+        "With several writers, tokens do not increase across locks. This check cannot see which nodes other clients use.",
+    )
+}
+
+fn check_group_replication(group: &str, is_single_primary: bool) -> Finding {
+    if is_single_primary {
+        let observed = format!("Group Replication {group} in single-primary mode");
+        return Finding::ok("mysql.cluster", "the cluster has one writer", observed);
+    }
+
+    several_writers(format!("Group Replication {group} in multi-primary mode"))
+        .remedy("mysql -e 'SELECT group_replication_switch_to_single_primary_mode()'")
+}
+
+fn several_writers(observed: String) -> Finding {
+    Finding::warning("mysql.cluster", "the cluster has several writers", observed).means(
+        "Tokens do not increase across locks, and the writes of a contended lock conflict and are retried.",
+    )
+}
+
+/// Counts the Galera nodes that several connections reach. Leaves out a connection that fails.
+async fn count_nodes(opener: &MysqlOpener) -> usize {
+    let read_node_id = async |_| {
+        let (mut conn, _) = opener.connect().await.ok()?;
+        let status = conn.query_first("SHOW STATUS LIKE 'wsrep_gcomm_uuid'");
+        let (_, id): (String, String) = status.await.ok()??;
+        Some(id)
+    };
+
+    let ids = join_all((0..BALANCER_PROBES).map(read_node_id)).await;
+    ids.into_iter().flatten().collect::<BTreeSet<_>>().len()
 }
 
 fn check_autoinc(mode: &str) -> Finding {
@@ -111,17 +176,16 @@ fn check_dedicated(name: &str, tables: &[String]) -> Finding {
 
 /// Reads the settings that affect locks, and the names of the tables.
 async fn read_settings(
-    target: Target,
-    runtime: &Runtime,
+    opener: &MysqlOpener,
 ) -> Result<(BTreeMap<String, String>, Vec<String>), Error> {
-    let opener = MysqlOpener::new(target, runtime, true);
     let (mut conn, settings) = opener.connect().await?;
     let setup_sql = opener.setup_sql(&settings);
     let to_error = |error| errors::statement_error(error, &setup_sql);
 
-    let names = "'version', 'innodb_flush_log_at_trx_commit', 'sync_binlog', 'log_bin', 'innodb_autoinc_lock_mode'";
     let rows: Vec<(String, String)> = conn
-        .query(format!("SHOW VARIABLES WHERE variable_name IN ({names})"))
+        .query(format!(
+            "SHOW VARIABLES WHERE variable_name IN ({VARIABLES})"
+        ))
         .await
         .map_err(to_error)?;
     Ok((

@@ -17,14 +17,39 @@ const READ_ONLY: [u16; 6] = [1036, 1048, 1290, 1792, 1836, 1874];
 /// The server has lost a prepared statement, as a proxy may.
 const LOST_STATEMENT: u16 = 1243;
 
-/// The overflow that [`CHECK_VERSION`](super::CHECK_VERSION) causes. A retry draws another version.
+/// The overflow with which `put_batch.sql` rejects a version. A retry draws another one.
 const VERSION_IN_USE: u16 = 1690;
+
+const DEADLOCK: u16 = 1213;
+
+const COMMIT_FAILED: u16 = 1180;
+
+/// The storage engine's own code for a deadlock, which the message of [`COMMIT_FAILED`] contains.
+const ENGINE_DEADLOCK: &str = "149";
+
+/// Group Replication has rolled back a write that conflicts with one of another member.
+const CERTIFICATION_FAILED: u16 = 3101;
 
 /// For a lock wait timeout. Table locks and row locks have the same error code.
 const LOCK_WAIT_MESSAGE: &str = "the server has the table leasehold_lock locked for another session, such as mysqldump, LOCK TABLES or a long transaction: dump with --single-transaction, or keep locks in a database of their own";
 
 pub(super) const TOO_LARGE_MESSAGE: &str =
     "the server's max_allowed_packet is too small for this lock's record: raise it";
+
+/// Returns the code by which to judge a server's error.
+///
+/// Group Replication aborts a commit that is in the way of a replicated write, and reports that as
+/// a failed commit. Only the first number in the message, in any language, shows the rollback.
+pub(super) fn effective_code(code: u16, message: &str) -> u16 {
+    let mut numbers = message.split(|c: char| !c.is_ascii_digit());
+    let engine_code = numbers.find(|number| !number.is_empty());
+
+    if code == COMMIT_FAILED && engine_code == Some(ENGINE_DEADLOCK) {
+        DEADLOCK
+    } else {
+        code
+    }
+}
 
 /// Returns the error for a statement's code. One that is not listed is permanent while the client
 /// connects, and an outage afterwards: see [`Error::unexpected_reply`].
@@ -55,7 +80,9 @@ pub(super) fn statement_error(code: u16, setup_sql: &str) -> Error {
         }
 
         // Outages, in which the statement was rolled back.
-        _ if is_conflict(code) => Error::unavailable("the server aborted the statement: retry"),
+        _ if is_conflict(code) => Error::unavailable(format!(
+            "the server aborted the statement (error {code}): retry"
+        )),
         1317 | 3024 | 3572 | LOST_STATEMENT => {
             Error::unavailable("the server aborted the statement: retry")
         }
@@ -77,7 +104,7 @@ pub(super) fn statement_error(code: u16, setup_sql: &str) -> Error {
             Error::unavailable("the server closed the connection").with_unknown_outcome()
         }
         // Errors of the disk, the commit or replication, and MariaDB's statement timeout.
-        1026 | 1030 | 1180 | 1181 | 1969 | 3100 | 3101 => {
+        1026 | 1030 | COMMIT_FAILED | 1181 | 1969 | 3100 => {
             Error::unavailable(only_code()).with_unknown_outcome()
         }
 
@@ -94,7 +121,10 @@ pub(super) fn read_only_error(server: &str) -> Error {
 /// True if the statement lost against a concurrent write or a change of the table. Galera reports
 /// conflicts between its nodes as deadlocks.
 pub(super) fn is_conflict(code: u16) -> bool {
-    matches!(code, 1020 | 1213 | 1412 | 1615 | VERSION_IN_USE)
+    matches!(
+        code,
+        1020 | DEADLOCK | 1412 | 1615 | VERSION_IN_USE | CERTIFICATION_FAILED
+    )
 }
 
 /// True if only a new connection can succeed, as after another server has become the primary.
@@ -107,7 +137,7 @@ pub(super) fn needs_reconnect(code: u16) -> bool {
 /// True if the server has certainly rolled back the statement.
 pub(super) fn is_rolled_back(code: u16) -> bool {
     // Errors of the disk, during a commit or a rollback, and those of proxies.
-    !matches!(code, 1026 | 1030 | 1180 | 1181 | 3100 | 9000..) && !is_disconnect(code)
+    !matches!(code, 1026 | 1030 | COMMIT_FAILED | 1181 | 3100 | 9000..) && !is_disconnect(code)
 }
 
 /// True for a shutdown, a killed or idle session, and a network error.
@@ -184,6 +214,7 @@ mod tests {
             (1412, "table definition changed", Retry),
             (1615, "statement must be prepared again", Retry),
             (1690, "our own check of the drawn version", Retry),
+            (3101, "conflict in Group Replication", Retry),
             (1021, "full disk", Outage),
             (1041, "out of memory", Outage),
             (1047, "Galera node without its cluster", Outage),
@@ -239,6 +270,25 @@ mod tests {
         }
         for code in [1030, 1053, 1160, 1180, 1927, 3100, 3169, 9001] {
             assert!(!is_rolled_back(code), "{code}");
+        }
+    }
+
+    #[test]
+    fn failed_commit_is_retried_only_after_a_deadlock() {
+        let reaction = |message| reaction_to(effective_code(COMMIT_FAILED, message));
+
+        for message in [
+            "Got error 149 - 'Lock deadlock; Retry transaction' during COMMIT",
+            "Fehler 149 - 'Lock deadlock; Retry transaction' beim COMMIT",
+        ] {
+            assert_eq!(reaction(message), Reaction::Retry, "{message}");
+        }
+        for message in [
+            "Got error 1 - 'Operation not permitted' during COMMIT",
+            "Got error 1490 - 'Unknown error 149' during COMMIT",
+            "",
+        ] {
+            assert_eq!(reaction(message), Reaction::UncertainOutage, "{message}");
         }
     }
 

@@ -43,7 +43,8 @@ pub(super) fn statement_error(error: MyError, setup_sql: &str) -> Error {
             .with_unknown_outcome();
     };
 
-    error_codes::statement_error(server.code, setup_sql).caused_by(server.clone())
+    let code = error_codes::effective_code(server.code, &server.message);
+    error_codes::statement_error(code, setup_sql).caused_by(server.clone())
 }
 
 /// The error for a request that was not sent, because it exceeds `max_allowed_packet`.
@@ -83,7 +84,8 @@ pub(super) fn is_from_guard(error: &Error) -> bool {
 }
 
 fn server_code(error: &Error) -> Option<u16> {
-    Some(error.source()?.downcast_ref::<ServerError>()?.code)
+    let server = error.source()?.downcast_ref::<ServerError>()?;
+    Some(error_codes::effective_code(server.code, &server.message))
 }
 
 /// True if the server offers no TLS, or the handshake has failed.

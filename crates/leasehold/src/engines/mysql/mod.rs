@@ -7,6 +7,8 @@ mod database;
 pub(crate) mod diagnose;
 mod error_codes;
 mod errors;
+mod literals;
+mod outcome;
 mod put;
 mod session;
 mod settings;
@@ -28,7 +30,8 @@ use crate::url::CredentialSource;
 use config::Target;
 use leasehold_core::{Instant, ResourceName};
 use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Error as MyError, OptsBuilder, Row, Value};
+use mysql_async::{Conn, Error as MyError, OptsBuilder, Row, Value, from_row_opt};
+use put::Texts;
 use session::{IDLE_TIMEOUT, Session};
 use settings::{AUTOINC_REMEDY, AUTOINC_RISK, ServerSettings};
 use std::io::ErrorKind as IoErrorKind;
@@ -60,12 +63,8 @@ pub(crate) async fn connect_with_credentials(
         ..target
     };
 
-    let opener = Arc::new(MysqlOpener::new(
-        target,
-        context.runtime(),
-        context.events.is_read_only(),
-    ));
     let claims = Claims::new(context.events.clone());
+    let opener = Arc::new(MysqlOpener::new(target, context.runtime(), claims.clone()));
     let store = Mysql {
         batcher: Batcher::new(Arc::clone(&opener), opener, context.runtime(), &claims),
     };
@@ -97,10 +96,6 @@ const NOW: &str = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))";
 
 /// True on a server that accepts writes. MariaDB 12 reports a word, older servers a number.
 const WRITABLE: &str = "CONCAT(@@global.read_only) IN ('0', 'OFF')";
-
-/// Evaluates to 0, or aborts a write by an overflow if its row already has the version that it drew.
-/// The write's later assignments would mistake that for a successful compare-and-swap.
-const CHECK_VERSION: &str = "0 * (9223372036854775807 + (version = VALUES(version)))";
 
 /// Creates the table. Also shown to users who may not create it.
 const SCHEMA: &str = include_str!("sql/schema.sql");
@@ -141,33 +136,20 @@ impl BatchDatabase for MysqlOpener {
 
     async fn execute(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
         let name = || vec![Value::from(statement.name.as_str())];
-
-        if statement.is_write() {
-            let session = MysqlOpener::session(link).await?;
-            if session.settings.writes_lock_table {
-                // A read waits for the row without blocking the writes of other locks.
-                session
-                    .run(include_str!("sql/await_row.sql"), name())
-                    .await?;
-            }
-
-            let result = session
-                .run(put::sql(statement), put::values(statement))
-                .await?;
-            if let Some(version) = put::new_version(statement, &result) {
-                return Ok(Write::Done(version));
-            }
+        if !statement.is_write() {
+            let rows = self.query(link, &select_sql("name = ?"), name()).await?;
+            let stored = rows.first().map_or(Ok(Stored::absent()), parse_row)?;
+            return Ok(Write::Conflict(stored));
         }
 
-        let rows = match self.query(link, &select_sql("name = ?"), name()).await {
-            // The queue entry may have been appended.
-            Err(error) if !statement.entry.is_empty() => return Err(error.with_unknown_outcome()),
-            rows => rows?,
-        };
-        Ok(not_replaced(
-            statement,
-            rows.first().map_or(Ok(Stored::absent()), parse_row)?,
-        ))
+        let session = MysqlOpener::session(link).await?;
+        if session.settings.writes_lock_table {
+            // A read waits for the row without blocking the writes of other locks.
+            session
+                .run(include_str!("sql/await_row.sql"), name())
+                .await?;
+        }
+        batch::execute_alone(&session, statement, &self.claims).await
     }
 
     async fn execute_batch(
@@ -175,7 +157,8 @@ impl BatchDatabase for MysqlOpener {
         link: &Link<Session>,
         statements: &[&Statement],
     ) -> Result<Vec<Option<Write>>, BatchError> {
-        match batch::execute(&*MysqlOpener::session(link).await?, statements).await {
+        let session = MysqlOpener::session(link).await?;
+        match batch::execute(&session, statements, &self.claims).await {
             Err(BatchError::RolledBack(error))
                 if self.read_only && errors::is_missing_table(&error) =>
             {
@@ -184,7 +167,7 @@ impl BatchDatabase for MysqlOpener {
                     statements.len()
                 ])
             }
-            // A skipped statement is sent alone, with parameters, which are half the size of literals.
+            // A skipped statement is sent alone, where its texts need half as much room.
             Err(BatchError::RolledBack(error))
                 if errors::is_too_large(&error) && statements.len() == 1 =>
             {
@@ -195,25 +178,12 @@ impl BatchDatabase for MysqlOpener {
     }
 }
 
-/// The result of a statement that did not replace its record. The engine checks in `stored` whether
-/// a queue entry was really appended.
-fn not_replaced(statement: &Statement, stored: Stored) -> Write {
-    if statement.entry.is_empty() {
-        Write::Conflict(stored)
-    } else {
-        Write::Appended(stored)
-    }
-}
-
 fn select_sql(condition: &str) -> String {
     format!(
         "{} {condition}",
         include_str!("sql/select.sql").replace("{now}", NOW)
     )
 }
-
-/// True if a record has the same format version as the one that the statement would write.
-const SAME_FORMAT: &str = "SUBSTRING_INDEX(body, ' ', 1) = SUBSTRING_INDEX(VALUES(body), ' ', 1)";
 
 impl RecordStore for Mysql {
     const NAME: &'static str = "mysql";
@@ -326,6 +296,7 @@ fn column<T: mysql_async::prelude::FromValue>(row: &Row, index: usize) -> Result
 struct MysqlOpener {
     target: Target,
     runtime: Runtime,
+    claims: Claims,
     read_only: bool,
     /// Set if this client has created the table in a database that may be an application's.
     warning: OnceLock<String>,
@@ -351,11 +322,12 @@ impl Opener for MysqlOpener {
 }
 
 impl MysqlOpener {
-    fn new(target: Target, runtime: &Runtime, read_only: bool) -> MysqlOpener {
+    fn new(target: Target, runtime: &Runtime, claims: Claims) -> MysqlOpener {
         MysqlOpener {
             target,
             runtime: runtime.clone(),
-            read_only,
+            read_only: claims.events.is_read_only(),
+            claims,
             warning: OnceLock::new(),
             writes_lock_table: AtomicBool::new(false),
         }
@@ -399,7 +371,7 @@ impl MysqlOpener {
                 return Err(error_codes::read_only_error(endpoint));
             }
 
-            let prepared = self.prepare(&mut conn, &self.setup_sql(&settings)).await;
+            let prepared = self.prepare(&mut conn, &settings).await;
             prepared.map_err(|error| error.with_server(endpoint))?;
             Ok((conn, settings))
         });
@@ -408,8 +380,10 @@ impl MysqlOpener {
         connected.unwrap_or_else(|| Err(dial::no_connection(endpoint, IoErrorKind::NotFound)))
     }
 
-    async fn prepare(&self, conn: &mut Conn, setup_sql: &str) -> Result<(), Error> {
-        let to_error = |error| errors::statement_error(error, setup_sql);
+    async fn prepare(&self, conn: &mut Conn, settings: &ServerSettings) -> Result<(), Error> {
+        let setup_sql = self.setup_sql(settings);
+        let to_error = |error| errors::statement_error(error, &setup_sql);
+
         // A role or the server may have different defaults.
         conn.query_drop("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
             .await
@@ -420,6 +394,10 @@ impl MysqlOpener {
         ))
         .await
         .map_err(to_error)?;
+        if settings.is_galera {
+            let sql = literals::fill(include_str!("sql/galera.sql"), &[]);
+            conn.query_drop(sql).await.map_err(to_error)?;
+        }
 
         if self.read_only {
             return Ok(());
@@ -478,18 +456,21 @@ impl MysqlOpener {
 }
 
 /// Executes a write. Returns its version, if that has increased and the server reports it correctly.
-async fn write_and_verify(conn: &mut Conn, statement: &Statement) -> Result<Option<u64>, MyError> {
-    let result = session::execute(conn, put::sql(statement), put::values(statement)).await?;
-    let row = conn
-        .exec_first(select_sql("name = ?"), (statement.name.as_str(),))
-        .await?;
+async fn write_and_verify(conn: &mut Conn, write: &Statement) -> Result<Option<u64>, MyError> {
+    for sql in put::script(&[write], Texts::Inline) {
+        conn.query_drop(sql).await?;
+    }
 
-    let stored = row.and_then(|row: Row| parse_row(&row).ok());
-    let is_stored = |version: &u64| {
-        stored.is_some_and(|stored| stored.version == *version && stored.text == statement.text)
+    let name = literals::literal(write.name.as_str());
+    let read =
+        format!("SELECT version, body, @leasehold_log FROM leasehold_lock WHERE name = {name}");
+    let row: Option<Row> = conn.query_first(read).await?;
+    let Some(Ok((number, text, log))) = row.map(from_row_opt::<(u64, String, String)>) else {
+        return Ok(None);
     };
-    let version = put::new_version(statement, &result);
-    Ok(version
-        .filter(|version| *version > statement.version)
-        .filter(is_stored))
+
+    let version = number * TOKENS_PER_WRITE;
+    let logged = put::parse_log(&log).and_then(|log| log.get(&0).copied());
+    let is_reported = logged == Some(version) && text == write.text;
+    Ok((is_reported && version > write.version).then_some(version))
 }

@@ -1,64 +1,144 @@
-//! The prepared statements that write one record.
+//! The one statement that writes records, and the log in which it reports what it did.
 
-use super::session::QueryResult;
-use super::{CHECK_VERSION, NOW, SAME_FORMAT, TOKENS_PER_WRITE, WRITABLE};
+use super::literals::{fill, literal, name_list};
+use super::{NOW, TOKENS_PER_WRITE, WRITABLE};
 use crate::engines::record::batch_statement::{Statement, StatementKind};
-use mysql_async::Value;
-use std::sync::LazyLock;
+use crate::engines::record::store::Change;
+use rustc_hash::FxHashMap;
 
-static CREATE: LazyLock<String> = LazyLock::new(|| {
-    let may_write =
-        format!("VALUES(version) > version AND (body = '' OR ? <> '' AND {SAME_FORMAT})");
-    fill(include_str!("sql/create.sql")).replace("{may}", &may_write)
-});
+/// Selects the log of the last write.
+pub(super) const READ_LOG: &str = "SELECT @leasehold_log";
 
-static SWAP: LazyLock<String> = LazyLock::new(|| fill(include_str!("sql/swap.sql")));
+/// Sets the variables of [`Texts::InVariables`]. Its parameters are the record and the queue entry.
+pub(super) const SET_TEXTS: &str = "SET @leasehold_text = ?, @leasehold_entry = ?";
 
-fn fill(template: &str) -> String {
-    template
-        .replace("{check_version}", CHECK_VERSION)
-        .replace("{now}", NOW)
-        .replace("{writable}", WRITABLE)
+/// True if a record has the same format version as the one that the statement would write.
+const SAME_FORMAT: &str = "SUBSTRING_INDEX(body, ' ', 1) = SUBSTRING_INDEX(VALUES(body), ' ', 1)";
+
+/// Where the statement finds the records and the queue entries that it writes.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Texts {
+    Inline,
+    /// For a lone write whose literals, at twice the size, would exceed `max_allowed_packet`.
+    InVariables,
 }
 
-/// Returns the SQL for a create or a swap.
-pub(super) fn sql(statement: &Statement) -> &'static str {
-    if statement.kind == StatementKind::Swap {
-        &SWAP
+impl Texts {
+    fn record(self, statement: &Statement) -> String {
+        match self {
+            Texts::Inline => literal(&statement.text),
+            Texts::InVariables => "CAST(@leasehold_text AS BINARY)".to_owned(),
+        }
+    }
+
+    fn entry(self, statement: &Statement) -> String {
+        match self {
+            Texts::Inline => literal(&statement.entry),
+            Texts::InVariables => "CAST(@leasehold_entry AS BINARY)".to_owned(),
+        }
+    }
+}
+
+/// Returns the statements that execute `writes` in one commit.
+pub(super) fn script(writes: &[&Statement], texts: Texts) -> [String; 2] {
+    let begin = fill(
+        include_str!("sql/begin_batch.sql"),
+        &[("{writable}", WRITABLE), ("{now}", NOW)],
+    );
+    [begin, put_sql(writes, texts)]
+}
+
+fn put_sql(writes: &[&Statement], texts: Texts) -> String {
+    let (swaps, creates): (Vec<&Statement>, Vec<&Statement>) = writes
+        .iter()
+        .partition(|write| write.kind == StatementKind::Swap);
+    let (appends, others): (Vec<&Statement>, Vec<&Statement>) =
+        creates.iter().partition(|create| !create.entry.is_empty());
+
+    let may_create = format!(
+        "(body = '' OR {} AND {SAME_FORMAT})",
+        is_one_of(&appends, &others)
+    );
+    let may_write = case(&swaps, &may_create, may_swap);
+    let is_append = format!("body <> '' AND {}", is_one_of(&creates, &swaps));
+
+    // A release writes an empty text, which its row already has.
+    let mut rewrites = swaps;
+    rewrites.retain(|swap| !swap.text.is_empty());
+    let body = case(&rewrites, "VALUES(body)", |swap| texts.record(swap));
+    let entry = case(&appends, "''", |append| texts.entry(append));
+    let rows: Vec<String> = writes.iter().map(|write| row_sql(write, texts)).collect();
+
+    let values = [
+        ("{appends}", &*is_append),
+        ("{may}", &may_write),
+        ("{names}", &name_list(writes)),
+        ("{body}", &body),
+        ("{entry}", &entry),
+        ("{rows}", &rows.join(",")),
+    ];
+    fill(include_str!("sql/put_batch.sql"), &values)
+}
+
+fn may_swap(swap: &Statement) -> String {
+    let version = swap.version / TOKENS_PER_WRITE;
+    if swap.valid_for == Change::NO_LIMIT {
+        return format!("version = {version}");
+    }
+
+    let valid_for = swap.valid_for_micros();
+    format!("version = {version} AND @leasehold_now - time_base < {valid_for}")
+}
+
+/// The row that a statement inserts if its name has none.
+fn row_sql(statement: &Statement, texts: Texts) -> String {
+    // While this is NULL, the server assigns the version: see `put_batch.sql`.
+    const VERSION: &str = "@leasehold_version:=@leasehold_version+@@auto_increment_increment";
+
+    let name = literal(statement.name.as_str());
+    let body = if statement.kind == StatementKind::Create {
+        texts.record(statement)
     } else {
-        &CREATE
-    }
-}
-
-/// Returns the parameters for [`sql`].
-pub(super) fn values(statement: &Statement) -> Vec<Value> {
-    let name = Value::from(statement.name.as_str());
-    let text = Value::from(&statement.text);
-
-    if statement.kind == StatementKind::Swap {
-        let time_base = Value::from(statement.time_base_micros());
-        let version = Value::from(statement.version / TOKENS_PER_WRITE);
-        let valid_for = Value::from(statement.valid_for_micros());
-        return vec![name, time_base, version, valid_for, text];
-    }
-
-    let entry = Value::from(&statement.entry);
-    vec![name, text, entry.clone(), entry.clone(), entry]
-}
-
-/// The server counts an updated row twice, and an inserted row once.
-const ROW_UPDATED: u64 = 2;
-
-/// Returns the record's new version, if the statement has written its text.
-pub(super) fn new_version(statement: &Statement, result: &QueryResult) -> Option<u64> {
-    let is_written = match statement.kind {
-        StatementKind::Swap => result.affected == ROW_UPDATED,
-        StatementKind::Create | StatementKind::Load => result.affected > 0,
+        literal("")
     };
 
-    // An appended queue entry reports no number.
-    let number = result
-        .insert_id
-        .filter(|number| is_written && *number > 0)?;
-    Some(number * TOKENS_PER_WRITE)
+    match statement.time_base_micros() {
+        // The product keeps the NULL of a read-only server.
+        Some(time_base) => format!("({name},{VERSION},{time_base} + 0 * @leasehold_now,{body})"),
+        None => format!("({name},{VERSION},@leasehold_now,{body})"),
+    }
+}
+
+/// A condition that is true for the rows of `included`, and false for those of `excluded`.
+fn is_one_of(included: &[&Statement], excluded: &[&Statement]) -> String {
+    match (included, excluded) {
+        ([], _) => "FALSE".to_owned(),
+        (_, []) => "TRUE".to_owned(),
+        _ => format!("name IN ({})", name_list(included)),
+    }
+}
+
+/// An expression that yields `value` for the row of each statement, and `default` for other rows.
+fn case(statements: &[&Statement], default: &str, value: impl Fn(&Statement) -> String) -> String {
+    if statements.is_empty() {
+        return default.to_owned();
+    }
+
+    let mut sql = "CASE name ".to_owned();
+    for statement in statements {
+        let name = literal(statement.name.as_str());
+        sql += &format!("WHEN {name} THEN {} ", value(statement));
+    }
+    sql + &format!("ELSE {default} END")
+}
+
+/// Parses the log. For each write (by index) whose row existed, it has the new version, or 0 if the
+/// write replaced nothing.
+pub(super) fn parse_log(log: &str) -> Option<FxHashMap<usize, u64>> {
+    let parse_entry = |entry: &str| {
+        let (position, version) = entry.split_once(':')?;
+        let index = position.parse::<usize>().ok()?.checked_sub(1)?;
+        Some((index, version.parse::<u64>().ok()? * TOKENS_PER_WRITE))
+    };
+    log.split_whitespace().map(parse_entry).collect()
 }

@@ -27,12 +27,10 @@ pub(super) struct Session {
     runtime: Runtime,
 }
 
-/// The result of a statement. For the statements of a script, only `rows` is set.
+/// The result of a statement.
 #[derive(Default)]
 pub(super) struct QueryResult {
     pub(super) rows: Vec<Row>,
-    pub(super) affected: u64,
-    pub(super) insert_id: Option<u64>,
 }
 
 /// The statement at which a script failed. The server has executed none after it.
@@ -180,9 +178,10 @@ impl Connection {
     async fn respond(&mut self, query: Query, reply: oneshot::Sender<Results>) -> bool {
         let mut results = Vec::new();
         let outcome = match query {
-            Query::Prepared(sql, values) => execute(&mut self.conn, &sql, values)
-                .await
-                .map(|it| results.push(it)),
+            Query::Prepared(sql, values) => {
+                let rows = self.conn.exec(sql, Params::Positional(values)).await;
+                rows.map(|rows| results.push(QueryResult { rows }))
+            }
             Query::Script(statements) => self.execute_script(&statements, &mut results).await,
         };
 
@@ -215,10 +214,7 @@ impl Connection {
 
         for statement in statements {
             let rows = self.conn.query(statement).await?;
-            results.push(QueryResult {
-                rows,
-                ..QueryResult::default()
-            });
+            results.push(QueryResult { rows });
         }
         Ok(())
     }
@@ -238,10 +234,7 @@ impl Connection {
             while let Some(row) = sets.next().await? {
                 rows.push(row);
             }
-            results.push(QueryResult {
-                rows,
-                ..QueryResult::default()
-            });
+            results.push(QueryResult { rows });
         }
 
         // Past the last result, the driver returns no rows, which would look like missing records.
@@ -252,18 +245,4 @@ impl Connection {
 
         Err(std::io::Error::other("the server returned too few results for a script").into())
     }
-}
-
-/// Executes a prepared statement.
-pub(super) async fn execute(
-    conn: &mut Conn,
-    sql: &str,
-    values: Vec<Value>,
-) -> Result<QueryResult, MyError> {
-    let rows = conn.exec(sql, Params::Positional(values)).await?;
-    Ok(QueryResult {
-        rows,
-        affected: conn.affected_rows(),
-        insert_id: conn.last_insert_id(),
-    })
 }

@@ -20,6 +20,8 @@ pub(super) struct ServerSettings {
     /// True with `innodb_autoinc_lock_mode = 0`. Each write then has the table's AUTO-INC lock
     /// until it ends, even while it waits for a row.
     pub(super) writes_lock_table: bool,
+    /// True for a node of a Galera cluster, of MariaDB or of Percona's server.
+    pub(super) is_galera: bool,
 }
 
 impl ServerSettings {
@@ -39,6 +41,13 @@ impl ServerSettings {
             user,
             max_packet,
             writes_lock_table,
+            is_galera: is_galera(conn).await?,
         })
     }
+}
+
+/// Other servers lack this variable, so `SELECT` would fail there.
+async fn is_galera(conn: &mut Conn) -> Result<bool, MyError> {
+    let row: Option<(String, String)> = conn.query_first("SHOW VARIABLES LIKE 'wsrep_on'").await?;
+    Ok(row.is_some_and(|(_, value)| value == "ON"))
 }

@@ -444,6 +444,11 @@ impl Claims {
         self.open().contains_key(&claim)
     }
 
+    /// True for an open claim that has not been reported as granted.
+    pub(crate) fn awaits_grant(&self, claim: ClaimId) -> bool {
+        self.open().get(&claim).is_some_and(|open| !open.is_granted)
+    }
+
     pub(crate) fn holds_any_lock(&self) -> bool {
         self.open().values().any(|open| open.is_granted)
     }

@@ -233,8 +233,13 @@ pub async fn lose_reply(url: &str, proxy_url: &str, proxy: &Proxy) {
         .acquire()
         .await
         .unwrap();
-    // Only write requests contain the label.
-    proxy.lose_reply_to(label.as_bytes());
+    // Only write requests contain the label. MySQL receives it in hex.
+    if url.starts_with("mysql") {
+        let hex: String = label.bytes().map(|byte| format!("{byte:02x}")).collect();
+        proxy.lose_reply_to(hex.as_bytes());
+    } else {
+        proxy.lose_reply_to(label.as_bytes());
+    }
     until("no renewal", async || proxy.has_lost_reply()).await;
     // Wait until the lease from that renewal would have expired.
     tokio::time::sleep(TTL * 3 / 2).await;
