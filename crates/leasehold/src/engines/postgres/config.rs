@@ -83,7 +83,7 @@ const OPTIONS: &[&str] = &[
 /// Settings that the guarantees depend on; a role or a database may have other defaults. The first
 /// one shows whether they reach the server, since a pooler drops or rejects them. The last three
 /// keep a query plan that was made for a small table fast as the table grows.
-const SETTINGS: &str = " -c leasehold.direct=on -c default_transaction_isolation=read\\ committed -c synchronous_commit=on -c statement_timeout=10s -c lock_timeout=1s -c plan_cache_mode=force_generic_plan -c enable_seqscan=off -c jit=off";
+const SETTINGS: &str = " -c leasehold.direct=on -c default_transaction_isolation=read\\ committed -c synchronous_commit=on -c client_min_messages=warning -c statement_timeout=10s -c lock_timeout=1s -c plan_cache_mode=force_generic_plan -c enable_seqscan=off -c jit=off";
 
 /// Makes the server drop a session 25 s after the last packet from the client's host. Otherwise
 /// each partition would leave a backend behind for two hours. The URL's `options` override these.

@@ -136,6 +136,7 @@ async fn read_settings(
         client: 0,
         listens: true,
         is_direct,
+        cancelled_commits: Arc::default(),
         schemas,
         created,
         runtime,

@@ -49,6 +49,23 @@ pub(super) fn is_rolled_back(error: &Error) -> bool {
     })
 }
 
+/// True for the warning that a commit has stopped waiting for its synchronous standby. The server
+/// then reports success. The warning has no code of its own and its text is translated, so only its
+/// place in the server's source identifies it.
+pub(super) fn is_cancelled_commit(notice: &DbError) -> bool {
+    let is_from_wait = notice.routine() == Some("SyncRepWaitForLSN")
+        || notice
+            .file()
+            .is_some_and(|file| file.ends_with("syncrep.c"));
+    is_from_wait && notice.parsed_severity() == Some(Severity::Warning)
+}
+
+/// The write is visible, but a failover may undo it. No later read turns it into a grant or a
+/// renewal: each of those needs a write of its own, whose confirmation also covers earlier ones.
+pub(super) fn cancelled_commit_error() -> Error {
+    Error::unavailable("the wait for the synchronous standby was cancelled").with_unknown_outcome()
+}
+
 pub(super) fn is_missing_table(error: &PgError) -> bool {
     error
         .code()

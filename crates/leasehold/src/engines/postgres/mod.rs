@@ -29,7 +29,7 @@ use leasehold_core::ResourceName;
 use statements::{notify_channel, parse_row};
 use std::cmp::Reverse;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -65,6 +65,7 @@ pub(crate) async fn connect_with_credentials(
 
     let claims = Claims::new(context.events.clone());
     let is_direct = Arc::new(AtomicBool::new(false));
+    let cancelled_commits = Arc::new(AtomicU64::new(0));
     let opener = |listens| {
         let target = Arc::clone(&target);
         let claims = claims.clone();
@@ -78,6 +79,7 @@ pub(crate) async fn connect_with_credentials(
             client,
             listens,
             is_direct,
+            cancelled_commits: Arc::clone(&cancelled_commits),
             schemas,
             created,
             runtime,
@@ -230,6 +232,8 @@ struct PgOpener {
     /// True if there is no pooler. A pooler may run each transaction on a different connection, and
     /// lose notifications and prepared statements.
     is_direct: Arc<AtomicBool>,
+    /// How often a commit of this client has stopped waiting for its synchronous standby.
+    cancelled_commits: Arc<AtomicU64>,
     /// The schemas that contain lock tables, as the first connection found them.
     schemas: OnceLock<String>,
     /// True if this client has created the tables.
@@ -391,7 +395,7 @@ impl PgOpener {
         Ok((client, Arc::clone(self).io_task(connection)))
     }
 
-    /// Returns the task that drives a connection and delivers its notifications.
+    /// Returns the task that drives a connection and handles its notifications and warnings.
     fn io_task<S, T>(self: Arc<Self>, mut connection: Connection<S, T>) -> IoTask
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -400,8 +404,14 @@ impl PgOpener {
         Box::pin(async move {
             while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await
             {
-                if let AsyncMessage::Notification(message) = message {
-                    self.claims.on_notification(message.payload());
+                match message {
+                    AsyncMessage::Notification(message) => {
+                        self.claims.on_notification(message.payload());
+                    }
+                    AsyncMessage::Notice(notice) if errors::is_cancelled_commit(&notice) => {
+                        self.cancelled_commits.fetch_add(1, Ordering::AcqRel);
+                    }
+                    _ => {}
                 }
             }
         })

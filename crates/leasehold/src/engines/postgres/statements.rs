@@ -8,6 +8,7 @@ use crate::engines::record::store::{Stored, Write};
 use crate::error::{Error, ErrorKind};
 use leasehold_core::{Instant, ResourceName};
 use rustc_hash::FxHashMap;
+use std::sync::atomic::Ordering;
 use tokio_postgres::Row;
 use tokio_postgres::types::ToSql;
 
@@ -191,6 +192,7 @@ impl PgOpener {
         values: Values<'_>,
     ) -> Result<Vec<Row>, Error> {
         let session = link.session().await?;
+        let cancelled_before = self.cancelled_commits.load(Ordering::Acquire);
         let rows = match session.statements.get(index) {
             Some(statement) => session.client.query(statement, values).await,
             None => {
@@ -200,6 +202,12 @@ impl PgOpener {
                 session.client.query_typed(sql, &typed).await
             }
         };
+
+        // The warning precedes the end of the response, but does not say which of the statements in
+        // flight it is about. So each of them counts as unknown, which is always safe.
+        if self.cancelled_commits.load(Ordering::Acquire) != cancelled_before {
+            return Err(errors::cancelled_commit_error());
+        }
 
         if self.claims.events.is_read_only() {
             return match rows {

@@ -14,9 +14,11 @@ const NOW: &str = "(extract(epoch from clock_timestamp()) * 1000000)::int8";
 /// The columns that [`Stored`](super::Stored) is read from.
 const ROW: &str = "version, time_base, {now}, body, coalesce(token_base, version)";
 
-/// The first parameter of a write behind a pooler, which drops the session's `lock_timeout`.
-/// Without a timeout, each retry for a blocked row would leave another backend waiting.
-const FIRST_WITH_LOCK_TIMEOUT: &str = "(SELECT $1 FROM set_config('lock_timeout', '1s', true))";
+/// The first parameter of a write behind a pooler, which drops the session's settings. Without a
+/// lock timeout, each retry for a blocked row would leave another backend waiting. Without warnings,
+/// a commit that the standby lacks could pass for a success.
+const FIRST_WITH_SETTINGS: &str = "(SELECT $1 FROM set_config('lock_timeout', '1s', true) AS timeout, \
+    set_config('client_min_messages', 'warning', true) AS messages)";
 
 /// A condition that is always true. It waits for the transactions that have checked the lock, and
 /// makes later checks wait for this write. `holds.sql` has the reason, and must use the same key.
@@ -122,7 +124,7 @@ impl Sql {
 
         Sql {
             statements: statements("$1"),
-            unprepared: statements(FIRST_WITH_LOCK_TIMEOUT).map(|(text, _)| text),
+            unprepared: statements(FIRST_WITH_SETTINGS).map(|(text, _)| text),
             raise_sequence: fill(concat!(
                 include_str!("alone.sql"),
                 include_str!("floor.sql")
