@@ -188,6 +188,14 @@ pub fn raise(counter: &str) -> Call {
     }
 }
 
+/// Like [`raise`], but at least to `minimum`.
+pub fn raise_to(counter: &str, minimum: u64) -> Call {
+    Call {
+        args: vec![minimum.to_string()],
+        ..raise(counter)
+    }
+}
+
 /// Reads a lock's holder and at most `max_waiters` waiters.
 pub fn inspect(keys: Keys, max_waiters: usize) -> Call {
     Call {

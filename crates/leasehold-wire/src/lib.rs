@@ -16,7 +16,8 @@ mod scripts;
 
 pub use call::{
     Call, Change, ClientRegistry, Detach, HoldState, NativeClaim, claim, detach, forget, inspect,
-    lock_value, raise, registry, registry_claim, registry_field, release, release_batch, renew,
+    lock_value, raise, raise_to, registry, registry_claim, registry_field, release, release_batch,
+    renew,
 };
 pub use cluster::SlotRange;
 pub use keys::{Keys, PrefixError, SLOTS, Space, slot};

@@ -141,6 +141,17 @@ pub fn quorum_release(
     }
 }
 
+/// Like [`quorum_release`], but notifies no waiter. For a claim that has found the lock held: the
+/// first waiter cannot get a majority either until the holder releases.
+pub fn quorum_withdraw(keys: &QuorumKeys, claim: ClaimId, ballot: u64) -> Call {
+    let mode = ReleaseMode::Own {
+        keep: Duration::ZERO,
+    };
+    let mut call = quorum_release(keys, claim, Some(ballot), mode);
+    call.args.push("quiet".to_owned());
+    call
+}
+
 /// Extends a claim's votes. `ballot` is the largest that it used, if known.
 pub fn quorum_renew(
     keys: &QuorumKeys,

@@ -363,6 +363,7 @@ impl LockView {
                 Reply::Int(left_ms),
                 Reply::Int(now_us),
                 Reply::List(waiters),
+                ..,
             ] = items
             else {
                 return None;
@@ -384,6 +385,11 @@ impl LockView {
             return Err(malformed(reply));
         };
         parse(items).ok_or_else(|| malformed(reply))
+    }
+
+    /// True if the reply of the inspect script says that the queue goes on beyond its waiters.
+    pub fn is_truncated(reply: &Reply) -> bool {
+        matches!(reply, Reply::List(items) if items.get(4) == Some(&Reply::Int(1)))
     }
 }
 

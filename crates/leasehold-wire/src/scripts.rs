@@ -24,6 +24,7 @@
 //! - `keep` starts a cooldown.
 //! - `revoke` notifies the holder, which keeps the lock until it releases it or its lease expires.
 //! - `now` notifies the holder and force-releases the lock.
+//! - `quiet`, on Redlock, withdraws a vote without notifying the first waiter.
 //!
 //! # The queue
 //!

@@ -49,15 +49,16 @@ pub fn of_rust_group(name: &str) -> Needs {
         | "redis_data_loss" | "redis_faults" | "redis_list" | "redis_model" | "redis_outages"
         | "redis_queue" | "redis_races" | "redis_wire" | "redlock" | "redlock_quarantine"
         | "redlock_speed" | "scripts" | "sentinel" | "serve" | "units" | "url_file" => &[&[Redis]],
-        "redis_batches" | "registry" | "script_replies" | "agent_tickets" | "metrics_file"
-        | "nested" | "run" => &[&[Redis]],
+        "redis_batches" | "redis_tokens" | "registry" | "script_replies" | "agent_tickets"
+        | "metrics_file" | "nested" | "run" => &[&[Redis]],
         "common_mistakes" | "host_limits" => &[&[Redis, UserNamespaces]],
         "redis_services" => &[&[Redis, Lua]],
         "page" => &[&[Redis, Chromium, Nginx]],
 
-        "postgres" => &[&[Postgres, Pgbouncer]],
+        "postgres" | "postgres_standby" => &[&[Postgres, Pgbouncer]],
         "libpq_tls" => &[&[Postgres, Openssl]],
-        "mysql" | "mysql_versions" => &[&[Mariadb]],
+        "mysql" | "mysql_triggers" | "mysql_versions" => &[&[Mariadb]],
+        "galera" => &[&[Mariadb, Galera]],
         "databases" => &[&SQL],
         "fence" => &[&SQL, &[Redis]],
         "group_commit" | "many_locks" | "transactions" => &[&SQL, &[Pgbouncer]],

@@ -19,6 +19,9 @@ pub struct LockView {
     waiters: Vec<ClaimView>,
     /// The total number of permits.
     permits: Option<u32>,
+    /// Present only if `waiters` is not the whole queue.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    more_waiters: bool,
 }
 
 /// A holder or waiter in the stable format of `--json`.
@@ -44,6 +47,7 @@ impl From<&Inspection> for LockView {
             holders: lock.holders.iter().map(ClaimView::from).collect(),
             waiters: lock.waiters.iter().map(ClaimView::from).collect(),
             permits: lock.permits,
+            more_waiters: lock.has_more_waiters,
         }
     }
 }
@@ -76,7 +80,7 @@ pub fn millis(duration: Duration) -> u64 {
 pub fn holder_text(lock: &Inspection) -> String {
     let waiters = match lock.waiters.len() {
         0 | 1 => String::new(),
-        count => format!(", {count} waiting"),
+        _ => format!(", {} waiting", waiter_count(lock)),
     };
 
     let Some(holder) = lock.holders.first() else {
@@ -101,6 +105,12 @@ pub fn holder_text(lock: &Inspection) -> String {
         client_text(holder),
         lease_text(holder)
     )
+}
+
+/// Formats the number of waiters, as a lower bound if the store has not listed them all.
+pub fn waiter_count(lock: &Inspection) -> String {
+    let sign = if lock.has_more_waiters { "≥" } else { "" };
+    format!("{sign}{}", lock.waiters.len())
 }
 
 /// Returns true if the lock can have several holders, so that its permits are worth showing.
@@ -144,14 +154,7 @@ pub fn list_table(locks: &[Inspection]) -> String {
         } else {
             String::new()
         };
-        rows.push([
-            name,
-            holder,
-            since,
-            left,
-            lock.waiters.len().to_string(),
-            permits,
-        ]);
+        rows.push([name, holder, since, left, waiter_count(lock), permits]);
     }
 
     table(&rows)
@@ -204,7 +207,11 @@ pub fn inspect_table(lock: &Inspection) -> String {
         ]);
     }
 
-    table(&rows)
+    let mut text = table(&rows);
+    if lock.has_more_waiters {
+        text += "More waiters follow: only the front of the queue is shown.\n";
+    }
+    text
 }
 
 /// Describes the client of a holder or waiter.
@@ -420,6 +427,18 @@ mod tests {
         lock.holders[0].permits = Some(1);
         assert_eq!(last_words(&list_table(&[lock])), ["PERMITS", "1/5"]);
         assert_eq!(last_words(&list_table(&[mutex])), ["WAITING", "0"]);
+    }
+
+    #[test]
+    fn truncated_queue_is_marked_in_every_format() {
+        let mut lock = lock();
+        lock.has_more_waiters = true;
+
+        let json = serde_json::to_string(&LockView::from(&lock)).unwrap();
+
+        assert!(json.ends_with(",\"more_waiters\":true}"), "{json}");
+        assert!(list_table(from_ref(&lock)).ends_with("  ≥1\n"));
+        assert!(inspect_table(&lock).contains("\nMore waiters follow"));
     }
 
     #[test]

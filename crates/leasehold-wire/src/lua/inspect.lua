@@ -1,7 +1,8 @@
 -- inspect.lua: reads the holder and the waiters of a lock.
 -- KEYS    1 lock, 2 queue, 3 queue entries
 -- ARGV    1 maximum number of waiters to read
--- returns {value or '', left_ms (-1: no expiry, -2: free), now_us, {claim, left_us, …}}
+-- returns {value or '', left_ms (-1: no expiry, -2: free), now_us, {claim, left_us, …},
+--         1 if the queue is longer than the maximum or else 0}
 -- O(waiters read). Writes nothing.
 -- The formats are explained in scripts.rs.
 local LOCK = KEYS[1]
@@ -21,4 +22,5 @@ for _, claim in ipairs(redis.call('LRANGE', QUEUE, 0, max_waiters - 1)) do
   end
 end
 
-return { redis.call('GET', LOCK) or '', redis.call('PTTL', LOCK), now_us, waiters }
+local has_more = redis.call('LINDEX', QUEUE, max_waiters) and 1 or 0
+return { redis.call('GET', LOCK) or '', redis.call('PTTL', LOCK), now_us, waiters, has_more }

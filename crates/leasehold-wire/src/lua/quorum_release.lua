@@ -44,7 +44,8 @@ end
 local held = holder == claim and not (last_ballot and tonumber(ballot) > last_ballot)
 if value and not held then
   -- The first waiter may have this node's vote, while the released claim had the other nodes'.
-  if holder and holder ~= claim and holder == first_waiter() then notify(holder, 'again') end
+  local is_waiter = holder and holder ~= claim and holder == first_waiter()
+  if is_waiter and mode ~= 'quiet' then notify(holder, 'again') end
   return { HELD_BY_OTHER, call('PTTL', LOCK), value }
 end
 
@@ -78,5 +79,5 @@ end
 local waiter = first_waiter()
 if not waiter or waiter == claim then return held and RELEASED or FREE end
 
-notify(waiter, 'again')
+if mode ~= 'quiet' then notify(waiter, 'again') end
 return held and RELEASED_WITH_WAITERS or FREE_WITH_WAITERS

@@ -1,7 +1,7 @@
 -- raise.lua: raises the token counter to the server's clock, so that tokens increase across
 -- restarts and flushes.
 -- KEYS    1 counter
--- ARGV    none
+-- ARGV    1 a minimum that may be ahead of the clock (optional)
 -- returns the counter, in µs since 1970 or above
 -- O(1).
 local COUNTER = KEYS[1]
@@ -11,11 +11,11 @@ local COUNTER = KEYS[1]
 redis.call('PERSIST', COUNTER)
 
 local time = redis.call('TIME')
-local now_us = time[1] * 1000000 + time[2]
+local target = math.max(time[1] * 1000000 + time[2], tonumber(ARGV[1] or '0'))
 local counter = tonumber(redis.call('GET', COUNTER) or '0')
 if counter == nil then return redis.error_reply('WRONGTYPE the token counter is not a number') end
 
 -- Both cases write, since durable locks wait until the replicas have this write.
-if counter >= now_us then return redis.call('INCRBY', COUNTER, '0') end
-redis.call('SET', COUNTER, string.format('%.0f', now_us))
-return now_us
+if counter >= target then return redis.call('INCRBY', COUNTER, '0') end
+redis.call('SET', COUNTER, string.format('%.0f', target))
+return target

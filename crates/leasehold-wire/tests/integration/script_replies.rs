@@ -7,10 +7,11 @@ use crate::support::{Connection, Server, to_text};
 use leasehold_core::ReleaseMode::{Revoke, RevokeNow};
 use leasehold_core::{ClaimId, ClaimOptions, LeaseTerms, ReleaseMode, ReqNo, ResourceName};
 use leasehold_wire::quorum::{
-    Membership, QuorumKeys, VoteRequest, ballots_key, join, quorum_release, quorum_renew, vote,
+    Membership, QuorumKeys, VoteRequest, ballots_key, join, quorum_release, quorum_renew,
+    quorum_withdraw, vote,
 };
 use leasehold_wire::{
-    Call, Keys, Reply, Space, claim, probe, raise, release, release_batch, renew,
+    Call, Keys, Reply, Space, claim, probe, raise, raise_to, release, release_batch, renew,
 };
 use std::time::Duration;
 
@@ -302,6 +303,18 @@ fn redlock_release_in_each_state() {
 }
 
 #[test]
+fn quiet_withdrawal_of_a_vote_notifies_no_waiter() {
+    let mut lock = Lock::new();
+
+    for (value, expected) in [("A+0@5", "4, free"), ("B+0@6", "3, B+0@6 3h")] {
+        lock.reset(value, "B+");
+
+        let outcome = lock.outcome(&quorum_withdraw(&lock.quorum, A, 5));
+        assert_eq!(outcome, expected);
+    }
+}
+
+#[test]
 fn holder_that_cannot_be_notified_is_not_removed_at_once() {
     let mut lock = Lock::new();
     let probe = probe::publish(lock.keys.clone());
@@ -382,4 +395,19 @@ fn counter_that_is_ahead_of_clock_is_kept_for_good() {
 
     assert_eq!(to_text(&connection.call(&raise(&keys.counter))), ahead);
     assert_eq!(connection.text(&["TTL", &keys.counter]), "-1");
+}
+
+#[test]
+fn counter_is_raised_to_a_minimum_but_never_lowered() {
+    let server = Server::start();
+    let mut connection = server.connect();
+    let ahead: u64 = 1 << 52;
+
+    let raised = connection.call(&raise_to("counter", ahead));
+    let kept = connection.call(&raise_to("counter", ahead - 1));
+
+    assert_eq!(
+        [to_text(&raised), to_text(&kept)],
+        [ahead.to_string(), ahead.to_string()]
+    );
 }

@@ -424,6 +424,8 @@ pub struct Inspection {
     pub holders: Vec<ClaimInfo>,
     /// The claims that wait for it, in queue order.
     pub waiters: Vec<ClaimInfo>,
+    /// True if the queue is longer than `waiters`. Redis lists only its first 1,000 entries.
+    pub has_more_waiters: bool,
     /// The total number of permits; `None` for a mutex, or if there is no holder.
     pub permits: Option<u32>,
 }
@@ -435,6 +437,7 @@ impl Inspection {
             resource,
             holders: Vec::new(),
             waiters: Vec::new(),
+            has_more_waiters: false,
             permits: None,
         }
     }

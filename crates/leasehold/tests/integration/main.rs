@@ -34,6 +34,8 @@ mod fallback;
 mod faults;
 mod fence;
 #[cfg(feature = "_servers")]
+mod galera;
+#[cfg(feature = "_servers")]
 mod group_commit;
 mod killed_clients;
 mod kinds;
@@ -47,6 +49,8 @@ mod many_locks;
 #[cfg(feature = "_servers")]
 mod mysql;
 #[cfg(feature = "_servers")]
+mod mysql_triggers;
+#[cfg(feature = "_servers")]
 mod mysql_versions;
 #[cfg(feature = "_servers")]
 mod network;
@@ -56,6 +60,8 @@ mod performance;
 mod permits;
 #[cfg(feature = "_servers")]
 mod postgres;
+#[cfg(feature = "_servers")]
+mod postgres_standby;
 #[cfg(feature = "_servers")]
 mod records;
 #[cfg(feature = "_servers")]
@@ -76,6 +82,8 @@ mod redis_queue;
 mod redis_races;
 #[cfg(feature = "_servers")]
 mod redis_services;
+#[cfg(feature = "_servers")]
+mod redis_tokens;
 #[cfg(feature = "_servers")]
 mod redis_wire;
 #[cfg(feature = "_servers")]

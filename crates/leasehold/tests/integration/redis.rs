@@ -23,6 +23,7 @@ use tokio::task::{Id, try_id};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn uncontended_cycle_takes_two_requests() {
     let server = RedisServer::start();
+    let started = std::time::Instant::now();
     let client = Client::open(&server.url()).await;
     server.query::<()>(&["CONFIG", "RESETSTAT"]);
     for index in 0..100 {
@@ -36,16 +37,19 @@ async fn uncontended_cycle_takes_two_requests() {
         );
     }
     let requests = call_counts(&server);
+    // Once per second, a script raises the token counter with a `GET` and a `SET`.
+    let raises = count(&requests, "eval");
+    assert!(raises <= started.elapsed().as_secs(), "{requests:?}");
     // Both are in one write. No `GET` is needed, since a message would report a revocation.
     assert_eq!(
-        (count(&requests, "set"), count(&requests, "incr")),
+        (count(&requests, "set") - raises, count(&requests, "incr")),
         (100, 100),
         "{requests:?}"
     );
     // Valkey 9 deletes the lock without a script.
     let deletes = count(&requests, "delifeq");
     // The release script calls `GET`. One more may come before the other connection subscribes.
-    let reads = count(&requests, "get") + deletes;
+    let reads = count(&requests, "get") - raises + deletes;
     assert!((100..=101).contains(&reads), "{requests:?}");
     // The registry is also written once per second.
     let scripts = count(&requests, "evalsha");
@@ -54,7 +58,6 @@ async fn uncontended_cycle_takes_two_requests() {
         .query::<String>(&["INFO", "server"])
         .contains("valkey_version:9");
     assert_eq!(deletes == 100, is_valkey_9);
-    assert_eq!(count(&requests, "eval"), 0);
     assert!(residue(&server).is_empty());
 }
 

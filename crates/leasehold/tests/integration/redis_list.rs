@@ -1,10 +1,13 @@
 //! The registry through which Redis clients list each other's locks, also with thousands of them.
 #![cfg(feature = "redis")]
 
+use crate::support::cluster::{RedisCluster, SHARDS};
 use crate::support::redis::{RedisServer, call_counts, call_script, count};
-use crate::support::redis_client::name;
+use crate::support::redis_client::{Client, name};
 use crate::support::scenarios::until;
-use leasehold::ClaimId;
+use futures_util::future::join_all;
+use leasehold::engine::Inspection;
+use leasehold::{ClaimId, ClaimState};
 use leasehold_wire::{Change, ClientRegistry, Detach, HoldState, Space, detach, registry};
 use std::time::{Duration, Instant};
 
@@ -120,6 +123,87 @@ async fn list_may_exceed_pubsub_output_buffer_limit() {
 
     assert_eq!(listed.len() as u64, LOCKS);
     assert!(listed.iter().all(|lock| lock.holders.len() == 1));
+}
+
+/// With a search through all registries for each lock, this would take many minutes.
+#[tokio::test]
+async fn list_shows_50_000_locks_of_a_dead_shard() {
+    const LOCKS: usize = 50_000;
+    let mut cluster = RedisCluster::start(0);
+    let client = leasehold::Client::connect(&cluster.url()).await.unwrap();
+    let _guard = client.mutex("a").unwrap().acquire().await.unwrap();
+    let has_registry = |node: &RedisServer| node.keys().iter().any(|key| key.contains("clients"));
+    until("no registry", async || {
+        cluster.nodes.iter().any(has_registry)
+    })
+    .await;
+    let main = cluster.nodes.iter().position(has_registry).unwrap();
+    let dead = (main + 1) % SHARDS;
+
+    let space = Space::new(Space::DEFAULT_PREFIX).unwrap().on_cluster();
+    let header = ClientRegistry {
+        client: 7,
+        life: Duration::from_secs(600),
+        about: "{}",
+    };
+    let change = |serial: usize| Change {
+        claim: ClaimId::new(7, serial as u64),
+        age: Duration::ZERO,
+        state: HoldState::Held,
+        token: None,
+        resource: name(&cluster.name_on_shard(dead, serial)),
+    };
+    let changes: Vec<Change> = (0..LOCKS).map(change).collect();
+    for chunk in changes.chunks(1_000) {
+        call_script(&cluster.nodes[main], &registry(&space, header, &[], chunk));
+    }
+    cluster.nodes[dead].kill();
+
+    let listed = tokio::time::timeout(Duration::from_secs(60), client.list()).await;
+
+    let listed = listed.expect("the time is quadratic").unwrap();
+    let is_registered = |lock: &&Inspection| lock.holders[0].claim.unwrap().client() == 7;
+    let locks: Vec<&Inspection> = listed.iter().filter(is_registered).collect();
+    assert_eq!(locks.len(), LOCKS);
+    assert!(
+        locks
+            .iter()
+            .all(|lock| lock.holders[0].state == ClaimState::Unreachable)
+    );
+}
+
+#[tokio::test]
+async fn inspection_says_when_the_queue_is_longer_than_shown() {
+    let server = RedisServer::start();
+    server.query::<()>(&[
+        "ACL",
+        "SETUSER",
+        "reader",
+        "on",
+        ">pw",
+        "~*",
+        "+@read",
+        "+@connection",
+    ]);
+    let engine = Client::open(&server.url()).await;
+    let with_scripts = leasehold::Client::connect(&server.url()).await.unwrap();
+    let reader_url = server.url().replace("//", "//reader:pw@");
+    let read_only = leasehold::Client::builder().read_only(true);
+    let without_scripts = read_only.connect(&reader_url).await.unwrap();
+    engine.hold("a").await;
+    join_all((0..999).map(|_| engine.enqueue("a"))).await;
+
+    for has_more in [false, true] {
+        engine.enqueue("a").await;
+
+        for client in [&with_scripts, &without_scripts] {
+            let lock = client.inspect("a").await.unwrap();
+            assert_eq!(
+                (lock.waiters.len(), lock.has_more_waiters),
+                (1000, has_more)
+            );
+        }
+    }
 }
 
 #[test]

@@ -6,9 +6,6 @@ use crate::output::view;
 use leasehold::ClaimState;
 use ratatui::text::Span;
 
-/// Some stores list at most this many waiters per lock.
-const MAX_LISTED_WAITERS: usize = 1000;
-
 /// The texts of a row.
 pub struct Cells {
     texts: [String; FIELD_COUNT],
@@ -108,7 +105,7 @@ impl Cells {
             held_by,
             held,
             lease_left,
-            format_waiters(waiters.len()),
+            view::waiter_count(&row.lock),
             match view::has_permits(&row.lock) {
                 true => view::permits_text(&row.lock, holders),
                 false => String::new(),
@@ -206,15 +203,6 @@ pub fn fit_columns(width: u16, cells: &[Cells]) -> Vec<Column> {
     }
     columns.extend(fixed);
     columns
-}
-
-/// Formats a number of waiters, as a lower bound if the store may have capped it.
-pub fn format_waiters(waiters: usize) -> String {
-    if waiters == MAX_LISTED_WAITERS {
-        format!("≥{waiters}")
-    } else {
-        waiters.to_string()
-    }
 }
 
 /// Returns the first digits of a claim id, which identify its client, and the last ones.

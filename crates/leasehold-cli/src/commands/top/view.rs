@@ -1,6 +1,6 @@
 //! Draws the model: header, rows, pane, keys. Formats only the text that fits the screen.
 
-use super::columns::{Cells, fit_columns, format_rate, format_waiters};
+use super::columns::{Cells, fit_columns, format_rate};
 use super::model::{Model, Pane};
 use crate::args::COLUMNS_HELP;
 use crate::output::stderr::printable;
@@ -354,7 +354,7 @@ fn draw_lock_title(buffer: &mut Buffer, area: Rect, lock: &Inspection, context: 
     let held = lock.holders.len();
     let title = format!(
         "{name} — {held} held, {} waiting ",
-        format_waiters(lock.waiters.len())
+        crate::output::view::waiter_count(lock)
     );
 
     buffer.set_style(area, context.style(TextKind::Title));

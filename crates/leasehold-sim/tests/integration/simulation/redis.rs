@@ -404,6 +404,56 @@ fn exiting_redlock_client_releases_on_server_without_scripts() {
     }
 }
 
+/// The scripts are lost while the client waits, so its release of the gate must be sent twice.
+#[test]
+fn exiting_redlock_client_leaves_no_hold_of_the_gate() {
+    for (server, seed) in (0..3).flat_map(|server| (0..8).map(move |seed| (server, seed))) {
+        let mut scene = Scene {
+            seed,
+            ..Scene::new(StoreKind::Redlock, MS * 60)
+        };
+        scene.add_host(Host::default(), [mutex(1, 7), mutex(12, 20)]);
+        scene.add_host(one_shot(), [mutex(3, 0)]);
+        scene.add_host(Host::default(), [non_blocking(LockKind::Mutex, SECOND * 5)]);
+        let flush = Fault::new(FaultKind::ForgetScripts, SECOND * 4, Duration::ZERO);
+        scene.faults.push(on_server(server, flush));
+
+        run_checked(&scene);
+    }
+}
+
+/// The holder has two votes of three, so each later claim takes the third and withdraws it.
+#[test]
+fn withdrawn_redlock_votes_do_not_wake_the_first_waiter() {
+    for server in 0..3 {
+        let mut scene = Scene::new(StoreKind::Redlock, MS * 5);
+        scene.add_host(Host::default(), [mutex(0, 0), mutex(2, 30)]);
+        scene.add_host(Host::default(), [mutex(3, 0)]);
+        let tries = (10..40).map(|step| non_blocking(LockKind::Mutex, MS * 500 * step));
+        scene.add_host(Host::default(), tries);
+        let outage = Fault {
+            host: Some(0),
+            ..Fault::new(FaultKind::Unreachable, SECOND, SECOND * 60)
+        };
+        scene.faults.push(on_server(server, outage));
+
+        let waiter = &run_checked(&scene).attempts[2];
+
+        // It waits for 15 heartbeats, on three servers.
+        assert!(waiter.requests < 15 * 3 * 3, "{}", waiter.requests);
+    }
+}
+
+#[test]
+fn seeds_that_failed_on_redlock_pass() {
+    for seed in [15_680, 17_159] {
+        let scene = CAMPAIGN.scene(seed);
+        assert_eq!(scene.store, StoreKind::Redlock);
+
+        run_checked(&scene);
+    }
+}
+
 #[test]
 fn reader_behind_mutex_does_not_poll() {
     let mut scene = Scene::new(StoreKind::Redis, MS);

@@ -162,7 +162,7 @@ impl Engine for RedisEngine {
     fn capabilities(&self) -> Capabilities {
         let push = self.locks.notifications.are_delivered();
         // On a Cluster, each slot has its own counter.
-        let one_token_order = self.locks.token_floors.len() == 1;
+        let one_token_order = self.locks.counters.len() == 1;
         let with_queue = Capabilities::with_queue(NAME, Reach::Network);
 
         Capabilities {

@@ -9,15 +9,12 @@ use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::script::to_replies;
 use crate::error::Error;
 use leasehold_core::{
-    ClaimOptions, ClaimReply, Durability, Grant, Instant, LeaseSpan, ReleaseMode, ReqNo,
-    RequestError, ResourceName, Token,
+    ClaimOptions, ClaimReply, Durability, Grant, LeaseSpan, ReleaseMode, ReqNo, RequestError, Token,
 };
 use leasehold_wire::{
-    ClaimOutcome, HoldState, NativeOutcome, Reply as WireReply, claim, counter, lock_value, raise,
-    release,
+    ClaimOutcome, HoldState, NativeOutcome, Reply as WireReply, claim, lock_value, release,
 };
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 impl Locks {
@@ -42,8 +39,13 @@ impl Locks {
 
         // Record the connection before sending, so that a release can follow the claim on it.
         claims.on_send(&request, &conn, now);
+        if options.first {
+            claims.set_seen_token(request.claim, self.seen_token(&request.resource));
+        }
         let contended = claims.is_contended(&request.resource, now);
         drop(claims);
+
+        self.raise_if_due(&conn, now);
 
         // `SET NX` does not extend its owner's lease, so only a first request can use it. On a
         // contended lock it would probably fail, and cost an extra round trip.
@@ -85,12 +87,13 @@ impl Locks {
         let locks = Arc::clone(self);
         let sent_on = Arc::clone(&conn);
         let deadline = request.deadline;
+        let seen = self.seen_token(&request.resource);
         let claim = FirstClaim {
             resource: request.resource.clone(),
             claim: request.claim,
             terms: request.terms,
             on_reply: Box::new(move |values, token_offset| {
-                locks.on_native_reply(request, sent_on, values, token_offset)
+                locks.on_native_reply(request, sent_on, values, token_offset, seen)
             }),
         };
 
@@ -102,7 +105,8 @@ impl Locks {
         request: Request,
         conn: Arc<Connection>,
         values: Values,
-        token_offset: u64,
+        token_offset: u32,
+        seen: u64,
     ) {
         let value = lock_value(request.claim, request.terms.lock_delay);
         let outcome =
@@ -123,12 +127,12 @@ impl Locks {
         }
 
         match outcome {
-            // If the counter was below the floor, no token of the batch can be trusted.
-            Ok(NativeOutcome::Set(Ok(lowest))) => match self.valid_token(&request.resource, lowest)
-            {
-                Some(_) => self.on_granted(request, conn, lowest + token_offset, 0),
-                None => self.recover_token(request, conn, None),
-            },
+            Ok(NativeOutcome::Set(Ok(lowest))) => {
+                // If the counter was too low, no token of the batch can be trusted.
+                let range = self.accept_tokens(&request.resource, lowest, token_offset + 1, seen);
+                let token = range.and_then(|lowest| lowest.after(token_offset));
+                self.on_granted(request, conn, token, 0)
+            }
             Ok(NativeOutcome::Set(Err(rejection))) => self.recover_token(
                 request,
                 conn,
@@ -170,15 +174,15 @@ impl Locks {
         );
     }
 
-    /// Handles a grant. The counter is its token, unless the store has lost its data.
+    /// Handles a grant. It has no valid token if the store has lost writes.
     fn on_granted(
         self: &Arc<Locks>,
         request: Request,
         conn: Arc<Connection>,
-        counter: u64,
+        token: Option<Token>,
         spare: u32,
     ) {
-        let Some(token) = self.valid_token(&request.resource, counter) else {
+        let Some(token) = token else {
             return self.recover_token(request, conn, None);
         };
 
@@ -220,11 +224,6 @@ impl Locks {
                 Ok(ClaimReply::Granted(Grant { bound, ..grant })),
             );
         });
-    }
-
-    pub(crate) fn valid_token(&self, resource: &ResourceName, counter: u64) -> Option<Token> {
-        let floor = self.token_floor(resource).load(Ordering::Acquire);
-        Token::new(0, counter).filter(|token| floor > 0 && token.counter() >= floor)
     }
 
     /// Handles a grant without a valid token: raises the counter to the server's clock and claims
@@ -275,38 +274,6 @@ impl Locks {
                 }
             }
         });
-    }
-
-    /// Raises the token counter to the server's clock, and the token floor to the counter. Fails if
-    /// the server's clock is behind the tokens that it granted earlier.
-    pub(crate) async fn raise_counter(
-        &self,
-        conn: &Arc<Connection>,
-        resource: &ResourceName,
-        deadline: Instant,
-    ) -> Result<(), Error> {
-        // Read the floor before sending. By the time of the reply, it may reflect a later request.
-        let floor = self.token_floor(resource).load(Ordering::Acquire);
-
-        let reply = self
-            .eval(conn, &raise(&self.space.keys(resource).counter), deadline)
-            .await;
-        let counter = reply
-            .and_then(|reply| Ok(counter(reply)?))
-            .map_err(|error| error.into_error(&self.space))?;
-
-        // The script returns at least the server's time, so a counter below the previous floor
-        // means that this clock went back.
-        if counter < floor {
-            let skew = Duration::from_micros(floor - counter);
-            return Err(Error::unavailable(format!(
-                "the store's clock went back by {skew:?}, so fencing tokens would decrease"
-            )));
-        }
-
-        self.token_floor(resource)
-            .fetch_max(counter, Ordering::AcqRel);
-        Ok(())
     }
 
     fn finish_claim(
@@ -373,7 +340,9 @@ fn on_claim_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
         // The script removes a limited number of expired queue entries per call.
         Ok(ClaimOutcome::Again) => return locks.run(script, SendKind::Resend, false),
         Ok(ClaimOutcome::Granted { counter, spare }) => {
-            return locks.on_granted(script.request, script.conn, counter, spare);
+            let resource = &script.request.resource;
+            let token = locks.accept_tokens(resource, counter, 1 + spare, script.seen_token);
+            return locks.on_granted(script.request, script.conn, token, spare);
         }
 
         // A semaphore or a read-write lock is using this name.
@@ -381,6 +350,9 @@ fn on_claim_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
             return locks.join_record(script.request, &script.conn);
         }
         Ok(ClaimOutcome::Queued(holder)) => {
+            locks
+                .claims()
+                .set_seen_token(script.request.claim, script.seen_token);
             locks.poll_unless_notified(&script.request, &holder);
             Ok(ClaimReply::Queued(to_blocker(&holder)))
         }

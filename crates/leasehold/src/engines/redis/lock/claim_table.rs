@@ -38,6 +38,8 @@ struct OpenClaim {
     since: Instant,
     state: Option<HoldState>,
     token: Option<Token>,
+    /// The largest token that the client had seen at a time when the claim was not granted yet.
+    seen_token: u64,
     /// How long its lease or queue entry lives without another request.
     lifetime: Duration,
     was_sent: bool,
@@ -92,6 +94,7 @@ impl ClaimTable {
             since: now,
             state: None,
             token: None,
+            seen_token: 0,
             lifetime,
             was_sent: false,
             durable_request: None,
@@ -156,6 +159,17 @@ impl ClaimTable {
         {
             open.in_flight.swap_remove(index);
         }
+    }
+
+    /// Records a token that a grant from the queue must exceed.
+    pub(crate) fn set_seen_token(&mut self, claim: ClaimId, token: u64) {
+        if let Some(open) = self.open.get_mut(&claim) {
+            open.seen_token = token;
+        }
+    }
+
+    pub(crate) fn seen_token(&self, claim: ClaimId) -> u64 {
+        self.open.get(&claim).map_or(0, |open| open.seen_token)
     }
 
     pub(crate) fn durable_request(&self, claim: ClaimId) -> Option<Request> {

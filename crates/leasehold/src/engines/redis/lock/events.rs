@@ -2,13 +2,14 @@
 
 use super::locks::Locks;
 use super::notifications::Notifications;
+use super::tokens::CounterBounds;
 use crate::engine::{Context, Event};
 use crate::engines::redis::transport::node::{ClientContext, NodeEvent, Subscriber};
 use crate::engines::redis::transport::servers::Servers;
 use crate::runtime::{CallerRuntime, Unpoisoned};
 use leasehold_core::ResourceName;
 use leasehold_wire::{SLOTS, Space};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use tokio::sync::Notify;
 
@@ -73,7 +74,7 @@ impl Locks {
             client,
             base_info: serde_json::to_string(&about).expect("client info is serializable"),
             events,
-            token_floors: (0..counters).map(|_| AtomicU64::new(0)).collect(),
+            counters: (0..counters).map(|_| CounterBounds::default()).collect(),
             notifications: Notifications::default(),
             rejects_tracking: AtomicBool::new(false),
             rejects_scripts: AtomicBool::new(false),
@@ -98,7 +99,7 @@ impl Locks {
         };
 
         if let Some(counter) = handshake.counter {
-            self.token_floors[0].fetch_max(counter, Ordering::AcqRel);
+            self.counters[0].floor.fetch_max(counter, Ordering::AcqRel);
         }
         self.notifications.on_connect(handshake.subscribed);
         *self.warnings.locked() = handshake.warnings;

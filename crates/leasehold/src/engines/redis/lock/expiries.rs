@@ -2,7 +2,7 @@
 //!
 //! Their entries have no expiry of their own, and a busy client keeps its registry alive forever.
 
-use super::inspect::{MAX_CONCURRENCY, read_lock};
+use super::inspect::{LockSnapshot, MAX_CONCURRENCY, read_lock};
 use super::locks::Locks;
 use super::{permits, registry};
 use crate::engine::{Operation, Request};
@@ -143,7 +143,9 @@ async fn has_ended(locks: &Locks, claim: ClaimId, expiry: &Expiry) -> bool {
         locks.space.keys(resource),
         locks.runtime.now() + IO_TIMEOUT,
     );
-    let Ok(view) = read.await else { return false };
+    let Ok(LockSnapshot { view, .. }) = read.await else {
+        return false;
+    };
 
     let Record::Foreign(value) = &view.holder.record else {
         return view.holder.record.claim() != Some(claim);

@@ -17,7 +17,7 @@ use leasehold_wire::{
     registry_field,
 };
 use redis::{Cmd, cmd};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -47,6 +47,21 @@ impl Registry {
     }
 }
 
+/// A lock as a server has it.
+pub(crate) struct LockSnapshot {
+    pub(crate) view: LockView,
+    pub(crate) has_more_waiters: bool,
+}
+
+impl LockSnapshot {
+    fn read(reply: &Reply) -> Result<LockSnapshot, CommandError> {
+        Ok(LockSnapshot {
+            view: LockView::read(reply)?,
+            has_more_waiters: LockView::is_truncated(reply),
+        })
+    }
+}
+
 pub(crate) async fn inspect_lock(
     locks: &Locks,
     resource: ResourceName,
@@ -58,7 +73,8 @@ pub(crate) async fn inspect_lock(
         .driver_conn()?;
 
     let read = async {
-        let view = read_lock(locks, &conn, locks.space.keys(&resource), deadline).await?;
+        let snapshot = read_lock(locks, &conn, locks.space.keys(&resource), deadline).await?;
+        let view = &snapshot.view;
         let claims = view
             .holder
             .record
@@ -72,13 +88,13 @@ pub(crate) async fn inspect_lock(
             Err(_) => Registries::new(),
         };
 
-        Ok((view, registries))
+        Ok((snapshot, registries))
     };
 
-    let (view, registries) = read
+    let (snapshot, registries) = read
         .await
         .map_err(|error: CommandError| error.into_error(&locks.space))?;
-    Ok(to_inspection(resource, &view, &registries))
+    Ok(to_inspection(resource, &snapshot, &registries))
 }
 
 /// Reads all locks in several steps. `deadline` is the first step's, and each step gets as long.
@@ -96,13 +112,10 @@ pub(crate) async fn list_locks(
     let registries = registries.map_err(|error| error.into_error(&locks.space))?;
 
     // The registries name the locks in use, so no scan of the keyspace is needed.
-    let claims = registries
-        .values()
-        .flat_map(|registry| registry.claims.values());
-    let resources: BTreeSet<ResourceName> = claims.map(|entry| entry.resource.clone()).collect();
+    let resources = claims_by_lock(&registries);
     let total = resources.len();
 
-    let views = resources.into_iter().map(|resource| async {
+    let views = resources.into_iter().map(|(resource, claims)| async {
         let read = async {
             let conn = locks
                 .servers
@@ -113,16 +126,16 @@ pub(crate) async fn list_locks(
             let view = read_lock(locks, &conn, keys, runtime.now() + timeout).await;
             view.map_err(|error| error.into_error(&locks.space))
         };
-        (read.await, resource)
+        (read.await, resource, claims)
     });
 
     let mut views = stream::iter(views).buffered(MAX_CONCURRENCY);
     let mut inspections = Vec::new();
-    while let Some((view, resource)) = views.next().await {
+    while let Some((view, resource, claims)) = views.next().await {
         inspections.push(match (view, &locks.servers) {
             (Ok(view), _) => to_inspection(resource, &view, &registries),
             // The other Cluster nodes can still report their locks.
-            (Err(_), Servers::Cluster(_)) => unreachable_lock(resource, &registries),
+            (Err(_), Servers::Cluster(_)) => unreachable_lock(resource, &claims, &registries),
             (Err(error), Servers::One(_)) => return Err(error),
         });
         *progress.locked() = (inspections.len(), total);
@@ -131,6 +144,17 @@ pub(crate) async fn list_locks(
     // A registry lags behind its client, so some of these locks are free by now.
     inspections.retain(|lock| !lock.holders.is_empty() || !lock.waiters.is_empty());
     Ok((inspections, collect_usage(&registries)))
+}
+
+fn claims_by_lock(registries: &Registries) -> BTreeMap<ResourceName, Vec<ClaimId>> {
+    let mut by_lock: BTreeMap<ResourceName, Vec<ClaimId>> = BTreeMap::new();
+    for (claim, entry) in registries.values().flat_map(|registry| &registry.claims) {
+        by_lock
+            .entry(entry.resource.clone())
+            .or_default()
+            .push(*claim);
+    }
+    by_lock
 }
 
 fn collect_usage(registries: &Registries) -> Usage {
@@ -144,28 +168,27 @@ fn collect_usage(registries: &Registries) -> Usage {
 }
 
 /// Describes a lock whose server is unreachable, from the clients' registries.
-fn unreachable_lock(resource: ResourceName, registries: &Registries) -> Inspection {
+fn unreachable_lock(
+    resource: ResourceName,
+    claims: &[ClaimId],
+    registries: &Registries,
+) -> Inspection {
     let mut lock = Inspection::free(resource);
-    for registry in registries.values() {
-        for (claim, entry) in &registry.claims {
-            if entry.resource != lock.resource {
-                continue;
-            }
+    for claim in claims {
+        let registry = &registries[&claim.client()];
+        let entry = &registry.claims[claim];
+        let info = ClaimInfo {
+            claim: Some(*claim),
+            token: entry.token,
+            about: registry.client_info(*claim),
+            state: ClaimState::Unreachable,
+            ..ClaimInfo::default()
+        };
 
-            let info = ClaimInfo {
-                claim: Some(*claim),
-                token: entry.token,
-                about: registry.client_info(*claim),
-                state: ClaimState::Unreachable,
-                ..ClaimInfo::default()
-            };
-
-            let is_waiter = entry.state == HoldState::Waiting;
-            if is_waiter {
-                lock.waiters.push(info)
-            } else {
-                lock.holders.push(info)
-            }
+        if entry.state == HoldState::Waiting {
+            lock.waiters.push(info);
+        } else {
+            lock.holders.push(info);
         }
     }
 
@@ -177,7 +200,7 @@ pub(crate) async fn read_lock(
     conn: &Arc<Connection>,
     keys: Keys,
     deadline: Instant,
-) -> Result<LockView, CommandError> {
+) -> Result<LockSnapshot, CommandError> {
     if !locks.rejects_scripts.load(Ordering::Relaxed) {
         match locks
             .eval(conn, &inspect(keys.clone(), MAX_WAITERS), deadline)
@@ -190,13 +213,11 @@ pub(crate) async fn read_lock(
             {
                 locks.rejects_scripts.store(true, Ordering::Relaxed);
             }
-            reply => return Ok(LockView::read(&reply?)?),
+            reply => return LockSnapshot::read(&reply?),
         }
     }
 
-    Ok(LockView::read(
-        &read_without_script(locks, conn, &keys, deadline).await?,
-    )?)
+    LockSnapshot::read(&read_without_script(locks, conn, &keys, deadline).await?)
 }
 
 /// Builds the reply of `inspect.lua` from commands of the ACL category `@read`. They are not
@@ -213,7 +234,7 @@ async fn read_without_script(
         cmd("LRANGE")
             .arg(&keys.queue)
             .arg(0)
-            .arg(MAX_WAITERS - 1)
+            .arg(MAX_WAITERS)
             .clone(),
         cmd("HGETALL").arg(&keys.places).clone(),
     ];
@@ -241,7 +262,7 @@ async fn read_without_script(
     let local_time = || locks.runtime.wall_micros().cast_signed();
     let now_us = time.map_or_else(local_time, |(seconds, micros)| seconds * 1_000_000 + micros);
 
-    let waiters = queue.iter().filter_map(|claim| {
+    let waiters = queue.iter().take(MAX_WAITERS).filter_map(|claim| {
         let entry = entries.chunks_exact(2).find(|pair| pair[0] == *claim)?;
         let left_us = int_at(&entry[1], 1)? - now_us;
         (left_us > 0).then(|| [claim.clone(), Reply::Int(left_us)])
@@ -258,6 +279,7 @@ async fn read_without_script(
         pttl.clone(),
         Reply::Int(now_us),
         waiters,
+        Reply::Int(i64::from(queue.len() > MAX_WAITERS)),
     ]))
 }
 
@@ -392,7 +414,12 @@ fn parse_registry(client: u64, fields: impl Iterator<Item = (Reply, Reply)>) -> 
     registry
 }
 
-fn to_inspection(resource: ResourceName, view: &LockView, registries: &Registries) -> Inspection {
+fn to_inspection(
+    resource: ResourceName,
+    snapshot: &LockSnapshot,
+    registries: &Registries,
+) -> Inspection {
+    let view = &snapshot.view;
     if let Record::Foreign(value) = &view.holder.record
         && let Some(lock) = permits::inspect(&resource, value, view.now_us)
     {
@@ -443,6 +470,7 @@ fn to_inspection(resource: ResourceName, view: &LockView, registries: &Registrie
     Inspection {
         holders,
         waiters,
+        has_more_waiters: snapshot.has_more_waiters,
         ..Inspection::free(resource)
     }
 }

@@ -9,6 +9,7 @@ use super::expiries::Expiries;
 use super::notifications::Notifications;
 use super::permits::Permits;
 use super::release::Fanout;
+use super::tokens::CounterBounds;
 use crate::engine::{EventSender, Operation, Reply, Request, map_error};
 use crate::engines::redis::transport::connection::{Connection, NoReply, OnReply, Values};
 use crate::engines::redis::transport::errors::CommandError;
@@ -18,7 +19,7 @@ use crate::engines::redis::transport::servers::Servers;
 use crate::error::Error;
 use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::{
-    Block, Blocker, ClaimId, Durability, Instant, LeaseSpan, ReleaseMode, RenewReply, Renewed,
+    Blocker, ClaimId, Durability, Instant, LeaseSpan, ReleaseMode, RenewReply, Renewed,
     ResourceName,
 };
 use leasehold_wire::{
@@ -26,7 +27,7 @@ use leasehold_wire::{
     forget, release, renew,
 };
 use redis::{Cmd, cmd};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -37,9 +38,8 @@ pub(crate) struct Locks {
     pub(crate) runtime: Runtime,
     pub(crate) client: u64,
     pub(crate) events: EventSender,
-    /// The smallest valid token of each token counter. A smaller one comes from a store that has
-    /// lost the counter. Zero until the counter has been raised.
-    pub(crate) token_floors: Vec<AtomicU64>,
+    /// One for each slot of a Cluster, and otherwise a single one.
+    pub(crate) counters: Vec<CounterBounds>,
     pub(crate) registry_wake: Notify,
     /// True if the registry may have been lost, and must be rewritten in full.
     pub(crate) registry_stale: AtomicBool,
@@ -70,6 +70,8 @@ pub(crate) struct Script {
     pub(crate) redirects: u32,
     /// True if it needs `ASKING`, because its Cluster node does not own the slot yet.
     pub(crate) asking: bool,
+    /// The [`Locks::seen_token`] when the script was last sent.
+    pub(crate) seen_token: u64,
 }
 
 impl Script {
@@ -87,6 +89,7 @@ impl Script {
             fanout: None,
             redirects: 0,
             asking: false,
+            seen_token: 0,
         }
     }
 }
@@ -171,10 +174,6 @@ impl Locks {
         self.space.slot_of(resource)
     }
 
-    pub(crate) fn token_floor(&self, resource: &ResourceName) -> &AtomicU64 {
-        &self.token_floors[usize::from(self.slot(resource).unwrap_or(0))]
-    }
-
     pub(crate) fn reply(&self, request: &Request, reply: Reply) {
         let reply = map_error(reply, |error| {
             error
@@ -184,7 +183,9 @@ impl Locks {
         self.events.send(request.reply_event(reply));
     }
 
-    pub(crate) fn run(self: &Arc<Locks>, script: Script, kind: SendKind, by_source: bool) {
+    pub(crate) fn run(self: &Arc<Locks>, mut script: Script, kind: SendKind, by_source: bool) {
+        script.seen_token = self.seen_token(&script.request.resource);
+
         let mut commands = vec![eval_cmd(&script.call, by_source)];
         if script.asking {
             commands.insert(0, cmd("ASKING"));
@@ -365,35 +366,41 @@ pub(crate) fn to_blocker(state: &LockState) -> Blocker {
 }
 
 fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, CommandError>) {
-    let Script { request, conn, .. } = script;
-    let (others_wait, tokens) = match reply.and_then(|reply| Ok(RenewOutcome::read(&reply)?)) {
-        Ok(RenewOutcome::Renewed {
-            others_wait,
-            tokens,
-        }) => (others_wait, tokens),
-        Ok(RenewOutcome::Lost) => {
-            // A request for another client's claim does not say which kind of claim it names, so
-            // the claim may still be in a record with permits.
-            let may_have_permits =
-                locks.permits.get().is_some() && locks.claims().resource(request.claim).is_none();
-            let reply = match may_have_permits {
-                true => locks.send_to_permits(request.clone()),
-                false => Some(Reply::Renew(Ok(RenewReply::Lost))),
-            };
+    let Script {
+        request,
+        conn,
+        seen_token,
+        ..
+    } = script;
+    let (others_wait, (last_token, token_count)) =
+        match reply.and_then(|reply| Ok(RenewOutcome::read(&reply)?)) {
+            Ok(RenewOutcome::Renewed {
+                others_wait,
+                tokens,
+            }) => (others_wait, tokens),
+            Ok(RenewOutcome::Lost) => {
+                // A request for another client's claim does not say which kind of claim it names, so
+                // the claim may still be in a record with permits.
+                let may_have_permits = locks.permits.get().is_some()
+                    && locks.claims().resource(request.claim).is_none();
+                let reply = match may_have_permits {
+                    true => locks.send_to_permits(request.clone()),
+                    false => Some(Reply::Renew(Ok(RenewReply::Lost))),
+                };
 
-            return reply
-                .into_iter()
-                .for_each(|reply| locks.reply(&request, reply));
-        }
-        Ok(RenewOutcome::Free) => {
-            // The renewal script never grants, so the next waiter needs a separate request.
-            locks.reply(&request, Reply::Renew(Ok(RenewReply::Lost)));
-            return locks.grant_next(request, conn);
-        }
-        Err(error) => {
-            return locks.reply(&request, request.refuse(error.into_error(&locks.space)));
-        }
-    };
+                return reply
+                    .into_iter()
+                    .for_each(|reply| locks.reply(&request, reply));
+            }
+            Ok(RenewOutcome::Free) => {
+                // The renewal script never grants, so the next waiter needs a separate request.
+                locks.reply(&request, Reply::Renew(Ok(RenewReply::Lost)));
+                return locks.grant_next(request, conn);
+            }
+            Err(error) => {
+                return locks.reply(&request, request.refuse(error.into_error(&locks.space)));
+            }
+        };
 
     let Operation::Renew {
         detached,
@@ -403,7 +410,7 @@ fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
         return;
     };
 
-    let block = locks.token_block(&request.resource, tokens);
+    let block = locks.accept_block(&request.resource, last_token, token_count, seen_token);
     let renewed = Renewed {
         bound: LeaseSpan::FromSend(request.terms.ttl),
         block,
@@ -419,7 +426,7 @@ fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
     // The remaining cases need further round trips before the reply.
     let locks = Arc::clone(locks);
     locks.runtime.clone().spawn(async move {
-        // The counter is missing or below the floor, as after a loss of data.
+        // The counter is missing or too low, as after a loss of data.
         if block.is_none() && wanted > 0 {
             // If this fails, the next renewal that requests tokens retries.
             let _ = locks
@@ -446,19 +453,6 @@ fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
 }
 
 impl Locks {
-    /// Returns the `count` tokens up to `last`, or `None` if any is below the token floor.
-    pub(crate) fn token_block(
-        &self,
-        resource: &ResourceName,
-        (last, count): (u64, u32),
-    ) -> Option<Block> {
-        let first = self.valid_token(
-            resource,
-            last.checked_sub(u64::from(count).checked_sub(1)?)?,
-        )?;
-        Some(Block { first, count })
-    }
-
     /// Grants a free lock to the next waiter, by releasing a claim that never existed.
     pub(crate) fn grant_next(self: &Arc<Locks>, mut request: Request, conn: Arc<Connection>) {
         // The renewal's reply may have been late, and an overdue request closes its connection.

@@ -26,7 +26,8 @@ impl Locks {
                     return;
                 };
 
-                match self.valid_token(&resource, counter) {
+                let seen = self.claims().seen_token(claim);
+                match self.accept_tokens(&resource, counter, 1 + spare, seen) {
                     Some(token) => {
                         // The grant expires when the queue entry would have, so its lease counts
                         // from the request that last refreshed that entry.
@@ -38,7 +39,7 @@ impl Locks {
                             bound,
                         });
                     }
-                    // The store has lost its counter, so this grant is invalid. The waiter claims
+                    // The store has lost writes to its counter, so this grant is invalid. The waiter claims
                     // again once the counter has been raised.
                     None => self.raise_and_retry(claim, resource),
                 }
@@ -77,7 +78,7 @@ impl Locks {
         });
     }
 
-    fn raise_and_retry(self: &Arc<Locks>, claim: ClaimId, resource: ResourceName) {
+    pub(super) fn raise_and_retry(self: &Arc<Locks>, claim: ClaimId, resource: ResourceName) {
         let locks = Arc::clone(self);
         self.runtime.spawn(async move {
             let server = locks.servers.node_for(locks.slot(&resource));

@@ -12,10 +12,10 @@ use crate::engines::record::text;
 use crate::engines::redis::transport::connection::Connection;
 use crate::engines::redis::transport::node::IO_TIMEOUT;
 use crate::error::Error;
-use leasehold_core::table::Record;
+use leasehold_core::table::{Record, Tokens};
 use leasehold_core::{
-    Blocker, ClaimId, ClaimOptions, ClaimReply, Durability, Instant, PermitRequest, ReleaseMode,
-    ReleaseReply, ResourceName,
+    Blocker, ClaimId, ClaimOptions, ClaimReply, Durability, Grant, Instant, PermitRequest,
+    ReleaseMode, ReleaseReply, ResourceName,
 };
 use leasehold_wire::record::{
     FoundRecord, NewRecord, RecordMessage, RecordOutcome, RecordSwap, RecordValue, create, swap,
@@ -69,7 +69,7 @@ impl Locks {
             .is_some_and(|permits| permits.claims.contains(claim))
     }
 
-    pub(crate) fn handle_record_message(&self, message: &[u8]) {
+    pub(crate) fn handle_record_message(self: &Arc<Locks>, message: &[u8]) {
         let (Some(permits), Ok(text)) = (self.permits.get(), std::str::from_utf8(message)) else {
             return;
         };
@@ -79,7 +79,21 @@ impl Locks {
             Some(Event::Granted(grant)) if self.claims().durable_request(grant.claim).is_some() => {
                 self.events.send(Event::AskAgain(grant.claim))
             }
+            Some(Event::Granted(grant)) => self.on_record_grant(grant),
             _ => permits.claims.on_notification(text),
+        }
+    }
+
+    fn on_record_grant(self: &Arc<Locks>, grant: Grant) {
+        // A finished claim needs no grant.
+        let Some(resource) = self.claims().resource(grant.claim) else {
+            return;
+        };
+
+        let seen = self.claims().seen_token(grant.claim);
+        match self.accept_tokens(&resource, grant.token.counter(), 1, seen) {
+            Some(_) => self.events.send(Event::Granted(grant)),
+            None => self.raise_and_retry(grant.claim, resource),
         }
     }
 
@@ -96,12 +110,17 @@ impl Locks {
         };
 
         let detach_for = match request.operation {
-            Operation::Claim(_) => {
+            Operation::Claim(options) => {
                 // Register the claim so that `list` finds the lock. The details are in the record.
                 let state = HoldState::Waiting;
                 let now = self.runtime.now();
                 if self.claims().register(&request, state, None, now) {
                     self.registry_wake.notify_one();
+                }
+
+                if options.first {
+                    let seen = self.seen_token(&request.resource);
+                    self.claims().set_seen_token(request.claim, seen);
                 }
 
                 let is_durable = request.durability != Durability::Server;
@@ -208,6 +227,14 @@ impl Locks {
     }
 }
 
+/// With this, the script that creates a record only reads it.
+const READ_ONLY: NewRecord<'static> = NewRecord {
+    text: "",
+    life: Duration::ZERO,
+    place: "",
+    place_life: Duration::ZERO,
+};
+
 struct RedisRecords(Weak<Locks>);
 
 impl RedisRecords {
@@ -236,6 +263,44 @@ impl RedisRecords {
         reply
             .and_then(|reply| Ok(parse(&reply)?))
             .map_err(|error| error.into_error(&locks.space))
+    }
+
+    /// Calls a script that writes `text` as the lock's record. An empty text grants nothing.
+    async fn write(
+        &self,
+        name: &ResourceName,
+        text: &str,
+        call: impl FnOnce(&Locks) -> Call + Send,
+    ) -> Result<RecordOutcome, Error> {
+        if text.is_empty() {
+            return self.call(name, call, RecordOutcome::read).await;
+        }
+
+        let locks = self.locks()?;
+        let conn = locks.servers.node_for(locks.slot(name))?.driver_conn()?;
+        locks.raise_if_due(&conn, locks.runtime.now());
+        let seen = locks.seen_token(name);
+        let outcome = self.call(name, call, RecordOutcome::read).await?;
+
+        let RecordOutcome::Done(first) = outcome else {
+            return Ok(outcome);
+        };
+        if locks
+            .accept_tokens(name, first, Tokens::PER_WRITE, seen)
+            .is_some()
+        {
+            return Ok(outcome);
+        }
+
+        // The store has issued this write's tokens before. Reported as a conflict, it is repeated.
+        let raised = locks.raise_counter(&conn, name, locks.runtime.now() + IO_TIMEOUT);
+        raised.await.map_err(Error::with_unknown_outcome)?;
+        let read = |locks: &Locks| create(locks.space.keys(name), READ_ONLY);
+        match self.call(name, read, RecordOutcome::read).await {
+            Ok(found @ RecordOutcome::Found(_)) => Ok(found),
+            Ok(_) => Err(Error::unavailable("the store has lost its data").with_unknown_outcome()),
+            Err(error) => Err(error.with_unknown_outcome()),
+        }
     }
 
     /// Enters the mutex queue, or refreshes the claim's entry. Returns `None` if the claim was
@@ -334,7 +399,7 @@ impl RecordStore for RedisRecords {
         };
 
         let call = |locks: &Locks| create(locks.space.keys(name), new);
-        let outcome = self.call(name, call, RecordOutcome::read).await?;
+        let outcome = self.write(name, text, call).await?;
         Ok(match outcome {
             RecordOutcome::Done(write) => Write::Done(write),
             RecordOutcome::Appended(found) => Write::Appended(to_stored(found)),
@@ -366,7 +431,7 @@ impl RecordStore for RedisRecords {
         });
 
         let call = |locks: &Locks| swap(locks.space.keys(name), new, messages);
-        let outcome = self.call(name, call, RecordOutcome::read).await?;
+        let outcome = self.write(name, text, call).await?;
         Ok(match outcome {
             RecordOutcome::Done(write) => Write::Done(write),
             RecordOutcome::Appended(found) | RecordOutcome::Found(found) => {
@@ -393,13 +458,7 @@ impl RecordStore for RedisRecords {
         let locks = self.locks()?;
         let (sender, confirmed) = tokio::sync::oneshot::channel();
 
-        let empty = NewRecord {
-            text: "",
-            life: Duration::ZERO,
-            place: "",
-            place_life: Duration::ZERO,
-        };
-        let read = create(locks.keys(request), empty);
+        let read = create(locks.keys(request), READ_ONLY);
 
         // The receiver may have been dropped.
         locks.read_durably(

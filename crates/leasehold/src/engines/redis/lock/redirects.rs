@@ -87,7 +87,8 @@ impl Locks {
             move |values| match single_reply(values, "raise").map(counter) {
                 Ok(Ok(counter)) => {
                     locks
-                        .token_floor(&resource)
+                        .counter_bounds(&resource)
+                        .floor
                         .fetch_max(counter, Ordering::AcqRel);
                 }
                 // The next request in this slot tries again to raise the counter.

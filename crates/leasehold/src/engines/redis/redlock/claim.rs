@@ -198,22 +198,16 @@ impl Quorum {
         };
 
         // Let the next waiter try.
-        if let Some(leaving) = self.leave_gate(
-            request,
-            ReleaseMode::Own {
-                keep: Duration::ZERO,
-            },
-        ) {
-            self.runtime.spawn(async move {
-                leaving.await;
-            });
-            if request.number == ReqNo(1) {
-                let now = self.runtime.now();
-                self.members[0]
-                    .locks
-                    .claims()
-                    .set_contended(&request.resource, false, now);
-            }
+        let mode = ReleaseMode::Own {
+            keep: Duration::ZERO,
+        };
+        let was_at_gate = self.leave_gate(request, mode).is_some();
+        if was_at_gate && request.number == ReqNo(1) {
+            let now = self.runtime.now();
+            self.members[0]
+                .locks
+                .claims()
+                .set_contended(&request.resource, false, now);
         }
 
         self.register(request, HoldState::Held, Some(token));

@@ -107,12 +107,10 @@ impl Quorum {
             let mode = ReleaseMode::Own {
                 keep: Duration::ZERO,
             };
-            if let Some(previous) = open.gate.server.replace(server).filter(|at| *at != server)
-                && let Some(leaving) = self.leave_gate_at(previous, request, mode)
+            if let Some(previous) = open.gate.server.replace(server)
+                && previous != server
             {
-                self.runtime.spawn(async move {
-                    leaving.await;
-                });
+                drop(self.leave_gate_at(previous, request, mode));
             }
 
             let keys = QuorumKeys::new(&self.space, &request.resource);
@@ -151,7 +149,7 @@ impl Quorum {
     }
 
     /// Releases the gate, or the claim's queue entry. Returns `None` if the claim was not at the
-    /// gate. The future yields true if the server confirms that it was.
+    /// gate. The future yields true if the server confirms that it was, and need not be awaited.
     pub(super) fn leave_gate(
         &self,
         request: &Request,
@@ -189,12 +187,13 @@ impl Quorum {
 
         let conn = member.node.driver_conn().ok()?;
         let pending = eval_on(member, &conn, call, self.cleanup_deadline(request));
+        let pending = self.spawn_release(pending);
 
         Some(async move {
-            let outcome = pending
-                .await
-                .and_then(|reply| Ok(ReleaseOutcome::read(&reply)?));
-            matches!(outcome, Ok(ReleaseOutcome::Released))
+            let Some(Ok(reply)) = pending.await else {
+                return false;
+            };
+            ReleaseOutcome::read(&reply) == Ok(ReleaseOutcome::Released)
         })
     }
 

@@ -23,6 +23,7 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(100);
 struct View {
     lock: LockView,
     gate: LockView,
+    has_more_waiters: bool,
 }
 
 impl View {
@@ -134,8 +135,14 @@ async fn read_view(
     let lock = read_lock(&member.locks, conn, space.keys(resource), deadline);
     let gate = read_lock(&member.locks, conn, keys.gate, deadline);
     let (lock, gate) = futures_util::future::join(lock, gate).await;
-    lock.and_then(|lock| Ok(View { lock, gate: gate? }))
-        .map_err(|error| error.into_error(space))
+    let lock = lock.map_err(|error| error.into_error(space))?;
+    let gate = gate.map_err(|error| error.into_error(space))?;
+
+    Ok(View {
+        lock: lock.view,
+        gate: gate.view,
+        has_more_waiters: gate.has_more_waiters,
+    })
 }
 
 /// Calls `read` for each server. Fails unless at least a majority succeeds.
@@ -264,6 +271,7 @@ fn merge_views(
     Inspection {
         holders,
         waiters,
+        has_more_waiters: views.iter().any(|view| view.has_more_waiters),
         ..Inspection::free(resource)
     }
 }

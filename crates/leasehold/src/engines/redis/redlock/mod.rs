@@ -297,6 +297,20 @@ impl Quorum {
         }
     }
 
+    /// Awaits the reply to a release in the background, and keeps the engine from closing meanwhile.
+    /// A server that has lost the script gets the release only after that reply.
+    fn spawn_release<F>(&self, reply: F) -> impl Future<Output = Option<F::Output>> + use<F>
+    where
+        F: Future<Output: Send + 'static> + Send + 'static,
+    {
+        let pending = Arc::clone(&self.pending_releases).try_read_owned().ok();
+        self.runtime.spawn_with_output(async move {
+            let output = reply.await;
+            drop(pending);
+            output
+        })
+    }
+
     fn reply(&self, request: &Request, reply: Reply) {
         let reply = map_error(reply, |error| {
             error.with_engine(NAME).with_resource(&request.resource)

@@ -9,7 +9,9 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::ReleaseMode;
 use leasehold_core::quorum::{Round, RoundOutcome, Vote};
-use leasehold_wire::quorum::{QuorumKeys, VoteReply, VoteRequest, quorum_release, vote};
+use leasehold_wire::quorum::{
+    QuorumKeys, VoteReply, VoteRequest, quorum_release, quorum_withdraw, vote,
+};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -221,14 +223,14 @@ impl VoteRound {
         }
 
         let keys = QuorumKeys::new(&quorum.space, &request.resource);
-        let call = quorum_release(
-            &keys,
-            request.claim,
-            Some(self.ballot),
-            ReleaseMode::Own {
+        let call = if let Some(RoundOutcome::Held(_)) = self.round.outcome() {
+            quorum_withdraw(&keys, request.claim, self.ballot)
+        } else {
+            let mode = ReleaseMode::Own {
                 keep: Duration::ZERO,
-            },
-        );
+            };
+            quorum_release(&keys, request.claim, Some(self.ballot), mode)
+        };
 
         let may_vote = quorum
             .members
@@ -246,8 +248,7 @@ impl VoteRound {
                 call.clone(),
                 quorum.cleanup_deadline(request),
             );
-            // Poll the reply, since the script may have to be resent with its source.
-            quorum.runtime.spawn(async move { drop(sent.await) });
+            drop(quorum.spawn_release(sent));
         }
     }
 }

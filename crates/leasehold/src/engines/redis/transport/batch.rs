@@ -30,7 +30,7 @@ pub(crate) struct FirstClaim {
 
 /// Receives the replies as if the claim had been sent alone, but with the lowest token of its batch.
 /// The second argument is what the claim adds to that token.
-pub(crate) type OnClaimReply = Box<dyn FnOnce(Values, u64) + Send>;
+pub(crate) type OnClaimReply = Box<dyn FnOnce(Values, u32) + Send>;
 
 /// The release of a hold without a lock delay or a cooldown.
 ///
@@ -53,7 +53,7 @@ pub(super) enum Recipients {
 /// A reply that is ready for its request.
 pub(super) enum Delivery {
     Plain(OnReply, Values),
-    Claim(OnClaimReply, Values, u64),
+    Claim(OnClaimReply, Values, u32),
 }
 
 impl Delivery {
@@ -245,7 +245,7 @@ impl Recipients {
 
                 for (index, claim) in claims.into_iter().enumerate() {
                     let own = part_of(&values, |values| claim_replies(values, index, count));
-                    deliver(Delivery::Claim(claim.on_reply, own, index as u64));
+                    deliver(Delivery::Claim(claim.on_reply, own, index as u32));
                 }
             }
             Recipients::Releases(releases) => {

@@ -93,6 +93,8 @@ struct Shared {
     close_reason: OnceLock<&'static str>,
     /// The Cluster slots for which a request was sent on this connection.
     used_slots: Mutex<FxHashSet<Option<u16>>>,
+    /// When the token counter was last raised on this connection, first by its handshake.
+    raised_at: Mutex<Instant>,
     /// Watchers, by the key whose invalidation they await.
     trackers: Subscribers,
 }
@@ -124,6 +126,7 @@ impl Connection {
             queue: Mutex::default(),
             reads: AtomicU64::new(0),
             last_reads: Mutex::new((0, watch.runtime.now())),
+            raised_at: Mutex::new(watch.runtime.now()),
             closed: CancellationToken::new(),
             watch,
             shared_socket,
@@ -332,6 +335,16 @@ impl Connection {
 
     pub(crate) fn forget_slot(&self, slot: Option<u16>) {
         self.0.used_slots.locked().remove(&slot);
+    }
+
+    /// Returns true at most once per `interval`. The caller must then raise the token counter.
+    pub(crate) fn start_raise(&self, now: Instant, interval: Duration) -> bool {
+        let mut raised_at = self.0.raised_at.locked();
+        let is_due = now.since(*raised_at) >= interval;
+        if is_due {
+            *raised_at = now;
+        }
+        is_due
     }
 
     pub(crate) fn set_run_id(&self, run_id: String) {

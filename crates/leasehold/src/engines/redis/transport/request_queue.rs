@@ -222,8 +222,8 @@ mod tests {
 
     struct Fixture {
         queue: RequestQueue,
-        sender: mpsc::Sender<(Values, u64)>,
-        replies: mpsc::Receiver<(Values, u64)>,
+        sender: mpsc::Sender<(Values, u32)>,
+        replies: mpsc::Receiver<(Values, u32)>,
     }
 
     impl Fixture {
@@ -303,7 +303,7 @@ mod tests {
             parse(&bytes).map(describe).collect::<Vec<_>>().join(", ")
         }
 
-        fn receive(&mut self, replies: &str) -> Vec<(Vec<Value>, u64)> {
+        fn receive(&mut self, replies: &str) -> Vec<(Vec<Value>, u32)> {
             let mut completed = VecDeque::new();
             for value in parse(replies.as_bytes()) {
                 self.queue.on_value(value, &mut completed).unwrap();

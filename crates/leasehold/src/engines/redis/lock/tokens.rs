@@ -1,0 +1,135 @@
+//! Keeps tokens increasing when a server loses its token counter, or the latest writes to it.
+
+use super::locks::Locks;
+use crate::engines::redis::transport::connection::Connection;
+use crate::engines::redis::transport::node::IO_TIMEOUT;
+use crate::engines::redis::transport::script::eval_cmd;
+use crate::engines::redis::transport::servers::Servers;
+use crate::error::Error;
+use leasehold_core::{Block, Instant, ResourceName, Token};
+use leasehold_wire::{Call, counter, raise, raise_to};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// How long a connection's claims may rely on its last raise of the counter.
+const RAISE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What a client knows about one token counter.
+#[derive(Debug, Default)]
+pub(crate) struct CounterBounds {
+    /// The smallest valid token. A smaller one comes from a store that has lost the counter. Zero
+    /// until the counter has been raised.
+    pub(crate) floor: AtomicU64,
+    /// The largest token that the client has received.
+    seen: AtomicU64,
+}
+
+impl Locks {
+    pub(crate) fn counter_bounds(&self, resource: &ResourceName) -> &CounterBounds {
+        &self.counters[usize::from(self.slot(resource).unwrap_or(0))]
+    }
+
+    /// The largest token so far. The tokens of a request that is sent now must be larger.
+    pub(crate) fn seen_token(&self, resource: &ResourceName) -> u64 {
+        self.counter_bounds(resource).seen.load(Ordering::Acquire)
+    }
+
+    /// Returns `count` tokens from `first` on, unless the store may have issued them before.
+    ///
+    /// `seen` is the [`Locks::seen_token`] from before the request was sent. The current one would
+    /// be too strict, since replies on different connections overtake each other.
+    pub(crate) fn accept_tokens(
+        &self,
+        resource: &ResourceName,
+        first: u64,
+        count: u32,
+        seen: u64,
+    ) -> Option<Token> {
+        let bounds = self.counter_bounds(resource);
+        let floor = bounds.floor.load(Ordering::Acquire);
+        if floor == 0 || first < floor || first <= seen {
+            return None;
+        }
+
+        let token = Token::new(0, first)?;
+        let last = first + u64::from(count.saturating_sub(1));
+        bounds.seen.fetch_max(last, Ordering::AcqRel);
+        Some(token)
+    }
+
+    /// Like [`Locks::accept_tokens`], for the `count` tokens up to `last`.
+    pub(crate) fn accept_block(
+        &self,
+        resource: &ResourceName,
+        last: u64,
+        count: u32,
+        seen: u64,
+    ) -> Option<Block> {
+        let first = last.checked_sub(u64::from(count).checked_sub(1)?)?;
+        let first = self.accept_tokens(resource, first, count, seen)?;
+        Some(Block { first, count })
+    }
+
+    /// Raises the counter ahead of a claim on this connection, unless it has done so recently.
+    ///
+    /// A proxy may have moved the connection to a replica that lacks the latest grants, and this
+    /// client need not have seen their tokens. A Cluster's connections lead to its nodes themselves,
+    /// and there nearly every claim would pay, since each slot has its own counter.
+    pub(crate) fn raise_if_due(&self, conn: &Connection, now: Instant) {
+        if matches!(self.servers, Servers::Cluster(_)) || !conn.start_raise(now, RAISE_INTERVAL) {
+            return;
+        }
+
+        // That replica also lacks the cached scripts. If this fails, so does the claim.
+        let raise = eval_cmd(&raise(self.space.counter()), true);
+        let _ = conn.send(&[raise], now + IO_TIMEOUT, Box::new(drop));
+    }
+
+    /// Raises the token counter to the server's clock and past the tokens that this client has seen,
+    /// and the floor to the counter. Fails if the clock is behind the previous floor.
+    pub(crate) async fn raise_counter(
+        &self,
+        conn: &Arc<Connection>,
+        resource: &ResourceName,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        // Read these before sending. By the time of the reply, they may reflect a later request.
+        let bounds = self.counter_bounds(resource);
+        let floor = bounds.floor.load(Ordering::Acquire);
+        let seen = self.seen_token(resource);
+
+        let key = self.space.keys(resource).counter;
+        let counter = self.call_raise(conn, &raise(&key), deadline).await?;
+
+        // The script returns at least the server's time, so a counter below the previous floor
+        // means that this clock went back.
+        if counter < floor {
+            let skew = Duration::from_micros(floor - counter);
+            return Err(Error::unavailable(format!(
+                "the store's clock went back by {skew:?}, so fencing tokens would decrease"
+            )));
+        }
+
+        // A new primary's clock may be slightly behind the old one's.
+        if counter < seen {
+            self.call_raise(conn, &raise_to(&key, seen), deadline)
+                .await?;
+        }
+
+        bounds.floor.fetch_max(counter, Ordering::AcqRel);
+        Ok(())
+    }
+
+    async fn call_raise(
+        &self,
+        conn: &Arc<Connection>,
+        call: &Call,
+        deadline: Instant,
+    ) -> Result<u64, Error> {
+        let reply = self.eval(conn, call, deadline).await;
+        reply
+            .and_then(|reply| Ok(counter(reply)?))
+            .map_err(|error| error.into_error(&self.space))
+    }
+}
