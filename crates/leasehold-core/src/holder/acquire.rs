@@ -64,15 +64,6 @@ impl<E: RequestError> Holder<E> {
         })
     }
 
-    pub(super) fn acquiring_wake(&self, state: &Acquiring<E>) -> Option<Instant> {
-        let send_at = self.calls.claim.is_none().then_some(state.next_send);
-        match (send_at, self.params.wait) {
-            (Some(send_at), Wait::Until(end)) => Some(send_at.min(end)),
-            (None, Wait::Until(end)) => Some(end),
-            (send_at, Wait::Once) => send_at,
-        }
-    }
-
     /// Immediately repeats a waiter's claim, a failed renewal or a pending release.
     pub(super) fn retry_pending(&mut self, now: Instant) {
         self.resend_claim(now);

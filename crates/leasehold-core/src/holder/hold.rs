@@ -19,6 +19,9 @@ const MAX_BLOCK_SIZE: u32 = 128;
 /// How old `others_wait` may get before it is refreshed, so that it is rarely too old to use.
 const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
+/// The longest time whose renewals are sent together. It bounds the size of each burst.
+const MAX_RENEWAL_STEP: Duration = Duration::from_millis(100);
+
 /// A lease as the holder counts it: from the send time of the request that acquired it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lease {
@@ -66,18 +69,13 @@ impl Hold {
         (!self.is_reported && self.failures > 0).then(|| Failed::Error(E::unanswered()))
     }
 
-    pub(super) fn next_wake(&self, renewal_in_flight: bool) -> Instant {
-        let renew = self
-            .next_renew
-            .filter(|_| !renewal_in_flight)
-            .unwrap_or(Instant::FAR);
-        let doubt = if self.can_enter_doubt() {
+    /// When the hold enters doubt or is lost, unless it is renewed.
+    pub(super) fn next_wake(&self) -> Instant {
+        if self.can_enter_doubt() {
             self.doubt_at()
         } else {
-            Instant::FAR
-        };
-
-        self.deadline.min(renew).min(doubt)
+            self.deadline
+        }
     }
 
     /// True once per period of doubt: at the first call with less than a third of the lease left.
@@ -141,7 +139,9 @@ impl Hold {
             return None;
         }
         let interval = (lease.duration / 3).min(params.policy.longest_renewal_interval);
-        self.within_max_hold(params, lease.sent_at + jitter.shorten(interval))
+        let due = lease.sent_at + jitter.shorten(interval);
+        let earliest = lease.sent_at + (interval - interval / 5);
+        self.within_max_hold(params, align(params, due, earliest, interval))
     }
 
     fn within_max_hold(&self, params: &Start, at: Instant) -> Option<Instant> {
@@ -150,6 +150,24 @@ impl Hold {
             .max_hold
             .map_or(Instant::FAR, |max_hold| self.granted_at + max_hold);
         (at <= latest).then_some(at)
+    }
+}
+
+/// Moves a renewal to a step of its client's schedule, so that the renewals of many locks are sent
+/// together. The result is at most a step before `due`, and never before `earliest`.
+fn align(params: &Start, due: Instant, earliest: Instant, interval: Duration) -> Instant {
+    let step = (interval / 20).min(MAX_RENEWAL_STEP);
+    let step_nanos = u64::try_from(step.as_nanos()).unwrap_or(u64::MAX).max(1);
+
+    // The clients of one host share a clock, and their writes to one record must not all collide.
+    let phase = params.claim.client() % step_nanos;
+    let offset = due.as_nanos().saturating_add(phase) % step_nanos;
+    let aligned = due.before(Duration::from_nanos(offset));
+
+    if aligned < earliest {
+        aligned + step
+    } else {
+        aligned
     }
 }
 

@@ -20,10 +20,12 @@
 //! - a grant from the queue is reported only after its first renewal;
 //! - a grant that arrives after a cancel, or past its own deadline, is released and never reported;
 //! - a request that times out has an unknown outcome, and is retried with its id and a new number;
+//! - a renewal that succeeds after its timeout counts from its own send time;
 //! - `Done` is emitted exactly once, as the last event.
 
 mod acquire;
 mod hold;
+mod overdue;
 mod parts;
 mod release;
 #[cfg(test)]
@@ -42,8 +44,13 @@ use alloc::collections::VecDeque;
 use core::fmt;
 use core::time::Duration;
 use hold::Hold;
+use overdue::{CallKind, OverdueCalls};
 use parts::{Call, Jitter, SentClaims};
 use release::Releasing;
+
+/// For how many heartbeat intervals an overdue request keeps its repeat back. This only matters if
+/// the store is hopelessly slow, or if an engine fails to send the reply that it has promised.
+const MAX_OVERDUE_HEARTBEATS: u32 = 14;
 
 /// What the state machine needs to know about an engine's error.
 pub trait RequestError: Clone {
@@ -242,6 +249,9 @@ pub struct Holder<E> {
     params: Start,
     phase: Phase<E>,
     calls: PendingCalls,
+    overdue: OverdueCalls,
+    /// See [`Holder::await_every_reply`].
+    awaits_every_reply: bool,
     sent_claims: SentClaims,
     jitter: Jitter,
     events: VecDeque<Event<E>>,
@@ -281,11 +291,19 @@ impl<E: RequestError> Holder<E> {
             params,
             phase: Phase::Acquiring(Acquiring::new(now + params.pause)),
             calls: PendingCalls::default(),
+            overdue: OverdueCalls::default(),
+            awaits_every_reply: false,
             sent_claims: SentClaims::default(),
             jitter: Jitter::new(params.seed),
             events: VecDeque::new(),
             last_req_no: 0,
         }
+    }
+
+    /// Repeats a request that has timed out only after its reply, so that a slow store gets no more
+    /// requests than a fast one. For an engine that fails the requests of a dead connection itself.
+    pub(crate) fn await_every_reply(&mut self) {
+        self.awaits_every_reply = true;
     }
 
     /// The id of this attempt.
@@ -393,26 +411,17 @@ impl<E: RequestError> Holder<E> {
 
     /// The next request to send now, if any.
     pub fn poll_request(&mut self, now: Instant) -> Option<Request> {
+        if self.next_request_at()? > now {
+            return None;
+        }
+
         let verb = match &self.phase {
-            Phase::Acquiring(acquiring)
-                if self.calls.claim.is_none() && acquiring.next_send <= now =>
-            {
-                self.claim_request()
-            }
-            Phase::Held(hold)
-                if self.calls.renew.is_none() && hold.next_renew.is_some_and(|at| at <= now) =>
-            {
-                self.renew_request()?
-            }
-            Phase::Releasing(releasing)
-                if self.calls.release.is_none()
-                    && releasing.next_release.is_some_and(|at| at <= now) =>
-            {
-                Verb::Release {
-                    keep: releasing.cooldown,
-                }
-            }
-            _ => return None,
+            Phase::Acquiring(_) => self.claim_request(),
+            Phase::Held(_) => self.renew_request()?,
+            Phase::Releasing(releasing) => Verb::Release {
+                keep: releasing.cooldown,
+            },
+            Phase::Lost { .. } | Phase::Done => return None,
         };
 
         Some(self.register_request(now, verb))
@@ -432,17 +441,35 @@ impl<E: RequestError> Holder<E> {
             .map(|call| call.io_deadline)
             .min();
 
-        let timer = match &self.phase {
-            Phase::Acquiring(acquiring) => self.acquiring_wake(acquiring),
-            Phase::Held(hold) => Some(hold.next_wake(self.calls.renew.is_some())),
-            Phase::Releasing(releasing) => releasing.next_wake(self.calls.release.is_some()),
-            Phase::Lost { .. } | Phase::Done => None,
+        let timer = match (&self.phase, self.params.wait) {
+            (Phase::Acquiring(_), Wait::Until(end)) => Some(end),
+            (Phase::Held(hold), _) => Some(hold.next_wake()),
+            (Phase::Releasing(releasing), _) => Some(releasing.give_up_at),
+            (Phase::Acquiring(_) | Phase::Lost { .. } | Phase::Done, _) => None,
         };
 
-        match (io, timer) {
-            (Some(io), Some(timer)) => Some(io.min(timer)),
-            (one, other) => one.or(other),
+        [io, timer, self.next_request_at()]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// When the next request is due. `None` if there is none, or one of its kind is in flight.
+    fn next_request_at(&self) -> Option<Instant> {
+        let (kind, in_flight, due) = match &self.phase {
+            Phase::Acquiring(state) => (CallKind::Claim, &self.calls.claim, state.next_send),
+            Phase::Held(hold) => (CallKind::Renew, &self.calls.renew, hold.next_renew?),
+            Phase::Releasing(state) => {
+                (CallKind::Release, &self.calls.release, state.next_release?)
+            }
+            Phase::Lost { .. } | Phase::Done => return None,
+        };
+        if in_flight.is_some() {
+            return None;
         }
+
+        let blocked_until = self.overdue.blocked_until(kind);
+        Some(blocked_until.map_or(due, |until| due.max(until)))
     }
 
     fn advance_time(&mut self, now: Instant) {
@@ -474,23 +501,39 @@ impl<E: RequestError> Holder<E> {
     }
 
     fn time_out_calls(&mut self, now: Instant) {
-        let overdue = |call: Option<Call>| {
-            call.filter(|call| now >= call.io_deadline)
-                .map(|call| call.no)
-        };
+        let is_overdue = |call: &mut Call| now >= call.io_deadline;
 
-        if let Some(no) = overdue(self.calls.claim) {
-            self.on_reply(now, no, Reply::Claim(Err(E::unanswered())));
+        if let Some(call) = self.calls.claim.take_if(is_overdue) {
+            self.remember_overdue(CallKind::Claim, call);
+            self.on_claim_reply(now, call, Err(E::unanswered()));
         }
-        if let Some(no) = overdue(self.calls.renew) {
-            self.on_reply(now, no, Reply::Renew(Err(E::unanswered())));
+        if let Some(call) = self.calls.renew.take_if(is_overdue) {
+            self.remember_overdue(CallKind::Renew, call);
+            self.on_renew_reply(now, call, Err(E::unanswered()));
         }
-        if let Some(no) = overdue(self.calls.release) {
-            self.on_reply(now, no, Reply::Release(Err(E::unanswered())));
+        if let Some(call) = self.calls.release.take_if(is_overdue) {
+            self.remember_overdue(CallKind::Release, call);
+            self.on_release_reply(now, Err(E::unanswered()));
         }
     }
 
+    fn remember_overdue(&mut self, kind: CallKind, call: Call) {
+        let mut blocks_until = call.io_deadline;
+        if self.awaits_every_reply {
+            let max_delay = self.params.policy.heartbeat_interval() * MAX_OVERDUE_HEARTBEATS;
+            // The caller of a release with a cooldown gets its result from the attempt at this time.
+            let cooldown_due = self.cooldown_due().unwrap_or(Instant::FAR);
+            blocks_until = cooldown_due.min(blocks_until + max_delay);
+        }
+
+        self.overdue.push(kind, call, blocks_until);
+    }
+
     fn on_reply(&mut self, now: Instant, no: ReqNo, reply: Reply<E>) {
+        if let Some(call) = self.overdue.take(no) {
+            return self.on_late_reply(now, call, reply);
+        }
+
         match reply {
             Reply::Claim(result) => {
                 if let Some(call) = Call::take(&mut self.calls.claim, no) {
@@ -507,6 +550,20 @@ impl<E: RequestError> Holder<E> {
                     self.on_release_reply(now, result);
                 }
             }
+        }
+    }
+
+    /// Handles the reply to a request whose timeout was already reported as its failure.
+    fn on_late_reply(&mut self, now: Instant, call: Call, reply: Reply<E>) {
+        // No task starts its work on a late reply, since its lease would be short.
+        let is_in_use = matches!(&self.phase, Phase::Held(hold) if hold.is_reported);
+        // Otherwise another release may have been sent since, and that one decides.
+        let is_last_release = self.awaits_every_reply && call.no == ReqNo(self.last_req_no);
+
+        match reply {
+            Reply::Renew(result @ Ok(_)) if is_in_use => self.on_renew_reply(now, call, result),
+            Reply::Release(result @ Ok(_)) if is_last_release => self.on_release_reply(now, result),
+            Reply::Claim(_) | Reply::Renew(_) | Reply::Release(_) => {}
         }
     }
 

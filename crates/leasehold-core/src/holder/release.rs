@@ -1,5 +1,6 @@
 //! The releasing phase: the release is repeated until the store replies.
 
+use super::overdue::CallKind;
 use super::{Event, Holder, Phase, Released, RequestError, Start};
 use crate::request::ReleaseReply;
 use crate::time::Instant;
@@ -41,14 +42,6 @@ impl Releasing {
             failures: 0,
             must_repeat: false,
         }
-    }
-
-    pub(super) fn next_wake(&self, release_in_flight: bool) -> Option<Instant> {
-        let next = self
-            .next_release
-            .filter(|_| !release_in_flight)
-            .unwrap_or(Instant::FAR);
-        Some(next.min(self.give_up_at))
     }
 
     pub(super) fn retry_now(&mut self, now: Instant) {
@@ -111,9 +104,11 @@ impl<E: RequestError> Holder<E> {
             return;
         };
 
+        let is_overdue = self.overdue.blocked_until(CallKind::Release).is_some();
+        let is_in_flight = self.calls.release.is_some() || is_overdue && self.awaits_every_reply;
         match state.next_release {
             None => state.next_release = Some(now),
-            Some(_) => state.must_repeat |= self.calls.release.is_some() && !state.is_awaited,
+            Some(_) => state.must_repeat |= is_in_flight && !state.is_awaited,
         }
     }
 

@@ -101,6 +101,7 @@ pub struct LocalQueue<T, E> {
     late_grants: u32,
     /// True if the previous claim held the lock, and did not lose it to an unresponsive store.
     was_held: bool,
+    awaits_every_reply: bool,
     events: VecDeque<QueueEvent<T, E>>,
 }
 
@@ -134,8 +135,16 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             claims: Vec::with_capacity(1),
             late_grants: 0,
             was_held: false,
+            awaits_every_reply: false,
             events: VecDeque::new(),
         }
+    }
+
+    /// Makes later claims repeat a request that has timed out only after its reply, so that a slow
+    /// store gets no more requests than a fast one. The engine must reply to every request, with
+    /// an error as soon as it finds the connection dead.
+    pub fn await_every_reply(&mut self) {
+        self.awaits_every_reply = true;
     }
 
     /// Adds a task, which waits until `deadline` at most.
@@ -206,7 +215,11 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             seed,
         };
 
-        self.claims.push(Holder::new(start, now));
+        let mut holder = Holder::new(start, now);
+        if self.awaits_every_reply {
+            holder.await_every_reply();
+        }
+        self.claims.push(holder);
         self.stage = Stage::Waiting(claim, None);
     }
 

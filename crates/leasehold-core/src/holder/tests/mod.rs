@@ -2,6 +2,7 @@
 
 mod cooldown;
 mod hand_off;
+mod overdue;
 
 use super::*;
 use crate::policy::Renewal;
