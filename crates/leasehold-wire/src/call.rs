@@ -3,7 +3,7 @@
 use crate::keys::{Keys, Space};
 use crate::scripts::{
     CLAIM, DETACH, FORGET, INSPECT, RAISE, RECORD_CREATE, REGISTRY, RELEASE, RELEASE_BATCH, RENEW,
-    Script,
+    RENEW_BATCH, Script,
 };
 use leasehold_core::{ClaimId, ClaimOptions, LeaseTerms, ReleaseMode, ResourceName, Token};
 use std::time::Duration;
@@ -175,6 +175,24 @@ pub fn renew(keys: Keys, claim: ClaimId, terms: LeaseTerms, tokens: u32) -> Call
     Call {
         script: &RENEW,
         keys: vec![keys.lock],
+        args,
+    }
+}
+
+/// Renews holds that have no lock delay. Each is a lock's key, its claim and its TTL. The reply lists
+/// the positions, counted from 1, of those that need [`renew`] instead.
+pub fn renew_batch(holds: impl IntoIterator<Item = (String, ClaimId, Duration)>) -> Call {
+    let mut keys = Vec::new();
+    let mut args = Vec::new();
+    for (lock, claim, ttl) in holds {
+        keys.push(lock);
+        args.push(lock_value(claim, Duration::ZERO));
+        args.push(ceil_millis(ttl).to_string());
+    }
+
+    Call {
+        script: &RENEW_BATCH,
+        keys,
         args,
     }
 }

@@ -17,7 +17,7 @@ mod scripts;
 pub use call::{
     Call, Change, ClientRegistry, Detach, HoldState, NativeClaim, claim, detach, forget, inspect,
     lock_value, raise, raise_to, registry, registry_claim, registry_field, release, release_batch,
-    renew,
+    renew, renew_batch,
 };
 pub use cluster::SlotRange;
 pub use keys::{Keys, PrefixError, SLOTS, Space, slot};

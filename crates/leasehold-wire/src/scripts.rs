@@ -72,6 +72,7 @@ pub(crate) static CLAIM: Script = script!("claim", after "value", "queue");
 pub(crate) static RELEASE: Script = script!("release", after "value", "queue");
 pub(crate) static RELEASE_BATCH: Script = script!("release_batch");
 pub(crate) static RENEW: Script = script!("renew", after "value");
+pub(crate) static RENEW_BATCH: Script = script!("renew_batch");
 pub(crate) static RAISE: Script = script!("raise");
 pub(crate) static INSPECT: Script = script!("inspect");
 pub(crate) static REGISTRY: Script = script!("registry");
@@ -88,7 +89,7 @@ pub(crate) static PROBE_PUBLISH: Script = script!("probe_publish");
 
 /// Returns all scripts, for preloading.
 pub fn scripts() -> impl Iterator<Item = &'static Script> {
-    ALL.into_iter().chain([&RELEASE_BATCH])
+    ALL.into_iter().chain([&RELEASE_BATCH, &RENEW_BATCH])
 }
 
 /// The scripts of version 0.3.0. The length is part of this type, so only [`scripts`] has newer ones.

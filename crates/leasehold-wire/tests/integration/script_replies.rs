@@ -12,6 +12,7 @@ use leasehold_wire::quorum::{
 };
 use leasehold_wire::{
     Call, Keys, Reply, Space, claim, probe, raise, raise_to, release, release_batch, renew,
+    renew_batch,
 };
 use std::time::Duration;
 
@@ -161,6 +162,48 @@ fn batch_releases_only_a_plain_hold() {
     lock.reset("A+", "");
     assert_eq!(lock.outcome(&batch), ", free");
     assert_eq!(lock.outcome(&batch), "1, free");
+}
+
+#[test]
+fn batch_renews_only_a_hold_without_a_lock_delay() {
+    let mut lock = Lock::new();
+    let key = lock.keys.lock.clone();
+
+    for (value, ttl, expected) in [
+        ("A+", HOUR * 5, ", A+ 5h"),
+        ("A+0", HOUR * 5, ", A+0 5h"),
+        ("A+", HOUR, ", A+ 3h"),
+        ("", HOUR * 5, "1, free"),
+        ("A+H", HOUR * 5, "1, A+H 3h"),
+        ("~A", HOUR * 5, "1, ~A 3h"),
+        ("!A+0", HOUR * 5, "1, !A+0 3h"),
+        ("B+", HOUR * 5, "1, B+ 3h"),
+    ] {
+        lock.reset(value, "");
+
+        let batch = renew_batch([(key.clone(), A, ttl)]);
+        assert_eq!(lock.outcome(&batch), expected, "{value}");
+    }
+}
+
+#[test]
+fn batch_renews_each_lock_by_its_own_terms() {
+    let mut lock = Lock::new();
+    lock.reset("A+", "B+");
+    lock.connection.send(&["RPUSH", "list", "another type"]);
+    let gate = lock.quorum.gate.lock.clone();
+    let batch = renew_batch([
+        ("list".to_owned(), A, HOUR * 4),
+        (gate.clone(), B, HOUR * 6),
+        ("free".to_owned(), A, HOUR * 4),
+        (lock.keys.lock.clone(), A, HOUR * 5),
+    ]);
+
+    let skipped = lock.connection.call(&batch);
+
+    assert_eq!(to_text(&skipped), "1 3");
+    assert_eq!(lock.connection.hours_left(&gate), 6);
+    assert_eq!(lock.connection.hours_left(&lock.keys.lock), 5);
 }
 
 #[test]
