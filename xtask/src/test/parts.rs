@@ -62,7 +62,7 @@ pub const PARTS: [Part; 26] = [
     },
     Part {
         name: "databases",
-        description: "Oracle's MySQL, thousands of locks on slow databases, and migration tools",
+        description: "Oracle's MySQL, very many locks of one client, and migration tools",
         groups: &["mysql-9", "many_locks", "migrations", "database_settings"],
     },
     Part {

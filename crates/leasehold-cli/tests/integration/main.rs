@@ -30,6 +30,8 @@ mod host_limits;
 #[cfg(feature = "_servers")]
 mod libpq_tls;
 mod lock_kinds;
+#[cfg(feature = "_servers")]
+mod many_locks;
 mod max_runtime;
 mod metrics_file;
 #[cfg(feature = "_servers")]

@@ -1,7 +1,7 @@
 //! Acquiring and releasing: a task joins a local queue, and leaves it when its future is dropped.
 
 use super::hold::{ActiveHold, HoldState, to_release_result};
-use super::queue::{AcquireResult, LockQueue};
+use super::queue::{AcquireResult, LockQueue, QueueMode};
 use super::{Driver, ResumedHold, shutdown_error};
 use crate::error::Error;
 use crate::outcome::Released;
@@ -82,6 +82,9 @@ impl fmt::Debug for PreparedLock {
 pub(crate) enum WaitLimit {
     /// Sends one request and does not wait.
     Once,
+    /// Like `Once`, but observers learn of the attempt only if it succeeds. Otherwise the caller
+    /// makes the attempt that counts.
+    Probe,
     For(Duration),
     Forever,
 }
@@ -94,17 +97,19 @@ impl Driver {
         lock: &PreparedLock,
         limit: WaitLimit,
     ) -> Result<Option<Arc<ActiveHold>>, Error> {
-        let (waits, deadline) = match limit {
-            WaitLimit::Once | WaitLimit::For(Duration::ZERO) => (false, Instant::FAR),
-            WaitLimit::For(timeout) => (true, self.runtime.now() + timeout),
-            WaitLimit::Forever => (true, Instant::FAR),
+        let (mode, deadline) = match limit {
+            WaitLimit::Once | WaitLimit::For(Duration::ZERO) => (QueueMode::Once, Instant::FAR),
+            WaitLimit::Probe => (QueueMode::Probe, Instant::FAR),
+            WaitLimit::For(timeout) => (QueueMode::Wait, self.runtime.now() + timeout),
+            WaitLimit::Forever => (QueueMode::Wait, Instant::FAR),
         };
+        let waits = mode == QueueMode::Wait;
 
         // Tasks that share a claim hold the lock in turn, which is only correct for a mutex.
         let queue = if waits && lock.use_local_queue && lock.permits == PermitRequest::MUTEX {
             lock.queue.get_or_init(|| self.shared_queue(lock)).clone()
         } else {
-            LockQueue::new(lock.spec.clone(), waits, self.timing)
+            LockQueue::new(lock.spec.clone(), mode, self)
         };
 
         match PendingAcquire::join(self, queue, deadline).wait().await {
@@ -122,7 +127,7 @@ impl Driver {
     fn shared_queue(&self, spec: &LockSpec) -> Arc<LockQueue> {
         let mut queues = self.queues.locked();
         queues.get(spec).unwrap_or_else(|| {
-            let queue = LockQueue::new(spec.clone(), true, self.timing);
+            let queue = LockQueue::new(spec.clone(), QueueMode::Wait, self);
             queues.insert(spec.clone(), &queue);
             queue
         })

@@ -13,6 +13,7 @@ mod observers;
 mod queue;
 mod renew;
 mod resume;
+mod retries;
 mod timers;
 mod watch;
 
@@ -30,6 +31,7 @@ use crate::runtime::{Runtime, Unpoisoned};
 use crate::weak_map::WeakMap;
 use leasehold_core::{ClaimId, Failed, Input, Instant, RequestError, Timing};
 use queue::LockQueue;
+use retries::Retries;
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -69,6 +71,7 @@ pub(crate) struct Driver {
     queues: Mutex<WeakMap<LockSpec, LockQueue>>,
     timers: Timers<Weak<LockQueue>>,
     timers_changed: Notify,
+    retries: Retries,
     #[cfg(feature = "_simulation")]
     deadline_task: Option<Arc<deadlines::DeadlineTask>>,
     /// The number of claims whose release is still in flight.
@@ -138,11 +141,13 @@ impl Driver {
             queues: Mutex::default(),
             timers: Timers::new(),
             timers_changed: Notify::new(),
+            retries: Retries::default(),
             ending_claims: AtomicUsize::new(0),
             idle: Notify::new(),
         });
 
         driver.runtime.spawn(Arc::clone(&driver).run_timers());
+        driver.runtime.spawn(Arc::clone(&driver).run_retries());
         router.driver.get_or_init(|| Arc::downgrade(&driver));
         driver
     }
@@ -234,7 +239,7 @@ impl Driver {
                 });
             }
             Event::Granted(grant) => self.handle_input(grant.claim, Input::Granted(grant)),
-            Event::AskAgain(claim) => self.handle_input(claim, Input::AskAgain),
+            Event::AskAgain(claim) => self.retry(claim),
             Event::Revoked(claim) => self.handle_input(claim, Input::Revoked),
             Event::ServerFailed(claim, server) => {
                 self.report(claim, EventKind::ServerFailed(server))

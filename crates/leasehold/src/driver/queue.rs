@@ -11,7 +11,7 @@ use crate::outcome::{Failure, Released};
 use crate::runtime::Unpoisoned;
 use leasehold_core::{
     ClaimId, Event, Failed, Holder, Input, Instant, LocalQueue, QueueEvent, QueueOptions,
-    ReleaseMode, Ticket, Timing, Verb,
+    ReleaseMode, Ticket, Verb,
 };
 use smallvec::SmallVec;
 use std::sync::atomic::Ordering;
@@ -23,9 +23,17 @@ use tokio_util::sync::CancellationToken;
 /// The tasks of this client that wait for or hold the same lock with the same options.
 pub(crate) struct LockQueue {
     pub(super) spec: LockSpec,
-    /// False for a non-blocking acquire.
-    waits: bool,
+    mode: QueueMode,
     state: Mutex<QueueState>,
+}
+
+/// How the tasks of a queue acquire their lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum QueueMode {
+    Wait,
+    Once,
+    /// See [`WaitLimit::Probe`](super::WaitLimit::Probe).
+    Probe,
 }
 
 /// Each change of the state machine is one [`QueueStep`] under the queue's mutex.
@@ -80,15 +88,18 @@ struct DeferredEffects {
 }
 
 impl LockQueue {
-    pub(super) fn new(spec: LockSpec, waits: bool, timing: Timing) -> Arc<LockQueue> {
+    pub(super) fn new(spec: LockSpec, mode: QueueMode, driver: &Driver) -> Arc<LockQueue> {
         let options = QueueOptions {
             want: spec.permits,
             policy: spec.policy,
-            timing,
-            waits,
+            timing: driver.timing,
+            waits: mode == QueueMode::Wait,
             full_ttl: spec.full_ttl,
         };
-        let machine = LocalQueue::new(options);
+        let mut machine = LocalQueue::new(options);
+        if driver.engine.replies_to_every_request() {
+            machine.await_every_reply();
+        }
 
         let state = QueueState {
             machine,
@@ -99,9 +110,14 @@ impl LockQueue {
         };
         Arc::new(LockQueue {
             spec,
-            waits,
+            mode,
             state: Mutex::new(state),
         })
+    }
+
+    /// The deadline of a claim's lease; `None` unless it holds the lock.
+    pub(super) fn deadline_of(&self, claim: ClaimId) -> Option<Instant> {
+        self.state.locked().machine.claim(claim)?.deadline()
     }
 }
 
@@ -376,6 +392,9 @@ impl QueueStep<'_> {
                 hold.lock().waited = waited;
 
                 self.set_hold(claim, Some(Arc::clone(&hold)));
+                if self.queue.mode == QueueMode::Probe {
+                    self.report(claim, Duration::ZERO, None, EventKind::Attempt);
+                }
                 self.report(claim, waited, None, EventKind::Granted(token));
                 self.effects.results.push((task, Ok(hold)));
             }
@@ -385,7 +404,7 @@ impl QueueStep<'_> {
                 let failure = if is_shut_down {
                     Failure::Cancelled
                 } else {
-                    hold::to_failure(&reason, self.queue.waits)
+                    hold::to_failure(&reason, self.queue.mode == QueueMode::Wait)
                 };
 
                 self.report_attempt(task.joined_at, EventKind::Failed(failure));
@@ -498,7 +517,9 @@ impl QueueStep<'_> {
     }
 
     fn report_attempt(&self, joined_at: Instant, kind: EventKind) {
-        if let Some(claim) = self.state.last_claim {
+        if let Some(claim) = self.state.last_claim
+            && self.queue.mode != QueueMode::Probe
+        {
             self.report(claim, self.now.since(joined_at), None, kind);
         }
     }

@@ -160,6 +160,13 @@ pub trait Engine: Send + Sync + fmt::Debug {
         None
     }
 
+    /// True if this engine replies to every request: late if its connection is slow, and with an
+    /// error around its deadline if that is dead. A request that has timed out is then repeated only
+    /// after its reply, so that a slow store gets no more requests than a fast one.
+    fn replies_to_every_request(&self) -> bool {
+        false
+    }
+
     /// True if locks can move to another store, which does not know their cooldowns.
     #[doc(hidden)]
     fn can_switch_stores(&self) -> bool {
@@ -191,6 +198,12 @@ fn unsupported<T: Send + 'static>(engine: &'static str, message: &str) -> Engine
     Box::pin(std::future::ready(Err(
         Error::unsupported(message).with_engine(engine)
     )))
+}
+
+/// The error for a new claim that is not sent, because the store is late with this client's renewals.
+#[allow(dead_code, reason = "the in-process engines have no backlog")]
+pub(crate) fn overloaded_error() -> Error {
+    Error::unavailable("the store is overloaded, so new claims wait until its renewals are done")
 }
 
 /// The result of [`Engine::access`] on a store that cannot arbitrate a fallback.
@@ -307,7 +320,7 @@ pub struct Request {
     /// True if a task of the calling thread's runtime awaits the reply. An engine may prefer a
     /// connection of that runtime then.
     pub awaited: bool,
-    /// When the caller stops waiting for the reply.
+    /// When the request times out. A renewal that succeeds later still counts.
     pub deadline: Instant,
 }
 

@@ -50,7 +50,9 @@ impl AcquireSpan {
     ) -> Option<Span> {
         self.outcome = match (result, limit) {
             (Ok(Some(_)), _) => "granted",
-            (Ok(None), WaitLimit::Once | WaitLimit::For(Duration::ZERO)) => "held",
+            (Ok(None), WaitLimit::Once | WaitLimit::Probe | WaitLimit::For(Duration::ZERO)) => {
+                "held"
+            }
             (Ok(None), _) => "timeout",
             (Err(error), _) => {
                 mark_failed(&self.span, outcome_labels::error_label(error.kind()));

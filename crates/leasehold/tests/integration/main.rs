@@ -45,6 +45,8 @@ mod kubernetes;
 mod kubernetes_config;
 mod local_queue;
 #[cfg(feature = "_servers")]
+mod lock_sets;
+#[cfg(feature = "_servers")]
 mod many_locks;
 #[cfg(feature = "_servers")]
 mod mysql;

@@ -1,4 +1,4 @@
-//! Claims and releases that share their commands behave like those that are sent alone.
+//! Claims, renewals and releases that share their commands behave like those that are sent alone.
 #![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
@@ -6,7 +6,7 @@ use crate::support::redis_client::{Client, eventually};
 use futures_util::future::{join, join_all};
 use leasehold::engine::Operation;
 use leasehold::{ClaimId, Error, Token};
-use leasehold_core::{ClaimReply, ReleaseMode, ReleaseReply, RequestError};
+use leasehold_core::{ClaimReply, ReleaseMode, ReleaseReply, RenewReply, RequestError};
 use leasehold_testkit::proxy::Proxy;
 use std::collections::BTreeSet;
 
@@ -56,6 +56,26 @@ async fn claim_together(client: &Client, count: usize) -> Vec<Result<ClaimReply,
             .await
     };
     join_all((0..count).map(claim)).await
+}
+
+/// Renews the locks of [`Client::hold_together`], and returns which of them are still held.
+async fn renew_together(client: &Client, holds: &[(ClaimId, Token)]) -> Vec<Option<bool>> {
+    let renew = async |lock: usize| {
+        let reply = client.renew(&lock.to_string(), holds[lock].0).await.ok()?;
+        Some(matches!(reply, RenewReply::Renewed(_)))
+    };
+    join_all((0..holds.len()).map(renew)).await
+}
+
+/// Leaves each lock a minute of its 90 s, so that a renewal shows.
+fn shorten_leases(server: &RedisServer) {
+    for key in held_locks(server) {
+        server.query::<()>(&["PEXPIRE", &key, "60000"]);
+    }
+}
+
+fn is_renewed(server: &RedisServer, lock: usize) -> bool {
+    server.query::<i64>(&["PTTL", &format!("leasehold:{lock}")]) > 60_000
 }
 
 /// Acquires and releases 20 locks, and returns their tokens.
@@ -135,6 +155,54 @@ async fn batch_keeps_the_outcomes_of_its_locks_apart() {
         ),
         "{claimed:?}"
     );
+    assert!(other.recv_grant(waiter).await.token > holds[2].1);
+}
+
+#[tokio::test]
+async fn renewals_share_a_script_under_the_acl_of_earlier_versions() {
+    let server = RedisServer::start();
+    let client = Client::open(&login(&server, &server.url(), RELEASED_ACL)).await;
+    let holds = client.hold_together(40).await;
+
+    // The second round finds no script, and the third one sends it along.
+    for round in 0..3 {
+        if round == 1 {
+            server.query::<()>(&["SCRIPT", "FLUSH"]);
+        }
+        shorten_leases(&server);
+        server.query::<()>(&["CONFIG", "RESETSTAT"]);
+
+        let held = renew_together(&client, &holds).await;
+
+        assert_eq!(held, [Some(true); 40]);
+        assert!((0..40).all(|lock| is_renewed(&server, lock)));
+        let scripts = calls(&server, "evalsha") + calls(&server, "eval");
+        assert!(round == 1 || scripts < 20, "{scripts} in round {round}");
+    }
+}
+
+#[tokio::test]
+async fn batch_keeps_the_renewals_of_its_locks_apart() {
+    let server = RedisServer::start();
+    let client = Client::open(&server.url()).await;
+    let mut other = Client::open(&server.url()).await;
+    let holds = client.hold_together(8).await;
+    let (waiter, _) = other.enqueue("2").await;
+    server.query::<()>(&["DEL", "leasehold:3", "leasehold:4", "leasehold:5"]);
+    other.hold("4").await;
+    server.query::<()>(&["RPUSH", "leasehold:5", "another type"]);
+    let revoke = other.request("6", holds[6].0, Operation::Release(ReleaseMode::Revoke));
+    other.engine.release(revoke).await.unwrap();
+    shorten_leases(&server);
+
+    let held = renew_together(&client, &holds).await;
+
+    let (kept, lost, failed) = (Some(true), Some(false), None);
+    assert_eq!(held, [kept, kept, kept, lost, lost, failed, lost, kept]);
+    let renewed: Vec<usize> = (0..8).filter(|lock| is_renewed(&server, *lock)).collect();
+    assert_eq!(renewed, [0, 1, 2, 7]);
+
+    client.release_together(&holds).await;
     assert!(other.recv_grant(waiter).await.token > holds[2].1);
 }
 

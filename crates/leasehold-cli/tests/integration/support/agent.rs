@@ -44,6 +44,11 @@ impl Agent {
         }
     }
 
+    /// Closes the first connection, and returns the process.
+    pub fn disconnect(self) -> Process {
+        self.process
+    }
+
     /// Opens another connection, with these fields in its `hello`.
     pub fn connect(&self, hello: Value) -> Connection {
         Connection::open(UnixStream::connect(&self.socket).unwrap(), hello)

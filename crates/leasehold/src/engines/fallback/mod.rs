@@ -333,6 +333,12 @@ impl Engine for FallbackEngine {
             .discard(resource, deadline)
     }
 
+    fn replies_to_every_request(&self) -> bool {
+        let stores = [self.shared.first.get(), self.shared.second.get()];
+        let mut stores = stores.into_iter().flatten();
+        stores.all(|store| store.replies_to_every_request())
+    }
+
     fn can_switch_stores(&self) -> bool {
         true
     }

@@ -94,13 +94,15 @@ impl Queue {
 
     /// With a backlog, the newest statement goes first. Otherwise, once the backlog is as long as
     /// the request timeout, each would be sent just before it times out, and all would fail.
+    /// Renewals keep their order, since they count even if they are late.
     pub(super) fn push(&mut self, pending: Pending) {
         // A backlog is more than one batch, which has room for few statements if they are large.
         let max_bytes = self.max_bytes.unwrap_or(MAX_BATCH_BYTES);
         let per_batch = (max_bytes / pending.statement.size().max(1)).min(MAX_RENEWALS_PER_BATCH);
 
+        let is_renewal = self.renewing.contains(&pending.statement.name);
         let queue = self.queue_of(&pending.statement);
-        if queue.len() < per_batch {
+        if is_renewal || queue.len() < per_batch {
             queue.push_back(pending);
         } else {
             queue.push_front(pending);

@@ -273,18 +273,20 @@ impl<S: RecordStore> Locks<S> {
         let claim = request.claim;
         let sent_at = self.runtime.now();
 
-        // Take it out of the cache: it is useless if the outcome of this write is unknown.
+        // It stays cached if this write fails, so that the retry after an outage is one request too.
+        // If the write was executed after all, that retry is a conflict, which returns the record.
         let cached = self
             .claims
             .open()
-            .get_mut(&claim)
-            .and_then(|open| open.uncontended.take());
+            .get(&claim)
+            .and_then(|open| open.uncontended.clone());
         let renewed = cached
             .as_ref()
             .and_then(|cached| cached.renew(sent_at, &renewal));
         let (Some(UncontendedHold { version, ttl, .. }), Some((record, base, renewed))) =
             (&cached, renewed)
         else {
+            self.cache_hold(claim, None);
             return self.apply_one(request, None).await;
         };
 
@@ -311,6 +313,7 @@ impl<S: RecordStore> Locks<S> {
                 Ok(vec![to_reply(renewed, request, version)?])
             }
             Write::Appended(stored) | Write::Conflict(stored) => {
+                self.cache_hold(claim, None);
                 self.apply_one(request, Some((stored, sent_at))).await
             }
         }

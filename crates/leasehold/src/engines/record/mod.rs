@@ -7,6 +7,7 @@
 mod access;
 pub(super) mod admission;
 mod apply;
+mod backlog;
 pub(super) mod batch;
 mod batch_queue;
 pub(super) mod batch_statement;
@@ -31,10 +32,11 @@ mod uncontended;
 
 use crate::engine::{
     Capabilities, ClaimInfo, Context, Engine, EngineFuture, Inspection, Operation, Reach, Reply,
-    Request, cannot_arbitrate,
+    Request, cannot_arbitrate, overloaded_error,
 };
 use crate::error::Error;
 use crate::runtime::Unpoisoned;
+use backlog::Backlog;
 use leasehold_core::access::{AccessReply, AccessRequest};
 use leasehold_core::{
     ClaimId, ClaimReply, Durability, Instant, RenewReply, RequestError, ResourceName,
@@ -43,6 +45,7 @@ use locks::Locks;
 use poller::Poller;
 use std::collections::HashMap;
 use std::fmt;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -62,6 +65,7 @@ struct Shared<S> {
     idle: Notify,
     sweeper: Sweeper,
     poller: Poller,
+    backlog: Backlog,
     /// True while a probe checks whether the connection still responds.
     is_probing: AtomicBool,
 }
@@ -101,6 +105,7 @@ impl<S: RecordStore> RecordEngine<S> {
             idle,
             sweeper,
             poller,
+            backlog: Backlog::default(),
             is_probing: Default::default(),
         };
 
@@ -152,6 +157,9 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         }
 
         if matches!(request.operation, Operation::Claim(_)) {
+            if self.shared.must_hold_back(&request) {
+                return Some(request.refuse(overloaded_error().with_engine(S::NAME)));
+            }
             self.shared
                 .locks
                 .claims
@@ -179,6 +187,10 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
             .runtime
             .spawn(Arc::clone(&self.shared).process_queue(name));
         None
+    }
+
+    fn replies_to_every_request(&self) -> bool {
+        true
     }
 
     fn forget(&self, claim: ClaimId) {
@@ -362,20 +374,61 @@ impl<S: RecordStore> Shared<S> {
             .max()
             .unwrap_or(now);
 
-        match runtime
-            .timeout_at(deadline, self.locks.execute(requests))
-            .await
-        {
-            Some(replies) => replies,
-            None => {
-                self.probe_connection(first.resource.clone());
-                let timed_out = Error::unanswered().with_engine(S::NAME);
-                requests
-                    .iter()
-                    .map(|request| request.refuse(timed_out.clone()))
-                    .collect()
+        let mut execution = pin!(self.locks.execute(requests));
+        let mut replies = runtime.timeout_at(deadline, execution.as_mut()).await;
+        if replies.is_none() && requests.iter().any(is_renewal) {
+            let give_up_at = now + first.terms.ttl;
+            replies = self.await_late_renewal(execution, give_up_at).await;
+        }
+
+        let Some(replies) = replies else {
+            self.probe_connection(first.resource.clone());
+            let timed_out = Error::unanswered().with_engine(S::NAME);
+            return requests
+                .iter()
+                .map(|request| request.refuse(timed_out.clone()))
+                .collect();
+        };
+
+        if replies.first().is_some_and(is_success) {
+            let finished_at = runtime.now();
+            let timeout = first.terms.place_margin;
+            self.backlog
+                .on_success(finished_at, finished_at.since(now), timeout);
+        }
+        replies
+    }
+
+    /// Keeps waiting while the store works through a backlog. The renewal counts even if it is late,
+    /// and a repeat would only lengthen the backlog.
+    async fn await_late_renewal(
+        &self,
+        mut execution: Pin<&mut impl Future<Output = Vec<Reply>>>,
+        give_up_at: Instant,
+    ) -> Option<Vec<Reply>> {
+        let runtime = &self.locks.runtime;
+        let _late = self.backlog.add_late_renewal();
+
+        while runtime.now() < give_up_at {
+            let until = self.backlog.wait_until(runtime.now())?;
+            // The progress may be that of another connection.
+            if let Some(scheduler) = self.locks.store.scheduler() {
+                scheduler.check_connections();
+            }
+
+            if let Some(replies) = runtime.timeout_at(until, execution.as_mut()).await {
+                return Some(replies);
             }
         }
+
+        None
+    }
+
+    /// True for a new claim while renewals are late. A scheduler puts those first by itself.
+    fn must_hold_back(&self, request: &Request) -> bool {
+        self.backlog.has_late_renewals()
+            && self.locks.store.scheduler().is_none()
+            && !self.locks.claims.contains(request.claim)
     }
 
     /// Sends a reply, once a grant is as durable as the request requires.
@@ -445,21 +498,21 @@ impl<S: RecordStore> Shared<S> {
         let shared = Arc::clone(self);
         self.locks.runtime.spawn(async move {
             let Shared {
-                locks, is_probing, ..
+                locks,
+                backlog,
+                is_probing,
+                ..
             } = &*shared;
-            if is_probing.swap(true, Ordering::AcqRel) {
+
+            // In a backlog, the probe would time out although the connection works.
+            let is_busy = || backlog.wait_until(locks.runtime.now()).is_some();
+            if is_busy() || is_probing.swap(true, Ordering::AcqRel) {
                 return;
             }
 
-            if locks
-                .runtime
-                .timeout_at(
-                    locks.runtime.now() + RESPONSE_TIMEOUT,
-                    locks.store.load(&name),
-                )
-                .await
-                .is_none()
-            {
+            let deadline = locks.runtime.now() + RESPONSE_TIMEOUT;
+            let probe = locks.runtime.timeout_at(deadline, locks.store.load(&name));
+            if probe.await.is_none() && !is_busy() {
                 locks.store.on_timeout(&name);
             }
 
@@ -484,6 +537,13 @@ impl<S: RecordStore> fmt::Debug for RecordEngine<S> {
 
 fn is_renewal(request: &Request) -> bool {
     matches!(request.operation, Operation::Renew { .. })
+}
+
+fn is_success(reply: &Reply) -> bool {
+    matches!(
+        reply,
+        Reply::Claim(Ok(_)) | Reply::Renew(Ok(_)) | Reply::Release(Ok(_))
+    )
 }
 
 fn is_grant(reply: &Reply) -> bool {

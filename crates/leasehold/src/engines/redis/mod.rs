@@ -178,6 +178,10 @@ impl Engine for RedisEngine {
         self.locks.send(request)
     }
 
+    fn replies_to_every_request(&self) -> bool {
+        true
+    }
+
     fn forget(&self, claim: ClaimId) {
         self.permits().forget(claim);
         if self.locks.claims().remove(claim) {

@@ -113,6 +113,10 @@ impl Engine for SqliteEngine {
         }
     }
 
+    fn replies_to_every_request(&self) -> bool {
+        true
+    }
+
     fn forget(&self, claim: ClaimId) {
         // A closed engine has no claims left to forget.
         let _ = self.jobs.send(Job::Forget(claim));

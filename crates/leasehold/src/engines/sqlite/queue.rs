@@ -1,15 +1,16 @@
 //! The jobs that wait for the database's thread, and the order in which it takes them.
 //!
-//! Jobs run in submission order, with two exceptions that never reorder the requests of one claim.
-//! Queued requests share a transaction, grouped by lock. And the heartbeats of waiters are admitted
-//! a few at a time, so that no number of them delays a renewal or a release.
+//! Jobs run in submission order, with three exceptions that never reorder the requests of one claim.
+//! Queued requests share a transaction, grouped by lock. Renewals go before the jobs that arrive
+//! with them. And the heartbeats of waiters are admitted a few at a time, so that no number of them
+//! delays a renewal or a release.
 
 use super::worker::{Job, timeout_error};
 use crate::engine::{EventSender, Operation, Request};
 use crate::error::Error;
 use crate::runtime::Runtime;
 use leasehold_core::{ClaimId, Instant};
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::VecDeque;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
@@ -52,6 +53,7 @@ impl JobQueue {
                     self.add(self.jobs.recv().ok()?);
                 }
                 self.admit_new();
+                self.move_renewals_first();
             }
 
             match self.admitted.pop_front() {
@@ -156,6 +158,27 @@ impl JobQueue {
         self.admit_heartbeats(HEARTBEAT_BATCH_SIZE);
     }
 
+    /// Moves each renewal to the front, unless an earlier request of its claim is waiting.
+    fn move_renewals_first(&mut self) {
+        if self.admitted.len() < 2 {
+            return;
+        }
+
+        let mut claims_seen = FxHashSet::default();
+        let may_overtake = |job: &Job| {
+            let Job::Request(request) = job else {
+                return false;
+            };
+            let is_first = claims_seen.insert(request.claim);
+            is_first && matches!(request.operation, Operation::Renew { .. })
+        };
+
+        let (mut renewals, mut others): (VecDeque<Job>, VecDeque<Job>) =
+            self.admitted.drain(..).partition(may_overtake);
+        renewals.append(&mut others);
+        self.admitted = renewals;
+    }
+
     fn add(&mut self, job: Job) {
         // A pending heartbeat of the same claim is admitted first, so that the requests of one
         // claim keep their order.
@@ -206,8 +229,9 @@ mod tests {
     use super::*;
     use leasehold_core::{ClaimOptions, LeaseTerms, ReleaseMode, ReqNo, ResourceName};
 
-    #[test]
-    fn release_overtakes_only_heartbeats_of_other_claims() {
+    /// Submits requests for one lock, each with the serial number of its claim. Returns the order
+    /// in which they are taken.
+    fn order_of(requests: Vec<(u64, Operation)>) -> Vec<(u64, Operation)> {
         let (sender, jobs) = std::sync::mpsc::channel();
         let runtime = Runtime::with_thread("queue").unwrap();
         let mut queue = JobQueue::new(runtime, EventSender::new(drop), jobs);
@@ -218,13 +242,41 @@ mod tests {
             place_life: second,
             place_margin: second,
         };
-        let send = |serial, operation| {
+
+        for (serial, operation) in requests {
             let name = ResourceName::new("a").unwrap();
-            let claim = ClaimId::new(1, serial);
-            sender
-                .send(Job::Request(Request::new(name, claim, terms, operation)))
-                .unwrap();
+            let request = Request::new(name, ClaimId::new(1, serial), terms, operation);
+            sender.send(Job::Request(request)).unwrap();
+        }
+        drop(sender);
+
+        std::iter::from_fn(|| match queue.next()? {
+            Job::Request(request) => Some((request.claim.serial(), request.operation)),
+            _ => None,
+        })
+        .collect()
+    }
+
+    #[test]
+    fn renewal_overtakes_only_requests_of_other_claims() {
+        let claim = Operation::Claim(ClaimOptions {
+            no: ReqNo(1),
+            first: true,
+            wait: true,
+            spare: 0,
+        });
+        let renewal = Operation::Renew {
+            detached: false,
+            tokens: 0,
         };
+
+        let order = order_of(vec![(1, claim), (2, claim), (2, renewal), (3, renewal)]);
+
+        assert_eq!(order, [(3, renewal), (1, claim), (2, claim), (2, renewal)]);
+    }
+
+    #[test]
+    fn release_overtakes_only_heartbeats_of_other_claims() {
         let heartbeat = Operation::Claim(ClaimOptions {
             no: ReqNo(2),
             first: false,
@@ -234,15 +286,9 @@ mod tests {
         let release = Operation::Release(ReleaseMode::Own {
             keep: Duration::ZERO,
         });
-        (0..1000).for_each(|serial| send(serial, heartbeat));
-        send(900, release);
-        drop(sender);
+        let heartbeats = (0..1000).map(|serial| (serial, heartbeat));
 
-        let order: Vec<_> = std::iter::from_fn(|| match queue.next()? {
-            Job::Request(request) => Some((request.claim.serial(), request.operation)),
-            _ => None,
-        })
-        .collect();
+        let order = order_of(heartbeats.chain([(900, release)]).collect());
 
         assert_eq!(
             order[..3],

@@ -1,4 +1,4 @@
-//! Lock sets: several locks that are acquired one by one, sorted by name.
+//! Lock sets: several locks that are held together, and waited for in the order of their names.
 
 use super::Lock;
 use crate::driver::{ResumedHold, WaitLimit};
@@ -8,17 +8,21 @@ use crate::lock::detached_hold::DetachedHold;
 use crate::lock::guard::Guard;
 use crate::outcome::Released;
 use futures_util::StreamExt;
-use futures_util::future::{Either, select, try_join_all};
+use futures_util::future::{Either, join_all, select, try_join_all};
 use futures_util::stream::FuturesUnordered;
-use leasehold_core::{Instant, ResourceName};
+use leasehold_core::{Instant, RequestError, ResourceName};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// How many locks are tried at once. This many fit into one commit of a database.
+const MAX_PROBES: usize = 256;
+
 /// Several locks that are held together, from [`Client::lock_all`](crate::Client::lock_all).
 ///
-/// They are acquired one by one, sorted by name. So clients with overlapping sets cannot deadlock,
-/// in whatever order they list the names.
+/// A set waits for one lock at a time, sorted by name, and meanwhile holds no later one. So clients
+/// with overlapping sets cannot deadlock, in whatever order they list the names. Once it has its
+/// first lock, it tries the others at once, so a free set takes few round trips.
 ///
 /// # Examples
 /// ```
@@ -208,11 +212,16 @@ impl PartialLockSet {
         locks: &[Lock],
         limit: impl Fn() -> WaitLimit,
     ) -> Result<bool, Error> {
+        let Some(locks) = self.take_free(locks, &limit).await? else {
+            return Ok(false);
+        };
+
         // Each guard is watched once, so that the work is linear in the number of locks.
         let mut hold_ends = FuturesUnordered::new();
         for lock in locks {
-            let last = self.guards.last().expect("the first lock is held").clone();
-            hold_ends.push(async move { last.wait_for_end().await });
+            for guard in self.guards[hold_ends.len()..].iter().cloned() {
+                hold_ends.push(async move { guard.wait_for_end().await });
+            }
 
             match select(
                 pin!(lock.acquire_with(limit())),
@@ -229,6 +238,61 @@ impl PartialLockSet {
         }
 
         Ok(true)
+    }
+
+    /// Tries many locks at once, and keeps them up to the first that it does not get. Returns the
+    /// locks that remain, or `None` if one is busy and the set does not wait.
+    async fn take_free<'a>(
+        &mut self,
+        mut locks: &'a [Lock],
+        limit: impl Fn() -> WaitLimit,
+    ) -> Result<Option<&'a [Lock]>, Error> {
+        while locks.len() > 1 {
+            let batch = &locks[..locks.len().min(MAX_PROBES)];
+
+            // Returning from this loop drops the later results, which gives their locks back.
+            for result in probe_all(batch, limit()).await? {
+                match result {
+                    Ok(Some(mut held)) => self.guards.append(&mut held.guards),
+                    Ok(None) if matches!(limit(), WaitLimit::Once) => return Ok(None),
+                    // The next attempt for this lock waits, or reports the error.
+                    Ok(None) | Err(_) => return Ok(Some(locks)),
+                }
+                locks = &locks[1..];
+            }
+        }
+
+        Ok(Some(locks))
+    }
+}
+
+/// The outcome of one try. Its guard is wrapped, so that dropping it starts no cooldown.
+type ProbeResult = Result<Option<PartialLockSet>, Error>;
+
+/// Tries each lock once, all at the same time. Fails if the set's timeout ends first.
+async fn probe_all(locks: &[Lock], limit: WaitLimit) -> Result<Vec<ProbeResult>, Error> {
+    let probe = async |lock: &Lock| {
+        let guard = lock.acquire_with(WaitLimit::Probe).await?;
+        Ok(guard.map(|guard| PartialLockSet {
+            guards: vec![guard],
+        }))
+    };
+    let probes = join_all(locks.iter().map(probe));
+
+    // A try ends by itself within a heartbeat interval.
+    let first = &locks[0];
+    let timeout = match limit {
+        WaitLimit::For(timeout) if !timeout.is_zero() => timeout,
+        _ => Duration::MAX,
+    };
+    if timeout >= first.spec().policy.heartbeat_interval() {
+        return Ok(probes.await);
+    }
+
+    let timer = first.session().driver().runtime().sleep_anywhere(timeout);
+    match select(pin!(probes), pin!(timer)).await {
+        Either::Left((results, _)) => Ok(results),
+        Either::Right(_) => Err(Error::unanswered().with_resource(first.resource())),
     }
 }
 

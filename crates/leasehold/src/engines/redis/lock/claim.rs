@@ -42,6 +42,9 @@ impl Locks {
         if options.first {
             claims.set_seen_token(request.claim, self.seen_token(&request.resource));
         }
+        if options.spare > 0 {
+            claims.mark_handing_off(request.claim);
+        }
         let contended = claims.is_contended(&request.resource, now);
         drop(claims);
 

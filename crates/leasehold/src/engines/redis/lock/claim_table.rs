@@ -43,6 +43,8 @@ struct OpenClaim {
     /// How long its lease or queue entry lives without another request.
     lifetime: Duration,
     was_sent: bool,
+    /// True once it has requested spare tokens, so that it may pass the lock between tasks.
+    hands_off: bool,
     /// Its latest request, if a grant must be confirmed as durable.
     durable_request: Option<Box<Request>>,
     registered: Option<(HoldState, Option<Token>)>,
@@ -97,6 +99,7 @@ impl ClaimTable {
             seen_token: 0,
             lifetime,
             was_sent: false,
+            hands_off: false,
             durable_request: None,
             registered: None,
         });
@@ -159,6 +162,17 @@ impl ClaimTable {
         {
             open.in_flight.swap_remove(index);
         }
+    }
+
+    pub(crate) fn mark_handing_off(&mut self, claim: ClaimId) {
+        if let Some(open) = self.open.get_mut(&claim) {
+            open.hands_off = true;
+        }
+    }
+
+    /// True for an open claim that has never requested spare tokens.
+    pub(crate) fn has_single_task(&self, claim: ClaimId) -> bool {
+        self.open.get(&claim).is_some_and(|open| !open.hands_off)
     }
 
     /// Records a token that a grant from the queue must exceed.

@@ -10,7 +10,7 @@ use super::notifications::Notifications;
 use super::permits::Permits;
 use super::release::Fanout;
 use super::tokens::CounterBounds;
-use crate::engine::{EventSender, Operation, Reply, Request, map_error};
+use crate::engine::{EventSender, Operation, Reply, Request, map_error, overloaded_error};
 use crate::engines::redis::transport::connection::{Connection, NoReply, OnReply, Values};
 use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::node::IO_TIMEOUT;
@@ -18,13 +18,9 @@ use crate::engines::redis::transport::script::{eval_cmd, single_reply};
 use crate::engines::redis::transport::servers::Servers;
 use crate::error::Error;
 use crate::runtime::{Runtime, Unpoisoned};
-use leasehold_core::{
-    Blocker, ClaimId, Durability, Instant, LeaseSpan, ReleaseMode, RenewReply, Renewed,
-    ResourceName,
-};
+use leasehold_core::{Blocker, ClaimId, Instant, ResourceName};
 use leasehold_wire::{
-    Call, ClientRegistry, Detach, Keys, LockState, RenewOutcome, Reply as WireReply, Space, detach,
-    forget, release, renew,
+    Call, ClientRegistry, Detach, Keys, LockState, Reply as WireReply, Space, detach, forget,
 };
 use redis::{Cmd, cmd};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -138,6 +134,11 @@ impl Locks {
             .node_for(self.slot(&request.resource))
             .and_then(|node| match request.operation {
                 Operation::Renew { .. } => node.driver_conn(),
+                Operation::Claim(_)
+                    if node.is_backlogged() && !self.claims().is_open(request.claim) =>
+                {
+                    Err(overloaded_error())
+                }
                 _ => node.connection(request.awaited),
             });
 
@@ -146,12 +147,7 @@ impl Locks {
             (Operation::Release(mode), conn) => return self.release(request, mode, conn),
             (_, Err(error)) => return reject(&request, error),
             (Operation::Claim(options), Ok(conn)) => self.claim(request, options, conn),
-            (Operation::Renew { tokens, .. }, Ok(conn)) => {
-                self.claims().on_follow_up(&request);
-                let call = renew(self.keys(&request), request.claim, request.terms, tokens);
-                let script = Script::new(request, conn, self.declare_keys(call), on_renew_reply);
-                self.run(script, SendKind::First, false);
-            }
+            (Operation::Renew { tokens, .. }, Ok(conn)) => self.renew(request, tokens, conn),
         }
 
         None
@@ -362,117 +358,6 @@ pub(crate) fn to_blocker(state: &LockState) -> Blocker {
     Blocker {
         by: state.record.claim(),
         lease_left: state.left,
-    }
-}
-
-fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, CommandError>) {
-    let Script {
-        request,
-        conn,
-        seen_token,
-        ..
-    } = script;
-    let (others_wait, (last_token, token_count)) =
-        match reply.and_then(|reply| Ok(RenewOutcome::read(&reply)?)) {
-            Ok(RenewOutcome::Renewed {
-                others_wait,
-                tokens,
-            }) => (others_wait, tokens),
-            Ok(RenewOutcome::Lost) => {
-                // A request for another client's claim does not say which kind of claim it names, so
-                // the claim may still be in a record with permits.
-                let may_have_permits = locks.permits.get().is_some()
-                    && locks.claims().resource(request.claim).is_none();
-                let reply = match may_have_permits {
-                    true => locks.send_to_permits(request.clone()),
-                    false => Some(Reply::Renew(Ok(RenewReply::Lost))),
-                };
-
-                return reply
-                    .into_iter()
-                    .for_each(|reply| locks.reply(&request, reply));
-            }
-            Ok(RenewOutcome::Free) => {
-                // The renewal script never grants, so the next waiter needs a separate request.
-                locks.reply(&request, Reply::Renew(Ok(RenewReply::Lost)));
-                return locks.grant_next(request, conn);
-            }
-            Err(error) => {
-                return locks.reply(&request, request.refuse(error.into_error(&locks.space)));
-            }
-        };
-
-    let Operation::Renew {
-        detached,
-        tokens: wanted,
-    } = request.operation
-    else {
-        return;
-    };
-
-    let block = locks.accept_block(&request.resource, last_token, token_count, seen_token);
-    let renewed = Renewed {
-        bound: LeaseSpan::FromSend(request.terms.ttl),
-        block,
-        others_wait,
-    };
-
-    let durable = request.durability != Durability::Server;
-    let has_wanted_tokens = block.is_some() || wanted == 0;
-    if !detached && !durable && has_wanted_tokens {
-        return locks.reply(&request, Reply::Renew(Ok(RenewReply::Renewed(renewed))));
-    }
-
-    // The remaining cases need further round trips before the reply.
-    let locks = Arc::clone(locks);
-    locks.runtime.clone().spawn(async move {
-        // The counter is missing or too low, as after a loss of data.
-        if block.is_none() && wanted > 0 {
-            // If this fails, the next renewal that requests tokens retries.
-            let _ = locks
-                .raise_counter(&conn, &request.resource, request.deadline)
-                .await;
-        }
-
-        let life = request.terms.ttl + request.terms.lock_delay;
-        let stored = if detached {
-            locks.register_detached(&request, life).await
-        } else {
-            Ok(())
-        };
-        if let Err(error) = stored {
-            return locks.reply(&request, request.refuse(error.into_error(&locks.space)));
-        }
-
-        let replier = Arc::clone(&locks);
-        locks.when_durable(request.clone(), move |confirmed| {
-            let reply = confirmed.map(|()| RenewReply::Renewed(renewed));
-            replier.reply(&request, Reply::Renew(reply));
-        });
-    });
-}
-
-impl Locks {
-    /// Grants a free lock to the next waiter, by releasing a claim that never existed.
-    pub(crate) fn grant_next(self: &Arc<Locks>, mut request: Request, conn: Arc<Connection>) {
-        // The renewal's reply may have been late, and an overdue request closes its connection.
-        request.deadline = request.deadline.max(self.runtime.now() + IO_TIMEOUT);
-
-        let dummy = ClaimId::new(self.client, self.runtime.random());
-        let call = release(
-            self.keys(&request),
-            dummy,
-            ReleaseMode::Own {
-                keep: Duration::ZERO,
-            },
-        );
-
-        let handler = |_: &Arc<Locks>, _: Script, _: Result<WireReply, CommandError>| {};
-        self.run(
-            Script::new(request, conn, call, handler),
-            SendKind::First,
-            false,
-        );
     }
 }
 

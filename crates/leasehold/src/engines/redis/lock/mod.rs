@@ -14,6 +14,7 @@ pub(super) mod permits;
 pub(super) mod redirects;
 pub(super) mod registry;
 pub(super) mod release;
+mod renew;
 pub(super) mod tokens;
 pub(super) mod tracking;
 

@@ -27,7 +27,7 @@ use super::transport::node::{IO_TIMEOUT, Node, NodeEvent};
 use super::transport::servers::Servers;
 use crate::engine::{
     Capabilities, Context, Engine, EngineFuture, Event, EventSender, Inspection, Operation, Reach,
-    Reply, Request, map_error,
+    Reply, Request, map_error, overloaded_error,
 };
 use crate::error::{Error, ErrorKind};
 use crate::runtime::{CallerRuntime, Runtime, Unpoisoned};
@@ -169,6 +169,10 @@ impl Engine for RedlockEngine {
         self.quorum.send(request)
     }
 
+    fn replies_to_every_request(&self) -> bool {
+        true
+    }
+
     fn forget(&self, claim: ClaimId) {
         self.quorum.claims().remove(&claim);
         for member in &self.quorum.members {
@@ -255,6 +259,10 @@ impl Quorum {
             Operation::Release(_) => return Ok(()),
             Operation::Renew { .. } => {}
             Operation::Claim(_) => {
+                if self.is_backlogged() && !self.claims().contains_key(&request.claim) {
+                    return Err(overloaded_error());
+                }
+
                 // Report a conflict once, then try again: it may have been fixed.
                 let conflict = self.name_conflicts.locked().remove(&request.resource);
                 conflict.map_or(Ok(()), |i| Err(votes::name_conflict(&self.members[i].addr)))?;
@@ -392,6 +400,12 @@ impl Quorum {
 
     fn claims(&self) -> MutexGuard<'_, FxHashMap<ClaimId, QuorumClaim>> {
         self.claims.locked()
+    }
+
+    /// True if a majority cannot do without a server that is late with this client's renewals.
+    fn is_backlogged(&self) -> bool {
+        let is_backlogged = |member: &&Arc<Member>| member.node.is_backlogged();
+        self.members.iter().filter(is_backlogged).count() > self.members.len() - self.majority()
     }
 
     fn majority(&self) -> usize {

@@ -61,11 +61,11 @@ impl Quorum {
         });
 
         let keys = QuorumKeys::new(&self.space, &request.resource);
-        let mut replies = self.broadcast(
-            &request,
-            &quorum_renew(&keys, request.claim, ballot, request.terms),
-            true,
-        );
+        let call = quorum_renew(&keys, request.claim, ballot, request.terms);
+        let mut replies = match self.missing_majority(&request) {
+            Some(errors) => errors,
+            None => self.broadcast(&request, &call, true),
+        };
 
         let quorum = Arc::clone(self);
         self.runtime.spawn(async move {
@@ -84,6 +84,24 @@ impl Quorum {
                 quorum.regain_votes(&request, replies, missing).await;
             }
         });
+    }
+
+    /// Returns the errors of the servers that cannot vote, if the others are no majority.
+    ///
+    /// Renewing on those others would be of no use. After an outage, it would fill the queue of the
+    /// first server that returns, and each retry would have to wait for that.
+    fn missing_majority(&self, request: &Request) -> Option<Replies> {
+        let errors = Replies::new();
+        for (i, member) in self.members.iter().enumerate() {
+            if let Err(error) = member.voter(request.awaited) {
+                errors.push(Box::pin(std::future::ready((i, Err(error)))));
+            }
+        }
+
+        if errors.len() <= self.members.len() - self.majority() {
+            return None;
+        }
+        Some(errors)
     }
 
     /// Requests the missing votes after the other servers have renewed the lease. A server that was
@@ -116,7 +134,8 @@ impl Quorum {
         let gate = self.gate_server(&request.resource);
         let mut gate_is_free = false;
         let mut others_wait = false;
-        let mut deadline = request.deadline;
+        // A late renewal counts, and a server whose connection is dead fails at the request's deadline.
+        let mut deadline = request.deadline + request.terms.ttl;
 
         while let Some(Some((i, reply))) = self.runtime.timeout_at(deadline, replies.next()).await {
             match reply {

@@ -1,8 +1,9 @@
-//! Combines the native claims and plain releases that leave in one write.
+//! Combines the native claims, plain renewals and plain releases that leave in one write.
 //!
 //! A batch is encoded in this order, on which the safety argument of [`NativeClaim`] depends:
 //!
 //! ```text
+//! EVALSHA renew_batch …       all renewals
 //! EVALSHA release_batch …     all releases
 //! SET lock value NX PX ttl    for each claim
 //! INCRBY counter claims       one token for each claim
@@ -13,7 +14,7 @@ use super::connection::{OnReply, Values};
 use super::features::{DeleteIfEqual, ServerFeatures};
 use super::script::eval_cmd;
 use leasehold_core::{ClaimId, LeaseTerms, ReleaseMode, ResourceName};
-use leasehold_wire::{NativeClaim, Space, lock_value, release, release_batch};
+use leasehold_wire::{NativeClaim, Space, lock_value, release, release_batch, renew, renew_batch};
 use redis::{Cmd, Value};
 use std::time::Duration;
 
@@ -42,12 +43,31 @@ pub(crate) struct PlainRelease {
     pub(crate) on_reply: OnReply,
 }
 
+/// The renewal of a hold without a lock delay, which reserves no tokens.
+///
+/// It overtakes the claims in its batch, so its own claim must have no request in flight.
+pub(crate) struct PlainRenewal {
+    pub(crate) resource: ResourceName,
+    pub(crate) claim: ClaimId,
+    pub(crate) terms: LeaseTerms,
+    /// Receives 1 if a batch has renewed the lease, or `Nil` if the renew script must still be
+    /// called. A renewal that leaves alone receives the reply of that script.
+    pub(crate) on_reply: OnReply,
+}
+
+/// A script that serves several requests, and returns the positions of those that it has skipped.
+#[derive(Clone, Copy)]
+pub(super) enum BatchScript {
+    Renew,
+    Release,
+}
+
 /// The requests that wait for the replies to some consecutive commands.
 pub(super) enum Recipients {
     One(OnReply),
     Claims(Vec<FirstClaim>),
     NativeRelease(OnReply),
-    Releases(Vec<PlainRelease>),
+    Script(BatchScript, Vec<OnReply>),
 }
 
 /// A reply that is ready for its request.
@@ -65,18 +85,20 @@ impl Delivery {
     }
 }
 
-/// The claims and releases of a connection that are not encoded yet.
+/// The requests of a connection that are not encoded yet.
 pub(super) struct Batch {
     pub(super) claims: Vec<FirstClaim>,
+    pub(super) renewals: Vec<PlainRenewal>,
     pub(super) releases: Vec<PlainRelease>,
     space: Space,
     features: ServerFeatures,
-    script: ScriptState,
+    /// Indexed by [`BatchScript`].
+    scripts: [ScriptState; 2],
     /// Reused for each command, which saves two allocations.
     command: Cmd,
 }
 
-/// What the last reply has shown about `release_batch.lua`.
+/// What the last reply has shown about a [`BatchScript`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ScriptState {
     Cached,
@@ -88,16 +110,17 @@ impl Batch {
     pub(super) fn new(space: Space, features: ServerFeatures) -> Batch {
         Batch {
             claims: Vec::new(),
+            renewals: Vec::new(),
             releases: Vec::new(),
             space,
             features,
-            script: ScriptState::Cached,
+            scripts: [ScriptState::Cached; 2],
             command: Cmd::new(),
         }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.claims.len() + self.releases.len()
+        self.claims.len() + self.renewals.len() + self.releases.len()
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -111,24 +134,11 @@ impl Batch {
         output: &mut Vec<u8>,
         mut expect: impl FnMut(usize, Recipients),
     ) {
-        let releases = std::mem::take(&mut self.releases);
-        let uses_script =
-            self.features.delete_command.is_none() && self.script != ScriptState::Rejected;
-
-        if releases.len() > 1 && uses_script {
-            let holds = releases
-                .iter()
-                .map(|it| (self.space.lock(&it.resource), it.claim));
-
-            // There is no retry with the source: after `NOSCRIPT`, each release falls back to the
-            // ordinary script, and the next batch sends the source.
-            eval_cmd(&release_batch(holds), self.script == ScriptState::Missing)
-                .write_packed_command(output);
-            expect(1, Recipients::Releases(releases));
-        } else {
-            for release in releases {
-                expect(1, self.encode_release(release, output));
-            }
+        if !self.renewals.is_empty() {
+            self.encode_renewals(output, &mut expect);
+        }
+        if !self.releases.is_empty() {
+            self.encode_releases(output, &mut expect);
         }
 
         if !self.claims.is_empty() {
@@ -138,6 +148,57 @@ impl Batch {
                 Recipients::Claims(std::mem::take(&mut self.claims)),
             );
         }
+    }
+
+    fn encode_renewals(&mut self, output: &mut Vec<u8>, mut expect: impl FnMut(usize, Recipients)) {
+        let renewals = std::mem::take(&mut self.renewals);
+        let state = self.scripts[BatchScript::Renew as usize];
+
+        if renewals.len() == 1 || state == ScriptState::Rejected {
+            for renewal in renewals {
+                let keys = self.space.keys(&renewal.resource);
+                let call = renew(keys, renewal.claim, renewal.terms, 0).declaring_all_keys();
+                eval_cmd(&call, false).write_packed_command(output);
+                expect(1, Recipients::One(renewal.on_reply));
+            }
+            return;
+        }
+
+        let holds = renewals.iter().map(|renewal| {
+            let lock = self.space.lock(&renewal.resource);
+            (lock, renewal.claim, renewal.terms.ttl)
+        });
+        eval_cmd(&renew_batch(holds), state == ScriptState::Missing).write_packed_command(output);
+
+        let recipients = renewals.into_iter().map(|renewal| renewal.on_reply);
+        expect(
+            1,
+            Recipients::Script(BatchScript::Renew, recipients.collect()),
+        );
+    }
+
+    fn encode_releases(&mut self, output: &mut Vec<u8>, mut expect: impl FnMut(usize, Recipients)) {
+        let releases = std::mem::take(&mut self.releases);
+        let state = self.scripts[BatchScript::Release as usize];
+        let uses_script = self.features.delete_command.is_none() && state != ScriptState::Rejected;
+
+        if releases.len() == 1 || !uses_script {
+            for release in releases {
+                expect(1, self.encode_release(release, output));
+            }
+            return;
+        }
+
+        let holds = releases
+            .iter()
+            .map(|release| (self.space.lock(&release.resource), release.claim));
+        eval_cmd(&release_batch(holds), state == ScriptState::Missing).write_packed_command(output);
+
+        let recipients = releases.into_iter().map(|release| release.on_reply);
+        expect(
+            1,
+            Recipients::Script(BatchScript::Release, recipients.collect()),
+        );
     }
 
     fn encode_release(&mut self, request: PlainRelease, output: &mut Vec<u8>) -> Recipients {
@@ -213,13 +274,17 @@ impl Batch {
         claims.len() * 2 + 1
     }
 
-    /// Keeps later batches from failing in the same way, which costs each release a round trip.
-    pub(super) fn on_script_reply(&mut self, reply: &Value) {
-        self.script = match reply {
+    /// Keeps later batches from failing in the same way, which costs each request a round trip.
+    ///
+    /// There is no retry with the source: after `NOSCRIPT`, each request falls back to its ordinary
+    /// script, and the next batch sends the source.
+    pub(super) fn on_script_reply(&mut self, script: BatchScript, reply: &Value) {
+        let state = &mut self.scripts[script as usize];
+        *state = match reply {
             Value::ServerError(error) => match error.code() {
                 "NOSCRIPT" => ScriptState::Missing,
                 "CROSSSLOT" | "ERR" | "NOPERM" => ScriptState::Rejected,
-                _ => self.script,
+                _ => *state,
             },
             _ => ScriptState::Cached,
         };
@@ -237,7 +302,7 @@ impl Recipients {
         match self {
             Recipients::One(on_reply) => deliver(Delivery::Plain(on_reply, values)),
             Recipients::NativeRelease(on_reply) => {
-                let own = values.map(|values| release_reply(values[0] == Value::Int(1)));
+                let own = values.map(|values| plain_reply(values[0] == Value::Int(1)));
                 deliver(Delivery::Plain(on_reply, own));
             }
             Recipients::Claims(claims) => {
@@ -248,15 +313,15 @@ impl Recipients {
                     deliver(Delivery::Claim(claim.on_reply, own, index as u32));
                 }
             }
-            Recipients::Releases(releases) => {
-                for (position, release) in (1..).zip(releases) {
+            Recipients::Script(_, recipients) => {
+                for (position, on_reply) in (1..).zip(recipients) {
                     let own = part_of(&values, |values| match &values[0] {
                         Value::Array(skipped) => {
-                            release_reply(!skipped.contains(&Value::Int(position)))
+                            plain_reply(!skipped.contains(&Value::Int(position)))
                         }
-                        _ => release_reply(false),
+                        _ => plain_reply(false),
                     });
-                    deliver(Delivery::Plain(release.on_reply, own));
+                    deliver(Delivery::Plain(on_reply, own));
                 }
             }
         }
@@ -267,12 +332,8 @@ fn part_of(values: &Values, select: impl FnOnce(&[Value]) -> Vec<Value>) -> Valu
     values.as_deref().map(select).map_err(|error| *error)
 }
 
-fn release_reply(is_released: bool) -> Vec<Value> {
-    vec![if is_released {
-        Value::Int(1)
-    } else {
-        Value::Nil
-    }]
+fn plain_reply(is_done: bool) -> Vec<Value> {
+    vec![if is_done { Value::Int(1) } else { Value::Nil }]
 }
 
 /// Selects the replies for one of `count` claims.

@@ -3,7 +3,7 @@
 //! `send` adds a request to a buffer and returns. The connection's task writes all buffered
 //! requests at once, reads replies, and gives each reply to the oldest request that has none.
 
-use super::batch::{Batch, Delivery, FirstClaim, PlainRelease};
+use super::batch::{Batch, Delivery, FirstClaim, PlainRelease, PlainRenewal};
 use super::features::ServerFeatures;
 use super::request_queue::{RequestQueue, Timing};
 use super::socket::Socket;
@@ -103,6 +103,8 @@ struct Io {
     socket: Box<dyn Socket>,
     parser: Parser,
     outgoing: Vec<u8>,
+    /// True if the socket was too full for `outgoing`.
+    is_congested: bool,
 }
 
 impl Connection {
@@ -120,6 +122,7 @@ impl Connection {
             socket,
             parser: Parser::new(),
             outgoing: Vec::new(),
+            is_congested: false,
         }));
         let shared = Arc::new(Shared {
             io,
@@ -172,6 +175,17 @@ impl Connection {
 
         if let Err(claim) = sent {
             (claim.on_reply)(Err(NoReply::NotSent), 0);
+        }
+    }
+
+    /// Sends a renewal, which may share its script with the others in the same write.
+    pub(crate) fn send_renewal(&self, renewal: PlainRenewal, deadline: Instant) {
+        let sent = self.enqueue(renewal, deadline, |queue, renewal, timing| {
+            queue.push_renewal(timing, renewal);
+        });
+
+        if let Err(renewal) = sent {
+            (renewal.on_reply)(Err(NoReply::NotSent));
         }
     }
 
@@ -440,7 +454,11 @@ impl Io {
         loop {
             if self.outgoing.is_empty() {
                 let now = || shared.watch.runtime.now();
-                shared.queue.locked().take_unsent(&mut self.outgoing, now)?;
+                let mut queue = shared.queue.locked();
+                if std::mem::take(&mut self.is_congested) {
+                    queue.excuse_unsent();
+                }
+                queue.take_unsent(&mut self.outgoing, now)?;
             }
 
             let socket = Pin::new(&mut self.socket);
@@ -449,7 +467,9 @@ impl Io {
                 return socket.poll_flush(cx);
             }
 
-            match ready!(socket.poll_write(cx, &self.outgoing))? {
+            let written = socket.poll_write(cx, &self.outgoing);
+            self.is_congested |= written.is_pending();
+            match ready!(written)? {
                 0 => return Poll::Ready(Err(ErrorKind::WriteZero.into())),
                 count => drop(self.outgoing.drain(..count)),
             }

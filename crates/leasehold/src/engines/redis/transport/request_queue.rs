@@ -1,6 +1,6 @@
 //! The requests of one connection, from when they are sent until their replies are complete.
 
-use super::batch::{Batch, Delivery, Recipients};
+use super::batch::{Batch, Delivery, PlainRenewal, Recipients};
 use super::connection::{NoReply, OnReply};
 use leasehold_core::Instant;
 use redis::{Cmd, Value};
@@ -99,6 +99,23 @@ impl RequestQueue {
         }
     }
 
+    /// Puts a renewal into the batch, or into a new one if it would overtake a release.
+    pub(super) fn push_renewal(&mut self, timing: Timing, renewal: PlainRenewal) {
+        let has_releases = |batch: &Batch| !batch.releases.is_empty();
+        if self.batch.as_ref().is_some_and(has_releases) {
+            self.encode_batch();
+        }
+        self.push_to_batch(timing, |batch| batch.renewals.push(renewal));
+    }
+
+    /// Lets the unsent requests leave even after their deadlines, because they have only waited for
+    /// a full socket. They are then no different from requests in the socket's own buffer.
+    pub(super) fn excuse_unsent(&mut self) {
+        if self.has_unsent() {
+            self.unsent_deadline = Some(Instant::FAR);
+        }
+    }
+
     fn add_deadline(&mut self, deadline: Instant) {
         self.unsent_deadline = Some(self.unsent_deadline.unwrap_or(deadline).min(deadline));
     }
@@ -143,10 +160,10 @@ impl RequestQueue {
     ) -> io::Result<()> {
         // Redis replies in the order of the commands, so the value belongs to the oldest request.
         let oldest = self.pending.front_mut().ok_or(ErrorKind::InvalidData)?;
-        if let Recipients::Releases(_) = oldest.recipients
+        if let Recipients::Script(script, _) = oldest.recipients
             && let Some(batch) = &mut self.batch
         {
-            batch.on_script_reply(&value);
+            batch.on_script_reply(script, &value);
         }
 
         oldest.values.push(value);
@@ -240,7 +257,7 @@ mod tests {
             }
         }
 
-        /// `+a` claims the lock `a`, `-a` releases it, and `?a` is another request for it.
+        /// `+a` claims the lock `a`, `=a` renews it, `-a` releases it, and `?a` is another request for it.
         fn send(&mut self, requests: &str) {
             let ttl = Duration::from_secs(1);
             let terms = LeaseTerms {
@@ -269,7 +286,15 @@ mod tests {
                 }
 
                 let on_reply = Box::new(move |values| report(values, 0));
-                if kind == "-" {
+                if kind == "=" {
+                    let request = PlainRenewal {
+                        resource,
+                        claim,
+                        terms,
+                        on_reply,
+                    };
+                    self.queue.push_renewal(TIMING, request);
+                } else if kind == "-" {
                     let request = PlainRelease {
                         resource,
                         claim,
@@ -364,6 +389,17 @@ mod tests {
             ),
         ] {
             assert_eq!(Fixture::new(features).write(requests), commands);
+        }
+    }
+
+    #[test]
+    fn renewals_share_a_script_and_overtake_no_release() {
+        for (requests, commands) in [
+            ("=a", "EVALSHA 3"),
+            ("=a +x =b -y", "EVALSHA 2, EVALSHA 4, SET x, INCR"),
+            ("=a =b -a =a", "EVALSHA 2, EVALSHA 4, EVALSHA 3"),
+        ] {
+            assert_eq!(Fixture::new(REDIS).write(requests), commands);
         }
     }
 

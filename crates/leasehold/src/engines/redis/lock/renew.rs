@@ -1,0 +1,193 @@
+//! Renewals, which share a script unless they need more than a longer lease.
+
+use super::locks::{Locks, Script, SendKind};
+use crate::engine::{Operation, Reply, Request};
+use crate::engines::redis::transport::batch::PlainRenewal;
+use crate::engines::redis::transport::connection::{Connection, Values};
+use crate::engines::redis::transport::errors::CommandError;
+use crate::engines::redis::transport::node::IO_TIMEOUT;
+use leasehold_core::{ClaimId, Durability, LeaseSpan, ReleaseMode, RenewReply, Renewed};
+use leasehold_wire::{RenewOutcome, Reply as WireReply, release, renew};
+use redis::Value;
+use std::sync::Arc;
+use std::time::Duration;
+
+impl Locks {
+    pub(crate) fn renew(self: &Arc<Locks>, request: Request, tokens: u32, conn: Arc<Connection>) {
+        let mut claims = self.claims();
+        let has_claim_in_flight = !claims.on_follow_up(&request).is_empty();
+        if tokens > 0 {
+            claims.mark_handing_off(request.claim);
+        }
+
+        // A batch does not read the queue, which matters only for hand-offs within this client.
+        let is_plain = claims.has_single_task(request.claim)
+            && !has_claim_in_flight
+            && matches!(
+                request.operation,
+                Operation::Renew {
+                    detached: false,
+                    ..
+                }
+            )
+            && request.terms.lock_delay.is_zero()
+            && request.durability == Durability::Server;
+        drop(claims);
+
+        if is_plain && conn.features().may_batch {
+            return self.send_plain_renewal(request, conn);
+        }
+        self.run(
+            self.renew_script(request, tokens, conn),
+            SendKind::First,
+            false,
+        );
+    }
+
+    fn renew_script(&self, request: Request, tokens: u32, conn: Arc<Connection>) -> Script {
+        let call = renew(self.keys(&request), request.claim, request.terms, tokens);
+        Script::new(request, conn, self.declare_keys(call), on_renew_reply)
+    }
+
+    fn send_plain_renewal(self: &Arc<Locks>, request: Request, conn: Arc<Connection>) {
+        let locks = Arc::clone(self);
+        let sent_on = Arc::clone(&conn);
+        let deadline = request.deadline;
+        let renewal = PlainRenewal {
+            resource: request.resource.clone(),
+            claim: request.claim,
+            terms: request.terms,
+            on_reply: Box::new(move |values| locks.on_plain_renewal(request, sent_on, values)),
+        };
+
+        conn.send_renewal(renewal, deadline);
+    }
+
+    fn on_plain_renewal(
+        self: &Arc<Locks>,
+        request: Request,
+        conn: Arc<Connection>,
+        values: Values,
+    ) {
+        if let Ok([Value::Int(1)]) = values.as_deref() {
+            let renewed = Renewed::plain(LeaseSpan::FromSend(request.terms.ttl));
+            return self.reply(&request, Reply::Renew(Ok(RenewReply::Renewed(renewed))));
+        }
+
+        let script = self.renew_script(request, 0, conn);
+        match values.as_deref() {
+            // The lock is lost or revoked, or the batch was rejected.
+            Ok([Value::Nil]) => self.run(script, SendKind::Resend, false),
+            _ => self.on_script_reply(script, values, false),
+        }
+    }
+
+    /// Grants a free lock to the next waiter, by releasing a claim that never existed.
+    fn grant_next(self: &Arc<Locks>, mut request: Request, conn: Arc<Connection>) {
+        // The renewal's reply may have been late, and an overdue request closes its connection.
+        request.deadline = request.deadline.max(self.runtime.now() + IO_TIMEOUT);
+
+        let dummy = ClaimId::new(self.client, self.runtime.random());
+        let call = release(
+            self.keys(&request),
+            dummy,
+            ReleaseMode::Own {
+                keep: Duration::ZERO,
+            },
+        );
+
+        let handler = |_: &Arc<Locks>, _: Script, _: Result<WireReply, CommandError>| {};
+        self.run(
+            Script::new(request, conn, call, handler),
+            SendKind::First,
+            false,
+        );
+    }
+}
+
+fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, CommandError>) {
+    let Script {
+        request,
+        conn,
+        seen_token,
+        ..
+    } = script;
+    let (others_wait, (last_token, token_count)) =
+        match reply.and_then(|reply| Ok(RenewOutcome::read(&reply)?)) {
+            Ok(RenewOutcome::Renewed {
+                others_wait,
+                tokens,
+            }) => (others_wait, tokens),
+            Ok(RenewOutcome::Lost) => {
+                // A request for another client's claim does not say which kind of claim it names, so
+                // the claim may still be in a record with permits.
+                let may_have_permits = locks.permits.get().is_some()
+                    && locks.claims().resource(request.claim).is_none();
+                let reply = match may_have_permits {
+                    true => locks.send_to_permits(request.clone()),
+                    false => Some(Reply::Renew(Ok(RenewReply::Lost))),
+                };
+
+                return reply
+                    .into_iter()
+                    .for_each(|reply| locks.reply(&request, reply));
+            }
+            Ok(RenewOutcome::Free) => {
+                // The renewal script never grants, so the next waiter needs a separate request.
+                locks.reply(&request, Reply::Renew(Ok(RenewReply::Lost)));
+                return locks.grant_next(request, conn);
+            }
+            Err(error) => {
+                return locks.reply(&request, request.refuse(error.into_error(&locks.space)));
+            }
+        };
+
+    let Operation::Renew {
+        detached,
+        tokens: wanted,
+    } = request.operation
+    else {
+        return;
+    };
+
+    let block = locks.accept_block(&request.resource, last_token, token_count, seen_token);
+    let renewed = Renewed {
+        bound: LeaseSpan::FromSend(request.terms.ttl),
+        block,
+        others_wait,
+    };
+
+    let durable = request.durability != Durability::Server;
+    let has_wanted_tokens = block.is_some() || wanted == 0;
+    if !detached && !durable && has_wanted_tokens {
+        return locks.reply(&request, Reply::Renew(Ok(RenewReply::Renewed(renewed))));
+    }
+
+    // The remaining cases need further round trips before the reply.
+    let locks = Arc::clone(locks);
+    locks.runtime.clone().spawn(async move {
+        // The counter is missing or too low, as after a loss of data.
+        if block.is_none() && wanted > 0 {
+            // If this fails, the next renewal that requests tokens retries.
+            let _ = locks
+                .raise_counter(&conn, &request.resource, request.deadline)
+                .await;
+        }
+
+        let life = request.terms.ttl + request.terms.lock_delay;
+        let stored = if detached {
+            locks.register_detached(&request, life).await
+        } else {
+            Ok(())
+        };
+        if let Err(error) = stored {
+            return locks.reply(&request, request.refuse(error.into_error(&locks.space)));
+        }
+
+        let replier = Arc::clone(&locks);
+        locks.when_durable(request.clone(), move |confirmed| {
+            let reply = confirmed.map(|()| RenewReply::Renewed(renewed));
+            replier.reply(&request, Reply::Renew(reply));
+        });
+    });
+}
