@@ -8,7 +8,7 @@ use leasehold::engine::{
 };
 use leasehold::{ClaimId, Durability, Error, Instant, ResourceName, Token};
 use leasehold_core::{
-    ClaimOptions, ClaimReply, LeaseSpan, ReleaseMode, ReleaseReply, RenewReply, Renewed,
+    ClaimOptions, ClaimReply, LeaseSpan, ReleaseMode, ReleaseReply, RenewReply, Renewed, ReqNo,
 };
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,6 +23,8 @@ pub enum Control {
     ReleaseWithoutOwnerCheck,
     /// A renewal is never sent.
     ForgottenRenewal,
+    /// A renewal that succeeds after its timeout is discarded, and was sent again by then.
+    DiscardedLateRenewal,
     /// A renewal is reported as done without asking the store.
     FakedRenewal,
     /// The store keeps a lease five times as long as its TTL.
@@ -85,7 +87,9 @@ impl Control {
             Control::IgnoredResize => &[Guarantee::LoweredLimit, Guarantee::RaisedLimit],
             Control::IgnoredDurability => &[Guarantee::Durability],
             Control::RevivedLease => &[Guarantee::ExpiryIsFinal],
-            Control::ShortLease => &[Guarantee::HolderSurvivesOutage],
+            Control::ShortLease | Control::DiscardedLateRenewal => {
+                &[Guarantee::HolderSurvivesOutage]
+            }
             Control::EarlyExpiry => &[Guarantee::StoreKeepsLease],
             Control::FakedRelease => &[Guarantee::NothingLeftBehind],
             Control::UncancelledWork => &[Guarantee::WorkIsCancelled],
@@ -98,6 +102,8 @@ struct BugState {
     /// The send time and TTL of each claim's last request.
     last_requests: BTreeMap<ClaimId, (Duration, Duration)>,
     last_blocker: Option<ClaimId>,
+    /// When each renewal times out.
+    renewal_deadlines: BTreeMap<(ClaimId, ReqNo), Instant>,
 }
 
 #[derive(Debug)]
@@ -116,7 +122,11 @@ pub(crate) async fn open(
     let state = Arc::<Mutex<BugState>>::default();
     let sender = context.events.clone();
     let shared_state = Arc::clone(&state);
+    let runtime = context.runtime().clone();
     let events = EventSender::new(move |mut event| {
+        if is_late_renewal(&lock(&shared_state), &event, runtime.now()) {
+            return;
+        }
         let follow_up = corrupt_reply(bug, &mut lock(&shared_state), &mut event);
         sender.send(event);
         follow_up.into_iter().for_each(|event| sender.send(event));
@@ -127,6 +137,14 @@ pub(crate) async fn open(
 
 fn lock(state: &Mutex<BugState>) -> MutexGuard<'_, BugState> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn is_late_renewal(state: &BugState, event: &Event, now: Instant) -> bool {
+    let Event::Reply { claim, number, .. } = event else {
+        return false;
+    };
+    let deadline = state.renewal_deadlines.get(&(*claim, *number));
+    deadline.is_some_and(|deadline| now >= *deadline)
 }
 
 /// Applies the bug to a reply. Returns an extra event to send after it.
@@ -179,6 +197,10 @@ impl Engine for BuggyEngine {
             .insert(request.claim, (now(), ttl));
         match (self.bug, request.operation) {
             (Control::ForgottenRenewal, Operation::Renew { .. }) => return None,
+            (Control::DiscardedLateRenewal, Operation::Renew { .. }) => {
+                let deadlines = &mut lock(&self.state).renewal_deadlines;
+                deadlines.insert((request.claim, request.number), request.deadline);
+            }
             (Control::FakedRenewal, Operation::Renew { .. }) => {
                 let renewed = Renewed::plain(LeaseSpan::FromSend(ttl));
                 return Some(Reply::Renew(Ok(RenewReply::Renewed(renewed))));

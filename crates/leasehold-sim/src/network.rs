@@ -40,6 +40,8 @@ struct Network {
     dead_pools: BTreeMap<u64, Duration>,
     /// The dead connections that have swallowed a request or a response.
     noticed_pools: BTreeSet<u64>,
+    /// When each server has worked through the requests that it has received.
+    busy_until: BTreeMap<Option<usize>, Duration>,
 }
 
 thread_local! {
@@ -55,6 +57,7 @@ pub(crate) fn start(scene: Rc<Scene>) {
         pool_hosts: BTreeMap::new(),
         dead_pools: BTreeMap::new(),
         noticed_pools: BTreeSet::new(),
+        busy_until: BTreeMap::new(),
     }));
 }
 
@@ -161,6 +164,19 @@ pub(crate) fn connect_time() -> Duration {
     with(|network| network.round_trip() * network.scene.handshake_rtts)
 }
 
+/// Queues a request at its server, and returns when it has been served. `None` if that takes no time.
+pub(crate) fn reserve_service(route: Route) -> Option<Duration> {
+    with(|network| {
+        if network.scene.service_time.is_zero() {
+            return None;
+        }
+
+        let busy_until = network.busy_until.entry(route.server).or_default();
+        *busy_until = now().max(*busy_until) + network.scene.service_time;
+        Some(*busy_until)
+    })
+}
+
 /// Returns true if the route was partitioned.
 pub(crate) async fn wait_until_reachable(route: Route) -> bool {
     let started = now();
@@ -217,6 +233,11 @@ pub(crate) fn send(
                 if !(outlasts && is_first) {
                     return drop(sender.send(Err(io::ErrorKind::ConnectionReset.into())));
                 }
+            }
+            if !is_partitioned(route)
+                && let Some(served_at) = reserve_service(route)
+            {
+                sleep_until(served_at).await;
             }
             let Some(mut response) = with(|network| network.execute(route, &request)) else {
                 return;

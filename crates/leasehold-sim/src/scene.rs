@@ -16,6 +16,8 @@ pub struct Scene {
     pub round_trip: Duration,
     /// The extra time that a database takes to commit. Batches skip rows that are being committed.
     pub commit_latency: Duration,
+    /// How long a server is busy with each request for locks. It serves one at a time.
+    pub service_time: Duration,
     /// How many round trips a new connection costs.
     pub handshake_rtts: u32,
     /// How many permits the semaphores have.
@@ -223,6 +225,7 @@ impl Scene {
             store,
             round_trip,
             commit_latency: Duration::ZERO,
+            service_time: Duration::ZERO,
             handshake_rtts,
             permits,
             hosts,

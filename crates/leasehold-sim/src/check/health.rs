@@ -70,14 +70,14 @@ pub(crate) fn has_time_for_conflicts(scene: &Scene) -> bool {
     heartbeats(scene).all(|heartbeat| scene.round_trip * ROUND_TRIPS_PER_HEARTBEAT <= heartbeat)
 }
 
-/// The time in which a database commits one renewal and one other request for each lock. Zero
-/// unless the scene has more locks than fit into a batch.
+/// How long a request may queue behind those of other locks. A store with a finite rate may have one
+/// request of each lock ahead. A database with more locks than fit into a batch may have two.
 pub(super) fn backlog_delay(scene: &Scene) -> Duration {
     const RENEWALS_PER_BATCH: usize = 224;
 
     let locks = scene.jobs.iter().map(|job| job.lock + 1).max().unwrap_or(0);
     if scene.store != StoreKind::Database || locks <= RENEWALS_PER_BATCH {
-        return Duration::ZERO;
+        return scene.service_time * locks as u32;
     }
 
     let batches = 2 * locks.div_ceil(RENEWALS_PER_BATCH);

@@ -130,6 +130,13 @@ async fn serve(session: u64, route: Route, mut requests: UnboundedReceiver<Segme
         let mut interruption = Interruption::plan(session, route.host, &commands);
 
         for (position, args) in commands.iter().enumerate() {
+            if is_lock_command(args)
+                && let Some(served_at) = network::reserve_service(route)
+            {
+                with(Deployment::flush_replies);
+                sleep_until(served_at).await;
+            }
+
             let reply = match &mut interruption {
                 _ if args[0] == "WAIT" => Some(execute_wait(session, args).await),
                 Some(interruption) => interruption.before(position, &commands).await,
@@ -185,11 +192,7 @@ impl Deployment {
             return;
         };
         let reply = reply.unwrap_or_else(|| self.execute(session, args));
-        // The handshake and registry keys contain a control character.
-        let is_lock_command = super::keyspace::keys(args)
-            .first()
-            .is_some_and(|key| !key.contains('\u{1}') || key.contains("gate"));
-        if is_lock_command || args[0] == "WAIT" {
+        if is_lock_command(args) || args[0] == "WAIT" {
             history::count_request(route.host, &args[0]);
             history::trace(route.host, || {
                 let host = server.map(ServerId::host).unwrap_or_default();
@@ -255,6 +258,13 @@ impl Deployment {
             };
         let _ = to_client.send((arrival, Vec::new()));
     }
+}
+
+/// The handshake and registry keys contain a control character.
+fn is_lock_command(args: &[String]) -> bool {
+    super::keyspace::keys(args)
+        .first()
+        .is_some_and(|key| !key.contains('\u{1}') || key.contains("gate"))
 }
 
 /// Formats a command for the timeline. A script appears as its name, first key and arguments.

@@ -1,5 +1,6 @@
 //! Negative controls: each checker catches a deliberate bug, and passes the scene without it.
 
+use super::busy::busy_scene;
 use crate::support::{MS, SECOND, mutex, one_shot, run_checked};
 use clap::ValueEnum;
 use leasehold_sim::{
@@ -199,6 +200,7 @@ fn scene_for(control: Control, guarantee: Guarantee) -> Scene {
             mutex(5, 1),
         ]),
         (Control::EarlyToken | Control::SilentRevocation, _) => interrupted_batch(),
+        (Control::DiscardedLateRenewal, _) => busy_scene(StoreKind::Cluster, SECOND * 10),
         (Control::OverlongLease, _) => scene_of([crashing, mutex(5, 1)]),
         (_, Guarantee::ArrivalOrder) => scene_of((1..9).map(|at| mutex(at, 9))),
         (_, Guarantee::TokensRise) => Scene {

@@ -1,6 +1,7 @@
 //! Small scenes: random ones, and regression tests.
 
 mod aimed;
+mod busy;
 mod controls;
 mod redis;
 
