@@ -185,6 +185,7 @@ fn start_workers(
             url: server.url(),
             keys,
             workers: options.workers,
+            ttl: crate::contenders::TTL,
         };
         processes.push(Process::start("worker", &spec)?);
     }

@@ -111,13 +111,16 @@ fn start_waiting<S: Locker>(runtime: &Runtime, mut lock: S) -> Option<tokio::tas
 fn run_leasehold(spec: &Spec, runtime: &Runtime) -> Result<(), Error> {
     let client = runtime.block_on(Client::connect(&spec.url))?;
     let local_queue = spec.kind == Kind::Ours;
-    let monitor = Arc::new(GuardMonitor::default());
+    let monitor = Arc::new(GuardMonitor {
+        doubt_threshold: spec.ttl / 3,
+        ..GuardMonitor::default()
+    });
     let mut waiters = Vec::new();
     send_status(Status::default())?;
     while let Some(step) = read_step()? {
         match step.as_str() {
             "acquire" => {
-                monitor.set_guards(runtime.block_on(acquire(&client, &spec.keys, local_queue))?);
+                monitor.set_guards(runtime.block_on(acquire(&client, spec, local_queue))?);
                 let monitor = Arc::clone(&monitor);
                 std::thread::spawn(move || monitor.check_periodically());
             }
@@ -140,12 +143,13 @@ fn run_leasehold(spec: &Spec, runtime: &Runtime) -> Result<(), Error> {
     Ok(())
 }
 
-async fn acquire(client: &Client, keys: &[String], local_queue: bool) -> Result<Vec<Guard>, Error> {
+async fn acquire(client: &Client, spec: &Spec, local_queue: bool) -> Result<Vec<Guard>, Error> {
+    let keys = &spec.keys;
     let chunk_size = keys.len().div_ceil(CONCURRENCY).max(1);
     let acquire_chunk = |keys: &[String]| {
         let locks: Result<Vec<_>, Error> = keys
             .iter()
-            .map(|key| ours::mutex(client, key, local_queue))
+            .map(|key| Ok(ours::mutex(client, key, local_queue)?.ttl(spec.ttl)))
             .collect();
         tokio::spawn(async move {
             let mut guards = Vec::new();
@@ -186,6 +190,7 @@ async fn release(mut guards: Vec<Guard>) -> Result<(), Error> {
 
 #[derive(Default)]
 struct GuardMonitor {
+    doubt_threshold: Duration,
     guards: Mutex<Vec<Guard>>,
     in_doubt: AtomicU64,
     lost: AtomicU64,
@@ -207,13 +212,12 @@ impl GuardMonitor {
     fn check(&self) {
         let before = clock::thread_cpu_time();
         let guards = self.guards.lock().unwrap_or_else(PoisonError::into_inner);
-        let doubt_threshold = crate::contenders::TTL / 3;
         let mut in_doubt = 0;
         let mut lost = 0;
         let mut shortest = Duration::MAX;
         for guard in guards.iter() {
             let remaining = guard.remaining();
-            in_doubt += u64::from(remaining < doubt_threshold);
+            in_doubt += u64::from(remaining < self.doubt_threshold);
             lost += u64::from(remaining.is_zero());
             shortest = shortest.min(remaining);
         }

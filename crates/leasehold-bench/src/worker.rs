@@ -23,6 +23,8 @@ pub struct Spec {
     pub keys: Vec<String>,
     /// Threads of the process's tokio runtime.
     pub workers: usize,
+    /// The TTL of the locks that a step worker acquires.
+    pub ttl: Duration,
 }
 
 /// The report of a client process, which its records follow on stdout.

@@ -10,13 +10,15 @@ pub mod idle;
 pub mod memory;
 pub mod queue;
 pub mod redlock;
+pub mod renewals;
 pub mod rival;
+pub mod sets;
 #[cfg(feature = "rivals")]
 pub mod stores;
 #[cfg(feature = "rivals")]
 mod zookeeper_lock;
 
-use crate::contenders::Kind;
+use crate::contenders::{Kind, TTL};
 use crate::placement::Placement;
 use crate::run::Process;
 use crate::server::Server;
@@ -35,6 +37,8 @@ pub const ALL: &[(&str, MeasureFn)] = &[
     ("queue/cross", queue::measure),
     ("idle/cross", idle::measure),
     ("held/cross", held::measure),
+    (renewals::NAME, renewals::measure),
+    (sets::NAME, sets::measure),
     ("memory/cross", memory::measure),
     ("redlock-distance/cross", redlock::measure_distance),
     ("redlock-crowd/cross", redlock::measure_crowd),
@@ -55,13 +59,18 @@ impl StepWorker {
         keys: Vec<String>,
         options: &Options,
     ) -> Result<StepWorker, Error> {
-        let spec = Spec {
+        StepWorker::start_with(&Spec {
             kind,
             url: server.url(),
             keys,
             workers: options.workers,
-        };
-        let mut worker = StepWorker(Process::start("step-worker", &spec)?);
+            ttl: TTL,
+        })
+    }
+
+    /// Like [`StepWorker::start`], with every setting.
+    pub fn start_with(spec: &Spec) -> Result<StepWorker, Error> {
+        let mut worker = StepWorker(Process::start("step-worker", spec)?);
         worker.read_status()?;
         Ok(worker)
     }
