@@ -11,7 +11,7 @@ use std::time::Duration;
 pub enum Role {
     /// Makes attempts of every kind, and holds briefly.
     Contender,
-    /// Holds each lock until it has been renewed.
+    /// Holds each lock for longer than its TTL, so it depends on renewals.
     LongHolder,
     /// Never waits, so it notices an outage even while all other tasks are waiting.
     Probe,
@@ -66,8 +66,7 @@ impl Choices {
 
         match role {
             Role::Probe => {}
-            // The first renewal is due after a third of the TTL.
-            Role::LongHolder => attempt.hold_for = plan.load.ttl / 2,
+            Role::LongHolder => attempt.hold_for = plan.load.ttl * 5 / 4,
             Role::Contender => self.vary(&mut attempt, plan, pool),
         }
         attempt

@@ -49,6 +49,8 @@ pub struct Load {
     pub min_grants: usize,
 }
 
+const MIN_POOL_SIZE: u64 = 16;
+
 const DEFAULT_LOAD: Load = Load {
     processes: 6,
     tasks: 32,
@@ -64,7 +66,7 @@ const KUBERNETES_LOAD: Load = Load {
     tasks: 6,
     rate: 20,
     ttl: Duration::from_secs(10),
-    pool_size: 16,
+    pool_size: MIN_POOL_SIZE,
     new_names_per_second: 1,
     min_grants: 20,
 };
@@ -75,6 +77,28 @@ const OBJECT_STORAGE_LOAD: Load = Load {
     new_names_per_second: 0,
     ..KUBERNETES_LOAD
 };
+
+impl Load {
+    fn new(args: &Verify, store: &Store) -> Load {
+        let mut load = match store.scheme() {
+            Some(Scheme::Kubernetes) => KUBERNETES_LOAD,
+            Some(Scheme::Objects) => OBJECT_STORAGE_LOAD,
+            _ => DEFAULT_LOAD,
+        };
+        load.processes = args.processes.unwrap_or(load.processes);
+
+        // At a low rate, attempts would rarely meet in a large pool.
+        if let Some(rate) = args.rate {
+            load.rate = rate;
+            load.pool_size = u64::from(rate / 20).clamp(MIN_POOL_SIZE, load.pool_size);
+            load.new_names_per_second = load.new_names_per_second.min(load.pool_size / 3);
+        }
+
+        // Each process keeps one name busy with its long holds.
+        load.pool_size = load.pool_size.max(u64::from(load.processes) * 2);
+        load
+    }
+}
 
 /// The kind of lock that a name is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,12 +111,6 @@ pub enum NameKind {
 impl Plan {
     /// Returns the plan for this kind of store, with the user's changes.
     pub fn new(args: &Verify, store: &Store) -> Plan {
-        let load = match store.scheme() {
-            Some(Scheme::Kubernetes) => KUBERNETES_LOAD,
-            Some(Scheme::Objects) => OBJECT_STORAGE_LOAD,
-            _ => DEFAULT_LOAD,
-        };
-
         Plan {
             store: store.clone(),
             prefix: format!("leasehold-verify:{}:", random_hex()),
@@ -100,11 +118,7 @@ impl Plan {
             seed: args.seed.unwrap_or(random_number() >> 32),
             duration: Duration::from_secs(args.seconds.into()),
             has_permits: store.scheme() != Some(Scheme::Redlock),
-            load: Load {
-                processes: args.processes.unwrap_or(load.processes),
-                rate: args.rate.unwrap_or(load.rate),
-                ..load
-            },
+            load: Load::new(args, store),
         }
     }
 

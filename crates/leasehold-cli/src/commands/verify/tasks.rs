@@ -99,13 +99,13 @@ impl Tasks {
     /// Runs one task until the load stops.
     pub async fn run(self: Rc<Tasks>, role: Role, mut choices: Choices) {
         while self.is_running() {
-            let pool = self.plan.pool(os::now().since(self.started));
-            let attempt = choices.attempt(&self.plan, role, pool);
             if role == Role::Contender {
                 self.sleep_while_running(self.reserve_turn()).await;
             }
 
             if self.is_running() {
+                let pool = self.plan.pool(os::now().since(self.started));
+                let attempt = choices.attempt(&self.plan, role, pool);
                 self.execute(&attempt, role).await;
             }
 

@@ -144,10 +144,7 @@ fn verdict_line(report: &Verification) -> String {
     let grants = report.grants;
     match report.verdict {
         Verdict::Passed => format!("PASSED: no violation in {grants} grants\n"),
-        Verdict::Violated => {
-            let count: usize = report.checks.iter().map(|check| check.violations).sum();
-            format!("VIOLATED: {count} in {grants} grants; --json shows more holds\n")
-        }
+        Verdict::Violated => format!("VIOLATED: a guarantee did not hold in {grants} grants\n"),
         Verdict::Inconclusive => {
             let reason = report.inconclusive_because.as_deref().unwrap_or_default();
             format!("INCONCLUSIVE: {}\n", printable(reason))
