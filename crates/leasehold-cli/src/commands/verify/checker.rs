@@ -1,6 +1,6 @@
 //! Judges a history. It has no I/O and no clock, and shares no code with the lock.
 
-use super::history::{Cause, Disturbance, Ending, FinalState, History, Hold};
+use super::history::{Cause, Disturbance, FinalState, Hold, HoldEnding, RunHistory};
 use serde::Serialize;
 
 /// What the store promises, besides what every store does.
@@ -54,7 +54,7 @@ pub struct Judgement {
 }
 
 /// Checks every property that the store promises.
-pub fn judge(history: &History, promises: Promises) -> Judgement {
+pub fn judge(history: &RunHistory, promises: Promises) -> Judgement {
     let disturbances = without_effects_of_pauses(&history.disturbances);
     let mut judgement = Judgement {
         host_stalled_ns: total_time(&disturbances, Cause::Host),
@@ -157,12 +157,14 @@ impl Judgement {
 
     fn check_ending(&mut self, hold: &Hold, disturbances: &[Disturbance], promises: Promises) {
         let message = match hold.ending {
-            Ending::Released | Ending::Killed => return,
-            Ending::Expired => "a lease expired, although its holder and the store were responsive",
-            Ending::Dropped => "the store lost a lock before its lease expired",
+            HoldEnding::Released | HoldEnding::Killed => return,
+            HoldEnding::Expired => {
+                "a lease expired, although its holder and the store were responsive"
+            }
+            HoldEnding::Dropped => "the store lost a lock before its lease expired",
         };
 
-        let is_excusable = hold.ending == Ending::Expired || promises.may_drop_locks_in_outage;
+        let is_excusable = hold.ending == HoldEnding::Expired || promises.may_drop_locks_in_outage;
         match excuse(hold, disturbances, promises.ttl_ns) {
             Some(Cause::Pause) if is_excusable => self.excused_losses.paused += 1,
             Some(Cause::Host) if is_excusable => self.excused_losses.host += 1,
@@ -292,7 +294,7 @@ mod tests {
             from_ns: time.start,
             until_ns: time.end,
             is_renewed: false,
-            ending: Ending::Released,
+            ending: HoldEnding::Released,
         }
     }
 
@@ -314,26 +316,26 @@ mod tests {
         }
     }
 
-    fn history(holds: &[Hold]) -> History {
-        History {
+    fn history(holds: &[Hold]) -> RunHistory {
+        RunHistory {
             holds: holds.to_vec(),
-            ..History::default()
+            ..RunHistory::default()
         }
     }
 
     /// Returns a history in which process 1 loses a lock at 500.
-    fn loss(ending: Ending, disturbances: &[Disturbance]) -> History {
+    fn loss(ending: HoldEnding, disturbances: &[Disturbance]) -> RunHistory {
         let hold = Hold {
             ending,
             ..mutex(0, 1, 10..500)
         };
-        History {
+        RunHistory {
             disturbances: disturbances.to_vec(),
             ..history(&[hold])
         }
     }
 
-    fn violated(history: &History, promises: Promises) -> Vec<Property> {
+    fn violated(history: &RunHistory, promises: Promises) -> Vec<Property> {
         let violations = judge(history, promises).violations;
         violations.iter().map(|found| found.property).collect()
     }
@@ -452,7 +454,7 @@ mod tests {
             disturbance(Cause::Host, 2, 390..510),
         ];
 
-        let found = violated(&loss(Ending::Expired, &unrelated), PROMISES);
+        let found = violated(&loss(HoldEnding::Expired, &unrelated), PROMISES);
 
         assert_eq!(found, [Property::NoLoss]);
     }
@@ -464,7 +466,7 @@ mod tests {
             (Cause::Host, [0, 1, 0]),
             (Cause::Store, [0, 0, 1]),
         ] {
-            let history = loss(Ending::Expired, &[disturbance(cause, 1, 420..480)]);
+            let history = loss(HoldEnding::Expired, &[disturbance(cause, 1, 420..480)]);
 
             let judgement = judge(&history, PROMISES);
 
@@ -476,7 +478,10 @@ mod tests {
 
     #[test]
     fn outage_excuses_dropped_lock_only_if_that_is_safe() {
-        let history = loss(Ending::Dropped, &[disturbance(Cause::Store, 1, 420..480)]);
+        let history = loss(
+            HoldEnding::Dropped,
+            &[disturbance(Cause::Store, 1, 420..480)],
+        );
         let with_quarantine = Promises {
             may_drop_locks_in_outage: true,
             ..PROMISES
@@ -492,9 +497,9 @@ mod tests {
             name: "a".into(),
             holder: "held by b".into(),
         };
-        let history = History {
+        let history = RunHistory {
             final_state,
-            ..History::default()
+            ..RunHistory::default()
         };
 
         assert_eq!(violated(&history, PROMISES), [Property::FreeAtEnd]);
@@ -509,7 +514,7 @@ mod tests {
             disturbance(Cause::Host, 2, 70..75),
         ];
 
-        let judgement = judge(&loss(Ending::Released, &disturbances), PROMISES);
+        let judgement = judge(&loss(HoldEnding::Released, &disturbances), PROMISES);
 
         assert_eq!(judgement.store_unavailable_ns, 40);
         assert_eq!(judgement.host_stalled_ns, 5);

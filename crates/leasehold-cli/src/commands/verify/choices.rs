@@ -11,6 +11,8 @@ use std::time::Duration;
 pub enum Role {
     /// Makes attempts of every kind, and holds briefly.
     Contender,
+    /// Tries once and holds briefly, which fills a client's batches with grants.
+    Sprinter,
     /// Holds each lock for longer than its TTL, so it depends on renewals.
     LongHolder,
     /// Never waits, so it notices an outage even while all other tasks are waiting.
@@ -66,6 +68,7 @@ impl Choices {
 
         match role {
             Role::Probe => {}
+            Role::Sprinter => attempt.hold_for = Duration::from_millis(self.within(0..5)),
             Role::LongHolder => attempt.hold_for = plan.load.ttl * 5 / 4,
             Role::Contender => self.vary(&mut attempt, plan, pool),
         }

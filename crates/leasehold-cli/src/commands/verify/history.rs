@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// All that the checker knows about a run.
 #[derive(Clone, Debug, Default)]
-pub struct History {
+pub struct RunHistory {
     pub holds: Vec<Hold>,
     pub disturbances: Vec<Disturbance>,
     pub final_state: FinalState,
@@ -29,7 +29,7 @@ pub struct Hold {
     pub from_ns: u64,
     pub until_ns: u64,
     pub is_renewed: bool,
-    pub ending: Ending,
+    pub ending: HoldEnding,
 }
 
 impl Hold {
@@ -59,7 +59,7 @@ pub enum HoldKind {
 /// How a hold ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Ending {
+pub enum HoldEnding {
     /// The holder released it.
     Released,
     /// The holder was killed, so the hold lasted until the last deadline that it reported.

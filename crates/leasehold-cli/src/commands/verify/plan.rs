@@ -49,15 +49,16 @@ pub struct Load {
     pub min_grants: usize,
 }
 
+const MIN_TASKS: u32 = 12;
 const MIN_POOL_SIZE: u64 = 16;
 
 const DEFAULT_LOAD: Load = Load {
     processes: 6,
-    tasks: 32,
+    tasks: 48,
     rate: 2_000,
     ttl: Duration::from_secs(4),
-    pool_size: 96,
-    new_names_per_second: 32,
+    pool_size: 128,
+    new_names_per_second: 64,
     min_grants: 100,
 };
 
@@ -87,11 +88,12 @@ impl Load {
         };
         load.processes = args.processes.unwrap_or(load.processes);
 
-        // At a low rate, attempts would rarely meet in a large pool.
+        // At a low rate, attempts would rarely meet in a large pool, and few would be waiting ones.
         if let Some(rate) = args.rate {
             load.rate = rate;
-            load.pool_size = u64::from(rate / 20).clamp(MIN_POOL_SIZE, load.pool_size);
-            load.new_names_per_second = load.new_names_per_second.min(load.pool_size / 3);
+            load.tasks = (rate / 40).max(MIN_TASKS).min(load.tasks);
+            load.pool_size = u64::from(rate / 15).clamp(MIN_POOL_SIZE, load.pool_size);
+            load.new_names_per_second = load.new_names_per_second.min(load.pool_size / 2);
         }
 
         // Each process keeps one name busy with its long holds.

@@ -1,7 +1,7 @@
 //! The verdict on a run, in the stable format of `--json`.
 
 use super::checker::{ExcusedLosses, Property, Violation, judge};
-use super::history::{Ending, FinalState, Hold, HoldKind};
+use super::history::{FinalState, Hold, HoldEnding, HoldKind};
 use super::messages::AttemptCounts;
 use super::plan::Plan;
 use super::supervisor::RunRecord;
@@ -97,7 +97,7 @@ pub struct HoldView {
     pub requested_ms: f64,
     pub from_ms: f64,
     pub until_ms: f64,
-    pub ending: Ending,
+    pub ending: HoldEnding,
 }
 
 impl Verification {

@@ -3,7 +3,7 @@
 use super::choices::Choices;
 use super::faults::{FaultSchedule, WorkerFault};
 use super::final_state;
-use super::history::{Cause, Disturbance, FinalState, History, Hold};
+use super::history::{Cause, Disturbance, FinalState, Hold, RunHistory};
 use super::messages::{AttemptCounts, Stage, WorkerMessage, WorkerSetup};
 use super::plan::Plan;
 use super::worker::SUBCOMMAND;
@@ -27,7 +27,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(50);
 /// All that happened in a run.
 #[derive(Debug, Default)]
 pub struct RunRecord {
-    pub history: History,
+    pub history: RunHistory,
     pub started_ns: u64,
     pub elapsed: Duration,
     /// How many names the workers may have used.

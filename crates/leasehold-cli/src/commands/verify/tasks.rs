@@ -1,7 +1,7 @@
 //! The tasks of a worker: they acquire, hold and release locks, and report what they see.
 
 use super::choices::{Attempt, Choices, Patience, Role};
-use super::history::{Cause, Disturbance, Ending, Hold, HoldKind};
+use super::history::{Cause, Disturbance, Hold, HoldEnding, HoldKind};
 use super::messages::{AttemptCounts, Stage, WorkerMessage};
 use super::plan::Plan;
 use crate::os::child_process::ProcessLink;
@@ -66,7 +66,7 @@ pub struct Tasks {
     reporter: Rc<Reporter>,
     stage: watch::Receiver<Stage>,
     started: Instant,
-    /// When the rate allows the next attempt of a contender.
+    /// When the rate allows the next attempt.
     next_turn: Cell<Instant>,
 }
 
@@ -98,19 +98,26 @@ impl Tasks {
 
     /// Runs one task until the load stops.
     pub async fn run(self: Rc<Tasks>, role: Role, mut choices: Choices) {
+        let mut backoff = Duration::ZERO;
         while self.is_running() {
-            if role == Role::Contender {
+            if matches!(role, Role::Contender | Role::Sprinter) {
                 self.sleep_while_running(self.reserve_turn()).await;
             }
 
             if self.is_running() {
                 let pool = self.plan.pool(os::now().since(self.started));
                 let attempt = choices.attempt(&self.plan, role, pool);
-                self.execute(&attempt, role).await;
+                backoff = if self.execute(&attempt, role).await {
+                    Duration::ZERO
+                } else {
+                    (backoff * 2).clamp(self.plan.load.ttl / 4, self.plan.load.ttl * 4)
+                };
             }
 
             match role {
-                Role::Contender => {}
+                // Hundreds of tasks that retry at once would keep a slow store overloaded.
+                Role::Sprinter if !backoff.is_zero() => self.sleep_while_running(backoff).await,
+                Role::Contender | Role::Sprinter => {}
                 Role::LongHolder => self.sleep_while_running(self.plan.delay_limit()).await,
                 Role::Probe => self.sleep_while_running(self.plan.load.ttl / 8).await,
             }
@@ -129,7 +136,8 @@ impl Tasks {
         Instant::from_nanos(turn.as_nanos().next_multiple_of(interval_ns)).since(now)
     }
 
-    async fn execute(&self, attempt: &Attempt, role: Role) {
+    /// Returns false if the acquire ended in an error.
+    async fn execute(&self, attempt: &Attempt, role: Role) -> bool {
         let requested = os::now();
         let result = self.acquire(attempt).await;
 
@@ -157,8 +165,10 @@ impl Tasks {
             Err(error) => {
                 self.reporter.counts.borrow_mut().failed += 1;
                 self.report_if_unexpected(&error);
+                return false;
             }
         }
+        true
     }
 
     async fn acquire(&self, attempt: &Attempt) -> Result<Acquired, Error> {
@@ -247,7 +257,7 @@ impl Tasks {
             from_ns: now_ns,
             until_ns: now_ns,
             is_renewed: false,
-            ending: Ending::Released,
+            ending: HoldEnding::Released,
         }
     }
 
@@ -275,7 +285,7 @@ impl Tasks {
                 reported_deadline = Some(deadline);
                 self.reporter.send(&WorkerMessage::Holding(Hold {
                     until_ns: deadline.as_nanos(),
-                    ending: Ending::Killed,
+                    ending: HoldEnding::Killed,
                     ..hold
                 }));
             }
@@ -289,7 +299,7 @@ impl Tasks {
         if let Err(error) = guard.release().await {
             self.report_if_unexpected(&error);
             // The release of a lost lock gives up early, even on a healthy store.
-            if hold.ending == Ending::Released {
+            if hold.ending == HoldEnding::Released {
                 self.reporter.send_disturbance(Cause::Store, released);
             }
         }
@@ -325,11 +335,11 @@ async fn record_loss(guard: &Guard, hold: &mut Hold) {
     let deadline = guard.deadline();
 
     if os::now() < deadline {
-        hold.ending = Ending::Dropped;
+        hold.ending = HoldEnding::Dropped;
         return;
     }
 
-    hold.ending = Ending::Expired;
+    hold.ending = HoldEnding::Expired;
     if reason == LossReason::Expired {
         hold.until_ns = deadline.as_nanos();
     }

@@ -118,7 +118,8 @@ async fn run_tasks(tasks: Rc<Tasks>, setup: &WorkerSetup) {
         let role = match number {
             0 => Role::LongHolder,
             1 => Role::Probe,
-            _ => Role::Contender,
+            2..10 => Role::Contender,
+            _ => Role::Sprinter,
         };
         let sequence = ((setup.index as u64) << 32) + u64::from(number);
         let choices = Choices::new(setup.plan.seed, sequence);
