@@ -22,6 +22,7 @@ jobs:
           - install
           - conformance
           - contention
+          - verify
           - faults
           - rivals
           - redis-versions

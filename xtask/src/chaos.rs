@@ -25,9 +25,10 @@ pub fn run(root: &Path, options: &ChaosOptions) -> io::Result<bool> {
     let mut test = Command::new("python3");
     // Without root, the test only prints why it is skipped.
     if rustix::process::geteuid().is_root() && std::env::var_os("LEASEHOLD_PROGRAM").is_none() {
-        let wanted = DEBIAN_STORES
-            .into_iter()
-            .chain([Tool::NetworkTools, Tool::Python]);
+        let wanted =
+            DEBIAN_STORES
+                .into_iter()
+                .chain([Tool::Galera, Tool::NetworkTools, Tool::Python]);
         let remedy = Toolbox::provide(root, &wanted.collect()).remedy("cargo xtask chaos");
         if !remedy.is_empty() {
             return Err(io::Error::other(format!(

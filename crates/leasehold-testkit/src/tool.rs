@@ -23,6 +23,7 @@ pub enum Tool {
     MariadbHeaders,
     Galera,
     OracleMysql,
+    OracleMysql8,
     Etcd,
     Zookeeper,
     Minio,

@@ -5,7 +5,7 @@ use std::io;
 
 /// A group, and the beginnings of the names of its tests. The comments say what covers them by
 /// default. A test of what is special about a store does not belong here.
-const COMBINATIONS: [(&str, &[&str]); 10] = [
+const COMBINATIONS: [(&str, &[&str]); 9] = [
     // These send thousands of requests that each take milliseconds. All four stores share the
     // record engine with PostgreSQL and MySQL, and their own groups check exclusion under faults.
     (
@@ -27,14 +27,6 @@ const COMBINATIONS: [(&str, &[&str]); 10] = [
     (
         "clouds",
         &["clouds::counter_is_exact_when_kubernetes_freezes"],
-    ),
-    (
-        "cross_process",
-        &[
-            "cross_process::processes_take_turns_on_kubernetes",
-            "cross_process::processes_take_turns_on_objects",
-            "cross_process::processes_take_turns_on_zookeeper",
-        ],
     ),
     (
         "kinds",

@@ -119,7 +119,7 @@ const BACKGROUND: [&str; 6] = [
 
 /// These groups compare speeds, renew hundreds of leases a second, or start so many processes that
 /// other groups would lose their leases.
-const EXCLUSIVE: [&str; 8] = [
+const EXCLUSIVE: [&str; 9] = [
     "chaos",
     "faults",
     "performance",
@@ -127,13 +127,14 @@ const EXCLUSIVE: [&str; 8] = [
     "redis_list",
     "redlock_speed",
     "rivals",
+    VERIFY_RESTARTS,
     "windows",
 ];
 
 /// These groups run many copies of each test concurrently, and far more with `--long`.
 const REPEATED: [&str; 2] = ["faults", "rivals"];
 
-const SLOWEST: [&str; 15] = [
+const SLOWEST: [&str; 16] = [
     "java",
     "conformance",
     "node",
@@ -143,6 +144,7 @@ const SLOWEST: [&str; 15] = [
     "go",
     "python/sale",
     "network",
+    "verify",
     "python/orms",
     "python/payments",
     "python/trouble",
@@ -228,7 +230,16 @@ pub const MIXED_FLEET: &str = "mixed_fleet";
 /// Simulations with very many clients, which take minutes.
 const CROWDS: &str = "crowds";
 
-const LONG_ONLY: [&str; 4] = [CROWDS, MIXED_FLEET, "many_locks", "migrations"];
+/// A minute of `leasehold verify` on each store, which fills the machine.
+const VERIFY_RESTARTS: &str = "verify_restarts";
+
+const LONG_ONLY: [&str; 5] = [
+    CROWDS,
+    MIXED_FLEET,
+    "many_locks",
+    "migrations",
+    VERIFY_RESTARTS,
+];
 
 /// The oldest supported Redis, and the newest Redis and Valkey, with the names of their groups.
 const REDIS_VERSIONS: [(&str, Tool); 3] = [
@@ -335,7 +346,7 @@ fn long_groups() -> Vec<Group> {
     ];
     let network = [
         &DEBIAN_STORES[..],
-        &[Tool::PythonPackages, Tool::NetworkTools],
+        &[Tool::Galera, Tool::PythonPackages, Tool::NetworkTools],
     ]
     .concat();
     let zig = Needs::for_all_tests(&[Tool::Python]);
@@ -384,6 +395,16 @@ fn long_groups() -> Vec<Group> {
         "python/orms-mysql-9",
         Kind::Python(layers.into()),
         needs,
+    ));
+
+    let restarts = Selection {
+        only: &["mysql"],
+        ..Selection::new(&[VERIFY_RESTARTS])
+    };
+    groups.push(Group::new(
+        "verify_restarts/mysql-8",
+        Kind::Rust(restarts),
+        Needs::for_all_tests(&[Tool::OracleMysql8]),
     ));
     groups
 }
@@ -472,7 +493,8 @@ mod tests {
                 &["windows/library", "windows/cli", "windows/clients", "chaos"],
                 &LONG_ONLY,
                 &LONG_CLIENTS.map(|client| client.name),
-                &mysql
+                &mysql,
+                &["verify_restarts/mysql-8"]
             ]
             .concat()
         );

@@ -59,6 +59,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         "libpq_tls" => &[&[Postgres, Openssl]],
         "mysql" | "mysql_triggers" | "mysql_versions" => &[&[Mariadb]],
         "galera" => &[&[Mariadb, Galera]],
+        "cross_process" => &[&[Redis, Postgres]],
         "databases" => &[&SQL],
         "fence" | "lock_sets" => &[&SQL, &[Redis]],
         "group_commit" | "transactions" => &[&SQL, &[Pgbouncer]],
@@ -79,8 +80,10 @@ pub fn of_rust_group(name: &str) -> Needs {
             &[&DEBIAN_STORES]
         }
         "tls" => &[&DEBIAN_STORES, &[Openssl]],
-        "conformance" | "cross_process" | "kinds" | "mixed_fleet" | "network" | "read_only"
-        | "stores" => &[&DEBIAN_STORES, &CLOUD_STORES],
+        "conformance" | "kinds" | "mixed_fleet" | "network" | "read_only" | "stores" | "verify" => {
+            &[&DEBIAN_STORES, &CLOUD_STORES]
+        }
+        "verify_restarts" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Galera, Pgbouncer]],
         _ => &[],
     };
     Needs::for_some_tests(&parts.concat())

@@ -12,7 +12,7 @@ pub struct Part {
 }
 
 /// `.github/workflows/long.yml` has one job for each.
-pub const PARTS: [Part; 26] = [
+pub const PARTS: [Part; 27] = [
     Part {
         name: "lints",
         description: "Clippy for each feature alone and for Windows, and a type-check for macOS",
@@ -35,8 +35,13 @@ pub const PARTS: [Part; 26] = [
     },
     Part {
         name: "contention",
-        description: "processes and kinds of locks that contend for a minute on each store",
+        description: "processes and kinds of locks that contend for one name for a minute",
         groups: &["cross_process", "kinds"],
+    },
+    Part {
+        name: "verify",
+        description: "`leasehold verify` for a minute on each store, while its server restarts",
+        groups: &["verify", "verify_restarts"],
     },
     Part {
         name: "faults",

@@ -64,3 +64,6 @@ mod terminal;
 mod top;
 #[cfg(feature = "_servers")]
 mod url_file;
+mod verify;
+#[cfg(feature = "_servers")]
+mod verify_restarts;

@@ -3,6 +3,7 @@
 use crate::support::agent::Agent;
 use crate::support::metrics::ServeProcess;
 use crate::support::server::Server;
+use crate::support::verify::start_cluster;
 use crate::support::{TestDir, wait_for};
 use leasehold_testkit::etcd::EtcdServer;
 #[cfg(feature = "kubernetes")]
@@ -11,7 +12,6 @@ use leasehold_testkit::kubernetes::KubeServer;
 use leasehold_testkit::minio::MinioServer;
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;
-use leasehold_testkit::process::free_port;
 use leasehold_testkit::redis::RedisServer;
 use leasehold_testkit::sentinel::Deployment;
 use leasehold_testkit::zookeeper::ZookeeperServer;
@@ -433,17 +433,7 @@ fn ticket_has_one_worker_on_sentinel() {
 
 #[test]
 fn ticket_has_one_worker_on_cluster() {
-    let bus = free_port().to_string();
-    let node = RedisServer::start_with(&["--cluster-enabled", "yes", "--cluster-port", &bus]);
-    let send = |command: &str| node.send_inline(command).unwrap();
-    send("CONFIG SET cluster-announce-ip 127.0.0.1");
-    send("CLUSTER ADDSLOTSRANGE 0 16383");
-    wait_for("the cluster", || {
-        send("CLUSTER INFO")
-            .contains("cluster_state:ok")
-            .then_some(())
-    });
+    let (_node, url) = start_cluster(&[]);
 
-    let url = format!("redis+cluster://127.0.0.1:{}", node.port());
     check_one_worker_per_ticket(&TestDir::new(), &url);
 }

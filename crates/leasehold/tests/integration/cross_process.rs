@@ -1,4 +1,6 @@
-//! Many processes take turns: no overlap, rising tokens, the queue's order, and no keys left.
+//! Many processes take turns on one lock in the order of its queue, and leave no keys.
+//!
+//! PostgreSQL stands for all stores of the record engine. `leasehold verify` checks exclusion on each.
 
 use leasehold::{Client, Inspection};
 use leasehold_testkit::child;
@@ -52,38 +54,6 @@ fn processes_take_turns_on_redis() {
 #[test]
 fn processes_take_turns_on_postgres() {
     take_turns(&crate::support::postgres::PostgresServer::start().url());
-}
-
-#[cfg(feature = "mysql")]
-#[test]
-fn processes_take_turns_on_mysql() {
-    let server = leasehold_testkit::mysql::MysqlServer::start();
-    server.query("CREATE DATABASE app");
-    take_turns(&server.url("app"));
-}
-
-#[cfg(feature = "etcd")]
-#[test]
-fn processes_take_turns_on_etcd() {
-    take_turns(&leasehold_testkit::etcd::EtcdServer::start().url());
-}
-
-#[cfg(feature = "zookeeper")]
-#[test]
-fn processes_take_turns_on_zookeeper() {
-    take_turns(&leasehold_testkit::zookeeper::ZookeeperServer::start().url());
-}
-
-#[cfg(feature = "objects")]
-#[test]
-fn processes_take_turns_on_objects() {
-    take_turns(&leasehold_testkit::minio::MinioServer::start().url());
-}
-
-#[cfg(feature = "kubernetes")]
-#[test]
-fn processes_take_turns_on_kubernetes() {
-    take_turns(&leasehold_testkit::kubernetes::KubeServer::start().url());
 }
 
 fn take_turns(url: &str) {

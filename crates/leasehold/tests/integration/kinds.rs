@@ -1,4 +1,4 @@
-//! Every kind of lock on every store, and in many processes of which some are killed or paused.
+//! Every kind of lock on every store, and in many processes of which some are killed.
 #![cfg(feature = "conformance")]
 
 use crate::support::stopwatch::Stopwatch;
@@ -530,13 +530,6 @@ fn permits_are_never_exceeded_in_memory() {
     run_cycles("memory:thousands-of-cycles");
 }
 
-#[cfg(feature = "redis")]
-#[test]
-#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn permits_are_never_exceeded_on_redis() {
-    run_cycles(&crate::support::redis::RedisServer::start().url());
-}
-
 /// The job of a child process, and the URL.
 const JOB_VAR: &str = "LEASEHOLD_TEST_KINDS";
 
@@ -588,13 +581,6 @@ fn worker() {
                 let lock = client.rw_lock("l").unwrap();
                 let readers = (0..16).map(|_| (lock.read(), 1));
                 readers.chain([(lock.write(), WRITER)]).collect()
-            }
-            "permits" => {
-                let lock = client
-                    .semaphore("s", 3)
-                    .unwrap()
-                    .ttl(Duration::from_secs(1));
-                vec![(lock, 1); 4]
             }
             _ => return hold_until_killed(&client).await,
         };
@@ -745,51 +731,6 @@ fn check_rw_fairness(url: &str) {
     );
 }
 
-/// Eight processes share three permits while some of them are killed or paused for longer than a
-/// lease. Afterwards, all permits must be available.
-fn share_permits_under_faults(url: &str) {
-    let start = Instant::now();
-    let mut outputs = Vec::new();
-    let mut start_worker = || {
-        let mut worker = spawn_worker("permits", url);
-        outputs.push(collect_holds(&mut worker));
-        worker
-    };
-    let mut workers: Vec<Child> = (0..8).map(|_| start_worker()).collect();
-    for turn in 0.. {
-        std::thread::sleep(Duration::from_millis(300));
-        if start.elapsed() >= test_duration() {
-            break;
-        }
-        let worker = &mut workers[turn % 8];
-        if turn % 3 == 0 {
-            signal(worker, rustix::process::Signal::STOP);
-            std::thread::sleep(Duration::from_millis(1_200));
-            signal(worker, rustix::process::Signal::CONT);
-        } else {
-            worker.kill().unwrap();
-            worker.wait().unwrap();
-            *worker = start_worker();
-        }
-    }
-    for mut worker in workers {
-        worker.wait().unwrap();
-    }
-    let holds: Vec<Hold> = outputs
-        .into_iter()
-        .flat_map(|output| output.join().unwrap())
-        .collect();
-    println!("{} grants under faults", holds.len());
-    assert!(holds.len() > 100);
-    check_permits(&holds, 3);
-    acquire_all_permits(url, 3);
-}
-
-fn signal(worker: &Child, signal: rustix::process::Signal) {
-    // The process may have exited already.
-    let _ = rustix::process::kill_process(rustix::process::Pid::from_child(worker), signal);
-}
-
 fn acquire_all_permits(url: &str, count: u32) {
     runtime().block_on(async {
         let lock = Client::connect(url)
@@ -840,13 +781,6 @@ fn readers_and_writers_take_turns_on_postgres() {
 #[test]
 fn readers_and_writers_take_turns_on_sqlite() {
     check_rw_fairness(&crate::support::sqlite::open().url());
-}
-
-#[cfg(feature = "redis")]
-#[test]
-#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn permits_are_never_exceeded_while_processes_fail_on_redis() {
-    share_permits_under_faults(&crate::support::redis::RedisServer::start().url());
 }
 
 #[cfg(feature = "redis")]

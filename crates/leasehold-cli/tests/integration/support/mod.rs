@@ -5,6 +5,7 @@ pub mod browser;
 pub mod metrics;
 pub mod server;
 mod signals;
+pub mod verify;
 
 use rustix::fs::{Mode, OFlags, open};
 use rustix::pty::{grantpt, unlockpt};
