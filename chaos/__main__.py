@@ -14,6 +14,8 @@ from chaos import history, report, sandbox
 from chaos.topologies import TOPOLOGIES
 
 MAX_PRINTED_VIOLATIONS = 20
+BACKGROUND_RATE = 100
+"""The acquires per second of `leasehold verify`, which the topologies of a run share."""
 OVERTIME = 600
 """How many seconds a run may take to start and to heal its last fault."""
 
@@ -52,13 +54,14 @@ def run_all(options: argparse.Namespace) -> list[str]:
     """Run the topologies side by side, and return those that completed."""
     seed = random.randrange(10**6) if options.seed is None else options.seed
     print(f"running for {options.seconds} s with --seed {seed}, logs in {options.out}", flush=True)
+    rate = max(1, BACKGROUND_RATE // len(options.topology))
     runs = {}
     for name in options.topology:
         folder = options.out / name
         folder.mkdir(parents=True, exist_ok=True)
-        for old in [*folder.glob("[cs][0-9].log"), *folder.glob(report.TIMELINE)]:
+        for old in [*folder.glob("[csv][0-9].log"), *folder.glob(report.TIMELINE)]:
             old.unlink()
-        arguments = [name, folder, options.seconds, seed, *options.fault]
+        arguments = [name, folder, options.seconds, seed, rate, *options.fault]
         runs[name] = sandbox.start("chaos.run", arguments, folder / "run.log")
     deadline = time.monotonic() + options.seconds + OVERTIME
     while time.monotonic() < deadline and None in [run.poll() for run in runs.values()]:

@@ -93,6 +93,8 @@ class History:
     faults: list[Fault] = field(default_factory=list)
     writes: list[Write] = field(default_factory=list)
     end: float = 0
+    zero: float = 0
+    """The monotonic clock at time 0."""
 
     def clients(self) -> list[str]:
         """Return the clients' names."""
@@ -114,7 +116,7 @@ def load(folder: Path) -> History:
     """Read the history of a run."""
     events = sorted(_read_lines(folder / EVENTS), key=lambda event: event["time"])
     zero = events[0]["time"]
-    history = History([], end=events[-1]["time"] - zero)
+    history = History([], end=events[-1]["time"] - zero, zero=zero)
     for fields in _read_lines(folder / FAULTS):
         times = {name: fields[name] - zero for name in ("start", "available", "healed", "settled")}
         history.faults.append(Fault(**fields | times))

@@ -80,11 +80,14 @@ class Network:
             self._ip("switch", f"link add p-{host} up master br0 type veth peer eth0 netns {host}")
             self._ip(host, "link set lo up", "link set eth0 up", f"addr add {address}/24 dev eth0")
 
-    def spawn(self, host: str, *command: object) -> subprocess.Popen[bytes]:
-        """Start a process on a host. Its output goes to the host's log."""
+    def spawn(
+        self, host: str, *command: object, stdout: Path | None = None
+    ) -> subprocess.Popen[bytes]:
+        """Start a process on a host. Its output goes to the host's log by default."""
         words = ["ip", "netns", "exec", host, *map(str, command)]
-        with (self.logs / f"{host}.log").open("a") as log:
-            process = subprocess.Popen(words, stdout=log, stderr=log, cwd="/run")
+        log = self.logs / f"{host}.log"
+        with (stdout or log).open("a") as output, log.open("a") as errors:
+            process = subprocess.Popen(words, stdout=output, stderr=errors, cwd="/run")
         self._processes.setdefault(host, []).append(process)
         return process
 

@@ -4,12 +4,20 @@ from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
 
-from chaos import checker, history, timeline
+from chaos import background, checker, history, timeline
 from chaos.checker import Anomaly
 from chaos.promises import Promises
 
 TIMELINE = "timeline.svg"
-COLUMNS = ("Minutes", "Faults", "Grants", "Admitted overlaps", "Fenced writes", "Violations")
+COLUMNS = (
+    "Minutes",
+    "Faults",
+    "Grants",
+    "Background grants",
+    "Admitted overlaps",
+    "Fenced writes",
+    "Violations",
+)
 
 
 @dataclass
@@ -19,6 +27,7 @@ class Verdict:
     folder: Path
     history: history.History
     anomalies: list[Anomaly]
+    background_grants: int = 0
 
     @property
     def violations(self) -> list[Anomaly]:
@@ -28,8 +37,8 @@ class Verdict:
     def figures(self) -> list[str]:
         """Return the value of each of `COLUMNS`."""
         admitted = Counter(anomaly.check for anomaly in self.anomalies if anomaly.admitted)
-        counts = [len(self.history.faults), self.history.grants(), admitted["exclusion"]]
-        counts += [admitted["fenced register"], len(self.violations)]
+        counts = [len(self.history.faults), self.history.grants(), self.background_grants]
+        counts += [admitted["exclusion"], admitted["fenced register"], len(self.violations)]
         return [f"{self.history.end / 60:.1f}", *(f"{count:,}" for count in counts)]
 
     def describe(self, violation: Anomaly) -> str:
@@ -45,6 +54,9 @@ def judge(folder: Path, promises: Promises) -> Verdict:
     """Check the run in a folder. If it broke a promise, leave a timeline there."""
     recorded = history.load(folder)
     verdict = Verdict(folder, recorded, checker.check(recorded, promises))
+    if result := background.load(folder, recorded.zero):
+        verdict.anomalies += result.anomalies(recorded.faults, promises)
+        verdict.background_grants = result.report["grants"]
     (folder / TIMELINE).unlink(missing_ok=True)
     if verdict.violations:
         (folder / TIMELINE).write_text(timeline.draw(folder.name, recorded, verdict.violations))

@@ -1,6 +1,7 @@
 """One run on one topology, inside a sandbox: starts a store and its clients, and injects faults.
 
-Arguments: the topology, the output folder, the seconds, the seed, and optionally kinds of faults.
+Arguments: the topology, the output folder, the seconds, the seed, the rate of the background load,
+and optionally kinds of faults.
 """
 
 import json
@@ -10,7 +11,7 @@ import time
 from dataclasses import asdict
 from pathlib import Path
 
-from chaos import history
+from chaos import background, history
 from chaos.faults import CLIENTS, Nemesis, plan
 from chaos.network import Network, now, sleep_until, wait_for
 from chaos.stores.databases import Fallback
@@ -32,21 +33,27 @@ class Run:
     def __init__(self, name: str, folder: Path, seed: int) -> None:
         self.name, self.folder, self.seed = name, folder, seed
         self.topology = TOPOLOGIES[name]
-        self.network = Network([*self.topology.store.hosts, *CLIENTS], folder)
+        self.network = Network([*self.topology.store.hosts, *CLIENTS, background.HOST], folder)
         self.store = self.topology.store(self.network)
         self.processes: dict[str, list[subprocess.Popen[bytes]]] = {}
+        self.verify: background.Verify | None = None
 
-    def start(self) -> None:
+    def start(self, background_rate: int) -> None:
         """Start the store and the clients, and wait until each client has had a lock."""
         events = self.folder / history.EVENTS
         events.write_text("")
         (self.folder / history.FAULTS).write_text("")
+        (self.folder / background.REPORT).unlink(missing_ok=True)
         self.store.deploy()
         for client in CLIENTS:
             self.start_client(client)
         # A client's first acquire gives up after 10 s, so no fault may come before it.
         grants = [f'probe-{client}", "event": "grant"' for client in CLIENTS]
         wait_for("the first grants", lambda: all(grant in events.read_text() for grant in grants))
+        if self.topology.has_background_load:
+            url = self.store.url()
+            self.verify = background.Verify(self.network, url, background_rate, self.seed)
+            wait_for("the background load", self.verify.has_workers)
 
     def start_client(self, client: str) -> None:
         """Start the busy and the quiet process of a client."""
@@ -83,6 +90,8 @@ class Run:
             self.await_redis(end)
         sleep_until(end)
         self.check_clients()
+        if self.verify:
+            self.verify.stop(self.folder)
 
     def await_redis(self, end: float) -> None:
         """Let locks move back from a fallback, or the next fault would hit an unused server."""
@@ -100,10 +109,12 @@ class Run:
         for client, processes in self.processes.items():
             if any(process.poll() is not None for process in processes):
                 raise RuntimeError(f"a client has exited: see {client}.log")
+        if self.verify:
+            self.verify.check_running()
 
 
 if __name__ == "__main__":
-    name, folder, seconds, seed, *kinds = sys.argv[1:]
+    name, folder, seconds, seed, rate, *kinds = sys.argv[1:]
     run = Run(name, Path(folder), int(seed))
-    run.start()
+    run.start(int(rate))
     run.inject_faults(kinds, float(seconds))

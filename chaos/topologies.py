@@ -7,7 +7,7 @@ from chaos.faults import COMMON_FAULTS, QUORUM_FAULTS
 from chaos.promises import Promises
 from chaos.stores.base import Store
 from chaos.stores.consensus import Etcd, ZooKeeper
-from chaos.stores.databases import Fallback, MovingAddress, PostgresPair
+from chaos.stores.databases import Fallback, Galera, MovingAddress, PostgresPair
 from chaos.stores.redis import Cluster, Redlock, Sentinel
 
 
@@ -21,6 +21,8 @@ class Topology:
     durable: bool = False
     """Whether each grant and renewal waits for one replica."""
     mutexes_only: bool = False
+    has_background_load: bool = True
+    """Whether `leasehold verify` runs beside the clients."""
 
 
 TOPOLOGIES = {
@@ -49,5 +51,8 @@ TOPOLOGIES = {
     "zookeeper": Topology(ZooKeeper, Promises(runs_abandoned_requests=True), QUORUM_FAULTS),
     "postgres": Topology(PostgresPair, Promises()),
     "moving-address": Topology(MovingAddress, Promises()),
-    "fallback": Topology(Fallback, Promises(switches_stores=True)),
+    "galera": Topology(Galera, Promises()),
+    # The long holds of `verify` would keep the locks in the database, and each process that it
+    # kills would delay the next switch by a minute (stores/fallback.md).
+    "fallback": Topology(Fallback, Promises(switches_stores=True), has_background_load=False),
 }

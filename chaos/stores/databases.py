@@ -1,4 +1,4 @@
-"""PostgreSQL in several deployments, MariaDB, and Redis with a PostgreSQL fallback."""
+"""PostgreSQL and MariaDB in several deployments, and Redis with a PostgreSQL fallback."""
 
 # `Store` documents the methods that these classes override.
 # ruff: noqa: D102
@@ -6,6 +6,7 @@
 import shutil
 import time
 from collections.abc import Sequence
+from functools import partial
 from glob import glob
 from pathlib import Path
 
@@ -15,6 +16,8 @@ from chaos.stores.redis import Redis
 
 POSTGRES_BIN = max(glob("/usr/lib/postgresql/*/bin"), default="/usr/lib/postgresql/bin")
 AS_POSTGRES = ("setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups")
+AS_MYSQL = ("setpriv", "--reuid=mysql", "--regid=mysql", "--clear-groups")
+"""A Galera node that joins receives its data through an rsync daemon, which rejects root."""
 
 
 class Postgres(Store):
@@ -167,6 +170,88 @@ class MariaDb(Store):
     def _options(self, host: str) -> list[str]:
         folders = [f"--datadir={self.folder(host)}", "--tmpdir=/run"]
         return ["--no-defaults", "--user=root", *folders, "--innodb-log-file-size=8M"]
+
+
+class Galera(Store):
+    """Three Galera nodes, of which one is the writer and has the virtual IP of the clients."""
+
+    ADDRESS = f"{SUBNET}250"
+    PROVIDER = "/usr/lib/galera/libgalera_smm.so"
+
+    hosts = servers(3)
+    programs = (*MariaDb.programs, PROVIDER, "rsync", "lsof")
+    port = 3306
+    writer = "s1"
+
+    def create(self) -> None:
+        install = ("mariadb-install-db", *self._options("s1"), "--skip-test-db")
+        sh(*AS_MYSQL, *install, timeout=300)
+        self._spawn("s1", "--wsrep-new-cluster")
+        wait_for("the first node", lambda: self._is_synced("s1", size=1))
+        self.sql("s1", "CREATE DATABASE leasehold")
+        for size, host in enumerate(self.peers("s1"), start=2):
+            self._spawn(host)
+            wait_for("a node to join", partial(self._is_synced, host, size))
+        self.network.move_address(self.ADDRESS, None, self.writer)
+
+    def start(self, host: str) -> None:
+        # A node blocks its own writes while it sends its data, so the writer must not be the donor.
+        (donor,) = (peer for peer in self.peers(host) if peer != self.writer)
+        self._spawn(host, f"--wsrep-sst-donor={donor}")
+
+    def url(self) -> str:
+        return f"mysql://root@{self.ADDRESS}/leasehold"
+
+    def primaries(self) -> Sequence[str]:
+        return [self.writer]
+
+    def is_healthy(self) -> bool:
+        return all(self._is_synced(host, size=3) for host in self.hosts)
+
+    def fail_over(self, failed: str, durable: bool) -> bool:
+        self.writer = self.peers(failed)[0]
+        wait_for("a cluster of the other nodes", lambda: self._is_synced(self.writer, size=2))
+        self.network.move_address(self.ADDRESS, failed, self.writer)
+        return True
+
+    def restore(self, failed: str, killed: bool) -> None:
+        self.network.kill(failed)
+        self.network.heal()
+        self.start(failed)
+
+    def sql(self, host: str, statement: str) -> str:
+        """Run a statement, and return its rows."""
+        return sh("mariadb", "--no-defaults", "-h", self.network.address[host], "-Ne", statement)
+
+    def _is_synced(self, host: str, size: int) -> bool:
+        rows = self.sql(host, "SHOW STATUS LIKE 'wsrep%'").splitlines()
+        expected = {
+            f"wsrep_cluster_size\t{size}",
+            "wsrep_cluster_status\tPrimary",
+            "wsrep_local_state_comment\tSynced",
+        }
+        return expected <= set(rows)
+
+    def _spawn(self, host: str, *options: str) -> None:
+        self.network.spawn(
+            host,
+            *(*AS_MYSQL, "mariadbd", *self._options(host), *options),
+            *("--skip-grant-tables", "--skip-name-resolve", f"--socket={self.folder(host)}/socket"),
+            *("--binlog-format=ROW", "--innodb-autoinc-lock-mode=2"),
+            *("--wsrep-on=ON", f"--wsrep-provider={self.PROVIDER}"),
+            f"--wsrep-cluster-address=gcomm://{self.addresses(4567)}",
+            *(f"--wsrep-node-name={host}", f"--wsrep-node-address={self.network.address[host]}"),
+            "--wsrep-provider-options=gcache.size=16M",
+        )
+
+    def _options(self, host: str) -> list[str]:
+        folder = self.folder(host)
+        (folder / "data").mkdir(exist_ok=True)
+        for path in (folder, folder / "data"):
+            shutil.chown(path, "mysql")
+        folders = [f"--datadir={folder}/data", f"--tmpdir={folder}"]
+        sizes = ["--innodb-log-file-size=8M", "--innodb-buffer-pool-size=32M"]
+        return ["--no-defaults", *folders, *sizes]
 
 
 class Fallback(Redis):

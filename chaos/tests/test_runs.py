@@ -31,9 +31,10 @@ def test_a_brief_run_keeps_every_promise(tmp_path: Path) -> None:
 
     assert run.returncode == 0, run.stdout + run.stderr
     for name, topology in TOPOLOGIES.items():
-        history = report.judge(tmp_path / name, topology.promises).history
-        assert history.faults, name
-        assert history.grants() > 20, name
+        verdict = report.judge(tmp_path / name, topology.promises)
+        assert verdict.history.faults, name
+        assert verdict.history.grants() > 20, name
+        assert (verdict.background_grants > 20) == topology.has_background_load, name
 
 
 def test_a_split_brain_fails_where_it_is_not_admitted(tmp_path: Path) -> None:
