@@ -52,6 +52,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         "redis_batches" | "redis_tokens" | "registry" | "script_replies" | "agent_tickets"
         | "metrics_file" | "nested" | "run" => &[&[Redis]],
         "common_mistakes" | "host_limits" => &[&[Redis, UserNamespaces]],
+        "entrypoint" => &[&[UserNamespaces]],
         "redis_services" => &[&[Redis, Lua]],
         "page" => &[&[Redis, Chromium, Nginx]],
 

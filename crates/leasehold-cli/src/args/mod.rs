@@ -3,6 +3,7 @@
 mod agent;
 mod bench;
 mod doctor;
+mod entrypoint;
 pub mod hints;
 mod kinds;
 pub mod names;
@@ -17,6 +18,7 @@ mod verify;
 pub use agent::Agent;
 pub use bench::{Bench, Protocol, SaleArgs};
 pub use doctor::Doctor;
+pub use entrypoint::Entrypoint;
 pub use kinds::{Elect, Resize, Watch};
 pub use run::{OnLost, Run};
 pub use serve::Serve;
@@ -84,6 +86,8 @@ pub enum Command {
     Serve(Serve),
     /// Hold locks for programs in other languages, such as Python
     Agent(Agent),
+    /// Run a container's command, and free its locks as soon as it exits
+    Entrypoint(Entrypoint),
     /// Measure a store, or verify that nothing is sold twice under its locks
     Bench(Bench),
     /// Check a store's guarantees under load, while holders are killed and paused

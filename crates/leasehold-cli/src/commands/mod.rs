@@ -7,6 +7,8 @@ pub mod bench;
 pub mod completions;
 pub mod doctor;
 pub mod elect;
+#[cfg_attr(not(target_os = "linux"), path = "entrypoint/unsupported.rs")]
+pub mod entrypoint;
 pub mod inspect;
 pub mod list;
 pub mod man;
@@ -39,6 +41,7 @@ pub fn execute(command: Command) -> Code {
         Command::Top(args) => top::top(args),
         Command::Serve(args) => serve::serve(args),
         Command::Agent(args) => agent::agent(args),
+        Command::Entrypoint(args) => entrypoint::entrypoint(args),
         Command::Bench(args) => bench::bench(args),
         Command::Verify(args) => verify::verify(args),
         Command::Doctor(args) => doctor::doctor(args),

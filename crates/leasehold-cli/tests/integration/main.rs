@@ -23,6 +23,8 @@ mod cooldown_outage;
 #[cfg(feature = "_servers")]
 mod databases;
 mod doctor;
+#[cfg(target_os = "linux")]
+mod entrypoint;
 #[cfg(feature = "_servers")]
 mod fallback;
 mod faults;

@@ -416,3 +416,56 @@ fn without_proc_ctrl_c_aborts_script() {
         assert_eq!(shell.expect("."), "130.", "{job}");
     }
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn entrypoint_lends_the_terminal_and_takes_it_back() {
+    let dir = TestDir::new();
+    let mut shell = Shell::start(&dir);
+    let script = "$L entrypoint -- sh -c 'echo ask; read x; echo \"got <$x>\"'\n\
+        $L entrypoint -- ./missing\n\
+        echo again; read y; echo \"then <$y>\"";
+    std::fs::write(dir.path("script"), script).unwrap();
+
+    shell.enter("sh script");
+
+    shell.expect("ask");
+    shell.enter("first");
+    shell.expect("got <first>");
+    shell.expect("again");
+    shell.enter("second");
+    shell.expect("then <second>");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn entrypoint_supports_ctrl_z_fg_and_ctrl_c() {
+    let dir = TestDir::new();
+    let mut shell = Shell::start(&dir);
+    shell.enter("$L entrypoint -- sh -c 'echo up; while read x; do echo \"got <$x>\"; done'");
+    shell.expect("up");
+
+    shell.press("\x1a");
+    shell.expect("Stopped");
+    shell.enter("fg; echo \"code $?\"");
+    shell.enter("line");
+    shell.expect("got <line>");
+    shell.press("\x03");
+
+    shell.expect("code 130");
+}
+
+/// As under `docker run -it`, the entrypoint leads a session, and no shell could continue it.
+#[test]
+#[cfg(target_os = "linux")]
+fn entrypoint_without_a_shell_continues_after_ctrl_z() {
+    let dir = TestDir::new();
+    let mut shell = Shell::start(&dir);
+    shell.enter("exec $L entrypoint -- sh -c 'echo up; read x; echo \"got <$x>\"'");
+    shell.expect("up");
+
+    shell.press("\x1a");
+    shell.enter("line");
+
+    shell.expect("got <line>");
+}

@@ -8,6 +8,8 @@ mod releases;
 mod report;
 mod running;
 
+#[cfg(target_os = "linux")]
+pub use missing_interpreter::explain_not_found;
 pub use plan::{Leftovers, RunPlan, program_name};
 
 use super::acquire::LockClient;

@@ -5,6 +5,8 @@
 pub mod child_process;
 pub mod files;
 #[cfg(target_os = "linux")]
+pub mod init;
+#[cfg(target_os = "linux")]
 mod linux;
 pub mod listener;
 mod portable;

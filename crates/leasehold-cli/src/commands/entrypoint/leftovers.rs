@@ -1,0 +1,145 @@
+//! Kills the processes that the command has left, and waits for those that release its locks.
+
+use crate::keeper::{self, standby, tree};
+use crate::os::{self, init};
+use crate::output::stderr::print_message;
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, kill_process_group, wait};
+use std::collections::VecDeque;
+use std::fs;
+use std::time::Duration;
+
+/// Half of the 10 s after which `docker stop` sends SIGKILL.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often the tree is searched again while no child exits, since a process may have forked.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Returns once no descendant is left, or after [`RELEASE_TIMEOUT`].
+pub fn clean_up(command: Pid) {
+    let deadline = os::now() + RELEASE_TIMEOUT;
+
+    // Without /proc, only the command's process group can be found. Agents have left it.
+    if !tree::is_visible() {
+        let _ = kill_process_group(command, Signal::KILL);
+    }
+
+    while reap_exited() {
+        let descendants = find_descendants();
+        let pending = descendants.iter().filter(|found| found.signal()).count();
+
+        // Another user's processes will not exit, so waiting for them would only cost time.
+        if pending == 0 && !descendants.is_empty() {
+            return;
+        }
+        if os::now() >= deadline {
+            return print_message(format_args!(
+                "warning: processes are still running {} s after the command exited; locks that they have not released stay until their TTL expires",
+                RELEASE_TIMEOUT.as_secs()
+            ));
+        }
+
+        init::wait_for_signal(Some(SEARCH_INTERVAL));
+    }
+}
+
+/// Reaps the children that have exited. Returns true if others are left.
+fn reap_exited() -> bool {
+    loop {
+        match wait(WaitOptions::NOHANG) {
+            Ok(Some(_)) => {}
+            Ok(None) => return true,
+            Err(_) => return false,
+        }
+    }
+}
+
+/// Lists parents first, so that no script survives its child and starts its next command. Omits the
+/// children of agents, such as a credential plugin, which a release may need.
+fn find_descendants() -> Vec<Descendant> {
+    let mut found = Vec::new();
+    let mut queue = VecDeque::from_iter(tree::children_of(os::own_pid()));
+
+    while let Some(pid) = queue.pop_front() {
+        let kind = DescendantKind::of(pid);
+        if kind != DescendantKind::Agent {
+            queue.extend(tree::children_of(pid));
+        }
+        found.push(Descendant { pid, kind });
+    }
+
+    found
+}
+
+#[derive(Debug)]
+struct Descendant {
+    pid: Pid,
+    kind: DescendantKind,
+}
+
+impl Descendant {
+    /// Makes the process exit. Returns false if it will not, because it belongs to another user.
+    fn signal(&self) -> bool {
+        match self.kind {
+            // A shared agent needs SIGTERM to exit after its last release. Others ignore it.
+            DescendantKind::Agent => {
+                let _ = kill_process(self.pid, Signal::TERM);
+                true
+            }
+            DescendantKind::Keeper => true,
+            DescendantKind::Other => kill_process(self.pid, Signal::KILL) != Err(Errno::PERM),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DescendantKind {
+    /// Releases the locks of its clients once they have exited.
+    Agent,
+    /// Releases the locks of a `leasehold run` that was killed.
+    Keeper,
+    Other,
+}
+
+impl DescendantKind {
+    fn of(pid: Pid) -> DescendantKind {
+        let read = |name: &str| {
+            let bytes = fs::read(format!("/proc/{}/{name}", pid.as_raw_nonzero()));
+            String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
+        };
+        DescendantKind::identify(read("comm").trim_end(), &read("cmdline"))
+    }
+
+    /// An agent sets its process name before it takes a lock, whatever its file is called.
+    fn identify(process_name: &str, command_line: &str) -> DescendantKind {
+        let has_agent_name = matches!(process_name, "leasehold" | "leasehold-agent");
+
+        match command_line.split('\0').nth(1) {
+            Some("agent") if has_agent_name => DescendantKind::Agent,
+            Some(keeper::SUBCOMMAND | standby::SUBCOMMAND) => DescendantKind::Keeper,
+            _ => DescendantKind::Other,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::DescendantKind::{self, Agent, Keeper, Other};
+
+    #[test]
+    fn only_our_own_agents_and_keepers_are_spared() {
+        for (name, command_line, kind) in [
+            ("leasehold", "/proc/self/fd/3\0agent\0--quiet\0", Agent),
+            ("leasehold-agent", "/bin/locks\0agent\0", Agent),
+            ("exe", "leasehold\0__keeper\0", Keeper),
+            ("exe", "leasehold\0__standby\0", Keeper),
+            ("consul", "consul\0agent\0", Other),
+            ("leasehold", "leasehold\0run\0agent\0", Other),
+            ("leasehold", "", Other),
+        ] {
+            let found = DescendantKind::identify(name, command_line);
+
+            assert_eq!(found, kind, "{command_line:?}");
+        }
+    }
+}

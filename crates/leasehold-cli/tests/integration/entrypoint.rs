@@ -1,0 +1,261 @@
+//! `leasehold entrypoint` as an init process. The Python tests run it with each language's client.
+
+use crate::support::{
+    Process, TestDir, children, code, err, out, send_signal, wait_for, wait_for_file,
+};
+use leasehold_testkit::tool::Tool;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::{Command, Output};
+use std::time::{Duration, Instant};
+
+const BINARY: &str = env!("CARGO_BIN_EXE_leasehold");
+
+/// How long the entrypoint waits for agents.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Starts an agent on a pipe that this shell keeps open, and waits until it holds the lock `a`.
+const HOLD_THROUGH_AGENT: &str = r#"
+    mkfifo requests responses
+    "$LEASEHOLD_PROGRAM" agent <requests >responses &
+    echo $! >agent
+    exec 3>requests 4<responses
+    echo '{"id":1,"do":"hello","version":2}' >&3; read -r line <&4
+    echo '{"id":2,"do":"acquire","name":"a","ttl_ms":600000}' >&3; read -r line <&4
+    case $line in *token*) ;; *) echo "$line" >&2; exit 99 ;; esac
+"#;
+
+fn entrypoint(dir: &TestDir, script: &str) -> Command {
+    let mut command = dir.leasehold(&["entrypoint", "--", "sh", "-c", script]);
+    command.env_remove("LEASEHOLD_PROGRAM");
+    command
+}
+
+/// Starts the script, and waits until it has created the file `up`.
+fn start(dir: &TestDir, script: &str) -> Process {
+    let process = dir.start_command("init", entrypoint(dir, script));
+    wait_for_file(&dir.path("up"));
+    process
+}
+
+/// Runs `init` as process 1 of a new PID namespace, with `$0` as the script.
+fn run_in_container(dir: &TestDir, init: &str, script: &str) -> Output {
+    Tool::UserNamespaces.require();
+    let namespaces = ["--map-root-user", "--pid", "--kill-child", "--mount-proc"];
+    let mut command = dir.command("unshare", &namespaces);
+    command
+        .args(["sh", "-ec", init, script])
+        .env("LEASEHOLD", BINARY)
+        .env_remove("LEASEHOLD_PROGRAM");
+    command.output().unwrap()
+}
+
+fn read_pid(dir: &TestDir, file: &str) -> i32 {
+    dir.read(file).trim().parse().unwrap()
+}
+
+fn exists(pid: i32) -> bool {
+    Path::new(&format!("/proc/{pid}")).exists()
+}
+
+fn is_free(dir: &TestDir) -> bool {
+    out(&dir.output(&["inspect", "a"])) == "a: free\n"
+}
+
+#[test]
+fn exits_with_the_code_or_signal_of_its_command() {
+    let dir = TestDir::new();
+
+    for (script, expected) in [("true", 0), ("exit 42", 42), ("kill -KILL $$", 137)] {
+        let output = entrypoint(&dir, script).output().unwrap();
+
+        assert_eq!((code(&output), err(&output)), (expected, String::new()));
+    }
+}
+
+#[test]
+fn passes_arguments_on_and_needs_no_configuration() {
+    let dir = TestDir::new();
+    let mut command = dir.leasehold(&["entrypoint", "--", "/bin/echo", "--", "-q", "a b"]);
+
+    let output = command.env_clear().output().unwrap();
+
+    assert_eq!(out(&output), "-- -q a b\n", "{output:?}");
+    assert_eq!(err(&output), "");
+}
+
+#[test]
+fn command_that_cannot_start_is_explained() {
+    let dir = TestDir::new();
+    fs::write(dir.path("text"), "").unwrap();
+    let write_script = "printf '#!/bin/sh\\r\\n' >crlf; chmod +x crlf";
+    dir.command("sh", &["-c", write_script]).status().unwrap();
+    fs::set_permissions(dir.path("text"), fs::Permissions::from_mode(0o644)).unwrap();
+
+    for (program, expected, cause) in [
+        ("./missing", 127, "No such file"),
+        ("./crlf", 127, "CRLF"),
+        ("./text", 126, "Permission denied"),
+    ] {
+        let output = dir.output(&["entrypoint", "--", program]);
+
+        assert_eq!(code(&output), expected, "{output:?}");
+        assert!(err(&output).contains(cause), "{output:?}");
+    }
+}
+
+#[test]
+fn forwards_signals_including_real_time_ones() {
+    let dir = TestDir::new();
+    let signals = ["HUP", "INT", "QUIT", "USR1", "USR2", "WINCH", "ALRM", "37"];
+    let traps = signals.map(|signal| format!("trap 'touch {signal}' {signal};"));
+    let script =
+        traps.concat() + "trap 'exit 7' TERM; sleep 300 & touch up; while :; do wait; done";
+    let mut init = start(&dir, &script);
+
+    for signal in signals {
+        init.signal(signal);
+        wait_for_file(&dir.path(signal));
+    }
+    init.signal("TERM");
+
+    assert_eq!(init.wait().code(), Some(7));
+}
+
+#[test]
+fn command_starts_with_no_signal_blocked() {
+    let dir = TestDir::new();
+
+    let output = dir.output(&["entrypoint", "--", "grep", "SigBlk", "/proc/self/status"]);
+
+    assert_eq!(out(&output), "SigBlk:\t0000000000000000\n");
+}
+
+#[test]
+fn exit_code_survives_an_ignored_sigchld() {
+    let dir = TestDir::new();
+    let script = "trap '' CHLD; exec \"$0\" entrypoint -- sh -c 'exit 3'";
+
+    let mut init = dir.start_command("init", dir.command("bash", &["-c", script, BINARY]));
+
+    assert_eq!(init.wait().code(), Some(3));
+}
+
+#[test]
+fn adopts_and_reaps_orphans() {
+    let dir = TestDir::new();
+    let init = start(
+        &dir,
+        "(sleep 300 & echo $! >orphan); touch up; exec sleep 300",
+    );
+    let orphan = read_pid(&dir, "orphan");
+    assert!(children(init.pid()).contains(&orphan));
+
+    send_signal(orphan, "KILL");
+
+    wait_for("the orphan to be reaped", || {
+        (!exists(orphan)).then_some(())
+    });
+}
+
+#[test]
+fn sets_the_program_variable_unless_it_is_set() {
+    let dir = TestDir::new();
+    let own_path = fs::canonicalize(BINARY).unwrap().display().to_string();
+
+    for (given, expected) in [(None, &*own_path), (Some(""), &own_path), (Some("x"), "x")] {
+        let mut command = entrypoint(&dir, "printf %s \"$LEASEHOLD_PROGRAM\"");
+        command.envs(given.map(|value| ("LEASEHOLD_PROGRAM", value)));
+
+        assert_eq!(out(&command.output().unwrap()), expected);
+    }
+}
+
+#[test]
+fn leftovers_and_idle_agents_do_not_delay_the_exit() {
+    let dir = TestDir::new();
+    let script = "setsid sh -c 'trap \"\" TERM; echo $$ >pid; mv pid daemon; exec sleep 300' &
+        $LEASEHOLD agent -q --socket socket & echo $! >agent
+        until test -e daemon -a -S socket; do sleep 0.05; done";
+
+    let output = entrypoint(&dir, script).output().unwrap();
+
+    // A timeout would print a warning.
+    assert_eq!((code(&output), err(&output)), (0, String::new()));
+    assert!(!exists(read_pid(&dir, "daemon")));
+    assert!(!exists(read_pid(&dir, "agent")));
+}
+
+#[test]
+fn agent_releases_the_lock_of_a_killed_leftover() {
+    let dir = TestDir::new();
+    // The leftover inherits the connection, so the lock stays held until it is killed.
+    let script = format!("{HOLD_THROUGH_AGENT} sleep 300 & exit 3");
+
+    let output = entrypoint(&dir, &script).output().unwrap();
+
+    assert_eq!((code(&output), err(&output)), (3, String::new()));
+    assert!(is_free(&dir));
+}
+
+#[test]
+fn keeper_releases_the_lock_of_a_leftover_run() {
+    let dir = TestDir::new();
+    let script = "$LEASEHOLD run a --ttl 10m -- sh -c 'touch up; exec sleep 300'; true";
+    let mut init = start(&dir, script);
+
+    init.signal("TERM");
+
+    assert_eq!(init.wait().code(), Some(143));
+    assert!(is_free(&dir));
+}
+
+#[test]
+fn frozen_agent_delays_the_exit_by_five_seconds() {
+    let dir = TestDir::new();
+    // In its own session, the agent gets no SIGCONT when its process group is orphaned.
+    let hold = HOLD_THROUGH_AGENT.replace("\"$LEASEHOLD_P", "setsid \"$LEASEHOLD_P");
+    let script = format!("{hold} kill -STOP $(cat agent); exit 3");
+
+    let started = Instant::now();
+    let status = dir.start_command("init", entrypoint(&dir, &script)).wait();
+    let elapsed = started.elapsed();
+    send_signal(read_pid(&dir, "agent"), "KILL");
+
+    assert_eq!(status.code(), Some(3));
+    assert!(elapsed >= RELEASE_TIMEOUT, "{elapsed:?}");
+    assert!(dir.read("init.err").contains("until their TTL expires"));
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs user namespaces")]
+fn lock_is_freed_as_process_1_and_under_another_init() {
+    let script = format!("{HOLD_THROUGH_AGENT} sleep 300 & kill -KILL $$");
+
+    for init in [
+        "exec $LEASEHOLD entrypoint -- sh -c \"$0\"",
+        "$LEASEHOLD entrypoint -- sh -c \"$0\"; exit",
+    ] {
+        let dir = TestDir::new();
+
+        let output = run_in_container(&dir, init, &script);
+
+        assert_eq!((code(&output), err(&output)), (137, String::new()));
+        assert!(is_free(&dir), "{init}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs user namespaces")]
+fn works_without_proc() {
+    let dir = TestDir::new();
+    let init = "mount -t tmpfs none /proc; PATH=${LEASEHOLD%/*}:$PATH
+        LEASEHOLD_URL=memory: exec leasehold entrypoint -- sh -c \"$0\"";
+    let script = format!("{HOLD_THROUGH_AGENT} echo \"$LEASEHOLD_PROGRAM\"; sleep 300 &");
+
+    let output = run_in_container(&dir, init, &script);
+
+    assert_eq!((code(&output), err(&output)), (0, String::new()));
+    assert_eq!(out(&output).trim_end(), BINARY);
+}
