@@ -1,9 +1,10 @@
-//! Detects lock names on a command line that are probably mistyped options.
+//! Detects lock names on a command line that are probably mistyped options, or badly pasted.
 //!
 //! Any text is a valid name, so these are warnings.
 
 use super::times::parse_duration;
 use super::{Cli, Command};
+use crate::output::invisible;
 use crate::output::stderr::printable;
 use clap::{Arg, CommandFactory};
 use std::ffi::OsString;
@@ -86,7 +87,8 @@ impl CommandLine<'_> {
     fn likely_intent(&self, at: usize, names: &[usize]) -> Option<String> {
         let typographic = self
             .with_plain_dashes(at)
-            .or_else(|| self.with_plain_quotes(at));
+            .or_else(|| self.with_plain_quotes(at))
+            .or_else(|| self.without_invisible(at));
         // A command needs a name, so its only one is no stray word.
         if typographic.is_some() || names.len() < 2 {
             return typographic;
@@ -126,6 +128,15 @@ impl CommandLine<'_> {
         Some(format!(
             "\"{}\", in straight quotes",
             value(&quoted).trim_matches(QUOTES)
+        ))
+    }
+
+    /// Handles a name with a zero-width space.
+    fn without_invisible(&self, at: usize) -> Option<String> {
+        let (stray, visible) = invisible::find_stray(&self.words[at])?;
+        Some(format!(
+            "\"{visible}\", without the invisible character U+{:04X}",
+            u32::from(stray)
         ))
     }
 

@@ -9,8 +9,8 @@ use crate::output::exit::{self, Code};
 use crate::output::fault::{Fault, os_fault};
 use crate::output::stdout::{print, to_json, write_all};
 use crate::output::view::millis;
-use crate::store::Store;
 use crate::store::client::{block_on, disconnect};
+use crate::store::{Store, warn_of_local_cooldown};
 use leasehold::Detached;
 use serde::Serialize;
 use std::time::Duration;
@@ -101,7 +101,9 @@ pub fn fail_eval(code: Code) -> Result<(), Fault> {
 fn try_acquire(args: &Acquire) -> Result<AcquireOutput, Fault> {
     signals::block(&signals::FORWARDED).map_err(os_fault)?;
 
-    let store = Store::choose(&args.store.to_options())?;
+    let options = args.store.to_options();
+    let store = Store::choose(&options)?;
+    warn_of_local_cooldown(&options, args.policy.min_hold);
     if store.fallback().is_some() {
         let message = "with a fallback, a lock cannot outlive its process; put the steps into one `leasehold run`";
         return Err(Fault::usage(message));

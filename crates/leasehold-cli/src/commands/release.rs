@@ -4,12 +4,14 @@ use crate::args::{Release, parse_claim};
 use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
 use crate::output::released::{NOT_HELD_REASON, release_label, release_text};
-use crate::output::stderr::printable;
+use crate::output::stderr::{print_message, printable};
 use crate::output::stdout::{print, print_as, print_json};
 use crate::store::client::with_client;
 use crate::store::revoke::{FOREIGN_KEY_MESSAGE, revoke, revoked_text};
-use leasehold::{Client, Released};
+use leasehold::diagnose::text::format_duration;
+use leasehold::{ClaimState, Client, Released};
 use serde::Serialize;
+use std::time::Duration;
 
 #[derive(Debug, Serialize)]
 struct ReleaseOutput<'a> {
@@ -57,8 +59,14 @@ fn release_claim(args: &Release, claim_id: &str) -> Result<Code, Fault> {
 fn force_release(args: &Release) -> Result<Code, Fault> {
     let name = &args.name;
     let now = args.now;
-    let revoked = with_client(&args.store.to_options(), async |client| {
-        revoke(client, name, now).await
+    let (revoked, detached_for) = with_client(&args.store.to_options(), async |client| {
+        // After the revocation, the store no longer shows that a hold was detached.
+        let detached_for = if now || args.store.quiet {
+            None
+        } else {
+            detached_lease(client, name).await
+        };
+        Ok((revoke(client, name, now).await?, detached_for))
     })?;
 
     if args.json {
@@ -83,7 +91,28 @@ fn force_release(args: &Release) -> Result<Code, Fault> {
             printable(name)
         )));
     }
+
+    if revoked.holds > 0
+        && let Some(left) = detached_for
+    {
+        print_message(format_args!(
+            "{} has a detached hold, so it stays taken for up to {}; if nothing is running under it, add --now to free it at once",
+            printable(name),
+            format_duration(left)
+        ));
+    }
     Ok(exit::OK)
+}
+
+/// Returns the longest remaining lease of the lock's detached holds, which no process may be
+/// watching. It only adds a hint, so an error is ignored.
+async fn detached_lease(client: &Client, name: &str) -> Option<Duration> {
+    let lock = client.inspect(name).await.ok()?;
+    lock.holders
+        .iter()
+        .filter(|holder| holder.state == ClaimState::Detached)
+        .filter_map(|holder| holder.lease_left)
+        .max()
 }
 
 /// Describes the result of a release: a keyword for scripts, then a human-readable explanation.

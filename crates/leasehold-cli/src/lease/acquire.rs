@@ -7,12 +7,14 @@ use crate::os::now;
 use crate::os::signals::{self, Signals};
 use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
+use crate::output::invisible::is_invisible;
 use crate::output::stderr::print_message;
 use crate::output::view;
 use crate::store::Store;
 use crate::store::client::disconnect;
 use crate::store::notices::MAX_NOTICES;
 use crate::store::outages::OutageReporter;
+use crate::store::unreached::UnreachedWarning;
 use leasehold::{
     Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, EventKind, Guard, HoldPolicy,
     Inspection, Instant, LockEvent, Notice, Observer,
@@ -107,7 +109,8 @@ impl<'a> LockClient<'a> {
     /// # Errors
     /// [`exit::BUSY`] if other clients held the lock until the timeout, or another [`Fault`].
     pub async fn acquire(&mut self, name: &str, signals: &Signals) -> Result<Guard, Fault> {
-        let trimmed = name.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
+        // Invisible characters get their own warning when the arguments are parsed.
+        let trimmed = name.trim_matches(|c: char| c.is_whitespace() && !is_invisible(c));
         // `cmd.exe` keeps single quotes, and env files keep both kinds.
         let unquoted = ['\'', '"']
             .iter()
@@ -202,6 +205,22 @@ impl<'a> LockClient<'a> {
             return Ok(client.clone());
         }
 
+        let warning = UnreachedWarning::new(self.store, self.time_left());
+        let client = tokio::select! {
+            connected = self.connect_with_retries(name, &warning) => connected?,
+            never = warning.print_when_due() => match never {},
+        };
+
+        warning.on_connected();
+        self.print_store_warnings(&client);
+        Ok(self.client.insert(client).clone())
+    }
+
+    async fn connect_with_retries(
+        &self,
+        name: &str,
+        warning: &UnreachedWarning,
+    ) -> Result<Client, Fault> {
         let mut backoff = Duration::from_millis(100);
         let mut attempt_timeout = Duration::MAX;
         let mut last_error = None;
@@ -210,10 +229,7 @@ impl<'a> LockClient<'a> {
             let is_first = last_error.is_none();
             let attempt = timeout(attempt_timeout, self.store.connect_with(self.builder())).await;
             let error = match (attempt, last_error) {
-                (Ok(Ok(client)), _) => {
-                    self.print_store_warnings(&client);
-                    return Ok(self.client.insert(client).clone());
-                }
+                (Ok(Ok(client)), _) => return Ok(client),
 
                 // After a timeout, the error of the previous attempt says more about the cause.
                 (Ok(Err(error)), _) | (Err(_), Some(error)) => error,
@@ -226,6 +242,7 @@ impl<'a> LockClient<'a> {
                 return Err(error.into());
             }
 
+            warning.on_failure(&error);
             if is_first && !self.request.quiet {
                 let reason = Fault::from(error.clone()).message;
                 print_message(format_args!("waiting for the store: {reason}"));

@@ -3,6 +3,7 @@
 pub mod exit;
 pub mod fault;
 pub mod file;
+pub mod invisible;
 pub mod metrics;
 pub mod released;
 pub mod stderr;

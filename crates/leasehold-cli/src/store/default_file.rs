@@ -1,8 +1,31 @@
-//! Detects a second default lock file, which processes with another environment use.
+//! Warns where the default lock file excludes fewer processes than its user expects.
 
+use crate::args::options::StoreOptions;
+use crate::output::stderr::print_message;
 use leasehold::engines::sqlite::default_path;
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
+
+/// Warns if a quiet command with `--min-hold` names no store. That is usually a cron job for several
+/// hosts whose environment lacks the URL. Without `--quiet`, every command names the default file.
+pub fn warn_of_local_cooldown(options: &StoreOptions, min_hold: Option<Duration>) {
+    let names_store = options.url.is_some()
+        || options.url_file.is_some()
+        || std::env::var_os("LEASEHOLD_URL").is_some();
+    let has_cooldown = min_hold.is_some_and(|time| !time.is_zero());
+
+    if options.quiet
+        && has_cooldown
+        && !names_store
+        && let Ok(path) = default_path()
+    {
+        print_message(format_args!(
+            "warning: using {}, so --min-hold does not keep other hosts from running the job: name a shared store with --url-file, or confirm this file with --url sqlite:",
+            path.display()
+        ));
+    }
+}
 
 /// Returns a warning if `XDG_STATE_HOME` selects the default file, and the one that processes
 /// without it use exists too. Those processes cannot know the variable, so they cannot warn.

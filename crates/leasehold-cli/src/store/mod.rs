@@ -5,7 +5,10 @@ mod default_file;
 pub mod notices;
 pub mod outages;
 pub mod revoke;
+pub mod unreached;
 mod url_file;
+
+pub use default_file::warn_of_local_cooldown;
 
 use crate::args::options::StoreOptions;
 use crate::os::shell::HOME_VARIABLE;

@@ -58,6 +58,7 @@ mod run;
 mod serve;
 mod service_manager;
 mod shell_setups;
+mod shell_warnings;
 mod signals;
 #[cfg(feature = "_servers")]
 mod stores;

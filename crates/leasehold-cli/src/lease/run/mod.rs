@@ -27,8 +27,8 @@ use crate::output::file::write_file;
 use crate::output::stderr::print_message;
 use crate::output::stdout::to_json;
 use crate::output::view::millis;
-use crate::store::Store;
 use crate::store::client::block_on;
+use crate::store::{Store, warn_of_local_cooldown};
 use releases::{exit_notices, post_notices, release_leases};
 use report::RunReport;
 use running::{RunState, RunningCommand};
@@ -59,6 +59,8 @@ fn try_run(plan: &RunPlan, report: &mut RunReport) -> Result<Code, Fault> {
     signals::block(&signals::BACKGROUND_OUTPUT).map_err(os_fault)?;
 
     let store = Store::choose(&plan.store)?;
+    warn_of_local_cooldown(&plan.store, plan.request.lock.min_hold);
+
     block_on(async {
         loop {
             let code = run_locked(plan, &store, mask.clone(), report).await?;
