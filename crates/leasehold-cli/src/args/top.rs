@@ -21,13 +21,13 @@ pub struct Top {
 /// The meaning of the columns, for `--help` and for the help on the screen.
 pub const COLUMNS_HELP: &str = "\
 HELD       how long the holder has held the lock
-LEFT       the rest of its lease; most holders renew it at a third of the ttl
+LEFT       the rest of its lease or cooldown; most holders renew at a third of the TTL
 WAIT       the number of waiters
-PERMITS    how many permits are held, as 2/5; only if one of the locks has several
+PERMITS    how many permits are taken, as 2/5; only if one of the locks has several
 HAND-OFF/S holds per second, over the last 10 s or three refreshes. On Redis, clients report them. Otherwise a refresh \
 sees one at most, and ≥ marks the lower bound.
-RAN OUT    holds that ended without a release: the lease expired, the holder crashed, the store lost the lock, or it was \
-force-released. A release just before the lease expires may count too.";
+LOST       holds that were lost (the lease expired, the holder crashed, or the store lost its data) or revoked. \
+A release just before the lease expires may count too.";
 
 fn after_help() -> String {
     format!(

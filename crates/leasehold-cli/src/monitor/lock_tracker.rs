@@ -40,6 +40,14 @@ impl LockTracker {
         self.holds.is_empty() && self.waits.is_empty()
     }
 
+    /// Returns how many of its `holds` are cooldowns.
+    pub fn cooldowns(&self) -> usize {
+        self.holds
+            .iter()
+            .filter(|hold| hold.info.state == ClaimState::Cooldown)
+            .count()
+    }
+
     /// Returns true if it is in use, even if only between polls.
     pub fn is_shown(&self) -> bool {
         !self.is_free() || (self.recent_holds > 0.0 && self.rate >= 1.0)

@@ -164,13 +164,20 @@ impl Tracker {
         self.locks.iter().filter(|(_, state)| state.is_shown())
     }
 
-    /// Returns how many locks are held, and how many claims wait.
+    /// Returns how many locks are held or in cooldown, and how many claims wait.
     pub fn totals(&self) -> (usize, usize) {
         let held = self
             .locks()
             .filter(|(_, lock)| !lock.holds.is_empty())
             .count();
         (held, self.locks().map(|(_, lock)| lock.waits.len()).sum())
+    }
+
+    /// Returns how many locks are in cooldown, and have no holder.
+    pub fn locks_in_cooldown(&self) -> usize {
+        self.locks()
+            .filter(|(_, lock)| !lock.holds.is_empty() && lock.cooldowns() == lock.holds.len())
+            .count()
     }
 
     /// Returns one lock, if it is tracked.

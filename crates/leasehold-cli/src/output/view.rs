@@ -113,6 +113,14 @@ pub fn waiter_count(lock: &Inspection) -> String {
     format!("{sign}{}", lock.waiters.len())
 }
 
+/// Formats a number of holds, followed by that of the cooldowns if there are any.
+pub fn held_text(held: usize, in_cooldown: usize, separator: &str) -> String {
+    match in_cooldown {
+        0 => format!("{held} held"),
+        _ => format!("{held} held{separator}{in_cooldown} in cooldown"),
+    }
+}
+
 /// Returns true if the lock can have several holders, so that its permits are worth showing.
 pub fn has_permits(lock: &Inspection) -> bool {
     let is_several = |permits: Option<u32>| permits.is_some_and(|permits| permits > 1);
@@ -148,7 +156,7 @@ pub fn list_table(locks: &[Inspection]) -> String {
     let mut rows = vec![["NAME", "HELD BY", "SINCE", "LEFT", "WAITING", permits].map(String::from)];
 
     for lock in locks {
-        let [name, holder, since, left] = summary_columns(lock);
+        let [name, holder, since, left] = summary_columns(lock, lock.holders.iter());
         let permits = if with_permits {
             permits_text(lock, &lock.holders)
         } else {
@@ -161,9 +169,12 @@ pub fn list_table(locks: &[Inspection]) -> String {
 }
 
 /// Returns the first columns of `list` and `top`: the name, the holder, its time and its lease.
-pub fn summary_columns(lock: &Inspection) -> [String; 4] {
-    let holder = lock.holders.first();
-    let count = lock.holders.len();
+pub fn summary_columns<'a>(
+    lock: &Inspection,
+    mut holders: impl ExactSizeIterator<Item = &'a ClaimInfo>,
+) -> [String; 4] {
+    let count = holders.len();
+    let holder = holders.next();
     let more = if count > 1 {
         format!(" +{}", count - 1)
     } else {
@@ -190,7 +201,10 @@ pub fn inspect_table(lock: &Inspection) -> String {
     let permits = if with_permits { "PERMITS" } else { "" };
     let mut rows = vec![["", "WHO", "SINCE", "LEFT", "TOKEN", "CLAIM", permits].map(String::from)];
 
-    let holders = lock.holders.iter().map(|info| ("holds", info));
+    let holders = lock.holders.iter().map(|info| match info.state {
+        ClaimState::Cooldown => ("cooldown", info),
+        _ => ("holds", info),
+    });
     for (role, info) in holders.chain(lock.waiters.iter().map(|info| ("waits", info))) {
         rows.push([
             role.into(),
@@ -377,6 +391,17 @@ mod tests {
             holder_text(&lock),
             "in cooldown for another 800ms (--min-hold or --lock-delay)"
         );
+    }
+
+    #[test]
+    fn inspect_does_not_say_that_a_cooldown_holds() {
+        let mut lock = lock();
+        lock.holders[0].state = ClaimState::Cooldown;
+
+        let table = inspect_table(&lock);
+
+        assert!(table.contains("\ncooldown  p pid 7"), "{table}");
+        assert!(!table.contains("holds"), "{table}");
     }
 
     #[test]

@@ -474,15 +474,15 @@ fn hand_offs_and_expired_leases_are_counted() {
         let text = terminal.expect("a hand-off", |text| {
             row_names(text) == ["a"] && !text.contains("≥0 hand-offs/s")
         });
-        assert!(!text.contains("ran out"), "{text}");
+        assert!(!text.contains("lost or revoked"), "{text}");
         terminal
             .expect_text("no lock is held")
-            .contains("· 1 ran out")
+            .contains("· 1 lost or revoked")
     };
     assert!((0..10).any(is_counted), "{}", terminal.text());
     assert_eq!(code(&dir.output(&["acquire", "a", "--ttl", "10m"])), 0);
     let text = terminal.expect("the lock again", |text| row_names(text) == ["a"]);
-    let column = text.lines().find_map(|line| line.find("RAN OUT")).unwrap();
+    let column = text.lines().find_map(|line| line.find("LOST")).unwrap();
     let row = text.lines().find(|line| line.starts_with("a ")).unwrap();
     assert_eq!(
         row.chars().skip(column).take(2).collect::<String>(),

@@ -137,8 +137,10 @@ impl Records {
         self.incidents.update(now, observed);
 
         let (held, waiting) = self.tracker.totals();
+        let active = held - self.tracker.locks_in_cooldown();
         let sample = self.samples.current(now);
         sample.held = sample.held.max(held);
+        sample.active = sample.active.max(Some(active));
         sample.waiting = sample.waiting.max(waiting);
 
         self.last_poll = Some((snapshot.time, snapshot.round_trip));

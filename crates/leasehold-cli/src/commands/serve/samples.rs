@@ -14,8 +14,10 @@ const MAX_AGE_MS: u64 = 3_600_000;
 pub struct Sample {
     /// The start, in Unix milliseconds.
     pub at: u64,
-    /// The peak number of held locks.
+    /// The peak number of locks that were held or in cooldown.
     pub held: usize,
+    /// The peak number of held locks. Older history files lack it.
+    pub active: Option<usize>,
     /// The peak number of waiters.
     pub waiting: usize,
     /// The holds that were lost or revoked.

@@ -8,7 +8,7 @@ use super::records::{DeadlockStep, Records};
 use crate::monitor::{ClaimRole, Filter, LockTracker, Progress, TrackedClaim};
 use crate::output::view::millis;
 use leasehold::diagnose::text;
-use leasehold::{LockUsage, ResourceName};
+use leasehold::{ClaimState, LockUsage, ResourceName};
 use serde::{Serialize, Serializer};
 use std::collections::HashMap;
 use std::time::Duration;
@@ -39,6 +39,8 @@ pub struct RowQuery {
 pub struct Overview<'r> {
     locks: usize,
     held: usize,
+    /// How many of the `held` locks are only in cooldown.
+    in_cooldown: usize,
     waiting: usize,
     #[serde(serialize_with = "lower_bound")]
     hand_offs: f64,
@@ -59,9 +61,11 @@ pub struct Overview<'r> {
 #[derive(Debug, Serialize)]
 pub struct LockRow<'r> {
     name: &'r str,
-    /// The first holders.
+    /// The first holders. Cooldowns come last.
     holders: Vec<ClaimBar>,
     held: usize,
+    /// How many of the `held` claims are cooldowns.
+    in_cooldown: usize,
     /// The first waiters, in queue order.
     waiters: Vec<ClaimBar>,
     waiting: usize,
@@ -142,6 +146,7 @@ impl<'r> Overview<'r> {
                 .filter(|(_, lock)| !lock.is_free())
                 .count(),
             held,
+            in_cooldown: records.tracker.locks_in_cooldown(),
             waiting,
             hand_offs: records.tracker.rate,
             hottest: records.tracker.hottest().map(ResourceName::as_str),
@@ -182,9 +187,11 @@ fn sort_key(lock: &LockTracker, incident: Option<IncidentKind>, sort: &str) -> [
 impl<'r> LockRow<'r> {
     /// Lists at most `max` holders, and as many waiters.
     fn new(name: &'r str, lock: &LockTracker, trouble: Option<IncidentKind>, max: usize) -> Self {
+        let is_cooldown = |claim: &&TrackedClaim| claim.info.state == ClaimState::Cooldown;
         let bars = |role, claims: &[TrackedClaim]| {
-            claims
-                .iter()
+            let active = claims.iter().filter(|claim| !is_cooldown(claim));
+            active
+                .chain(claims.iter().filter(is_cooldown))
                 .take(max)
                 .map(|claim| ClaimBar::new(role, claim))
                 .collect()
@@ -194,6 +201,7 @@ impl<'r> LockRow<'r> {
             name,
             holders: bars(ClaimRole::Holds, &lock.holds),
             held: lock.holds.len(),
+            in_cooldown: lock.cooldowns(),
             waiters: bars(ClaimRole::Waits, &lock.waits),
             waiting: lock.waits.len(),
             hand_offs: lock.rate,

@@ -3,7 +3,7 @@
 use super::model::Row;
 use super::view::TextKind;
 use crate::output::view;
-use leasehold::ClaimState;
+use leasehold::{ClaimInfo, ClaimState};
 use ratatui::text::Span;
 
 /// The texts of a row.
@@ -74,7 +74,7 @@ const FIXED_COLUMNS: [Column; 8] = [
     },
     Column {
         field: Field::Losses,
-        title: "RAN OUT",
+        title: "LOST",
         width: 7,
     },
     Column {
@@ -96,9 +96,22 @@ impl Cells {
     pub fn new(row: &Row) -> Cells {
         let holders = &row.lock.holders;
         let waiters = &row.lock.waiters;
-        let holder = holders.first();
+        let active: Vec<&ClaimInfo> = holders
+            .iter()
+            .filter(|holder| holder.state != ClaimState::Cooldown)
+            .collect();
+        let holder = active.first().copied().or(holders.first());
         let dash = || String::from("-");
-        let [name, held_by, held, lease_left] = view::summary_columns(&row.lock);
+
+        let [name, mut held_by, mut held, lease_left] = if active.is_empty() {
+            view::summary_columns(&row.lock, holders.iter())
+        } else {
+            view::summary_columns(&row.lock, active.iter().copied())
+        };
+        if active.is_empty() && !holders.is_empty() {
+            held_by = "(in cooldown)".into();
+            held = dash();
+        }
 
         let texts = [
             name,

@@ -6,7 +6,7 @@ use crate::args::COLUMNS_HELP;
 use crate::output::stderr::printable;
 use crate::output::view;
 use leasehold::diagnose::text::format_duration;
-use leasehold::engine::Inspection;
+use leasehold::engine::{ClaimState, Inspection};
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::{Color, Modifier, Style};
@@ -159,15 +159,17 @@ fn summary_line(model: &Model) -> String {
         return "no data yet".into();
     };
 
-    let (held, waiting) = model.tracker.totals();
+    let (taken, waiting) = model.tracker.totals();
+    let in_cooldown = model.tracker.locks_in_cooldown();
+    let held = view::held_text(taken - in_cooldown, in_cooldown, " · ");
     let rate = format_rate(model.tracker.rate);
     let losses = model.tracker.losses;
-    let mut text = format!("{held} held · {waiting} waiting · {rate} hand-offs/s");
+    let mut text = format!("{held} · {waiting} waiting · {rate} hand-offs/s");
     if let Some(hottest) = model.tracker.hottest() {
         text += &format!(", most on {}", printable(hottest.as_str()));
     }
     if losses > 0 {
-        text += &format!(" · {losses} ran out");
+        text += &format!(" · {losses} lost or revoked");
     }
 
     let elapsed = format_latency(time.received - time.requested);
@@ -351,9 +353,14 @@ fn draw_text(buffer: &mut Buffer, area: Rect, text: &str, style: Style) {
 
 fn draw_lock_title(buffer: &mut Buffer, area: Rect, lock: &Inspection, context: &ScreenContext) {
     let name = printable(lock.resource.as_str());
-    let held = lock.holders.len();
+    let in_cooldown = lock
+        .holders
+        .iter()
+        .filter(|holder| holder.state == ClaimState::Cooldown)
+        .count();
+    let held = view::held_text(lock.holders.len() - in_cooldown, in_cooldown, ", ");
     let title = format!(
-        "{name} — {held} held, {} waiting ",
+        "{name} — {held}, {} waiting ",
         crate::output::view::waiter_count(lock)
     );
 
@@ -490,7 +497,7 @@ mod tests {
         };
         assert_eq!(
             squeeze(&lines[3]),
-            "RESOURCE HELD BY HELD LEFT WAIT HAND-OFF/S RAN OUT CLAIM TOKEN"
+            "RESOURCE HELD BY HELD LEFT WAIT HAND-OFF/S LOST CLAIM TOKEN"
         );
         assert_eq!(
             squeeze(&lines[4]),
@@ -580,6 +587,27 @@ mod tests {
             );
             assert!(plain[(0, line)].modifier.contains(Modifier::BOLD));
         }
+    }
+
+    #[test]
+    fn cooldown_is_not_shown_as_held() {
+        let mut cooling = lock("a", 0);
+        cooling.holders[0].state = ClaimState::Cooldown;
+        let mut mixed = lock("b", 0);
+        mixed.holders.insert(0, claim(2, 2, 5000, 5000));
+        mixed.holders[0].state = ClaimState::Cooldown;
+        let mut model = model(vec![cooling, mixed]);
+        let _ = model.on_key(KeyEvent::from(KeyCode::Enter));
+
+        let lines = to_lines(&render(&mut model, (150, 24), &context()));
+
+        let screen = lines.join("\n");
+        assert!(lines[1].starts_with("1 held · 1 in cooldown ·"), "{screen}");
+        assert!(lines[4].contains("(in cooldown)"), "{screen}");
+        assert!(!lines[4].contains("1m 15s"), "{screen}");
+        assert!(lines[5].contains("p pid 7"), "{screen}");
+        assert!(!lines[5].contains("+1"), "{screen}");
+        assert!(screen.contains("a — 0 held, 1 in cooldown,"), "{screen}");
     }
 
     #[test]

@@ -235,3 +235,20 @@ fn healthy_workload_raises_no_alert_in_ten_minutes() {
     assert!(metrics.for_lock("leasehold_resource_hand_offs_total", "hot") > Some(6000.0));
     candidates.into_iter().for_each(terminate);
 }
+
+#[test]
+fn cooldown_is_not_shown_as_held() {
+    let env = TestEnv::new();
+    let serve = env.serve(&[]);
+    let mut browser = open_dashboard(&env, &serve);
+
+    let mut job = env.start("job", &["run", "cron", "--min-hold", "1h", "--", "true"]);
+    assert!(job.wait().success());
+
+    browser.expect(&["Held 0 locks right now, and 1 in cooldown"]);
+    browser.expect_in("#locks", &["cron", "Cooldown", "last: true"]);
+    assert_eq!(overview(&serve)["view"]["held"], 1, "the JSON is stable");
+    browser.open(&format!("http://{}/#lock=cron", serve.address));
+    browser.expect(&["Holders 0 right now, and 1 in cooldown"]);
+    assert_eq!(browser.errors, Vec::<String>::new());
+}

@@ -44,14 +44,14 @@ fn dashboard_shows_each_loss_deadlock_and_outage() {
     scenario.browser.expect(&[
         "Semaphore 5/5",
         "Read-write 3 readers",
-        "Lost 5 in the last hour",
+        "Lost or revoked 5 in the last hour",
     ]);
     let title = scenario.browser.evaluate("document.title");
     assert!(
         title
             .as_str()
             .unwrap()
-            .starts_with("⚠ Deadlock · 5 lost · "),
+            .starts_with("⚠ Deadlock · 5 lost or revoked · "),
         "{title}"
     );
     let has_marks =
@@ -166,10 +166,8 @@ impl Scenario {
             leader = next;
         }
         self.jobs.push(leader);
-        self.browser.expect_in(
-            "#events .event",
-            &["Abandoned scheduler · 2 times", "node-3"],
-        );
+        self.browser
+            .expect_in("#events .event", &["Lost scheduler · 2 times", "node-3"]);
     }
 
     fn expect_deadlock(&mut self) {
@@ -284,7 +282,7 @@ impl Scenario {
         self.browser.expect(&[
             "Revoked deploy:web",
             "Store was down for",
-            "Lost 5 in the last hour",
+            "Lost or revoked 5 in the last hour",
         ]);
     }
 }

@@ -2,7 +2,7 @@
 
 import { clock, count, find, timeTicks, update, zone } from "./show.js";
 
-/** @typedef {{at: number, held: number, waiting: number, lost: number}} Sample */
+/** @typedef {{at: number, held: number, active?: number | null, waiting: number, lost: number}} Sample */
 
 /** The time that one sample covers. */
 const STEP = 5000;
@@ -63,7 +63,8 @@ function stretches(samples) {
  */
 export function drawChart(all, outages, now) {
   redraw = () => drawChart(all, outages, now);
-  const samples = all.filter((sample) => sample.at >= now - LONGEST);
+  // The server's `held` includes cooldowns.
+  const samples = all.filter((sample) => sample.at >= now - LONGEST).map((sample) => ({ ...sample, held: sample.active ?? sample.held }));
   const from = Math.min(samples[0]?.at ?? now, now - SHORTEST);
   const { clientWidth: width, clientHeight: height } = chart;
   const [left, right, top, bottom] = [MARGIN.left, width - MARGIN.right, MARGIN.top, height - MARGIN.bottom];
@@ -101,7 +102,7 @@ export function drawChart(all, outages, now) {
   if (near) svg.append(shape("path", { class: "cursor", d: `M${x(near.at + STEP / 2)} ${top}V${bottom}` }));
   update(chart, [svg]);
   const readout = near
-    ? `${clock(near.at)} · ${count(near.held)} held · ${count(near.waiting)} waiting · ${count(near.lost)} lost`
+    ? `${clock(near.at)} · ${count(near.held)} held · ${count(near.waiting)} waiting · ${count(near.lost)} lost or revoked`
     : `Peak values per 5 s · Times in ${zone()}`;
   update(find("readout", HTMLElement), [new Text(readout)]);
 }

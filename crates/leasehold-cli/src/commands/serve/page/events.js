@@ -13,7 +13,7 @@ const KINDS = /** @type {const} */ ({
   store_down: ["Outage", "red"],
   deadlock: ["Deadlock", "red"],
   lost: ["Lost", "red"],
-  crashed: ["Abandoned", "red"],
+  crashed: ["Lost", "red"],
   revoked: ["Revoked", "violet"],
   not_renewing: ["Not renewing", "amber"],
   slow_hand_over: ["Slow hand-off", "amber"],

@@ -6,7 +6,7 @@ import { badge, cell, count, find, lockKind, make, permits, printable, process, 
 /** @typedef {import("./show.js").Bar} Bar */
 /** @typedef {{count: number, median: number, p99: number}} Usual */
 /**
- * @typedef {{name: string, holders: Bar[], held: number, waiters: Bar[], past: Bar[], holds: Usual | null, waits: Usual | null,
+ * @typedef {{name: string, holders: Bar[], held: number, in_cooldown: number, waiters: Bar[], past: Bar[], holds: Usual | null, waits: Usual | null,
  *   reported: {holds: number, held_us: number, waited_us: number}, complete_since: [number, number],
  *   hand_offs: import("./show.js").Rate, lost: number, permits: number | null, permits_held: number,
  *   troubles: import("./events.js").Trouble[], deadlocks: import("./events.js").Cycle[], release: string}} LockPage
@@ -34,10 +34,10 @@ export function showLock(view) {
   update(find("badges", HTMLElement), [stateBadge(view.holders[0]), ...kind]);
   const losses = view.past.filter((bar) => bar.end === "lost" || bar.end === "revoked").length;
   update(find("figures", HTMLElement), [
-    tile("Holders", count(view.holders.length), "right now"),
+    tile("Holders", count(view.held - view.in_cooldown), view.in_cooldown ? `right now, and ${count(view.in_cooldown)} in cooldown` : "right now"),
     tile("Waiters", count(view.waiters.length), "right now"),
     tile("Hand-offs", rate(view.hand_offs), "per second"),
-    tile("Lost", count(losses), "in this history", losses > 0),
+    tile("Lost or revoked", count(losses), "in this history", losses > 0),
     timeTile("hold", view.holds, view.reported),
     timeTile("wait", view.waits, view.reported),
   ]);

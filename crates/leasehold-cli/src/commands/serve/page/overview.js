@@ -6,11 +6,11 @@ import { cell, count, find, lockKind, lockLink, make, printable, process, proces
 /** @typedef {import("./show.js").Bar} Bar */
 /** @typedef {import("./show.js").Rate} Rate */
 /**
- * @typedef {{name: string, holders: Bar[], held: number, waiters: Bar[], waiting: number, hand_offs: Rate,
+ * @typedef {{name: string, holders: Bar[], held: number, in_cooldown: number, waiters: Bar[], waiting: number, hand_offs: Rate,
  *   permits: number | null, permits_held: number, trouble: import("./events.js").Kind | null}} Row
  */
 /**
- * @typedef {{locks: number, held: number, waiting: number, hand_offs: Rate, hottest: string | null, lost_last_hour: number, matching: number,
+ * @typedef {{locks: number, held: number, in_cooldown: number, waiting: number, hand_offs: Rate, hottest: string | null, lost_last_hour: number, matching: number,
  *   events: import("./events.js").Group[], deadlocks: import("./events.js").Cycle[], rows: Row[]}} Overview
  */
 
@@ -46,10 +46,10 @@ export function showTiles(view, { down_since: downSince, round_trip: trip }) {
   const known = (/** @type {string} */ figure) => (trip === null ? "–" : figure);
   const latency = trip === null ? "–" : `${trip < 10 ? trip.toFixed(1) : count(Math.round(trip))} ms`;
   update(find("tiles", HTMLElement), [
-    tile("Held", known(count(view.held)), "locks right now"),
+    tile("Held", known(count(view.held - view.in_cooldown)), view.in_cooldown ? `locks right now, and ${count(view.in_cooldown)} in cooldown` : "locks right now"),
     tile("Waiting", known(count(view.waiting)), "clients in queues"),
     tile("Hand-offs", known(rate(view.hand_offs)), view.hottest === null ? "per second" : `per second, most on ${printable(view.hottest)}`),
-    tile("Lost", count(view.lost_last_hour), "in the last hour", view.lost_last_hour > 0),
+    tile("Lost or revoked", count(view.lost_last_hour), "in the last hour", view.lost_last_hour > 0),
     tile("Deadlocks", known(count(view.deadlocks.length)), "detected right now", view.deadlocks.length > 0),
     tile("Store latency", downSince ? "Down" : latency, "round trip", downSince !== null),
   ]);
@@ -85,8 +85,10 @@ function replaceRows(table, views) {
 /** @param {Row} view */
 function lockRow(view) {
   const [first] = view.holders;
-  const holder = cell("", first ? process(first) : "");
-  if (view.held > 1) holder.append(make("span", ` +${count(view.held - 1)}`, "soft"));
+  const holders = view.held - view.in_cooldown;
+  const holder = cell("", first && holders ? process(first) : "");
+  if (first && !holders) holder.append(make("span", `last: ${processText(first)}`, "soft"));
+  if (holders > 1) holder.append(make("span", ` +${count(holders - 1)}`, "soft"));
   const state = cell("", stateBadge(first), "badges");
   if (view.trouble) state.append(" ", problemBadge(view.trouble));
   const waiters = cell("Waiters", view.waiting ? count(view.waiting) : "", "number");
@@ -99,7 +101,7 @@ function lockRow(view) {
     kind,
     state,
     holder,
-    cell("Held for", first ? ticking("since", first.from) : "", "number"),
+    cell("Held for", first && holders ? ticking("since", first.from) : "", "number"),
     cell("Lease left", first ? ticking("until", first.to) : "", "number"),
     waiters,
     cell("Hand-offs/s", view.hand_offs.per_second ? rate(view.hand_offs) : "", "number"),

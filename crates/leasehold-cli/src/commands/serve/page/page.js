@@ -152,11 +152,15 @@ function refresh() {
  * @param {string} fault
  */
 function showTitle(fault) {
-  const lost = view && !("release" in view) && view.lost_last_hour ? `${count(view.lost_last_hour)} lost` : "";
+  const lost = view && !("release" in view) && view.lost_last_hour ? `${count(view.lost_last_hour)} lost or revoked` : "";
   const problems = fault ? [fault] : [view?.deadlocks.length ? "Deadlock" : "", lost].filter(Boolean);
   let figures = "";
-  if (view && "release" in view) figures = `${printable(view.name)}: ${view.holders.length ? "held" : "free"}, ${count(view.waiters.length)} waiting`;
-  else if (view && !fault && store?.seen) figures = `${count(view.held)} held, ${count(view.waiting)} waiting`;
+  if (view && "release" in view) {
+    const state = view.held > view.in_cooldown ? "held" : view.in_cooldown ? "in cooldown" : "free";
+    figures = `${printable(view.name)}: ${state}, ${count(view.waiters.length)} waiting`;
+  } else if (view && !fault && store?.seen) {
+    figures = `${count(view.held - view.in_cooldown)} held, ${count(view.waiting)} waiting`;
+  }
   document.title = (problems.length ? "⚠ " : "") + [...problems, figures, "Leasehold"].filter(Boolean).join(" · ");
   const color = problems.length ? "%23e0364b" : "%233f7cf5";
   const padlock = `<rect x="3" y="10" width="18" height="13" rx="3" fill="${color}"/><path d="M7.5 11V7a4.5 4.5 0 0 1 9 0v4" fill="none" stroke="${color}" stroke-width="3"/>`;

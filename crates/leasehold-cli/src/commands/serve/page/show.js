@@ -23,7 +23,7 @@ const ALL_PERMITS = 65536;
 const STATES = {
   detached: ["Detached", "blue"],
   cooldown: ["Cooldown", "gray"],
-  revoked: ["Revoking", "violet"],
+  revoked: ["Revoked", "violet"],
   unreachable: ["Unreachable", "red"],
 };
 
@@ -174,12 +174,14 @@ export function stateBadge(holder) {
 
 /**
  * Returns the badges for the kind of a lock and its use: "5/5", "3 readers".
- * @param {{permits: number | null, permits_held: number, held: number}} lock
+ * @param {{permits: number | null, permits_held: number, held: number, in_cooldown: number}} lock
  */
-export function lockKind({ permits: all, permits_held: taken, held }) {
+export function lockKind({ permits: all, permits_held: taken, held, in_cooldown: inCooldown }) {
   if (all === null) return held ? [badge("Mutex", "gray")] : [];
   if (all < ALL_PERMITS) return [badge("Semaphore", "gray"), new Text(" "), badge(`${taken}/${all}`, taken >= all ? "amber" : "blue")];
-  return [badge("Read-write", "gray"), new Text(" "), badge(taken >= all ? "writer" : `${count(held)} ${held === 1 ? "reader" : "readers"}`, "blue")];
+  const holders = held - inCooldown;
+  if (holders === 0) return [badge("Read-write", "gray")];
+  return [badge("Read-write", "gray"), new Text(" "), badge(taken >= all ? "writer" : `${count(holders)} ${holders === 1 ? "reader" : "readers"}`, "blue")];
 }
 
 /**

@@ -83,8 +83,11 @@ export function drawTimeline(bars, outages, now, [all, long]) {
     const track = make("div", "", "scale");
     track.append(...ticks.map(({ at }) => piece("rule", at, at)), ...outages.map(([start, stop]) => piece("band outage", start, stop)));
     for (const bar of own) {
-      const element = piece(`bar ${bar.role} ${bar.outcome ?? bar.end ?? ""}`, bar.from, end(bar, now));
-      element.title = `${bar.role === "holds" ? "Held" : "Waited"} from ${clock(bar.from)} to ${bar.end ? clock(end(bar, now)) : "now"}`;
+      // A store does not record when a cooldown began, so one bar covers the hold and its cooldown.
+      const hasCooldown = bar.state === "cooldown";
+      const element = piece(`bar ${hasCooldown ? "cooldown" : bar.role} ${bar.outcome ?? bar.end ?? ""}`, bar.from, end(bar, now));
+      const activity = hasCooldown ? "Hold and cooldown" : bar.role === "holds" ? "Held" : "Waited";
+      element.title = `${activity} from ${clock(bar.from)} to ${bar.end ? clock(end(bar, now)) : "now"}`;
       track.append(element);
     }
     return claimRow(own, track, now);
@@ -125,7 +128,8 @@ function claimRow(own, track, now) {
   const last = own.reduce((last, bar) => (last.end && last.role === "waits" && bar.role === "holds" ? bar : last));
   const ending = cell("", "", "badges");
   ending.append(...outcome(last, now));
+  const held = own.some((bar) => bar.state === "cooldown") ? "–" : sum("holds");
   const row = make("tr");
-  row.append(cell("", process(last)), ending, cell("Waited", sum("waits"), "number"), cell("Held", sum("holds"), "number"), cell("", track, "line"));
+  row.append(cell("", process(last)), ending, cell("Waited", sum("waits"), "number"), cell("Held", held, "number"), cell("", track, "line"));
   return row;
 }
