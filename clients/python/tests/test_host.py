@@ -58,3 +58,34 @@ def test_a_connection_is_retried_where_a_full_backlog_refuses_it(
 
         connection.close()
         assert address == path
+
+
+@pytest.mark.parametrize("variable", ["LEASEHOLD_PROGRAM", "PATH"])
+def test_a_binary_without_its_mode_gets_a_remedy(
+    variable: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    program = tmp_path / "leasehold"
+    program.touch()
+    monkeypatch.setenv("LEASEHOLD_PROGRAM", "")
+    monkeypatch.setenv(variable, str(tmp_path if variable == "PATH" else program))
+
+    with pytest.raises(leasehold_lock.NoAgent, match=r"chmod \+x") as raised:
+        _agent.Agent().connect()
+
+    assert str(program) in str(raised.value)
+
+
+def test_a_socket_without_permission_gets_a_remedy(tmp_path: Path) -> None:
+    # In a user namespace without a mapping, even root is subject to a file's mode.
+    skip_unless_permitted("unshare", "--user", "true")
+    path = tmp_path / "s"
+    command = ["unshare", "--user", "env", f"LEASEHOLD_AGENT={path}", sys.executable, "-c", JOB]
+
+    with socket.socket(socket.AF_UNIX) as agent:
+        agent.bind(str(path))
+        agent.listen()
+        path.chmod(0)
+        ended = subprocess.run(command, capture_output=True, text=True, timeout=60)
+
+    assert f"NoAgent: this user may not use the agent at {path}" in ended.stderr
+    assert "--mode 660" in ended.stderr

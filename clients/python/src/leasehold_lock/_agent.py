@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, suppress
 
 from ._errors import NoAgent
 from ._os import system
-from ._os.shared import Address, is_system_error
+from ._os.shared import Address, is_system_error, socket_denied
 from ._program import find_program
 
 
@@ -39,6 +39,8 @@ class Agent:
         except OSError as error:
             if not is_system_error(error):
                 raise
+            if self.path and isinstance(error, PermissionError):
+                raise socket_denied(self.path, error) from error
             what = f"no agent at {self.path}" if self.path else "the agent cannot be started"
             raise NoAgent(f"{what}: {error}") from error
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ._errors import NoAgent
 from ._os import system
-from ._os.shared import HOW_TO_INSTALL
+from ._os.shared import HOW_TO_INSTALL, not_executable
 
 
 def find_program() -> str:
@@ -18,10 +18,16 @@ def find_program() -> str:
     if named:
         return named
     # Not `shutil.which`, which on Windows prefers a file in the current directory.
-    for folder in (*_folders(), *map(Path, filter(None, os.get_exec_path()))):
-        program = folder / system.PROGRAM
+    folders = (*_folders(), *map(Path, filter(None, os.get_exec_path())))
+    candidates = [folder / system.PROGRAM for folder in folders]
+    for program in candidates:
         if os.access(program, os.X_OK) and program.is_file():
             return str(program.absolute())
+
+    # A ZIP archive or a copy between image layers may have dropped the file's mode.
+    for program in candidates:
+        if os.path.isfile(program):
+            raise not_executable(str(program))
     raise NoAgent(HOW_TO_INSTALL)
 
 

@@ -38,7 +38,7 @@ def warn_if_parent_collects_zombies() -> None:
     if len(_zombie_agents(os.getppid())) >= _ZOMBIE_WARNING_THRESHOLD:
         logging.getLogger("leasehold_lock").warning(
             "each job leaves a zombie agent: import leasehold_lock in the worker before it forks, "
-            "or give the container an init process (docker run --init)"
+            "or start the container with `leasehold entrypoint --`"
         )
 
 

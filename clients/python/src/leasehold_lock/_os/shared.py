@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 from .._errors import NoAgent
 
 Address = str | bytes
@@ -15,6 +17,25 @@ HOW_TO_INSTALL = (
 def not_installed(program: str) -> NoAgent:
     """Return the error for a binary that does not exist."""
     return NoAgent(f"{HOW_TO_INSTALL} (there is no {program})")
+
+
+def not_executable(program: str) -> NoAgent:
+    """Return the error for a binary that this user may not execute."""
+    return NoAgent(
+        f"the agent cannot be started: {program} is not executable: run `chmod +x` on it, "
+        "move it off a noexec mount, or name another binary in LEASEHOLD_PROGRAM"
+    )
+
+
+def socket_denied(path: str, error: OSError) -> NoAgent:
+    """Return the error for a shared agent that this user may not connect to."""
+    remedy = (
+        "run the agent as this user"
+        if sys.platform == "win32"
+        else "add this user to the socket's group and start the agent with --mode 660, "
+        "or use --mode 666; the socket's directory must be accessible too"
+    )
+    return NoAgent(f"this user may not use the agent at {path} ({error}): {remedy}")
 
 
 def exited(program: str, code: int) -> NoAgent:

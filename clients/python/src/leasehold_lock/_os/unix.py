@@ -23,7 +23,7 @@ from urllib.parse import quote
 
 from .._errors import NoAgent
 from . import orphans
-from .shared import Address, exited, is_system_error, not_installed
+from .shared import Address, exited, is_system_error, not_executable, not_installed
 
 PROGRAM = "leasehold"
 
@@ -235,6 +235,8 @@ def _spawn(program: str, listener: int) -> None:
         child = posix.posix_spawnp(program, command, os.environ, file_actions=actions)
     except FileNotFoundError as error:
         raise not_installed(program) from error
+    except PermissionError as error:
+        raise not_executable(program) from error
 
     with suppress(ChildProcessError):  # the application reaps all children itself
         if code := os.waitstatus_to_exitcode(posix.waitpid(child, 0)[1]):
