@@ -1,12 +1,12 @@
 // Reaches a shared agent by its socket, or finds the binary and starts one.
 
-import { howToInstall, packagedBinary } from "./binary.js";
+import { describeSpawnError, howToInstall, packagedBinary } from "./binary.js";
 import { launch } from "./launch.js";
 import type { Settings } from "./options.js";
 import { SocketTransport } from "./socket.js";
 import { ThreadTransport } from "./thread.js";
 import { defer } from "./timers.js";
-import { ignore, type Receiver, type Transport } from "./transport.js";
+import { describeConnectError, ignore, type Receiver, type Transport } from "./transport.js";
 
 export function open({ socket, program }: Settings, receiver: Receiver): Transport {
   try {
@@ -21,13 +21,13 @@ function reach(path: string, receiver: Receiver): Transport {
   const direct = hasDescriptors() ? new SocketTransport(path, receiver) : undefined;
   if (direct?.hasDescriptor) return direct;
   direct?.close();
-  return new ThreadTransport({ path }, receiver, (error) => `no agent at ${path}: ${error}`);
+  return new ThreadTransport({ path }, receiver, (error) => describeConnectError(path, error));
 }
 
 function start(binary: string | undefined, receiver: Receiver): Transport {
   const program = binary ?? "leasehold";
   const explain = (error: string): string =>
-    binary ? `the agent cannot be started: ${error}` : howToInstall();
+    binary || error.includes("EACCES") ? describeSpawnError(error) : howToInstall();
   const direct = hasDescriptors() ? launch(program, receiver, explain) : undefined;
   return direct ?? new ThreadTransport({ program }, receiver, explain);
 }

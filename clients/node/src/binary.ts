@@ -65,6 +65,22 @@ export function howToInstall(): string {
   return (
     `the leasehold binary is missing: it is in the package ${PACKAGE}, which a bundler or ` +
     "--omit=optional may have left out; install that package beside your program, " +
-    `or set LEASEHOLD_PROGRAM to ${nearby ?? "the path of the binary"}`
+    `or set LEASEHOLD_PROGRAM to ${nearby ?? "the path of the binary"}, ` +
+    "as `leasehold entrypoint` does in a container"
   );
+}
+
+/** Describes an error in starting a binary that was named or found. */
+export function describeSpawnError(error: string): string {
+  const message = `the agent cannot be started: ${error}`;
+  if (error.includes("EACCES")) {
+    return (
+      `${message}; the binary is not executable: run \`chmod +x\` on it, ` +
+      "move it off a noexec mount, or name another binary in LEASEHOLD_PROGRAM"
+    );
+  }
+  if (error.includes("ENOENT")) {
+    return `${message}; install the binary there, or correct LEASEHOLD_PROGRAM or the option \`program\``;
+  }
+  return message;
 }

@@ -4,7 +4,7 @@ import { readSync, writeSync } from "node:fs";
 import { connect, type Server, type Socket } from "node:net";
 import { StringDecoder } from "node:string_decoder";
 import { Timer } from "./timers.js";
-import { ignore, type Receiver, type Transport } from "./transport.js";
+import { describeConnectError, ignore, type Receiver, type Transport } from "./transport.js";
 
 /** The milliseconds between two attempts to write to a full socket. */
 const WRITE_RETRY_INTERVAL = 1;
@@ -32,7 +32,7 @@ export class SocketTransport implements Transport {
     // With `onread`, the stream buffers nothing that `poll` could overtake.
     const onread = { buffer: this.#buffer, callback: (length: number) => this.#deliver(length) };
     this.#socket = connect({ path, onread }).unref();
-    this.#socket.on("error", (error) => receiver.onEnd(`no agent at ${path}: ${error.message}`));
+    this.#socket.on("error", (error) => receiver.onEnd(describeConnectError(path, error.message)));
     this.#socket.on("end", () => receiver.onEnd(this.#closed)).resume();
   }
 

@@ -1,11 +1,14 @@
 // Faults of the agent, the store and the process. The tests mostly wait, so they run together.
 
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { getEventListeners, once } from "node:events";
 import fs from "node:fs";
+import { createRequire } from "node:module";
 import { connect as dial, createServer } from "node:net";
 import { join } from "node:path";
 import { describe, test } from "node:test";
+import { promisify } from "node:util";
 import { connect, NoAgentError } from "leasehold-lock";
 import {
   connected,
@@ -50,8 +53,8 @@ describe("trouble", { concurrency: true }, () => {
   test("an agent that is missing or does not start gives an error with the cause", async () => {
     const nowhere = join(newFolder(), "nowhere");
     const cases = [
-      [{ program: nowhere }, /nowhere ENOENT/],
-      [{ program: newFolder() }, /EACCES/],
+      [{ program: nowhere }, /nowhere ENOENT; install the binary there/],
+      [{ program: newFolder() }, /EACCES; .*chmod \+x/],
       [{ program: failing }, /exited with code 2: unknown command/],
       [{ agent: babbling }, /"Welcome!", which is not a message/],
       [{ agent: nowhere }, /no agent at .*nowhere/],
@@ -64,6 +67,23 @@ describe("trouble", { concurrency: true }, () => {
       await assert.rejects(locks.list(), NoAgentError);
       await assert.rejects(locks.election("a").watch().next(), NoAgentError);
     }
+  });
+
+  test("a socket without permission gives an error with the remedy", async (t) => {
+    // In a user namespace without a mapping, even root is subject to a file's mode.
+    const unshare = (...command) => promisify(execFile)("unshare", ["--user", ...command]);
+    if (!(await unshare("true").catch(() => false))) return t.skip("needs user namespaces");
+    const agent = join(newFolder(), "socket");
+    const server = createServer().listen(agent);
+    t.after(() => server.close());
+    await once(server, "listening");
+    fs.chmodSync(agent, 0);
+    const client = JSON.stringify(createRequire(import.meta.url).resolve("leasehold-lock"));
+    const code = `require(${client}).connect("memory:", { agent: process.argv[1] }).list()`;
+
+    const ended = unshare(process.execPath, "-e", code, agent);
+
+    await assert.rejects(ended, { stderr: /NoAgentError: this user may not use .*--mode 660/ });
   });
 
   test("a killed agent loses its locks, while waits and watches move to a new one", async () => {
