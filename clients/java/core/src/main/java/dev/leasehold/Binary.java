@@ -26,8 +26,16 @@ import org.jspecify.annotations.Nullable;
 final class Binary {
   private static final String WAYS_OUT =
       "Do one of these: set -Dleasehold.tmpdir to a writable directory that allows execution;"
-          + " install the binary and set LEASEHOLD_PROGRAM to its path;"
+          + " install the binary and set LEASEHOLD_PROGRAM to its path,"
+          + " as `leasehold entrypoint` does in a container;"
           + " or run `leasehold agent --socket PATH` and set LEASEHOLD_AGENT to that path";
+
+  private static final String NOT_EXECUTABLE =
+      ". The binary is not executable: run `chmod +x` on it, move it off a noexec mount,"
+          + " or name another binary in LEASEHOLD_PROGRAM";
+
+  private static final String NOT_INSTALLED =
+      ". Install the binary there, or correct LEASEHOLD_PROGRAM or the option `program`";
 
   /** An unpacked binary that is deleted, but stays open, and its path under {@code /proc}. */
   private record Copy(InputStream file, Path path) {}
@@ -39,7 +47,7 @@ final class Binary {
 
   static ProcessTransport start(@Nullable Path program) throws IOException {
     if (program != null) {
-      return new ProcessTransport(run(program.toString()));
+      return startNamed(program);
     }
 
     URL packed = find();
@@ -50,6 +58,9 @@ final class Binary {
     try {
       return new ProcessTransport(run("leasehold"));
     } catch (IOException e) {
+      if (isDenied(e)) {
+        throw new IOException(e.getMessage() + NOT_EXECUTABLE, e);
+      }
       throw new IOException(
           "there is no leasehold binary for "
               + platform()
@@ -57,6 +68,26 @@ final class Binary {
               + " (Linux, macOS and Windows), or set LEASEHOLD_PROGRAM or LEASEHOLD_AGENT",
           e);
     }
+  }
+
+  private static ProcessTransport startNamed(Path program) throws IOException {
+    try {
+      return new ProcessTransport(run(program.toString()));
+    } catch (IOException e) {
+      if (!Files.exists(program) && !isDenied(e)) {
+        throw new IOException(e.getMessage() + NOT_INSTALLED, e);
+      }
+      if (!Files.isExecutable(program) || isDenied(e)) {
+        throw new IOException(e.getMessage() + NOT_EXECUTABLE, e);
+      }
+      throw e;
+    }
+  }
+
+  /** The JDK reports EACCES only as text, in one of two formats. */
+  private static boolean isDenied(IOException e) {
+    String message = String.valueOf(e.getMessage());
+    return !Windows.IS_CURRENT && (message.contains("error=13,") || message.contains("error: 13 "));
   }
 
   static String platform() {

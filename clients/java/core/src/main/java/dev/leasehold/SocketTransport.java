@@ -1,6 +1,7 @@
 package dev.leasehold;
 
 import java.io.IOException;
+import java.net.BindException;
 import java.net.StandardProtocolFamily;
 import java.net.UnixDomainSocketAddress;
 import java.nio.ByteBuffer;
@@ -30,6 +31,17 @@ final class SocketTransport implements Transport {
       }
       readable = Selector.open();
       channel.register(readable, SelectionKey.OP_READ);
+    } catch (BindException e) {
+      // This is how the JDK reports EACCES.
+      channel.close();
+      throw new IOException(
+          "this user may not use the agent at "
+              + path
+              + " ("
+              + e.getMessage()
+              + "): add this user to the socket's group and start the agent with --mode 660,"
+              + " or use --mode 666; the socket's directory must be accessible too",
+          e);
     } catch (IOException e) {
       channel.close();
       throw new IOException("no agent at " + path + ": " + e.getMessage(), e);

@@ -1,14 +1,19 @@
 package dev.leasehold;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import java.io.IOException;
+import java.net.StandardProtocolFamily;
+import java.net.UnixDomainSocketAddress;
+import java.nio.channels.ServerSocketChannel;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
+import java.util.Set;
 import java.util.jar.Attributes;
 import java.util.jar.JarEntry;
 import java.util.jar.JarOutputStream;
@@ -161,6 +166,34 @@ class BinaryTest extends Fixture {
 
     assertThat(start(command).expect("UnavailableException"))
         .contains("leasehold.tmpdir", "LEASEHOLD_PROGRAM", "LEASEHOLD_AGENT");
+  }
+
+  @Test
+  void aMissingOrNonExecutableBinaryIsReportedWithItsRemedy() throws Exception {
+    Path text = Files.createFile(directory.resolve("text"));
+
+    assertThatThrownBy(() -> Binary.start(text)).hasMessageContaining("chmod +x");
+    assertThatThrownBy(() -> Binary.start(directory.resolve("missing")))
+        .hasMessageContaining("Install the binary there");
+  }
+
+  @Test
+  void aSocketWithoutPermissionIsReportedWithItsRemedy() throws Exception {
+    // In a user namespace without a mapping, even root is subject to a file's mode.
+    assumeTrue(
+        new ProcessBuilder("sh", "-c", "unshare --user true").start().waitFor() == 0,
+        "this test needs user namespaces, which a chroot or a container may forbid");
+    Path socket = directory.resolve("socket");
+    ProcessBuilder command = holder();
+    command.command().addAll(0, List.of("unshare", "--user"));
+    command.environment().put("LEASEHOLD_AGENT", socket.toString());
+
+    try (ServerSocketChannel agent = ServerSocketChannel.open(StandardProtocolFamily.UNIX)) {
+      agent.bind(UnixDomainSocketAddress.of(socket));
+      Files.setPosixFilePermissions(socket, Set.of());
+
+      assertThat(start(command).expect("UnavailableException")).contains("--mode 660");
+    }
   }
 
   @Test
