@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/OWNER/leasehold/clients/go/internal/bundled"
@@ -17,6 +18,16 @@ import (
 const howToInstall = `import _ "github.com/OWNER/leasehold-go-binary", put the leasehold binary into the PATH, name it in ` +
 	"LEASEHOLD_PROGRAM, or name the socket of a running agent in LEASEHOLD_AGENT; in a Dockerfile: " +
 	"COPY --from=leasehold /usr/bin/leasehold /usr/local/bin/"
+
+const howToMakeExecutable = "run `chmod +x` on it, move it off a noexec mount, or name another binary in LEASEHOLD_PROGRAM"
+
+// remedyFor returns the advice for a binary that was not found or did not start.
+func remedyFor(err error) string {
+	if errors.Is(err, os.ErrPermission) {
+		return "the binary is not executable: " + howToMakeExecutable
+	}
+	return howToInstall
+}
 
 // An endpoint is either the socket of a shared agent, or the binary from which to start one. The zero
 // value stands for the embedded binary.
@@ -40,7 +51,7 @@ func findAgent(config clientConfig) (found endpoint, err error) {
 		found.program, err = filepath.Abs(found.program)
 	}
 	if err != nil {
-		return found, errorf(ErrUnavailable, "no agent found (%v): %s", err, howToInstall)
+		return found, errorf(ErrUnavailable, "no agent found (%v): %s", err, remedyFor(err))
 	}
 	return found, nil
 }
@@ -68,14 +79,14 @@ func (e endpoint) open() (*transport, error) {
 	if e.socket == "" {
 		started, err := startAgent(exec.Command(e.program))
 		if err != nil {
-			return nil, errorf(ErrUnavailable, "the agent does not start (%v): %s", err, howToInstall)
+			return nil, errorf(ErrUnavailable, "the agent does not start (%v): %s", err, remedyFor(err))
 		}
 		return started, nil
 	}
 
 	socket, err := dialAgent(e.socket)
 	if errors.Is(err, os.ErrPermission) {
-		return nil, errorf(ErrPermission, "this user may not use the agent's socket: %v", err)
+		return nil, errorf(ErrPermission, "this user may not use the agent's socket (%v): %s", err, howToPermit)
 	} else if err != nil {
 		return nil, errorf(ErrUnavailable, "no agent listens at the socket: %v", err)
 	}
@@ -96,8 +107,50 @@ func startEmbedded() (*transport, error) {
 		}
 		failures = append(failures, err.Error())
 	}
-	return nil, errorf(ErrUnavailable, "the embedded agent does not start (%s): it needs /proc on Linux, or a writable cache directory; "+
+
+	started, err := startFromTemp()
+	if err == nil {
+		return started, nil
+	}
+	failures = append(failures, err.Error())
+
+	return nil, errorf(ErrUnavailable, "the embedded agent does not start (%s): it needs /proc on Linux, or a cache or temporary directory "+
+		"that is writable and allows execution; "+
 		"otherwise set LEASEHOLD_PROGRAM or LEASEHOLD_AGENT", strings.Join(failures, "; "))
+}
+
+// startFromTemp starts the embedded binary from a private copy, which stays until the agent has
+// responded or exited: macOS inspects a new executable after the process has been created.
+func startFromTemp() (*transport, error) {
+	program, err := bundled.UnpackToTemp()
+	if err != nil {
+		return nil, err
+	}
+	remove := func() { _ = os.RemoveAll(filepath.Dir(program)) }
+
+	started, err := startAgent(exec.Command(program))
+	if err != nil {
+		remove()
+		return nil, err
+	}
+	started.in = &firstReadHook{ReadCloser: started.in, hook: sync.OnceFunc(remove)}
+	return started, nil
+}
+
+// A firstReadHook calls hook once the first read has returned, or the reader is closed.
+type firstReadHook struct {
+	io.ReadCloser
+	hook func()
+}
+
+func (r *firstReadHook) Read(p []byte) (int, error) {
+	defer r.hook()
+	return r.ReadCloser.Read(p)
+}
+
+func (r *firstReadHook) Close() error {
+	defer r.hook()
+	return r.ReadCloser.Close()
 }
 
 // startAgent starts an agent on pipes. Ctrl-C does not reach it, and it exits when its

@@ -4,7 +4,9 @@ package leasehold_test
 
 import (
 	"errors"
+	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"syscall"
 	"testing"
@@ -44,4 +46,41 @@ func TestAgentOfProtocol1LocksButCannotDetach(t *testing.T) {
 	wantError(t, errorOf(hold.Detach(ctx, time.Hour)), errors.ErrUnsupported)
 	wantError(t, errorOf(client.Resume(ctx, "ticket")), errors.ErrUnsupported)
 	wantError(t, hold.Release(), nil)
+}
+
+func TestNonExecutableBinaryErrorNamesTheRemedy(t *testing.T) {
+	t.Parallel()
+	program := filepath.Join(t.TempDir(), "leasehold")
+	wantError(t, os.WriteFile(program, nil, 0o600), nil)
+
+	_, err := leasehold.Connect("memory:", leasehold.WithProgram(program))
+
+	wantError(t, err, leasehold.ErrUnavailable)
+	wantText(t, err.Error(), "chmod +x")
+}
+
+func TestSocketWithoutPermissionErrorNamesTheRemedy(t *testing.T) {
+	t.Parallel()
+	if os.Geteuid() == 0 {
+		// In a user namespace without a mapping, even root is subject to a file's mode.
+		if exec.Command("unshare", "--user", "true").Run() != nil {
+			t.Skip("as root, this test needs user namespaces")
+		}
+		output, err := exec.Command("unshare", "--user", os.Args[0], "-test.run=^"+t.Name()+"$").CombinedOutput()
+		if err != nil {
+			t.Fatalf("%v: %s", err, output)
+		}
+		return
+	}
+	// The path of t.TempDir would be too long for a socket on macOS.
+	dir := must(os.MkdirTemp("", "agent"))
+	defer os.RemoveAll(dir)
+	socket := filepath.Join(dir, "socket")
+	defer must(net.Listen("unix", socket)).Close()
+	wantError(t, os.Chmod(socket, 0), nil)
+
+	err := connect(t, "memory:", leasehold.WithAgent(socket)).Ping(t.Context())
+
+	wantError(t, err, leasehold.ErrPermission)
+	wantText(t, err.Error(), "--mode 660")
 }

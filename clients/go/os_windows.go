@@ -11,6 +11,8 @@ import (
 	"time"
 )
 
+const howToPermit = "run the agent as this user"
+
 const (
 	createNoWindow = 0x08000000
 	// identificationOnly keeps the server of a pipe from acting as this user.

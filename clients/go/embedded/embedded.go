@@ -16,7 +16,9 @@ import (
 // configured. gzipped is the compressed binary, and sha256 the hexadecimal checksum of the uncompressed
 // one. Call it only from an init function.
 func Register(gzipped, sha256 string) {
-	bundled.Commands = binary{gzipped, sha256}.commands()
+	b := binary{gzipped, sha256}
+	bundled.Commands = b.commands()
+	bundled.UnpackToTemp = b.unpackToTemp
 }
 
 type binary struct {

@@ -115,8 +115,23 @@ func TestCacheServesIfTheFirstWayDoesNotStart(t *testing.T) {
 		t.Errorf("started %q", f.starts())
 	}
 	t.Setenv("HOME", "")
+	t.Setenv("TMPDIR", filepath.Join(f.home, "absent"))
 	if err := lockOnce(t); !errors.Is(err, leasehold.ErrUnavailable) || !strings.Contains(err.Error(), "$HOME") {
 		t.Errorf("without a cache, the error is %v", err)
+	}
+}
+
+func TestTempDirServesWithoutACacheAndIsLeftEmpty(t *testing.T) {
+	f := newFixture(t)
+	temp := t.TempDir()
+	bundled.Commands = []func() (*exec.Cmd, error){f.binary.fromCache}
+	t.Setenv("HOME", "")
+	t.Setenv("TMPDIR", temp)
+
+	ok(t, lockOnce(t))
+
+	if left, _ := os.ReadDir(temp); !strings.HasPrefix(f.starts(), temp) || len(left) > 0 {
+		t.Errorf("started %q, and left %v", f.starts(), left)
 	}
 }
 
