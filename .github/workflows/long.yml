@@ -34,6 +34,8 @@ jobs:
           - dashboard
           - python-conformance
           - languages
+          - containers
+          - containers-spring
           - data-layers
           - python
           - java-projects

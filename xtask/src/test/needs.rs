@@ -95,6 +95,8 @@ pub fn of_python_file(name: &str, long: bool) -> Needs {
     let for_all_tests: &[Tool] = match name {
         "host" | "install" | "lease" => &[],
         "backends" => &[Redis, Prometheus, Jaeger],
+        "containers" => &[Redis, Node, Go, UserNamespaces],
+        "containers_spring" => &[Redis, Maven, UserNamespaces],
         "credentials" => &[Redis, Openssl],
         "languages" => &[Redis, Maven, Node, Go],
         "orms" if long => &[

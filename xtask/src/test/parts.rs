@@ -12,7 +12,7 @@ pub struct Part {
 }
 
 /// `.github/workflows/long.yml` has one job for each.
-pub const PARTS: [Part; 27] = [
+pub const PARTS: [Part; 29] = [
     Part {
         name: "lints",
         description: "Clippy for each feature alone and for Windows, and a type-check for macOS",
@@ -104,6 +104,16 @@ pub const PARTS: [Part; 27] = [
         name: "languages",
         description: "all clients together: the sale on each store, shared locks and telemetry",
         groups: &["python/sale", "python/languages", "python/backends"],
+    },
+    Part {
+        name: "containers",
+        description: "100 exits of each kind from a container, in Python, Node.js and Go",
+        groups: &["python/containers"],
+    },
+    Part {
+        name: "containers-spring",
+        description: "100 exits of each kind from a container with a Spring application",
+        groups: &["python/containers_spring"],
     },
     Part {
         name: "data-layers",
