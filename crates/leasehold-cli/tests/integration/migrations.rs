@@ -36,7 +36,8 @@ fn start_instances(dir: &TestDir, url: &str, script: &str) -> String {
         fs::write(dir.path(name), format!("#!/bin/sh\n{text}\n")).unwrap();
         fs::set_permissions(dir.path(name), fs::Permissions::from_mode(0o755)).unwrap();
     }
-    let line = line.replace("redis://locks.internal", url);
+    fs::write(dir.path("url"), url).unwrap();
+    let line = line.replace("/etc/leasehold/url", "url");
     let output = shell(dir, &format!("exec 2>&1; ({line}) & ({line}) & wait"))
         .output()
         .unwrap();
