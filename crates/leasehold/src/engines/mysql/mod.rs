@@ -462,8 +462,7 @@ async fn write_and_verify(conn: &mut Conn, write: &Statement) -> Result<Option<u
     }
 
     let name = literals::literal(write.name.as_str());
-    let read =
-        format!("SELECT version, body, @leasehold_log FROM leasehold_lock WHERE name = {name}");
+    let read = literals::fill(include_str!("sql/read_probe.sql"), &[("{name}", &name)]);
     let row: Option<Row> = conn.query_first(read).await?;
     let Some(Ok((number, text, log))) = row.map(from_row_opt::<(u64, String, String)>) else {
         return Ok(None);
