@@ -39,7 +39,10 @@ func (h *Hold) Detach(ctx context.Context, ttl time.Duration) (ticket string, er
 	return ticket, err
 }
 
-// detach takes no context, since it cancels that of the hold, from which the caller's may be derived.
+// detach has two steps. It first ends the hold locally (endedByDetach), so that no Release can free
+// the lock from then on. It then asks the agent for the ticket, which may fail (ticketReturned).
+//
+// It takes no context, since it cancels that of the hold, from which the caller's may be derived.
 func (h *Hold) detach(ttl time.Duration) (string, error) {
 	h.detaching.Lock()
 	defer h.detaching.Unlock()
@@ -47,7 +50,7 @@ func (h *Hold) detach(ttl time.Duration) (string, error) {
 	h.mu.Lock()
 	wasHeld := h.lease.state == held
 	if wasHeld {
-		h.isDetached = true
+		h.endedByDetach = true
 		h.finish(nil)
 	}
 	h.mu.Unlock()
@@ -58,8 +61,9 @@ func (h *Hold) detach(ttl time.Duration) (string, error) {
 	body := detachRequest(h.id, ttl)
 	sent := now()
 	reply := <-h.conn.request(h.conn.nextID(), body, sent+detachTimeout)
-	h.hasTicket = reply.err == nil
+	h.ticketReturned = reply.err == nil
 
+	// A refusal by the agent sets reply.Error too. A timeout or a broken connection does not.
 	hasNoResponse := reply.err != nil && reply.Error == ""
 	if hasNoResponse {
 		// The agent may still detach the lock, but the caller gets no ticket.
@@ -79,9 +83,9 @@ func (h *Hold) detach(ttl time.Duration) (string, error) {
 	return reply.Ticket, reply.err
 }
 
-// isHandedOver reports whether the hold has ended with a ticket. It waits for a Detach in progress.
-func (h *Hold) isHandedOver() bool {
+// awaitTicket waits for a Detach in progress, and reports whether one has returned a ticket.
+func (h *Hold) awaitTicket() bool {
 	h.detaching.Lock()
 	defer h.detaching.Unlock()
-	return h.hasTicket
+	return h.ticketReturned
 }

@@ -31,9 +31,9 @@ type Hold struct {
 	// finishesJob is true for a resume with WithKeepOnFailure whose work has not failed.
 	finishesJob atomic.Bool
 
-	// detaching is locked while a Detach is in progress, and guards hasTicket.
-	detaching sync.Mutex
-	hasTicket bool
+	// detaching is locked while a Detach is in progress, and guards ticketReturned.
+	detaching      sync.Mutex
+	ticketReturned bool
 
 	// mu guards the fields below. It is locked after detaching, and before the connection's mutex.
 	mu    sync.Mutex
@@ -44,8 +44,8 @@ type Hold struct {
 	graceOver chan struct{}
 	// loss is the first loss, or nil.
 	loss *LostError
-	// isDetached is true once Detach has ended the lease, even if no ticket arrives.
-	isDetached bool
+	// endedByDetach is true once Detach has ended the lease, even if no ticket arrives.
+	endedByDetach bool
 	// share decides whether the hold is exclusive, and so may fence.
 	share share
 	// ttl and minHold bound how long the agent may retry a release during an outage.
@@ -156,7 +156,7 @@ func (h *Hold) Do(ctx context.Context, work func(context.Context, *Hold) error) 
 
 	// The work is cancelled with the hold, unless it has a ticket to enqueue.
 	stop := context.AfterFunc(h.userCtx.Context, func() {
-		if !h.isHandedOver() {
+		if !h.awaitTicket() {
 			inner.cancel(context.Cause(h.ctx.Context))
 		}
 	})
@@ -277,5 +277,5 @@ func (c *holdContext) Err() error {
 func (c *holdContext) isSparedByDetach() bool {
 	c.hold.mu.Lock()
 	defer c.hold.mu.Unlock()
-	return c.outlivesDetach && c.hold.isDetached
+	return c.outlivesDetach && c.hold.endedByDetach
 }

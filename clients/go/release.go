@@ -32,7 +32,7 @@ func (h *Hold) Release() error {
 func (h *Hold) release() (loss *LostError) {
 	h.mu.Lock()
 	loss = h.loss
-	isDetached := h.isDetached
+	endedByDetach := h.endedByDetach
 	sent := now()
 	wasHeld := sent < h.lease.deadline
 	// During an outage, the agent retries a cooldown until it is over or the lease expires.
@@ -40,7 +40,7 @@ func (h *Hold) release() (loss *LostError) {
 	h.finish(nil)
 	h.mu.Unlock()
 
-	if isDetached {
+	if endedByDetach {
 		return nil
 	}
 

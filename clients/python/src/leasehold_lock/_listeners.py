@@ -90,11 +90,16 @@ _CAUSES = (
     (errors.Lost, "lost"),
     (GeneratorExit | KeyboardInterrupt | SystemExit, "cancelled"),
 )
-"""The cause of a failure, by its error. Cancelling a task or a greenlet closes its flow."""
+"""The cause of a failure, by its error. A cancelled task or greenlet raises `GeneratorExit`."""
 
 
 class Report:
-    """Reports one attempt to the listeners that were registered when it began."""
+    """Reports one attempt to the listeners that were registered when it began.
+
+    Listeners may block, so some events are handed to another thread as a `Delivery`: each loss,
+    and each event that occurs on an event loop. All later events of the attempt then take that
+    way too, which keeps their order.
+    """
 
     _delivery: Delivery | None = None
     """The last event that went to another thread."""
@@ -102,11 +107,11 @@ class Report:
     def __init__(self, request: Message) -> None:
         self._listeners = tuple(listeners)
         wait_ms = request.get("wait_ms", 0 if "ticket" in request else None)
-        self._busy = "held" if wait_ms == 0 else "timeout"
+        self._busy_outcome = "held" if wait_ms == 0 else "timeout"
         self._attempt = Attempt()
         self._describe(request)
         self._began = self.granted = now()
-        self._ends: list[object] = []
+        self._first_end: dict[str, object] = {}
 
     def begin(self) -> None:
         """Report the start of the attempt."""
@@ -115,7 +120,7 @@ class Report:
     def fail(self, error: BaseException | None) -> None:
         """Report the error of the attempt, or with `None` that the lock was busy."""
         cause = next((word for kind, word in _CAUSES if isinstance(error, kind)), "other")
-        self._attempt.outcome = self._busy if error is None else cause
+        self._attempt.outcome = self._busy_outcome if error is None else cause
         self._attempt.wait_time = now() - self._began
         self._dispatch(partial(self._emit, "on_failed"))
 
@@ -142,16 +147,22 @@ class Report:
         return leave
 
     def end(self, ending: Call | None, loss: str) -> None:
-        """Report the end of the hold. Only the first call does, even if two threads race."""
-        if self._ends:
+        """Report the end of the hold. Only the first call does, even if two threads race.
+
+        `ending` is the request that released or detached the hold, and `loss` the reason if it
+        was lost.
+        """
+        if self._first_end:
             return
 
         event = partial(self._end, ending, loss, now())
         delivery = Delivery(event, self._delivery) if loss or self._needs_thread() else None
 
-        # One step decides the race, and gives the loser's `flush` the delivery to wait for.
-        self._ends.append(own := delivery or object())
-        if self._ends[0] is not own:
+        # A release and a loss may race. A mutex could deadlock, since a signal handler or a
+        # finalizer may end a hold in the thread that has it. `setdefault` is atomic: it picks the
+        # winner, and in the same step gives the loser's `flush` the delivery to wait for.
+        own = delivery or object()
+        if self._first_end.setdefault("winner", own) is not own:
             return
 
         if delivery:
@@ -193,8 +204,11 @@ class Report:
         return is_in_loop and any(each._may_block(self._attempt) for each in self._listeners)
 
     def flush(self) -> Generator[Future[None], None, None]:
-        """Wait, as a flow, until the listeners have seen all events so far."""
-        last = self._ends[0] if self._ends else self._delivery
+        """Wait until the listeners have seen all events so far.
+
+        This yields the future to wait for, so that blocking and asyncio callers can share it.
+        """
+        last = self._first_end.get("winner", self._delivery)
         if isinstance(last, Delivery) and last.is_pending():
             last.start()  # an interrupt may have kept `end` from it
             yield last.done

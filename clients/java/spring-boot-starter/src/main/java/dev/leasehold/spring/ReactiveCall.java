@@ -17,8 +17,15 @@ import reactor.core.publisher.Flux;
 import reactor.core.publisher.Mono;
 import reactor.core.publisher.Operators;
 
-/** A call of a reactive {@link Locked} method. Each subscription takes the locks again. */
+/**
+ * A call of a reactive {@link Locked} method. Each subscription takes the locks again.
+ *
+ * <p>A subscription acquires the locks, runs the method's publisher until it ends or a lock is
+ * lost, and releases them. Its state is a {@link ReactiveSection}: the critical section, which
+ * travels in the Reactor context so that nested calls can re-enter its locks.
+ */
 final class ReactiveCall {
+  /** Produces the publisher that runs under the locks. */
   private interface Work {
     @Nullable Object start(ReactiveSection section) throws Throwable;
   }
@@ -48,25 +55,28 @@ final class ReactiveCall {
         Flux.deferContextual(
             context -> {
               ReactiveSection section = new ReactiveSection(names, context);
-              Flux<Object> guarded = guard(section, work);
+              Flux<Object> guarded = workUntilLoss(section, work);
               if (kind != ResultKind.FLUX) {
-                return run(section, guarded);
+                return whileLocked(section, guarded);
               }
+              // A subscriber that stops requesting elements must not keep the locks forever.
               Backlog backlog = new Backlog(method.ttl);
-              return backlog.buffer(run(section, backlog.watch(guarded)));
+              return backlog.buffer(whileLocked(section, backlog.watch(guarded)));
             });
 
     // A Mono has its value only after the release, which may still find the lock lost.
     return kind == ResultKind.FLUX ? values : values.singleOrEmpty();
   }
 
-  private static Flux<Object> guard(ReactiveSection section, Work work) {
+  /** Runs the work, with the section in its context, and cancels it if a lock is lost. */
+  private static Flux<Object> workUntilLoss(ReactiveSection section, Work work) {
     return Flux.<Object>from(subscriber -> subscribe(section, work, subscriber))
         .takeUntilOther(Mono.defer(section::loss))
         .contextWrite(section::addTo);
   }
 
-  private Flux<Object> run(ReactiveSection section, Flux<Object> guarded) {
+  /** Acquires the locks, subscribes to {@code guarded}, and releases them however that ends. */
+  private Flux<Object> whileLocked(ReactiveSection section, Flux<Object> guarded) {
     return Mono.defer(() -> section.acquire(locks, method.options, method.timeout))
         .onErrorResume(LockBusyException.class, this::skipOrFail)
         .flatMapMany(granted -> guarded)
@@ -82,15 +92,18 @@ final class ReactiveCall {
   /** A cancellation cannot stop the code that runs within this call, so the lock outlasts it. */
   private static void subscribe(ReactiveSection section, Work work, Subscriber<Object> subscriber) {
     if (!section.retain()) {
+      // The subscriber has cancelled between the grant and now.
       Operators.complete(subscriber);
       return;
     }
 
-    Map<String, Gate> outer = Turn.replaceGates(section.currentGates());
+    // Blocking @Locked methods that the work calls on this thread re-enter the section's locks.
+    // Parallel branches could do so at once, so each lock has a gate that admits one at a time.
+    Map<String, Gate> outerGates = Turn.replaceGates(section.currentGates());
     try (Observation.Scope scope = section.openObservation()) {
       start(section, work).subscribe(subscriber);
     } finally {
-      Turn.replaceGates(outer);
+      Turn.replaceGates(outerGates);
       section.release();
     }
   }
@@ -106,6 +119,7 @@ final class ReactiveCall {
     }
   }
 
+  /** Calls the method itself, with the holds in {@link CurrentLock}. */
   private @Nullable Object proceed(ProxyMethodInvocation call, ReactiveSection section)
       throws Throwable {
     List<Hold> holds = section.currentHolds();
