@@ -93,7 +93,7 @@ fn std_source(root: &Path, target: &str) -> io::Result<Option<PathBuf>> {
     let downloaded = tree::target(root).join(format!("rust-src-{version}"));
     if let Some(dir) = [&sysroot, &downloaded]
         .into_iter()
-        .find(|it| it.join(STD_SRC).is_dir())
+        .find(|dir| dir.join(STD_SRC).is_dir())
     {
         return Ok(Some(dir.join(STD_SRC)));
     }

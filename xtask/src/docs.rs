@@ -449,7 +449,7 @@ mod tests {
             let blocks = text.split("```").skip(1).step_by(2);
             let commands = text
                 .split('`')
-                .filter(|it| it.starts_with("leasehold run "));
+                .filter(|code| code.starts_with("leasehold run "));
             blocks.chain(commands).map(str::to_owned).collect()
         };
 

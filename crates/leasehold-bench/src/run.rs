@@ -175,10 +175,10 @@ fn start_workers(
 ) -> Result<Vec<Process>, Error> {
     let mut processes = Vec::new();
     for index in 0..workload.processes {
-        let tasks = workload
-            .rival_tasks
-            .filter(|_| index > 0)
-            .unwrap_or(workload.tasks);
+        let tasks = match workload.rival_tasks {
+            Some(tasks) if index > 0 => tasks,
+            _ => workload.tasks,
+        };
         let keys = (0..tasks).map(|task| key(workload, index, task)).collect();
         let spec = Spec {
             kind,
@@ -308,10 +308,10 @@ fn fairness(measured: &[ProcessRecord], plan: &Plan, workload: &Workload) -> (f6
     // Tasks that never got the lock count, too.
     let mut per_task: BTreeMap<(usize, u64), (u64, u64, u64)> = BTreeMap::new();
     for process in 0..workload.processes {
-        let tasks = workload
-            .rival_tasks
-            .filter(|_| process > 0)
-            .unwrap_or(workload.tasks);
+        let tasks = match workload.rival_tasks {
+            Some(tasks) if process > 0 => tasks,
+            _ => workload.tasks,
+        };
         per_task.extend((0..tasks).map(|task| ((process, task as u64), (0, plan.warmup_end, 0))));
     }
     for (process, record) in measured {

@@ -96,7 +96,9 @@ pub fn run(options: &Options) -> Result<bool, Error> {
     }
     let violations = results.violations();
     // Results are not worth keeping if a lock violated its guarantees.
-    if let Some(folder) = options.write.as_ref().filter(|_| violations.is_empty()) {
+    if let Some(folder) = &options.write
+        && violations.is_empty()
+    {
         crate::report::write(&results, &mut server, options, folder)?;
     }
     violations

@@ -68,7 +68,7 @@ struct Comparison {
 /// Returns the text that follows the page's title.
 pub fn render(results: &Results) -> String {
     let all = compare_on_redis(results).chain(compare_on_other_stores(results));
-    let (faster, slower): (Vec<_>, Vec<_>) = all.partition(|it| it.ratio >= 1.0);
+    let (faster, slower): (Vec<_>, Vec<_>) = all.partition(|result| result.ratio >= 1.0);
     INTRODUCTION.to_owned() + &render_table("faster", faster) + &render_table("slower", slower)
 }
 
@@ -118,7 +118,7 @@ fn compare_on_other_stores(results: &Results) -> Vec<Comparison> {
         comparisons.extend(compare(if is_sql { ", without fsync" } else { "" }, ratio));
 
         let durable =
-            rows_of(results, "databases/cross").find(|it| it[0] == *store && it[1] == "1 task");
+            rows_of(results, "databases/cross").find(|row| row[0] == *store && row[1] == "1 task");
         comparisons.extend(durable.and_then(|row| compare(", durable commits", row.last()?)));
     }
     comparisons
@@ -171,7 +171,7 @@ mod tests {
         for (setting, ratio) in [("without fsync", "0.31"), ("durable commits", "0.09")] {
             assert!(
                 text.lines()
-                    .any(|it| it.contains(setting) && it.contains(ratio)),
+                    .any(|line| line.contains(setting) && line.contains(ratio)),
                 "{text}"
             );
         }

@@ -94,7 +94,11 @@ fn check_uncontended(runs: &GroupRuns, tasks: &str) -> Vec<Check> {
     let checks = [
         min_ratio(runs, [Kind::Ours, Kind::Bare], min_speed),
         check_server_cpu(runs, max_server_cpu),
-        check_lead_over_rslock(runs).filter(|_| tasks == "16"),
+        if tasks == "16" {
+            check_lead_over_rslock(runs)
+        } else {
+            None
+        },
     ];
     checks.into_iter().flatten().collect()
 }

@@ -49,7 +49,10 @@ pub(crate) fn disarm_all() {
 /// Adds the faults at once, so that they apply to this very request.
 pub(crate) fn on_request(host: usize, name: &str, claim: ClaimId, verb: Verb) {
     TRIGGERS.with_borrow_mut(|triggers| {
-        let Some(store) = triggers.store.filter(|_| !triggers.armed.is_empty()) else {
+        if triggers.armed.is_empty() {
+            return;
+        }
+        let Some(store) = triggers.store else {
             return;
         };
         let sender = Victim {
@@ -63,7 +66,7 @@ pub(crate) fn on_request(host: usize, name: &str, claim: ClaimId, verb: Verb) {
 
             let due = triggers
                 .armed
-                .extract_if(.., |(it, _)| (it.target, it.nth) == (kind, *count));
+                .extract_if(.., |(armed, _)| (armed.target, armed.nth) == (kind, *count));
             for (aimed, trigger) in due {
                 let faults = faults_of(aimed, victim, store);
                 history::with(|history| history.faults.extend(&faults));
@@ -81,13 +84,16 @@ fn classify(
     verb: Verb,
 ) -> Vec<(RequestKind, Victim)> {
     let was_reported = history.holds.iter().any(|hold| hold.claim == claim);
-    let mut running = history.attempts.iter().filter(|it| {
-        it.job.uses(sender.lock) && it.started.is_some() && history.crashes[it.job.host].is_none()
+    let mut running = history.attempts.iter().filter(|attempt| {
+        attempt.job.uses(sender.lock)
+            && attempt.started.is_some()
+            && history.crashes[attempt.job.host].is_none()
     });
 
     let kind = match verb {
         Verb::Claim(_) => {
-            let is_held = running.any(|it| it.granted().is_some() && it.released.is_none());
+            let is_held =
+                running.any(|attempt| attempt.granted().is_some() && attempt.released.is_none());
             return Vec::from_iter((!is_held).then_some((RequestKind::Grant, sender)));
         }
         Verb::Renew { detached: true, .. } => RequestKind::Detach,
@@ -98,20 +104,17 @@ fn classify(
     };
 
     let first_waiter = running
-        .filter(|it| it.outcome.is_none())
-        .min_by_key(|it| it.started);
-    let grant = first_waiter
-        .filter(|_| kind == RequestKind::Release)
-        .map(|waiter| {
-            (
-                RequestKind::Grant,
-                Victim {
-                    host: waiter.job.host,
-                    ..sender
-                },
-            )
-        });
-    [(kind, sender)].into_iter().chain(grant).collect()
+        .filter(|attempt| attempt.outcome.is_none())
+        .min_by_key(|attempt| attempt.started);
+
+    let mut requests = vec![(kind, sender)];
+    if let Some(waiter) = first_waiter
+        && kind == RequestKind::Release
+    {
+        let host = waiter.job.host;
+        requests.push((RequestKind::Grant, Victim { host, ..sender }));
+    }
+    requests
 }
 
 fn faults_of(aimed: AimedFault, victim: Victim, store: StoreKind) -> Vec<Fault> {

@@ -50,7 +50,7 @@ pub(crate) fn add_jobs(mut scene: Scene) -> Scene {
         .collect();
 
     let used_locks =
-        (0..LOCK_NAMES.len()).filter(|lock| scene.jobs.iter().any(|it| it.uses(*lock)));
+        (0..LOCK_NAMES.len()).filter(|lock| scene.jobs.iter().any(|job| job.uses(*lock)));
     let recovery: Vec<Job> = used_locks
         .map(|lock| Job {
             phase: Phase::Recovery,
@@ -105,9 +105,13 @@ pub(crate) fn end_of_slow_network(scene: &Scene) -> Duration {
 async fn wait_for_jobs(phase: Phase, deadline: Duration) {
     let is_over = || {
         history::with(|history| {
-            let has_ended =
-                |it: &Attempt| it.finished.is_some() || history.crashes[it.job.host].is_some();
-            let mut attempts = history.attempts.iter().filter(|it| it.job.phase == phase);
+            let has_ended = |attempt: &Attempt| {
+                attempt.finished.is_some() || history.crashes[attempt.job.host].is_some()
+            };
+            let mut attempts = history
+                .attempts
+                .iter()
+                .filter(|attempt| attempt.job.phase == phase);
             attempts.all(has_ended) && history.busy_operators == 0
         })
     };

@@ -22,7 +22,9 @@ impl CrowdFigures {
     /// Computes the statistics of a finished run.
     pub fn from_history(history: &History) -> CrowdFigures {
         let attempts = history.attempts.iter();
-        let hold_times = |it: &crate::Attempt| Some((it.started?, it.granted()?, it.released?));
+        let hold_times = |attempt: &crate::Attempt| {
+            Some((attempt.started?, attempt.granted()?, attempt.released?))
+        };
         let mut holds: Vec<_> = attempts.clone().filter_map(hold_times).collect();
         holds.sort_by_key(|(_, granted, _)| *granted);
         let hand_offs = holds

@@ -96,7 +96,7 @@ impl Executor {
         let task = self.tasks.get_mut(&id)?;
         let resumes_at = task
             .process
-            .map_or(Duration::ZERO, |it| self.processes[it].resumes_at);
+            .map_or(Duration::ZERO, |process| self.processes[process].resumes_at);
         if self.now < resumes_at {
             self.timers.insert((resumes_at, id), task.waker.clone());
             return None;
@@ -167,7 +167,8 @@ pub(crate) fn run(limit: Duration, mut is_done: impl FnMut() -> bool) {
 }
 
 fn poll(id: u64) {
-    let Some((mut future, waker)) = EXECUTOR.with_borrow_mut(|it| it.take_task(id)) else {
+    let Some((mut future, waker)) = EXECUTOR.with_borrow_mut(|executor| executor.take_task(id))
+    else {
         return;
     };
     let is_done = future
@@ -176,10 +177,10 @@ fn poll(id: u64) {
         .is_ready();
     // Dropped outside of the borrow: a destructor may spawn tasks or cancel timers.
     let _finished = EXECUTOR.with_borrow_mut(|executor| {
-        match executor.tasks.get_mut(&id).filter(|_| !is_done) {
-            Some(task) => return task.future.replace(future),
-            None => executor.tasks.remove(&id),
-        };
+        if !is_done && let Some(task) = executor.tasks.get_mut(&id) {
+            return task.future.replace(future);
+        }
+        executor.tasks.remove(&id);
         Some(future)
     });
 }

@@ -150,12 +150,12 @@ impl History {
     ) -> Duration {
         let current = &self.attempts[job];
         let is_sharer =
-            |it: &Attempt| it.job.uses(lock) && scene.share_a_claim(&it.job, &current.job);
+            |other: &Attempt| other.job.uses(lock) && scene.share_a_claim(&other.job, &current.job);
         let earlier_start = |since: &Duration| {
-            let tasks = self.attempts.iter().filter(|it| is_sharer(it));
-            let active = tasks.filter(|it| it.finished.is_none_or(|at| *since <= at));
+            let tasks = self.attempts.iter().filter(|other| is_sharer(other));
+            let active = tasks.filter(|other| other.finished.is_none_or(|at| *since <= at));
             active
-                .filter_map(|it| it.started)
+                .filter_map(|other| other.started)
                 .filter(|start| start < since)
                 .min()
         };
@@ -169,12 +169,15 @@ impl History {
         self.holds
             .iter()
             .rfind(is_previous)
-            .map_or(start, |it| it.granted.max(start))
+            .map_or(start, |previous| previous.granted.max(start))
     }
 
     /// The highest limit that a semaphore may have had up to `at`.
     pub(crate) fn max_permits(&self, scene: &Scene, at: Duration) -> u32 {
-        let records = self.interventions.iter().filter(|it| it.period.start <= at);
+        let records = self
+            .interventions
+            .iter()
+            .filter(|record| record.period.start <= at);
         records.fold(scene.permits, |max, record| {
             match record.intervention.action {
                 OperatorAction::Resize(permits) => max.max(permits),
@@ -189,7 +192,7 @@ impl Attempt {
     pub fn granted(&self) -> Option<Duration> {
         self.outcome
             .as_ref()
-            .filter(|(_, it)| *it == AcquireOutcome::Granted)
+            .filter(|(_, outcome)| *outcome == AcquireOutcome::Granted)
             .map(|(at, _)| *at)
     }
 }
@@ -261,7 +264,11 @@ pub(crate) fn record_data_loss(cause: Fault, period: Range<Duration>) {
 /// Records a violation that happens now. One that lasts is recorded once.
 pub(crate) fn report(guarantee: Guarantee, details: String) {
     with(|history| {
-        if history.violations.iter().all(|it| it.details != details) {
+        if history
+            .violations
+            .iter()
+            .all(|violation| violation.details != details)
+        {
             history.violations.push(Violation {
                 guarantee,
                 at: now(),

@@ -150,7 +150,10 @@ async fn send_intervention(client: &Client, intervention: Intervention) {
     let name = &*lock_name(lock);
     let result = match action {
         OperatorAction::Revoke => client.revoke(name, false).await.map(|_| true),
-        OperatorAction::Resize(limit) => client.resize(name, limit).await.map(|it| it.is_some()),
+        OperatorAction::Resize(limit) => client
+            .resize(name, limit)
+            .await
+            .map(|before| before.is_some()),
     };
     log(
         host,
@@ -178,7 +181,7 @@ async fn connect(scene: &Scene, host: usize) -> Client {
             }
             Some(bug) => {
                 builder
-                    .connect_with(|it| controls::open(bug, url, it))
+                    .connect_with(|context| controls::open(bug, url, context))
                     .await
             }
             None => builder.connect(url).await,
@@ -200,7 +203,8 @@ fn crash(host: usize) {
     log(host, "CRASHES");
     history::with(|history| {
         history.crashes[host] = Some(now());
-        let is_interrupted = |it: &&Attempt| it.job.host == host && it.finished.is_none();
+        let is_interrupted =
+            |attempt: &&Attempt| attempt.job.host == host && attempt.finished.is_none();
         history.unfinished -= history.attempts.iter().filter(is_interrupted).count();
     });
 }
@@ -332,7 +336,7 @@ impl JobTask {
         let before = requests();
         self.record(|attempt| attempt.started = Some(now()));
         let limit = timeout
-            .map(|it| format!(" within {it:.1?}"))
+            .map(|timeout| format!(" within {timeout:.1?}"))
             .unwrap_or_default();
         let phase = if self.job.phase == Phase::Calm {
             " (calm)"
@@ -387,8 +391,9 @@ impl JobTask {
             .await;
         }
 
-        let Some(timeout) = self.job.timeout.filter(|_| self.job.cancels) else {
-            return Some(self.acquire(client, self.job.timeout).await);
+        let timeout = match self.job.timeout {
+            Some(timeout) if self.job.cancels => timeout,
+            timeout => return Some(self.acquire(client, timeout).await),
         };
         match select(pin!(self.acquire(client, None)), sleep(timeout)).await {
             Either::Left((result, _)) => Some(result),
@@ -460,12 +465,11 @@ impl JobTask {
             Durability::Server
         };
         let lock = lock.durable(durability);
-        match options
-            .max_hold
-            .filter(|_| self.scene.control != Some(Control::IgnoredMaxHold))
-        {
-            Some(max_hold) => lock.max_hold(max_hold),
-            None => lock,
+        match options.max_hold {
+            Some(max_hold) if self.scene.control != Some(Control::IgnoredMaxHold) => {
+                lock.max_hold(max_hold)
+            }
+            _ => lock,
         }
     }
 }

@@ -205,9 +205,13 @@ impl Campaign {
                 let mut result = result.lock().unwrap_or_else(PoisonError::into_inner);
                 result.scenes += 1;
                 result.waiting += history.waiting;
-                result
-                    .failures
-                    .extend(history.violations.into_iter().next().map(|it| (seed, it)));
+                result.failures.extend(
+                    history
+                        .violations
+                        .into_iter()
+                        .next()
+                        .map(|violation| (seed, violation)),
+                );
             }
         };
 
@@ -229,7 +233,7 @@ impl Campaign {
         };
         let control = self.control.and_then(|control| control.to_possible_value());
         let control = control
-            .map(|it| format!(" --control {}", it.get_name()))
+            .map(|value| format!(" --control {}", value.get_name()))
             .unwrap_or_default();
         format!(
             "seed {seed} breaks {:?}: {}\nreplay: cargo xtask sim --seed {seed}{crowds}{control}\n\n{}",

@@ -114,7 +114,9 @@ fn run_crowd(scene: &FixedScene, seed: u64, is_traced: bool) -> bool {
 fn replay(campaign: Campaign, seed: u64, args: &Args) -> bool {
     let mut scene = campaign.scene(seed);
     let violation = run(&scene).violations.into_iter().next();
-    if let Some(violation) = violation.as_ref().filter(|_| !args.no_shrink) {
+    if let Some(violation) = &violation
+        && !args.no_shrink
+    {
         scene = shrink(scene, violation.guarantee);
     }
     let history = if args.trace {
@@ -153,7 +155,9 @@ fn search(campaign: Campaign, args: &Args) -> bool {
         "{scenes} scenes in {elapsed:.1?}, {} failed; {waiting}",
         failures.len()
     );
-    if let Some((seed, violation)) = failures.first().filter(|_| !args.search.fail_fast) {
+    if let Some((seed, violation)) = failures.first()
+        && !args.search.fail_fast
+    {
         println!("\n{}", campaign.report(*seed, violation));
     }
     failures.is_empty()

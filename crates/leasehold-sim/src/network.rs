@@ -189,7 +189,7 @@ pub(crate) async fn wait_until_reachable(route: Route) -> bool {
 /// When a write that a Redis primary executes now reaches its replicas.
 pub(crate) fn replication_arrival(server: usize) -> Duration {
     let is_lag = |fault: &Fault| fault.kind == FaultKind::ReplicationLag && fault.server == server;
-    let lag_end = active_faults(is_lag).iter().map(|it| it.until).max();
+    let lag_end = active_faults(is_lag).iter().map(|fault| fault.until).max();
     lag_end.unwrap_or(now()) + with_random(|random| random.up_to(Duration::from_millis(2)))
 }
 
@@ -289,7 +289,9 @@ fn forward(
 ) -> UnboundedReceiver<Vec<u8>> {
     let (sender, receiver) = unbounded_channel();
     executor::spawn(None, async move {
-        while let Some(message) = messages.recv().await.filter(|_| !sender.is_closed()) {
+        while let Some(message) = messages.recv().await
+            && !sender.is_closed()
+        {
             if is_dead(pool) {
                 continue;
             }

@@ -57,7 +57,8 @@ impl Shrinker {
         change(&mut smaller);
 
         // The calm phase relies on the jobs that wait for leftover leases.
-        let count = |scene: &Scene, phase| scene.jobs.iter().filter(|it| it.phase == phase).count();
+        let count =
+            |scene: &Scene, phase| scene.jobs.iter().filter(|job| job.phase == phase).count();
         let lacks_recovery = count(&smaller, Phase::Calm) > 0
             && count(&smaller, Phase::Faults) + smaller.faults.len() > 0
             && count(&smaller, Phase::Recovery) < count(&self.scene, Phase::Recovery);

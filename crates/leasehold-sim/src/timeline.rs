@@ -17,7 +17,10 @@ pub struct Timeline<'a>(pub &'a Scene, pub &'a History);
 impl fmt::Display for Timeline<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Timeline(scene, history) = self;
-        let operators = history.interventions.iter().map(|it| it.intervention.host);
+        let operators = history
+            .interventions
+            .iter()
+            .map(|record| record.intervention.host);
         let hosts: BTreeSet<_> = scene
             .jobs
             .iter()

@@ -129,9 +129,10 @@ fn server_faults(random: &mut Random, store: StoreKind) -> &'static [FaultKind] 
 fn fault_during_job(random: &mut Random, scene: &Scene, kind: FaultKind) -> Fault {
     // The first job does not wait, so the time of its hand-off is known.
     let first = scene.jobs.iter().min_by_key(|job| job.start).copied();
-    let job = first
-        .filter(|_| random.percent(50))
-        .unwrap_or_else(|| random.pick(&scene.jobs));
+    let job = match first {
+        Some(first) if random.percent(50) => first,
+        _ => random.pick(&scene.jobs),
+    };
     let ttl = job.options.ttl;
     let request_time = scene.round_trip * 30;
     let offsets = [

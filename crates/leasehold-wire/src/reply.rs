@@ -87,8 +87,8 @@ impl Record {
                 parse_claim_and_lock_delay(rest).map(|(claim, _)| Record::Revoked(claim))
             }
             // Without the `+`, a foreign client wrote these 32 digits.
+            bytes if !bytes.contains(&b'+') => None,
             bytes => parse_claim_and_lock_delay(bytes)
-                .filter(|_| bytes.contains(&b'+'))
                 .map(|(claim, lock_delay)| Record::Held(claim, lock_delay)),
         };
 

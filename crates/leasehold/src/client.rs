@@ -611,7 +611,10 @@ impl ClientBuilder {
         let url = &clean_url(url)?;
 
         let has_password = Url::parse(url).scheme().is_some_and(Scheme::has_password);
-        let provider = self.credentials.take().filter(|_| has_password);
+        let mut provider = self.credentials.take();
+        if !has_password {
+            provider = None;
+        }
         let fallback = self.fallback.take();
         let timing = self.timing;
 
@@ -676,7 +679,7 @@ impl ClientBuilder {
             if let Some(length) = text
                 .as_ref()
                 .map(String::len)
-                .filter(|it| *it > MAX_LABEL_BYTES)
+                .filter(|len| *len > MAX_LABEL_BYTES)
             {
                 let message =
                     format!("the {option} must be at most {MAX_LABEL_BYTES} bytes, got {length}");

@@ -1,9 +1,9 @@
 //! Exposes private parsers to the targets in `fuzz/`, in fuzzing builds only.
 
+use crate::destination::destination;
 use crate::engine::{ClientInfo, Context, EventSender};
 use crate::engines::{redis, zookeeper};
 use crate::runtime::Runtime;
-use crate::urls::destination;
 use std::sync::OnceLock;
 
 /// Parses the URL of any store.

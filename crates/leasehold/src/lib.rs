@@ -76,6 +76,19 @@ mod client;
 mod compat;
 #[cfg(feature = "conformance")]
 pub mod conformance;
+#[cfg(all(
+    any(test, fuzzing),
+    feature = "etcd",
+    feature = "kubernetes",
+    feature = "mysql",
+    feature = "objects",
+    feature = "postgres",
+    feature = "redis",
+    feature = "sqlite",
+    feature = "tls",
+    feature = "zookeeper"
+))]
+mod destination;
 #[cfg(feature = "diagnose")]
 pub mod diagnose;
 mod driver;
@@ -96,19 +109,6 @@ pub mod runtime;
 #[doc(hidden)]
 pub mod simulation;
 pub mod url;
-#[cfg(all(
-    any(test, fuzzing),
-    feature = "etcd",
-    feature = "kubernetes",
-    feature = "mysql",
-    feature = "objects",
-    feature = "postgres",
-    feature = "redis",
-    feature = "sqlite",
-    feature = "tls",
-    feature = "zookeeper"
-))]
-mod urls;
 mod weak_map;
 
 pub use client::{Client, ClientBuilder};

@@ -4,8 +4,8 @@ use crate::engine::{Context, Engine};
 use crate::error::Error;
 use std::sync::Arc;
 
-pub use crate::engines::simulated::{Row, RowOutcome, Statement};
-pub use crate::runtime::simulation::{Boxed, NetworkRequest, NetworkResponse, Simulator, install};
+pub use crate::engines::model_database::{Row, RowOutcome, Statement};
+pub use crate::runtime::hooks::{Boxed, NetworkRequest, NetworkResponse, Simulator, install};
 
 /// Opens the engine for `url`, so that a negative control can wrap it.
 ///

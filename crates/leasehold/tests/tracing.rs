@@ -220,7 +220,7 @@ async fn grant_timeout_and_loss_are_child_spans_of_caller() {
     let spans = SPANS.lock().unwrap();
     let ours = spans
         .iter()
-        .filter_map(|it| Some(format!("{} {}", it.0, it.1.strip_prefix(head)?)));
+        .filter_map(|span| Some(format!("{} {}", span.0, span.1.strip_prefix(head)?)));
     let token = format!(r#"leasehold.token="{token}""#);
     let loss = r#"leasehold.loss.reason="revoked" otel.status_code="ERROR" error.type="revoked""#;
     let expected = [

@@ -66,11 +66,11 @@ fn negations(line: &str) -> Vec<Edit> {
     let is_compound = |text: &str| text.contains(" and ") || text.contains(" or ");
     let simple = condition
         .clone()
-        .filter(|it| !is_compound(&line[it.clone()]))
+        .filter(|range| !is_compound(&line[range.clone()]))
         .unwrap_or_default();
 
     let mut edits =
-        Vec::from_iter(condition.map(|it| (it.clone(), format!("not ({})", &line[it]))));
+        Vec::from_iter(condition.map(|range| (range.clone(), format!("not ({})", &line[range]))));
     for (operator, opposite) in OPPOSITES {
         let places = line
             .match_indices(operator)

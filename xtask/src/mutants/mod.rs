@@ -63,7 +63,10 @@ pub fn run(root: &Path, options: &MutantOptions) -> io::Result<bool> {
         for mutant in lua::mutants(&original) {
             let place = format!("{name}:{}", mutant.line_number);
             if !options.places.is_empty()
-                && !options.places.iter().any(|it| *it == name || *it == place)
+                && !options
+                    .places
+                    .iter()
+                    .any(|wanted| *wanted == name || *wanted == place)
             {
                 continue;
             }
@@ -156,7 +159,8 @@ fn build(root: &Path, arguments: &str) -> io::Result<OsString> {
         .output()?;
 
     let messages = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
-    let binaries = messages.filter_map(|it| Some(it.ok()?["executable"].as_str()?.into()));
+    let binaries =
+        messages.filter_map(|message| Some(message.ok()?["executable"].as_str()?.into()));
     binaries
         .last()
         .ok_or_else(|| io::Error::other(format!("`cargo {arguments}` has failed")))

@@ -56,10 +56,11 @@ fn parse_cargo_message(line: &str) -> Option<TestBinary> {
         package_dir: Path::new(message["manifest_path"].as_str()?)
             .parent()?
             .into(),
-        target: target["name"]
-            .as_str()
-            .filter(|_| target["kind"][0] == "test")
-            .map(String::from),
+        target: if target["kind"][0] == "test" {
+            target["name"].as_str().map(String::from)
+        } else {
+            None
+        },
         tests: Vec::new(),
     })
 }

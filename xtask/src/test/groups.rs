@@ -525,8 +525,8 @@ mod tests {
                 .unwrap()
                 .iter()
                 .any(|group| match &group.kind {
-                    Kind::Rust(it) => {
-                        group.name.starts_with("redis-8") && it.selects(Some(INTEGRATION), test)
+                    Kind::Rust(tests) => {
+                        group.name.starts_with("redis-8") && tests.selects(Some(INTEGRATION), test)
                     }
                     _ => false,
                 })

@@ -28,7 +28,9 @@ pub fn run<J: Job, R: Send>(
             let next = waiting
                 .iter()
                 .position(|job| !(has_cpu_bound && job.is_cpu_bound()));
-            if let Some(index) = next.filter(|_| running < limit) {
+            if let Some(index) = next
+                && running < limit
+            {
                 let job = waiting.remove(index);
                 running += 1;
                 has_cpu_bound |= job.is_cpu_bound();

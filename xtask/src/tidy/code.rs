@@ -53,7 +53,7 @@ pub fn check(source: &Source) -> Vec<Violation> {
     for (line, name) in source
         .calls
         .iter()
-        .filter(|it| ["unwrap", "unwrap_err"].contains(&&*it.1))
+        .filter(|call| ["unwrap", "unwrap_err"].contains(&&*call.1))
     {
         report(
             *line,
@@ -61,29 +61,35 @@ pub fn check(source: &Source) -> Vec<Violation> {
             "use `expect(\"…\")`, or return the error",
         );
     }
-    for (line, text) in source.strings.iter().filter(|_| is_in("")) {
-        let has_input = text.contains('?') || text.contains(" WHERE ");
-        if text.contains("redis.call(") || (has_input && SQL.iter().any(|it| text.contains(it))) {
-            report(
-                *line,
-                "SQL or Lua inside Rust",
-                "move it to a file, and use `include_str!`",
-            );
-        }
-        if (is_library || is_pure) && text.starts_with("../") {
-            report(
-                *line,
-                "a file outside this crate",
-                "a package contains only its own files",
-            );
+    if is_in("") {
+        for (line, text) in &source.strings {
+            let has_input = text.contains('?') || text.contains(" WHERE ");
+            if text.contains("redis.call(")
+                || (has_input && SQL.iter().any(|keyword| text.contains(keyword)))
+            {
+                report(
+                    *line,
+                    "SQL or Lua inside Rust",
+                    "move it to a file, and use `include_str!`",
+                );
+            }
+            if (is_library || is_pure) && text.starts_with("../") {
+                report(
+                    *line,
+                    "a file outside this crate",
+                    "a package contains only its own files",
+                );
+            }
         }
     }
-    for (line, name) in source.undocumented_futures.iter().filter(|_| is_library) {
-        report(
-            *line,
-            &format!("`{name}` lacks `# Cancel safety`"),
-            "say what dropping it does",
-        );
+    if is_library {
+        for (line, name) in &source.undocumented_futures {
+            report(
+                *line,
+                &format!("`{name}` lacks `# Cancel safety`"),
+                "say what dropping it does",
+            );
+        }
     }
     for (line, path) in &source.paths {
         if is_library && !is_in("leasehold/src/runtime/") && is_under(path, RUNTIME_ONLY_PATHS) {
@@ -101,8 +107,10 @@ pub fn check(source: &Source) -> Vec<Violation> {
             );
         }
     }
-    for line in source.async_lines.iter().filter(|_| is_pure) {
-        report(*line, "async in a pure crate", "move it to the driver");
+    if is_pure {
+        for line in &source.async_lines {
+            report(*line, "async in a pure crate", "move it to the driver");
+        }
     }
     violations
 }

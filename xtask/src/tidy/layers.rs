@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const LAYERS: [(&str, &str); 2] = [
     (
         "crates/leasehold/src/",
-        "lib compat fuzzing urls simulation conformance diagnose blocking client lock driver \
+        "lib compat fuzzing destination simulation conformance diagnose blocking client lock driver \
          observers engines finding fence engine outcome url net error weak_map runtime",
     ),
     (
@@ -53,8 +53,8 @@ pub fn check(sources: &[Source]) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (&from, used) in &graph {
         for (&to, &line) in used {
-            let is_cycle =
-                dir_of(from) != dir_of(to) && reach.get(to).is_some_and(|it| it.contains(from));
+            let is_cycle = dir_of(from) != dir_of(to)
+                && reach.get(to).is_some_and(|reached| reached.contains(from));
             let cycle = "this forms a cycle across directories: move the shared part below both";
             let problem = violated_rule(from, to).or(is_cycle.then_some(cycle));
             violations
@@ -102,8 +102,9 @@ fn resolve<'a>(
                     continue;
                 }
                 module.1.pop();
-                let Some((_, import)) = source.imports.iter().find(|it| it.0 == name) else {
-                    return Some(source).filter(|_| index > 0);
+                let Some((_, import)) = source.imports.iter().find(|import| import.0 == name)
+                else {
+                    return (index > 0).then_some(source);
                 };
                 let path = import
                     .split("::")
@@ -163,11 +164,11 @@ mod tests {
         let file = |(path, text): &(&str, &str)| TextFile::new(format!("{root}{path}"), *text);
         let sources: Vec<_> = files
             .iter()
-            .map(|it| Source::parse(&file(it)).unwrap())
+            .map(|entry| Source::parse(&file(entry)).unwrap())
             .collect();
         check(&sources)
             .iter()
-            .map(|it| it.path.replace(&root, ""))
+            .map(|violation| violation.path.replace(&root, ""))
             .collect()
     }
 

@@ -50,10 +50,12 @@ fn is_clash(one: &TypeDecl, other: &TypeDecl) -> bool {
     let exempt = one.path == other.path
         || [one, other]
             .iter()
-            .any(|it| it.path.starts_with(BLOCKING_DIR))
-        || PLATFORM_DIRS
-            .iter()
-            .any(|folder| [one, other].iter().all(|it| it.path.starts_with(folder)));
+            .any(|item| item.path.starts_with(BLOCKING_DIR))
+        || PLATFORM_DIRS.iter().any(|folder| {
+            [one, other]
+                .iter()
+                .all(|item| item.path.starts_with(folder))
+        });
     one.name == other.name && !exempt && share_scope(one.path, other.path)
 }
 

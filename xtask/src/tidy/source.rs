@@ -50,7 +50,7 @@ impl Source {
         source.visit_file(&syn::parse_file(&file.text)?);
 
         let is_code = |line: &str| !line.is_empty() && !line.starts_with("//");
-        let is_test = |number: &usize| source.test_lines.iter().any(|it| it.contains(number));
+        let is_test = |number: &usize| source.test_lines.iter().any(|lines| lines.contains(number));
         source.lines = (1..)
             .zip(file.text.lines())
             .filter(|(number, line)| is_code(line.trim()) && !is_test(number))
@@ -61,10 +61,17 @@ impl Source {
 
     fn add_use(&mut self, prefix: &str, tree: &UseTree) {
         let (name, last) = match tree {
-            UseTree::Path(it) => return self.add_use(&format!("{prefix}{}::", it.ident), &it.tree),
-            UseTree::Group(it) => return it.items.iter().for_each(|it| self.add_use(prefix, it)),
-            UseTree::Name(it) => (None, it.ident.to_string()),
-            UseTree::Rename(it) => (Some(it.rename.to_string()), it.ident.to_string()),
+            UseTree::Path(path) => {
+                return self.add_use(&format!("{prefix}{}::", path.ident), &path.tree);
+            }
+            UseTree::Group(group) => {
+                return group
+                    .items
+                    .iter()
+                    .for_each(|tree| self.add_use(prefix, tree));
+            }
+            UseTree::Name(name) => (None, name.ident.to_string()),
+            UseTree::Rename(rename) => (Some(rename.rename.to_string()), rename.ident.to_string()),
             UseTree::Glob(_) => (None, "*".to_owned()),
         };
         let path = format!("{prefix}{last}")
@@ -79,7 +86,7 @@ impl Source {
         let is_public = matches!(vis, syn::Visibility::Public(_));
         let is_documented = attributes
             .iter()
-            .any(|it| doc_contains(it, "# Cancel safety"));
+            .any(|attribute| doc_contains(attribute, "# Cancel safety"));
         if is_public && sig.asyncness.is_some() && !is_documented && !self.in_test {
             self.undocumented_futures
                 .push((line_of(&sig.ident), sig.ident.to_string()));
@@ -90,14 +97,14 @@ impl Source {
 impl Visit<'_> for Source {
     fn visit_item(&mut self, item: &Item) {
         let (attributes, name) = match item {
-            Item::Struct(it) => (&it.attrs[..], Some(&it.ident)),
-            Item::Enum(it) => (&it.attrs[..], Some(&it.ident)),
-            Item::Trait(it) => (&it.attrs[..], Some(&it.ident)),
-            Item::Type(it) => (&it.attrs[..], Some(&it.ident)),
-            Item::Mod(it) => (&it.attrs[..], None),
-            Item::Fn(it) => (&it.attrs[..], None),
-            Item::Impl(it) => (&it.attrs[..], None),
-            Item::Use(it) => (&it.attrs[..], None),
+            Item::Struct(item) => (&item.attrs[..], Some(&item.ident)),
+            Item::Enum(item) => (&item.attrs[..], Some(&item.ident)),
+            Item::Trait(item) => (&item.attrs[..], Some(&item.ident)),
+            Item::Type(item) => (&item.attrs[..], Some(&item.ident)),
+            Item::Mod(item) => (&item.attrs[..], None),
+            Item::Fn(item) => (&item.attrs[..], None),
+            Item::Impl(item) => (&item.attrs[..], None),
+            Item::Use(item) => (&item.attrs[..], None),
             _ => (&[][..], None),
         };
         let was_in_test = self.in_test;
@@ -105,7 +112,11 @@ impl Visit<'_> for Source {
             self.in_test = true;
             self.test_lines.push(line_of(item)..=item.span().end().line);
         }
-        let name = name.filter(|_| self.depth == 0 && !self.in_test);
+        let name = if self.depth == 0 && !self.in_test {
+            name
+        } else {
+            None
+        };
         self.types
             .extend(name.map(|name| (line_of(name), name.to_string())));
         self.depth += 1;
@@ -134,12 +145,9 @@ impl Visit<'_> for Source {
     }
 
     fn visit_signature(&mut self, sig: &syn::Signature) {
-        self.async_lines.extend(
-            sig.asyncness
-                .iter()
-                .filter(|_| !self.in_test)
-                .map(|_| line_of(&sig.ident)),
-        );
+        if sig.asyncness.is_some() && !self.in_test {
+            self.async_lines.push(line_of(&sig.ident));
+        }
         visit::visit_signature(self, sig);
     }
 
@@ -157,10 +165,10 @@ impl Visit<'_> for Source {
     fn visit_expr(&mut self, expr: &Expr) {
         match expr {
             _ if self.in_test => {}
-            Expr::Async(it) => self.async_lines.push(line_of(&it.async_token)),
-            Expr::MethodCall(it) => self
+            Expr::Async(block) => self.async_lines.push(line_of(&block.async_token)),
+            Expr::MethodCall(call) => self
                 .calls
-                .push((line_of(&it.method), it.method.to_string())),
+                .push((line_of(&call.method), call.method.to_string())),
             Expr::Lit(syn::ExprLit {
                 lit: syn::Lit::Str(text),
                 ..
@@ -177,7 +185,7 @@ impl Visit<'_> for Source {
             let names: Vec<String> = path
                 .segments
                 .iter()
-                .map(|it| it.ident.to_string())
+                .map(|segment| segment.ident.to_string())
                 .collect();
             self.paths
                 .push((line_of(&path.segments[0].ident), names.join("::")));
@@ -223,11 +231,12 @@ fn is_cfg_test(attribute: &Attribute) -> bool {
         .meta
         .require_list()
         .map(|list| list.tokens.to_string());
-    let is_test = |it: String| it == "test" || it.replace(' ', "").starts_with("all(test,");
+    let is_test =
+        |tokens: String| tokens == "test" || tokens.replace(' ', "").starts_with("all(test,");
     attribute.path().is_ident("cfg") && condition.is_ok_and(is_test)
 }
 
 fn doc_contains(attribute: &Attribute, text: &str) -> bool {
-    let value = attribute.meta.require_name_value().map(|it| &it.value);
-    matches!(value, Ok(Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(it), .. })) if it.value().contains(text))
+    let value = attribute.meta.require_name_value().map(|pair| &pair.value);
+    matches!(value, Ok(Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(literal), .. })) if literal.value().contains(text))
 }

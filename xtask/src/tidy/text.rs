@@ -29,28 +29,27 @@ pub fn check(file: &TextFile) -> Vec<Violation> {
     };
     let is_code = [".rs", ".lua", ".sql", ".toml", ".sh", ".ci/run"]
         .iter()
-        .any(|it| file.ends_with(it));
-    for (number, line) in (1..)
-        .zip(file.text.lines())
-        .filter(|_| !file.ends_with("Cargo.lock"))
-    {
-        for text in MACHINE_SPECIFIC.iter().filter(|text| line.contains(*text)) {
-            report(
-                number,
-                &format!("`{text}` is specific to one machine"),
-                "remove it",
-            );
-        }
-        if line.starts_with("<<<<<<< ") || line.starts_with(">>>>>>> ") {
-            report(number, "a conflict marker", "finish the merge");
-        }
-        let mut words = line.split(|c: char| !c.is_alphanumeric() && c != '_');
-        if let Some(word) = words.find(|word| is_code && WIP_MARKERS.contains(word)) {
-            report(
-                number,
-                &format!("`{word}`"),
-                "do it, or list it in the roadmap",
-            );
+        .any(|suffix| file.ends_with(suffix));
+    if !file.ends_with("Cargo.lock") {
+        for (number, line) in (1..).zip(file.text.lines()) {
+            for text in MACHINE_SPECIFIC.iter().filter(|text| line.contains(*text)) {
+                report(
+                    number,
+                    &format!("`{text}` is specific to one machine"),
+                    "remove it",
+                );
+            }
+            if line.starts_with("<<<<<<< ") || line.starts_with(">>>>>>> ") {
+                report(number, "a conflict marker", "finish the merge");
+            }
+            let mut words = line.split(|c: char| !c.is_alphanumeric() && c != '_');
+            if let Some(word) = words.find(|word| is_code && WIP_MARKERS.contains(word)) {
+                report(
+                    number,
+                    &format!("`{word}`"),
+                    "do it, or list it in the roadmap",
+                );
+            }
         }
     }
     let first = file.text.lines().next().unwrap_or_default();
@@ -64,12 +63,11 @@ pub fn check(file: &TextFile) -> Vec<Violation> {
         );
     }
     let is_core_root = file.path == "crates/leasehold-core/src/lib.rs";
-    for attribute in ["#![no_std]", "#![forbid(unsafe_code)]"]
-        .iter()
-        .filter(|_| is_core_root)
-    {
-        if !file.text.contains(attribute) {
-            report(1, &format!("no `{attribute}`"), "put it back");
+    if is_core_root {
+        for attribute in ["#![no_std]", "#![forbid(unsafe_code)]"] {
+            if !file.text.contains(attribute) {
+                report(1, &format!("no `{attribute}`"), "put it back");
+            }
         }
     }
     violations
@@ -124,11 +122,12 @@ mod tests {
 
     #[test]
     fn module_with_directory_must_be_mod_rs() {
-        let files = ["x/src/a.rs", "x/src/a/b.rs", "x/src/ab.rs"].map(|it| TextFile::new(it, ""));
+        let files =
+            ["x/src/a.rs", "x/src/a/b.rs", "x/src/ab.rs"].map(|path| TextFile::new(path, ""));
 
         assert_eq!(
             check_module_files(&files)
-                .map(|it| it.path)
+                .map(|violation| violation.path)
                 .collect::<Vec<_>>(),
             ["x/src/a.rs"]
         );

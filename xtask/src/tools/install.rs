@@ -77,7 +77,9 @@ impl Plan {
     }
 
     fn announce(&self, apt: Option<&Apt>) {
-        if let Some(apt) = apt.filter(|_| !self.from_apt.is_empty()) {
+        if let Some(apt) = apt
+            && !self.from_apt.is_empty()
+        {
             let packages = apt_packages(&self.from_apt);
             println!("to install with apt-get: {}", packages.join(" "));
             for line in apt.describe(&packages) {
@@ -97,7 +99,8 @@ impl Plan {
     }
 
     fn execute(&self, root: &Path, apt: Option<&Apt>) {
-        if let Some(apt) = apt.filter(|_| !self.from_apt.is_empty())
+        if let Some(apt) = apt
+            && !self.from_apt.is_empty()
             && let Err(error) = apt.install(&apt_packages(&self.from_apt))
         {
             println!("{error}");

@@ -55,7 +55,7 @@ impl Toolbox {
                     toolbox.missing.insert(tool);
                     toolbox
                         .missing
-                        .extend(Some(installer).filter(|it| !is_on_machine(*it)));
+                        .extend(Some(installer).filter(|tool| !is_on_machine(*tool)));
                 }
                 _ => drop(toolbox.missing.insert(tool)),
             }

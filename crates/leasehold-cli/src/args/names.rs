@@ -117,7 +117,11 @@ impl CommandLine<'_> {
         }
 
         fn value(word: &str) -> &str {
-            let assigned = word.split_once('=').filter(|_| word.starts_with("--"));
+            let assigned = if word.starts_with("--") {
+                word.split_once('=')
+            } else {
+                None
+            };
             assigned.map_or(word, |(_, value)| value)
         }
 

@@ -126,7 +126,11 @@ impl<'a> LockClient<'a> {
 
         // A single attempt has no timeout here, since a distant store replies late.
         let is_one_attempt = self.request.waiting.wait == Wait::For(Duration::ZERO);
-        let time_left = self.time_left().filter(|_| !is_one_attempt);
+        let time_left = if is_one_attempt {
+            None
+        } else {
+            self.time_left()
+        };
         self.deadline = time_left.map_or(Instant::FAR, |left| now() + left + MAX_OVERRUN);
 
         let with_timeout = async {
@@ -143,7 +147,9 @@ impl<'a> LockClient<'a> {
         let is_first = self.client.is_none();
         let client = self.connect(name).await?;
         let lock = build_lock(&client, name, &request.lock)?.full_ttl(true);
-        if let Some(warning) = client.lock_warning(name).filter(|_| !request.quiet) {
+        if let Some(warning) = client.lock_warning(name)
+            && !request.quiet
+        {
             print_message(format_args!("warning: {warning}"));
         }
 
@@ -152,9 +158,9 @@ impl<'a> LockClient<'a> {
             .min_hold
             .unwrap_or_default()
             .max(request.lock.lock_delay);
-        if let Some(warning) = client
-            .cooldown_warning(cooldown)
-            .filter(|_| is_first && !request.quiet)
+        if let Some(warning) = client.cooldown_warning(cooldown)
+            && is_first
+            && !request.quiet
         {
             print_message(format_args!("warning: {warning}"));
         }

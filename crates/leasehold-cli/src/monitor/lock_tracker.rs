@@ -125,7 +125,11 @@ impl LockTracker {
             let ending = Ending::determine(&hold, window);
             self.losses += u32::from(ending.end.is_loss());
 
-            let expiry = hold.lease_end.filter(|_| ending.end == ClaimEnd::Lost);
+            let expiry = if ending.end == ClaimEnd::Lost {
+                hold.lease_end
+            } else {
+                None
+            };
             let at = self
                 .end_time(&hold, time)
                 .min(expiry.unwrap_or(Duration::MAX));

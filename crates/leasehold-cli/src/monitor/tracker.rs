@@ -102,7 +102,7 @@ impl Tracker {
         self.update_rates(reported);
 
         self.locks
-            .retain(|_, it| !it.is_free() || it.last_seen + FREE_LOCK_TTL > time.received);
+            .retain(|_, lock| !lock.is_free() || lock.last_seen + FREE_LOCK_TTL > time.received);
         if self.locks.len() > listed.len() + MAX_FREE_LOCKS {
             self.locks
                 .retain(|_, state| state.last_seen == time.received);
@@ -218,7 +218,7 @@ impl Tracker {
             let mut holds = self.locks.values_mut().flat_map(|lock| &mut lock.holds);
             if let Some(hold) = holds.find(|hold| hold.info.claim == Some(claim))
                 && (ending.end == ClaimEnd::Revoked
-                    || !hold.ending.is_some_and(|it| it.end.is_loss()))
+                    || !hold.ending.is_some_and(|ending| ending.end.is_loss()))
             {
                 hold.ending = Some(ending);
             }
@@ -306,7 +306,8 @@ impl Tracker {
             .min(period)
             .as_secs_f64();
         let rate = |holds: f64| (holds / seconds.max(1.0) * 10.0).round() / 10.0;
-        let polled = |changes: &VecDeque<(_, u32)>| changes.iter().map(|it| f64::from(it.1)).sum();
+        let polled =
+            |changes: &VecDeque<(_, u32)>| changes.iter().map(|change| f64::from(change.1)).sum();
 
         for lock in self.locks.values_mut() {
             lock.rate = rate(lock.recent_holds.max(polled(&lock.changes)));
@@ -319,7 +320,7 @@ impl Tracker {
 /// missing token counter does. A generation starts with 1 if the counter exists, and has `run_id`.
 fn is_data_loss(before: &str, now: &str) -> bool {
     let [old_run, new_run] =
-        [before, now].map(|it| it.split_once("run_id:")?.1.split("cmdstat_").next());
+        [before, now].map(|info| info.split_once("run_id:")?.1.split("cmdstat_").next());
     old_run == new_run || (before.starts_with('1') && now.starts_with('0'))
 }
 
@@ -490,12 +491,12 @@ mod tests {
         let seconds = |at: Duration| at.as_secs_f64();
         let found: Vec<_> = ended
             .iter()
-            .map(|it| {
+            .map(|bar| {
                 (
-                    it.role,
-                    it.ending.end,
-                    seconds(it.claim.began),
-                    seconds(it.at),
+                    bar.role,
+                    bar.ending.end,
+                    seconds(bar.claim.began),
+                    seconds(bar.at),
                 )
             })
             .collect();

@@ -36,12 +36,10 @@ pub fn with_client<T>(
     request_once(store.connect(None), async |client| {
         // Only the client that creates an SQL table can warn about its location.
         let is_sql = matches!(store.scheme(), Some(Scheme::MySql | Scheme::Postgres));
-        for warning in client
-            .warnings()
-            .iter()
-            .filter(|_| is_sql && !options.quiet)
-        {
-            store.warn_once(warning);
+        if is_sql && !options.quiet {
+            for warning in client.warnings().iter() {
+                store.warn_once(warning);
+            }
         }
 
         send(client).await

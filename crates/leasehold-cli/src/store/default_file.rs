@@ -35,9 +35,10 @@ pub fn second_file_warning() -> Option<String> {
     let other = home.join(".local/state/leasehold/locks.db");
 
     // One may be a symbolic link to the other.
-    let resolved = fs::canonicalize(&other)
-        .ok()
-        .filter(|_| home.is_absolute())?;
+    if !home.is_absolute() {
+        return None;
+    }
+    let resolved = fs::canonicalize(&other).ok()?;
     if fs::canonicalize(used).is_ok_and(|used| used == resolved) {
         return None;
     }

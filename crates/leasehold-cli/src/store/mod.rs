@@ -110,16 +110,17 @@ impl Store {
         }
 
         let has_password = store.scheme().is_some_and(Scheme::has_password);
-        let file = options
-            .url_file
-            .as_deref()
-            .filter(|_| options.url.is_none() && has_password);
+        let file = if options.url.is_none() && has_password {
+            options.url_file.as_deref()
+        } else {
+            None
+        };
         let url_file = file.and_then(url_file::reusable_path);
 
         let warnings = text
             .iter()
             .chain(&fallback_text)
-            .flat_map(|it| url_warnings(it))
+            .flat_map(|url| url_warnings(url))
             .collect();
 
         Ok(Store {
@@ -163,7 +164,9 @@ impl Store {
         };
 
         let url = full.unwrap_or(url);
-        if let Some(caveat) = caveat.filter(|_| !quiet) {
+        if let Some(caveat) = caveat
+            && !quiet
+        {
             print_message(format_args!("using {}: {caveat}", Url::parse(&url).path()));
         }
         Ok(Store::from_url(url))

@@ -72,7 +72,7 @@ fn loss_notices(states: &[(ClaimId, Option<LossReason>)]) -> Vec<Notice> {
         .any(|(_, loss)| matches!(loss, Some(LossReason::Store | LossReason::Revoked)));
     let lost = states
         .iter()
-        .filter(|(_, loss)| loss.map_or(!were_taken, |it| it != LossReason::Revoked));
+        .filter(|(_, loss)| loss.map_or(!were_taken, |reason| reason != LossReason::Revoked));
     lost.map(|(claim, _)| Notice::Lost(*claim)).collect()
 }
 

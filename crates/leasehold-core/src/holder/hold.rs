@@ -93,15 +93,17 @@ impl Hold {
 
     /// Cancels a renewal that was planned within `max_hold`, but was not sent in time.
     pub(super) fn enforce_max_hold(&mut self, params: &Start, now: Instant) {
-        if self.is_reported && !self.detaching {
-            self.next_renew = self
-                .next_renew
-                .filter(|_| self.within_max_hold(params, now).is_some());
+        if self.is_reported && !self.detaching && self.within_max_hold(params, now).is_none() {
+            self.next_renew = None;
         }
     }
 
     pub(super) fn uncontended_at(&self) -> Option<Instant> {
-        self.queue_polled_at.filter(|_| !self.others_wait)
+        if self.others_wait {
+            None
+        } else {
+            self.queue_polled_at
+        }
     }
 
     /// True if the spare tokens may run out before a reply can arrive, or `others_wait` is stale.

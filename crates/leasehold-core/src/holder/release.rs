@@ -90,7 +90,11 @@ impl<E: RequestError> Holder<E> {
             cooldown,
             expired,
             is_awaited: true,
-            cooldown_due: self.deadline().filter(|_| !cooldown.is_zero()),
+            cooldown_due: if cooldown.is_zero() {
+                None
+            } else {
+                self.deadline()
+            },
             give_up_at: state.give_up_at + cooldown,
             ..state
         });

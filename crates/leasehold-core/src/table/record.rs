@@ -199,10 +199,10 @@ impl Record {
             return None;
         };
 
-        let index = self
-            .cooldowns()
-            .checked_sub(1)
-            .filter(|_| !keep.is_zero())?;
+        if keep.is_zero() {
+            return None;
+        }
+        let index = self.cooldowns().checked_sub(1)?;
         Some(self.places.get(index)?.claim)
     }
 

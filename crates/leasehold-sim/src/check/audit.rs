@@ -34,7 +34,7 @@ pub(crate) fn start() {
 
 pub(crate) fn on_request(host: usize, name: &str, claim: ClaimId, verb: Verb) {
     let Verb::Release { keep } = verb else { return };
-    let was_used = || history::with(|history| history.holds.iter().any(|it| it.claim == claim));
+    let was_used = || history::with(|history| history.holds.iter().any(|hold| hold.claim == claim));
 
     if keep.is_zero() || !was_used() {
         let release = Release {
@@ -67,7 +67,8 @@ pub(super) fn check_lease(scene: &Scene, hold: &HoldRecord) {
     }
 
     let end = stored_lease_end(scene.store, hold);
-    if end < Some(deadline) && !is_excused(scene, job, |it| it.may_be_erased(hold, now())) {
+    if end < Some(deadline) && !is_excused(scene, job, |checker| checker.may_be_erased(hold, now()))
+    {
         report(Guarantee::StoreKeepsLease, describe("in the store", end));
     }
 
@@ -85,7 +86,11 @@ pub(super) fn check_token_is_counted(scene: &Scene, hold: &HoldRecord) {
     };
 
     let servers = redis::servers_that_counted(hold.token.counter());
-    if servers < required && !is_excused(scene, hold.job, |it| it.may_be_erased(hold, now())) {
+    if servers < required
+        && !is_excused(scene, hold.job, |checker| {
+            checker.may_be_erased(hold, now())
+        })
+    {
         report(
             Guarantee::TokensRise,
             format!("#{} has a token beyond the counter", hold.job),
@@ -172,7 +177,7 @@ pub(crate) fn check_releases(scene: &Scene) {
         history
             .attempts
             .iter()
-            .any(|it| it.job.phase == Phase::Calm && it.started.is_some())
+            .any(|attempt| attempt.job.phase == Phase::Calm && attempt.started.is_some())
     };
     if releases.is_empty() || !(has_time_for_conflicts(scene) || history::with(is_calm)) {
         return;
@@ -180,8 +185,8 @@ pub(crate) fn check_releases(scene: &Scene) {
 
     let leftovers: Vec<_> = history::with(|history| {
         let checker = Checker::new(scene, history);
-        let due = releases.extract_if(.., |it| {
-            it.sent + checker.max_heartbeat + checker.backlog_delay + checker.slack() < now()
+        let due = releases.extract_if(.., |release| {
+            release.sent + checker.max_heartbeat + checker.backlog_delay + checker.slack() < now()
         });
         due.filter(|release| checker.has_left_claim_behind(release))
             .collect()
@@ -229,7 +234,7 @@ impl Checker<'_> {
             .history
             .data_losses
             .iter()
-            .any(|it| it.cause.kind.is_failover())
+            .any(|loss| loss.cause.kind.is_failover())
             && redis::queue_entry_end(claim).is_some_and(|end| end < sent)
             && redis::lease_ends(&release.name, claim).is_empty();
 

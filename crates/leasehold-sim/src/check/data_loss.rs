@@ -10,7 +10,9 @@ use std::time::Duration;
 /// True if a data loss excuses a job's violation. A durable lock must survive it.
 pub(super) fn is_excused(scene: &Scene, job: usize, excuse: impl FnOnce(&Checker) -> bool) -> bool {
     !scene.jobs[job].options.is_durable
-        && history::with(|it| !it.data_losses.is_empty() && excuse(&Checker::new(scene, it)))
+        && history::with(|history| {
+            !history.data_losses.is_empty() && excuse(&Checker::new(scene, history))
+        })
 }
 
 impl Checker<'_> {
@@ -29,7 +31,7 @@ impl Checker<'_> {
     pub(super) fn excuses_token(&self, old: &HoldRecord, new: &HoldRecord) -> bool {
         let has_two_primaries = self
             .losses_of(old, old.granted)
-            .any(|it| it.cause.kind == FaultKind::SplitBrain);
+            .any(|loss| loss.cause.kind == FaultKind::SplitBrain);
         // A token from before the loss may reach its holder after one that was issued later.
         let is_overtaken = old.token != new.token && self.may_be_erased(new, old.granted);
         // After its object is deleted, a lock's tokens restart from `Date`, which has whole seconds.
@@ -37,7 +39,7 @@ impl Checker<'_> {
         let own = hosts[self.attempt(new).job.host].gateway_offset_s;
         let lag = hosts
             .iter()
-            .map(|it| it.gateway_offset_s - own)
+            .map(|host| host.gateway_offset_s - own)
             .max()
             .unwrap_or_default();
         let is_clock_behind = self.scene.store.is_bucket()
@@ -91,7 +93,7 @@ impl Checker<'_> {
             .history
             .holds
             .iter()
-            .find(|it| it.claim == hold.claim)
+            .find(|other| other.claim == hold.claim)
             .unwrap_or(hold);
         let sent = first.granted.saturating_sub(self.slack());
         // A set holds its first lock while it waits, and may pass it on to another task.
@@ -99,9 +101,9 @@ impl Checker<'_> {
             .scene
             .jobs
             .iter()
-            .any(|it| it.host == host && it.kind == LockKind::Set);
+            .any(|job| job.host == host && job.kind == LockKind::Set);
         let mut faults = self.delivery_faults(host, sent..first.granted);
-        let is_timely = !has_set && faults.all(|it| *it == loss.cause);
+        let is_timely = !has_set && faults.all(|fault| *fault == loss.cause);
         if is_timely {
             sent.max(first.requested)
         } else {
@@ -121,7 +123,7 @@ impl Checker<'_> {
         let renewal = self.next_renewal(hold, loss.period.end + reconnect_delay);
         let has_reply = |at: &Duration| {
             self.delivery_faults(job.host, loss.period.start..*at)
-                .all(|it| *it == loss.cause)
+                .all(|fault| *fault == loss.cause)
         };
         renewal
             .filter(has_reply)

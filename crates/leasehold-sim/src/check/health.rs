@@ -144,7 +144,10 @@ impl Checker<'_> {
                 });
 
         let outages: Vec<Period> = outages.collect::<Option<_>>()?;
-        Some(outages.iter().map(|it| it.start).min()?..outages.iter().map(|it| it.end).max()?)
+        Some(
+            outages.iter().map(|outage| outage.start).min()?
+                ..outages.iter().map(|outage| outage.end).max()?,
+        )
     }
 
     /// The faults that may keep a host's requests or their replies from arriving in this period.
@@ -166,7 +169,7 @@ impl Checker<'_> {
             .history
             .interventions
             .iter()
-            .filter(|it| job.uses(it.intervention.lock));
+            .filter(|record| job.uses(record.intervention.lock));
         records.any(|record| {
             let is_timely = self.is_undisturbed(record.intervention.host, &record.period);
             let end =
@@ -250,12 +253,12 @@ impl Checker<'_> {
         use FaultKind::{ReplicationLag, Restart, RestartEmpty, SplitBrain, Unreachable};
         let is_durable = self.scene.jobs.iter().any(|job| job.options.is_durable);
         let hits_server =
-            |it: &Fault| matches!(it.kind, Flush | Restart | RestartEmpty | Unreachable);
+            |other: &Fault| matches!(other.kind, Flush | Restart | RestartEmpty | Unreachable);
         let hits_only_one = self
             .history
             .faults
             .iter()
-            .all(|it| !hits_server(it) || it.server == fault.server);
+            .all(|other| !hits_server(other) || other.server == fault.server);
         match (fault.kind, self.scene.store) {
             (FaultKind::ForgetScripts | FaultKind::StaleSentinel, _) => Impact::None,
             (_, store) if store.has_fallback() => Impact::StoreSwitch,

@@ -78,9 +78,10 @@ impl Checker<'_> {
             // A cooldown does not survive a fallback's switch of stores, which starts a new epoch.
             .filter(|old| old.token.epoch() == hold.token.epoch())
             .partition(|old| cooldown(old).is_some_and(|period| period.contains(&at)));
-        let first = in_cooldown
-            .first()
-            .filter(|_| !self.may_be_stale(hold, at))?;
+        let first = in_cooldown.first()?;
+        if self.may_be_stale(hold, at) {
+            return None;
+        }
         let held = others.iter().filter(|old| at < self.held_until(old));
         let kinds = in_cooldown
             .iter()
@@ -121,11 +122,10 @@ impl Checker<'_> {
             .loss
             .filter(|(_, reason)| *reason == LossReason::Ended)?;
         let ttl = job.options.ttl;
-        let limit = job
-            .options
-            .max_hold
-            .filter(|_| job.options.renews)
-            .map_or(ttl, |it| it + ttl * 2 / 3);
+        let limit = match job.options.max_hold {
+            Some(max_hold) if job.options.renews => max_hold + ttl * 2 / 3,
+            _ => ttl,
+        };
         // With a fallback, the client's access lease limits a fixed lease.
         let is_checked = job.kind != LockKind::Set && !self.scene.store.has_fallback();
         let is_early = at + self.slack() < hold.granted + limit.mul_f64(0.98);

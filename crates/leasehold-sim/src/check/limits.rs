@@ -10,14 +10,19 @@ impl Checker<'_> {
         let attempt = self.attempt(hold);
         let at = hold.granted;
         let (resize, limit) = self.only_resize(hold.lock, at)?;
-        let holds = self.history.holds.iter().filter(|it| it.lock == hold.lock);
-        let held = holds.filter(|it| {
-            (it.granted..self.held_until(it)).contains(&at) && !self.may_be_stale(it, at)
+        let holds = self
+            .history
+            .holds
+            .iter()
+            .filter(|other| other.lock == hold.lock);
+        let held = holds.filter(|other| {
+            (other.granted..self.held_until(other)).contains(&at) && !self.may_be_stale(other, at)
         });
         let follows_resize =
             resize.end < attempt.started? && matches!(attempt.job.kind, LockKind::Permits(_));
-        (follows_resize && !LockKind::can_coexist(held.map(|it| self.attempt(it).job.kind), limit))
-            .then(|| (at, format!("holds beyond the new limit of {limit}")))
+        (follows_resize
+            && !LockKind::can_coexist(held.map(|other| self.attempt(other).job.kind), limit))
+        .then(|| (at, format!("holds beyond the new limit of {limit}")))
     }
 
     /// Applies only if every claim that may be in the store requests one permit, and all fit.
@@ -27,14 +32,15 @@ impl Checker<'_> {
             .history
             .interventions
             .iter()
-            .map(|it| it.period.end)
+            .map(|record| record.period.end)
             .max()?;
         let at = last_end.checked_add(self.max_hand_off_time())?;
         let (resize, limit) = self.only_resize(attempt.job.lock, at)?;
         let period = resize.start..at;
-        let is_active = |it: &&Attempt| {
-            it.started
-                .is_some_and(|start| overlap(&(start..self.blocks_until(it, None)), &period))
+        let is_active = |attempt: &&Attempt| {
+            attempt
+                .started
+                .is_some_and(|start| overlap(&(start..self.blocks_until(attempt, None)), &period))
         };
         let claims: Vec<_> = self
             .contenders(attempt)
@@ -42,7 +48,9 @@ impl Checker<'_> {
             .chain([attempt])
             .collect();
         let all_fit = claims.len() as u32 <= limit
-            && claims.iter().all(|it| it.job.kind == LockKind::Permits(1));
+            && claims
+                .iter()
+                .all(|attempt| attempt.job.kind == LockKind::Permits(1));
         let is_disturbed = self
             .recovery_periods(attempt)
             .iter()
@@ -57,17 +65,15 @@ impl Checker<'_> {
 
     /// The period and limit of a semaphore's only resize, if one holder keeps it in use until `at`.
     fn only_resize(&self, lock: usize, at: Duration) -> Option<(Period, u32)> {
-        let mut resizes =
-            self.history
-                .interventions
-                .iter()
-                .filter_map(|it| match it.intervention.action {
-                    OperatorAction::Resize(limit) if it.intervention.lock == lock => {
-                        Some((it, limit))
-                    }
-                    _ => None,
-                });
-        let (resize, limit) = resizes.next().filter(|(it, _)| it.has_succeeded)?;
+        let mut resizes = self.history.interventions.iter().filter_map(|record| {
+            match record.intervention.action {
+                OperatorAction::Resize(limit) if record.intervention.lock == lock => {
+                    Some((record, limit))
+                }
+                _ => None,
+            }
+        });
+        let (resize, limit) = resizes.next().filter(|(record, _)| record.has_succeeded)?;
         let keeps_in_use = |hold: &HoldRecord| {
             let is_permit = matches!(self.attempt(hold).job.kind, LockKind::Permits(_));
             is_permit

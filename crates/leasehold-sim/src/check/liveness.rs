@@ -44,12 +44,12 @@ impl Checker<'_> {
         let skips_read = !self.scene.store.is_http();
         let arrivals = self
             .contenders(attempt)
-            .filter(|it| it.started.is_some_and(|at| period.contains(&at)));
+            .filter(|other| other.started.is_some_and(|at| period.contains(&at)));
         let is_flooded = skips_read
             && self.scene.round_trip * arrivals.count() as u32 > attempt.job.options.ttl / 2;
         // Detaching renews once more, which may be too late if the policy lets the lease expire.
-        let is_late_detach =
-            attempt.released.is_some_and(|it| it <= at) && self.may_have_expired(attempt, at);
+        let is_late_detach = attempt.released.is_some_and(|released| released <= at)
+            && self.may_have_expired(attempt, at);
         (super::has_time_for_conflicts(self.scene)
             && !is_flooded
             && !is_late_detach
@@ -73,11 +73,11 @@ impl Checker<'_> {
         // one heartbeat interval, in which it may lose many races.
         let retry_time = self.scene.round_trip * 8 * self.job_count() as u32;
         let min_timeout = self.min_heartbeat.max(retry_time);
-        let is_too_short = attempt.job.timeout.is_some_and(|it| {
-            if it.is_zero() {
+        let is_too_short = attempt.job.timeout.is_some_and(|timeout| {
+            if timeout.is_zero() {
                 self.min_heartbeat < retry_time
             } else {
-                it < min_timeout
+                timeout < min_timeout
             }
         });
         // A set's second lock gets only what is left of the timeout after the first one.
@@ -86,7 +86,7 @@ impl Checker<'_> {
             let final_period = (start + timeout).saturating_sub(min_timeout)..start + timeout;
             let mut ends = self
                 .contenders(attempt)
-                .map(|it| self.blocks_until(it, Some(start)));
+                .map(|other| self.blocks_until(other, Some(start)));
             ends.any(|end| final_period.contains(&end.saturating_sub(self.slack())))
         });
         // A set fails if it loses its first lock while waiting for the second. A non-blocking
@@ -114,7 +114,7 @@ impl Checker<'_> {
         let period = attempt.started?..at;
         let claims = self
             .contenders(attempt)
-            .filter_map(|it| Some(it.started?..self.blocks_until(it, None)));
+            .filter_map(|other| Some(other.started?..self.blocks_until(other, None)));
         let is_explained = claims
             .chain(self.recovery_periods(attempt))
             .any(|other| overlap(&other, &period));
@@ -124,13 +124,13 @@ impl Checker<'_> {
     /// While a job waits, the lock is never without a holder for longer than a hand-off takes.
     pub(super) fn check_hand_off_time(&self, attempt: &Attempt) -> Breach {
         let wait = self.wait_period(attempt)?;
-        let is_lock_set = |it: &Attempt| it.job.kind == LockKind::Set;
+        let is_lock_set = |other: &Attempt| other.job.kind == LockKind::Set;
         let holds = self.contenders(attempt).filter_map(|other| {
             // A set holds its first lock while it waits, and a dead waiter may have been granted.
-            let unseen_hold = other
-                .started
-                .filter(|_| is_lock_set(other))
-                .or(self.crash_time(other));
+            let unseen_hold = match other.started {
+                Some(started) if is_lock_set(other) => Some(started),
+                _ => self.crash_time(other),
+            };
             let from = other.granted().into_iter().chain(unseen_hold).min()?;
             other
                 .started
@@ -158,8 +158,14 @@ impl Checker<'_> {
         } else {
             Duration::ZERO
         };
-        let calls = self.history.interventions.iter().map(|it| &it.period);
-        excused.extend(calls.map(|it| it.start..it.end.min(it.start + self.slack()) + poll_delay));
+        let calls = self
+            .history
+            .interventions
+            .iter()
+            .map(|record| &record.period);
+        excused.extend(
+            calls.map(|call| call.start..call.end.min(call.start + self.slack()) + poll_delay),
+        );
         excused.push(wait.end..MAX_TIME);
         excused.sort_by_key(|period| period.start);
         let mut free_since = wait.start;
@@ -186,13 +192,13 @@ impl Checker<'_> {
             overlap(&(other.job.start..end), &wait)
         };
         let active: Vec<_> = self.history.attempts.iter().filter(is_active).collect();
-        let is_alone_on_host = active.iter().filter(|it| it.job.host == host).count() == 1;
+        let is_alone_on_host = active.iter().filter(|other| other.job.host == host).count() == 1;
         let is_disturbed = self
             .disturbed_periods(attempt)
             .any(|fault| overlap(&fault, &wait));
         let hand_offs = active
             .iter()
-            .filter(|it| it.finished.is_none_or(|at| at <= wait.end))
+            .filter(|other| other.finished.is_none_or(|at| at <= wait.end))
             .count();
         // A force-release can add a change of holder.
         let hand_offs = hand_offs + usize::from(self.may_be_revoked(&attempt.job, &wait));

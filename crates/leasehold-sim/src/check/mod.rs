@@ -203,7 +203,7 @@ impl Checker<'_> {
             .history
             .attempts
             .iter()
-            .filter(move |it| !std::ptr::eq(*it, attempt));
+            .filter(move |other| !std::ptr::eq(*other, attempt));
         others.filter(|other| other.job.contends_with(&attempt.job))
     }
 

@@ -13,15 +13,18 @@ impl Checker<'_> {
     pub(super) fn check_arrival_order(&self, hold: &HoldRecord) -> Breach {
         let winner = self.attempt(hold);
         let at = hold.granted;
-        let started = winner
-            .started
-            .filter(|_| winner.job.kind != LockKind::Set)?;
+        if winner.job.kind == LockKind::Set {
+            return None;
+        }
+        let started = winner.started?;
         let earlier = self.skipped_waiters(hold).find(|(waiter, wait)| {
             if self.share_a_claim(waiter, winner) {
                 return wait.start < started;
             }
             // A task inherits the queue position of earlier tasks of its client.
-            let starts = self.claim_sharers(winner, at).filter_map(|it| it.started);
+            let starts = self
+                .claim_sharers(winner, at)
+                .filter_map(|sharer| sharer.started);
             let is_first = wait.start + self.queueing_time() < starts.fold(started, Duration::min);
             // On Redis a new client may find the lock free before the queue does, and mutexes
             // have a queue of their own.
@@ -48,7 +51,7 @@ impl Checker<'_> {
             .history
             .holds
             .iter()
-            .find(|it| it.claim == hold.claim)?;
+            .find(|other| other.claim == hold.claim)?;
         let (waiter, _) = self.skipped_waiters(hold).find(|(waiter, wait)| {
             let since = first.granted.max(wait.start + self.queueing_time());
             since + MAX_OVERTAKING_DURATION + self.slack() < at
@@ -69,9 +72,10 @@ impl Checker<'_> {
         let winner = self.attempt(hold);
         let at = hold.granted;
         self.contenders(winner).filter_map(move |waiter| {
-            let wait = self
-                .wait_period(waiter)
-                .filter(|_| waiter.job.kind != LockKind::Set)?;
+            if waiter.job.kind == LockKind::Set {
+                return None;
+            }
+            let wait = self.wait_period(waiter)?;
             // Holders that share a lock learn of their grants in any order.
             let is_shared = !waiter.job.kind.is_exclusive() && !winner.job.kind.is_exclusive();
             let observed = at
@@ -83,7 +87,7 @@ impl Checker<'_> {
             let period = wait.start.min(winner.started?)..observed;
             let is_fault_free = [waiter, winner]
                 .iter()
-                .all(|it| self.is_undisturbed(it.job.host, &period));
+                .all(|attempt| self.is_undisturbed(attempt.job.host, &period));
             let is_alive = self.crash_time(waiter).is_none_or(|crash| observed < crash);
             let is_skipped = waiter.job.lock == hold.lock && wait.start < at && observed < wait.end;
             let is_blocking = waiter.job.timeout != Some(Duration::ZERO);
@@ -96,20 +100,21 @@ impl Checker<'_> {
     /// True if a waiter has had its own entry in the store's queue until `at`.
     fn is_queued(&self, waiter: &Attempt, at: Duration) -> bool {
         let period = waiter.started.unwrap_or(MAX_TIME)..at;
-        let is_active = |it: &&Attempt| {
-            it.started
-                .is_some_and(|start| overlap(&(start..self.blocks_until(it, None)), &period))
+        let is_active = |other: &&Attempt| {
+            other
+                .started
+                .is_some_and(|start| overlap(&(start..self.blocks_until(other, None)), &period))
         };
         let is_behind_own_task = self
             .contenders(waiter)
             .filter(is_active)
-            .any(|it| self.share_a_claim(it, waiter));
+            .any(|other| self.share_a_claim(other, waiter));
         // The tasks of a local queue share one queue entry.
         let (grouped, single): (Vec<_>, Vec<_>) = self
             .contenders(waiter)
             .filter(is_active)
-            .partition(|it| self.share_a_claim(it, it));
-        let hosts: BTreeSet<usize> = grouped.iter().map(|it| it.job.host).collect();
+            .partition(|other| self.share_a_claim(other, other));
+        let hosts: BTreeSet<usize> = grouped.iter().map(|other| other.job.host).collect();
         !is_behind_own_task && !self.queue_may_overflow(single.len() + hosts.len())
     }
 
@@ -146,7 +151,7 @@ impl Checker<'_> {
 
     fn has_two_queues(&self, attempt: &Attempt) -> bool {
         self.contenders(attempt)
-            .any(|it| it.job.kind.is_mutex() != attempt.job.kind.is_mutex())
+            .any(|other| other.job.kind.is_mutex() != attempt.job.kind.is_mutex())
     }
 
     /// How long a new waiter may take to join the queue. After a write conflict it backs off.

@@ -26,7 +26,7 @@ impl PhaseView {
         for attempt in history
             .attempts
             .iter()
-            .filter(|it| is_too_slow_for(scene, &it.job))
+            .filter(|attempt| is_too_slow_for(scene, &attempt.job))
         {
             let Job { host, start, .. } = attempt.job;
             let ends = attempt.finished.into_iter().chain(history.crashes[host]);
@@ -88,14 +88,11 @@ impl PhaseView {
 fn failback_attempts(scene: &Scene, history: &History) -> Vec<Fault> {
     // Epochs start at 1, and each switch begins a new one.
     let has_switched =
-        scene.store.has_fallback() && history.holds.iter().any(|it| it.token.epoch() > 1);
-    let Some(first_fault) = history
-        .faults
-        .iter()
-        .map(|it| it.from)
-        .min()
-        .filter(|_| has_switched)
-    else {
+        scene.store.has_fallback() && history.holds.iter().any(|hold| hold.token.epoch() > 1);
+    if !has_switched {
+        return Vec::new();
+    }
+    let Some(first_fault) = history.faults.iter().map(|fault| fault.from).min() else {
         return Vec::new();
     };
 

@@ -1,4 +1,16 @@
 //! Decides for how long a fault excuses that a free lock is not granted.
+//!
+//! An *attempt* is one job's acquire, and its *contenders* are the other attempts on its lock. A
+//! fault delays an attempt in two stages:
+//!
+//! 1. Requests fail, until the fault has ended and the clients have retried
+//!    (`end_of_errors`).
+//! 2. A claim whose requests failed may have left a lease in the store without a holder. That
+//!    *leftover* blocks the lock until it expires (`end_of_leftovers`).
+//!
+//! The bounds are those of "Worst-case recovery time" in `docs/reference/guarantees.md`. Each
+//! special case shortens an excuse where the manual promises more, or lengthens it where the manual
+//! admits a limit.
 
 use super::health::{Impact, SLOT_REFRESH_INTERVAL, has_time_for_conflicts, max_blocking_time};
 use super::{Checker, MAX_TIME, Period, SECOND, overlap};
@@ -13,13 +25,13 @@ impl Checker<'_> {
     pub(super) fn recovery_periods(&self, attempt: &Attempt) -> Vec<Period> {
         let faults = self.faults().filter(|fault| fault.kind != FaultKind::Crash);
         let mut periods: Vec<_> = faults
-            .filter_map(|it| Some(it.from..self.end_of_recovery(attempt, it)?))
+            .filter_map(|fault| Some(fault.from..self.end_of_recovery(attempt, fault)?))
             .collect();
 
         if !has_time_for_conflicts(self.scene) {
             periods.extend(
                 self.contenders(attempt)
-                    .filter_map(|it| self.failed_release(attempt, it)),
+                    .filter_map(|other| self.failed_release(attempt, other)),
             );
         }
         periods
@@ -29,8 +41,8 @@ impl Checker<'_> {
     pub(super) fn disturbed_periods(&self, attempt: &Attempt) -> impl Iterator<Item = Period> {
         // On Redlock, the votes that any fault leaves behind make a waiter repeat its rounds.
         let is_redlock = self.scene.store == StoreKind::Redlock;
-        let own = self.faults().filter(move |it| {
-            (is_redlock || it.affects(attempt.job.host)) && it.kind != FaultKind::Crash
+        let own = self.faults().filter(move |fault| {
+            (is_redlock || fault.affects(attempt.job.host)) && fault.kind != FaultKind::Crash
         });
 
         own.filter_map(move |fault| {
@@ -45,9 +57,10 @@ impl Checker<'_> {
 
     /// When an attempt's requests succeed again. Clients can get around some faults before they end.
     fn end_of_errors(&self, attempt: &Attempt, fault: &Fault) -> Duration {
+        // A client retries once per heartbeat interval, which has up to 10 % of jitter.
         let heartbeat = self.max_heartbeat.mul_f64(1.1);
 
-        let bypassed = match (self.impact(fault), fault.kind) {
+        let bypassed_at = match (self.impact(fault), fault.kind) {
             (Impact::MinorityDown, _) => fault.from + self.retry_time(),
             (Impact::StoreSwitch, _) => self.takeover_time(attempt, fault),
             (Impact::Disruption, FaultKind::DeleteRecord | FaultKind::Flush) => {
@@ -62,10 +75,13 @@ impl Checker<'_> {
                 | FaultKind::Unreachable
                 | FaultKind::Restart
                 | FaultKind::PrimaryKilled,
-            ) => fault.until + SECOND + heartbeat + self.reconnect_time(),
+            ) => {
+                // Clients try to reconnect at least once per second.
+                fault.until + SECOND + heartbeat + self.reconnect_time()
+            }
             _ => MAX_TIME,
         };
-        bypassed.min(self.end_of_messages(fault))
+        bypassed_at.min(self.end_of_messages(fault))
     }
 
     /// A failed shard of a Cluster affects only its own locks.
@@ -76,7 +92,9 @@ impl Checker<'_> {
             && (fault.kind.is_in_store() || fault.kind == FaultKind::Unreachable)
             && fault.server != redis::initial_shard(&lock_name(attempt.job.lock))
             && !has_set
-            && self.faults().all(|it| it.kind != FaultKind::MigrateSlot)
+            && self
+                .faults()
+                .all(|other| other.kind != FaultKind::MigrateSlot)
     }
 
     /// On a slow store, a release can lose all of its write conflicts, and leave its lease behind.
@@ -87,9 +105,13 @@ impl Checker<'_> {
             || self.scene.store.has_fallback()
             || self.scene.jobs.iter().any(|job| !job.kind.is_mutex());
 
-        let end = other.finished.filter(|_| {
-            (has_conflicts || other.loss.is_some()) && !was_refused && !other.is_release_confirmed
-        })?;
+        // A holder that has lost its lock waits only briefly for its release.
+        let may_fail = has_conflicts || other.loss.is_some();
+        if !may_fail || was_refused || other.is_release_confirmed {
+            return None;
+        }
+
+        let end = other.finished?;
         Some(end..self.end_of_leftovers(waiter, end + self.slack(), max_blocking_time(&other.job)))
     }
 
@@ -106,38 +128,43 @@ impl Checker<'_> {
             return Some(end);
         }
 
-        let quiet = self.end_of_errors(attempt, fault);
+        let errors_end = self.end_of_errors(attempt, fault);
 
         // A failover also undoes the releases that its replicas have not received.
-        let lags = self.history.faults.iter().filter(|it| {
-            it.kind == FaultKind::ReplicationLag
+        let lags = self.history.faults.iter().filter(|other| {
+            other.kind == FaultKind::ReplicationLag
                 && fault.kind.is_failover()
-                && fault.from <= it.until + SECOND
+                && fault.from <= other.until + SECOND
         });
-        let first_hit = lags.map(|it| it.from).fold(fault.from, Duration::min);
+        let first_hit = lags.map(|other| other.from).fold(fault.from, Duration::min);
 
-        let hits = |other: &Attempt| {
+        let is_hit = |other: &Attempt| {
             (fault.affects(other.job.host) || impact == Impact::StoreSwitch)
                 && self
                     .request_period(other)
-                    .is_some_and(|it| overlap(&it, &(first_hit..quiet)))
+                    .is_some_and(|period| overlap(&period, &(first_hit..errors_end)))
         };
 
         // If the store has no clock, a waiter cannot time the leases of others during its fault.
-        let is_blind = !self.scene.store.has_clock() && hits(attempt);
-        let is_unseen = |other: &Attempt| {
-            other.started.is_some_and(|start| start < quiet)
+        let cannot_time_leases = !self.scene.store.has_clock() && is_hit(attempt);
+        let has_untimed_lease = |other: &Attempt| {
+            other.started.is_some_and(|start| start < errors_end)
                 && fault.from < self.blocks_until(other, attempt.started)
         };
 
+        // The longest leftover of the claims that the fault has affected decides.
         let claims = self.contenders(attempt).chain([attempt]);
-        let hit = claims.filter(|other| hits(other) || is_blind && is_unseen(other));
-        let lease = hit
-            .map(|other| self.leftover_lease(other, fault, quiet))
+        let affected =
+            claims.filter(|other| is_hit(other) || cannot_time_leases && has_untimed_lease(other));
+        let lease = affected
+            .map(|other| self.leftover_lease(other, fault, errors_end))
             .max();
-        let expiry = lease.map(|lease| self.end_of_leftovers(attempt, quiet, lease));
+        let expiry = lease.map(|lease| self.end_of_leftovers(attempt, errors_end, lease));
 
-        expiry.max((impact == Impact::Quarantine).then(|| self.end_of_missing_majority(fault)))
+        if impact == Impact::Quarantine {
+            return expiry.max(Some(self.end_of_missing_majority(fault)));
+        }
+        expiry
     }
 
     /// A quarantined Redlock server blocks waiters only while a second server is missing too.
@@ -154,12 +181,14 @@ impl Checker<'_> {
     fn takeover_time(&self, attempt: &Attempt, fault: &Fault) -> Duration {
         use FaultKind::{Restart, RestartEmpty, Unreachable};
 
-        let is_outage = |it: &Fault| {
-            matches!(it.kind, Restart | RestartEmpty | Unreachable)
-                && it.host.is_none()
-                && it.server == 0
+        let is_outage = |other: &Fault| {
+            matches!(other.kind, Restart | RestartEmpty | Unreachable)
+                && other.host.is_none()
+                && other.server == 0
         };
-        let mut others = self.faults().filter(|it| it.kind != FaultKind::Unavailable);
+        let mut others = self
+            .faults()
+            .filter(|other| other.kind != FaultKind::Unavailable);
         if !is_outage(fault) || !others.all(is_outage) {
             return MAX_TIME;
         }
@@ -186,15 +215,15 @@ impl Checker<'_> {
         takeover
     }
 
-    /// For how long after `quiet` a claim that a fault has hit can block others without a holder.
-    fn leftover_lease(&self, attempt: &Attempt, fault: &Fault, quiet: Duration) -> Duration {
+    /// For how long after `errors_end` a claim that a fault has hit can block others without a holder.
+    fn leftover_lease(&self, attempt: &Attempt, fault: &Fault, errors_end: Duration) -> Duration {
         use FaultKind::{DeleteRecord, Flush, RestartEmpty};
 
         let end = attempt
             .finished
             .or(self.crash_time(attempt))
             .unwrap_or(MAX_TIME);
-        let outlives_fault = quiet < end && attempt.loss.is_none();
+        let outlives_fault = errors_end < end && attempt.loss.is_none();
 
         // A confirmed release is final, unless the store forgets it or an older request follows.
         let has_cleaned_up = attempt.is_release_confirmed
@@ -207,13 +236,15 @@ impl Checker<'_> {
         // A waiter also releases a grant that it cannot use, and that release can be lost too.
         let may_lose_release = fault.kind.is_failover() && self.loses_data(fault)
             || self.scene.store == StoreKind::Redlock
-                && self.may_be_revoked(&attempt.job, &(fault.from..quiet));
+                && self.may_be_revoked(&attempt.job, &(fault.from..errors_end));
+
+        // Such a fault removes the leftover too, except from the other servers of Redlock.
+        let erases_lock = matches!(fault.kind, DeleteRecord | Flush | RestartEmpty)
+            && self.scene.store != StoreKind::Redlock;
 
         if may_lose_release {
             max_blocking_time(&attempt.job)
-        } else if matches!(fault.kind, DeleteRecord | Flush | RestartEmpty)
-            && self.scene.store != StoreKind::Redlock
-        {
+        } else if erases_lock {
             Duration::ZERO
         } else if (outlives_fault || has_cleaned_up) && attempt.job.kind != LockKind::Set {
             // A grant that never arrived may have expired.
@@ -223,24 +254,29 @@ impl Checker<'_> {
         }
     }
 
-    /// When the leases that were left behind before `quiet` no longer block an attempt.
-    fn end_of_leftovers(&self, attempt: &Attempt, quiet: Duration, lease: Duration) -> Duration {
-        let expiry = self.expiry_seen_by(attempt.started, quiet, lease);
+    /// When the leases that were left behind before `errors_end` no longer block an attempt.
+    fn end_of_leftovers(
+        &self,
+        attempt: &Attempt,
+        errors_end: Duration,
+        lease: Duration,
+    ) -> Duration {
+        let expiry = self.expiry_seen_by(attempt.started, errors_end, lease);
         if attempt.job.kind == LockKind::Set || self.scene.store == StoreKind::Redlock {
             return expiry;
         }
 
         // An exclusive hold proves that no other lease is left.
-        let proofs = self.history.holds.iter().filter(|hold| {
+        let exclusive_holds = self.history.holds.iter().filter(|hold| {
             hold.lock == attempt.job.lock
                 && self.attempt(hold).job.kind.is_exclusive()
                 && self.attempt(hold).loss.is_none()
                 && self.crash_time(self.attempt(hold)).is_none()
-                && quiet < self.held_until(hold)
-                && !self.may_be_erased(hold, quiet)
+                && errors_end < self.held_until(hold)
+                && !self.may_be_erased(hold, errors_end)
         });
-        proofs
-            .map(|hold| hold.granted.max(quiet))
+        exclusive_holds
+            .map(|hold| hold.granted.max(errors_end))
             .fold(expiry, Duration::min)
     }
 
@@ -260,7 +296,8 @@ impl Checker<'_> {
         Some(attempt.started?..end + self.slack() + retry_time)
     }
 
-    /// Returns `None` if the outage may leave a claim behind.
+    /// When a lock is granted again after an outage that costs only the time to reconnect. Returns
+    /// `None` if the outage may leave a claim behind.
     fn end_of_harmless_outage(&self, attempt: &Attempt, fault: &Fault) -> Option<Duration> {
         // An idle Cluster client notices only at its next request or slot refresh.
         let is_silent =
@@ -301,11 +338,11 @@ impl Checker<'_> {
             .max()
             .unwrap_or_default();
         let fails_in_turn = self.scene.store == StoreKind::Redlock
-            && self.faults().any(|it| {
-                it.kind == FaultKind::Unreachable
-                    && it.server != fault.server
-                    && it.from != fault.from
-                    && overlap(&(it.from..it.until + longest_lease), &period)
+            && self.faults().any(|other| {
+                other.kind == FaultKind::Unreachable
+                    && other.server != fault.server
+                    && other.from != fault.from
+                    && overlap(&(other.from..other.until + longest_lease), &period)
             });
 
         let is_harmless = self.scene.store.has_clock()

@@ -92,7 +92,7 @@ pub(crate) fn on_grant(job: usize, scene: &Scene, guard: &Guard) {
         if !LockKind::can_coexist(held.iter().map(|hold| hold.kind), capacity) {
             let jobs: Vec<_> = held
                 .iter()
-                .map(|it| format!("#{} {:?}", it.record.job, it.kind))
+                .map(|hold| format!("#{} {:?}", hold.record.job, hold.kind))
                 .collect();
             report(
                 Guarantee::Exclusion,
@@ -136,15 +136,16 @@ pub(crate) fn audit_holds(scene: &Scene, job: Option<usize>) {
 
 /// Checks the result of `Guard::run`.
 pub(crate) fn on_work_end(job: usize, started: Duration, has_completed: bool) {
-    let (host, loss) = history::with(|it| (it.attempts[job].job.host, it.attempts[job].loss));
+    let (host, loss) =
+        history::with(|history| (history.attempts[job].job.host, history.attempts[job].loss));
     let is_held = HOLDS.with_borrow(|holds| {
         let job_holds: Vec<_> = holds.iter().filter(|hold| hold.record.job == job).collect();
         let is_held = |hold: &&OpenHold| {
             hold.guard
                 .as_ref()
-                .is_some_and(|it| !it.remaining().is_zero())
+                .is_some_and(|guard| !guard.remaining().is_zero())
         };
-        let is_set = history::with(|it| it.attempts[job].job.kind == LockKind::Set);
+        let is_set = history::with(|history| history.attempts[job].job.kind == LockKind::Set);
         let lock_count = if is_set { LOCK_NAMES.len() } else { 1 };
         job_holds.len() == lock_count && job_holds.iter().all(is_held)
     });
@@ -160,7 +161,7 @@ pub(crate) fn on_work_end(job: usize, started: Duration, has_completed: bool) {
 pub(crate) fn on_downgrade(job: usize) {
     HOLDS.with_borrow_mut(|holds| {
         let job_holds = holds.iter_mut().filter(|hold| hold.record.job == job);
-        job_holds.for_each(|it| it.kind = LockKind::Read);
+        job_holds.for_each(|hold| hold.kind = LockKind::Read);
     });
 }
 
@@ -223,10 +224,11 @@ impl OpenHold {
     fn record_deadline(&self) {
         let deadline = self.deadline();
         history::with(|history| {
-            let is_this_hold =
-                |it: &&mut HoldRecord| (it.job, it.lock) == (self.record.job, self.record.lock);
+            let is_this_hold = |record: &&mut HoldRecord| {
+                (record.job, record.lock) == (self.record.job, self.record.lock)
+            };
             let records = history.holds.iter_mut().filter(is_this_hold);
-            records.for_each(|it| it.deadline = deadline.max(it.granted));
+            records.for_each(|record| record.deadline = deadline.max(record.granted));
         });
     }
 }

@@ -71,7 +71,11 @@ impl Deployment {
             }
             Some(_) if serves(owner) && missing > 0 => try_again(),
             Some((_, target)) if serves(target) && is_asking => {
-                try_again().filter(|_| keys.len() > 1 && missing > 0)
+                if keys.len() > 1 && missing > 0 {
+                    try_again()
+                } else {
+                    None
+                }
             }
             _ if serves(owner) => None,
             _ => redirect_to("MOVED", owner),

@@ -23,7 +23,8 @@ impl Deployment {
             (["HELLO", "3"], None) => Resp::List(vec![bulk("mode"), bulk("sentinel")]),
             (["SENTINEL", "GET-MASTER-ADDR-BY-NAME", _], None) => {
                 let is_stale = self.session(session).can_be_stale
-                    && !network::active_faults(|it| it.kind == FaultKind::StaleSentinel).is_empty();
+                    && !network::active_faults(|fault| fault.kind == FaultKind::StaleSentinel)
+                        .is_empty();
                 let primary = if is_stale {
                     ServerId { shard: 0, index: 0 }
                 } else {

@@ -47,14 +47,15 @@ pub(crate) fn connect(host: usize, name: &str) -> Boxed<io::Result<DuplexStream>
         sleep(network::connect_time()).await;
         while !sender.is_closed() {
             network::wait_until_reachable(route).await;
-            let result = match with(|it| server.map(|server| it.server(server).state)) {
-                Some(ServerState::Running) | None => Ok(accept(route, server, can_be_stale)),
-                Some(ServerState::Killed) => Err(io::ErrorKind::ConnectionRefused.into()),
-                Some(ServerState::Vanished) => {
-                    sleep(SYN_INTERVAL).await;
-                    continue;
-                }
-            };
+            let result =
+                match with(|deployment| server.map(|server| deployment.server(server).state)) {
+                    Some(ServerState::Running) | None => Ok(accept(route, server, can_be_stale)),
+                    Some(ServerState::Killed) => Err(io::ErrorKind::ConnectionRefused.into()),
+                    Some(ServerState::Vanished) => {
+                        sleep(SYN_INTERVAL).await;
+                        continue;
+                    }
+                };
             return drop(sender.send(result));
         }
     });
@@ -156,7 +157,8 @@ async fn execute_wait(session: u64, args: &[String]) -> Resp {
     let deadline = now() + Duration::from_millis(number(2));
     with(Deployment::flush_replies);
     loop {
-        let (replicas, arrival) = with(|it| it.replication_status(session)).unwrap_or_default();
+        let (replicas, arrival) =
+            with(|deployment| deployment.replication_status(session)).unwrap_or_default();
         let confirmed = if arrival <= now() { replicas as u64 } else { 0 };
         if confirmed >= required || now() >= deadline {
             return Resp::Int(confirmed as i64);
@@ -228,7 +230,7 @@ impl Deployment {
         let sessions = self
             .sessions
             .iter()
-            .filter(|(_, it)| it.server == Some(server));
+            .filter(|(_, session)| session.server == Some(server));
         let ids: Vec<u64> = sessions.map(|(id, _)| *id).collect();
         ids.into_iter().for_each(|id| self.close(id, is_silent));
     }
@@ -237,7 +239,7 @@ impl Deployment {
         let sessions = self
             .sessions
             .iter()
-            .filter(|(_, it)| fault.affects(it.route.host));
+            .filter(|(_, session)| fault.affects(session.route.host));
         let ids: Vec<u64> = sessions.map(|(id, _)| *id).collect();
         ids.into_iter().for_each(|id| self.close(id, true));
     }

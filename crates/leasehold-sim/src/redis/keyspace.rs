@@ -44,7 +44,7 @@ pub(super) fn keys(command: &[String]) -> &[String] {
     let keys = match command[0].as_str() {
         "EVAL" | "EVALSHA" => command
             .get(2)
-            .and_then(|it| command[3..].get(..it.parse().ok()?)),
+            .and_then(|count| command[3..].get(..count.parse().ok()?)),
         "DEL" | "EXISTS" => command.get(1..),
         name if is_write(name) || READ_COMMANDS.contains(&name) => command.get(1..2),
         _ => None,
@@ -113,7 +113,8 @@ fn exec_key(name: &str, args: &[&str], entry: &mut Option<Entry>, now_ms: i64) -
         }
         ("GET", _) if entry.is_none() => return Ok(Resp::Nil),
         ("DELEX", ["IFEQ", value]) => {
-            let is_equal = |it: &mut Entry| matches!(&it.data, Data::Text(text) if text == value);
+            let is_equal =
+                |entry: &mut Entry| matches!(&entry.data, Data::Text(text) if text == value);
             return Ok(Resp::Int(entry.take_if(is_equal).is_some().into()));
         }
         ("GET" | "APPEND", _) => Data::Text(String::new()),
@@ -168,7 +169,7 @@ fn exec_expiry(name: &str, args: &[&str], entry: &mut Option<Entry>, now_ms: i64
         ("PTTL", []) => {
             let ttl = entry
                 .as_ref()
-                .map(|it| it.expires_ms.map_or(-1, |at| at - now_ms));
+                .map(|entry| entry.expires_ms.map_or(-1, |at| at - now_ms));
             return Ok(Resp::Int(ttl.unwrap_or(-2)));
         }
         ("PERSIST", []) => {
@@ -183,10 +184,11 @@ fn exec_expiry(name: &str, args: &[&str], entry: &mut Option<Entry>, now_ms: i64
         _ => return Err(syntax_error()),
     };
     let existed = entry.is_some();
-    *entry = entry.take().filter(|_| at > now_ms).map(|it| Entry {
-        expires_ms: Some(at),
-        ..it
-    });
+    if at <= now_ms {
+        *entry = None;
+    } else if let Some(entry) = entry {
+        entry.expires_ms = Some(at);
+    }
     Ok(Resp::Int(existed.into()))
 }
 
@@ -219,7 +221,7 @@ fn exec_list(name: &str, args: &[&str], list: &mut Vec<String>) -> RespResult {
         ("LREM", ["1", item]) => {
             let removed = list
                 .iter()
-                .position(|it| it == item)
+                .position(|other| other == item)
                 .map(|index| list.remove(index));
             Resp::Int(removed.is_some().into())
         }
@@ -253,7 +255,7 @@ fn exec_sorted_set(name: &str, args: &[&str], set: &mut BTreeMap<String, i64>) -
         ("ZADD", ["GT", score, member]) => {
             let score = integer(score)?;
             set.entry((*member).to_owned())
-                .and_modify(|it| *it = score.max(*it))
+                .and_modify(|old| *old = score.max(*old))
                 .or_insert(score);
         }
         ("ZREM", [member]) => drop(set.remove(*member)),

@@ -128,7 +128,7 @@ pub(crate) fn lease_ends(name: &str, claim: ClaimId) -> Vec<Duration> {
                 .keys
                 .get(&lock_key(name), wall_clock());
             entry
-                .and_then(|it| lease_in_entry(it, claim))
+                .and_then(|entry| lease_in_entry(entry, claim))
                 .max(redis.silent_until(shard))
         };
 
@@ -214,7 +214,7 @@ pub(crate) fn replicated_lease_end(name: &str, claim: ClaimId) -> Option<Duratio
         let entries = redis
             .shards
             .iter_mut()
-            .filter_map(|it| it.sync_replicas().0.get(&lock_key(name)));
+            .filter_map(|shard| shard.sync_replicas().0.get(&lock_key(name)));
         entries
             .filter_map(|entry| lease_in_entry(entry, claim))
             .max()
@@ -226,7 +226,10 @@ fn lease_in_entry(entry: &Entry, claim: ClaimId) -> Option<Duration> {
     let Data::Text(value) = &entry.data else {
         return None;
     };
-    if let Some((header, record)) = value.strip_prefix('=').and_then(|it| it.split_once('\n')) {
+    if let Some((header, record)) = value
+        .strip_prefix('=')
+        .and_then(|rest| rest.split_once('\n'))
+    {
         return lease_in_record(record, header.rsplit(' ').next()?.parse().ok()?, claim);
     }
     let without_ballot = value.split('@').next()?;

@@ -95,7 +95,8 @@ fn to_lua(lua: &Lua, reply: Resp) -> mlua::Result<Value> {
         Resp::Int(number) => Value::Number(number as f64),
         Resp::Bulk(text) => Value::String(lua.create_string(text)?),
         Resp::List(items) | Resp::Push(items) => {
-            let items: mlua::Result<Vec<_>> = items.into_iter().map(|it| to_lua(lua, it)).collect();
+            let items: mlua::Result<Vec<_>> =
+                items.into_iter().map(|item| to_lua(lua, item)).collect();
             Value::Table(lua.create_sequence_from(items?)?)
         }
     })

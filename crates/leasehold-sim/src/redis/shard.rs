@@ -73,7 +73,9 @@ impl Shard {
     }
 
     pub(super) fn replica_count(&self, server: usize) -> usize {
-        let is_replica = |it: &&Server| it.state == ServerState::Running && !it.accepts_writes;
+        let is_replica = |candidate: &&Server| {
+            candidate.state == ServerState::Running && !candidate.accepts_writes
+        };
         if server == self.primary {
             self.servers.iter().filter(is_replica).count()
         } else {
@@ -132,7 +134,9 @@ impl Shard {
     }
 
     pub(super) fn promote(&mut self) {
-        let is_replica = |it: &Server| it.state == ServerState::Running && !it.accepts_writes;
+        let is_replica = |candidate: &Server| {
+            candidate.state == ServerState::Running && !candidate.accepts_writes
+        };
         self.primary = self
             .servers
             .iter()

@@ -54,7 +54,8 @@ impl Store for Databases {
                 return response;
             }
             Statement::Batch(statements) => {
-                let execute = |it| database.execute_unless_locked(it, self.commit_latency);
+                let execute =
+                    |statement| database.execute_unless_locked(statement, self.commit_latency);
                 statements.into_iter().map(execute).collect()
             }
             Statement::List { after } => {
@@ -91,7 +92,7 @@ impl Store for Databases {
     fn record_text(&self, name: &str) -> String {
         self.by_url
             .values()
-            .filter_map(|it| Some(it.rows.get(name)?.text.as_str()))
+            .filter_map(|database| Some(database.rows.get(name)?.text.as_str()))
             .collect()
     }
 
@@ -102,7 +103,12 @@ impl Store for Databases {
     }
 
     fn writes(&self) -> Writes {
-        let sum = |field: fn(Writes) -> u64| self.by_url.values().map(|it| field(it.writes)).sum();
+        let sum = |field: fn(Writes) -> u64| {
+            self.by_url
+                .values()
+                .map(|database| field(database.writes))
+                .sum()
+        };
         Writes {
             total: sum(|writes| writes.total),
             conflicts: sum(|writes| writes.conflicts),

@@ -176,7 +176,10 @@ impl Etcd {
         } else {
             request.failure
         };
-        let operations: Vec<Operate> = branch.into_iter().filter_map(|it| it.operate).collect();
+        let operations: Vec<Operate> = branch
+            .into_iter()
+            .filter_map(|operation| operation.operate)
+            .collect();
         let lacks_lease = |operation: &Operate| matches!(operation, Operate::Put(put) if put.lease != 0 && !self.leases.contains_key(&put.lease));
         if operations.iter().any(lacks_lease) {
             return NetworkResponse {
@@ -217,11 +220,10 @@ impl Etcd {
             ignore_lease,
         }: PutRequest,
     ) {
-        let lease = self
-            .keys
-            .get(&key)
-            .filter(|_| ignore_lease)
-            .map_or(lease, |old| old.lease);
+        let lease = match self.keys.get(&key) {
+            Some(old) if ignore_lease => old.lease,
+            _ => lease,
+        };
         let entry = KeyValue {
             key: key.clone(),
             mod_revision: self.revision,

@@ -41,7 +41,7 @@ impl Store for ApiServer {
             ("GET", name) => self
                 .leases
                 .get(name)
-                .map_or(status(404), |it| ok(it.to_string())),
+                .map_or(status(404), |lease| ok(lease.to_string())),
             ("POST", _) => self.create(body(), manager, option("dryRun=").is_some()),
             ("PATCH", name) => self.patch(name, &body(), manager),
             ("DELETE", name) => self.delete(name, &body()),
@@ -140,7 +140,7 @@ impl ApiServer {
         let found = self
             .leases
             .get(name)
-            .map(|it| it["metadata"]["resourceVersion"] == *version);
+            .map(|lease| lease["metadata"]["resourceVersion"] == *version);
         if !self.writes.count(found == Some(true)) {
             return Err(if found.is_some() { 409 } else { 404 });
         }

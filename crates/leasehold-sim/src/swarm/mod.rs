@@ -109,11 +109,11 @@ fn add_divergence(random: &mut Random, scene: &mut Scene) {
 
 fn migrates(scene: &Scene) -> bool {
     let is_migration =
-        |it: &AimedFault| matches!(it.effect, Effect::Fault(FaultKind::MigrateSlot, _));
+        |aimed: &AimedFault| matches!(aimed.effect, Effect::Fault(FaultKind::MigrateSlot, _));
     scene
         .faults
         .iter()
-        .any(|it| it.kind == FaultKind::MigrateSlot)
+        .any(|fault| fault.kind == FaultKind::MigrateSlot)
         || scene.aimed_faults.iter().any(is_migration)
 }
 

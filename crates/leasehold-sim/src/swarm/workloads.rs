@@ -31,7 +31,7 @@ fn choose_options(random: &mut Random, scene: &mut Scene) {
         |job, is_on| job.options.lock_delay = job.options.ttl / 3 * u32::from(is_on),
         |job, is_on| job.options.max_hold = is_on.then_some(job.options.ttl / 4),
         |job, is_on| job.options.renews = !is_on,
-        |job, is_on| job.cancels = is_on && job.timeout.is_some_and(|it| !it.is_zero()),
+        |job, is_on| job.cancels = is_on && job.timeout.is_some_and(|timeout| !timeout.is_zero()),
         |job, is_on| job.end = if is_on { JobEnd::Drop } else { JobEnd::Release },
     ];
 

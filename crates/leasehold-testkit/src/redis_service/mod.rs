@@ -171,9 +171,10 @@ impl State {
     ) -> io::Result<Vec<u8>> {
         let mut routes = Vec::new();
         for args in &mut pipeline {
-            if let (b"EVALSHA", Some(source)) =
-                (&*args[0], args.get(1).and_then(|it| self.sources.get(it)))
-            {
+            if let (b"EVALSHA", Some(source)) = (
+                &*args[0],
+                args.get(1).and_then(|hash| self.sources.get(hash)),
+            ) {
                 args[0] = b"EVAL".to_vec();
                 args[1] = source.clone();
             }

@@ -63,8 +63,8 @@ impl Lock {
         self.connection.send(&["FLUSHALL"]);
 
         for (key, text) in [(&self.keys.lock, value), (&self.quorum.gate.lock, gate)] {
-            let text = abbreviations().fold(text.to_owned(), |it, (short, long)| {
-                it.replace(short, &long)
+            let text = abbreviations().fold(text.to_owned(), |expanded, (short, long)| {
+                expanded.replace(short, &long)
             });
             if !text.is_empty() {
                 self.connection.send(&["SET", key, &text, "EX", "10800"]);

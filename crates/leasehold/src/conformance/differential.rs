@@ -223,11 +223,14 @@ impl Harness {
         let attempt = self.attempts[idx].attempt.via(&self.clients[sender]);
 
         let before = self.table.inspect(now, &attempt.resource);
-        let waited = before.waiters.iter().any(|it| it.claim == attempt.claim);
+        let waited = before
+            .waiters
+            .iter()
+            .any(|info| info.claim == attempt.claim);
         let held = before
             .holders
             .iter()
-            .any(|it| it.claim == attempt.claim && it.state() == HoldState::Live);
+            .any(|info| info.claim == attempt.claim && info.state() == HoldState::Live);
 
         let reply = attempt.release(mode).await;
         let outcome = self
@@ -295,7 +298,7 @@ impl Harness {
             let is_own = holder
                 .claim
                 .zip(holder.token)
-                .is_some_and(|it| self.granted.contains(&it));
+                .is_some_and(|grant| self.granted.contains(&grant));
             assert!(
                 is_last || lags && is_own,
                 "step {step}: the token shown must be the last one, {last:?}: {holder:?}"
@@ -396,7 +399,7 @@ impl Harness {
             .map(|(resource, _)| self.table.inspect(self.now(), resource));
         let present: Vec<ClaimId> = views
             .flat_map(|view| view.holders.into_iter().chain(view.waiters))
-            .map(|it| it.claim)
+            .map(|info| info.claim)
             .collect();
 
         if !present.is_empty() && self.rng.below(4) > 0 {
@@ -465,7 +468,7 @@ fn view_states(views: &[ClaimView]) -> Vec<(Option<ClaimId>, ClaimState)> {
     };
     views
         .iter()
-        .map(|it| (Some(it.claim), state(it.state())))
+        .map(|info| (Some(info.claim), state(info.state())))
         .collect()
 }
 

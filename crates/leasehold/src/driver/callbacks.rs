@@ -24,7 +24,7 @@ pub(super) fn start() -> io::Result<()> {
 /// Runs `callback` after all callbacks that were queued earlier.
 pub(super) fn run_later(callback: Callback) {
     #[cfg(feature = "_simulation")]
-    if let Some(simulator) = crate::runtime::simulation::current() {
+    if let Some(simulator) = crate::runtime::hooks::current() {
         return simulator.spawn(simulator.new_id(), Box::pin(async { callback() }));
     }
 

@@ -102,7 +102,7 @@ pub(super) struct DeadlineTask {
 impl DeadlineTask {
     /// `None` outside of a simulation.
     pub(super) fn start(runtime: &Runtime) -> Option<Arc<DeadlineTask>> {
-        runtime::simulation::current()?;
+        runtime::hooks::current()?;
         let task = Arc::new(DeadlineTask {
             timers: Timers::new(),
             changed: Default::default(),

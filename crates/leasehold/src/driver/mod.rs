@@ -43,7 +43,7 @@ use tokio::sync::Notify;
 /// Starts the threads that all clients of this process share, unless they are running.
 pub(crate) fn start_threads() -> io::Result<()> {
     #[cfg(feature = "_simulation")]
-    if crate::runtime::simulation::current().is_some() {
+    if crate::runtime::hooks::current().is_some() {
         return Ok(());
     }
 

@@ -289,7 +289,11 @@ impl QueueStep<'_> {
     /// False if the client was shut down.
     fn start_claim(&mut self) -> bool {
         let new = || ClaimId::new(self.driver.client_id, self.driver.runtime.random());
-        let id = self.queue.spec.resumed.map_or_else(new, |it| it.claim);
+        let id = self
+            .queue
+            .spec
+            .resumed
+            .map_or_else(new, |resumed| resumed.claim);
         let now = self.now;
 
         // Replies find their queue by this registration, so it precedes the first request.
@@ -329,7 +333,8 @@ impl QueueStep<'_> {
             resumed,
             ..
         } = &self.queue.spec;
-        if let Some(reply) = resumed.and_then(|it| it.local_reply(request.verb, self.now)) {
+        if let Some(reply) = resumed.and_then(|resumed| resumed.local_reply(request.verb, self.now))
+        {
             return self
                 .state
                 .machine
@@ -337,14 +342,14 @@ impl QueueStep<'_> {
         }
 
         #[cfg(feature = "_simulation")]
-        if let Some(simulator) = crate::runtime::simulation::current() {
+        if let Some(simulator) = crate::runtime::hooks::current() {
             simulator.on_request(resource.as_str(), claim, request.verb);
         }
 
         let operation = match request.verb {
             Verb::Claim(ask) => Operation::Claim(ask),
             Verb::Renew { detached, tokens } => Operation::Renew {
-                detached: resumed.map_or(detached, |it| it.is_detached),
+                detached: resumed.map_or(detached, |resumed| resumed.is_detached),
                 tokens,
             },
             Verb::Release { keep } => Operation::Release(ReleaseMode::Own { keep }),
@@ -436,7 +441,11 @@ impl QueueStep<'_> {
             .iter_mut()
             .find(|entry| entry.id == claim)?;
 
-        let max_hold = self.queue.spec.policy.max_hold.filter(|_| hold.is_some());
+        let max_hold = if hold.is_some() {
+            self.queue.spec.policy.max_hold
+        } else {
+            None
+        };
         entry.near_max_hold = max_hold.map(|max_hold| self.now + (max_hold - max_hold / 5));
         std::mem::replace(&mut entry.hold, hold)
     }
@@ -565,7 +574,9 @@ impl QueueStep<'_> {
                 hold.set_deadline(holder.deadline());
             }
 
-            claim.near_max_hold = claim.near_max_hold.filter(|_| holder.deadline().is_some());
+            if holder.deadline().is_none() {
+                claim.near_max_hold = None;
+            }
             if claim.near_max_hold.take_if(|at| *at <= self.now).is_some() {
                 near_max_hold = Some(claim.id);
             }

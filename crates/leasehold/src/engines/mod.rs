@@ -8,6 +8,8 @@ pub(crate) mod fallback;
 #[cfg(feature = "kubernetes")]
 pub mod kubernetes;
 pub mod memory;
+#[cfg(feature = "_simulation")]
+pub(crate) mod model_database;
 #[cfg(feature = "mysql")]
 pub mod mysql;
 #[cfg(feature = "objects")]
@@ -17,8 +19,6 @@ pub mod postgres;
 mod record;
 #[cfg(feature = "redis")]
 pub mod redis;
-#[cfg(feature = "_simulation")]
-pub(crate) mod simulated;
 #[cfg(feature = "sqlite")]
 pub mod sqlite;
 #[cfg(feature = "zookeeper")]
@@ -115,7 +115,7 @@ async fn open_scheme(
         #[cfg(feature = "kubernetes")]
         Some(Scheme::Kubernetes) => kubernetes::connect(url, context).await,
         #[cfg(feature = "_simulation")]
-        None if parsed.scheme_name() == "simulated" => simulated::connect(url, context).await,
+        None if parsed.scheme_name() == "simulated" => model_database::connect(url, context).await,
         #[allow(unreachable_patterns, reason = "a build may have every engine")]
         Some(scheme) => Err(missing_feature(scheme.feature())),
         None => Err(unknown_scheme(parsed.scheme_name())),

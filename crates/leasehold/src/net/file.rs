@@ -35,7 +35,11 @@ pub fn open_text(path: &Path, max_mib: u64) -> io::Result<Box<dyn BufRead>> {
     reader.read_to_end(&mut bytes)?;
     let (pairs, rest) = bytes.as_chunks();
     let units: Vec<u16> = pairs.iter().copied().map(decode_unit).collect();
-    let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
+    let text = if rest.is_empty() {
+        String::from_utf16(&units).ok()
+    } else {
+        None
+    };
     let text = text.ok_or_else(|| io::Error::other("it is not UTF-8 or UTF-16"))?;
 
     Ok(Box::new(Cursor::new(

@@ -18,7 +18,7 @@ impl CallerRuntime {
     /// The runtime of the calling task, under the conditions of [`Runtime::current_handle`](super::Runtime::current_handle).
     pub(crate) fn current() -> Option<CallerRuntime> {
         #[cfg(feature = "_simulation")]
-        if let Some(simulator) = super::simulation::current() {
+        if let Some(simulator) = super::hooks::current() {
             return Some(CallerRuntime::Simulated(simulator.current_thread()));
         }
         Runtime::current_handle().map(CallerRuntime::Real)
@@ -29,9 +29,8 @@ impl CallerRuntime {
         match self {
             CallerRuntime::Real(handle) => Runtime::current_runtime() == Some(handle.id()),
             #[cfg(feature = "_simulation")]
-            CallerRuntime::Simulated(thread) => {
-                super::simulation::current().is_some_and(|it| it.current_thread() == *thread)
-            }
+            CallerRuntime::Simulated(thread) => super::hooks::current()
+                .is_some_and(|simulation| simulation.current_thread() == *thread),
         }
     }
 
@@ -47,7 +46,7 @@ impl CallerRuntime {
             CallerRuntime::Real(handle) => drop(handle.spawn(task)),
             #[cfg(feature = "_simulation")]
             CallerRuntime::Simulated(thread) => {
-                if let Some(simulator) = super::simulation::current() {
+                if let Some(simulator) = super::hooks::current() {
                     simulator.spawn(*thread, Box::pin(task));
                 }
             }

@@ -9,7 +9,7 @@ mod caller_runtime;
 #[cfg(feature = "sqlite")]
 pub(crate) mod disk;
 #[cfg(feature = "_simulation")]
-pub(crate) mod simulation;
+pub(crate) mod hooks;
 #[cfg_attr(unix, path = "unix/mod.rs")]
 #[cfg_attr(windows, path = "windows/mod.rs")]
 pub(crate) mod system;
@@ -82,7 +82,7 @@ impl Runtime {
     /// Fails if the operating system cannot create a thread or a poller.
     pub fn with_thread(name: &str) -> io::Result<Runtime> {
         #[cfg(feature = "_simulation")]
-        if let Some(simulator) = simulation::current() {
+        if let Some(simulator) = hooks::current() {
             let driver = DriverThread::Simulated(simulator.new_id());
             return Ok(Runtime {
                 driver,
@@ -121,7 +121,7 @@ impl Runtime {
             DriverThread::Real { stop, .. } => stop.notify_one(),
             #[cfg(feature = "_simulation")]
             DriverThread::Simulated(thread) => {
-                if let Some(simulator) = simulation::current() {
+                if let Some(simulator) = hooks::current() {
                     simulator.stop(*thread);
                 }
             }
@@ -152,7 +152,10 @@ impl Runtime {
     /// Returns a handle to the calling thread's tokio runtime. `None` inside a call of the blocking
     /// API, which must not wait for a task of the runtime that it blocks.
     pub fn current_handle() -> Option<Handle> {
-        Handle::try_current().ok().filter(|_| !IN_BLOCK_ON.get())
+        if IN_BLOCK_ON.get() {
+            return None;
+        }
+        Handle::try_current().ok()
     }
 
     /// Returns the current time on a monotonic clock that counts suspend.
@@ -164,7 +167,7 @@ impl Runtime {
     /// leases.
     pub fn wall_micros(&self) -> u64 {
         #[cfg(feature = "_simulation")]
-        if let Some(simulator) = simulation::current() {
+        if let Some(simulator) = hooks::current() {
             return simulator.wall_micros();
         }
 
@@ -182,7 +185,7 @@ impl Runtime {
     /// Like [`Runtime::random`], but unbuffered, so that a forked process gets a different number.
     pub fn unique_id() -> u64 {
         #[cfg(feature = "_simulation")]
-        if let Some(simulator) = simulation::current() {
+        if let Some(simulator) = hooks::current() {
             return simulator.random();
         }
         getrandom::u64().expect("the operating system has a random source")
@@ -197,7 +200,7 @@ impl Runtime {
             DriverThread::Real { runtime, .. } => drop(runtime.spawn(future)),
             #[cfg(feature = "_simulation")]
             DriverThread::Simulated(thread) => {
-                if let Some(simulator) = simulation::current() {
+                if let Some(simulator) = hooks::current() {
                     simulator.spawn(*thread, Box::pin(future));
                 }
             }
@@ -231,7 +234,7 @@ impl Runtime {
         F: Future<Output = ()> + Send + 'static,
     {
         #[cfg(feature = "_simulation")]
-        if let Some(simulator) = simulation::current() {
+        if let Some(simulator) = hooks::current() {
             return simulator.spawn(simulator.current_thread(), Box::pin(future));
         }
         tokio::spawn(future);
@@ -240,7 +243,7 @@ impl Runtime {
     /// Yields to other threads and tasks. Only for tasks started by [`Runtime::spawn`].
     pub(crate) async fn yield_now() {
         #[cfg(feature = "_simulation")]
-        if simulation::current().is_some() {
+        if hooks::current().is_some() {
             return;
         }
 
@@ -255,7 +258,7 @@ impl Runtime {
     /// This method is cancel safe.
     pub async fn sleep(&self, duration: Duration) {
         #[cfg(feature = "_simulation")]
-        if let Some(simulator) = simulation::current() {
+        if let Some(simulator) = hooks::current() {
             return simulator.sleep(duration).await;
         }
         tokio::time::sleep(duration).await;
@@ -293,7 +296,7 @@ impl Runtime {
         #[cfg(feature = "_simulation")]
         let future = pin!(future);
         #[cfg(feature = "_simulation")]
-        if let Some(simulator) = simulation::current() {
+        if let Some(simulator) = hooks::current() {
             return match futures_util::future::select(future, simulator.sleep(duration)).await {
                 futures_util::future::Either::Left((output, _)) => Some(output),
                 futures_util::future::Either::Right(_) => None,
@@ -323,7 +326,7 @@ impl Runtime {
 /// Returns the current time on a monotonic clock that counts suspend.
 pub(crate) fn boottime() -> Instant {
     #[cfg(feature = "_simulation")]
-    if let Some(simulator) = simulation::current() {
+    if let Some(simulator) = hooks::current() {
         return simulator.now();
     }
     #[cfg(feature = "_virtual_time")]
@@ -336,7 +339,7 @@ pub(crate) fn boottime() -> Instant {
 /// Returns 64 bits from the operating system's random source, buffered per thread.
 pub(crate) fn random() -> u64 {
     #[cfg(feature = "_simulation")]
-    if let Some(simulator) = simulation::current() {
+    if let Some(simulator) = hooks::current() {
         return simulator.random();
     }
     RANDOM.with(|random| random.borrow_mut().next())

@@ -5,8 +5,8 @@ use super::dsn::{dsn_to_url, normalize_login, reject_split_password};
 use super::known::FOREIGN_OPTIONS;
 use super::libpq_tls::LibpqTls;
 use super::opt_out::{
-    has_insecure_mark, is_legacy_dropped, is_redis_with_tls, odd_value_warning, parse_bool,
-    parse_demand, parse_opt_out, reject_gssapi_demand,
+    has_insecure_mark, is_redis_verify_option, is_redis_with_tls, odd_value_warning, parse_bool,
+    parse_opt_out, parse_verify_demand, reject_gssapi_demand,
 };
 use super::parse::{LOGIN_OPTIONS, Url, is_same_option};
 use super::redact::with_options;
@@ -127,7 +127,7 @@ fn reject_misplaced_password(text: &str) -> Result<(), Error> {
             || login
                 .split([',', ';', '(', ' '])
                 .skip(1)
-                .any(|it| it.starts_with(name))
+                .any(|word| word.starts_with(name))
     };
     let is_misplaced = ["password=", "pwd="].iter().any(has_keyword)
         || url
@@ -255,7 +255,10 @@ fn strip_foreign_options(
     rest: &str,
     warnings: &mut Vec<String>,
 ) -> Result<String, Error> {
-    let Some((address, options)) = rest.split_once('?').filter(|_| rest.starts_with("//")) else {
+    if !rest.starts_with("//") {
+        return Ok(rest.to_owned());
+    }
+    let Some((address, options)) = rest.split_once('?') else {
         return Ok(rest.to_owned());
     };
 
@@ -263,7 +266,7 @@ fn strip_foreign_options(
     let is_login = |option| {
         LOGIN_OPTIONS
             .iter()
-            .any(|it| is_same_option(it, &name(option)))
+            .any(|known| is_same_option(known, &name(option)))
     };
     // An option with an `@` may be the rest of a password that contains `?`.
     if options
@@ -293,7 +296,9 @@ fn strip_foreign_options(
         let is_supported = scheme.starts_with("postgres") && name(option) == "connect_timeout"
             || may_have_tls
                 && has_opt_out
-                && parse_opt_out(option).or(parse_demand(option)).is_some();
+                && parse_opt_out(option)
+                    .or(parse_verify_demand(option))
+                    .is_some();
         let is_writable = option.split_once('=').is_some_and(|(name, value)| {
             is_same_option(name, "readOnly") && parse_bool(value) == Some(false)
         });
@@ -309,7 +314,10 @@ fn strip_foreign_options(
         .collect();
 
     // Earlier releases dropped a fragment with these options. It would swallow a fallback's prefix.
-    for option in kept.iter_mut().filter(|option| is_legacy_dropped(option)) {
+    for option in kept
+        .iter_mut()
+        .filter(|option| is_redis_verify_option(option))
+    {
         *option = option.split('#').next().unwrap_or_default();
     }
     if is_insecure && !kept.iter().any(|option| has_insecure_mark(option)) {

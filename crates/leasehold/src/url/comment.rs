@@ -62,7 +62,8 @@ pub(super) fn without_harmless_comment(raw: &str) -> &str {
 /// text, and `worker #1` is more likely a name.
 pub(super) fn comment_warning(raw: &str, cleaned: &str) -> Option<String> {
     let was_removed = without_harmless_comment(raw).len() < raw.len();
-    let stands_alone = find_comments(raw).any(|it| it.is_shell_style() && it.precedes_space());
+    let stands_alone =
+        find_comments(raw).any(|comment| comment.is_shell_style() && comment.precedes_space());
 
     if was_removed {
         return Some("the comment at the end of the URL is ignored: remove it".to_owned());
@@ -208,10 +209,10 @@ impl Comment<'_> {
         let options: Vec<&str> = query.split('&').filter(|option| !is_text(option)).collect();
         let address = with_options(base, &options);
 
-        let end = address
-            .find('#')
-            .filter(|_| ignores_fragment)
-            .unwrap_or(address.len());
+        let end = match address.find('#') {
+            Some(start) if ignores_fragment => start,
+            _ => address.len(),
+        };
         address[..end].contains(self.mark)
     }
 }

@@ -54,7 +54,7 @@ pub(super) fn normalize_login(text: &str) -> String {
 fn move_login(text: &str, plus_is_space: bool) -> String {
     let (bare, fragment) = text
         .strip_suffix("#insecure")
-        .map_or((text, ""), |it| (it, "#insecure"));
+        .map_or((text, ""), |rest| (rest, "#insecure"));
     let url = Url::parse(bare);
     let mut options: Vec<&str> = url.options().collect();
 
@@ -168,7 +168,11 @@ fn from_go_dsn(text: &str, warnings: &mut Vec<String>) -> Option<String> {
     let (start, (network, address, rest)) = starts.find_map(|start| {
         // `USER@/DATABASE` omits the address, and means the default one.
         let is_default = start > 0 && !is_encoded && url.scheme().is_none() && !url.has_slashes();
-        let default = dsn[start..].strip_prefix('/').filter(|_| is_default);
+        let default = if is_default {
+            dsn[start..].strip_prefix('/')
+        } else {
+            None
+        };
         Some((
             start,
             split_go_address(&dsn[start..]).or(default.map(|rest| ("tcp", "", rest)))?,
@@ -248,7 +252,7 @@ fn from_libpq(text: &str, env: impl Fn(&str) -> Option<String>) -> Result<String
     let has_mode = |(name, value): &(&str, String)| {
         ["ssl", "sslmode", "tls"]
             .iter()
-            .any(|it| is_same_option(it, name))
+            .any(|known| is_same_option(known, name))
             && !value.is_empty()
     };
     if !pairs.iter().any(has_mode) && !has_tls_variable(env) {
@@ -286,7 +290,7 @@ fn from_libpq(text: &str, env: impl Fn(&str) -> Option<String>) -> Result<String
         |(name, value): &(&str, String)| format!("{name}={}", encode(value.as_bytes(), OPTION_SET));
     let options: Vec<String> = pairs
         .iter()
-        .filter(|it| !it.1.is_empty())
+        .filter(|pair| !pair.1.is_empty())
         .map(option)
         .collect();
     let options: Vec<&str> = options.iter().map(String::as_str).collect();
@@ -312,7 +316,7 @@ fn reject_misplaced_secret(pairs: &[(&str, String)]) -> Result<(), Error> {
 
     if pairs
         .windows(2)
-        .any(|it| it[0].0.ends_with("password") && !is_known_option(it[1].0))
+        .any(|window| window[0].0.ends_with("password") && !is_known_option(window[1].0))
     {
         return Err(Error::config(
             "the connection string has an unknown keyword after its password: write a password with a space in single quotes",
@@ -344,7 +348,7 @@ fn reject_address_from_env(
         ),
         ("PGPORT", "port", has("port"), "5432"),
     ] {
-        if !is_given && env(name).is_some_and(|it| !it.is_empty() && it != default) {
+        if !is_given && env(name).is_some_and(|value| !value.is_empty() && value != default) {
             return Err(Error::config(format!(
                 "{name} is set, but is not used to select the store: add {keyword}= to the connection string"
             )));

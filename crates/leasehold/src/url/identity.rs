@@ -2,7 +2,7 @@
 //!
 //! Different releases compare these texts, or their hashes, so they must never change.
 
-use super::opt_out::{UNVERIFIED_TLS, is_legacy_dropped, is_prefer_tls};
+use super::opt_out::{UNVERIFIED_TLS, is_prefer_tls, is_redis_verify_option};
 use super::parse::{Url, is_same_option};
 use super::redact::with_options;
 use super::scheme::Scheme;
@@ -58,7 +58,7 @@ impl Url<'_> {
         // Released versions cut at the last `@` if the authority has none, even inside an option.
         let authority = self.tail.split(['/', '?', '#']).next().unwrap_or_default();
         let at = authority.rfind('@').or_else(|| self.tail.rfind('@'));
-        let url = self.split_at(at.filter(|_| self.has_slashes()));
+        let url = self.split_at(if self.has_slashes() { at } else { None });
         without_tls_options(&format!("{}{}", self.head, url.without_secrets()))
     }
 
@@ -70,7 +70,7 @@ impl Url<'_> {
             let name = option.split('=').next().unwrap_or_default();
             !["user", "password", "ca", "cert", "key"]
                 .iter()
-                .any(|it| is_same_option(it, name))
+                .any(|known| is_same_option(known, name))
         };
         let url = filter_options(&url, is_kept);
 
@@ -90,14 +90,18 @@ impl Url<'_> {
         let user = self
             .option("user")
             .or_else(|| self.login?.split([':', '@']).next());
-        user.filter(|_| self.scheme() == Some(Scheme::Postgres) && !has_database)
+        if self.scheme() == Some(Scheme::Postgres) && !has_database {
+            user
+        } else {
+            None
+        }
     }
 }
 
 /// Removes the TLS options that released versions never saw.
 fn without_tls_options(url: &str) -> String {
     filter_options(url, |option| {
-        !is_legacy_dropped(option) && !is_prefer_tls(option) && *option != UNVERIFIED_TLS
+        !is_redis_verify_option(option) && !is_prefer_tls(option) && *option != UNVERIFIED_TLS
     })
 }
 

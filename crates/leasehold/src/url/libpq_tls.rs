@@ -163,7 +163,9 @@ impl LibpqTls {
             Some(file) => Some(file),
             None => default_file("root.crt", env),
         };
-        if let Some(file) = file.filter(|_| url.ca_file().is_none()) {
+        if let Some(file) = file
+            && url.ca_file().is_none()
+        {
             url.set_default("sslrootcert", file);
         }
 
@@ -203,12 +205,18 @@ impl LibpqTls {
     fn apply_client_cert(&mut self, url: &StoreUrl, uses_default: bool, env: Env<'_>) {
         let is_in_url = ["cert", "sslcert", "key", "sslkey"]
             .iter()
-            .any(|it| url.get(it).is_some());
+            .any(|name| url.get(name).is_some());
         if is_in_url || env("PGSSLCERTMODE").is_some_and(|mode| mode == "disable") {
             return;
         }
 
-        let default = || default_file("postgresql.crt", env).filter(|_| uses_default);
+        let default = || {
+            if uses_default {
+                default_file("postgresql.crt", env)
+            } else {
+                None
+            }
+        };
         let Some(cert) = env("PGSSLCERT")
             .or_else(default)
             .filter(|file| exists(file))
@@ -229,7 +237,8 @@ impl LibpqTls {
 
     fn apply_restrictions(&mut self, env: Env<'_>) {
         let min_version = env("PGSSLMINPROTOCOLVERSION");
-        if let Some(version) = min_version.filter(|it| it.eq_ignore_ascii_case("TLSv1.3")) {
+        if let Some(version) = min_version.filter(|version| version.eq_ignore_ascii_case("TLSv1.3"))
+        {
             self.requires_tls13 = true;
             self.requirements
                 .push(format!("PGSSLMINPROTOCOLVERSION={version}"));
@@ -237,7 +246,7 @@ impl LibpqTls {
 
         let mut lists = ["PGSSLCRL", "PGSSLCRLDIR"].into_iter().filter_map(env);
         if let Some(list) = lists
-            .find(|it| exists(it))
+            .find(|list| exists(list))
             .or_else(|| default_file("root.crl", env))
         {
             self.warnings.push(format!(

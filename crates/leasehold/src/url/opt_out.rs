@@ -75,8 +75,9 @@ const DEMANDS: &[Setting] = &[
     ("tls", &["verify-full"], Verify::All),
 ];
 
-/// Earlier releases dropped these options, so they are not part of a store's identity.
-const LEGACY_DROPPED: [&str; 3] = ["ssl_cert_reqs", "ssl_check_hostname", "skip_verify"];
+/// How other Redis clients set the verification of certificates. Earlier releases removed these
+/// options from the URL of any store, so each store accepts them, and its identity omits them.
+const REDIS_VERIFY_OPTIONS: [&str; 3] = ["ssl_cert_reqs", "ssl_check_hostname", "skip_verify"];
 
 /// The option that tries TLS without verification, and uses plain text if the server has none.
 pub(super) const PREFER_TLS: &str = "sslmode=prefer";
@@ -124,7 +125,11 @@ pub(super) fn reject_gssapi_demand(query: &str, option: &str) -> Result<(), Erro
 /// Returns a warning for an opt-out of other clients with an unknown value. Such an option is
 /// dropped, which leaves verification on.
 pub(super) fn odd_value_warning(query: &str, option: &str) -> Option<String> {
-    if !is_legacy_dropped(option) || parse_opt_out(option).or(parse_demand(option)).is_some() {
+    if !is_redis_verify_option(option)
+        || parse_opt_out(option)
+            .or(parse_verify_demand(option))
+            .is_some()
+    {
         return None;
     }
 
@@ -151,7 +156,7 @@ pub(crate) fn parse_opt_out(option: &str) -> Option<Verify> {
 }
 
 /// Returns what must be verified if `NAME=VALUE` demands verification.
-pub(crate) fn parse_demand(option: &str) -> Option<Verify> {
+pub(crate) fn parse_verify_demand(option: &str) -> Option<Verify> {
     look_up(DEMANDS, option)
 }
 
@@ -171,10 +176,10 @@ fn look_up(settings: &[Setting], option: &str) -> Option<Verify> {
     settings.iter().find(is_match).map(|(.., verify)| *verify)
 }
 
-/// True for an option that earlier releases dropped.
-pub(super) fn is_legacy_dropped(option: &str) -> bool {
+/// True for one of [`REDIS_VERIFY_OPTIONS`], with any value.
+pub(super) fn is_redis_verify_option(option: &str) -> bool {
     let name = option.split('=').next().unwrap_or_default();
-    LEGACY_DROPPED
+    REDIS_VERIFY_OPTIONS
         .iter()
         .any(|dropped| is_same_option(dropped, name))
 }
@@ -205,7 +210,7 @@ impl<'a> Url<'a> {
 
         let required = self
             .options()
-            .filter_map(parse_demand)
+            .filter_map(parse_verify_demand)
             .max()
             .unwrap_or(Verify::Nothing);
         all.filter(|(verify, _)| !self.is_local() && *verify >= required)

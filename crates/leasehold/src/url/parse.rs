@@ -58,7 +58,12 @@ impl<'a> Url<'a> {
             tail,
             ..Url::default()
         };
-        url.split_at(login_end(tail, known).filter(|_| !url.is_local()))
+        let at = if url.is_local() {
+            None
+        } else {
+            login_end(tail, known)
+        };
+        url.split_at(at)
     }
 
     /// Splits the tail, with the login ending at the `@` at this index.
@@ -107,19 +112,19 @@ impl<'a> Url<'a> {
 
     /// Returns `HOST:PORT,HOST:PORT`, a bucket or a namespace. It may be empty.
     pub fn hosts(&self) -> &'a str {
-        self.address
-            .split('/')
-            .next()
-            .filter(|_| !self.is_local())
-            .unwrap_or_default()
+        if self.is_local() {
+            return "";
+        }
+        self.address.split('/').next().unwrap_or_default()
     }
 
     /// Returns the path with its leading slash, or the file of a `sqlite:` URL. It may be empty.
     pub fn path(&self) -> &'a str {
         let path = &self.address[self.hosts().len()..];
-        from_drive(path)
-            .filter(|_| user_paths::HAS_DRIVES && self.is_local())
-            .unwrap_or(path)
+        match from_drive(path) {
+            Some(path) if user_paths::HAS_DRIVES && self.is_local() => path,
+            _ => path,
+        }
     }
 
     /// Returns everything after the `?`.

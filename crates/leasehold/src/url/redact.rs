@@ -63,10 +63,10 @@ impl Url<'_> {
         let rest = self.without_secrets();
         // If the login is absent or has unescaped characters, any later `@` may end a password.
         let is_unambiguous =
-            self.is_local() || self.login.is_some_and(|it| !it.contains(['/', '?']));
-        match rest.rsplit_once('@').filter(|_| !is_unambiguous) {
-            Some((_, rest)) => (true, rest.to_owned()),
-            None => (self.login.is_some(), rest),
+            self.is_local() || self.login.is_some_and(|login| !login.contains(['/', '?']));
+        match rest.rsplit_once('@') {
+            Some((_, rest)) if !is_unambiguous => (true, rest.to_owned()),
+            _ => (self.login.is_some(), rest),
         }
     }
 

@@ -1,8 +1,17 @@
 //! The decoded settings in the URL of a database: login, hosts, options and TLS.
+//!
+//! Users paste URLs that were written for other drivers, so TLS has many spellings. They answer two
+//! separate questions:
+//!
+//! - Is the connection encrypted? Always, if [`StoreUrl::wants_tls`] is true. Otherwise only if
+//!   `prefers_tls` is set and the server offers TLS.
+//! - How much of the certificate is verified? All of it, unless the URL has an *opt-out*, such as
+//!   `tls=skip-verify`.
 
+use super::Scheme;
 use super::clean::clean_url;
 use super::opt_out::{
-    TLS_MODE_OPTIONS, is_legacy_dropped, is_prefer_tls, parse_demand, parse_opt_out,
+    TLS_MODE_OPTIONS, is_prefer_tls, is_redis_verify_option, parse_opt_out, parse_verify_demand,
 };
 use super::parse::{Url, is_same_option};
 use super::redact::{invalid_option, unknown_option};
@@ -31,7 +40,7 @@ pub(crate) struct StoreUrl {
     /// How much of the server's certificate is verified.
     pub(crate) verify: Verify,
     /// True if an opt-out also requests TLS, as `tls=skip-verify` does.
-    implies_tls: bool,
+    has_opt_out_with_tls: bool,
     /// True if TLS is to be tried, without verification, unless another option demands it.
     pub(crate) prefers_tls: bool,
 }
@@ -62,7 +71,7 @@ impl StoreUrl {
             scheme: url.scheme_name().to_owned(),
             login: url
                 .user_and_password()
-                .map(|(user, it)| (user.into(), it.map(Into::into))),
+                .map(|(user, password)| (user.into(), password.map(Into::into))),
             verify: url.opt_out().map_or(Verify::All, |(verify, _)| verify),
             hosts: url.hosts().to_owned(),
             path: url.path().to_owned(),
@@ -70,29 +79,11 @@ impl StoreUrl {
         };
 
         for option in url.options() {
+            if parsed.take_tls_option(option, url.scheme()) {
+                continue;
+            }
+
             let (name, value) = option.split_once('=').unwrap_or((option, ""));
-            if parse_opt_out(option).is_some() {
-                let is_name = |known| is_same_option(known, name);
-                // Prisma encrypts a connection to MySQL once `sslaccept` is there.
-                parsed.implies_tls |= TLS_MODE_OPTIONS.into_iter().any(is_name)
-                    || is_name("sslaccept") && url.scheme() == Some(super::Scheme::MySql);
-                continue;
-            }
-
-            let is_sql = matches!(
-                url.scheme(),
-                Some(super::Scheme::MySql | super::Scheme::Postgres)
-            );
-            // The second spelling is that of Go's MySQL driver.
-            if is_sql && (is_prefer_tls(option) || option.eq_ignore_ascii_case("tls=preferred")) {
-                parsed.prefers_tls = true;
-                continue;
-            }
-
-            if is_legacy_dropped(option) && parse_demand(option).is_some() {
-                continue;
-            }
-
             let Some(name) = supported
                 .iter()
                 .copied()
@@ -114,6 +105,30 @@ impl StoreUrl {
         }
 
         Ok(parsed)
+    }
+
+    /// Handles a TLS option of another driver. Returns false for any other `NAME=VALUE`.
+    fn take_tls_option(&mut self, option: &str, scheme: Option<Scheme>) -> bool {
+        if parse_opt_out(option).is_some() {
+            // `verify` has the opt-out already. Some of them also mean that TLS is required.
+            let name = option.split('=').next().unwrap_or_default();
+            let is_name = |known| is_same_option(known, name);
+            let is_tls_mode = TLS_MODE_OPTIONS.into_iter().any(is_name);
+            // Prisma encrypts a connection to MySQL once `sslaccept` is there.
+            let is_prisma_mode = is_name("sslaccept") && scheme == Some(Scheme::MySql);
+            self.has_opt_out_with_tls |= is_tls_mode || is_prisma_mode;
+            return true;
+        }
+
+        let is_sql = matches!(scheme, Some(Scheme::MySql | Scheme::Postgres));
+        // The second spelling is that of Go's MySQL driver.
+        if is_sql && (is_prefer_tls(option) || option.eq_ignore_ascii_case("tls=preferred")) {
+            self.prefers_tls = true;
+            return true;
+        }
+
+        // An option such as `ssl_cert_reqs=required` asks for what is the default anyway.
+        is_redis_verify_option(option) && parse_verify_demand(option).is_some()
     }
 
     /// The user's name and password, still encoded.
@@ -162,10 +177,11 @@ impl StoreUrl {
         Ok(encrypted)
     }
 
-    /// True if the scheme, `tls=on`, `ssl=true` or an opt-out such as `tls=skip-verify` does so.
+    /// True if the scheme, `tls=on`, `ssl=true` or an opt-out such as `tls=skip-verify` requires TLS.
     pub(super) fn turns_tls_on(&self) -> Result<bool, Error> {
+        // Both are evaluated, so that an invalid value of either is an error.
         let is_on = self.is_on("tls")? | self.is_on("ssl")?;
-        Ok(is_on || self.implies_tls || self.scheme.ends_with("+tls"))
+        Ok(is_on || self.has_opt_out_with_tls || self.scheme.ends_with("+tls"))
     }
 
     fn is_on(&self, name: &str) -> Result<bool, Error> {
@@ -197,7 +213,7 @@ impl StoreUrl {
         let has_option = ["tls", "ssl", "sslmode"]
             .iter()
             .any(|name| self.get(name).is_some());
-        has_option || self.prefers_tls || self.implies_tls || self.scheme.ends_with("+tls")
+        has_option || self.prefers_tls || self.has_opt_out_with_tls || self.scheme.ends_with("+tls")
     }
 
     /// Sets an option that the store knows, unless the URL has it.

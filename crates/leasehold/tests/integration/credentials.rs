@@ -81,7 +81,7 @@ mod redis {
         let servers = [start_server(), start_server(), start_server()];
         let hosts = servers
             .each_ref()
-            .map(|it| format!("127.0.0.1:{}", it.port()))
+            .map(|server| format!("127.0.0.1:{}", server.port()))
             .join(",");
         let url = format!("redlock://app@{hosts}");
         assert_survives_rotation(&url, || servers.iter().for_each(rotate)).await;

@@ -190,7 +190,7 @@ async fn lost_batch_reply_leaves_no_lock_behind(database: &Database) {
     proxy.reset_connections();
 
     until("the claims are withdrawn", async || {
-        client.list().await.is_ok_and(|it| it.is_empty())
+        client.list().await.is_ok_and(|locks| locks.is_empty())
     })
     .await;
 }

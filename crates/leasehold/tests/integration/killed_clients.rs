@@ -134,7 +134,10 @@ fn check_holder_recovery(url: &str) {
             thread::spawn(move || recovery_time(&url, &format!("r{run}")))
         })
         .collect();
-    let mut delays: Vec<Duration> = threads.into_iter().map(|it| it.join().unwrap()).collect();
+    let mut delays: Vec<Duration> = threads
+        .into_iter()
+        .map(|thread| thread.join().unwrap())
+        .collect();
     delays.sort_unstable();
     println!("recovery times: {delays:?}");
     let limit = TTL + HEARTBEAT_INTERVAL + MAX_WAKE_DELAY;

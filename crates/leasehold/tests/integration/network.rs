@@ -98,7 +98,7 @@ async fn acquire_as_waiter(client: &Client, holder: &Client) -> Guard {
         holder
             .inspect("waited")
             .await
-            .is_ok_and(|it| !it.waiters.is_empty())
+            .is_ok_and(|lock| !lock.waiters.is_empty())
     };
     until("the waiter is not queued", is_queued).await;
     drop(held);

@@ -408,7 +408,7 @@ async fn proxy_altering_timestamps_is_safe_and_diagnosed() {
                 .unwrap();
             let clock = findings
                 .iter()
-                .find(|it| it.id == "objects.proxy_clock")
+                .find(|finding| finding.id == "objects.proxy_clock")
                 .unwrap();
             assert_eq!(
                 clock.severity,

@@ -198,12 +198,18 @@ async fn unresponsive_host_does_not_delay_others() {
         silent.local_addr().unwrap().port(),
         server.port()
     );
+    let url = format!("postgres://postgres@{hosts}/postgres");
+
+    let mut fastest = Duration::MAX;
     for _ in 0..5 {
-        let client = Client::connect(&format!("postgres://postgres@{hosts}/postgres"))
-            .await
-            .unwrap();
+        let stopwatch = Stopwatch::start();
+        let client = Client::connect(&url).await.unwrap();
+        fastest = fastest.min(stopwatch.elapsed());
         acquire(&client, "a").await.release().await.unwrap();
     }
+
+    // Waiting for the first host's timeout would delay every one of them by at least this much.
+    assert!(fastest < Duration::from_secs(3), "{fastest:?}");
 }
 
 #[tokio::test]

@@ -264,7 +264,7 @@ async fn lost_reply_leaves_each_outcome_unknown() {
     assert!(
         replies[1..]
             .iter()
-            .all(|it| it.as_ref().is_err_and(RequestError::outcome_unknown)),
+            .all(|reply| reply.as_ref().is_err_and(RequestError::outcome_unknown)),
         "{replies:?}"
     );
 }

@@ -38,7 +38,7 @@ async fn large_registry_is_extended_without_rewrite_and_repaired() {
     let count_listed = async || {
         let mut locks = Vec::new();
         until("listing keeps failing", async || {
-            reader.list().await.map(|it| locks = it).is_ok()
+            reader.list().await.map(|listed| locks = listed).is_ok()
         })
         .await;
         locks

@@ -269,7 +269,7 @@ async fn batches_work_behind_sharded_endpoint() {
         assert!(
             replies
                 .iter()
-                .all(|it| matches!(it, Ok(ReleaseReply::Released))),
+                .all(|reply| matches!(reply, Ok(ReleaseReply::Released))),
             "{replies:?}"
         );
     }
@@ -280,7 +280,7 @@ async fn every_script_runs_on_lua_5_4() {
     let services = [Restriction::Lua54; 3].map(RedisService::start);
     let hosts = services
         .each_ref()
-        .map(|it| format!("127.0.0.1:{}", it.port()))
+        .map(|service| format!("127.0.0.1:{}", service.port()))
         .join(",");
 
     assert_hand_offs(&services[0].url(), "a").await;

@@ -467,7 +467,12 @@ async fn read_only_diagnosis_names_unreachable_server() {
     let findings = leasehold::diagnose::diagnose_read_only(&url, None).await;
 
     let title = format!("127.0.0.1:{} does not vote", servers.0[1].port());
-    assert!(findings.unwrap().iter().any(|it| it.title == title));
+    assert!(
+        findings
+            .unwrap()
+            .iter()
+            .any(|finding| finding.title == title)
+    );
 }
 
 #[tokio::test]

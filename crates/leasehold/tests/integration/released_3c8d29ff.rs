@@ -59,11 +59,11 @@ async fn observer_gets_events_with_their_accessors() {
     assert!(
         events
             .iter()
-            .any(|it| matches!(it.kind(), EventKind::Granted(it) if *it == token))
+            .any(|event| matches!(event.kind(), EventKind::Granted(granted) if *granted == token))
     );
     let release = events
         .iter()
-        .find(|it| matches!(it.kind(), EventKind::Released(Ok(_))))
+        .find(|event| matches!(event.kind(), EventKind::Released(Ok(_))))
         .unwrap();
     assert!(release.elapsed() < LONG_TTL && release.release_latency().is_some());
 }

@@ -253,7 +253,7 @@ async fn partition_with_old_primary_allows_two_holders() {
         .collect();
     let hosts: Vec<String> = proxies
         .iter()
-        .map(|it| format!("127.0.0.1:{}", it.port()))
+        .map(|proxy| format!("127.0.0.1:{}", proxy.port()))
         .collect();
     let url = format!("redis+sentinel://{}/{PRIMARY_NAME}", hosts.join(","));
     let partitioned = Client::connect(&url).await.unwrap();

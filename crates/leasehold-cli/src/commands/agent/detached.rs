@@ -40,11 +40,16 @@ impl DetachedLocks {
     /// A store error. The other locks are still released.
     pub async fn release_once(&self) -> Result<bool, Error> {
         let cooldown = self.min_hold_end.since(now());
-        let results = join_all(self.claims.iter().map(|it| it.release_abandoned(cooldown))).await;
+        let results = join_all(
+            self.claims
+                .iter()
+                .map(|claim| claim.release_abandoned(cooldown)),
+        )
+        .await;
 
-        results
-            .into_iter()
-            .try_fold(true, |all_ok, it| Ok(it? == Released::Released && all_ok))
+        results.into_iter().try_fold(true, |all_ok, released| {
+            Ok(released? == Released::Released && all_ok)
+        })
     }
 
     /// Releases the locks. While the store is unavailable and `may_retry` returns true, retries

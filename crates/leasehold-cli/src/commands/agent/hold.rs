@@ -230,7 +230,9 @@ impl AgentHold {
             Box::pin(self.end_attempt(client, ending, Duration::ZERO)).await
         } else {
             // A downgrade in progress keeps the lock, and releases it when it completes.
-            let is_ok = |it: &Released| matches!(it, Released::Released | Released::StillHeld(_));
+            let is_ok = |released: &Released| {
+                matches!(released, Released::Released | Released::StillHeld(_))
+            };
             self.guards
                 .release()
                 .await

@@ -23,7 +23,10 @@ pub fn id() -> Option<&'static str> {
 /// Returns true if that agent has certainly exited. Returns false if it is running, if its process
 /// id was reused, or if it ran in another container or on another host.
 pub async fn has_exited(instance: &str) -> bool {
-    let Some(pid) = visible_pid(instance).filter(|_| id() != Some(instance)) else {
+    if id() == Some(instance) {
+        return false;
+    }
+    let Some(pid) = visible_pid(instance) else {
         return false;
     };
 
@@ -38,9 +41,11 @@ pub async fn has_exited(instance: &str) -> bool {
 /// Returns an agent's process id, if it has the same scope as ours.
 fn visible_pid(instance: &str) -> Option<i32> {
     let (pid, scope) = instance.split_once(':')?;
-    pid.parse()
-        .ok()
-        .filter(|_| id().and_then(|ours| ours.split_once(':')).unzip().1 == Some(scope))
+    let (_, own_scope) = id()?.split_once(':')?;
+    if scope != own_scope {
+        return None;
+    }
+    pid.parse().ok()
 }
 
 /// Returns a string that differs between PID namespaces and between boots on Linux.

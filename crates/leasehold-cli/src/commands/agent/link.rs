@@ -64,15 +64,18 @@ impl ConnectedClient {
             .iter()
             .find_map(|guard| self.client.lock_warning(guard.resource()));
         let mut all = self.store_warnings.take();
-        all.extend(warning.filter(|_| !self.warned_about_name.replace(true)));
+        if let Some(warning) = warning
+            && !self.warned_about_name.replace(true)
+        {
+            all.push(warning);
+        }
 
         let cooldown = Duration::from_millis(request.min_hold_ms.max(request.lock_delay_ms));
-        let warning = self.client.cooldown_warning(cooldown);
-        all.extend(
-            warning
-                .filter(|_| !self.warned_about_cooldown.replace(true))
-                .map(String::from),
-        );
+        if let Some(warning) = self.client.cooldown_warning(cooldown)
+            && !self.warned_about_cooldown.replace(true)
+        {
+            all.push(warning.into());
+        }
         all
     }
 }

@@ -65,7 +65,9 @@ impl AgentServer {
         server.sessions.set(server.sessions.get() + 1);
 
         spawn_local(async move {
-            if let Some(user) = client.foreign_to_uid.filter(|_| same_user_only) {
+            if let Some(user) = client.foreign_to_uid
+                && same_user_only
+            {
                 let error = Error::permission(format!("this agent serves user {user} only"));
                 let (outbox, write) = Outbox::new(client.output);
                 outbox.fail(1, error);

@@ -168,7 +168,7 @@ impl TicketWorker {
             result = self
                 .release_reservation(&reservation)
                 .await
-                .map(|it| it.map(|_| true));
+                .map(|result| result.map(|_| true));
         }
 
         match result {

@@ -203,7 +203,7 @@ impl Sale {
     fn on_left(&mut self, buyer: Buyer, until: Instant) {
         if let Some(hold) = self.holders.remove(&buyer) {
             let from = Instant::from_nanos(hold.entered_ns);
-            let token = hold.proof.map(|it| it.token);
+            let token = hold.proof.map(|proof| proof.token);
             self.past_holds.push(BelievedHold { from, until, token });
         }
     }

@@ -180,7 +180,7 @@ async fn purge_dead_clients(client: &Client, lock: &Mutex) -> Result<(), leaseho
         .await?
         .holders
         .iter()
-        .all(|it| it.client_info().is_none())
+        .all(|holder| holder.client_info().is_none())
     {
         sleep(Duration::from_millis(5)).await;
     }

@@ -58,7 +58,8 @@ impl AuthPolicy {
         let name = strip_port(host);
 
         let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-        let is_known = |name: &str| name == "localhost" || self.hosts.iter().any(|it| it == name);
+        let is_known =
+            |name: &str| name == "localhost" || self.hosts.iter().any(|known| known == name);
         if is_address || is_known(&name.to_ascii_lowercase()) {
             return Ok(());
         }

@@ -200,7 +200,7 @@ mod tests {
     fn lock(name: &str, holders: &[IdAge], waiters: &[IdAge]) -> Inspection {
         let infos = |ages: &[IdAge]| {
             ages.iter()
-                .map(|it| claim(it.0, it.1, it.1 * 1000, 0))
+                .map(|age| claim(age.0, age.1, age.1 * 1000, 0))
                 .collect()
         };
         lock_with(name, infos(holders), infos(waiters))
@@ -211,7 +211,7 @@ mod tests {
         let info = |client| claim(client, 1, 0, 0);
         let inside = nested
             .iter()
-            .map(|it| (Notice::Inside(ClaimId::new(it.0, 1)), info(it.1)));
+            .map(|pair| (Notice::Inside(ClaimId::new(pair.0, 1)), info(pair.1)));
         let notices = inside
             .chain((0..10).map(|client| (Notice::Blocked, info(client))))
             .collect();

@@ -81,7 +81,10 @@ impl History {
                 .rev()
                 .filter(|bar| bar.role == ClaimRole::Holds)
             {
-                let Some(ending) = ending(bar).filter(|_| !visited.contains(&bar.claim)) else {
+                if visited.contains(&bar.claim) {
+                    continue;
+                }
+                let Some(ending) = ending(bar) else {
                     continue;
                 };
                 visited.push(bar.claim.clone());
@@ -150,8 +153,8 @@ impl History {
             .locks
             .iter()
             .map(|(name, bars)| (rank(bars), name.as_str()));
-        let ordered = sorted_by(ranks.collect(), |it| {
-            (it.0.map(Option::unwrap_or_default), it.1)
+        let ordered = sorted_by(ranks.collect(), |rank| {
+            (rank.0.map(Option::unwrap_or_default), rank.1)
         });
 
         let evicted = ordered

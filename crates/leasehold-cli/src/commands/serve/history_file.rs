@@ -75,8 +75,8 @@ impl HistoryFile {
         let outage = data
             .troubles
             .iter()
-            .find(|it| it.kind == IncidentKind::StoreDown && it.is_now);
-        let outage = outage.map(|it| [it.from, it.to].map(Duration::from_millis));
+            .find(|incident| incident.kind == IncidentKind::StoreDown && incident.is_now);
+        let outage = outage.map(|incident| [incident.from, incident.to].map(Duration::from_millis));
 
         let StoredHistory {
             locks,
@@ -106,7 +106,7 @@ impl HistoryFile {
     /// Returns the content of the file for `records`.
     pub fn serialize(records: &Records) -> Vec<u8> {
         let incidents = records.incidents.sorted().into_iter().cloned();
-        let (troubles, other_troubles) = incidents.partition(|it| it.kind.is_in_v0_1());
+        let (troubles, other_troubles) = incidents.partition(|incident| incident.kind.is_in_v0_1());
         let locks = Cow::Borrowed(&records.history.locks);
         let samples = records.samples.clone();
         let open_holds = records.open_holds();

@@ -131,7 +131,9 @@ impl Incidents {
 
     /// Records all incidents that a poll shows. Those that it does not show have ended.
     pub fn update(&mut self, now: Duration, observed: Vec<Observation>) {
-        observed.into_iter().for_each(|it| self.record(now, it));
+        observed
+            .into_iter()
+            .for_each(|observation| self.record(now, observation));
 
         let at = millis(now);
         let oldest = millis(now.saturating_sub(MAX_AGE));
@@ -260,10 +262,10 @@ fn map_key(kind: IncidentKind, name: &str, from: u64) -> (IncidentKind, String) 
 impl Incident {
     /// Returns why a hold ended: the part of the message before the holder.
     fn cause(&self) -> Option<&str> {
-        self.text
-            .split_once(';')
-            .filter(|_| self.kind.is_instant())
-            .map(|(cause, _)| cause)
+        if !self.kind.is_instant() {
+            return None;
+        }
+        self.text.split_once(';').map(|(cause, _)| cause)
     }
 
     fn count(&self) -> u32 {
@@ -383,7 +385,7 @@ mod tests {
 
         let found: Vec<_> = groups
             .iter()
-            .map(|it| (it.troubles[0].kind, it.count))
+            .map(|group| (group.troubles[0].kind, group.count))
             .collect();
         use IncidentKind::*;
         assert_eq!(found, [(ManyWait, 3000), (StoreDown, 1), (Lost, 3000)]);

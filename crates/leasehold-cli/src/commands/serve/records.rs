@@ -107,7 +107,9 @@ impl Records {
         let ended = self.tracker.update(snapshot);
         let now = snapshot.time.received;
 
-        if let Some((previous, _)) = self.last_poll.filter(|_| self.tracker.has_lost_data()) {
+        if let Some((previous, _)) = self.last_poll
+            && self.tracker.has_lost_data()
+        {
             // An inspection of one lock may have seen the data loss first.
             let is_new = |bar: &ClaimBar| bar.to > Some(millis(previous.received));
             self.amend(now, &|bar| {
@@ -224,7 +226,7 @@ impl Records {
             for hold in lock
                 .holds
                 .iter()
-                .filter(|it| it.info.state != ClaimState::Cooldown)
+                .filter(|hold| hold.info.state != ClaimState::Cooldown)
             {
                 let mut bar = ClaimBar::new(ClaimRole::Holds, hold);
                 bar.to = last_seen.max(Some(bar.from));
@@ -244,7 +246,7 @@ impl Records {
         let now = snapshot.time.received;
         let holders = snapshot.locks.iter().flat_map(|lock| &lock.holders);
         let held: HashSet<_> = holders
-            .map(|it| it.claim.map(|claim| claim.to_string()))
+            .map(|holder| holder.claim.map(|claim| claim.to_string()))
             .collect();
         let endings = notice_endings(snapshot.notices.iter().map(|(notice, _)| *notice));
 
@@ -303,7 +305,7 @@ impl Records {
         let is_late = |notice: &Notice| {
             let mut holders = snapshot.locks.iter().flat_map(|lock| &lock.holders);
             Ending::from_notice(*notice)
-                .is_some_and(|(claim, _)| !holders.any(|it| it.claim == Some(claim)))
+                .is_some_and(|(claim, _)| !holders.any(|holder| holder.claim == Some(claim)))
         };
         let endings = notice_endings(self.notices.difference(&previous).copied().filter(is_late));
 
@@ -520,7 +522,7 @@ mod tests {
             .incidents
             .sorted()
             .iter()
-            .map(|it| (it.kind, it.is_now))
+            .map(|incident| (incident.kind, incident.is_now))
             .collect()
     }
 

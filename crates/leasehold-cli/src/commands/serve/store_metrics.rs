@@ -71,7 +71,7 @@ pub fn to_text(scrape: Scrape, records: &Records, max: usize, now: Duration) -> 
         locks.truncate(max);
 
         // A busy lock may be free at this moment.
-        let is_busy = |it: &(_, &LockTracker)| it.1.rate >= 1.0;
+        let is_busy = |entry: &(_, &LockTracker)| entry.1.rate >= 1.0;
         for (resource, _) in records.tracker.locks().filter(is_busy) {
             if locks.len() < max && locks.iter().all(|lock| lock.resource != *resource) {
                 locks.push(Inspection::free(resource.clone()));
@@ -228,7 +228,7 @@ fn record_lock(
         "leasehold_resource_lease_left_seconds",
         help,
         holders,
-        |it| it.lease_left,
+        |hold| hold.lease_left,
     );
 
     let help = "How long the oldest waiter has waited";

@@ -106,7 +106,9 @@ impl<'r> Overview<'r> {
 
         let cutoff = millis(now.saturating_sub(LOSS_BADGE_TTL));
         let mut worst: HashMap<&str, IncidentKind> = HashMap::new();
-        let has_badge = |it: &&&Incident| it.is_now || it.kind.is_instant() && it.to > cutoff;
+        let has_badge = |incident: &&&Incident| {
+            incident.is_now || incident.kind.is_instant() && incident.to > cutoff
+        };
         for incident in sorted.iter().filter(has_badge) {
             let kind = worst.entry(incident.name.as_str()).or_insert(incident.kind);
             *kind = incident.kind.min(*kind);
@@ -233,7 +235,10 @@ impl<'r> LockPage<'r> {
             waits: records.history.stats(name, ClaimRole::Waits),
             reported: lock.reported.clone(),
             complete_since: records.history.complete_since,
-            troubles: sorted.into_iter().filter(|it| it.name == name).collect(),
+            troubles: sorted
+                .into_iter()
+                .filter(|incident| incident.name == name)
+                .collect(),
             deadlocks: cycles
                 .filter(|cycle| cycle.iter().any(|step| step.name == name))
                 .collect(),

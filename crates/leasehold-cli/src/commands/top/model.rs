@@ -138,7 +138,7 @@ impl Model {
             let stats = self
                 .tracker
                 .lock(&lock.resource)
-                .map(|it| (it.rate, it.losses));
+                .map(|tracked| (tracked.rate, tracked.losses));
             let (hand_offs, losses) = stats.unwrap_or_default();
             Row {
                 lock,
@@ -307,7 +307,7 @@ impl Model {
             .get(self.cursor)
             .map(|&i| self.rows[i].lock.resource.clone());
         // In the first row the selection does not follow its lock, so that the top stays visible.
-        self.selected = selected.filter(|_| self.cursor > 0);
+        self.selected = if self.cursor > 0 { selected } else { None };
     }
 
     /// Filters and sorts the rows again. The selection stays with its lock, else at its position.

@@ -83,7 +83,7 @@ async fn run(config: &PollerConfig, mut mode: watch::Receiver<PollerMode>) {
     let mut client = None;
     let mut stop_rx = mode.clone();
     tokio::select! {
-        _ = stop_rx.wait_for(|it| *it == PollerMode::Stop) => {}
+        _ = stop_rx.wait_for(|mode| *mode == PollerMode::Stop) => {}
         () = poll_forever(config, &mut mode, &mut client) => {}
     }
 
@@ -100,7 +100,11 @@ async fn poll_forever(
     let mut failures = 0;
     let mut has_succeeded = false;
     loop {
-        if mode.wait_for(|it| *it == PollerMode::Run).await.is_err() {
+        if mode
+            .wait_for(|mode| *mode == PollerMode::Run)
+            .await
+            .is_err()
+        {
             return;
         }
 
@@ -141,7 +145,7 @@ async fn poll_forever(
             .max(delay);
         tokio::select! {
             () = wait_for_next_poll(client.as_ref(), delay) => {}
-            _ = mode.wait_for(|it| *it == PollerMode::Pause) => {}
+            _ = mode.wait_for(|mode| *mode == PollerMode::Pause) => {}
         }
     }
 }
@@ -155,7 +159,7 @@ async fn poll_once(config: &PollerConfig, client: &mut Option<Client>) -> Result
     poll_store(
         client,
         || config.start.elapsed(),
-        |it| drop(config.sender.send(Event::Listing(it))),
+        |listing| drop(config.sender.send(Event::Listing(listing))),
     )
     .await
 }

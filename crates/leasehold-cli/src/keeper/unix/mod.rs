@@ -149,9 +149,10 @@ impl Keeper {
 
         let mut command = Command::new(&argv[0]);
         command.args(&argv[1..]);
-        let group = job
-            .filter(|_| self.terminal.role == TerminalRole::Shared)
-            .map_or(0, |job| job.as_raw_nonzero().get());
+        let group = match job {
+            Some(job) if self.terminal.role == TerminalRole::Shared => job.as_raw_nonzero().get(),
+            _ => 0,
+        };
         command.process_group(group);
 
         let tty = self.terminal.foreground_fd();

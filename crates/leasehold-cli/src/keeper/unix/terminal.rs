@@ -58,10 +58,10 @@ impl Terminal {
         };
 
         // A command that is killed cannot undo its changes, such as raw mode, so `reclaim` does.
-        let modes = tty
-            .as_ref()
-            .filter(|_| is_active)
-            .and_then(|tty| tcgetattr(tty).ok());
+        let modes = match &tty {
+            Some(tty) if is_active => tcgetattr(tty).ok(),
+            _ => None,
+        };
 
         Terminal {
             tty,
@@ -74,11 +74,10 @@ impl Terminal {
 
     /// Returns the descriptor by which a new command takes the foreground before it runs.
     pub fn foreground_fd(&self) -> Option<OwnedFd> {
-        self.tty
-            .as_ref()
-            .filter(|_| self.role == TerminalRole::Foreground)?
-            .try_clone()
-            .ok()
+        if self.role != TerminalRole::Foreground {
+            return None;
+        }
+        self.tty.as_ref()?.try_clone().ok()
     }
 
     /// Gives the foreground to `group` if the job has it.
@@ -130,13 +129,16 @@ impl Terminal {
         let is_ours = [Some(group), self.job, os::own_group()]
             .into_iter()
             .any(|group| has_foreground(tty, group));
-        if let Some(modes) = self.modes.as_ref().filter(|_| killed && is_ours) {
+        if let Some(modes) = &self.modes
+            && killed
+            && is_ours
+        {
             let _ = tcsetattr(tty, OptionalActions::Now, modes);
         }
 
-        if let Some(job) = self
-            .job
-            .filter(|_| self.role != TerminalRole::Shared && has_foreground(tty, Some(group)))
+        if let Some(job) = self.job
+            && self.role != TerminalRole::Shared
+            && has_foreground(tty, Some(group))
         {
             let _ = tcsetpgrp(tty, job);
         }

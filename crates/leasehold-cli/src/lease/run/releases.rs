@@ -120,10 +120,11 @@ pub fn exit_notices(plan: &RunPlan, set: &LeaseSet, report: &RunReport, code: Co
 
     let has_crashed =
         (plan.request.is_candidate || was_killed) && has_failed && !report.was_signalled;
-    let has_crashed = has_crashed || report.timed_out;
+    if !has_crashed && !report.timed_out {
+        return Vec::new();
+    }
 
     guards
-        .filter(|_| has_crashed)
         .map(|guard| Notice::Abandoned(guard.claim()))
         .collect()
 }

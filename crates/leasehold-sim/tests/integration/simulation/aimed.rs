@@ -146,7 +146,7 @@ fn calm_phase_checks_liveness_after_a_network_that_was_too_slow() {
         history
             .violations
             .iter()
-            .any(|it| it.guarantee == Guarantee::HolderKeepsLock)
+            .any(|violation| violation.guarantee == Guarantee::HolderKeepsLock)
     );
 }
 

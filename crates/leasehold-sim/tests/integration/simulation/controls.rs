@@ -12,7 +12,12 @@ use std::time::Duration;
 #[test]
 fn every_control_is_caught() {
     let controls = Control::value_variants().iter();
-    let cases = controls.flat_map(|control| control.violates().iter().map(|it| (*control, *it)));
+    let cases = controls.flat_map(|control| {
+        control
+            .violates()
+            .iter()
+            .map(|guarantee| (*control, *guarantee))
+    });
 
     let missed: Vec<_> = cases
         .filter(|(control, guarantee)| !is_caught(*control, *guarantee))
@@ -117,7 +122,7 @@ fn is_caught_in(scene: &Scene, control: Control, guarantee: Guarantee) -> bool {
         run(scene)
             .violations
             .iter()
-            .any(|it| it.guarantee == guarantee)
+            .any(|violation| violation.guarantee == guarantee)
     };
     let Some(scene) = (0..20).map(with_seed).find(catches) else {
         return false;
@@ -185,7 +190,7 @@ fn scene_for(control: Control, guarantee: Guarantee) -> Scene {
     };
     match (control, guarantee) {
         (Control::DeadlineFromReply, _) => {
-            let scene = holder_and_waiter(mutex(1, 90), |it| it.renews = false);
+            let scene = holder_and_waiter(mutex(1, 90), |options| options.renews = false);
             Scene {
                 store: StoreKind::Database,
                 ..with_fault(scene, FaultKind::DelayReplies, 0, 20)
@@ -222,12 +227,18 @@ fn scene_for(control: Control, guarantee: Guarantee) -> Scene {
             );
             scene
         }
-        (_, Guarantee::MinHold) => holder_and_waiter(mutex(1, 1), |it| it.min_hold = SECOND * 60),
-        (_, Guarantee::LockDelay) => holder_and_waiter(crashing, |it| it.lock_delay = SECOND * 10),
-        (_, Guarantee::MaxHold) => {
-            holder_and_waiter(mutex(1, 90), |it| it.max_hold = Some(SECOND * 15))
+        (_, Guarantee::MinHold) => {
+            holder_and_waiter(mutex(1, 1), |options| options.min_hold = SECOND * 60)
         }
-        (_, Guarantee::WorkIsCancelled) => holder_and_waiter(mutex(1, 90), |it| it.renews = false),
+        (_, Guarantee::LockDelay) => {
+            holder_and_waiter(crashing, |options| options.lock_delay = SECOND * 10)
+        }
+        (_, Guarantee::MaxHold) => {
+            holder_and_waiter(mutex(1, 90), |options| options.max_hold = Some(SECOND * 15))
+        }
+        (_, Guarantee::WorkIsCancelled) => {
+            holder_and_waiter(mutex(1, 90), |options| options.renews = false)
+        }
         (_, Guarantee::Revocation) => with_operator(long_hold(), OperatorAction::Revoke),
         (_, Guarantee::RaisedLimit) => {
             with_operator(semaphore([1, 2, 3]), OperatorAction::Resize(3))
@@ -237,7 +248,7 @@ fn scene_for(control: Control, guarantee: Guarantee) -> Scene {
             ..with_operator(semaphore([1, 2, 20]), OperatorAction::Resize(2))
         },
         (_, Guarantee::Durability) => {
-            let scene = holder_and_waiter(mutex(1, 1), |it| it.is_durable = true);
+            let scene = holder_and_waiter(mutex(1, 1), |options| options.is_durable = true);
             Scene {
                 store: StoreKind::Sentinel,
                 ..with_fault(scene, FaultKind::ReplicationLag, 0, 5)

@@ -37,7 +37,9 @@ fn random_scenes_have_batches_and_interrupt_them() {
         let mut bursts = scenes.filter(|scene| scene.batch_interruption.is_some());
 
         assert!(
-            bursts.any(|it| Timeline(&it, &run_traced(&it)).to_string().contains(text)),
+            bursts.any(|scene| Timeline(&scene, &run_traced(&scene))
+                .to_string()
+                .contains(text)),
             "{text}"
         );
     }
@@ -229,7 +231,7 @@ fn timed_out_waiter_is_not_granted_later_record() {
     let granted: Vec<bool> = history
         .attempts
         .iter()
-        .map(|it| it.granted().is_some())
+        .map(|attempt| attempt.granted().is_some())
         .collect();
     assert_eq!(granted, [true, false, true, true]);
 }
@@ -275,7 +277,7 @@ fn permit_granted_twice_to_one_claim_is_kept() {
         let has_two_holds = history
             .events
             .iter()
-            .any(|it| it.text.matches("\\nh ").count() == 2);
+            .any(|event| event.text.matches("\\nh ").count() == 2);
         double_grants += u32::from(has_two_holds && history.attempts[1].loss.is_none());
     }
     assert!(double_grants > 0);
@@ -309,7 +311,7 @@ fn dead_reader_expires_despite_short_lived_readers() {
         let writers = history
             .attempts
             .iter()
-            .filter(|it| it.job.kind == LockKind::Write);
+            .filter(|attempt| attempt.job.kind == LockKind::Write);
         let first = writers.filter_map(|writer| writer.granted()).min().unwrap();
         let recovery = first - history.crashes[0].unwrap();
         // The writer tries every 2 s.
@@ -341,7 +343,7 @@ fn rate_limit_admits_nearly_its_full_rate() {
         let calls = run_checked(&scene)
             .attempts
             .iter()
-            .filter_map(|it| it.granted())
+            .filter_map(|attempt| attempt.granted())
             .count();
 
         assert!(
@@ -376,7 +378,7 @@ fn wrong_store_timestamps_never_expire_live_holder() {
                 history
                     .attempts
                     .iter()
-                    .filter_map(|it| it.granted())
+                    .filter_map(|attempt| attempt.granted())
                     .count(),
                 1
             );
@@ -392,7 +394,7 @@ fn holder_keeps_lock_with_forty_waiters_on_slow_bucket() {
         history
             .attempts
             .iter()
-            .all(|it| it.granted().is_some() && it.loss.is_none())
+            .all(|attempt| attempt.granted().is_some() && attempt.loss.is_none())
     );
 }
 
@@ -405,7 +407,7 @@ fn queued_waiters_are_served_in_arrival_order() {
             history
                 .attempts
                 .iter()
-                .map(|it| it.granted().unwrap())
+                .map(|attempt| attempt.granted().unwrap())
                 .is_sorted(),
             "{store:?}"
         );

@@ -24,7 +24,7 @@ fn interrupted_request_leaves_no_hold_behind() {
     let jobs = [mutex(0, 0), non_blocking(LockKind::Mutex, MS), cancelled];
     for (job, kind) in jobs
         .iter()
-        .flat_map(|job| [FaultKind::Restart, FaultKind::Partition].map(|it| (job, it)))
+        .flat_map(|job| [FaultKind::Restart, FaultKind::Partition].map(|kind| (job, kind)))
     {
         for step in 0..12 {
             let mut scene = Scene {
@@ -545,7 +545,9 @@ fn durable_waiter_reports_lag_and_blocks_no_other_client() {
         };
         assert!(error.contains("replica"), "{kind:?}: {error}");
         assert!(
-            attempts[1..].iter().all(|it| it.granted().is_some()),
+            attempts[1..]
+                .iter()
+                .all(|attempt| attempt.granted().is_some()),
             "{kind:?}"
         );
     }

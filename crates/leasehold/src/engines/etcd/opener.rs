@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::net::dial;
 use crate::runtime::Runtime;
 #[cfg(feature = "_simulation")]
-use crate::runtime::simulation::SimulatedPool;
+use crate::runtime::hooks::SimulatedPool;
 use crate::url::CredentialSource;
 use crate::url::settings::StoreUrl;
 use hyper_util::rt::TokioIo;

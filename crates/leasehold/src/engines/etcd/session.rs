@@ -32,7 +32,7 @@ pub(super) struct Session {
 pub(super) enum EtcdChannel {
     Grpc(Channel),
     #[cfg(feature = "_simulation")]
-    Simulated(crate::runtime::simulation::SimulatedPool),
+    Simulated(crate::runtime::hooks::SimulatedPool),
 }
 
 impl Session {

@@ -72,9 +72,12 @@ impl Etcd {
             .collect();
 
         let last_end = ends.iter().map(|(_, end)| *end).max();
-        let Some(last_end) = last_end.filter(|_| self.timers.try_spend(self.runtime.now())) else {
+        let Some(last_end) = last_end else {
             return Ok(None);
         };
+        if !self.timers.try_spend(self.runtime.now()) {
+            return Ok(None);
+        }
 
         // Safe: the times in `text` count from before this request, and the timer starts after it.
         let ttl =
@@ -144,7 +147,11 @@ impl Etcd {
                 Some(Stamp::Timer { id, early }) if id == *timer => Some(expiry.before(early)),
                 _ => None,
             });
-            let by_record = record_end.filter(|_| lease.token.is_some());
+            let by_record = if lease.token.is_some() {
+                record_end
+            } else {
+                None
+            };
             by_timer
                 .into_iter()
                 .chain(by_record)

@@ -117,7 +117,10 @@ impl Shared {
                 && !self.is_lease_needed(&state, now)
         };
 
-        let Some(store) = self.first.get().filter(|_| is_idle) else {
+        if !is_idle {
+            return;
+        }
+        let Some(store) = self.first.get() else {
             return;
         };
         let Ok(name) = ResourceName::new("leasehold-look") else {

@@ -45,7 +45,7 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
         api.cluster
             .warnings
             .iter()
-            .map(|it| Finding::warning(it.id, it.title, &it.text)),
+            .map(|warning| Finding::warning(warning.id, warning.title, &warning.text)),
     );
     findings.insert(0, check_permissions(&api, denied).await.map_err(tag_error)?);
     Ok(findings)
@@ -87,7 +87,9 @@ async fn check_permissions(api: &Api, denied: Option<Error>) -> Result<Finding, 
     }
 
     // All verbs are allowed, so the dry run was rejected for another reason.
-    if let Some(error) = denied.filter(|_| missing.is_empty()) {
+    if let Some(error) = denied
+        && missing.is_empty()
+    {
         return Err(error);
     }
 

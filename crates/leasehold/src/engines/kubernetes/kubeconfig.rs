@@ -215,10 +215,10 @@ impl ContextEntries<'_> {
         }
 
         let pairs = exec.fields["env"].as_vec().into_iter().flatten();
-        let pairs = pairs.filter_map(|it| {
-            to_strings(&it["name"])
+        let pairs = pairs.filter_map(|pair| {
+            to_strings(&pair["name"])
                 .next()
-                .zip(to_strings(&it["value"]).next())
+                .zip(to_strings(&pair["value"]).next())
         });
         let variables = pairs.chain([("KUBERNETES_EXEC_INFO".to_owned(), info.to_string())]);
 
@@ -257,8 +257,9 @@ impl ContextEntries<'_> {
         }
 
         let mut extensions = cluster.fields["extensions"].as_vec().into_iter().flatten();
-        let exec =
-            extensions.find(|it| it["name"].as_str() == Some("client.authentication.k8s.io/exec"));
+        let exec = extensions.find(|extension| {
+            extension["name"].as_str() == Some("client.authentication.k8s.io/exec")
+        });
         info["config"] = exec.map_or(Value::Null, |exec| to_json(&exec["extension"]));
 
         Ok(info)

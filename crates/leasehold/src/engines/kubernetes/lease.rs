@@ -64,16 +64,18 @@ impl Lease {
         let own_manager = field_manager(lease);
         let renew_time = spec["renewTime"]
             .as_str()
-            .and_then(|it| DateTime::parse_from_rfc3339(it).ok());
+            .and_then(|text| DateTime::parse_from_rfc3339(text).ok());
 
         Some(Lease {
             write_number: parse_version(metadata["resourceVersion"].as_str()?)?,
             holder,
             transitions: spec["leaseTransitions"].as_i64().unwrap_or(0),
             is_adopted: metadata["labels"][LABEL_KEY].as_str() != Some("created"),
-            record: annotation(NAME_KEY)
-                .zip(annotation(RECORD_KEY))
-                .filter(|_| is_ours),
+            record: if is_ours {
+                annotation(NAME_KEY).zip(annotation(RECORD_KEY))
+            } else {
+                None
+            },
             duration: spec["leaseDurationSeconds"]
                 .as_u64()
                 .map(Duration::from_secs),
@@ -173,7 +175,8 @@ pub(super) fn with_record(
         time.to_rfc3339_opts(SecondsFormat::Micros, true)
     };
     // Each write must change `renewTime`, for other elections and for `field_manager`.
-    let now = now + u64::from(previous.is_some_and(|it| it.renew_time == Some(now.cast_signed())));
+    let now =
+        now + u64::from(previous.is_some_and(|lease| lease.renew_time == Some(now.cast_signed())));
     let acquired = now.saturating_sub(u64::try_from(held_for.as_micros()).unwrap_or(0));
 
     json!({

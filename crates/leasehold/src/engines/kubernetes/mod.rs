@@ -229,13 +229,13 @@ impl Namespace {
             .written
             .zip(lease.duration)
             .map(|(on_written, duration)| on_written + duration);
-        let is_same = |it: &&Lease| it.write_number == lease.write_number;
+        let is_same = |known: &&Lease| known.write_number == lease.write_number;
         let cached_end = self
             .cache
             .locked()
             .get(name)
             .filter(is_same)
-            .and_then(|it| it.foreign_expiry);
+            .and_then(|known| known.foreign_expiry);
         let local_end = server_end.map(|end| now + end.since(times.now));
 
         // Each of these is an upper bound on the expiry, so the earliest is safe.
@@ -276,7 +276,7 @@ impl Namespace {
         let times = self.clock.times(&self.api.http, lease.written_at);
         let is_trusted = lease.is_stamped || self.has_timestamps.get() == Some(&true);
         StoreTimes {
-            written: times.written.filter(|_| is_trusted),
+            written: if is_trusted { times.written } else { None },
             ..times
         }
     }
@@ -401,10 +401,11 @@ impl RecordStore for Kubernetes {
 
     fn with_likely_ends(&self, name: &ResourceName, stored: &Stored) -> Option<Stored> {
         let times = self.shared.clock.times(&self.shared.api.http, None);
-        self.shared
-            .leases
-            .with_likely_ends(name, stored, times)
-            .filter(|_| stored.blocker.is_none())
+        let record = self.shared.leases.with_likely_ends(name, stored, times);
+        if stored.blocker.is_some() {
+            return None;
+        }
+        record
     }
 
     async fn wait_for_push(&self) {

@@ -23,7 +23,7 @@ pub(super) async fn read(bucket: &Bucket, etags: EtagForm) -> Result<Option<Inst
     let put = async |mode: PutMode| match store.put_opts(&path, CONTENT.into(), mode.into()).await {
         Ok(_) | Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. }) => Ok(()),
         Err(error) => Some(to_error(error))
-            .filter(|it| !http::is_rate_limit(it))
+            .filter(|error| !http::is_rate_limit(error))
             .map_or(Ok(()), Err),
     };
 

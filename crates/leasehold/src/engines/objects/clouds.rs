@@ -36,8 +36,8 @@ impl BucketOpener<'_> {
         use AmazonS3ConfigKey as Key;
 
         check_settings::<Key>("AWS_")?;
-        let builder = env_settings("AWS_").fold(AmazonS3Builder::new(), |it, (key, value)| {
-            it.with_config(key, value)
+        let builder = env_settings("AWS_").fold(AmazonS3Builder::new(), |builder, (key, value)| {
+            builder.with_config(key, value)
         });
         let mut builder = builder
             .with_bucket_name(&self.url.hosts)
@@ -49,7 +49,7 @@ impl BucketOpener<'_> {
         }
 
         #[cfg(feature = "_simulation")]
-        if crate::runtime::simulation::current().is_some() {
+        if crate::runtime::hooks::current().is_some() {
             let builder = builder
                 .with_skip_signature(true)
                 .with_http_connector(self.transport);
@@ -63,13 +63,16 @@ impl BucketOpener<'_> {
         let has = |key| builder.get_config_value(&key).is_some();
         let has_endpoint = has(Key::Endpoint) || has(Key::S3Endpoint);
         // Only warn: using that endpoint would put the locks elsewhere than earlier versions do.
-        let warning = profile.setting("endpoint_url").filter(|_| !has_endpoint).map(|_| {
+        let ignores_endpoint = !has_endpoint && profile.setting("endpoint_url").is_some();
+        let warning = ignores_endpoint.then(|| {
             "the AWS profile has an endpoint_url, but the locks are in Amazon S3: to keep them at that endpoint, add ?endpoint= to the URL of every client".to_owned()
         });
 
         let has_region = has(Key::Region) || has(Key::DefaultRegion);
         let region = self.url.get("region").map(str::to_owned);
-        if let Some(region) = region.or_else(|| profile.setting("region").filter(|_| !has_region)) {
+        if let Some(region) = region {
+            builder = builder.with_region(region);
+        } else if !has_region && let Some(region) = profile.setting("region") {
             builder = builder.with_region(region);
         }
 
@@ -153,8 +156,8 @@ impl BucketOpener<'_> {
             .into_iter()
             .chain(env_settings("GOOGLE_"))
             .filter(applies);
-        let builder = settings.fold(GoogleCloudStorageBuilder::new(), |it, (key, value)| {
-            it.with_config(key, value)
+        let builder = settings.fold(GoogleCloudStorageBuilder::new(), |builder, (key, value)| {
+            builder.with_config(key, value)
         });
         let mut builder = builder
             .with_bucket_name(&self.url.hosts)
@@ -175,7 +178,9 @@ impl BucketOpener<'_> {
             self.transport.has_fixed_credentials = true;
             builder = builder.with_bearer_token(token);
         } else {
-            if let Some(file) = google_credentials(explicit).filter(|_| !has_key) {
+            if let Some(file) = google_credentials(explicit)
+                && !has_key
+            {
                 builder = builder.with_application_credentials(check_supported(file)?);
             }
             let source = builder.clone().with_http_connector(self.issuer()).build();
@@ -196,8 +201,8 @@ impl BucketOpener<'_> {
 
         check_settings::<Key>("AZURE_")?;
         let builder = env_settings("AZURE_")
-            .fold(MicrosoftAzureBuilder::new(), |it, (key, value)| {
-                it.with_config(key, value)
+            .fold(MicrosoftAzureBuilder::new(), |builder, (key, value)| {
+                builder.with_config(key, value)
             });
 
         // `az` uses different variable names than the SDKs.
@@ -214,7 +219,9 @@ impl BucketOpener<'_> {
         let overrides = overrides
             .into_iter()
             .filter_map(|(key, value)| Some((key, value?)));
-        let builder = overrides.fold(builder, |it, (key, value)| it.with_config(key, value));
+        let builder = overrides.fold(builder, |builder, (key, value)| {
+            builder.with_config(key, value)
+        });
         let builder = with_connection_string(builder);
 
         let builder = builder
@@ -340,27 +347,31 @@ fn with_connection_string(mut builder: MicrosoftAzureBuilder) -> MicrosoftAzureB
     let text = env_var("AZURE_STORAGE_CONNECTION_STRING").unwrap_or_default();
     let part = |name: &str| {
         text.split(';')
-            .find_map(|it| it.trim().strip_prefix(name)?.strip_prefix('='))
+            .find_map(|field| field.trim().strip_prefix(name)?.strip_prefix('='))
     };
 
     let account = builder.get_config_value(&Key::AccountName);
     let Some(name) =
-        part("AccountName").filter(|name| account.as_ref().is_none_or(|it| it == name))
+        part("AccountName").filter(|name| account.as_ref().is_none_or(|given| given == name))
     else {
         return builder;
     };
 
     let from_suffix = part("EndpointSuffix").map(|suffix| format!("https://{name}.blob.{suffix}"));
-    let endpoint = part("BlobEndpoint")
-        .or(from_suffix.as_deref())
-        .filter(|_| account.is_none());
+    let endpoint = if account.is_none() {
+        part("BlobEndpoint").or(from_suffix.as_deref())
+    } else {
+        None
+    };
     for (key, value) in [
         (Key::AccountName, Some(name)),
         (Key::AccessKey, part("AccountKey")),
         (Key::SasKey, part("SharedAccessSignature")),
         (Key::Endpoint, endpoint),
     ] {
-        if let Some(value) = value.filter(|_| builder.get_config_value(&key).is_none()) {
+        if let Some(value) = value
+            && builder.get_config_value(&key).is_none()
+        {
             builder = builder.with_config(key, value);
         }
     }

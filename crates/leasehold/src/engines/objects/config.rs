@@ -74,7 +74,11 @@ pub(super) fn parse_url(url: &str) -> Result<(Address, StoreUrl), Error> {
                 .chars()
                 .all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
     };
-    let prefix = decode(&parsed.path).filter(|_| is_name(&parsed.hosts));
+    let prefix = if is_name(&parsed.hosts) {
+        decode(&parsed.path)
+    } else {
+        None
+    };
     let Some(prefix) = prefix else {
         return Err(Error::config(format!(
             "the URL names no valid bucket: write {syntax}"

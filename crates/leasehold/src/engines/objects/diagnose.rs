@@ -49,7 +49,7 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
     let warnings = bucket
         .warnings
         .iter()
-        .map(|it| Finding::warning("objects.endpoint", title, it));
+        .map(|warning| Finding::warning("objects.endpoint", title, warning));
     Ok([conditions, clock, proxy]
         .into_iter()
         .chain(warnings)

@@ -60,7 +60,7 @@ impl Profile {
             .config
             .iter()
             .chain([&self.credentials])
-            .map(|it| it.display().to_string());
+            .map(|path| path.display().to_string());
         Err(Error::config(format!(
             "there is no AWS profile {:?} in {}: correct AWS_PROFILE or ?profile=",
             self.name,
@@ -78,7 +78,11 @@ impl Profile {
         let identity = self
             .setting("web_identity_token_file")
             .zip(self.setting("role_arn"));
-        identity.filter(|_| !self.has_credentials())
+        if self.has_credentials() {
+            None
+        } else {
+            identity
+        }
     }
 
     /// Returns the access key. Fails with `Permission` if the profile has none.
@@ -129,7 +133,11 @@ impl Profile {
         let config = self.config.as_deref().map(read).unwrap_or_default();
         let sections = [
             parse_section(&config, &format!("profile {}", self.name)),
-            parse_section(&config, "default").filter(|_| self.name == "default"),
+            if self.name == "default" {
+                parse_section(&config, "default")
+            } else {
+                None
+            },
             parse_section(&read(&self.credentials), &self.name),
         ];
         sections.into_iter().flatten()
@@ -152,7 +160,7 @@ fn parse_section(text: &str, wanted: &str) -> Option<HashMap<String, String>> {
                 .split_whitespace()
                 .eq(wanted.split_whitespace());
             exists |= is_wanted;
-        } else if let Some((name, value)) = line.split_once('=').filter(|_| is_wanted) {
+        } else if is_wanted && let Some((name, value)) = line.split_once('=') {
             settings.insert(name.trim().to_lowercase(), value.trim().to_owned());
         }
     }

@@ -107,7 +107,9 @@ impl Transport {
         // If their renewal has failed, that error explains why the credentials were rejected.
         let text = String::from_utf8_lossy(&body);
         let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
-        if let Some(failure) = renewal_failure.filter(|_| is_denied || has_expired(&text)) {
+        if let Some(failure) = renewal_failure
+            && (is_denied || has_expired(&text))
+        {
             return Err(failure);
         }
         if self.has_fixed_credentials && has_expired(&text) {

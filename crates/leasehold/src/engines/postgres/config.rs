@@ -348,9 +348,10 @@ fn configure_tls(config: &mut Config, parsed: &StoreUrl, encrypted: bool) -> Res
 /// The URL's hosts. As in `psql`, the options `host`, `hostaddr` and `port` take precedence.
 fn parse_hosts(parsed: &StoreUrl, common: &Config) -> Option<Vec<Host>> {
     let addresses = parsed.get("hostaddr");
-    let names = parsed
-        .get("host")
-        .or(addresses.filter(|_| parsed.hosts.is_empty()));
+    let names = match parsed.get("host") {
+        None if parsed.hosts.is_empty() => addresses,
+        names => names,
+    };
     let list = |text: Option<&str>| -> Vec<String> {
         text.map(|text| text.split(',').map(str::to_owned).collect())
             .unwrap_or_default()

@@ -7,7 +7,8 @@ use std::path::Path;
 /// Returns the password of the first line that matches host, port, database and user. Like libpq,
 /// it ignores a file that other users may access.
 pub(super) fn find_password(path: &Path, keys: [&str; 4]) -> Option<Vec<u8>> {
-    let is_private = |it: std::fs::Metadata| it.is_file() && user_paths::is_private(&it);
+    let is_private =
+        |metadata: std::fs::Metadata| metadata.is_file() && user_paths::is_private(&metadata);
     let text = path
         .metadata()
         .is_ok_and(is_private)
@@ -57,8 +58,9 @@ mod tests {
         let lines =
             "# h:1:d:u:no\nh:1:d:u\nh:1:d:u:a\\:b\\\\\r\nlocalhost:*:*:u:local\n*:*:*:u:any\n";
         fs::write(file.path(), lines).unwrap();
-        let lookup =
-            |keys| find_password(file.path(), keys).map(|it| String::from_utf8(it).unwrap());
+        let lookup = |keys| {
+            find_password(file.path(), keys).map(|password| String::from_utf8(password).unwrap())
+        };
 
         assert_eq!(lookup(["h", "1", "d", "u"]).unwrap(), "a:b\\");
         assert_eq!(lookup(["/run/postgresql", "1", "d", "u"]).unwrap(), "local");

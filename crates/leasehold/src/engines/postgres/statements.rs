@@ -72,7 +72,7 @@ impl BatchDatabase for PgOpener {
 
         Ok(statements
             .iter()
-            .map(|it| batch_result(it, by_name.get(it.name.as_str())))
+            .map(|statement| batch_result(statement, by_name.get(statement.name.as_str())))
             .collect())
     }
 }
@@ -161,7 +161,7 @@ impl PgOpener {
         link: &Link<Session>,
         statements: &[&Statement],
     ) -> Result<Vec<Row>, Error> {
-        let names = column(statements, |it| it.name.as_str());
+        let names = column(statements, |statement| statement.name.as_str());
         if !statements.iter().any(|statement| statement.is_write()) {
             // This needs no privilege to write.
             return self.query(link, sql::LOAD_MANY, &[&names]).await;
@@ -170,11 +170,15 @@ impl PgOpener {
         let notifications = Notifications::from_statements(statements);
         let values: Values<'_> = &[
             &names,
-            &column(statements, |it| it.is_write().then_some(it.version as i64)),
-            &column(statements, |it| it.time_base_micros().map(u64::cast_signed)),
-            &column(statements, |it| it.text.as_str()),
-            &column(statements, |it| it.valid_for_micros() as i64),
-            &column(statements, |it| it.entry.as_str()),
+            &column(statements, |statement| {
+                statement.is_write().then_some(statement.version as i64)
+            }),
+            &column(statements, |statement| {
+                statement.time_base_micros().map(u64::cast_signed)
+            }),
+            &column(statements, |statement| statement.text.as_str()),
+            &column(statements, |statement| statement.valid_for_micros() as i64),
+            &column(statements, |statement| statement.entry.as_str()),
             &notifications.names,
             &notifications.channels,
             &notifications.messages,

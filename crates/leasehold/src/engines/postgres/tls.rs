@@ -124,13 +124,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for Stream<S> {
             .1
             .peer_certificates()
             .and_then(<[_]>::first);
-        match cert
-            .filter(|_| self.binds_channel)
-            .and_then(|cert| fingerprint(cert))
+        if self.binds_channel
+            && let Some(cert) = cert
+            && let Some(fingerprint) = fingerprint(cert)
         {
-            Some(fingerprint) => ChannelBinding::tls_server_end_point(fingerprint),
-            None => ChannelBinding::none(),
+            return ChannelBinding::tls_server_end_point(fingerprint);
         }
+        ChannelBinding::none()
     }
 }
 

@@ -118,8 +118,11 @@ impl<S: RecordStore> Locks<S> {
         // The tasks of one client must not keep all other clients out.
         let has_room = ahead < limit
             || ahead < S::QUEUE_LIMIT.max_len && {
-                let clients: BTreeSet<u64> =
-                    record.places.iter().map(|it| it.claim.client()).collect();
+                let clients: BTreeSet<u64> = record
+                    .places
+                    .iter()
+                    .map(|entry| entry.claim.client())
+                    .collect();
                 clients.len() < limit && !clients.contains(&claim.client())
             };
 
@@ -143,11 +146,13 @@ impl<S: RecordStore> Locks<S> {
     /// True if requests pause after a conflict. Renewals, releases and the claims that `record` has
     /// granted go first, and so do requests that a renewal of this client is queued behind.
     pub(crate) fn should_back_off(&self, requests: &[Request], record: &Record) -> bool {
-        let holds = |request: &Request| record.holds.iter().any(|it| it.claim == request.claim);
+        let holds = |request: &Request| record.holds.iter().any(|hold| hold.claim == request.claim);
         let is_claim = |request: &Request| matches!(request.operation, Operation::Claim(_));
         let renews = |open: &OpenClaim| open.is_renewing && open.name == requests[0].resource;
 
-        requests.iter().all(|it| is_claim(it) && !holds(it))
+        requests
+            .iter()
+            .all(|request| is_claim(request) && !holds(request))
             && !self.is_out_of_time(&requests[0])
             && !self.claims.open().values().any(renews)
     }

@@ -207,7 +207,8 @@ impl<D: BatchDatabase> Batcher<D> {
             // The row of a contended lock is nearly always locked. A statement that only retried
             // would starve behind those that wait in the server's lock queue.
             if first_skipped.is_some() && self.can_wait() {
-                pending = pending.and_then(|it| self.scheduler.queue.locked().push_solo(it));
+                pending =
+                    pending.and_then(|pending| self.scheduler.queue.locked().push_solo(pending));
             }
 
             if let Some(pending) = pending {
@@ -361,7 +362,7 @@ impl<D: BatchDatabase> Batcher<D> {
         batch: &[Pending],
         role: Role,
     ) -> Result<Vec<Option<Write>>, BatchError> {
-        let statements: Vec<&Statement> = batch.iter().map(|it| &it.statement).collect();
+        let statements: Vec<&Statement> = batch.iter().map(|pending| &pending.statement).collect();
         let execution = async {
             match statements[..] {
                 // `execute` waits for its row. Where that is not allowed, even a single write is

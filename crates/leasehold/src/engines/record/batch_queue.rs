@@ -160,7 +160,10 @@ impl Queue {
 
         let [renewals, others @ ..] = &mut self.by_class;
         for queue in others {
-            while let Some(index) = queue.iter().position(|it| it.statement.name == *name) {
+            while let Some(index) = queue
+                .iter()
+                .position(|pending| pending.statement.name == *name)
+            {
                 renewals.extend(queue.remove(index));
             }
         }

@@ -209,7 +209,7 @@ impl LeaseTracker {
         let records = self.records.locked();
         let seen = records
             .get(name)
-            .filter(|seen| seen.values().any(|it| it.stamp.is_some()));
+            .filter(|seen| seen.values().any(|lease| lease.stamp.is_some()));
         let Some(seen) = seen else { return stamped };
 
         for (id, ..) in Record::read(text, TIME_ZERO, 1)

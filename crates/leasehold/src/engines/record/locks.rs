@@ -145,9 +145,8 @@ impl<S: RecordStore> Locks<S> {
 
         let now = self.runtime.now();
         let last = self.claims.open().get_mut(&claim).and_then(|open| {
-            open.requested_at
-                .replace(now)
-                .filter(|_| !open.outside_queue)
+            let last = open.requested_at.replace(now);
+            if open.outside_queue { None } else { last }
         });
 
         // An idle waiter also appends its heartbeats, in one round trip. A waiter that polls for
@@ -174,11 +173,8 @@ impl<S: RecordStore> Locks<S> {
         };
         self.rtt.add_sample(self.runtime.now().since(now));
 
-        if let Some(open) = self
-            .claims
-            .open()
-            .get_mut(&claim)
-            .filter(|_| S::APPENDS_EXPIRE)
+        if S::APPENDS_EXPIRE
+            && let Some(open) = self.claims.open().get_mut(&claim)
         {
             let first = if options.first {
                 Some((stored.token_base, now))
@@ -330,7 +326,10 @@ impl<S: RecordStore> Locks<S> {
 
         // After a lost reply, the claim may still be in flight. The general path orders the release
         // after it.
-        let cached = open.and_then(|(cached, lost_reply)| cached.filter(|_| !lost_reply));
+        let cached = match open {
+            Some((cached, lost_reply)) if !lost_reply => cached,
+            _ => None,
+        };
 
         // Only a plain release leaves the record empty. All other modes need the core's rules.
         let (

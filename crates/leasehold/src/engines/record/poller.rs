@@ -186,7 +186,11 @@ impl Poller {
 
         let cooldowns = record.cooldowns();
         let has_new_cooldown = cooldowns > std::mem::replace(&mut entry.cooldowns, cooldowns);
-        let next_up = cooldowns.checked_sub(1).filter(|_| has_new_cooldown);
+        let next_up = if has_new_cooldown {
+            cooldowns.checked_sub(1)
+        } else {
+            None
+        };
         let must_retry =
             |claim: &&ClaimId| position_of(claim).is_none_or(|index| Some(index) == next_up);
         entry.waiters.iter().filter(must_retry).copied().collect()

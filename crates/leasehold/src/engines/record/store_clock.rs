@@ -48,8 +48,8 @@ impl StoreClock {
 
         // No lease may expire early because this client's clock runs fast, or because the store's
         // clock was set back after the reading.
-        let min_now =
-            recent(MAX_READING_AGE).map(|it| it.stamp + now.since(it.seen_at).mul_f64(0.99));
+        let min_now = recent(MAX_READING_AGE)
+            .map(|reading| reading.stamp + now.since(reading.seen_at).mul_f64(0.99));
         let min_now = min_now.map(|min_now| min_now.min(date + Duration::from_secs(1)));
 
         // The record's own timestamp is a lower bound too, since that write is in the past.

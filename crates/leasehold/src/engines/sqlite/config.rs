@@ -72,13 +72,15 @@ fn parse_path(text: &str) -> Result<PathBuf, Error> {
 fn strip_url_slashes(text: &str, has_drives: bool) -> Result<&str, Error> {
     let after_slashes = text.strip_prefix("//");
     let path = after_slashes.unwrap_or(text);
-    match from_drive(path).filter(|_| has_drives) {
-        Some(path) => Ok(path),
-        None if after_slashes.is_some() && !path.starts_with('/') => Err(Error::config(
-            "a lock database has no host: write sqlite:PATH or sqlite:///abs/path",
-        )),
-        None => Ok(path),
+    if has_drives && let Some(path) = from_drive(path) {
+        return Ok(path);
     }
+    if after_slashes.is_some() && !path.starts_with('/') {
+        return Err(Error::config(
+            "a lock database has no host: write sqlite:PATH or sqlite:///abs/path",
+        ));
+    }
+    Ok(path)
 }
 
 // Make the path absolute now, so that a later change of the working directory has no effect.

@@ -307,7 +307,9 @@ mod tests {
     fn network_file_system_error_names_type_and_override() {
         assert!(check_file_system(&FileSystem::Local("ext4".into()), Path::new("/x")).is_ok());
         let error = check_file_system(&FileSystem::Unsafe("NFS".into()), Path::new("/x"));
-        let (kind, message) = error.map_err(|it| (it.kind(), it.to_string())).unwrap_err();
+        let (kind, message) = error
+            .map_err(|error| (error.kind(), error.to_string()))
+            .unwrap_err();
         assert_eq!(kind, ErrorKind::Config);
         assert!(
             message.contains("NFS") && message.contains("?fs=any"),

@@ -81,7 +81,8 @@ impl ReadOnlyEngine {
             // index unless the file is opened as immutable, an assumption that is verified below.
             let mtime_if_unused = || {
                 let mtime = fs::metadata(&path).and_then(|file| file.modified()).ok();
-                mtime.filter(|_| !with_suffix(&path, "-wal").exists())
+                let is_open = with_suffix(&path, "-wal").exists();
+                if is_open { None } else { mtime }
             };
             let before = mtime_if_unused();
             let result = self.try_read(&path, before.is_some(), query);

@@ -364,7 +364,11 @@ fn execute_request(
     );
 
     let is_first = matches!(operation, Operation::Claim(options) if options.first);
-    let capacity_in_use = record.other_capacity(want).filter(|_| is_first);
+    let capacity_in_use = if is_first {
+        record.other_capacity(want)
+    } else {
+        None
+    };
     let mut pushes = to_pushes(&outcome);
     pushes.extend(record.waiter_to_notify(operation).map(Push::AskAgain));
 

@@ -170,10 +170,10 @@ impl WaiterRow {
     /// Returns the `permits` column. A hidden row has the capacity added: earlier versions read
     /// more permits than the capacity as all permits.
     fn stored_permits(&self) -> u32 {
-        self.permits
-            .checked_add(self.capacity)
-            .filter(|_| self.is_hidden)
-            .unwrap_or(self.permits)
+        match self.permits.checked_add(self.capacity) {
+            Some(sum) if self.is_hidden => sum,
+            _ => self.permits,
+        }
     }
 
     fn from_row(row: &Row<'_>) -> Result<WaiterRow> {

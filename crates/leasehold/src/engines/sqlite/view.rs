@@ -24,7 +24,11 @@ pub(super) fn inspect(
         .collect();
 
     let permits = holders.iter().filter_map(total_permits).max();
-    result.permits = permits.filter(|_| !result.holders.is_empty());
+    result.permits = if result.holders.is_empty() {
+        None
+    } else {
+        permits
+    };
 
     let waiters = rows.first_waiters(result.resource.as_str(), u32::MAX)?;
     result.waiters = waiters

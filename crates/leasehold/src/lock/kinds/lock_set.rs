@@ -154,7 +154,7 @@ impl LockSet {
             let detached =
                 DetachedHold::new(Arc::clone(lock.session()), lock.resource().clone(), claim);
             let renewed = detached.renew_once(&lock.spec().policy).await?;
-            Ok::<_, Error>(renewed.map(|it| (detached, ResumedHold { token, ..it })))
+            Ok::<_, Error>(renewed.map(|resumed| (detached, ResumedHold { token, ..resumed })))
         };
         let renewed = try_join_all(self.locks.iter().map(renew)).await?;
 

@@ -150,7 +150,8 @@ impl Http {
         {
             state.last_date = Some((date.timestamp(), now));
         }
-        state.is_minio |= header_text(headers, &SERVER).is_some_and(|it| it.starts_with("MinIO"));
+        state.is_minio |=
+            header_text(headers, &SERVER).is_some_and(|server| server.starts_with("MinIO"));
 
         if is_throttled(status)
             && let Some(seconds) =

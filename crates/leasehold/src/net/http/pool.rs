@@ -4,7 +4,7 @@ use super::HttpRoute;
 use crate::error::Error;
 use crate::net::dial;
 #[cfg(feature = "_simulation")]
-use crate::runtime::simulation::{NetworkRequest, SimulatedPool};
+use crate::runtime::hooks::{NetworkRequest, SimulatedPool};
 #[cfg(feature = "objects")]
 use object_store::client::{HttpRequest, HttpResponse, HttpService};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};

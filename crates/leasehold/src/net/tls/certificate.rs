@@ -104,7 +104,7 @@ impl<'a> X509<'a> {
 
     pub(super) fn is_valid_at(&self, unix_secs: u64) -> bool {
         let valid = self.parsed.tbs_certificate().validity();
-        let [first, last] = [valid.not_before, valid.not_after].map(|it| it.to_unix_duration());
+        let [first, last] = [valid.not_before, valid.not_after].map(|time| time.to_unix_duration());
         (first.as_secs()..=last.as_secs()).contains(&unix_secs)
     }
 
@@ -124,7 +124,7 @@ impl<'a> X509<'a> {
 fn is_algorithm(identifier: &AlgorithmIdentifierOwned, content: &[u8]) -> bool {
     identifier
         .to_der()
-        .is_ok_and(|der| AnyRef::from_der(&der).is_ok_and(|it| it.value() == content))
+        .is_ok_and(|der| AnyRef::from_der(&der).is_ok_and(|parsed| parsed.value() == content))
 }
 
 #[cfg(test)]

@@ -151,10 +151,9 @@ pub(crate) fn build_verifier(
         Roots::System => CertificateVerifier::new(system_root_store()?, verify),
         // Reading them would take longer than the rest of a simulated scene.
         #[cfg(feature = "_simulation")]
-        Roots::SystemIfAny if crate::runtime::simulation::current().is_some() => empty(),
-        Roots::SystemIfAny => {
-            system_root_store().map_or_else(|_| empty(), |it| CertificateVerifier::new(it, verify))
-        }
+        Roots::SystemIfAny if crate::runtime::hooks::current().is_some() => empty(),
+        Roots::SystemIfAny => system_root_store()
+            .map_or_else(|_| empty(), |roots| CertificateVerifier::new(roots, verify)),
         Roots::File(origin) => from_pem(Pem {
             text: &read_file("certificates", origin)?,
             origin,
@@ -332,7 +331,8 @@ pub(crate) fn signing_certs(file: &str) -> Result<Vec<CertificateDer<'static>>, 
         origin: file,
     })?;
     certs.retain(|certificate| {
-        X509::parse(certificate).is_some_and(|it| it.is_ca() || it.has_issuer_name(&it))
+        X509::parse(certificate)
+            .is_some_and(|parsed| parsed.is_ca() || parsed.has_issuer_name(&parsed))
     });
     Ok(certs)
 }

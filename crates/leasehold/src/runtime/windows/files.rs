@@ -87,7 +87,10 @@ pub(crate) fn file_info(path: &Path) -> io::Result<FileInfo> {
 }
 
 pub(crate) fn free_space(path: &Path) -> io::Result<FreeSpace> {
-    let directory = to_wide(path.parent().filter(|_| !path.is_dir()).unwrap_or(path));
+    let directory = match path.parent() {
+        Some(parent) if !path.is_dir() => to_wide(parent),
+        _ => to_wide(path),
+    };
     let mut bytes = 0;
     // SAFETY: the string is null-terminated, and the other out-parameters are optional.
     if unsafe { GetDiskFreeSpaceExW(directory.as_ptr(), &mut bytes, null_mut(), null_mut()) } == 0 {

@@ -361,7 +361,11 @@ impl BrokenEngine {
                 let mut state = self.state.lock().unwrap();
                 state.first_token_block = state.first_token_block.or(renewed.block);
                 Ok(RenewReply::Renewed(Renewed {
-                    block: state.first_token_block.filter(|_| renewed.block.is_some()),
+                    block: if renewed.block.is_some() {
+                        state.first_token_block
+                    } else {
+                        None
+                    },
                     ..renewed
                 }))
             }

@@ -55,7 +55,7 @@ impl Session {
         let mut recent = self.recent_detaches.borrow_mut();
         while recent
             .front()
-            .is_some_and(|it| read_at.since(it.read_at) > UNDO_TIMEOUT)
+            .is_some_and(|request| read_at.since(request.read_at) > UNDO_TIMEOUT)
         {
             recent.pop_front();
         }
@@ -126,7 +126,7 @@ impl Session {
         let mut undoable = recent
             .iter()
             .rev()
-            .take_while(|it| read_at.since(it.read_at) <= UNDO_TIMEOUT);
+            .take_while(|request| read_at.since(request.read_at) <= UNDO_TIMEOUT);
         if let Some(detach) = undoable.find(|detach| detach.hold == hold) {
             self.release_in_background(Rc::clone(&detach.locks));
         }

@@ -43,7 +43,7 @@ pub async fn handshake(
         agent: env!("CARGO_PKG_VERSION"),
         pid: (version > 1).then(std::process::id),
         default_store: version > 1 && clients.uses_default_store(&hello),
-        instance: instance::id().filter(|_| version > 1),
+        instance: if version > 1 { instance::id() } else { None },
         detach: version > 1 && !link.key().store.has_fallback(),
     };
     outbox.respond(id, response);

@@ -308,19 +308,25 @@ impl Session {
         let first_name = req.names.first();
         let first = guards
             .iter()
-            .find(|guard| first_name.is_some_and(|it| it == guard.resource().as_str()));
+            .find(|guard| first_name.is_some_and(|name| name == guard.resource().as_str()));
         let first = first.unwrap_or(&guards[0]);
-        let set_guards = || guards.iter().filter(|_| first_name.is_some());
+        let set_guards = if first_name.is_some() {
+            guards
+        } else {
+            &[]
+        };
 
         let response = GrantResponse {
             token: AsString(first.token()),
             claim: AsString(first.claim()),
             for_ms,
-            tokens: set_guards()
-                .map(|it| (it.resource().as_str(), AsString(it.token())))
+            tokens: set_guards
+                .iter()
+                .map(|guard| (guard.resource().as_str(), AsString(guard.token())))
                 .collect(),
-            claims: set_guards()
-                .map(|it| (it.resource().as_str(), AsString(it.claim())))
+            claims: set_guards
+                .iter()
+                .map(|guard| (guard.resource().as_str(), AsString(guard.claim())))
                 .collect(),
             resumed: hold
                 .worker()
@@ -329,7 +335,7 @@ impl Session {
             warnings: self
                 .link
                 .connected()
-                .map(|it| it.take_warnings(guards, req))
+                .map(|client| client.take_warnings(guards, req))
                 .unwrap_or_default(),
         };
 
@@ -468,7 +474,10 @@ impl Session {
                 .respond(id, LeaseResponse::from(reported).with_warning(warning));
 
             // Only the release revealed this loss, so monitors do not know of it yet.
-            if let Some(claim) = sole_claim.filter(|_| !was_held && !remaining.is_zero()) {
+            if let Some(claim) = sole_claim
+                && !was_held
+                && !remaining.is_zero()
+            {
                 session.publish(vec![Notice::Lost(claim)]);
             }
         });

@@ -39,7 +39,12 @@ impl Session {
             let is_due = now >= next_poll;
             if is_due {
                 let was_idle = self.wakes_at.get() == Instant::FAR;
-                match peer.pid.filter(|_| !is_idle).map(process_state) {
+                let state = if is_idle {
+                    None
+                } else {
+                    peer.pid.map(process_state)
+                };
+                match state {
                     // Only a forked child keeps the connection open. A client of version 1 may have
                     // passed it on deliberately.
                     Some(ProcessState::Exited) if peer.is_client && self.version > 1 => return,

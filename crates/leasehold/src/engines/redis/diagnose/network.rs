@@ -308,7 +308,10 @@ async fn script_publish_error(server: &Server) -> Result<Option<String>, Error> 
     let reply = server
         .request(eval_cmd(&probe::publish(server.keys()), true))
         .await?;
-    Ok(as_text(&reply).filter(|_| matches!(reply, Reply::Bytes(_))))
+    match reply {
+        Reply::Bytes(_) => Ok(as_text(&reply)),
+        _ => Ok(None),
+    }
 }
 
 /// Checks the slow log for commands that blocked the server within the last hour.

@@ -220,8 +220,8 @@ pub(super) fn run_checks(server: &Server, denials: &Denials) -> Vec<Finding> {
         missing
     };
 
-    let findings =
-        [Locks, Waiting, Listing, Optional].map(|it| check_commands(server, it, missing(it)));
+    let findings = [Locks, Waiting, Listing, Optional]
+        .map(|group| check_commands(server, group, missing(group)));
     let others = [check_keys(server, denials), check_channels(server, denials)];
     findings
         .into_iter()
@@ -411,7 +411,8 @@ mod tests {
 
     #[test]
     fn every_script_command_is_probed() {
-        let calls = leasehold_wire::scripts().flat_map(|it| it.source.split("call('").skip(1));
+        let calls =
+            leasehold_wire::scripts().flat_map(|script| script.source.split("call('").skip(1));
         for command in calls.filter_map(|rest| rest.split('\'').next()) {
             assert!(commands().any(|tried| tried == command), "{command}");
         }

@@ -28,7 +28,9 @@ impl NodeEventInbox {
         let inbox = self.clone();
         let listener = move |event| {
             let locks = inbox.0.get().and_then(Weak::upgrade);
-            if let Some(locks) = locks.filter(|_| !intercept(&event)) {
+            if let Some(locks) = locks
+                && !intercept(&event)
+            {
                 locks.handle_event(event);
             }
         };

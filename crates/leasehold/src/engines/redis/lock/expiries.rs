@@ -98,7 +98,11 @@ async fn remove_ended(locks: &Locks, due: &[(ClaimId, Expiry)]) {
     for ((claim, expiry), has_ended) in due.iter().zip(checks) {
         let mut expiries = locks.expiries.locked();
         // A later request may have registered the claim again.
-        let Some(entry) = expiries.entries.get_mut(claim).filter(|it| *it == expiry) else {
+        let Some(entry) = expiries
+            .entries
+            .get_mut(claim)
+            .filter(|stored| *stored == expiry)
+        else {
             continue;
         };
 

@@ -45,9 +45,10 @@ pub(crate) fn inspect(resource: &ResourceName, value: &[u8], now_us: u64) -> Opt
         value: value.to_vec(),
         now_us,
     });
-    text::inspect(resource.clone(), &stored)
-        .ok()
-        .filter(|_| stored.blocker.is_none())
+    if stored.blocker.is_some() {
+        return None;
+    }
+    text::inspect(resource.clone(), &stored).ok()
 }
 
 impl Locks {

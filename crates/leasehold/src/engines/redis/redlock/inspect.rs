@@ -230,7 +230,7 @@ fn merge_views(
                 // A vote's ballot starts out as the token. The token is unknown once returning
                 // servers have voted again, or until the client has registered a new token.
                 let ballot = Token::new(0, vote.ballot);
-                let token = ballot.filter(|_| info.token.is_none_or(|known| Some(known) == ballot));
+                let token = ballot.filter(|ballot| info.token.is_none_or(|known| known == *ballot));
                 ClaimInfo {
                     state,
                     token,

@@ -99,10 +99,9 @@ pub(super) fn plan_all(
 
         // A server that replaced another could be part of a second majority.
         if let Some(active) = active
-            && status
-                .record
-                .as_ref()
-                .is_none_or(|it| it.state == MemberState::New && it.quorum != active.quorum)
+            && status.record.as_ref().is_none_or(|record| {
+                record.state == MemberState::New && record.quorum != active.quorum
+            })
             && let names = names_of(&active.quorum)
             && !names.contains(addrs[i])
         {
@@ -519,7 +518,7 @@ mod tests {
                 .0
                 .iter_mut()
                 .flatten()
-                .for_each(|it| it.record.as_mut().unwrap().nodes = 5)
+                .for_each(|status| status.record.as_mut().unwrap().nodes = 5)
         });
         assert!(wrong_count.contains("has 5 servers, and the URL names 3"));
         // It has no record, as if it had lost its data.

@@ -273,11 +273,13 @@ impl Cluster {
                 runtime
                     .sleep(RETRY_DELAY * 2u32.pow(redirects.min(6)))
                     .await;
+                if runtime.now() >= deadline {
+                    return None;
+                }
                 return Some(NextHop {
                     conn: Arc::clone(conn),
                     asking: false,
-                })
-                .filter(|_| runtime.now() < deadline);
+                });
             }
         };
 

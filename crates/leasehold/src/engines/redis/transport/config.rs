@@ -4,7 +4,7 @@ use super::sentinel::Sentinels;
 use super::socket::{Connector, Stream};
 use crate::error::Error;
 use crate::net::Verify;
-use crate::url::opt_out::{has_insecure_mark, parse_demand, parse_opt_out};
+use crate::url::opt_out::{has_insecure_mark, parse_opt_out, parse_verify_demand};
 use crate::url::{CredentialSource, Scheme, invalid_option, is_same_option, unknown_option};
 use leasehold_wire::Space;
 use percent_encoding::percent_decode_str;
@@ -257,7 +257,7 @@ impl Target {
     pub(crate) async fn with_current_login(&self, is_sentinel: bool) -> Target {
         let fresh = self.credentials.current().await;
         let fresh = if is_sentinel {
-            fresh.and_then(|it| Some(*it.sentinel?))
+            fresh.and_then(|config| Some(*config.sentinel?))
         } else {
             fresh
         };
@@ -313,11 +313,10 @@ impl<'a> Hosts<'a> {
 
         // `#insecure` is not part of a primary's name. In a Redlock path, it ends the URL.
         let is_insecure = has_insecure_mark(path) && tls_scheme != "redlocks";
-        let path = path
-            .split('#')
-            .next()
-            .filter(|_| is_insecure)
-            .unwrap_or(path);
+        let path = match path.split_once('#') {
+            Some((path, _)) if is_insecure => path,
+            _ => path,
+        };
 
         if url
             .opt_out()
@@ -497,7 +496,9 @@ impl Query {
             let is_verify_setting = |value: &str| {
                 let option = format!("{key}={value}");
                 url.scheme() == "rediss"
-                    && parse_opt_out(&option).or(parse_demand(&option)).is_some()
+                    && parse_opt_out(&option)
+                        .or(parse_verify_demand(&option))
+                        .is_some()
             };
             if is_verify_setting(&value) {
                 continue;

@@ -221,7 +221,7 @@ fn no_publish_error(detail: &str) -> Error {
     let lower = detail.to_ascii_lowercase();
     let is_forbidden = ["permission", "the user executing"]
         .iter()
-        .any(|it| lower.contains(it));
+        .any(|phrase| lower.contains(phrase));
     let kind = if is_forbidden {
         ErrorKind::Permission
     } else {

@@ -216,7 +216,9 @@ impl Node {
             let caller = links
                 .get(ConnKind::Caller)
                 .filter(|link| !link.connection.is_closed());
-            if let Some(caller) = caller.filter(|_| !self.is_closed()) {
+            if let Some(caller) = caller
+                && !self.is_closed()
+            {
                 return Ok(Arc::clone(&caller.connection));
             }
         }
@@ -421,11 +423,7 @@ impl Node {
         let opening =
             async move { handshake::open(&target, &watch, subscriber.as_ref(), deadline).await };
 
-        let Some(caller) = self
-            .caller_runtime
-            .as_ref()
-            .filter(|_| kind == ConnKind::Caller)
-        else {
+        let (ConnKind::Caller, Some(caller)) = (kind, &self.caller_runtime) else {
             let opened = dial::with_stall_timeout(&self.runtime, IO_TIMEOUT, opening).await;
             let opened = opened
                 .unwrap_or(Err(timed_out))

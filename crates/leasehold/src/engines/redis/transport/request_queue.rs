@@ -267,7 +267,10 @@ mod tests {
                 place_margin: ttl,
             };
 
-            for (kind, name) in requests.split_whitespace().map(|it| it.split_at(1)) {
+            for (kind, name) in requests
+                .split_whitespace()
+                .map(|request| request.split_at(1))
+            {
                 let resource = ResourceName::new(name).unwrap();
                 let claim = ClaimId::new(1, 1);
                 let sender = self.sender.clone();

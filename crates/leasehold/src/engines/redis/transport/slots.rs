@@ -83,7 +83,7 @@ mod tests {
             );
             assert_eq!(
                 owners.count_unowned(),
-                expected.iter().filter(|it| it.is_none()).count()
+                expected.iter().filter(|owner| owner.is_none()).count()
             );
         }
         assert_eq!(owners.iter().copied().collect::<Vec<_>>(), [3, 0, 4, 1, 5]);

@@ -40,7 +40,7 @@ pub(crate) type Connector = Arc<dyn Fn() -> ConnectFuture + Send + Sync>;
 pub(crate) async fn resolve(target: &Target) -> io::Result<Vec<Option<SocketAddr>>> {
     let (host, port) = match &target.address {
         #[cfg(feature = "_simulation")]
-        _ if crate::runtime::simulation::current().is_some() => return Ok(vec![None]),
+        _ if crate::runtime::hooks::current().is_some() => return Ok(vec![None]),
         Address::Tcp(host, port) => (host, *port),
         #[cfg(feature = "tls")]
         Address::Tls(host, port, _) => (host, *port),
@@ -57,9 +57,7 @@ pub(crate) async fn resolve(target: &Target) -> io::Result<Vec<Option<SocketAddr
 /// Opens a stream to the target, at an address from [`resolve`].
 pub(crate) async fn open(target: &Target, addr: Option<SocketAddr>) -> io::Result<Box<dyn Socket>> {
     #[cfg(feature = "_simulation")]
-    if let Some((simulator, host)) =
-        crate::runtime::simulation::current().zip(target.address.host())
-    {
+    if let Some((simulator, host)) = crate::runtime::hooks::current().zip(target.address.host()) {
         let stream: Box<dyn Stream> = Box::new(simulator.connect(host).await?);
         return Ok(Box::new(stream));
     }

@@ -106,7 +106,9 @@ fn check_missing(config: &Config, directory: &Path) -> Finding {
     }
 
     let missing = config.path.parent().filter(|parent| !parent.exists());
-    if let Some(parent) = missing.filter(|_| !config.creates_dir) {
+    if let Some(parent) = missing
+        && !config.creates_dir
+    {
         return danger(
             "the directory of the lock database does not exist",
             observed,

@@ -7,7 +7,7 @@ use crate::engines::record::batch_statement::{self as batch, StatementKind};
 use crate::engines::record::link::{IoTask, Link, Opener};
 use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
 use crate::error::Error;
-use crate::runtime::simulation::{NetworkResponse, SimulatedPool};
+use crate::runtime::hooks::{NetworkResponse, SimulatedPool};
 use leasehold_core::{Instant, ResourceName};
 use serde::{Deserialize, Serialize};
 use std::future::pending;
@@ -118,7 +118,7 @@ impl Opener for SimulatedOpener {
             .send(pool, &first)
             .await
             .ok()
-            .filter(|it| it.status == 200);
+            .filter(|response| response.status == 200);
         let response = response.ok_or_else(|| Error::unavailable("the connection was refused"))?;
 
         let Some(mut stream) = response.stream else {
@@ -211,7 +211,13 @@ fn to_serializable(statement: &batch::Statement) -> Statement {
             },
             valid_for: statement.valid_for_micros(),
             notifications: notifications
-                .map(|it| (it.client, it.message.clone(), it.token_offset))
+                .map(|notification| {
+                    (
+                        notification.client,
+                        notification.message.clone(),
+                        notification.token_offset,
+                    )
+                })
                 .collect(),
         },
     }
