@@ -87,6 +87,7 @@ mod tests {
             holds.sort_by_key(|hold| hold.start);
             find_violations(&holds)
         };
+
         assert!(!run_threads(false).is_empty());
         assert_eq!(run_threads(true), Vec::<String>::new());
     }

@@ -205,6 +205,7 @@ mod tests {
                 .unwrap()
                 .permits_of(in_use)
         };
+
         assert_eq!(
             [
                 permits_of(1, 5, 10),

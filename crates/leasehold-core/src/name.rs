@@ -232,6 +232,7 @@ mod tests {
     #[test]
     fn key_always_maps_to_same_stripe() {
         let stock = ResourceName::new("stock:7").unwrap();
+
         // The hash's published test values, modulo 16 and 1000.
         for (key, stripe) in [
             ("", "stock:7#5/16"),
@@ -240,6 +241,7 @@ mod tests {
         ] {
             assert_eq!(stock.stripe(key, 16).unwrap().as_str(), stripe);
         }
+
         assert_eq!(stock.stripe("a", 1).unwrap().as_str(), "stock:7#0/1");
         assert_eq!(stock.stripe("a", 0), Err(NameError::NoStripes));
         assert!(

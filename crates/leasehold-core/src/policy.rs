@@ -191,6 +191,7 @@ mod tests {
             ttl,
             ..HoldPolicy::default()
         };
+
         for ttl in [
             Duration::ZERO,
             Duration::from_millis(399),
@@ -198,20 +199,24 @@ mod tests {
         ] {
             assert_eq!(with(ttl).check().unwrap_err().what, "ttl");
         }
+
         assert_eq!(
             with(Duration::ZERO).check().unwrap_err().to_string(),
             "ttl must be at least 400ms and at most 86400s, got 0ns"
         );
+
         let zero_hold = HoldPolicy {
             max_hold: Some(Duration::ZERO),
             ..HoldPolicy::default()
         };
         assert_eq!(zero_hold.check().unwrap_err().what, "max_hold");
+
         let delay = HoldPolicy {
             lock_delay: Duration::MAX,
             ..HoldPolicy::default()
         };
         assert_eq!(delay.check().unwrap_err().what, "lock_delay");
+
         let zero_interval = HoldPolicy {
             longest_beat: Duration::ZERO,
             ..HoldPolicy::default()

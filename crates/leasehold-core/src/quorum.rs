@@ -228,6 +228,7 @@ mod tests {
             (Some(ClaimId::new(1, 1)), Some(Duration::from_millis(50))),
             "the third node may be free"
         );
+
         let Some(RoundOutcome::Held(blocker)) = outcome(3, &[Vote::Yes, held(1, 70), held(1, 50)])
         else {
             panic!()
@@ -259,6 +260,7 @@ mod tests {
             });
             insists(claim, &votes)
         });
+
         assert_eq!(three, [false, false, true]);
         assert!(!insists(1, &[Vote::Yes, held(2, 9), Vote::Missing]));
         assert!(insists(2, &[held(1, 9), Vote::Yes, Vote::Missing]));

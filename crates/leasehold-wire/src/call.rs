@@ -407,6 +407,7 @@ mod tests {
             .unwrap()
             .keys(&ResourceName::new("a").unwrap());
         let args = |mode| release(keys.clone(), ClaimId::new(1, 2), mode).args()[2..].to_vec();
+
         assert_eq!(
             args(ReleaseMode::Own {
                 keep: Duration::ZERO
@@ -458,6 +459,7 @@ mod tests {
         let space = Space::new("p:").unwrap();
         let name = ResourceName::new("a").unwrap();
         let keys = space.keys(&name);
+
         let native = NativeClaim::new(&keys, ClaimId::new(1, 2), terms());
         assert_eq!(native.px_ms, 10_005);
         assert_eq!(native.value, "00000000000000010000000000000002+5");
@@ -469,6 +471,7 @@ mod tests {
             renew(keys.clone(), ClaimId::new(1, 2), terms(), 0).args()[1..3],
             ["10000", "5"]
         );
+
         let options = ClaimOptions {
             no: ReqNo(7),
             first: false,

@@ -282,6 +282,7 @@ mod tests {
     fn keys_never_collide() {
         for prefix in ["", "leasehold:", "{app}:"] {
             let space = Space::new(prefix).unwrap();
+
             for space in [space.clone(), space.on_cluster()] {
                 let mut seen = HashSet::from([
                     space.counter().to_owned(),

@@ -449,11 +449,13 @@ mod tests {
                 run: "r".to_owned(),
                 state,
             };
+
             assert_eq!(
                 Membership::read(membership.to_string().as_bytes()),
                 Some(membership)
             );
         }
+
         assert_eq!(Membership::read(b"something else"), None);
     }
 
@@ -462,11 +464,13 @@ mod tests {
         let space = Space::new("p:").unwrap();
         let name = ResourceName::new("a").unwrap();
         let single = space.keys(&name);
+
         let quorum = QuorumKeys::new(&space, &name);
         assert_eq!(
             single.lock, quorum.lock,
             "textbook clients and ours exclude each other"
         );
+
         let all = [
             &single.queue,
             &single.places,

@@ -518,6 +518,7 @@ mod tests {
             Record::read(format!("!{CLAIM}").as_bytes()),
             Record::Revoked(claim)
         );
+
         for foreign in [
             CLAIM,
             "x",
@@ -555,6 +556,7 @@ mod tests {
             on_6_2("ERR value is not an integer"),
             error("ERR", "value is not an integer")
         );
+
         let forbidden = "The user executing the script can't run this command or subcommand";
         assert_eq!(
             on_6_2(&format!("@user_script: 1: {forbidden}")),
@@ -595,6 +597,7 @@ mod tests {
             NativeOutcome::read(&[Reply::Ok, Reply::Int(7), error.clone()], "x"),
             Ok(NativeOutcome::Set(Err(error)))
         );
+
         for after_revoke in [bytes("y"), Reply::Nil] {
             assert_eq!(
                 NativeOutcome::read(&[Reply::Ok, Reply::Int(7), after_revoke], "x"),
@@ -613,7 +616,9 @@ mod tests {
             ]))
         };
         let expected = |record, left| Ok(ClaimOutcome::Queued(LockState { record, left }));
+
         let holder = Record::Held(CLAIM.parse().unwrap(), Duration::ZERO);
+
         assert_eq!(
             queued(17, &format!("{CLAIM}+0")),
             expected(holder, Some(Duration::from_millis(17)))
@@ -628,6 +633,7 @@ mod tests {
     #[test]
     fn malformed_reply_is_error() {
         let list = |numbers: &[i64]| Reply::List(numbers.iter().copied().map(Reply::Int).collect());
+
         for other in [
             Reply::Nil,
             Reply::Ok,
@@ -652,6 +658,7 @@ mod tests {
                 numbers.iter().copied().map(Reply::Int).collect(),
             ))
         };
+
         assert_eq!(renewed(&[0]), Ok(RenewOutcome::Lost));
         assert_eq!(renewed(&[1]), Ok(RenewOutcome::Free));
         assert_eq!(
@@ -683,9 +690,11 @@ mod tests {
         let ClaimOutcome::Busy(persistent) = busy(-1) else {
             panic!()
         };
+
         let ClaimOutcome::Busy(expired) = busy(-2) else {
             panic!()
         };
+
         assert_eq!(
             (persistent.left, expired.left),
             (None, Some(Duration::ZERO))
@@ -709,6 +718,7 @@ mod tests {
             Push::read(format!("revoked {CLAIM}").as_bytes()),
             Some(Push::Revoked(claim))
         );
+
         for other in [
             "",
             "granted",

@@ -394,6 +394,7 @@ mod tests {
     fn invalid_option_value_is_shown_unless_secret() {
         let long = format!("sqlite:/a?fs={}", "é".repeat(41));
         let truncated = format!(r#"fs "{}…": expected any"#, "é".repeat(40));
+
         for (url, expected) in [
             (
                 "mysql://u:QQ@h/d?sslaccept=foo",
@@ -435,6 +436,7 @@ mod tests {
             ("redis://u:a@b?db=QQ@h", r#"database "…""#),
         ] {
             let message = resolve(url).unwrap_err();
+
             assert!(
                 message.contains(&format!("invalid {expected}")),
                 "{url}: {message}"

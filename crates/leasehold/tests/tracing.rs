@@ -141,7 +141,9 @@ async fn hold_is_logged_at_debug_with_claim_and_token() {
     let claim = guard.claim();
     let token = guard.token();
     guard.release().await.unwrap();
+
     let lines = wait_for_events("ordinary", "released").await;
+
     assert_eq!(
         messages(&lines),
         ["DEBUG requested", "DEBUG granted", "DEBUG released"]
@@ -170,13 +172,16 @@ async fn failed_renewal_is_a_warning_and_loss_is_an_error() {
         .acquire()
         .await
         .unwrap();
+
     store.fail(Some(Error::unavailable("the store is loading")));
     assert_eq!(guard.lost().await, LossReason::Expired);
+
     let lines = wait_for_events("troubled", "ERROR lost").await;
     assert!(
         lines.iter().any(|line| line.starts_with("WARN in doubt")),
         "{lines:#?}"
     );
+
     let failed = lines
         .iter()
         .find(|line| line.starts_with("WARN not renewed"))
@@ -275,6 +280,7 @@ async fn rejection_and_nearing_max_hold_are_logged() {
         .unwrap()
         .ttl(Duration::from_secs(3))
         .renew(Renewal::Off);
+
     let guard = limited
         .clone()
         .max_hold(Duration::from_millis(100))
@@ -282,6 +288,7 @@ async fn rejection_and_nearing_max_hold_are_logged() {
         .await
         .unwrap();
     assert!(limited.try_acquire().await.unwrap().is_none());
+
     guard.lost().await;
     let lines = wait_for_events("limited", "ERROR lost").await;
     assert!(
@@ -315,10 +322,12 @@ async fn capacity_mismatch_is_a_warning_with_both_numbers() {
         .unwrap();
     newer.release().await.unwrap();
     let lines = wait_for_events("permits", "DEBUG released").await;
+
     let warning = lines
         .iter()
         .find(|line| line.starts_with("WARN clients disagree"))
         .unwrap();
+
     assert!(warning.contains("in_use=2 wanted=5"), "{warning}");
 }
 

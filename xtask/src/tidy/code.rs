@@ -161,6 +161,7 @@ mod tests {
             ("leasehold-wire", "async fn a() {}"),
         ] {
             let path = format!("{name}/src/a.rs");
+
             assert_eq!(count(&path, text), 1, "{text}");
             assert_eq!(
                 count(&path, &format!("#[cfg(test)]\nmod tests {{\n{text}\n}}")),

@@ -242,6 +242,7 @@ mod tests {
             usage_hint(&line, &Cli::try_parse_from(&line).err()?)
         };
         let run = hint(&["leasehold", "nightly-backup", "--", "./backup.sh"]).unwrap();
+
         assert!(run.starts_with("put `run` before the name"), "{run}");
         assert!(
             hint(&["leasehold", "unlock", "a"])
@@ -273,6 +274,7 @@ mod tests {
                 .unwrap()
                 .contains("`--wait 0s`")
         );
+
         let elect = hint(&["leasehold", "elect", "a", "--timeout", "5s", "--", "true"]).unwrap();
         assert!(elect.contains("without a limit"), "{elect}");
         assert_eq!(

@@ -395,6 +395,7 @@ mod tests {
             parse_run(&["a", "--", "true"]).unwrap().waiting.wait,
             Wait::Forever
         );
+
         for (text, millis) in [
             ("0s", 0),
             ("10s", 10_000),
@@ -406,9 +407,11 @@ mod tests {
                 Ok(Wait::For(Duration::from_millis(millis)))
             );
         }
+
         for keyword in ["forever", "inf", "Infinity"] {
             assert_eq!(parse_wait(keyword), Ok(Wait::Forever));
         }
+
         let error = parse_run(&["a", "--wait", "10", "--", "true"]).unwrap_err();
         assert!(error.contains("a time needs a unit: 10s"), "{error}");
     }

@@ -239,7 +239,9 @@ mod tests {
                 .remedy("x CONFIG SET y\nz"),
         ];
         let mixed = report(checks.clone());
+
         let text = mixed.to_text(Detail::Plain);
+
         assert!(
             text.starts_with(
                 "redis://h: 1 danger, 1 warning, 1 note · 3 checks\n\nDANGER   high (c)\n"

@@ -322,6 +322,7 @@ mod tests {
             );
             assert!(rules.is_timed_out() && !rules.was_lost());
         }
+
         let mut rules = rules();
         rules.set_timeout(at(22_001));
         assert_eq!(rules.tick(at(22_001)), Some(TreeAction::Terminate));

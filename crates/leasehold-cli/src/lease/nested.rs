@@ -251,6 +251,7 @@ mod tests {
             ttl_ms: 30_000,
             kill_on_loss: true,
         };
+
         assert_eq!(
             (
                 held(None).partial_permits(),

@@ -85,6 +85,7 @@ mod tests {
         ] {
             assert!(glob_match(pattern, name), "{pattern} {name}");
         }
+
         for (pattern, name) in [
             ("", "a"),
             ("a", "ab"),

@@ -155,6 +155,7 @@ mod tests {
             }
             .min_poll_delay()
         };
+
         assert_eq!(delay(203, 1), Duration::from_millis(1800));
         assert_eq!(delay(600, 200), Duration::ZERO);
         assert_eq!(delay(500, 200), Duration::ZERO);

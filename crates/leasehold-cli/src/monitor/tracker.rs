@@ -360,6 +360,7 @@ mod tests {
         let mut no_token = held(1, 1, 900);
         no_token[0].holders[0].token = None;
         let [first, renewed, next] = [held(1, 1, 900), held(1, 1, 990), held(2, 2, 900)];
+
         for (polls, per_second) in [
             (vec![(0, first.clone())], 0.0),
             (
@@ -389,6 +390,7 @@ mod tests {
             (vec![(0, first), (1000, next.clone()), (11_000, next)], 0.0),
         ] {
             let tracker = tracker(&polls);
+
             assert_eq!(
                 [tracker.lock(&name()).unwrap().rate, tracker.rate],
                 [per_second; 2]
@@ -467,6 +469,7 @@ mod tests {
         );
         // More than a third of the lease was left, so no renewal was due.
         assert_eq!(losses(&[(0, held(1, 1, 900)), (1000, vec![])]), 0);
+
         // The holder released the lock, and a cooldown keeps others out.
         let mut cooldown = held(1, 1, 500);
         cooldown[0].holders[0].state = ClaimState::Cooldown;

@@ -415,6 +415,7 @@ mod tests {
             label: Some("\u{9b}1m".into()),
         };
         lock.holders[0].about = Some(client);
+
         for text in [
             list_table(&[lock.clone()]),
             inspect_table(&lock),
@@ -435,6 +436,7 @@ mod tests {
         let mut mutex = Inspection::free(ResourceName::new("a").unwrap());
         mutex.holders.push(ClaimInfo::default());
         mutex.holders[0].permits = Some(1);
+
         let last_words = |text: &str| {
             let words = text
                 .lines()
@@ -446,8 +448,10 @@ mod tests {
             last_words(&list_table(&[lock.clone(), mutex.clone()])),
             ["PERMITS", "2", "1"]
         );
+
         lock.permits = Some(5);
         assert_eq!(last_words(&list_table(&[lock.clone()])), ["PERMITS", "2/5"]);
+
         lock.waiters.clear();
         lock.holders[0].permits = Some(1);
         assert_eq!(last_words(&list_table(&[lock])), ["PERMITS", "1/5"]);

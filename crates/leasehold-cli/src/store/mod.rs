@@ -534,10 +534,12 @@ mod tests {
             &["mysql://h/app", "mariadb://h:3306/app"],
         ] {
             let first = store(variants[0]).fingerprint();
+
             for url in variants {
                 assert_eq!(store(url).fingerprint(), first, "{url}");
             }
         }
+
         for (one, other) in [
             ("redis://h", "redis://h/1"),
             ("redis://h", "redis://h?prefix=x"),
@@ -610,6 +612,7 @@ mod tests {
         ] {
             assert_eq!(store(url).title(), title);
         }
+
         let fallback = Some("mysql://u:secret@h/app".into());
         let both = Store {
             fallback,
@@ -629,6 +632,7 @@ mod tests {
         ] {
             assert_eq!(guess_url(text), Some(format!("{scheme}://{text}")));
         }
+
         for other in [
             "redis://h:1",
             "sqlite:locks.db",
@@ -652,6 +656,7 @@ mod tests {
                 path::MAIN_SEPARATOR
             ))
         );
+
         for other in [
             "sqlite:/a.db",
             "sqlite:///a.db",

@@ -134,6 +134,7 @@ mod tests {
     #[test]
     fn libpq_string_is_read_whole_and_url_to_end_of_line() {
         let file = tempfile::NamedTempFile::new().unwrap();
+
         for (text, url) in [
             (
                 "host=h port=1 user=u\ndbname=app\n",
@@ -149,6 +150,7 @@ mod tests {
             ),
         ] {
             std::fs::write(file.path(), text).unwrap();
+
             assert_eq!(read_url(file.path()).unwrap(), url);
         }
     }

@@ -207,10 +207,13 @@ fn leasehold_on_sqlite_sells_exactly_the_stock() {
 fn textbook_protocols_with_expiry_oversell() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
+
     for protocol in ["setnx-expire", "set-nx-ex"] {
         let output = dir.output(&verify_args(&server.url(), &["--protocol", protocol]));
         let report = json(&output);
+
         let run = &report["runs"][0];
+
         assert_eq!(
             (
                 code(&output),
@@ -244,6 +247,7 @@ fn published_redlock_oversells_and_leasehold_does_not() {
         .each_ref()
         .map(|server| format!("127.0.0.1:{}", server.port()));
     let url = format!("redlock://{}", hosts.join(","));
+
     let report = json(&dir.output(&verify_args(&url, &[])));
     assert_eq!(
         (&report["ok"], &report["runs"][0]["oversold"]),
@@ -251,6 +255,7 @@ fn published_redlock_oversells_and_leasehold_does_not() {
         "{report}"
     );
     assert!(report["runs"][0]["fenced"].as_u64() >= Some(1), "{report}");
+
     let redlock = json(&dir.output(&verify_args(&url, &["--protocol", "redlock"])));
     assert!(
         redlock["ok"] == false && redlock["runs"][0]["oversold"].as_u64() >= Some(1),
@@ -310,8 +315,10 @@ fn verify_prints_its_verdict_as_text() {
         "--ttl",
         "500ms",
     ]);
+
     let text = out(&output);
     assert_eq!((code(&output), err(&output).as_str()), (0, ""), "{text}");
+
     for expected in [
         "tokens checked",
         "tokens not checked",
@@ -335,12 +342,14 @@ fn usage_errors_name_the_problem() {
             err(&output)
         );
     };
+
     for protocol in ["setnx", "setnx-expire", "set-nx-ex"] {
         assert_rejected(
             &["--verify", "--protocol", protocol],
             "needs a Redis server",
         );
     }
+
     assert_rejected(&["--verify", "--protocol", "nope"], "invalid value");
     assert_rejected(&["--verify", "--url", "memory:"], "lives in one process");
     assert_rejected(&["--verify", "--processes", "3"], "at least 4 --processes");
@@ -358,6 +367,7 @@ fn unreachable_store_exits_69_and_bad_password_77() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &["--requirepass", "hunter2"]);
     let wrong_url = server.url().replace("//", "//:wrong@");
+
     for args in [
         &["bench"][..],
         &["bench", "--verify"],
@@ -373,6 +383,7 @@ fn unreachable_store_exits_69_and_bad_password_77() {
             assert!(!err(&output).contains("wrong@"), "{}", err(&output));
         }
     }
+
     let good_url = server.url().replace("//", "//:hunter2@");
     let output = dir.output(&verify_args(
         &good_url,
@@ -406,6 +417,7 @@ fn signal_stops_all_buyers_and_leaves_no_keys() {
             (!server.query_as("hunter2", "KEYS *").contains("bench")).then_some(())
         })
     };
+
     for (signal, expected) in [("INT", Some(130)), ("TERM", Some(143)), ("KILL", None)] {
         let mut command = dir.leasehold(&[
             "bench", "--verify", "--stock", "1000000", "--kill", "0", "--pause", "0",
@@ -418,6 +430,7 @@ fn signal_stops_all_buyers_and_leaves_no_keys() {
                 .contains("bench")
                 .then_some(())
         });
+
         let lines = wait_for("all processes", || {
             Some(buyer_cmdlines(bench.pid())).filter(|lines| lines.len() == 4)
         });
@@ -425,14 +438,17 @@ fn signal_stops_all_buyers_and_leaves_no_keys() {
             lines.iter().all(|line| !line.contains("hunter2")),
             "{lines:?}"
         );
+
         let processes = children(bench.pid());
         bench.signal(signal);
         assert_eq!(bench.wait().code(), expected, "{}", dir.read("bench.err"));
+
         let is_alive = |pid: &i32| is_buyer(*pid);
         wait_for("all buyers to exit", || {
             (!processes.iter().any(is_alive)).then_some(())
         });
         assert_eq!(dir.read("bench.out"), "");
+
         wait_for_cleanup();
     }
 }
@@ -458,10 +474,12 @@ fn interrupted_benchmark_leaves_no_keys() {
             .any(|key| key.contains("bench"))
             .then_some(())
     });
+
     bench.signal("INT");
     assert_eq!(
         (bench.wait().code(), dir.read("bench.err").as_str()),
         (Some(130), "leasehold: ended by SIGINT\n")
     );
+
     wait_until_clean(&server);
 }

@@ -133,12 +133,14 @@ fn clock_skew_does_not_break_exclusion_on_kubernetes() {
         ]),
     );
     wait_for("the command", || dir.path("up").exists().then_some(()));
+
     for _ in 0..3 {
         let (code, stderr) =
             run_an_hour_ahead(&url, &["run", "a", "--wait", "500ms", "--", "true"]);
         // On a busy machine, the server may not respond in time.
         assert!(matches!(code, Some(69 | 75)), "{code:?} {stderr}");
     }
+
     std::fs::write(dir.path("enough"), "").unwrap();
     assert_eq!(holder.wait().code(), Some(0));
     assert_eq!(
@@ -163,6 +165,7 @@ fn dir_with_stubs(names: &[&str]) -> TestDir {
 fn documented_ci_recipes_work() {
     let server = MinioServer::start();
     let document = include_str!("../../../../docs/guides/recipes-ci.md");
+
     for prefix in ["        run: ", "    - "] {
         let commands = document
             .lines()
@@ -182,7 +185,9 @@ fn documented_ci_recipes_work() {
             .current_dir(dir.path(""))
             .env("PATH", path);
         let output = shell.env("LEASEHOLD_URL", server.url()).output().unwrap();
+
         let stdout = String::from_utf8(output.stdout).unwrap();
+
         assert_eq!(
             stdout, "migrate up\nterraform apply -auto-approve\n",
             "{script}"
@@ -218,6 +223,7 @@ fn documented_kubernetes_manifests_work() {
     let server = KubeServer::start();
     let bucket = MinioServer::start();
     let document = include_str!("../../../../docs/stores/kubernetes.md");
+
     for (kind, program, url) in [
         ("Deployment", "worker", server.url()),
         ("CronJob", "report", bucket.url()),

@@ -46,6 +46,7 @@ fn separate_processes_acquire_renew_and_release() {
     let dir = TestDir::new();
     let output = dir.output(&["acquire", "a", "--ttl", "20s", "--label", "build"]);
     let text = out(&output);
+
     let (claim, token) = text
         .strip_prefix("claim=")
         .unwrap()
@@ -53,11 +54,13 @@ fn separate_processes_acquire_renew_and_release() {
         .unwrap();
     assert_eq!((claim.len(), err(&output).as_str()), (32, ""));
     assert!(token.trim_end().parse::<u64>().is_ok());
+
     let lock = dir.inspect("a");
     assert_eq!(
         (&lock["holders"][0]["claim"], &lock["holders"][0]["state"]),
         (&claim.into(), &"detached".into())
     );
+
     let renewed = dir.output(&["renew", "a", "--claim", claim, "--ttl", "10m"]);
     assert_eq!(
         (code(&renewed), out(&renewed).as_str()),
@@ -70,12 +73,15 @@ fn separate_processes_acquire_renew_and_release() {
             .unwrap()
             > 60_000
     );
+
     let released = dir.output(&["release", "a", "--claim", claim]);
     assert_eq!(
         (code(&released), out(&released).as_str()),
         (0, "released\n")
     );
+
     let reason = "(it was released before, or its lease has ended)";
+
     for (command, outcome) in [("renew", "lost"), ("release", "gone")] {
         let late = dir.output(&[command, "a", "--claim", claim]);
         assert_eq!(
@@ -83,6 +89,7 @@ fn separate_processes_acquire_renew_and_release() {
             (70, format!("{outcome} {reason}\n"))
         );
     }
+
     let step = dir.output(&["run", "a", "--claim", claim, "--", "true"]);
     assert!(
         code(&step) == 70 && err(&step).contains("it was released before"),
@@ -98,6 +105,7 @@ fn json_output_has_stable_shape() {
         shape(&acquired, &VOLATILE),
         json!({"name": "a", "claim": "TEXT", "token": "NUMBER", "lease_left_ms": "NUMBER"})
     );
+
     let claim = serde_json::from_str::<Value>(&acquired).unwrap()["claim"]
         .as_str()
         .unwrap()
@@ -106,6 +114,7 @@ fn json_output_has_stable_shape() {
     let expected =
         json!({"name": "a", "claim": "TEXT", "answer": "renewed", "lease_left_ms": "NUMBER"});
     assert_eq!(shape(&renewed, &VOLATILE), expected);
+
     let listed = out(&dir.output(&["list", "--json"]));
     let holder = json!({
         "claim": "TEXT", "foreign": null, "token": "NUMBER", "since_ms": "NUMBER", "lease_left_ms": "NUMBER",
@@ -116,21 +125,25 @@ fn json_output_has_stable_shape() {
         shape(&listed, &VOLATILE),
         json!([{"name": "a", "permits": null, "holders": [holder], "waiters": []}])
     );
+
     let released = out(&dir.output(&["release", "a", "--claim", &claim, "--json"]));
     assert_eq!(
         shape(&released, &VOLATILE),
         json!({"name": "a", "answer": "released"})
     );
+
     let lost = out(&dir.output(&["renew", "a", "--claim", &claim, "--json"]));
     assert_eq!(
         shape(&lost, &VOLATILE),
         json!({"name": "a", "claim": "TEXT", "answer": "lost", "lease_left_ms": null})
     );
+
     let forced = out(&dir.output(&["release", "a", "--force", "--json"]));
     assert_eq!(
         shape(&forced, &VOLATILE),
         json!({"name": "a", "answer": "revoked", "holds": 0})
     );
+
     let inspected = out(&dir.output(&["inspect", "a", "--json"]));
     assert_eq!(
         shape(&inspected, &VOLATILE),
@@ -154,7 +167,9 @@ fn release_exits_70_if_another_claim_holds_the_lock() {
         .as_str()
         .unwrap()
         .to_string();
+
     let output = dir.output(&["release", "a", "--claim", &first]);
+
     assert_eq!(
         (code(&output), out(&output)),
         (
@@ -172,6 +187,7 @@ fn list_filters_by_pattern_and_inspect_shows_queue() {
         (code(&empty), out(&empty).as_str()),
         (0, "no lock is held or waited for\n")
     );
+
     for name in ["order:1:pay", "order:2:pay", "user:1"] {
         dir.output(&["acquire", name, "--ttl", "1m"]);
     }
@@ -188,6 +204,7 @@ fn list_filters_by_pattern_and_inspect_shows_queue() {
     assert_eq!(names("order:*"), ["order:1:pay", "order:2:pay"]);
     assert_eq!(names("*:?"), ["user:1"]);
     assert_eq!(names("x*"), [""; 0]);
+
     let table = out(&dir.output(&["list", "order:*"]));
     let lines: Vec<&str> = table.lines().collect();
     assert!(lines[0].starts_with("NAME         HELD BY"), "{table}");
@@ -195,6 +212,7 @@ fn list_filters_by_pattern_and_inspect_shows_queue() {
         lines[1].starts_with("order:1:pay  leasehold acquire --ttl 1m on "),
         "{table}"
     );
+
     let waiter = dir.start(
         "waiter",
         &["run", "user:1", "--label", "next one", "--", "true"],
@@ -210,6 +228,7 @@ fn list_filters_by_pattern_and_inspect_shows_queue() {
         "{table}"
     );
     assert!(lines[2].contains("\"next one\""), "{table}");
+
     drop(waiter);
     assert_eq!(out(&dir.output(&["inspect", "nobody"])), "nobody: free\n");
 }
@@ -230,12 +249,14 @@ fn force_now_frees_lock_immediately() {
             "trap '' TERM; touch up; sleep 60",
         ],
     );
+
     wait_for_file(&dir.path("up"));
     assert_eq!(code(&dir.output(&["release", "a", "--force"])), 0);
     assert_eq!(
         code(&dir.output(&["run", "a", "--wait", "0s", "--", "true"])),
         75
     );
+
     let output = dir.output(&["release", "a", "--force", "--now"]);
     assert_eq!(
         (code(&output), out(&output).as_str()),
@@ -292,6 +313,7 @@ fn invisible_characters_around_url_are_ignored() {
     };
     let run = ["run", "a", "--wait", "0s", "--", "true"];
     let upper = plain_url.replace("sqlite:", "SQLite:");
+
     for url in [
         &format!("{plain_url}\r"),
         &format!("\u{feff} {plain_url}\r\n\n"),
@@ -299,6 +321,7 @@ fn invisible_characters_around_url_are_ignored() {
     ] {
         assert_busy(dir.leasehold(&run).env("LEASEHOLD_URL", url));
         assert_busy(&mut dir.leasehold(&["run", "a", "--wait", "0s", "--url", url, "--", "true"]));
+
         std::fs::write(dir.path("url"), url).unwrap();
         assert_busy(&mut dir.leasehold(&[
             "run",
@@ -330,6 +353,7 @@ fn inner_run_joins_despite_whitespace_around_url() {
 fn quoted_or_blank_url_is_rejected() {
     let dir = TestDir::new();
     let quoted = format!("\"{}\"", dir.url());
+
     for (variable, value, expected) in [
         ("LEASEHOLD_URL", quoted.as_str(), "quotes"),
         ("LEASEHOLD_URL", "\r\n", "empty"),
@@ -342,6 +366,7 @@ fn quoted_or_blank_url_is_rejected() {
             .output()
             .unwrap();
         let stderr = err(&output);
+
         assert_eq!(code(&output), 64, "{stderr}");
         assert!(
             stderr.contains(variable) && stderr.contains(expected),

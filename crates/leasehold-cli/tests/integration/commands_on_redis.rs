@@ -58,6 +58,7 @@ fn detached_hold_is_used_by_several_processes() {
     let claim = acquired["claim"].as_str().unwrap();
     // The holder's label may be written after the lock.
     let has_label = |listed: &Value| listed[0]["holders"][0]["label"] == "build";
+
     let listed = wait_for("the holder's label", || {
         Some(env.json(&["list", "--json"])).filter(has_label)
     });
@@ -75,6 +76,7 @@ fn detached_hold_is_used_by_several_processes() {
         env.json(&["renew", "a", "--claim", claim, "--ttl", "10m", "--json"])["answer"],
         "renewed"
     );
+
     let lock = env.json(&["inspect", "a", "--json"]);
     assert!(
         lock["holders"][0]["lease_left_ms"].as_u64().unwrap() > 60_000,
@@ -84,6 +86,7 @@ fn detached_hold_is_used_by_several_processes() {
         env.json(&["release", "a", "--claim", claim, "--json"])["answer"],
         "released"
     );
+
     let late = env.output(&["renew", "a", "--claim", claim, "--json"]);
     assert_eq!(
         (code(&late), out(&late).contains("\"lost\"")),
@@ -112,7 +115,9 @@ fn force_revokes_and_now_frees_lock() {
     ]);
     let mut holder = env.dir.start_command("holder", command);
     wait_for_file(&env.dir.path("up"));
+
     let forced = env.json(&["release", "a", "--force", "--json"]);
+
     assert_eq!(
         (&forced["answer"], &forced["holds"]),
         (&"revoked".into(), &1.into())
@@ -147,13 +152,17 @@ fn nested_run_joins_without_exposing_password() {
         "LEASEHOLD_URL",
         env.server.url().replace("//", "//:hunter2@"),
     );
+
     let output = run.output().unwrap();
     assert_eq!(code(&output), 0, "{output:?}");
+
     let text = out(&output);
     let tokens: Vec<&str> = text.lines().collect();
     assert_eq!((tokens.len(), tokens[0]), (2, tokens[1]));
+
     let inner: Value = serde_json::from_str(&env.dir.read("inner")).unwrap();
     assert_eq!(inner["joined"], true);
+
     for printed in [err(&output), env.dir.read("inner"), env.dir.read("outer")] {
         assert!(
             !printed.contains("hunter2") && !printed.contains("redis:"),
@@ -166,6 +175,7 @@ fn nested_run_joins_without_exposing_password() {
 fn signalled_waiter_leaves_no_keys() {
     let env = TestEnv::new(&[]);
     env.output(&["acquire", "a", "--ttl", "1m"]);
+
     for (signal, expected) in [("INT", 130), ("TERM", 143)] {
         for args in [&["run", "a", "--", "true"][..], &["acquire", "a"]] {
             let mut waiter = env.dir.start_command("waiter", env.leasehold(args));
@@ -408,6 +418,7 @@ fn each_failure_has_its_exit_code() {
         code(&command.env("LEASEHOLD_URL", url).output().unwrap())
     };
     let good_url = env.server.url().replace("//", "//:hunter2@");
+
     let run = ["run", "a", "--wait", "3s", "--", "true"];
     assert_eq!(code_at(&good_url, &run), 0);
     assert_eq!(
@@ -420,6 +431,7 @@ fn each_failure_has_its_exit_code() {
     assert_eq!(code_at(&format!("{good_url}/99"), &run), 64);
     assert_eq!(code_at(&format!("{good_url}?nope=1"), &run), 64);
     assert_eq!(code_at("nope://x", &run), 64);
+
     code_at(&good_url, &["acquire", "a", "--ttl", "1m"]);
     assert_eq!(code_at(&good_url, &run), 75);
     assert_eq!(
@@ -456,6 +468,7 @@ fn password_is_never_printed() {
         "u:hunter2@127.0.0.1:1".into(),
         "postgres://u:hunter2@127.0.0.1:1/db".into(),
     ];
+
     for url in urls {
         for args in [
             &[
@@ -476,6 +489,7 @@ fn password_is_never_printed() {
             let by_option = env.dir.output(&with_option);
             with_option[1] = "--url-file";
             with_option[2] = file.to_str().unwrap();
+
             for output in [by_env, by_option, env.dir.output(&with_option)] {
                 let printed = format!("{}{}{}", out(&output), err(&output), env.dir.read("report"));
                 assert!([64, 69, 77].contains(&code(&output)), "{url}: {output:?}");

@@ -58,6 +58,7 @@ fn failed_acquire_fails_ci_script() {
     dir.output(&["acquire", "build", "--ttl", "1m"]);
     let short_form = "eval $(leasehold acquire build --wait 0s); echo DEPLOYING";
     let safe_form = "lock=$(leasehold acquire build --wait 0s); eval \"$lock\"; echo DEPLOYING";
+
     for program in ["bash", "sh"] {
         for script in [short_form, safe_form] {
             let output = run_shell(&dir, program, script);
@@ -67,6 +68,7 @@ fn failed_acquire_fails_ci_script() {
                 "{program}: {script}: {output:?}"
             );
         }
+
         let mistyped = run_shell(
             &dir,
             program,
@@ -78,6 +80,7 @@ fn failed_acquire_fails_ci_script() {
             "{mistyped:?}"
         );
     }
+
     let granted = run_shell(
         &dir,
         "bash",
@@ -187,6 +190,7 @@ fn busy_message_names_min_hold() {
 fn quiet_busy_exit_0_prints_nothing() {
     let dir = TestDir::new();
     dir.output(&["acquire", "a", "--ttl", "1m"]);
+
     let output = dir.output(&[
         "run",
         "a",
@@ -202,9 +206,11 @@ fn quiet_busy_exit_0_prints_nothing() {
         (code(&output), out(&output).as_str(), err(&output).as_str()),
         (0, "", "")
     );
+
     // A script that calls `acquire` must not continue without the lock.
     let script =
         "lock=$(leasehold acquire a --wait 0s --busy-exit 0 -q); eval \"$lock\"; echo DEPLOYING";
+
     for program in ["bash", "sh"] {
         let output = run_shell(&dir, program, script);
         assert_eq!(
@@ -262,6 +268,7 @@ fn nested_run_with_different_url_for_same_store_warns() {
 #[test]
 fn mistyped_sqlite_path_is_reported_as_missing() {
     let dir = TestDir::new();
+
     for args in [
         &["list"][..],
         &["inspect", "a"],
@@ -273,6 +280,7 @@ fn mistyped_sqlite_path_is_reported_as_missing() {
             err(&output).contains(&format!("{} does not exist", typo.display())),
             "{output:?}"
         );
+
         run_at(
             &dir,
             &format!("sqlite:{}", typo.display()),
@@ -369,6 +377,7 @@ fn force_release_rejects_foreign_key() {
     let server = Server::start(&dir, &[]);
     let url = format!("{}?prefix=lock:", server.url());
     server.query("SET lock:a somebody");
+
     let output = run_at(&dir, &url, &["release", "a", "--force"]);
     assert_eq!(
         (code(&output), out(&output).as_str()),
@@ -376,6 +385,7 @@ fn force_release_rejects_foreign_key() {
         "{output:?}"
     );
     assert!(err(&output).contains("another program's key"), "{output:?}");
+
     let json = run_at(&dir, &url, &["release", "a", "--force", "--json"]);
     assert!(
         code(&json) == 64 && out(&json).contains("\"foreign\""),
@@ -464,6 +474,7 @@ fn usage_errors_include_hint() {
             "leasehold run NAME -- sh -c 'echo hi | cat'",
         ),
     ];
+
     for (args, hint) in cases {
         let output = dir.output(args);
         assert_eq!(code(&output), 64, "{args:?}");
@@ -616,9 +627,11 @@ fn killed_run_with_claim_keeps_detached_hold() {
     let keeper = step.only_child();
     step.signal("KILL");
     step.wait();
+
     wait_for("the keeper to exit", || {
         (!std::path::Path::new(&format!("/proc/{keeper}/exe")).exists()).then_some(())
     });
+
     assert_eq!(dir.inspect("build")["holders"][0]["claim"], claim.as_str());
 }
 

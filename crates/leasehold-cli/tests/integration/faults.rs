@@ -206,7 +206,9 @@ fn frozen_store_leaves_no_tree() {
     });
     server.freeze();
     wait_for("the tree to exit", || is_tree_gone(&dir).then_some(()));
+
     server.thaw();
+
     assert_eq!(waiter.wait().code(), Some(0), "{}", dir.read("waiter.err"));
     assert_eq!(holder.wait().code(), Some(70), "{}", dir.read("holder.err"));
 }
@@ -251,6 +253,7 @@ fn rapidly_forking_tree_is_killed() {
     let dir = TestDir::new();
     // Each process starts a successor in a new session and exits, so none can be found twice.
     let script = "echo 'setsid sh hare & exit' > hare; trap '' TERM; exec 9>tree; flock 9; sh hare; sh hare; sh hare; touch up; sleep 300";
+
     let mut holder = dir.start(
         "holder",
         &[
@@ -265,6 +268,7 @@ fn rapidly_forking_tree_is_killed() {
             script,
         ],
     );
+
     assert_eq!(holder.wait().code(), Some(70), "{}", dir.read("holder.err"));
     assert!(is_tree_gone(&dir));
 }
@@ -320,6 +324,7 @@ fn stopped_tree_is_killed() {
             "kill -STOP $$",
         ],
     );
+
     assert_eq!(holder.wait().code(), Some(70));
 }
 
@@ -340,8 +345,10 @@ fn children_from_before_exec_survive_keeper_death() {
         .iter()
         .find(|child| **child != old_child)
         .unwrap();
+
     crate::support::send_signal(keeper, "KILL");
     assert_eq!(run.wait().code(), Some(70));
+
     crate::support::send_signal(old_child, "KILL");
 }
 
@@ -362,7 +369,9 @@ fn lock_is_released_promptly_after_keeper_death() {
         ],
     );
     wait_for_file(&dir.path("up"));
+
     crate::support::send_signal(holder.only_child(), "KILL");
+
     assert_eq!(holder.wait().code(), Some(70));
     // Without a release, the lock would be held for an hour.
     assert_eq!(

@@ -493,6 +493,7 @@ fn usage_errors_show_correct_syntax() {
             "put `--` before the command: leasehold run NAME -- ./job …",
         ),
     ];
+
     for (args, hint) in cases {
         let output = dir.output(args);
         assert!(

@@ -57,16 +57,19 @@ fn successful_run_records_wait_and_hold_time() {
         read_outcome(&dir, "a.prom", "nightly backup"),
         ([1.0, 0.0, 0.0, 1.0], 0.0)
     );
+
     let (waited, held) = wait_and_hold_secs(&dir, "a.prom", "nightly backup");
     assert!(
         waited < 10.0 && (0.3..10.0).contains(&held),
         "waited {waited}, held {held}"
     );
+
     let mode = fs::metadata(dir.path("a.prom"))
         .unwrap()
         .permissions()
         .mode();
     assert_eq!(mode & 0o777, 0o644);
+
     let files: Vec<_> = fs::read_dir(dir.path(""))
         .unwrap()
         .map(|entry| entry.unwrap().file_name())
@@ -88,9 +91,11 @@ fn failed_command_is_recorded_and_umask_is_ignored() {
         .args(["-c", script])
         .current_dir(dir.path(""))
         .env("LEASEHOLD_URL", dir.url());
+
     command
         .env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold"))
         .env_remove("LEASEHOLD_HELD");
+
     assert_eq!(code(&command.output().unwrap()), 3);
     assert_eq!(
         read_outcome(&dir, "a.prom", "a"),
@@ -110,6 +115,7 @@ fn failed_command_is_recorded_and_umask_is_ignored() {
 fn busy_lock_is_recorded_regardless_of_exit_code() {
     let dir = TestDir::new();
     assert_eq!(code(&dir.output(&["acquire", "a", "--ttl", "1h"])), 0);
+
     let busy = dir.output(&[
         "run",
         "a",
@@ -125,8 +131,10 @@ fn busy_lock_is_recorded_regardless_of_exit_code() {
         read_outcome(&dir, "a.prom", "a"),
         ([0.0, 1.0, 0.0, 0.0], 75.0)
     );
+
     let (waited, held) = wait_and_hold_secs(&dir, "a.prom", "a");
     assert!(waited >= 2.0 && held == 0.0, "waited {waited}, held {held}");
+
     let skipped = dir.output(&[
         "run",
         "a",
@@ -166,7 +174,9 @@ fn lost_lock_is_recorded() {
         "touch up; sleep 60",
     ];
     let mut run = dir.start("run", &args);
+
     wait_for_file(&dir.path("up"));
+
     assert_eq!(code(&dir.output(&["release", "a", "--force", "--now"])), 0);
     assert_eq!(run.wait().code(), Some(70), "{}", dir.read("run.err"));
     assert_eq!(
@@ -181,6 +191,7 @@ fn unreachable_store_and_usage_error_are_recorded() {
     let dir = TestDir::new();
     let mut server = Server::start(&dir, &[]);
     server.kill();
+
     let args = [
         "run",
         "a",
@@ -195,6 +206,7 @@ fn unreachable_store_and_usage_error_are_recorded() {
     ];
     assert_eq!(code(&dir.output(&args)), 69);
     assert_eq!(read_outcome(&dir, "a.prom", "a"), ([0.0; 4], 69.0));
+
     let invalid = dir.output(&[
         "run",
         "a",
@@ -213,6 +225,7 @@ fn unreachable_store_and_usage_error_are_recorded() {
 fn unwritable_file_is_only_a_warning() {
     let dir = TestDir::new();
     fs::create_dir(dir.path("folder")).unwrap();
+
     for file in ["no/such/folder/a.prom", "folder", "/proc/a.prom", "/"] {
         let output = dir.output(&[
             "run",
@@ -224,18 +237,21 @@ fn unwritable_file_is_only_a_warning() {
             "-c",
             "exit 5",
         ]);
+
         assert_eq!(code(&output), 5, "{file}: {output:?}");
         assert!(
             err(&output).contains("--metrics-file"),
             "{file}: {output:?}"
         );
     }
+
     assert_eq!(fs::read_dir(dir.path("folder")).unwrap().count(), 0);
 }
 
 #[test]
 fn symlinks_devices_and_pipes_are_not_replaced() {
     let dir = TestDir::new();
+
     for (link, target) in [("link", "target"), ("null", "/dev/null")] {
         symlink(target, dir.path(link)).unwrap();
         for option in ["--metrics-file", "--report"] {
@@ -248,7 +264,9 @@ fn symlinks_devices_and_pipes_are_not_replaced() {
             assert_eq!(fs::read_link(dir.path(link)).unwrap(), Path::new(target));
         }
     }
+
     assert!(fs::metadata(dir.path("target")).unwrap().len() > 0);
+
     let same_file = dir.output(&[
         "run",
         "a",
@@ -268,6 +286,7 @@ fn symlinks_devices_and_pipes_are_not_replaced() {
             .unwrap()
             .success()
     );
+
     let output = dir.output(&["run", "-q", "a", "--metrics-file", "pipe", "--", "true"]);
     assert_eq!(code(&output), 0);
     assert!(err(&output).contains("--metrics-file"), "{output:?}");
@@ -283,6 +302,7 @@ fn symlinks_devices_and_pipes_are_not_replaced() {
 fn report_is_appended_to_redirected_stdout() {
     let dir = TestDir::new();
     fs::write(dir.path("log"), "before\n").unwrap();
+
     for file in ["/dev/stdout", "log", "-"] {
         let log = fs::OpenOptions::new()
             .append(true)
@@ -291,6 +311,7 @@ fn report_is_appended_to_redirected_stdout() {
         let mut run = dir.leasehold(&["run", "a", "--report", file, "--", "echo", "done"]);
         assert!(run.stdout(log).status().unwrap().success());
     }
+
     let text = dir.read("log");
     assert!(text.starts_with("before\ndone\n{"), "{text}");
     assert_eq!(

@@ -71,7 +71,9 @@ fn outer_run_releases_only_after_last_inner_run_exits() {
         ],
     );
     wait_for_file(&dir.path("in"));
+
     let output = dir.output(&["run", "a", "--", "ls", "late"]);
+
     assert_eq!(
         (out(&output).as_str(), err(&output).contains("held by")),
         ("late\n", true),
@@ -190,8 +192,10 @@ fn inner_run_reacquires_after_outer_run_warns_of_loss() {
         script,
     ];
     let mut outer = dir.start("outer", &args);
+
     wait_for_file(&dir.path("in"));
     assert_eq!(code(&dir.output(&["release", "a", "--force", "--now"])), 0);
+
     wait_for("the outer run's warning", || {
         dir.read("outer.err").contains("lost").then_some(())
     });

@@ -86,7 +86,9 @@ fn stdin_and_stdout_are_passed_through() {
     let sent = text.clone();
     let writer = std::thread::spawn(move || stdin.write_all(sent.as_bytes()).unwrap());
     let output = child.wait_with_output().unwrap();
+
     writer.join().unwrap();
+
     assert_eq!(out(&output), text);
     assert_eq!(err(&output), "");
 }
@@ -125,22 +127,26 @@ fn bad_usage_exits_64_and_help_exits_0() {
         &["frobnicate"],
         &[],
     ];
+
     for args in cases {
         let output = dir.output(args);
         assert_eq!(code(&output), 64, "{args:?}: {output:?}");
         assert_ne!(err(&output), "", "{args:?}");
         assert_eq!(out(&output), "", "{args:?}");
     }
+
     assert!(
         err(&dir.output(&["run", "a", "--wait", "10", "--", "true"]))
             .contains("a time needs a unit: 10s")
     );
+
     let empty = dir
         .leasehold(&["list"])
         .env("LEASEHOLD_URL", "")
         .output()
         .unwrap();
     assert_eq!(code(&empty), 64, "{empty:?}");
+
     for args in [&["--help"][..], &["run", "--help"], &["--version"]] {
         let output = dir.output(args);
         assert_eq!(code(&output), 0, "{args:?}");
@@ -152,6 +158,7 @@ fn bad_usage_exits_64_and_help_exits_0() {
 fn busy_lock_exits_75_or_with_busy_exit_code() {
     let dir = TestDir::new();
     assert_eq!(code(&dir.output(&["acquire", "a", "--ttl", "1m"])), 0);
+
     let started = Instant::now();
     assert_eq!(
         code(&dir.output(&["run", "a", "--wait", "0s", "--", "true"])),
@@ -167,10 +174,12 @@ fn busy_lock_exits_75_or_with_busy_exit_code() {
         "{:?}",
         started.elapsed()
     );
+
     let started = Instant::now();
     let output = dir.output(&["run", "a", "--wait", "2s", "--", "true"]);
     assert_eq!(code(&output), 75);
     assert!(started.elapsed() >= Duration::from_secs(2));
+
     let text = err(&output);
     let mut lines = text.lines();
     let waiting = lines.next().unwrap();
@@ -191,6 +200,7 @@ fn busy_lock_exits_75_or_with_busy_exit_code() {
         "{text}"
     );
     assert_eq!(lines.next(), None);
+
     let quiet = err(&dir.output(&["run", "a", "--wait", "2s", "-q", "--", "true"]));
     assert!(
         quiet.starts_with("leasehold: a was not granted: ") && quiet.lines().count() == 1,
@@ -213,7 +223,9 @@ fn unlimited_wait_is_granted_after_release() {
         ],
     );
     wait_for_file(&dir.path("up"));
+
     let output = dir.output(&["run", "a", "--", "ls", "done"]);
+
     assert_eq!(out(&output), "done\n");
     assert_eq!(holder.wait().code(), Some(0));
 }
@@ -260,6 +272,7 @@ fn on_lost_warn_lets_command_continue() {
         "-c",
         "sleep 5; exit 9",
     ]);
+
     assert_eq!(code(&output), 9);
     assert!(
         err(&output).contains("and the command continues without it"),
@@ -284,7 +297,9 @@ fn revoked_hold_terminates_command() {
         ],
     );
     wait_for_file(&dir.path("up"));
+
     let output = dir.output(&["release", "a", "--force"]);
+
     assert_eq!(
         (code(&output), out(&output).as_str()),
         (
@@ -305,6 +320,7 @@ fn background_processes_are_terminated_before_release() {
     let dir = TestDir::new();
     let started = Instant::now();
     let script = "(trap '' HUP; sleep 300) & setsid sleep 300 & exit 5";
+
     let output = dir.output(&["run", "a", "--", "sh", "-c", script]);
     assert_eq!(code(&output), 5);
     assert!(
@@ -312,6 +328,7 @@ fn background_processes_are_terminated_before_release() {
         "{:?}",
         started.elapsed()
     );
+
     let ignores_term = "(trap '' TERM; while :; do sleep 300; done) & exit 6";
     let output = dir.output(&[
         "run",
@@ -335,6 +352,7 @@ fn background_processes_are_terminated_before_release() {
 fn wait_tree_holds_lock_until_last_descendant_exits() {
     let dir = TestDir::new();
     let script = "setsid sh -c 'sleep 5; $LEASEHOLD inspect a --json > seen; touch late' & exit 5";
+
     let output = dir.output(&[
         "run",
         "a",
@@ -350,6 +368,7 @@ fn wait_tree_holds_lock_until_last_descendant_exits() {
     ]);
     assert_eq!(code(&output), 5);
     assert!(dir.path("late").exists());
+
     let lock: serde_json::Value = serde_json::from_str(&dir.read("seen")).unwrap();
     assert_eq!(lock["holders"].as_array().unwrap().len(), 1);
 }
@@ -393,7 +412,9 @@ fn report_has_all_fields() {
         code(&dir.output(&["run", "a", "--report", "report", "--", "sh", "-c", "exit 3"])),
         3
     );
+
     let mut report: serde_json::Value = serde_json::from_str(&dir.read("report")).unwrap();
+
     for key in ["asked_at", "granted_at", "ended_at"] {
         let time = report[key].take();
         assert_eq!(
@@ -402,9 +423,11 @@ fn report_has_all_fields() {
             "{key}"
         );
     }
+
     assert!(report["waited_ms"].take().is_u64());
     assert_eq!(report["claim"].take().as_str().map(str::len), Some(32));
     assert!(report["token"].take().is_u64());
+
     let expected = serde_json::json!({
         "name": "a", "names": ["a"], "asked_at": null, "granted_at": null, "waited_ms": null, "joined": false, "claim": null, "token": null,
         "command": {"exited": 3}, "ended_at": null, "lost": null, "release": "released", "error": null, "exit_code": 3,
@@ -416,6 +439,7 @@ fn report_has_all_fields() {
 fn report_records_lost_and_busy_lock() {
     let dir = TestDir::new();
     let report = || serde_json::from_str::<serde_json::Value>(&dir.read("report")).unwrap();
+
     dir.output(&[
         "run",
         "a",
@@ -433,6 +457,7 @@ fn report_records_lost_and_busy_lock() {
         (&70.into(), &15.into())
     );
     assert!(report()["lost"].is_string());
+
     dir.output(&["acquire", "a", "--ttl", "1m"]);
     dir.output(&[
         "run", "a", "--wait", "0s", "--report", "report", "--", "true",
@@ -472,6 +497,7 @@ fn unreachable_store_exits_69_after_wait() {
     let port = free_port();
     let url = format!("redis://u:secret@127.0.0.1:{port}");
     let started = Instant::now();
+
     let output = dir.output(&["run", "a", "--url", &url, "--wait", "0s", "--", "true"]);
     assert_eq!(code(&output), 69, "{output:?}");
     // A run that ignored `--wait` would retry for ever.
@@ -480,9 +506,11 @@ fn unreachable_store_exits_69_after_wait() {
         "{:?}",
         started.elapsed()
     );
+
     let started = Instant::now();
     let output = dir.output(&["run", "a", "--url", &url, "--wait", "2s", "--", "true"]);
     assert_eq!(code(&output), 69, "{output:?}");
+
     let elapsed = started.elapsed();
     assert!(
         elapsed >= Duration::from_secs(2) && elapsed < Duration::from_secs(15),
@@ -499,6 +527,7 @@ fn unreachable_store_exits_69_after_wait() {
 fn default_store_is_per_user_and_is_announced() {
     let dir = TestDir::new();
     let mut command = dir.leasehold(&["run", "a", "--", "true"]);
+
     let output = command
         .env_remove("LEASEHOLD_URL")
         .env("XDG_STATE_HOME", dir.path("state"))
@@ -510,6 +539,7 @@ fn default_store_is_per_user_and_is_announced() {
         "{output:?}"
     );
     assert!(dir.path("state/leasehold/locks.db").exists());
+
     for created in ["state", "state/leasehold"] {
         let mode = std::fs::metadata(dir.path(created))
             .unwrap()
@@ -517,6 +547,7 @@ fn default_store_is_per_user_and_is_announced() {
             .mode();
         assert_eq!(mode & 0o777, 0o700, "{created}");
     }
+
     let mut command = dir.leasehold(&["run", "a", "-q", "--", "true"]);
     let output = command
         .env_remove("LEASEHOLD_URL")
@@ -526,6 +557,7 @@ fn default_store_is_per_user_and_is_announced() {
         .unwrap();
     assert_eq!((code(&output), err(&output).as_str()), (0, ""));
     assert!(dir.path("home/.local/state/leasehold/locks.db").exists());
+
     // These characters are special in a URL's path.
     let mut command = dir.leasehold(&["run", "a", "-q", "--", "true"]);
     let output = command
@@ -600,7 +632,9 @@ fn durable_lock_is_not_granted_without_replica() {
             .output()
             .unwrap()
     };
+
     let output = run(&["--replicas", "1"]);
+
     assert!(
         err(&output).contains("has 0: connect more replicas, or ask for fewer"),
         "{output:?}"

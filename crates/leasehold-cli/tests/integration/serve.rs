@@ -252,11 +252,13 @@ fn pattern_and_max_limit_exported_locks() {
             "1h".into(),
         ]
     };
+
     for name in ["a:1", "a:2", "a:3", "b:1"] {
         let args = acquire_args(name);
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         assert_eq!(code(&env.leasehold(&args).output().unwrap()), 0);
     }
+
     let _waiter = env.start("waiter", &["run", "a:3", "--", "true"]);
     let serve = env.serve(&["a:*", "--max", "1"]);
     wait_for("the waiter", || {
@@ -293,6 +295,7 @@ fn frozen_store_is_reported_without_blocking() {
         dir,
         url: server.url(),
     };
+
     let mut serve = env.serve(&[]);
     assert_eq!(
         (
@@ -301,7 +304,9 @@ fn frozen_store_is_reported_without_blocking() {
         ),
         (1.0, 200)
     );
+
     server.freeze();
+
     for path in ["/metrics", "/healthz", "/metrics"] {
         let started = Instant::now();
         let response = serve.request("GET", path);
@@ -310,6 +315,7 @@ fn frozen_store_is_reported_without_blocking() {
             "{path} took {:?}",
             started.elapsed()
         );
+
         if path == "/healthz" {
             assert!(
                 response.status == 503 && !response.body.contains("resource"),
@@ -329,16 +335,19 @@ fn frozen_store_is_reported_without_blocking() {
             assert!(metrics.get("leasehold_store_scrape_errors_total") >= 1.0);
         }
     }
+
     server.thaw();
     wait_for("the store", || {
         (serve.metrics().get("leasehold_store_up") == 1.0).then_some(())
     });
     assert_eq!(serve.request("GET", "/healthz").status, 200);
+
     server.freeze();
     assert!(
         serve.stop("INT") < MAX_DELAY,
         "shutdown must not wait for the store"
     );
+
     server.thaw();
 }
 
@@ -352,6 +361,7 @@ fn starts_while_store_is_down_and_connects_later() {
         dir,
         url: server.url(),
     };
+
     let mut serve = env.serve(&[]);
     assert_eq!(
         (
@@ -360,11 +370,13 @@ fn starts_while_store_is_down_and_connects_later() {
         ),
         (0.0, 503)
     );
+
     server.restart();
     wait_for("the store", || {
         (serve.metrics().get("leasehold_store_up") == 1.0).then_some(())
     });
     assert!(env.dir.read("serve.err").contains("waiting for the store"));
+
     server.kill();
     wait_for("the outage", || {
         (serve.metrics().get("leasehold_store_up") == 0.0).then_some(())
@@ -402,25 +414,31 @@ fn routes_are_read_only_and_hide_password() {
         url: server.url().replace("//", "//:hunter2@"),
     };
     let serve = env.serve(&[]);
+
     let statuses = |method: &str| {
         ["/metrics", "/healthz", "/", "/metrics/", "/locks"]
             .map(|path| serve.request(method, path).status)
     };
     // The dashboard accepts only this host's names in the `Host` header.
     assert_eq!(statuses("GET"), [200, 200, 403, 404, 404]);
+
     for method in ["POST", "PUT", "DELETE", "PATCH", "OPTIONS"] {
         assert_eq!(statuses(method), [405, 405, 405, 404, 404], "{method}");
     }
+
     let head = serve.request("GET", "/metrics").head.to_lowercase();
     assert!(
         head.contains("content-type: text/plain; version=0.0.4"),
         "{head}"
     );
+
     server.freeze();
+
     for path in ["/metrics", "/healthz"] {
         let response = serve.request("GET", path);
         assert!(!response.body.contains("hunter2"), "{response:?}");
     }
+
     server.thaw();
     assert!(!env.dir.read("serve.err").contains("hunter2"));
 }
@@ -434,12 +452,14 @@ fn wrong_password_or_address_in_use_fails_at_startup() {
         dir,
         url: server.url().replace("//", "//:wrong@"),
     };
+
     let rejected = env
         .leasehold(&["serve", "--listen", "127.0.0.1:0"])
         .output()
         .unwrap();
     assert_eq!(code(&rejected), 77, "{rejected:?}");
     assert!(!err(&rejected).contains("wrong@"));
+
     let port_in_use = env
         .leasehold(&["serve", "--listen", &format!("127.0.0.1:{}", server.port())])
         .output()
@@ -458,6 +478,7 @@ fn incomplete_listen_address_is_rejected_with_hint() {
         url: dir.url(),
         dir,
     };
+
     for address in ["9464", ":9464", "127.0.0.1"] {
         let rejected = env
             .leasehold(&["serve", "--listen", address])
@@ -483,11 +504,13 @@ fn idle_clients_block_neither_scrapes_nor_shutdown() {
         .map(|_| TcpStream::connect(serve.address).unwrap())
         .collect();
     let mut partial = TcpStream::connect(serve.address).unwrap();
+
     partial
         .write_all(b"GET /metrics HTTP/1.1\r\nHost: ")
         .unwrap();
     assert_eq!(serve.metrics().get("leasehold_store_up"), 1.0);
     assert!(serve.stop("TERM") < MAX_DELAY);
+
     drop((silent, partial));
 }
 
@@ -512,6 +535,7 @@ fn unfinished_requests_do_not_starve_other_clients() {
         client.write_all(b"GET /metr").unwrap();
     }
     let started = Instant::now();
+
     wait_for("a response", || {
         // Sending single bytes does not extend the request timeout.
         slow_clients
@@ -526,6 +550,7 @@ fn unfinished_requests_do_not_starve_other_clients() {
         probe.read_to_string(&mut response).ok()?;
         response.starts_with("HTTP/1.1 200").then_some(())
     });
+
     assert!(started.elapsed() < MAX_DELAY, "{:?}", started.elapsed());
     assert!(serve.stop("TERM") < MAX_DELAY);
 }
@@ -540,6 +565,7 @@ fn keep_alive_connection_serves_repeated_requests() {
     let serve = env.serve(&[]);
     let mut socket = TcpStream::connect(serve.address).unwrap();
     socket.set_read_timeout(Some(MAX_DELAY)).unwrap();
+
     // In total, this takes longer than the timeout of one request.
     for _ in 0..4 {
         socket

@@ -130,7 +130,9 @@ fn signal_cancels_wait_for_unreachable_store() {
             .contains("waiting for the store")
             .then_some(())
     });
+
     waiter.signal("TERM");
+
     assert_eq!(waiter.wait().code(), Some(143));
 }
 

@@ -282,7 +282,9 @@ fn run_reports_waiting_for_replica() {
         url: &server.url(),
     };
     let args = ["run", "a", "--replicas", "1", "--wait", "3s", "--", "true"];
+
     let stderr = String::from_utf8(cli.leasehold(&args).stderr).unwrap();
+
     assert!(
         stderr.contains("waiting for a: too few replicas have confirmed it"),
         "{stderr}"

@@ -248,6 +248,7 @@ fn ctrl_c_aborts_loop_whether_command_runs_or_waits() {
     let dir = TestDir::new();
     dir.output(&["acquire", "held", "--ttl", "10m"]);
     let mut shell = Shell::start(&dir);
+
     for step in [
         // Debian's `sh` is dash, which may miss a signal while it starts a command.
         "$L run a -- bash -c \"echo up-$n; sleep 60\"",
@@ -272,7 +273,9 @@ fn ctrl_c_aborts_loop_whether_command_runs_or_waits() {
         }
         shell.press("\x03");
         shell.enter("echo \"code $?\"");
+
         let shown = shell.expect("code 130");
+
         assert!(
             !shown.contains("begun") && !shown.contains("after"),
             "{step}: {shown}"

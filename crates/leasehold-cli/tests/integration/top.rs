@@ -266,6 +266,7 @@ fn locks_and_waiters_are_shown_until_released() {
     let dir = TestDir::new();
     let mut terminal = Terminal::start(top(&dir));
     terminal.expect_text("no lock is held or waited for");
+
     acquire(&dir, "order:1");
     acquire(&dir, "order:2");
     let waiters = start_waiters(&dir, "order:2", 2);
@@ -283,6 +284,7 @@ fn locks_and_waiters_are_shown_until_released() {
         code(&dir.output(&["release", "order:1", "--force", "--now"])),
         0
     );
+
     terminal.expect("one lock", |text| row_names(text) == ["order:2"]);
     drop(waiters);
     terminal.press("q");
@@ -390,15 +392,19 @@ fn filter_narrows_rows_and_escape_clears_it() {
     ["order:1", "order:2", "user:1"]
         .iter()
         .for_each(|name| acquire(&dir, name));
+
     let mut terminal = Terminal::start(top(&dir));
     terminal.expect_text("3 held");
+
     terminal.press("/ORD");
     terminal.expect_text("/ORD");
+
     terminal.expect("two locks", |text| {
         row_names(text) == ["order:1", "order:2"]
     });
     terminal.press("\r");
     terminal.expect_text("2 match \"ORD\"");
+
     terminal.press("/\x15*:1\r");
     terminal.expect("a pattern", |text| row_names(text) == ["order:1", "user:1"]);
     terminal.press("\x1b");
@@ -417,8 +423,10 @@ fn sort_keys_reorder_rows() {
     let _waiters = start_waiters(&dir, "b", 1);
     let mut terminal = Terminal::start(top(&dir));
     terminal.expect("by name", |text| row_names(text) == ["a", "b", "c"]);
+
     terminal.press("s");
     terminal.expect_text("sorted by age");
+
     terminal.expect("by age", |text| row_names(text) == ["c", "a", "b"]);
     terminal.press("s");
     terminal.expect("by waiters", |text| row_names(text) == ["b", "a", "c"]);
@@ -436,8 +444,10 @@ fn detail_pane_lists_all_waiters() {
     acquire(&dir, "a");
     acquire(&dir, "b");
     let _waiters = start_waiters(&dir, "b", 3);
+
     let mut terminal = Terminal::start(top(&dir));
     terminal.expect_text("2 held · 3 waiting");
+
     terminal.press("j\r");
     let text = terminal.expect_text("b — 1 held, 3 waiting");
     let claim = dir.inspect("b")["holders"][0]["claim"]
@@ -445,6 +455,7 @@ fn detail_pane_lists_all_waiters() {
         .unwrap()
         .to_string();
     assert!(text.contains(&claim), "{text}");
+
     let listed = dir.output(&["inspect", "b"]);
     let labels = |text: &str| -> Vec<String> {
         let lines = text.lines().filter(|line| line.starts_with("waits "));
@@ -454,10 +465,12 @@ fn detail_pane_lists_all_waiters() {
     };
     assert_eq!(labels(&text), labels(&out(&listed)));
     assert_eq!(labels(&text).len(), 3, "{text}");
+
     terminal.press("\x1b");
     terminal.expect("no pane", |text| !text.contains("b — 1 held"));
     terminal.press("?");
     terminal.expect_text("Nothing here changes a lock.");
+
     terminal.press("?");
     terminal.expect("no help", |text| !text.contains("Nothing here changes"));
 }
@@ -467,6 +480,7 @@ fn hand_offs_and_expired_leases_are_counted() {
     let dir = TestDir::new();
     let terminal = Terminal::start(top(&dir));
     terminal.expect_text("no lock is held");
+
     // An expiry counts only if a poll falls into the lease's last third. A busy machine may miss
     // it.
     let is_counted = |_| {
@@ -481,6 +495,7 @@ fn hand_offs_and_expired_leases_are_counted() {
     };
     assert!((0..10).any(is_counted), "{}", terminal.text());
     assert_eq!(code(&dir.output(&["acquire", "a", "--ttl", "10m"])), 0);
+
     let text = terminal.expect("the lock again", |text| row_names(text) == ["a"]);
     let column = text.lines().find_map(|line| line.find("LOST")).unwrap();
     let row = text.lines().find(|line| line.starts_with("a ")).unwrap();
@@ -495,8 +510,10 @@ fn hand_offs_and_expired_leases_are_counted() {
 fn redraws_after_resize_to_any_size() {
     let dir = TestDir::new();
     acquire(&dir, "order:1");
+
     let mut terminal = Terminal::start(top(&dir));
     terminal.expect_text("order:1");
+
     for (rows, columns) in [(5, 20), (1, 1), (2, 3), (24, 80), (5, 20), (60, 250)] {
         terminal.resize(rows, columns);
         if columns >= 20 {
@@ -561,8 +578,10 @@ fn outage_is_shown_and_polling_resumes_afterwards() {
         ),
         0
     );
+
     let mut terminal = Terminal::start(with_server(&server, top(&dir)));
     terminal.expect_text("1 held");
+
     server.kill();
     let text = terminal.expect_text("store down since");
     assert_eq!(
@@ -570,6 +589,7 @@ fn outage_is_shown_and_polling_resumes_afterwards() {
         ["order:1"],
         "the last snapshot stays visible: {text}"
     );
+
     let text = terminal.expect("the outage to last", |text| {
         (2..60).any(|seconds| text.contains(&format!("store down since {seconds}s")))
     });
@@ -577,6 +597,7 @@ fn outage_is_shown_and_polling_resumes_afterwards() {
         !text.contains("(resource"),
         "the error must not name a lock: {text}"
     );
+
     server.restart();
     terminal.expect("the store back", |text| {
         !text.contains("store down") && row_names(text) == ["order:1"]
@@ -593,8 +614,10 @@ fn outage_is_shown_and_polling_resumes_afterwards() {
         0
     );
     terminal.expect_text("order:2");
+
     server.freeze();
     terminal.expect_text("store down since");
+
     server.thaw();
     terminal.expect("the store back", |text| !text.contains("store down"));
     terminal.press("\x03");
@@ -678,6 +701,7 @@ fn pause_stops_polling() {
 fn signals_restore_terminal() {
     let dir = TestDir::new();
     acquire(&dir, "a");
+
     for (signal, expected) in [("TERM", 143), ("INT", 130), ("HUP", 129), ("QUIT", 131)] {
         let mut terminal = Terminal::start(top(&dir));
         terminal.expect_text("1 held");
@@ -700,8 +724,10 @@ fn signals_restore_terminal() {
 fn exits_on_signal_while_terminal_output_is_blocked() {
     let dir = TestDir::new();
     acquire(&dir, "a");
+
     let mut terminal = Terminal::with_size(top(&dir), (200, 250));
     terminal.expect_text("1 held");
+
     // Holding this mutex stops the reader thread. Each resize redraws the whole screen.
     let captured = Arc::clone(&terminal.captured);
     let guard = captured.lock().unwrap();
@@ -712,6 +738,7 @@ fn exits_on_signal_while_terminal_output_is_blocked() {
     terminal.process.signal("TERM");
     assert_eq!(terminal.process.wait().code(), Some(143));
     assert!(terminal.is_cooked());
+
     drop(guard);
     terminal.hang_up();
     let bytes = captured.lock().unwrap().bytes.clone();
@@ -738,10 +765,13 @@ fn ctrl_z_suspends_and_fg_redraws() {
     let dir = TestDir::new();
     acquire(&dir, "order:1");
     let mut terminal = Terminal::start(bash(&dir, &["-i"]));
+
     terminal.press("bind 'set enable-bracketed-paste off'; $LEASEHOLD top --every 200ms\r");
     terminal.expect_text("1 held");
+
     terminal.press("\x1a");
     terminal.expect_text("Stopped");
+
     terminal.press("stty -a | grep -o -- '-*icanon'; echo in''between\r");
     let text = terminal.expect_text("inbetween");
     assert!(text.lines().any(|line| line == "icanon"), "{text}");
@@ -754,8 +784,10 @@ fn ctrl_z_suspends_and_fg_redraws() {
             .screen()
             .alternate_screen()
     );
+
     terminal.press("fg\r");
     terminal.expect_text("1 held");
+
     terminal.press("q");
     // `leasehold top` may still read keys that are pressed before the prompt.
     let has_prompt = |text: &str| {
@@ -815,11 +847,13 @@ fn unusual_names_are_shown_with_controls_escaped() {
     ] {
         acquire(&dir, name);
     }
+
     let label = "\u{1b}]0;owned\u{7}\u{9b}2J";
     assert_eq!(
         code(&dir.output(&["acquire", "labelled", "--ttl", "10m", "--label", label])),
         0
     );
+
     let terminal = Terminal::with_size(top(&dir), (24, 160));
     let text = terminal.expect_text("5 held");
     assert!(
@@ -828,6 +862,7 @@ fn unusual_names_are_shown_with_controls_escaped() {
             && text.contains(r"\u{1b}]0;owned"),
         "{text}"
     );
+
     let bytes = String::from_utf8_lossy(&terminal.bytes()).into_owned();
     assert!(
         !bytes.contains("\x1b]0;owned") && !bytes.contains('\u{202e}') && !bytes.contains('\u{9b}')
@@ -838,6 +873,7 @@ fn unusual_names_are_shown_with_controls_escaped() {
 fn no_color_is_respected() {
     let dir = TestDir::new();
     acquire(&dir, "a");
+
     let has_color = |value: &str| {
         let mut command = top(&dir);
         command.env("NO_COLOR", value);
@@ -856,6 +892,7 @@ fn no_color_is_respected() {
                         .any(|code| matches!(code.parse::<u8>(), Ok(30..=38 | 40..=48 | 90..=107)))
             })
     };
+
     assert!(has_color(""));
     assert!(!has_color("1"));
 }

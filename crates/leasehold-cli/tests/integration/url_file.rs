@@ -92,6 +92,7 @@ fn run_and_agent_read_pipe_only_once() {
 fn endless_or_huge_input_is_rejected() {
     let dir = TestDir::new();
     let label = "x".repeat(100_000);
+
     for (option, value, expected) in [
         ("--url-file", "/dev/zero", "larger than 1 MiB"),
         (

@@ -452,6 +452,7 @@ fn second_store_stays_active_when_epochs_run_out() {
         record.apply(NOW, &request(number, 1, join(store)))
     };
     let mut last = change(WhichStore::First);
+
     while last.granted {
         last = change(if last.store == WhichStore::First {
             WhichStore::Second
@@ -459,6 +460,7 @@ fn second_store_stays_active_when_epochs_run_out() {
             WhichStore::First
         });
     }
+
     assert_eq!(
         (last.store, last.epoch),
         (WhichStore::Second, Token::MAX_EPOCH - 1)
@@ -497,11 +499,13 @@ fn database_failover_blocks_joins_until_leases_expire() {
             .apply(NOW, &request(1, 1, join(WhichStore::First)))
             .granted
     );
+
     let rejected = record.apply(NOW, &failed_over(request(1, 2, join(WhichStore::First))));
     assert_eq!(
         (rejected.granted, rejected.closed_for),
         (false, TICK_INTERVAL * 60)
     );
+
     let text = record.write(NOW);
     let mut record = AccessRecord::read(&text, NOW).unwrap();
     let mut grants = |ticks: u32, next| {

@@ -133,13 +133,16 @@ mod tests {
         let delays: alloc::vec::Vec<Duration> = (0..200)
             .map(|seed| Jitter::new(seed << 40).lengthen(base))
             .collect();
+
         let max = Duration::from_millis(2_200);
         assert!(
             delays.iter().all(|delay| (base..=max).contains(delay)),
             "{delays:?}"
         );
+
         let spread = *delays.iter().max().unwrap() - *delays.iter().min().unwrap();
         assert!(spread > Duration::from_millis(150), "{spread:?}");
+
         let mut jitter = Jitter::new(7);
         let mean = (0..1000).map(|_| jitter.lengthen(base)).sum::<Duration>() / 1000;
         assert!(

@@ -126,11 +126,13 @@ fn release_grants_first_waiter_until_its_entry_expires() {
         claim(&mut table, 100, &mutex(2, 2)),
         ClaimReply::Queued(behind(1, 300))
     );
+
     let outcome = table.release(at(150), &name(), id(1), RELEASE);
     assert_eq!(
         (outcome.reply, outcome.grants),
         (ReleaseReply::Released, vec![pushed(2, 2, 2)])
     );
+
     let view = table.inspect(at(160), &name());
     assert_eq!(
         (view.holders[0].left, view.holders[0].since),
@@ -227,6 +229,7 @@ fn cooldown_blocks_claims_and_survives_second_release() {
             .reply,
         ReleaseReply::Released
     );
+
     for mode in [
         RELEASE,
         ReleaseMode::Own { keep: ms(900) },
@@ -237,6 +240,7 @@ fn cooldown_blocks_claims_and_survives_second_release() {
             ReleaseReply::Released
         );
     }
+
     assert_eq!(
         table.inspect(at(20), &name()).holders[0].state(),
         HoldState::Cooldown
@@ -295,6 +299,7 @@ fn lock_delay_blocks_all_claims_and_renewals() {
         claim(&mut table, 500, &mutex(2, 1)),
         ClaimReply::Queued(behind(1, 900))
     );
+
     let outcome = table.release(at(600), &name(), id(1), RELEASE);
     assert_eq!(
         (outcome.reply, outcome.grants),
@@ -320,6 +325,7 @@ fn revoked_hold_lasts_until_release_or_expiry() {
     for (end, by_release) in [(100, true), (400, false)] {
         let mut table = Table::new(0);
         claim(&mut table, 0, &mutex(1, 1));
+
         let outcome = table.release(at(50), &name(), id(1), ReleaseMode::Revoke);
         assert_eq!(
             (outcome.reply, outcome.revoked),
@@ -334,6 +340,7 @@ fn revoked_hold_lasts_until_release_or_expiry() {
             claim(&mut table, 99, &mutex(2, 1)),
             ClaimReply::Queued(behind(1, 301))
         );
+
         if by_release {
             let outcome =
                 table.release(at(end), &name(), id(1), ReleaseMode::Own { keep: ms(900) });
@@ -352,7 +359,9 @@ fn revoke_now_grants_next_and_notifies_holder() {
     let mut table = Table::new(0);
     claim(&mut table, 0, &mutex(1, 1));
     claim(&mut table, 0, &mutex(2, 1));
+
     let outcome = table.release(at(10), &name(), id(1), ReleaseMode::RevokeNow);
+
     assert_eq!(
         outcome,
         Outcome {
@@ -472,6 +481,7 @@ fn repeated_claim_keeps_its_permits() {
 fn mutex_acts_as_writer_among_readers() {
     let mut table = Table::new(0);
     claim(&mut table, 0, &permits(1, 1, 8));
+
     claim(&mut table, 0, &permits(2, 1, 8));
     assert_eq!(
         claim(&mut table, 0, &mutex(3, 1)),
@@ -486,6 +496,7 @@ fn mutex_acts_as_writer_among_readers() {
         table.release(at(1), &name(), id(2), RELEASE).grants,
         [pushed(3, 3, 1)]
     );
+
     for request in [renew_held(3), renewal(&mutex(3, 1))] {
         assert_eq!(
             table.renew(at(2), &name(), &request).reply.bound(),
@@ -497,6 +508,7 @@ fn mutex_acts_as_writer_among_readers() {
             "it still writes"
         );
     }
+
     assert_eq!(
         table.release(at(3), &name(), id(3), RELEASE).grants,
         [pushed(4, 4, 1)]
@@ -508,12 +520,14 @@ fn readers_share_again_once_mutexes_are_gone() {
     let mut table = Table::new(0);
     claim(&mut table, 0, &mutex(1, 1));
     claim(&mut table, 0, &mutex(2, 1));
+
     for reader in [3, 4] {
         assert_eq!(
             claim(&mut table, 0, &permits(reader, 1, 8)),
             ClaimReply::Queued(behind(1, 400))
         );
     }
+
     // A mutex that arrives later acts as a writer.
     claim(&mut table, 0, &mutex(5, 1));
     claim(&mut table, 0, &permits(6, 1, 8));
@@ -526,6 +540,7 @@ fn readers_share_again_once_mutexes_are_gone() {
         [pushed(3, 3, 1), pushed(4, 4, 1)],
         "both readers at once"
     );
+
     table.release(at(3), &name(), id(3), RELEASE);
     assert_eq!(
         table.release(at(3), &name(), id(4), RELEASE).grants,

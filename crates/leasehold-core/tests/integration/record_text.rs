@@ -144,6 +144,7 @@ proptest! {
         let mut tokens = Tokens::default();
         let mut copy = Record::default();
         let mut copied_tokens = Tokens::default();
+
         for step in &steps {
             if let Step::Advance { ms } = step {
                 now = now + Duration::from_millis(*ms);
@@ -193,7 +194,9 @@ fn pending_token_resolves_from_write_number() {
     }
     let mut text = String::new();
     record.write(now, &mut text);
+
     let view = Record::read(&text, now, 160).unwrap().view(now);
+
     assert_eq!(
         view.holders
             .iter()

@@ -256,6 +256,7 @@ fn waiter_is_listed_until_its_entry_expires() {
 fn entry_expiry_and_request_number_never_decrease() {
     let short = 20 * SECOND_US;
     let long = 600 * SECOND_US;
+
     for (number, remaining) in [(9, long), (9, short), (1, long), (1, short)] {
         let mut lock = Lock::held();
         let expiry = lock.insert_entry(1, (remaining, 5));
@@ -268,6 +269,7 @@ fn entry_expiry_and_request_number_never_decrease() {
                     .connection
                     .send(&["HGET", &lock.keys.places, &claim_id(1).to_string()]),
             );
+
         let [request_no, new_expiry, rest] = entry.splitn(3, ' ').collect::<Vec<_>>()[..] else {
             panic!("{entry}")
         };
@@ -275,6 +277,7 @@ fn entry_expiry_and_request_number_never_decrease() {
             (request_no, rest),
             (&*number.max(2).to_string(), "1000000 0 16")
         );
+
         let new_expiry: u64 = new_expiry.parse().unwrap();
         assert!(
             if remaining == long {
@@ -306,6 +309,7 @@ fn granted_waiter_holds_until_its_entry_would_expire() {
     let expiry = lock.insert_entry(2, (50 * SECOND_US, SECOND_US));
     assert_eq!(lock.release(1), ReleaseOutcome::Released);
     assert_eq!(lock.value(), held_by(2));
+
     // Redis 6.2 has no PEXPIRETIME.
     let script = "local t = redis.call('TIME') return t[1] * 1000 + math.floor(t[2] / 1000) + redis.call('PTTL', KEYS[1])";
     let Reply::Int(lease_end_ms) = lock
@@ -371,9 +375,11 @@ fn free_lock_is_granted_despite_many_late_waiters() {
         wait: true,
         spare: 0,
     };
+
     let reply = lock
         .connection
         .call(&claim(lock.keys.clone(), claim_id(1), LONG_TERMS, options));
+
     assert!(
         matches!(ClaimOutcome::read(&reply), Ok(ClaimOutcome::Granted { .. })),
         "{reply:?}"
@@ -400,9 +406,11 @@ fn grant_message_has_exact_counter_and_spare_tokens() {
         let mut messages = lock.server.connect();
         messages.send(&["SUBSCRIBE", &format!("{}{:016x}", lock.keys.channels, 1)]);
         lock.enqueue_with_spare(2, 1, 16);
+
         // No spare tokens if the counter would overtake the clock.
         let spare = if counter < lock.now_us() { 16 } else { 0 };
         assert_eq!(lock.release(1), ReleaseOutcome::Released);
+
         let Reply::List(message) = messages.receive() else {
             panic!("a message")
         };
@@ -413,6 +421,7 @@ fn grant_message_has_exact_counter_and_spare_tokens() {
             spare,
         };
         assert_eq!(Push::read(text(&message[2]).as_bytes()), Some(granted));
+
         let last = text(&lock.connection.send(&["GET", &lock.keys.counter]));
         assert_eq!(last, (counter + 1 + u64::from(spare)).to_string());
     }

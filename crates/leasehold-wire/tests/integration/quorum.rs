@@ -97,6 +97,7 @@ fn terms() -> LeaseTerms {
 #[test]
 fn node_votes_for_one_claim_and_each_ballot_once() {
     let mut node = Node::new();
+
     assert_eq!(node.vote(1, 10), YES);
     assert!(
         matches!(node.vote(2, 20), VoteReply::Vote(Vote::Held(blocker)) if blocker.by == Some(ClaimId::new(1, 1)))

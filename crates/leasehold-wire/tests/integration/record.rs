@@ -154,6 +154,7 @@ fn message_carries_token_of_its_write() {
 fn mutex_claim_is_not_queued_behind_record() {
     let mut lock = Lock::new();
     expect_done(lock.create("one\n", ""));
+
     for wait in [false, true] {
         let ClaimOutcome::Busy(state) = lock.claim(wait) else {
             panic!("it must be busy")
@@ -163,10 +164,12 @@ fn mutex_claim_is_not_queued_behind_record() {
         };
         assert_eq!(RecordValue::read(&value).unwrap().text, "one\n");
     }
+
     assert_eq!(
         lock.connection.send(&["EXISTS", &lock.keys.queue]),
         Reply::Int(0)
     );
+
     let mode = ReleaseMode::Own {
         keep: Duration::ZERO,
     };

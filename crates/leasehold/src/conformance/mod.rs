@@ -256,6 +256,7 @@ mod tests {
             TOPICS.len() + 3,
             "every topic must be in TOPICS"
         );
+
         for (topic, source) in TOPICS {
             for line in source.lines() {
                 let Some(rest) = line.strip_prefix("pub async fn ") else {

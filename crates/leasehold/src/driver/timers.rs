@@ -135,19 +135,23 @@ mod tests {
     fn cancelled_timers_are_freed_and_never_fire() {
         let timers = Timers::new();
         let kept = timers.insert(at(7), "stays", |_| {});
+
         for nanos in 0..10_000 {
             let timer = timers.insert(at(nanos), "gone", |_| {});
             timers.cancel(timer);
             timers.cancel(timer);
         }
         assert_eq!(timers.schedule.locked().entries.len(), 1);
+
         timers.arm(|next| assert_eq!(next, at(7)));
         assert_eq!(timers.pop_due(at(20_000)), Some("stays"));
         assert_eq!(timers.pop_due(at(20_000)), None);
+
         // A stale key must not cancel a newer timer.
         let another = timers.insert(at(9), "another", |_| {});
         timers.cancel(kept);
         assert_eq!(timers.pop_due(at(9)), Some("another"));
+
         timers.cancel(another);
     }
 
@@ -168,6 +172,7 @@ mod tests {
         let mut random_below = |below: u64| numbers.next().unwrap() % below;
         let mut model = std::collections::BTreeMap::new();
         let mut now = 0;
+
         for number in 0..20_000 {
             match random_below(8) {
                 0..=3 => {
@@ -208,6 +213,7 @@ mod tests {
                     );
                 }
             }
+
             assert_eq!(timers.schedule.locked().entries.len(), model.len());
         }
     }

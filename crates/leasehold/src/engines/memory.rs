@@ -607,6 +607,7 @@ mod tests {
         let store = MemoryStore::new();
         let engine = engine(&store);
         store.freeze();
+
         let mut future = Box::pin(claim(&engine, 1));
         assert!((&mut future).now_or_never().is_none());
         assert!(
@@ -615,6 +616,7 @@ mod tests {
                 .now_or_never()
                 .is_none()
         );
+
         store.thaw();
         assert!(is_granted(poll_once(future)));
         assert_eq!(
@@ -665,6 +667,7 @@ mod tests {
         let dropped = engine(&store);
         poll_once(claim(&dropped, 1)).unwrap();
         drop(dropped);
+
         let (other, _events) = open(&store, 8, 2);
         assert_eq!(
             poll_once(other.inspect(name(), Instant::FAR))
@@ -676,6 +679,7 @@ mod tests {
                 .pid,
             1
         );
+
         store.expire(&name());
         let _third = open(&store, 9, 2);
         assert_eq!(
@@ -688,6 +692,7 @@ mod tests {
     fn expired_records_do_not_accumulate() {
         let store = MemoryStore::new();
         let engine = engine(&store);
+
         for serial in 0..1000 {
             let mut terms = LeaseTerms {
                 ttl: Duration::from_nanos(1),
@@ -709,6 +714,7 @@ mod tests {
             }))
             .unwrap();
         }
+
         assert!(store.state().table.len() < 100);
     }
 

@@ -116,11 +116,15 @@ mod tests {
             assert!(!shown.contains("sec"), "{shown}");
             assert!(shown.contains('h'), "{shown}");
         }
+
         assert_eq!(redacted("redis://h:1/0"), "redis://h:1/0");
+
         let socket = "redis+unix:///s?db=1&user=u&password=secret&prefix=x";
         assert_eq!(redacted(socket), "redis+unix:///s?db=1&prefix=x");
+
         let database = "postgres://h/db?User=u&Password=secret&pass_word=secret&schema=x";
         assert_eq!(redacted(database), "postgres://h/db?schema=x");
+
         let sentinels = "redis+sentinel://h/n?sentinel_user=u&sentinel_password=secret";
         assert_eq!(redacted(sentinels), "redis+sentinel://h/n");
     }
@@ -152,6 +156,7 @@ mod tests {
             ]),
             "redis-cli -p 6379 '+client|setname' '~leasehold:*' ''"
         );
+
         let special_words = [
             "it's",
             "$HOME `x` \"y\" \\",

@@ -284,7 +284,9 @@ mod tests {
         let runtime = Runtime::with_thread("dial").unwrap();
         // Its timers never fire, so the attempt delay never elapses.
         runtime.stop();
+
         let attempts = [Err("first"), Err("last")].map(ready);
+
         assert_eq!(
             first_success::<(), _, _>(&runtime, attempts).await,
             Some(Err("last"))

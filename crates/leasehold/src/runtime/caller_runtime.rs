@@ -30,7 +30,7 @@ impl CallerRuntime {
             CallerRuntime::Real(handle) => Runtime::current_runtime() == Some(handle.id()),
             #[cfg(feature = "_simulation")]
             CallerRuntime::Simulated(thread) => super::hooks::current()
-                .is_some_and(|simulation| simulation.current_thread() == *thread),
+                .is_some_and(|simulator| simulator.current_thread() == *thread),
         }
     }
 

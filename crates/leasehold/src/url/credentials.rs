@@ -310,6 +310,7 @@ mod tests {
             let fresh = Url::parse(new).credentials_for(&Url::parse(old))?;
             Some(String::from_utf8(fresh.password.unwrap_or_default()).unwrap())
         };
+
         for (old, new, expected) in [
             ("redis://u:a@h", "redis://v:b%40@h:6379/0", "b@"),
             (
@@ -330,6 +331,7 @@ mod tests {
         ] {
             assert_eq!(password(old, new).as_deref(), Some(expected), "{new}");
         }
+
         for (old, new) in [
             ("redis://:a@h", "redis://:b@other"),
             ("redis://:a@h", "redis://:b@h/1"),

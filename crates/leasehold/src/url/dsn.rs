@@ -491,6 +491,7 @@ mod tests {
             "u:PW@cloudsql(a:b)/d",
             "mysql://u:PW@tcp(h:1)/d",
         ];
+
         for form in forms {
             for inner in [
                 "", "@", "/", "?", "#", ":", "&", " ", "'", ";", "@tcp(", "://", ")/",
@@ -526,6 +527,7 @@ mod tests {
     #[test]
     fn libpq_string_must_not_rely_on_environment() {
         let whole = "host=h port=1 dbname=d user=u";
+
         for (name, pair) in [
             ("PGDATABASE", "dbname=d"),
             ("PGHOST", "host=h"),
@@ -533,6 +535,7 @@ mod tests {
         ] {
             let env = |key: &str| (key == name).then(|| "2".to_owned());
             let partial = whole.replace(&format!("{pair} "), "");
+
             assert!(
                 super::from_libpq(&partial, env)
                     .unwrap_err()

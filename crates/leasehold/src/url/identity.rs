@@ -144,6 +144,7 @@ mod tests {
             ("sqlite:/a@b.db?", "sqlite:/a@b.db?", "sqlite:/a@b.db?"),
         ] {
             let url = Url::parse(url);
+
             assert_eq!(
                 (&*url.literal_identity(), &*url.identity()),
                 (literal, identity)

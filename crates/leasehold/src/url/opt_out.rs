@@ -331,6 +331,7 @@ mod tests {
             ),
         ] {
             let clean = clean_url(url).unwrap();
+
             assert_eq!(
                 Url::parse(&clean).opt_out().map(|(verify, _)| verify),
                 expected,
@@ -426,6 +427,7 @@ mod tests {
             ("rediss://h#insecure", "is not verified"),
         ] {
             let warning = Url::parse(&clean_url(url).unwrap()).tls_warning().unwrap();
+
             assert!(warning.contains(expected), "{url}: {warning}");
         }
     }

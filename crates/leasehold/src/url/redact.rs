@@ -166,6 +166,7 @@ mod tests {
             "redis+sentinel://h:1/n?sentinel_password=PW",
             "redis:u:PW@h",
         ];
+
         for form in forms {
             for password in [
                 "QQ",
@@ -218,6 +219,7 @@ mod tests {
             ),
         ] {
             let url = Url::parse(url);
+
             assert_eq!((&*url.redacted(), &*url.title()), (redacted, title));
         }
     }

@@ -299,6 +299,7 @@ mod tests {
             (url.get("schema"), url.get("ca"), url.get("key")),
             (Some("a b"), Some("x"), None)
         );
+
         let message = unknown_option(&url.unknown[0], "schema").to_string();
         assert_eq!(
             message,
@@ -325,6 +326,7 @@ mod tests {
             let url = StoreUrl::parse(&format!("mysql://h/app?{option}"), &["tls", "ssl"]);
             url.unwrap().wants_tls(false)
         };
+
         for option in [
             "tls=on",
             "tls=true",
@@ -333,6 +335,7 @@ mod tests {
         ] {
             assert!(wants(option).unwrap(), "{option}");
         }
+
         assert!(!wants("ssl=false").unwrap() && !wants("tls=off").unwrap());
         assert!(wants("tls=skip-verify").unwrap());
         assert!(wants("ssl={\"rejectUnauthorized\":false}").unwrap());
@@ -358,11 +361,13 @@ mod tests {
                 ("h:1", "/x", Some("a"))
             );
         }
+
         let url = StoreUrl::parse("etcd://h:1?prefix=a@b", &["prefix"]).unwrap();
         assert_eq!(
             (url.login(), &*url.hosts, url.get("prefix")),
             (None, "h:1", Some("a@b"))
         );
+
         let url = StoreUrl::parse("etcd://h:1/?x=1&Prefix=a@b", &["x", "prefix"]).unwrap();
         assert_eq!(
             (url.login(), &*url.hosts, url.get("prefix")),

@@ -139,6 +139,7 @@ async fn guard_reports_loss_while_store_is_frozen() {
         .acquire()
         .await
         .unwrap();
+
     store.freeze();
     assert_eq!(
         timeout(MAX_WAIT, guard.lost()).await.unwrap(),
@@ -153,6 +154,7 @@ async fn guard_reports_loss_while_store_is_frozen() {
         timeout(MAX_WAIT, guard.release()).await.unwrap().unwrap(),
         Released::Expired
     );
+
     store.thaw();
     await_empty(&client).await;
 }
@@ -170,6 +172,7 @@ async fn stale_guard_reports_loss_and_cannot_release_successor() {
         .await
         .unwrap();
     store.expire(guard.resource());
+
     let next = two
         .mutex("a")
         .unwrap()
@@ -177,6 +180,7 @@ async fn stale_guard_reports_loss_and_cannot_release_successor() {
         .await
         .unwrap()
         .unwrap();
+
     assert_eq!(
         timeout(MAX_WAIT, guard.lost()).await.unwrap(),
         LossReason::Store
@@ -212,11 +216,14 @@ async fn guard_is_in_doubt_until_renewals_recover() {
         .await
         .unwrap();
     store.fail(Some(Error::unavailable("the store is loading")));
+
     while guard.state() != GuardState::InDoubt {
         assert_ne!(guard.state(), GuardState::Lost);
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+
     store.fail(None);
+
     while guard.state() != GuardState::Held {
         assert_ne!(guard.state(), GuardState::Lost);
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -235,7 +242,9 @@ async fn fixed_lease_is_not_renewed_and_reports_loss_on_expiry() {
         .acquire()
         .await
         .unwrap();
+
     let deadline = guard.deadline();
+
     assert_eq!(
         timeout(MAX_WAIT, guard.lost()).await.unwrap(),
         LossReason::Ended
@@ -282,7 +291,9 @@ async fn owner_reenters_without_request_to_store() {
     let outer = lock.acquire().await.unwrap();
     store.fail(Some(Error::unavailable("no request is expected")));
     let inner = lock.clone().ttl(SHORT_TTL).acquire().await.unwrap();
+
     store.fail(None);
+
     assert_eq!(inner.token(), outer.token());
     assert_eq!(inner.release().await.unwrap(), Released::StillHeld(1));
     assert!(
@@ -325,8 +336,10 @@ async fn cancelled_acquire_leaves_nothing_behind() {
 async fn run_returns_result_or_cancels_work_on_loss() {
     let store = MemoryStore::new();
     let client = connect(&store).await;
+
     let guard = client.mutex("a").unwrap().ttl(TTL).acquire().await.unwrap();
     assert_eq!(guard.run(async { 7 }).await.unwrap(), 7);
+
     let token = guard.cancellation_token();
     let (loss_tx, loss_rx) = channel();
     guard.on_lost(move |reason| loss_tx.send(reason).unwrap());
@@ -336,8 +349,10 @@ async fn run_returns_result_or_cancels_work_on_loss() {
         .unwrap()
         .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Lost);
+
     timeout(MAX_WAIT, token.cancelled()).await.unwrap();
     assert_eq!(loss_rx.recv_timeout(MAX_WAIT).unwrap(), LossReason::Expired);
+
     store.thaw();
 }
 
@@ -357,8 +372,10 @@ async fn detached_hold_is_renewed_and_released_by_claim_id() {
         .await
         .unwrap();
     one.shutdown().await;
+
     let hold = two.detached_hold("a", detached.claim).unwrap();
     assert!(hold.renew(Duration::from_secs(30)).await.unwrap().is_some());
+
     tokio::time::sleep(TTL).await;
     assert!(
         two.mutex("a")
@@ -385,6 +402,7 @@ async fn revoked_holder_is_notified_and_blocks_until_release() {
     let store = MemoryStore::new();
     let one = connect(&store).await;
     let two = connect(&store).await;
+
     let guard = one.mutex("a").unwrap().acquire().await.unwrap();
     assert_eq!(two.revoke("a", false).await.unwrap(), 1);
     assert_eq!(
@@ -399,6 +417,7 @@ async fn revoked_holder_is_notified_and_blocks_until_release() {
             .unwrap()
             .is_none()
     );
+
     drop(guard);
     assert!(
         timeout(MAX_WAIT, two.mutex("a").unwrap().acquire())
@@ -413,6 +432,7 @@ async fn invalid_input_is_config_error() {
     let client = Client::connect("memory:").await.unwrap();
     assert_eq!(client.mutex("").unwrap_err().kind(), ErrorKind::Config);
     assert_eq!(client.mutex("a\0b").unwrap_err().kind(), ErrorKind::Config);
+
     for ttl in [Duration::ZERO, Duration::from_millis(1), Duration::MAX] {
         let error = client
             .mutex("a")
@@ -424,6 +444,7 @@ async fn invalid_input_is_config_error() {
         assert_eq!(error.kind(), ErrorKind::Config);
         assert!(error.to_string().contains("ttl"), "{error}");
     }
+
     for url in ["", "nonsense", "mongodb://user:secret@host"] {
         let error = Client::connect(url).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Config);
@@ -436,28 +457,33 @@ async fn outage_fails_try_acquire_at_once_and_wait_at_timeout() {
     let store = MemoryStore::new();
     let client = connect(&store).await;
     store.fail(Some(Error::unavailable("the store is loading")));
+
     let lock = client.mutex("a").unwrap();
     assert_eq!(
         lock.try_acquire().await.unwrap_err().kind(),
         ErrorKind::Unavailable
     );
+
     let error = lock
         .acquire_timeout(Duration::from_millis(100))
         .await
         .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
+
     store.fail(Some(Error::permission("access denied")));
     let error = timeout(MAX_WAIT, lock.acquire())
         .await
         .unwrap()
         .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Permission);
+
     store.fail(None);
     store.freeze();
     let acquire = lock.acquire_timeout(Duration::from_millis(100));
     let error = timeout(MAX_WAIT, acquire).await.unwrap().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(error.outcome_unknown());
+
     store.thaw();
     await_empty(&client).await;
 }
@@ -468,8 +494,10 @@ fn blocking_api_needs_no_runtime() {
     let contender = blocking::Client::connect("memory:blocking-api").unwrap();
     let lock = client.mutex("a").unwrap().owner(Owner::current_thread());
     let guard = lock.acquire().unwrap();
+
     let reentered = lock.acquire().unwrap();
     assert_eq!(guard.token(), reentered.token());
+
     drop(reentered);
     assert!(
         contender
@@ -479,12 +507,15 @@ fn blocking_api_needs_no_runtime() {
             .unwrap()
             .is_none()
     );
+
     let waiting =
         std::thread::spawn(move || contender.mutex("a").unwrap().acquire().unwrap().token());
     assert_eq!(guard.state(), GuardState::Held);
+
     let token = guard.token();
     assert_eq!(guard.release().unwrap(), Released::Released);
     assert!(waiting.join().unwrap() > token);
+
     client.shutdown();
 }
 
@@ -555,8 +586,10 @@ async fn shutdown_releases_holds_and_cancels_waits() {
     while two.inspect("a").await.unwrap().waiters.is_empty() {
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
+
     one.shutdown().await;
     assert_eq!(guard.state(), GuardState::Released);
+
     let error = timeout(MAX_WAIT, waiting)
         .await
         .unwrap()
@@ -585,8 +618,10 @@ async fn observer_sees_attempt_grant_and_release_in_order() {
         .await
         .unwrap();
     let lock = client.mutex("a").unwrap();
+
     let guard = lock.acquire().await.unwrap();
     assert!(lock.try_acquire().await.unwrap().is_none());
+
     guard.release().await.unwrap();
     let mut names = Vec::new();
     for _ in 0..5 {
@@ -631,7 +666,9 @@ async fn shutdown_cancels_work_and_keeps_min_hold() {
     let work = tokio::spawn(async move { guard.run(std::future::pending::<()>()).await });
     tokio::task::yield_now().await;
     one.shutdown().await;
+
     let error = timeout(MAX_WAIT, work).await.unwrap().unwrap().unwrap_err();
+
     assert_eq!(error.kind(), ErrorKind::Lost);
     assert!(
         two.mutex("a")
@@ -648,6 +685,7 @@ async fn zero_timeout_tries_once() {
     let store = MemoryStore::new();
     let one = connect(&store).await;
     let two = connect(&store).await;
+
     let guard = one
         .mutex("a")
         .unwrap()
@@ -663,6 +701,7 @@ async fn zero_timeout_tries_once() {
             .unwrap()
             .is_none()
     );
+
     guard.release().await.unwrap();
     let guard = two
         .mutex("a")
@@ -716,10 +755,12 @@ async fn guard_reports_doubt_while_driver_thread_is_blocked() {
         .recv()
         .unwrap()
         .spawn(async move { resumed.recv().unwrap_or_default() });
+
     while guard.remaining() > Duration::from_millis(1900) {
         std::thread::sleep(Duration::from_millis(10));
     }
     assert_eq!(guard.state(), GuardState::InDoubt);
+
     resume.send(()).unwrap();
 }
 
@@ -729,13 +770,16 @@ async fn live_hold_renewed_by_claim_id_is_revoked_not_released() {
     let one = connect(&store).await;
     let two = connect(&store).await;
     let guard = one.mutex("a").unwrap().acquire().await.unwrap();
+
     let hold = two.detached_hold("a", guard.claim()).unwrap();
     assert!(hold.renew(Duration::from_secs(60)).await.unwrap().is_some());
+
     hold.release().await.unwrap();
     assert_eq!(
         timeout(MAX_WAIT, guard.lost()).await.unwrap(),
         LossReason::Revoked
     );
+
     let acquired = two.mutex("a").unwrap().try_acquire().await.unwrap();
     assert!(
         acquired.is_none(),
@@ -768,6 +812,7 @@ fn blocking_api_does_not_stall_inside_async_task() {
             done_tx.send(work.await.is_ok()).unwrap();
         });
     });
+
     assert!(
         done_rx
             .recv_timeout(MAX_WAIT)

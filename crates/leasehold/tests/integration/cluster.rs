@@ -27,6 +27,7 @@ async fn locks_on_every_shard_are_handed_off_and_listed() {
     let cluster = RedisCluster::start(0);
     let one = Client::connect(&cluster.url()).await.unwrap();
     let other = Client::connect(&cluster.url()).await.unwrap();
+
     for shard in 0..SHARDS {
         let name = cluster.name_on_shard(shard, 1);
         let held = acquire(&one, &name).await;
@@ -39,8 +40,10 @@ async fn locks_on_every_shard_are_handed_off_and_listed() {
         let released_at = Instant::now();
         held.release().await.unwrap();
         let guard = waiter.await.unwrap();
+
         println!("handed off after {:?}", released_at.elapsed());
         assert!(guard.token() > token);
+
         // The registry is written in the background.
         while !one
             .list()
@@ -104,10 +107,12 @@ async fn holders_and_waiters_survive_slot_migration() {
     });
     let _cluster = cluster.await.unwrap();
     let tokens: Vec<_> = held.iter().map(Guard::token).collect();
+
     for guard in held {
         assert!(!guard.remaining().is_zero(), "{guard:?}");
         guard.release().await.unwrap();
     }
+
     for (index, waiter) in waiters.into_iter().enumerate() {
         let guard = waiter.await.unwrap();
         assert!(
@@ -118,6 +123,7 @@ async fn holders_and_waiters_survive_slot_migration() {
         );
         guard.release().await.unwrap();
     }
+
     for name in &names {
         acquire(&one, name).await.release().await.unwrap();
     }
@@ -142,11 +148,14 @@ async fn migrating_slot_renews_holds_and_delays_new_locks() {
     cluster.start_migration(moving_slot, from, to);
     let lock = client.mutex("{x}free").unwrap().ttl(ttl);
     let waiter = tokio::spawn(async move { lock.acquire().await.unwrap() });
+
     tokio::time::sleep(ttl * 5 / 4).await;
     assert!(!held.remaining().is_zero() && !waiter.is_finished());
+
     // This fails if a key was created on the new node while it still exists on the old one.
     cluster.finish_migration(moving_slot, from, to);
     assert!(waiter.await.unwrap().token() > held.token());
+
     held.release().await.unwrap();
 }
 
@@ -182,8 +191,10 @@ async fn dead_shard_does_not_affect_locks_on_other_shards() {
         min_remaining = min_remaining.min(live.map(Guard::remaining).min().unwrap());
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+
     println!("the shortest lease had {min_remaining:?} left of {ttl:?}");
     assert!(!min_remaining.is_zero());
+
     let listed = client.list().await.unwrap();
     let is_unreachable = |info: &&leasehold::engine::Inspection| {
         info.holders
@@ -194,6 +205,7 @@ async fn dead_shard_does_not_affect_locks_on_other_shards() {
         listed.iter().filter(|info| !is_unreachable(info)).count()
             >= held.iter().filter(|guard| !is_dead(guard)).count()
     );
+
     let name = cluster.name_on_shard(dead, 1);
     let error = client
         .mutex(name)
@@ -213,10 +225,12 @@ async fn waiter_is_granted_by_promoted_replica_after_failover() {
     let held = acquire(&one, &name).await;
     let lock = other.mutex(&*name).unwrap().ttl(TTL);
     let waiter = tokio::spawn(async move { lock.acquire().await.unwrap() });
+
     while one.inspect(&*name).await.unwrap().waiters.is_empty() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(cluster.nodes[0].query::<u32>(&["WAIT", "1", "5000"]), 1);
+
     cluster.nodes[0].kill();
     let replica = &cluster.nodes[SHARDS];
     while !replica
@@ -230,6 +244,7 @@ async fn waiter_is_granted_by_promoted_replica_after_failover() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert!(!waiter.is_finished(), "the lock stays held");
+
     let token = held.token();
     held.release().await.unwrap();
     let guard = waiter.await.unwrap();
@@ -248,7 +263,9 @@ async fn each_slot_has_its_own_tokens() {
     first.release().await.unwrap();
     let counter: Vec<String> = cluster.nodes[0].query(&["KEYS", "leasehold:\u{1}token*"]);
     cluster.nodes[0].query::<()>(&["SET", &counter[0], &(token + 86_400_000_000).to_string()]);
+
     let client = Client::connect(&cluster.url()).await.unwrap();
+
     assert!(acquire(&client, &name).await.token().counter() > token + 86_400_000_000);
     assert!(
         acquire(&client, &cluster.name_on_shard(1, 1))
@@ -268,19 +285,23 @@ async fn cluster_and_url_errors_name_the_remedy() {
             .expect_err("the URL must be rejected");
         (error.kind(), error.to_string())
     };
+
     let (kind, text) = rejection(format!("redis://127.0.0.1:{}", cluster.nodes[0].port())).await;
     assert!(text.contains("write redis+cluster://"), "{kind:?} {text}");
+
     let single = RedisServer::start();
     let (kind, text) = rejection(format!("redis+cluster://127.0.0.1:{}", single.port())).await;
     assert!(
         kind == ErrorKind::Config && text.contains("write redis://"),
         "{text}"
     );
+
     let (kind, text) = rejection(format!("{}/3", cluster.url())).await;
     assert!(
         kind == ErrorKind::Config && text.contains("no databases"),
         "{text}"
     );
+
     let client = Client::connect(&cluster.url()).await.unwrap();
     let name = cluster.name_on_shard(1, 1);
     let missing_slot = slot(&format!("leasehold:{name}")).to_string();
@@ -374,10 +395,12 @@ async fn diagnosis_checks_slots_and_each_node() {
     let dangers = findings
         .iter()
         .filter(|finding| finding.severity == Severity::Danger);
+
     let dangers: Vec<_> = dangers
         .filter(|finding| finding.id != "redis.persistence")
         .collect();
     assert!(dangers.is_empty(), "{dangers:?}");
+
     let titles = |id: &'static str| {
         findings
             .iter()
@@ -385,6 +408,7 @@ async fn diagnosis_checks_slots_and_each_node() {
             .map(|finding| &*finding.title)
     };
     assert_eq!(titles("cluster.slots").count(), 1);
+
     for node in &cluster.nodes {
         let prefix = format!("127.0.0.1:{}: ", node.port());
         assert!(
@@ -428,7 +452,9 @@ async fn tokens_rise_if_promoted_replica_first_rejects_writes() {
     {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+
     node.query::<()>(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
+
     assert!(acquire(&client, &name).await.token().counter() > token);
 }
 

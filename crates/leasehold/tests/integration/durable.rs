@@ -104,6 +104,7 @@ async fn frozen_replica_fails_only_durable_locks() {
         .await
         .unwrap();
     replica.freeze();
+
     let error = lock(&client, "a", Durability::Replicas(1))
         .try_acquire()
         .await
@@ -113,6 +114,7 @@ async fn frozen_replica_fails_only_durable_locks() {
         error.to_string().contains("0 of 1 replicas had the lock"),
         "{error}"
     );
+
     let start = Instant::now();
     let durable = lock(&client, "a", Durability::Replicas(1));
     assert_eq!(
@@ -122,6 +124,7 @@ async fn frozen_replica_fails_only_durable_locks() {
     assert!(start.elapsed() < TTL * 3);
     // More than a lease of the other lock has passed.
     assert!(!other.remaining().is_zero());
+
     other.release().await.unwrap();
     await_empty(&primary).await;
     replica.thaw();
@@ -144,6 +147,7 @@ async fn unconfirmed_grant_does_not_block_other_clients() {
     let long_lock = |client: &Client| client.mutex("a").unwrap().ttl(Duration::from_secs(600));
     let durable = long_lock(&one).durable(Durability::Replicas(1));
     let waiter = tokio::spawn(async move { durable.acquire().await.unwrap() });
+
     for _ in 0..10 {
         let guard = long_lock(&other)
             .acquire_timeout(Duration::from_secs(20))
@@ -157,6 +161,7 @@ async fn unconfirmed_grant_does_not_block_other_clients() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(!waiter.is_finished());
+
     replica.thaw();
     waiter.await.unwrap().release().await.unwrap();
 }
@@ -184,6 +189,7 @@ async fn unconfirmed_grant_shows_client_info() {
     let inspector = Client::connect(&primary.url()).await.unwrap();
     replica.freeze();
     let deadline = Instant::now() + Duration::from_secs(60);
+
     loop {
         // Only a client's first claim takes the lock before the replica responds.
         let client = Client::connect(&primary.url()).await.unwrap();
@@ -276,13 +282,16 @@ async fn unattainable_durability_is_rejected_with_remedy() {
             .unwrap_err();
         (error.kind(), error.to_string())
     };
+
     let (kind, text) = acquire_error(Durability::Replicas(2)).await;
     assert_eq!(kind, ErrorKind::Unavailable);
+
     let expected = format!(
         "must be on 2 replicas, and 127.0.0.1:{} has 1",
         primary.port()
     );
     assert!(text.contains(&expected), "{text}");
+
     let (kind, text) = acquire_error(Durability::Fsync).await;
     if supports_waitaof(&primary) {
         assert!(
@@ -321,12 +330,14 @@ async fn fsync_lock_needs_ttl_that_fits_appendfsync() {
         let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(seconds));
         lock.durable(Durability::Fsync)
     };
+
     let config_error = async || {
         let error = lock(5).acquire().await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Config, "{error}");
         error.to_string()
     };
     assert!(config_error().await.contains("a TTL of at least 9s"));
+
     // The confirmation of each lock has to wait for the earlier ones.
     let holds = (0..8).map(|number| {
         let lock = client
@@ -355,6 +366,7 @@ async fn fsync_lock_needs_ttl_that_fits_appendfsync() {
             .await
             .contains("set appendfsync to always or everysec")
     );
+
     server.query::<()>(&["CONFIG", "SET", "appendfsync", "always"]);
     lock(5).acquire().await.unwrap().release().await.unwrap();
 }
@@ -375,6 +387,8 @@ async fn fsync_lock_survives_server_crash() {
     server.kill();
     server.restart();
     server.wait_until_loaded();
+
     let persisted: String = server.query(&["GET", "leasehold:a"]);
+
     assert!(persisted.starts_with(&guard.claim().to_string()));
 }

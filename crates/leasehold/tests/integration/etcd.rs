@@ -62,6 +62,7 @@ async fn wrong_port_error_names_address_without_debug_output() {
     let closed_port = open_error("etcd://127.0.0.1:1").await;
     let expected = "etcd: no connection to 127.0.0.1:1: no server listens there";
     assert_eq!(closed_port, (ErrorKind::Unavailable, expected.to_owned()));
+
     // What Redis replies to the first bytes of an etcd client.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -129,6 +130,7 @@ async fn waiter_never_expires_lease_of_renewing_holder() {
     let guard = acquire_short(&holder, "a").await;
     let waiting = tokio::spawn(async move { acquire_short(&waiter, "a").await.token() });
     let start = Instant::now();
+
     while start.elapsed() < TTL * 2 {
         assert_eq!(guard.state(), GuardState::Held);
         assert!(
@@ -138,6 +140,7 @@ async fn waiter_never_expires_lease_of_renewing_holder() {
         );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+
     let token = guard.token();
     guard.release().await.unwrap();
     assert!(waiting.await.unwrap() > token);

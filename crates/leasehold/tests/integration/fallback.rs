@@ -188,13 +188,16 @@ async fn redis_out_of_memory_counts_as_down() {
     let database = PostgresServer::start();
     let client = connect(&redis.url(), &database.url()).await;
     next_token(&client).await;
+
     redis.query::<String>(&["CONFIG", "SET", "maxmemory", "1"]);
     assert!(!is_from_first(next_token(&client).await));
+
     tokio::time::sleep(ACCESS_TTL * 2).await;
     assert!(
         !is_from_first(next_token(&client).await),
         "locks moved back to a full server"
     );
+
     redis.query::<String>(&["CONFIG", "SET", "maxmemory", "0"]);
     wait_until("locks do not move back", async || {
         is_from_first(next_token(&client).await)
@@ -401,20 +404,24 @@ async fn database_outage_loses_holds_before_access_lease_expires() {
     let client = pair.connect().await;
     let guard = acquire(&client, "a").await;
     pair.second.fail(outage());
+
     tokio::time::sleep(ACCESS_TTL / 3).await;
     assert_eq!(
         guard.state(),
         GuardState::Held,
         "the access lease is still valid"
     );
+
     tokio::time::sleep(ACCESS_TTL * 2 / 3).await;
     assert_eq!(guard.state(), GuardState::Lost);
+
     let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(
         error.to_string().contains("the active store is unknown"),
         "{error}"
     );
+
     pair.second.fail(None);
     assert!(next_token(&client).await > guard.token());
 }
@@ -471,11 +478,13 @@ async fn incompatible_stores_are_rejected() {
     let redis = RedisServer::start();
     let client = pair.connect().await;
     next_token(&client).await;
+
     let msg = rejection("memory:another", &pair.urls[1]).await;
     assert_eq!(
         msg,
         "1 other clients use redis with memory: all clients must name the same stores"
     );
+
     let msg = rejection(&redis.url(), "memory:").await;
     assert_eq!(
         msg,
@@ -491,6 +500,7 @@ async fn incompatible_stores_are_rejected() {
             .await
             .ends_with("not Redis")
     );
+
     let directory = tempfile::tempdir().unwrap();
     let msg = rejection(
         &redis.url(),
@@ -501,6 +511,7 @@ async fn incompatible_stores_are_rejected() {
         msg,
         "sqlite cannot stand in for redis: other hosts do not share it"
     );
+
     for (store, url) in [
         ("etcd", EtcdServer::start().url()),
         ("zookeeper", ZookeeperServer::start().url()),
@@ -546,8 +557,10 @@ async fn unsafe_mode_locks_locally_and_warns_at_each_use() {
         .fallback(Fallback::LocalUnsafe)
         .observer(count.clone());
     let client = builder.connect(&pair.urls[0]).await.unwrap();
+
     next_token(&client).await;
     assert_eq!(count.0.load(Ordering::Relaxed), 0);
+
     pair.first.fail(outage());
     for _ in 0..3 {
         next_token(&client).await;

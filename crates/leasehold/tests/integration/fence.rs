@@ -110,6 +110,7 @@ fn sqlite_rejects_stale_holder() {
 fn redis_rejects_stale_holder() {
     let server = RedisServer::start();
     let mut connection = server.connection();
+
     for (fence, may_write) in writers() {
         let script = fence.redis("stock");
         let mut set = redis::cmd("EVAL");
@@ -121,8 +122,10 @@ fn redis_rejects_stale_holder() {
             .arg(script.token)
             .arg(script.claim)
             .arg(fence.to_string());
+
         let reply = set.exec(&mut connection);
         assert_eq!(reply.is_ok(), may_write, "{fence}: {reply:?}");
+
         if let Err(error) = reply {
             assert_eq!(error.code(), Some("STALE"));
         }

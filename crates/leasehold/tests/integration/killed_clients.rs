@@ -277,6 +277,7 @@ fn cancelled_acquires_leave_nothing_behind_on_sqlite() {
         holder.shutdown().await;
         canceller.shutdown().await;
     });
+
     let rows = |table: &str| {
         let sql = format!("SELECT count(*) FROM {table}");
         database
@@ -284,5 +285,6 @@ fn cancelled_acquires_leave_nothing_behind_on_sqlite() {
             .query_row(&sql, [], |row| row.get::<_, u32>(0))
             .unwrap()
     };
+
     assert_eq!((rows("holder"), rows("waiter")), (0, 0));
 }

@@ -74,7 +74,9 @@ async fn manifest_grants_required_permissions() {
     })
     .await;
     guard.release().await.unwrap();
+
     waiting.await.unwrap().unwrap();
+
     assert!(ns.leases("GET", "", "").contains("\"items\": []"));
 }
 
@@ -298,6 +300,7 @@ async fn dead_holder_expires_for_non_blocking_acquire() {
         .await
         .unwrap();
     let start = Instant::now();
+
     let next = loop {
         let lock = connect(&ns).await.mutex("a").unwrap();
         if let Some(next) = lock.try_acquire().await.unwrap() {
@@ -306,6 +309,7 @@ async fn dead_holder_expires_for_non_blocking_acquire() {
         assert!(start.elapsed() < TTL * 5, "the lock is still held");
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
+
     assert!(leasehold_testkit::clock::now() >= dead.deadline.as_nanos());
     assert!(next.token() > dead.token);
 }
@@ -446,7 +450,9 @@ async fn names_invalid_in_kubernetes_are_distinct_locks() {
         .collect();
     let mut names = names.map(str::to_owned);
     listed.sort();
+
     names.sort();
+
     assert_eq!(listed, names);
 }
 

@@ -217,12 +217,14 @@ async fn client_disconnects_from_demoted_server() {
     let client = Client::connect(&server.url("app").replace("root@", "app@"))
         .await
         .unwrap();
+
     let connections = || {
         server
             .query("SELECT id FROM information_schema.processlist WHERE user = 'app'")
             .len()
     };
     assert_eq!(connections(), 1);
+
     server.query("SET GLOBAL read_only = 1");
     // This name uses the connection that is already open.
     let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
@@ -230,6 +232,7 @@ async fn client_disconnects_from_demoted_server() {
         error.kind() == ErrorKind::Unavailable && error.to_string().contains("no writes"),
         "{error}"
     );
+
     scenarios::until("the client stays connected", async || connections() == 0).await;
     server.query("SET GLOBAL read_only = 0");
     acquire(&client, "b").await.release().await.unwrap();

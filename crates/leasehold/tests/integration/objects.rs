@@ -19,19 +19,23 @@ async fn connect_errors_name_the_remedy() {
     let server = MinioServer::start();
     let url = server.url();
     let no_bucket = open_error(&url.replace("//locks", "//nowhere")).await;
+
     let expected = format!(
         "objects: 127.0.0.1:{} has no bucket of this name",
         server.port()
     );
     assert_eq!(no_bucket, (ErrorKind::Config, expected));
+
     let no_server = open_error(&server.url_at(1, "")).await;
     let expected = "objects: no connection to 127.0.0.1:1: no server listens there";
     assert_eq!(no_server, (ErrorKind::Unavailable, expected.to_owned()));
+
     let (kind, message) = open_error(&url.replace("credentials=", "credentials=/nowhere")).await;
     assert!(
         kind == ErrorKind::Permission && message.contains("has no key in /nowhere"),
         "{message}"
     );
+
     server.write_credentials("wrong");
     let (kind, message) = open_error(&url).await;
     assert!(
@@ -353,6 +357,7 @@ async fn dead_holder_expires_for_non_blocking_acquire() {
         .await
         .unwrap();
     let start = Instant::now();
+
     let next = loop {
         let lock = connect(&server).await.mutex("a").unwrap();
         if let Some(next) = lock.try_acquire().await.unwrap() {
@@ -361,6 +366,7 @@ async fn dead_holder_expires_for_non_blocking_acquire() {
         assert!(start.elapsed() < TTL * 5, "the lock is still held");
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
+
     assert!(leasehold_testkit::clock::now() >= dead.deadline.as_nanos());
     assert!(next.token() > dead.token);
 }
@@ -452,7 +458,9 @@ async fn foreign_object_is_not_modified() {
         .await
         .unwrap();
     server.put("leasehold/b", "{\"version\": 4}");
+
     let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
+
     assert!(
         error.to_string().contains("leasehold/b is not a lock"),
         "{error}"
@@ -489,12 +497,14 @@ async fn acquire_and_release_take_two_requests() {
         .unwrap();
     let lock = client.mutex("a").unwrap();
     let before = proxy.round_trips();
+
     lock.acquire().await.unwrap().release().await.unwrap();
     assert_eq!(
         proxy.round_trips() - before,
         3,
         "the first acquire also reads the lock"
     );
+
     for _ in 0..10 {
         lock.acquire().await.unwrap().release().await.unwrap();
     }

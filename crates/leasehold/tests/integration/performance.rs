@@ -205,7 +205,9 @@ fn registry_entry_takes_at_most_130_bytes() {
     }
     let bytes = server.query::<u64>(&["MEMORY", "USAGE", &space.client(7), "SAMPLES", "0"]) as f64
         / LOCK_COUNT as f64;
+
     println!("a held lock in its client's registry: {bytes:.1} bytes");
+
     assert!(bytes <= 130.0, "{bytes}");
 }
 
@@ -298,6 +300,7 @@ fn median(latencies: &mut [u64]) -> u64 {
 fn hand_off_takes_at_most_10_times_as_long_as_blpop() {
     let server = RedisServer::start();
     let runtime = runtime();
+
     // The two alternate, so that both see the same load. Load can disturb a run, so one passing run
     // is enough: a waiter that polls takes more than a hundred times as long. `cargo xtask bench`
     // measures the ratio itself.
@@ -317,6 +320,7 @@ fn hand_off_takes_at_most_10_times_as_long_as_blpop() {
         );
         measured as f64 / baseline as f64 <= 10.0
     };
+
     assert!((0..4).any(|_| passes()), "see above");
 }
 
@@ -398,6 +402,7 @@ fn many_locks_and_reconnects_use_at_most_three_connections() {
         assert!(connections(&server).len() <= 3);
         client.shutdown().await;
     });
+
     assert_eq!(server.keys(), ["leasehold:\u{1}token"]);
 }
 
@@ -434,5 +439,6 @@ fn cancelled_acquires_leave_nothing_behind() {
         holder.shutdown().await;
         canceller.shutdown().await;
     });
+
     assert_eq!(server.keys(), ["leasehold:\u{1}token"]);
 }

@@ -161,6 +161,7 @@ async fn locks_work_through_proxy_that_rejects_options() {
         Client::connect(&url).await.unwrap(),
         Client::connect(&url).await.unwrap(),
     ];
+
     let guard = acquire(&clients[0], "a").await;
     assert!(
         clients[1]
@@ -171,6 +172,7 @@ async fn locks_work_through_proxy_that_rejects_options() {
             .unwrap()
             .is_none()
     );
+
     guard.release().await.unwrap();
     acquire(&clients[1], "a").await.release().await.unwrap();
 }
@@ -374,6 +376,7 @@ async fn clients_use_most_recently_promoted_primary() {
     let old = PostgresServer::start();
     let mut new = PostgresServer::start();
     let url = two_host_url(&old, &new);
+
     for _ in 0..5 {
         Client::connect(&url).await.unwrap();
     }
@@ -381,6 +384,7 @@ async fn clients_use_most_recently_promoted_primary() {
         is_used(&old) && !is_used(&new),
         "the order in the URL breaks the tie"
     );
+
     new.fail_over();
     let clients = [
         Client::connect(&url).await.unwrap(),
@@ -478,6 +482,7 @@ async fn diagnosis_via_pooler_is_harmless_and_finds_lost_setting() {
     use leasehold::diagnose::{Severity, diagnose};
     let server = PostgresServer::start();
     let pooler = Pooler::start(&server);
+
     for _ in 0..4 {
         let findings = diagnose(&pooler.url(), None).await.unwrap();
         let commit = findings
@@ -491,6 +496,7 @@ async fn diagnosis_via_pooler_is_harmless_and_finds_lost_setting() {
             "{remedy}"
         );
     }
+
     let direct = diagnose(&server.url(), None).await.unwrap();
     let commit = direct
         .iter()

@@ -26,6 +26,7 @@ async fn uncontended_cycle_takes_two_requests() {
     let started = std::time::Instant::now();
     let client = Client::open(&server.url()).await;
     server.query::<()>(&["CONFIG", "RESETSTAT"]);
+
     for index in 0..100 {
         let (claim, _) = client.hold(&format!("r{index}")).await;
         assert_eq!(
@@ -36,6 +37,7 @@ async fn uncontended_cycle_takes_two_requests() {
             ReleaseReply::Released
         );
     }
+
     let requests = call_counts(&server);
     // Once per second, a script raises the token counter with a `GET` and a `SET`.
     let raises = count(&requests, "eval");
@@ -46,14 +48,17 @@ async fn uncontended_cycle_takes_two_requests() {
         (100, 100),
         "{requests:?}"
     );
+
     // Valkey 9 deletes the lock without a script.
     let deletes = count(&requests, "delifeq");
     // The release script calls `GET`. One more may come before the other connection subscribes.
     let reads = count(&requests, "get") - raises + deletes;
     assert!((100..=101).contains(&reads), "{requests:?}");
+
     // The registry is also written once per second.
     let scripts = count(&requests, "evalsha");
     assert!((100..=130).contains(&(scripts + deletes)), "{requests:?}");
+
     let is_valkey_9 = server
         .query::<String>(&["INFO", "server"])
         .contains("valkey_version:9");
@@ -64,6 +69,7 @@ async fn uncontended_cycle_takes_two_requests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hand_off_works_with_any_name_and_prefix() {
     let server = RedisServer::start();
+
     for prefix in ["leasehold:", "", "app:", "{app}:"] {
         let url = format!(
             "{}?prefix={}",
@@ -72,6 +78,7 @@ async fn hand_off_works_with_any_name_and_prefix() {
         );
         let one = Client::open(&url).await;
         let mut other = Client::open(&url).await;
+
         for name in [
             "order:123:pay",
             "{a}b",
@@ -88,12 +95,14 @@ async fn hand_off_works_with_any_name_and_prefix() {
                 one.release(name, holder).await.unwrap(),
                 ReleaseReply::Released
             );
+
             other.recv_grant(waiter).await;
             assert_eq!(
                 other.release(name, waiter).await.unwrap(),
                 ReleaseReply::Released
             );
         }
+
         let keys: Vec<String> = server.query(&["KEYS", "*"]);
         let leftover = keys
             .iter()
@@ -117,6 +126,7 @@ async fn hand_off_takes_two_requests_after_first_contention() {
     let (third, _) = one.enqueue("r").await;
     one.release("r", third).await.unwrap();
     server.query::<()>(&["CONFIG", "RESETSTAT"]);
+
     for _ in 0..50 {
         one.release("r", holder).await.unwrap();
         other.recv_grant(waiter).await;
@@ -128,10 +138,13 @@ async fn hand_off_takes_two_requests_after_first_contention() {
         ));
         std::mem::swap(&mut one, &mut other);
     }
+
     let requests = call_counts(&server);
     assert_eq!(count(&requests, "multi"), 0, "{requests:?}");
+
     let scripts = count(&requests, "evalsha");
     assert!((100..=140).contains(&scripts), "{requests:?}");
+
     one.release("r", holder).await.unwrap();
     other.recv_grant(waiter).await;
     other.release("r", waiter).await.unwrap();
@@ -144,6 +157,7 @@ async fn pushed_grant_has_latest_request_number_and_higher_token() {
     let first = Client::open(&server.url()).await;
     let mut second = Client::open(&server.url()).await;
     let (holder, token) = first.hold("r").await;
+
     let (waiter, req_no) = second.enqueue("r").await;
     assert!(matches!(
         second.claim("r", waiter, req_no.0 + 5, true).await.unwrap(),
@@ -154,6 +168,7 @@ async fn pushed_grant_has_latest_request_number_and_higher_token() {
         second.claim("r", waiter, req_no.0 + 2, true).await.unwrap(),
         ClaimReply::Queued(_)
     ));
+
     first.release("r", holder).await.unwrap();
     let grant = second.recv_grant(waiter).await;
     assert_eq!(
@@ -170,10 +185,12 @@ async fn foreign_lock_without_expiry_excludes_claims() {
     server.query::<()>(&["SET", "leasehold:r", "somebody else"]);
     let claim = client.new_id();
     let reply = client.claim("r", claim, 1, false).await.unwrap();
+
     let ClaimReply::Busy(contention) = reply else {
         panic!("{reply:?}")
     };
     assert_eq!((contention.by, contention.lease_left), (None, None));
+
     let inspection = client
         .engine
         .inspect(name("r"), client.deadline(Duration::from_secs(10)))
@@ -187,6 +204,7 @@ async fn foreign_lock_without_expiry_excludes_claims() {
         client.claim("r", claim, 2, true).await.unwrap(),
         ClaimReply::Queued(_)
     ));
+
     server.query::<()>(&["DEL", "leasehold:r"]);
     assert!(matches!(
         client.claim("r", claim, 3, true).await.unwrap(),
@@ -254,18 +272,21 @@ async fn foreign_value_that_resembles_claim_id_is_not_modified() {
     // redis-py and node-redlock write 32 hexadecimal digits. They compare before they delete.
     let foreign = "0a1b2c3d4e5f60718293a4b5c6d7e8f9";
     server.query::<()>(&["SET", "leasehold:r", foreign]);
+
     let (waiter, _) = client.enqueue("r").await;
     assert_eq!(
         server.query::<String>(&["GET", "leasehold:r"]),
         foreign,
         "its owner must be able to release it"
     );
+
     let inspection = client
         .engine
         .inspect(name("r"), client.deadline(Duration::from_secs(10)))
         .await
         .unwrap();
     assert_eq!(inspection.holders[0].foreign.as_deref(), Some(foreign));
+
     server.query::<()>(&["DEL", "leasehold:r"]);
     assert!(matches!(
         client.claim("r", waiter, 3, true).await.unwrap(),
@@ -327,6 +348,7 @@ async fn hold_without_plus_suffix_is_renewed_and_handed_off() {
     let client = Client::open(&server.url()).await;
     let (holder, _) = client.hold("r").await;
     let (waiter, _) = client.enqueue("r").await;
+
     // The first schema version wrote the value like this.
     server.query::<()>(&["SET", "leasehold:r", &holder.to_string(), "KEEPTTL"]);
     assert!(matches!(
@@ -337,6 +359,7 @@ async fn hold_without_plus_suffix_is_renewed_and_handed_off() {
         client.release("r", holder).await.unwrap(),
         ReleaseReply::Released
     );
+
     let renewal = client.renew("r", waiter).await.unwrap();
     assert!(
         matches!(renewal, RenewReply::Renewed(_)),
@@ -354,6 +377,7 @@ async fn key_of_wrong_type_is_config_error() {
     let server = RedisServer::start();
     let client = Client::open(&server.url()).await;
     server.query::<()>(&["HSET", "leasehold:r", "a", "b"]);
+
     // A waiter gets this error from its second request, which would queue and is sent at once.
     for (number, wait) in [(1, false), (2, true)] {
         let error = client
@@ -367,6 +391,7 @@ async fn key_of_wrong_type_is_config_error() {
         );
         assert_eq!(error.resource(), Some(&name("r")));
     }
+
     assert_eq!(server.query::<u32>(&["EXISTS", "leasehold:r"]), 1);
 }
 
@@ -389,10 +414,12 @@ async fn acl_error_names_missing_permission() {
             &["The user executing the script", "the command SET"],
         ),
     ];
+
     for (index, (rules, req_no, missing)) in cases.into_iter().enumerate() {
         let user = format!("u{index}");
         add_user(&server, &user, rules);
         let url = format!("redis://{user}:secret@127.0.0.1:{}", server.port());
+
         let error = match Client::try_open(&url).await {
             Err(error) => error,
             Ok(client) => client
@@ -401,6 +428,7 @@ async fn acl_error_names_missing_permission() {
                 .unwrap_err(),
         };
         assert_eq!(error.kind(), ErrorKind::Permission, "{error}");
+
         let is_named = missing
             .iter()
             .any(|missing| error.to_string().contains(missing));
@@ -420,11 +448,13 @@ async fn acl_without_publish_prevents_immediate_revocation() {
     let holder = Client::open(&server.url()).await;
     let revoker = Client::open(&format!("redis://app:secret@127.0.0.1:{}", server.port())).await;
     let (claim, _) = holder.hold("r").await;
+
     let error = revoker
         .engine
         .release(revoker.request("r", claim, Operation::Release(ReleaseMode::RevokeNow)))
         .await
         .unwrap_err();
+
     assert_eq!(
         (error.kind(), error.outcome_unknown()),
         (ErrorKind::Permission, false),
@@ -467,8 +497,10 @@ async fn documented_acl_is_sufficient() {
     add_user(&server, "app", &format!("resetchannels {rules}"));
     let url = format!("redis://app:secret@127.0.0.1:{}", server.port());
     let first = Client::open(&url).await;
+
     let mut second = Client::open(&url).await;
     assert!(second.engine.capabilities().push);
+
     let (holder, _) = first.hold("r").await;
     let (waiter, _) = second.enqueue("r").await;
     first.release("r", holder).await.unwrap();
@@ -492,6 +524,7 @@ async fn acl_without_pubsub_falls_back_to_polling() {
         ("nochan", "resetchannels"),
         ("nopub", "-publish"),
     ];
+
     for (user, rules) in users {
         if rules == "resetchannels" && !has_channel_permissions(&server) {
             continue;
@@ -499,16 +532,20 @@ async fn acl_without_pubsub_falls_back_to_polling() {
         add_user(&server, user, &format!("~* &* +@all {rules}"));
         let url = format!("redis://{user}:secret@127.0.0.1:{}", server.port());
         let first = Client::open(&url).await;
+
         let second = Client::open(&url).await;
         assert_eq!(second.engine.capabilities().push, user == "nopub");
+
         let (holder, _) = first.hold("r").await;
         let (waiter, req_no) = second.enqueue("r").await;
         assert_eq!(
             first.release("r", holder).await.unwrap(),
             ReleaseReply::Released
         );
+
         let reply = second.claim("r", waiter, req_no.0 + 1, true).await.unwrap();
         assert!(matches!(reply, ClaimReply::Granted(_)), "{user}: {reply:?}");
+
         second.release("r", waiter).await.unwrap();
     }
 }
@@ -524,6 +561,7 @@ async fn scripts_are_required_but_resp3_and_subscribe_are_not() {
             .ends_with(", or a proxy before it, does not know EVALSHA"),
         "{error}"
     );
+
     for command in ["HELLO", "SUBSCRIBE"] {
         let server = RedisServer::start_with(&["--rename-command", command, ""]);
         let client = Client::open(&server.url()).await;
@@ -609,7 +647,9 @@ async fn supplied_connection_is_not_written_by_caller_tasks() {
         caller.await.unwrap();
     }
     let tasks = tasks.lock().unwrap();
+
     let writers = writers.lock().unwrap();
+
     assert!(
         !writers.is_empty() && tasks.is_disjoint(&writers),
         "{tasks:?} {writers:?}"
@@ -620,6 +660,7 @@ async fn supplied_connection_is_not_written_by_caller_tasks() {
 async fn bad_password_is_permission_error_and_is_redacted() {
     let server = RedisServer::start_with(&["--requirepass", "right"]);
     let port = server.port();
+
     for url in [
         format!("redis://127.0.0.1:{port}"),
         format!("redis://:wr0ng@127.0.0.1:{port}"),
@@ -632,6 +673,7 @@ async fn bad_password_is_permission_error_and_is_redacted() {
         assert_eq!(error.kind(), ErrorKind::Permission, "{error}");
         assert!(!format!("{error} {error:?}").contains("wr0ng"));
     }
+
     let client = Client::open(&format!("redis://:right@127.0.0.1:{port}")).await;
     client.hold("r").await;
     assert!(!format!("{:?}", client.engine).contains("right"));
@@ -655,7 +697,9 @@ async fn old_server_is_rejected_with_its_version() {
             socket.write_all(hello.repeat(requests).as_bytes()).unwrap();
         }
     });
+
     let error = Client::try_open(&url).await.err().expect("it is too old");
+
     assert_eq!(error.kind(), ErrorKind::Unsupported);
     assert_eq!(
         error.to_string(),
@@ -690,6 +734,7 @@ async fn closed_port_and_wrong_database_fail_at_connect() {
         error.to_string(),
         format!("redis: no connection to 127.0.0.1:{port}: no server listens there")
     );
+
     let server = RedisServer::start();
     let error = Client::try_open(&format!("{}/99", server.url()))
         .await
@@ -751,17 +796,21 @@ async fn only_detached_holds_stay_listed_after_close() {
     };
     let (detached, _) = first.hold("kept").await;
     first.hold("left").await;
+
     first.renew_with("kept", detached, true).await.unwrap();
     assert_eq!(
         names().await[0],
         (name("kept"), ClaimState::Detached, 0),
         "listed before the reply"
     );
+
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
+
     while names().await.len() < 2 {
         assert!(tokio::time::Instant::now() < deadline);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+
     first.engine.close().await.unwrap();
     let resources: Vec<ResourceName> = names()
         .await
@@ -832,7 +881,9 @@ async fn dropped_claims_leave_no_keys_after_release() {
                 .unwrap();
         }
     }
+
     client.release("held", holder).await.unwrap();
+
     assert_eq!(residue(&server), Vec::<String>::new());
 }
 
@@ -841,6 +892,7 @@ async fn shutdown_does_not_wait_for_dropped_claims() {
     let server = RedisServer::start();
     let holder = leasehold::Client::connect(&server.url()).await.unwrap();
     let guard = holder.mutex("held").unwrap().acquire().await.unwrap();
+
     // Dropped after the first poll, with the request in flight, or a mix of both.
     for delays in [[0, 0], [100, 300], [0, 200]] {
         for resource in ["free", "held"] {
@@ -855,6 +907,7 @@ async fn shutdown_does_not_wait_for_dropped_claims() {
             );
         }
     }
+
     guard.release().await.unwrap();
     assert_eq!(residue(&server), Vec::<String>::new());
 }
@@ -882,8 +935,10 @@ fn request_can_be_polled_without_runtime() {
     let client = runtime.block_on(Client::open(&server.url()));
     // The runtime that connected is not running, so the engine must not use its connection.
     let claim = client.new_id();
+
     let reply = block_on(client.engine.claim(client.claim_req("r", claim, 1, true))).unwrap();
     assert!(matches!(reply, ClaimReply::Granted(_)));
+
     let release = Request {
         awaited: true,
         ..client.request("r", claim, Operation::Release(NO_COOLDOWN))
@@ -892,6 +947,7 @@ fn request_can_be_polled_without_runtime() {
         block_on(client.engine.release(release)).unwrap(),
         ReleaseReply::Released
     );
+
     drop(runtime);
     let reply = block_on(
         client
@@ -900,6 +956,7 @@ fn request_can_be_polled_without_runtime() {
     )
     .unwrap();
     assert!(matches!(reply, ClaimReply::Granted(_)));
+
     let connections = || {
         server
             .query::<String>(&["CLIENT", "LIST"])
@@ -937,8 +994,10 @@ async fn client_uses_at_most_two_connections() {
     let server = RedisServer::start();
     let mut client = Client::open(&server.url()).await;
     client.hold("r").await;
+
     let connections = || server.query::<String>(&["CLIENT", "LIST"]).lines().count() - 1;
     assert_eq!(connections(), 2);
+
     for index in 0..20 {
         server.query::<u32>(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]);
         server.query::<u32>(&["CLIENT", "KILL", "TYPE", "pubsub", "SKIPME", "yes"]);
@@ -948,6 +1007,7 @@ async fn client_uses_at_most_two_connections() {
         client.release(&format!("r{index}"), claim).await.unwrap();
         client.engine.forget(claim);
     }
+
     let is_bounded = || {
         server
             .query::<String>(&["CLIENT", "LIST"])
@@ -982,8 +1042,10 @@ fn blocking_api_works_inside_current_thread_runtime() {
             sender.send(released).unwrap();
         });
     });
+
     let released = receiver
         .recv_timeout(Duration::from_secs(20))
         .expect("it must not wait for the thread that it blocks");
+
     assert_eq!(released, leasehold::Released::Released);
 }

@@ -88,7 +88,9 @@ async fn short_ttl_on_slow_network_causes_no_reconnect() {
         .mutex("short")
         .unwrap()
         .ttl(Duration::from_millis(400));
+
     let _ = short.acquire_timeout(Duration::from_secs(3)).await;
+
     assert_eq!(held.state(), leasehold::GuardState::Held);
     assert_eq!(proxy.connection_count(), connections);
 }
@@ -103,6 +105,7 @@ async fn calls_fail_fast_during_outage_and_client_reconnects() {
     proxy.reset_connections();
     let claim = client.new_id();
     let deadline = client.deadline(TIMEOUT);
+
     let error = loop {
         let error = client.renew("r", claim).await.unwrap_err();
         if !error.outcome_unknown() {
@@ -118,6 +121,7 @@ async fn calls_fail_fast_during_outage_and_client_reconnects() {
         (ErrorKind::Unavailable, false),
         "nothing was sent: {error}"
     );
+
     proxy.reject_connections(false);
     client.recv_reconnect().await;
     client.hold("r").await;
@@ -175,6 +179,7 @@ fn release_dropped_before_write_is_still_sent() {
     });
     // The runtime has stopped, so it never writes the requests that are still in its buffer.
     let give_up_at = std::time::Instant::now() + Duration::from_secs(20);
+
     while has_keys(&server, "r") {
         assert!(
             std::time::Instant::now() < give_up_at,
@@ -182,6 +187,7 @@ fn release_dropped_before_write_is_still_sent() {
         );
         std::thread::sleep(Duration::from_millis(20));
     }
+
     drop(client);
 }
 
@@ -227,11 +233,14 @@ async fn nothing_is_granted_while_store_clock_is_behind_tokens() {
     let future_counter = (time[0] + 3600) * 1_000_000;
     server.query::<()>(&["SET", COUNTER_KEY, &future_counter.to_string()]);
     let client = Client::open(&server.url()).await;
+
     let (claim, token) = client.hold("r").await;
     assert!(token.counter() > future_counter);
+
     client.release("r", claim).await.unwrap();
     server.query::<()>(&["DEL", COUNTER_KEY]);
     let claim = client.new_id();
+
     for req_no in 1..=2 {
         let error = client.claim("r", claim, req_no, true).await.unwrap_err();
         assert_eq!(
@@ -257,6 +266,7 @@ async fn full_memory_rejects_new_claims_but_serves_existing_ones() {
     let (holder, old_token) = first.hold("r").await;
     let (waiter, _) = second.enqueue("r").await;
     server.query::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
+
     for req_no in 1..=2 {
         let error = first
             .claim("s", first.new_id(), req_no, true)
@@ -268,6 +278,7 @@ async fn full_memory_rejects_new_claims_but_serves_existing_ones() {
             "{error}"
         );
     }
+
     assert!(!has_keys(&server, "s"));
     assert_eq!(
         first.renew("r", holder).await.unwrap().bound(),
@@ -277,6 +288,7 @@ async fn full_memory_rejects_new_claims_but_serves_existing_ones() {
         first.release("r", holder).await.unwrap(),
         ReleaseReply::Released
     );
+
     let grant = second.recv_grant(waiter).await;
     assert!(grant.token > old_token);
     assert_eq!(
@@ -288,6 +300,7 @@ async fn full_memory_rejects_new_claims_but_serves_existing_ones() {
         ReleaseReply::Released
     );
     assert!(!has_keys(&server, "r"));
+
     // New clients can still connect.
     Client::open(&server.url()).await;
 }
@@ -297,6 +310,7 @@ async fn replica_is_unavailable_with_reason() {
     let server = RedisServer::start();
     let mut client = Client::open(&server.url()).await;
     let (claim, _) = client.hold("r").await;
+
     // This primary does not exist, so the server is a read-only replica from now on.
     server.query::<()>(&["REPLICAOF", "127.0.0.1", "1"]);
     // A rejected registry write also closes the connection, possibly during this renewal.
@@ -304,6 +318,7 @@ async fn replica_is_unavailable_with_reason() {
         client.renew("r", claim).await.unwrap_err().kind(),
         ErrorKind::Unavailable
     );
+
     for error in [
         client.renew("r", claim).await.unwrap_err(),
         client
@@ -318,8 +333,10 @@ async fn replica_is_unavailable_with_reason() {
         );
         assert!(error.to_string().contains("replica"), "{error}");
     }
+
     let error = Client::try_open(&server.url()).await.err().unwrap();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+
     server.query::<()>(&["REPLICAOF", "NO", "ONE"]);
     client.recv_reconnect().await;
     assert_eq!(
@@ -367,6 +384,7 @@ async fn server_with_too_few_replicas_is_unavailable() {
     let client = Client::open(&server.url()).await;
     let (claim, _) = client.hold("held").await;
     server.query::<()>(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+
     for error in [
         client
             .claim("r", client.new_id(), 1, true)
@@ -389,6 +407,7 @@ async fn proxy_generated_reply_aborts_no_wait_or_hold() {
     let proxy = Proxy::for_port(server.port());
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
     let lock = client.mutex("r").unwrap().ttl(Duration::from_secs(6));
+
     for reply in [
         "-upstream failure",
         "-ERR Connection timed out",
@@ -398,6 +417,7 @@ async fn proxy_generated_reply_aborts_no_wait_or_hold() {
         proxy.fake_reply_to(b"SET", reply);
         let guard = lock.acquire().await.unwrap();
         assert!(proxy.has_faked_reply());
+
         // The next request that names the claim is a renewal.
         proxy.fake_reply_to(guard.claim().to_string().as_bytes(), reply);
         eventually("it is renewed", || proxy.has_faked_reply()).await;
@@ -411,6 +431,7 @@ async fn proxy_generated_reply_aborts_no_wait_or_hold() {
             matches!(released, Ok(_) | Err(ErrorKind::Unavailable)),
             "{released:?}"
         );
+
         eventually("the release is retried", || !has_keys(&server, "r")).await;
     }
 }
@@ -438,13 +459,16 @@ async fn silently_dropped_connections_time_out_only_once() {
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
     let lock = client.mutex("r").unwrap();
     lock.acquire().await.unwrap().release().await.unwrap();
+
     proxy.forget_connections();
     assert_eq!(
         lock.try_acquire().await.unwrap_err().kind(),
         ErrorKind::Unavailable
     );
+
     // Until it has reconnected, the client fails fast. A second timeout would take 2 s.
     let mut attempt_start = Stopwatch::start();
+
     while let Err(error) = lock.try_acquire().await {
         assert!(
             attempt_start.elapsed() < Duration::from_millis(1_500),

@@ -64,6 +64,7 @@ async fn large_registry_is_extended_without_rewrite_and_repaired() {
     let start = Instant::now();
     let mut previous = hset_calls(&server);
     let mut extensions = 0;
+
     while extensions < 3 {
         assert!(
             start.elapsed() < Duration::from_secs(120),
@@ -77,9 +78,11 @@ async fn large_registry_is_extended_without_rewrite_and_repaired() {
             _ => extensions = 0,
         }
     }
+
     let registry: Vec<String> = server.query(&["KEYS", "*client:*"]);
     let field = leasehold_wire::registry_field(held[7].claim());
     assert_eq!(server.query::<u64>(&["HDEL", &registry[0], &field]), 1);
+
     wait_until_listed().await;
 }
 
@@ -233,23 +236,28 @@ fn registry_expires_with_its_longest_ttl() {
         call_script(&server, &detach(&space, &hold(client, short)));
     }
     let remaining_ms = pttl(&space.clients());
+
     // After a stall, the key may have expired already.
     let has_expired = remaining_ms == -2 && start.elapsed() >= short;
     assert!(
         (0..=400).contains(&remaining_ms) || has_expired,
         "{remaining_ms}"
     );
+
     let deadline = Instant::now() + Duration::from_secs(20);
+
     while !server.keys().is_empty() {
         assert!(Instant::now() < deadline, "{:?}", server.keys());
         std::thread::sleep(Duration::from_millis(10));
     }
+
     // A set without an expiry, from an older version, gets one. A longer expiry is never shortened.
     server.query::<()>(&["ZADD", &space.clients(), "1", "0000000000000009"]);
     call_script(&server, &detach(&space, &hold(1, long)));
     write(1);
     write(2);
     call_script(&server, &detach(&space, &hold(2, short)));
+
     for key in [space.clients(), space.client(1)] {
         assert!(
             (3_500_000..=3_600_000).contains(&pttl(&key)),
@@ -257,6 +265,7 @@ fn registry_expires_with_its_longest_ttl() {
             pttl(&key)
         );
     }
+
     std::thread::sleep(short * 2);
     write(3);
     let clients: Vec<String> = server.query(&["ZRANGE", &space.clients(), "0", "-1"]);

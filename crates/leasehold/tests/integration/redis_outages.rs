@@ -277,19 +277,23 @@ async fn flush_is_reported_as_loss_and_stale_release_is_harmless() {
     let guard = lock(&one).acquire().await.unwrap();
     let waiting = spawn_waiter(&two).await;
     server.query::<()>(&["FLUSHALL"]);
+
     let next = await_grant(waiting).await;
     assert!(next.token() > guard.token());
     assert_eq!(
         timeout(MAX_WAIT, guard.lost()).await.unwrap(),
         LossReason::Store
     );
+
     let claim = next.claim();
     assert_eq!(
         guard.release().await.unwrap(),
         Released::Taken { by: Some(claim) }
     );
+
     let value = server.query::<String>(&["GET", "leasehold:a"]);
     assert!(value.starts_with(&claim.to_string()), "{value}");
+
     next.check(Duration::ZERO).unwrap();
     assert_eq!(next.release().await.unwrap(), Released::Released);
 }
@@ -322,6 +326,7 @@ async fn loading_server_is_reported_and_waited_for() {
     server.query::<()>(&["SAVE"]);
     server.kill();
     server.restart();
+
     let error = Client::connect(&server.url()).await.unwrap_err();
     assert_eq!(
         (error.kind(), error.to_string()),
@@ -330,11 +335,13 @@ async fn loading_server_is_reported_and_waited_for() {
             format!("redis: 127.0.0.1:{} is loading its data", server.port())
         )
     );
+
     let error = lock(&client)
         .acquire_timeout(Duration::from_millis(500))
         .await
         .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+
     let acquired = timeout(MAX_WAIT, lock(&client).acquire())
         .await
         .expect("loading ends")
@@ -351,6 +358,7 @@ async fn demoted_server_loses_hold_in_time_and_is_waited_for() {
     let guard = lock(&client).acquire().await.unwrap();
     // This primary does not exist, so the server is a read-only replica from now on.
     server.query::<()>(&["REPLICAOF", "127.0.0.1", "1"]);
+
     let error = client
         .mutex("b")
         .unwrap()
@@ -360,18 +368,21 @@ async fn demoted_server_loses_hold_in_time_and_is_waited_for() {
         .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     assert!(error.to_string().contains("replica"), "{error}");
+
     let start = Stopwatch::start();
     assert_eq!(
         timeout(MAX_WAIT, guard.lost()).await.unwrap(),
         LossReason::Expired
     );
     assert!(start.elapsed() < TTL + MAX_LAG, "{:?}", start.elapsed());
+
     let waiting = tokio::spawn({
         let lock = lock(&client);
         async move { lock.acquire().await.unwrap() }
     });
     sleep(HEARTBEAT_INTERVAL).await;
     assert!(!waiting.is_finished());
+
     server.query::<()>(&["REPLICAOF", "NO", "ONE"]);
     drop(await_grant(waiting).await);
 }
@@ -384,6 +395,7 @@ async fn full_memory_keeps_holds_and_rejects_new_ones_until_freed() {
     let guard = lock(&one).acquire().await.unwrap();
     let waiting = spawn_waiter(&two).await;
     server.query::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
+
     let error = one
         .mutex("b")
         .unwrap()
@@ -393,9 +405,11 @@ async fn full_memory_keeps_holds_and_rejects_new_ones_until_freed() {
         .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     assert!(error.to_string().contains("memory"), "{error}");
+
     sleep(TTL * 5 / 4).await;
     assert_eq!(guard.state(), GuardState::Held);
     assert_eq!(guard.release().await.unwrap(), Released::Released);
+
     server.query::<()>(&["CONFIG", "SET", "maxmemory", "0"]);
     let next = await_grant(waiting).await;
     assert!(
@@ -418,6 +432,7 @@ async fn waiter_without_pubsub_is_granted_at_its_heartbeat() {
         ("nochan", "resetchannels"),
         ("nopub", "-publish"),
     ];
+
     for (user, rule) in users {
         server.query::<()>(&[
             "ACL", "SETUSER", user, "on", ">secret", "~*", "&*", "+@all", rule,
@@ -429,12 +444,14 @@ async fn waiter_without_pubsub_is_granted_at_its_heartbeat() {
         let waiting = spawn_waiter(&two).await;
         guard.release().await.unwrap();
         let start = Stopwatch::start();
+
         let next = await_grant(waiting).await;
         assert!(
             start.elapsed() < HEARTBEAT_INTERVAL + MAX_LAG,
             "{user}: {:?}",
             start.elapsed()
         );
+
         next.release().await.unwrap();
     }
 }
@@ -464,6 +481,7 @@ async fn foreign_key_without_expiry_is_polled_at_bounded_rate() {
     let before = request_count(&server);
     sleep(Duration::from_secs(4)).await;
     let sent = request_count(&server) - before;
+
     // A poll per 0.1 s, a heartbeat per 0.8 to 1 s, a registry write per second, and rounding.
     let max_sent = start.elapsed().as_secs_f64() * (1.0 / 0.1 + 1.0 / 0.8 + 1.0) + 3.0;
     assert!(
@@ -471,6 +489,7 @@ async fn foreign_key_without_expiry_is_polled_at_bounded_rate() {
         "{sent} requests in {:?}",
         start.elapsed()
     );
+
     let inspection = client.inspect("a").await.unwrap();
     assert_eq!(
         inspection.holders[0].foreign.as_deref(),
@@ -478,6 +497,7 @@ async fn foreign_key_without_expiry_is_polled_at_bounded_rate() {
     );
     assert_eq!(inspection.holders[0].lease_left, None);
     assert!(client.list().await.is_ok());
+
     server.query::<()>(&["DEL", "leasehold:a"]);
     let start = Stopwatch::start();
     let guard = await_grant(waiting).await;
@@ -497,15 +517,18 @@ async fn plain_set_nx_px_and_leasehold_exclude_each_other() {
     let set_nx =
         || server.query::<Option<String>>(&["SET", "leasehold:a", "foreign", "NX", "PX", "3000"]);
     let guard = lock(&client).acquire().await.unwrap();
+
     for _ in 0..7 {
         assert_eq!(set_nx(), None, "Leasehold holds the key");
         sleep(TTL / 5).await;
     }
+
     guard.release().await.unwrap();
     let start = Instant::now();
     let stopwatch = Stopwatch::start();
     assert_eq!(set_nx().as_deref(), Some("OK"));
     assert!(lock(&client).try_acquire().await.unwrap().is_none());
+
     let guard = lock(&client).acquire().await.unwrap();
     let elapsed = start.elapsed();
     assert!(
@@ -516,6 +539,7 @@ async fn plain_set_nx_px_and_leasehold_exclude_each_other() {
         stopwatch.elapsed() < Duration::from_secs(3) + HEARTBEAT_INTERVAL + MAX_LAG,
         "{elapsed:?}"
     );
+
     guard.release().await.unwrap();
 }
 
@@ -562,6 +586,7 @@ async fn any_hello_rejection_falls_back_to_polling() {
         "-NOPROTO no\r\n",
         "-ERR\r\n",
     ];
+
     for rejection in rejections {
         let url = format!(
             "redis://127.0.0.1:{}",
@@ -574,11 +599,13 @@ async fn any_hello_rejection_falls_back_to_polling() {
         guard.release().await.unwrap();
         let start = Stopwatch::start();
         let next = await_grant(waiting).await;
+
         let elapsed = start.elapsed();
         assert!(
             elapsed < HEARTBEAT_INTERVAL + MAX_LAG,
             "{rejection}: {elapsed:?}"
         );
+
         next.release().await.unwrap();
     }
 }
@@ -648,11 +675,13 @@ async fn waiter_is_queued_once_after_server_pause_outlasts_entry() {
             .is_ok_and(|seen| !seen.waiters.is_empty())
     };
     wait_for("a queue entry", is_queued).await;
+
     for _ in 0..20 {
         sleep(HEARTBEAT_INTERVAL / 5).await;
         let inspection = client.inspect("a").await.unwrap();
         assert!(inspection.waiters.len() <= 1, "{:?}", inspection.waiters);
     }
+
     waiting.abort();
     wait_for("the entry to be removed", async || {
         residue(&server) == ["leasehold:a"]

@@ -32,6 +32,7 @@ async fn dead_queue_entries_are_skipped_in_bounded_steps() {
     let client = Client::open(&server.url()).await;
     let (holder, _) = client.hold("r").await;
     let (waiter, _) = client.enqueue("r").await;
+
     for index in 0..450 {
         // Half of the entries have expired, and the others are missing.
         let dead_claim = format!("{index:032x}");
@@ -44,11 +45,13 @@ async fn dead_queue_entries_are_skipped_in_bounded_steps() {
         client.release("r", holder).await.unwrap(),
         ReleaseReply::Released
     );
+
     let renewal = client.renew("r", waiter).await.unwrap();
     assert!(
         matches!(renewal, RenewReply::Renewed(_)),
         "the waiter behind them is granted"
     );
+
     client.release("r", waiter).await.unwrap();
     assert!(residue(&server).is_empty());
 }
@@ -63,17 +66,20 @@ async fn overtaking_holder_hands_off_after_waiter_heartbeat() {
     // Simulates an expired lease. The new client uses native commands, which ignore the queue.
     server.query::<u64>(&["DEL", "leasehold:r"]);
     let (overtaker, _) = newcomer.hold("r").await;
+
     let heartbeat = client.claim("r", waiter, 2, true).await.unwrap();
     assert!(matches!(heartbeat, ClaimReply::Queued(_)), "{heartbeat:?}");
     assert_eq!(
         newcomer.release("r", overtaker).await.unwrap(),
         ReleaseReply::Released
     );
+
     let renewal = client.renew("r", waiter).await.unwrap();
     assert!(
         matches!(renewal, RenewReply::Renewed(_)),
         "the lock was handed off"
     );
+
     client.release("r", waiter).await.unwrap();
     assert!(residue(&server).is_empty());
 }
@@ -84,7 +90,9 @@ async fn release_is_normal_after_last_waiter_withdraws() {
     let client = Client::open(&server.url()).await;
     let (holder, _) = client.hold("r").await;
     let (waiter, _) = client.enqueue("r").await;
+
     client.release("r", waiter).await.unwrap();
+
     assert!(matches!(
         client.renew("r", holder).await.unwrap(),
         RenewReply::Renewed(_)
@@ -116,11 +124,13 @@ async fn late_waiters_are_skipped_in_bounded_steps_and_keep_order() {
         }
         let entries = || server.query::<Vec<String>>(&["LRANGE", &queue_key(), "0", "-1"]);
         let before = entries();
+
         server.query::<()>(&["CONFIG", "RESETSTAT"]);
         assert_eq!(
             client.release("r", holder).await.unwrap(),
             ReleaseReply::Released
         );
+
         let examined = count(&call_counts(&server), "lindex");
         assert!((1..=101).contains(&examined), "{examined}");
         assert_eq!(entries(), before);
@@ -129,6 +139,7 @@ async fn late_waiters_are_skipped_in_bounded_steps_and_keep_order() {
             0,
             "no waiter is granted"
         );
+
         for key in [queue_key(), places_key()] {
             assert!(
                 server.query::<i64>(&["PTTL", &key]) > 30_000,
@@ -154,6 +165,7 @@ async fn queue_outlives_latest_entry_by_ttl_but_expires() {
         (queue + 1) * 1_000
     };
     let mut waiter = None;
+
     for is_new in [true, true, true, false] {
         let before = now_us(&server);
         if is_new {
@@ -171,6 +183,7 @@ async fn queue_outlives_latest_entry_by_ttl_but_expires() {
             "{}",
             expiry()
         );
+
         // Simulates the passing of time, so that the next entry expires later than these keys.
         for key in [queue_key(), places_key()] {
             server.query::<()>(&["PEXPIRE", &key, &(entry_ttl / 1_000 - 1_000).to_string()]);
@@ -217,14 +230,17 @@ async fn withdrawals_leave_nothing_in_queue() {
         waiters.push(client.enqueue("r").await.0);
     }
     let kept = waiters.remove(100);
+
     for waiter in waiters {
         assert_eq!(
             client.release("r", waiter).await.unwrap(),
             ReleaseReply::Released
         );
     }
+
     assert_eq!(server.query::<u32>(&["LLEN", &queue_key()]), 1);
     assert_eq!(server.query::<u32>(&["HLEN", &places_key()]), 1);
+
     client.release("r", holder).await.unwrap();
     assert_eq!(
         client.release("r", kept).await.unwrap(),
@@ -243,12 +259,14 @@ async fn waiters_rejoin_evicted_queue() {
         let (first, req_no) = client.enqueue("r").await;
         let (second, _) = client.enqueue("r").await;
         server.query::<()>(&["DEL", &lost_key]);
+
         for claim in [second, first] {
             assert!(matches!(
                 client.claim("r", claim, req_no.0 + 1, true).await.unwrap(),
                 ClaimReply::Queued(_)
             ));
         }
+
         client.release("r", holder).await.unwrap();
         client.recv_grant(second).await;
         client.release("r", second).await.unwrap();

@@ -88,6 +88,7 @@ fn waiter_keeps_position_while_connecting_runtime_is_idle() {
     let lock = |client: &Client| client.mutex("a").unwrap().ttl(heartbeat * 4);
     let held = active.block_on(lock(&contender).acquire()).unwrap();
     let waiter_lock = lock(&client);
+
     // The runtime that connected does not run from here on.
     let order = active.block_on(async {
         let first = tokio::spawn(async move { waiter_lock.acquire().await.unwrap() });
@@ -110,6 +111,7 @@ fn waiter_keeps_position_while_connecting_runtime_is_idle() {
         second.await.unwrap().release().await.unwrap();
         order
     });
+
     assert_eq!(order.0, Some(order.1));
 }
 
@@ -153,6 +155,7 @@ async fn dropped_acquires_leak_no_lock_during_script_flushes() {
 #[test]
 fn blocked_runtime_leaks_no_claim_after_resuming() {
     let server = RedisServer::start();
+
     // Shorter and longer than the request timeout of these locks.
     for block_time in [Duration::from_millis(700), Duration::from_millis(2_600)] {
         new_runtime().block_on(async {

@@ -212,6 +212,7 @@ async fn former_waiter_releases_on_subscribed_connection() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn renewal_finds_queue_and_counter_for_any_name_and_prefix() {
     let server = RedisServer::start();
+
     for prefix in ["leasehold:", "", "app:", "{app}:"] {
         let url = format!(
             "{}?prefix={}",
@@ -221,6 +222,7 @@ async fn renewal_finds_queue_and_counter_for_any_name_and_prefix() {
         let space = Space::new(prefix).unwrap();
         let one = Client::open(&url).await;
         let mut other = Client::open(&url).await;
+
         for resource in [
             "order:123:pay",
             "{a}b",
@@ -246,6 +248,7 @@ async fn renewal_finds_queue_and_counter_for_any_name_and_prefix() {
             let RenewReply::Renewed(solo) = renew(holder, 3).await else {
                 panic!("{case}: the lock must be held")
             };
+
             let block = solo
                 .block
                 .unwrap_or_else(|| panic!("{case}: tokens must be reserved"));
@@ -253,6 +256,7 @@ async fn renewal_finds_queue_and_counter_for_any_name_and_prefix() {
                 block.first > token && block.count == 3 && !solo.others_wait,
                 "{case}: {solo:?}"
             );
+
             let (waiter, _) = other.enqueue(resource).await;
             let RenewReply::Renewed(contended) = renew(holder, 0).await else {
                 panic!("{case}: the lock must still be held")
@@ -261,6 +265,7 @@ async fn renewal_finds_queue_and_counter_for_any_name_and_prefix() {
                 contended.block.is_none() && contended.others_wait,
                 "{case}: {contended:?}"
             );
+
             // If a hold expires while others wait, the first waiter is granted.
             server.query::<()>(&["DEL", &space.lock(&name(resource))]);
             assert_eq!(renew(holder, 0).await, RenewReply::Lost, "{case}");

@@ -77,6 +77,7 @@ async fn exactly_one_concurrent_try_acquire_succeeds() {
     for _ in 0..6 {
         clients.push(connect_default(&servers).await);
     }
+
     for round in 0..20 {
         let name = format!("job:{round}");
         let attempts = clients.iter().map(|client| {
@@ -188,6 +189,7 @@ async fn waiter_is_notified_if_queue_server_does_not_vote() {
     servers.0[0].kill();
     servers.0[0].restart();
     let mut hand_offs = Vec::new();
+
     for number in 0.. {
         let name = format!("job:{number}");
         let holder = one.mutex(&name).unwrap().acquire().await.unwrap();
@@ -203,6 +205,7 @@ async fn waiter_is_notified_if_queue_server_does_not_vote() {
             break;
         }
     }
+
     // A hand-off that relies on the waiter's timer takes 2 s.
     assert!(
         hand_offs.iter().sum::<Duration>() < Duration::from_secs(5),
@@ -228,6 +231,7 @@ async fn waiter_does_not_spin_if_only_queue_server_is_free() {
     let other = &servers.0[(index + 1) % 3];
     let before = count(&call_counts(other), "evalsha");
     tokio::time::sleep(Duration::from_secs(5)).await;
+
     let sent = count(&call_counts(other), "evalsha") - before;
     assert!(
         sent < 50,
@@ -237,6 +241,7 @@ async fn waiter_does_not_spin_if_only_queue_server_is_free() {
         !waiting.is_finished() && holder.state() == GuardState::Held,
         "one is not a majority"
     );
+
     holder.release().await.unwrap();
     waiting.await.unwrap().release().await.unwrap();
 }
@@ -247,11 +252,13 @@ async fn lost_majority_error_names_servers_and_leaks_no_vote() {
     let client = connect(&servers).await;
     servers.0[0].kill();
     servers.0[1].kill();
+
     let error = lock(&client)
         .acquire_timeout(Duration::from_secs(2))
         .await
         .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
+
     for server in &servers.0[..2] {
         assert!(
             error
@@ -260,6 +267,7 @@ async fn lost_majority_error_names_servers_and_leaks_no_vote() {
             "{error}"
         );
     }
+
     let error = connect_error(&servers.url(SHORT_MAX_TTL)).await;
     assert!(
         error
@@ -267,6 +275,7 @@ async fn lost_majority_error_names_servers_and_leaks_no_vote() {
             .contains(&format!("127.0.0.1:{}", servers.0[1].port())),
         "{error}"
     );
+
     let survivor = &servers.0[2];
     eventually("the third server keeps no vote", || {
         survivor.query::<u32>(&["EXISTS", "leasehold:a"]) == 0
@@ -400,7 +409,9 @@ async fn connect_does_not_wait_for_frozen_server() {
     };
     let healthy = connect_time().await;
     servers.0[1].freeze();
+
     let frozen = connect_time().await;
+
     assert!(
         frozen < healthy * 3 + Duration::from_millis(50),
         "{frozen:?}, and {healthy:?} before"
@@ -422,7 +433,9 @@ async fn restarted_server_rejoins_under_any_host_name() {
             .contains(" votes ")
     })
     .await;
+
     servers.0[0].kill();
+
     assert!(
         lock(&client)
             .acquire_timeout(Duration::from_secs(20))
@@ -510,9 +523,11 @@ async fn permits_are_rejected_with_reason() {
         want: PermitRequest::new(1, 4).unwrap(),
         ..request
     });
+
     let Some(Reply::Claim(Err(error))) = reply else {
         panic!("{reply:?}")
     };
+
     assert_eq!(error.kind(), ErrorKind::Unsupported);
     assert!(
         error.to_string().contains("does not support semaphores"),
@@ -554,6 +569,7 @@ async fn uncontended_cycle_takes_two_requests_per_server() {
     }
     tokio::time::sleep(Duration::from_millis(100)).await;
     let background = 4 + 2 * start.elapsed().as_secs();
+
     for (after, before) in script_calls().into_iter().zip(before) {
         assert!(
             (200..=200 + background).contains(&(after - before)),

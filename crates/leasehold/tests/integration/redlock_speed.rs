@@ -99,6 +99,7 @@ fn waiter_is_overtaken_less_than_in_textbook_redlock() {
     let servers = Servers::start(3);
     let ports: Vec<u16> = servers.0.iter().map(RedisServer::port).collect();
     let url = servers.url("");
+
     // On a busy machine, a round may have too few grants to compare.
     let is_fairer = (0..4).any(|_| {
         let baseline = contend(clients, MAX_RUN_TIME, |number| {
@@ -108,6 +109,7 @@ fn waiter_is_overtaken_less_than_in_textbook_redlock() {
         println!("{clients} clients: ours {stats:?}, textbook {baseline:?}");
         stats.p99_overtaken <= baseline.p99_overtaken / 2
     });
+
     assert!(is_fairer, "see the figures above");
 }
 

@@ -38,6 +38,7 @@ async fn holder_and_waiter_survive_sentinel_failover() {
     while one.inspect("a").await.unwrap().waiters.is_empty() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+
     let old_port = deployment.primary().unwrap();
     // The replicas have the lock.
     assert_eq!(
@@ -46,10 +47,12 @@ async fn holder_and_waiter_survive_sentinel_failover() {
             .query::<u32>(&["WAIT", "2", "5000"]),
         2
     );
+
     deployment.server(old_port).kill();
     let deployment = await_failover(deployment, old_port).await;
     let switched_at = Instant::now();
     assert!(!waiter.is_finished(), "the lock stays held");
+
     while one.inspect("a").await.is_err() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -86,9 +89,11 @@ async fn clients_leave_old_primary_that_resumes() {
         .thaw();
     let mut deployment = await_failover(deployment, old_port).await;
     deployment.server(old_port).thaw();
+
     let contender = Client::connect(&deployment.url()).await.unwrap();
     // The new primary lacks the hold. The holder finds out, though the old one would renew it.
     assert_eq!(guard.lost().await, LossReason::Store);
+
     contender
         .mutex("a")
         .unwrap()
@@ -115,14 +120,17 @@ async fn one_frozen_sentinel_is_tolerated_and_two_are_reported() {
         .await
         .unwrap();
     deployment.sentinels[2].freeze();
+
     let (kind, text) = connect_error(&deployment.url()).await;
     assert_eq!(kind, ErrorKind::Unavailable);
+
     for sentinel in &deployment.sentinels[1..] {
         assert!(
             text.contains(&format!("127.0.0.1:{} did not answer", sentinel.port)),
             "{text}"
         );
     }
+
     // This client is already connected to the primary.
     client
         .mutex("a")
@@ -140,21 +148,25 @@ async fn wrong_url_is_rejected_with_remedy() {
     let server = RedisServer::start();
     let sentinel = Sentinel::start(server.port());
     let url_for = |name: &str| format!("redis+sentinel://127.0.0.1:{}/{name}", sentinel.port);
+
     let (kind, text) = connect_error(&url_for("nobody")).await;
     assert!(
         kind == ErrorKind::Config && text.contains("no primary with the name \"nobody\""),
         "{text}"
     );
+
     let (kind, text) = connect_error(&url_for("")).await;
     assert!(
         kind == ErrorKind::Config && text.contains("must end with the name"),
         "{text}"
     );
+
     let (kind, text) = connect_error(&format!("redis://127.0.0.1:{}", sentinel.port)).await;
     assert!(
         kind == ErrorKind::Config && text.contains("redis+sentinel://HOST/NAME"),
         "{text}"
     );
+
     let (kind, text) = connect_error(&format!(
         "redis+sentinel://127.0.0.1:{}/orders",
         server.port()
@@ -164,6 +176,7 @@ async fn wrong_url_is_rejected_with_remedy() {
         kind == ErrorKind::Config && text.contains("is not a Sentinel"),
         "{text}"
     );
+
     let (kind, text) = connect_error(&url_for("orders?sentinel_user=a")).await;
     assert!(
         kind == ErrorKind::Config && text.contains("no sentinel_password"),
@@ -180,6 +193,7 @@ async fn sentinel_password_error_names_its_option() {
         .unwrap();
     let url = format!("redis+sentinel://127.0.0.1:{}/orders", sentinel.port);
     let (kind, text) = connect_error(&url).await;
+
     let expected = format!(
         "127.0.0.1:{} asks for a password of its own: add ?sentinel_password=PASSWORD",
         sentinel.port
@@ -188,11 +202,13 @@ async fn sentinel_password_error_names_its_option() {
         kind == ErrorKind::Permission && text.contains(&expected),
         "{text}"
     );
+
     let (kind, text) = connect_error(&format!("{url}?sentinel_password=wrong")).await;
     assert!(
         kind == ErrorKind::Permission && text.contains("?sentinel_password="),
         "{text}"
     );
+
     Client::connect(&format!("{url}?sentinel_password=right"))
         .await
         .unwrap();
@@ -205,11 +221,13 @@ async fn error_quotes_disagreeing_sentinels() {
         .each_ref()
         .map(|server| Sentinel::start(server.port()));
     let [one, other] = sentinels.each_ref().map(|sentinel| sentinel.port);
+
     let (kind, text) = connect_error(&format!(
         "redis+sentinel://127.0.0.1:{one},127.0.0.1:{other}/orders"
     ))
     .await;
     assert_eq!(kind, ErrorKind::Unavailable);
+
     for (sentinel, server) in sentinels.iter().zip(&servers) {
         let expected = format!(
             "127.0.0.1:{} names 127.0.0.1:{}",
@@ -227,6 +245,7 @@ async fn diagnosis_checks_sentinels_and_primary() {
     let deployment = Deployment::start(1);
     deployment.sentinels[2].freeze();
     let findings = diagnose(&deployment.url(), None).await.unwrap();
+
     let severities = |id: &str| {
         findings
             .iter()
@@ -234,6 +253,7 @@ async fn diagnosis_checks_sentinels_and_primary() {
             .map(|finding| finding.severity)
             .collect::<Vec<_>>()
     };
+
     assert_eq!(
         severities("sentinel.answer"),
         [Severity::Ok, Severity::Ok, Severity::Warning]
@@ -286,7 +306,9 @@ async fn partition_with_old_primary_allows_two_holders() {
     let mut deployment = await_failover(deployment, old_port).await;
     deployment.server(old_port).thaw();
     let contender = Client::connect(&deployment.url()).await.unwrap();
+
     let _held = contender.mutex("a").unwrap().acquire().await.unwrap();
+
     assert!(
         !guard.remaining().is_zero(),
         "both hold until the first lease expires"

@@ -53,6 +53,7 @@ async fn postgres_url_forms_reach_same_lock() {
         "postgres://app@127.0.0.1:PORT/postgres?passfile={}",
         passwords.path().display()
     );
+
     let urls = [
         "postgres://postgres@127.0.0.1:PORT/postgres",
         "postgresql://127.0.0.1/postgres?port=PORT&connect_timeout=3",
@@ -66,6 +67,7 @@ async fn postgres_url_forms_reach_same_lock() {
         "host=127.0.0.1 port=PORT dbname=postgres user=app password='p/w?rd' sslmode=disable",
         &passfile_url,
     ];
+
     assert_same_lock(server.port(), &urls).await;
 }
 

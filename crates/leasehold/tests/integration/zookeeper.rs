@@ -62,6 +62,7 @@ async fn dead_holder_expires_after_ttl_for_non_blocking_acquire() {
             .unwrap()
             .is_none()
     );
+
     tokio::time::sleep(TTL + Duration::from_millis(100)).await;
     let next = connect(&server)
         .await
@@ -79,10 +80,12 @@ async fn deleted_node_never_admits_second_holder() {
     let server = ZookeeperServer::start();
     let first = connect(&server).await;
     let second = connect(&server).await;
+
     for renewals in 0..3 {
         acquire(&first, "a").await.release().await.unwrap();
         server.delete("/leasehold/a");
         let guard = acquire_short(&second, "a").await;
+
         tokio::time::sleep(TTL / 3 * renewals + TTL / 10).await;
         assert!(
             first
@@ -94,6 +97,7 @@ async fn deleted_node_never_admits_second_holder() {
                 .is_none(),
             "two holders after {renewals} renewals"
         );
+
         guard.release().await.unwrap();
     }
 }

@@ -141,6 +141,7 @@ mod tests {
     fn limits_of_cgroup_v1_and_v2_are_found() {
         let dir = TempDir::new().unwrap();
         assert_eq!(find_limit(dir.path(), "0::/a/b\n"), None);
+
         let stat = "usage_usec 5\nnr_periods 100\nnr_throttled 40\nthrottled_usec 9\n";
         write_cgroup(
             &dir,
@@ -153,6 +154,7 @@ mod tests {
             throttled: 40,
         };
         assert_eq!(find_limit(dir.path(), "0::/a/b\n"), Some(expected.clone()));
+
         let v1_files = [
             ("cpu.stat", stat),
             ("cpu.cfs_quota_us", "50000\n"),
@@ -163,6 +165,7 @@ mod tests {
             find_limit(dir.path(), "4:memory:/c\n2:cpu,cpuacct:/c\n0::/\n"),
             Some(expected)
         );
+
         write_cgroup(&dir, "a/b", &[("cpu.max", "max 100000\n")]);
         assert_eq!(find_limit(dir.path(), "0::/a/b\n").unwrap().cpus, None);
     }
@@ -180,6 +183,7 @@ mod tests {
             )
             .severity
         };
+
         assert_eq!(
             (severity(0, 100), severity(10, 100), severity(25, 100)),
             (Severity::Ok, Severity::Note, Severity::Warning)

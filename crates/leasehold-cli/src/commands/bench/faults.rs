@@ -112,6 +112,7 @@ mod tests {
     fn pause_outlasts_ttl_and_another_sale() {
         let limit = Duration::from_secs(5);
         let mut plan = FaultPlan::new(0, 1, 10, TTL);
+
         plan.pause(PausedProcess {
             buyer: (2, 3),
             since: at(0),
@@ -121,6 +122,7 @@ mod tests {
         assert_eq!(plan.next_to_resume(at(3_000), 4, limit), None);
         assert_eq!(plan.next_to_resume(at(3_000), 5, limit), Some((2, 3)));
         assert_eq!(plan.next_to_resume(at(9_000), 5, limit), None);
+
         plan.pause(PausedProcess {
             buyer: (1, 1),
             since: at(0),

@@ -113,6 +113,7 @@ mod tests {
         let mut merged = Durations::default();
         merged.merge(&durations);
         let p = merged.percentiles();
+
         for (actual, exact) in [
             (p.p50, 500.0),
             (p.p90, 900.0),
@@ -124,6 +125,7 @@ mod tests {
                 "{actual} for {exact}"
             );
         }
+
         assert_eq!(merged.count(), 1000);
     }
 

@@ -265,6 +265,7 @@ mod tests {
     #[test]
     fn host_must_be_ip_address_or_known_name() {
         let get = |host: &str| status(access(None, false).check_host(&headers(&[("host", host)])));
+
         for host in [
             "localhost",
             "LocalHost:9464",
@@ -275,6 +276,7 @@ mod tests {
         ] {
             assert_eq!(get(host), 200, "{host}");
         }
+
         for host in [
             "evil.example:9464",
             "",
@@ -283,6 +285,7 @@ mod tests {
         ] {
             assert_eq!(get(host), 403, "{host}");
         }
+
         assert_eq!(
             status(access(None, false).check_host(&HeaderMap::new())),
             403
@@ -326,6 +329,7 @@ mod tests {
             status(access(token, false).check_data(&peer(from), &headers))
         };
         let valid = [("authorization", "Bearer 0123456789abcdef")];
+
         assert_eq!(check(None, "127.0.0.1:5", &[]), 200);
         assert_eq!(check(None, "[::ffff:127.0.0.1]:5", &[]), 200);
         assert_eq!(check(None, "10.0.0.7:5", &[]), 403);
@@ -359,6 +363,7 @@ mod tests {
             status(access(Some(TOKEN), false).check_release(&headers)),
             403
         );
+
         let no_token = self::headers(&[("host", "localhost")]);
         assert_eq!(
             status(access(Some(TOKEN), true).check_release(&no_token)),

@@ -612,6 +612,7 @@ mod tests {
     fn history_of_busy_locks_stays_bounded() {
         let mut records = Records::new(Duration::from_secs(1), SavedState::default());
         let mut sizes = Vec::new();
+
         for poll in 0..400 {
             // Each lock has a new holder at each poll.
             let locks = (0..200).map(|number| {
@@ -629,6 +630,7 @@ mod tests {
                     .sum::<usize>(),
             );
         }
+
         assert_eq!((sizes[250], sizes[399]), (40_000, 40_000));
     }
 

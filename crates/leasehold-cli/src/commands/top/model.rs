@@ -459,6 +459,7 @@ mod tests {
             orders.push((model.sort.name(), names(&mut model).join(" ")));
             press(&mut model, "s");
         }
+
         let expected = [
             ("name", "a:1 a:2 b:1"),
             ("age", "a:2 a:1 b:1"),
@@ -470,6 +471,7 @@ mod tests {
             expected.map(|(sort, order)| (sort, order.to_string()))
         );
         assert_eq!(orders[4].0, "name");
+
         model.sort = Sort::Name;
         press(&mut model, "r");
         assert_eq!(names(&mut model), ["b:1", "a:2", "a:1"]);
@@ -478,6 +480,7 @@ mod tests {
     #[test]
     fn filter_matches_name_holder_or_glob() {
         let mut model = model();
+
         for (filter, expected) in [
             ("A:", vec!["a:1", "a:2"]),
             ("host-7", vec!["a:1", "a:2", "b:1"]),
@@ -490,11 +493,13 @@ mod tests {
             press(&mut model, "\u{1b}");
             assert_eq!(names(&mut model).len(), 3);
         }
+
         press(&mut model, "/a:2x\u{8}\n");
         assert_eq!(
             (names(&mut model), model.is_typing),
             (vec!["a:2".to_string()], false)
         );
+
         press(&mut model, "\u{1b}");
         assert_eq!(model.on_key(KeyEvent::from(KeyCode::Esc)), KeyEffect::Quit);
     }
@@ -515,19 +520,25 @@ mod tests {
         let mut model = model();
         press(&mut model, "s");
         assert_eq!(selected(&mut model), "a:2");
+
         press(&mut model, "j");
         assert_eq!(selected(&mut model), "b:1");
+
         press(&mut model, "ss");
         assert_eq!(selected(&mut model), "b:1");
+
         press(&mut model, "s");
         assert_eq!(
             (model.sort, selected(&mut model).as_str()),
             (Sort::Name, "b:1")
         );
+
         model.update(snapshot(1000, vec![lock("a:1", 5, 0)]));
         assert_eq!(selected(&mut model), "a:1");
+
         model.update(snapshot(2000, vec![]));
         assert_eq!(model.visible_rows(10).0.len(), 0);
+
         press(&mut model, "jk\n");
         assert_eq!(model.pane, Pane::None);
     }
@@ -539,6 +550,7 @@ mod tests {
             0,
             (0..100).map(|i| lock(&format!("l{i:03}"), i, 0)).collect(),
         ));
+
         for (keys, height) in [
             (vec![KeyCode::End], 5),
             (vec![KeyCode::PageUp; 3], 5),
@@ -551,7 +563,9 @@ mod tests {
                 let _ = model.on_key(KeyEvent::from(key));
             }
             let (rows, i) = model.visible_rows(height);
+
             let count = rows.len();
+
             assert!(
                 count <= height && (height == 0 || i < count),
                 "{height}: {i} of {count}"

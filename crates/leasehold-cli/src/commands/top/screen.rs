@@ -220,6 +220,7 @@ mod terminal_tests {
         if let Ok(thread) = std::env::var(PANIC_ENV) {
             return panic_on_screen(&thread);
         }
+
         for thread in ["main", "other"] {
             let terminal =
                 openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
@@ -248,13 +249,16 @@ mod terminal_tests {
                 .stdin(stdio())
                 .stdout(stdio())
                 .stderr(stdio());
+
             let status = child.spawn().unwrap().wait().unwrap();
             assert_eq!(status.code(), Some(101), "{thread}");
+
             let modes = tcgetattr(&tty).unwrap().local_modes;
             assert!(
                 modes.contains(LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG),
                 "{thread}"
             );
+
             let output = read_output(File::from(terminal), tty);
             let find = |text: &str| {
                 output

@@ -489,6 +489,7 @@ mod tests {
             "1 held · 2 waiting · ≥0 hand-offs/s · round trip 0.2ms · poll 0.0ms"
         );
         assert_eq!(lines[2], "sorted by name");
+
         let squeeze = |line: &str| {
             line.split_whitespace()
                 .map(str::to_string)
@@ -562,15 +563,18 @@ mod tests {
     fn outage_is_red_or_bold_without_colours() {
         let mut model = model(vec![lock("a", 0)]);
         model.on_failure(Duration::from_millis(500), "connection refused".into());
+
         for (size, line) in [((80, 24), 2), ((80, 8), 1), ((80, 5), 0)] {
             let context = ScreenContext {
                 now: Duration::from_secs(13),
                 ..context()
             };
             let buffer = render(&mut model, size, &context);
+
             let expected = "store down since 12s: connection refused — data is 13s old";
             assert_eq!(to_lines(&buffer)[line as usize], expected);
             assert_eq!(buffer[(0, line)].fg, Color::Red);
+
             let plain = render(
                 &mut model,
                 size,
@@ -634,7 +638,9 @@ mod tests {
             locks[0].holders[0].claim = Some(ClaimId::new(1, at));
             model.update(snapshot(at * 1000, locks));
         }
+
         let lines = to_lines(&render(&mut model, (120, 24), &context()));
+
         assert!(
             lines[1].contains(" · ≥1.0 hand-offs/s, most on a"),
             "{lines:?}"

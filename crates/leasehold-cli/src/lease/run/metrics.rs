@@ -86,6 +86,7 @@ mod tests {
                 .unwrap()
                 .to_owned()
         };
+
         assert_eq!(
             lost_line("nightly"),
             "leasehold_run_lost{name=\"nightly\"} 0"

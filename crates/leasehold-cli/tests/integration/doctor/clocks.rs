@@ -58,12 +58,15 @@ fn clock_offset_is_warning_and_clock_jump_is_danger() {
     let env = TestEnv::new(&HEALTHY_CONFIG);
     let skew = std::sync::Arc::new(AtomicI64::new(0));
     let url = skewed_clock_proxy(&env.server, skew.clone());
+
     let run_doctor = || Report::parse(&doctor_at(&env.dir, &url, &["--json"]));
     assert_eq!(run_doctor().problems(), [""; 0]);
+
     for offset in [-3600, 30] {
         // The previous run raised the token counter to the real time.
         env.server.query("FLUSHALL");
         skew.store(offset, Ordering::Relaxed);
+
         let report = run_doctor();
         assert_eq!(
             (report.problems(), report.code),
@@ -71,6 +74,7 @@ fn clock_offset_is_warning_and_clock_jump_is_danger() {
             "{}",
             report.json
         );
+
         let detail = report.check("redis.clock")["seen"]
             .as_str()
             .unwrap()
@@ -80,6 +84,7 @@ fn clock_offset_is_warning_and_clock_jump_is_danger() {
             "{detail}"
         );
     }
+
     skew.store(0, Ordering::Relaxed);
     // Keep moving the clock forward.
     let done = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
@@ -131,8 +136,10 @@ fn replica_clock_offset_is_reported() {
             .contains("state=online")
             .then_some(())
     });
+
     env.server.query("CONFIG SET min-replicas-to-write 1");
     assert_eq!(env.report().severity("redis.replica_clocks"), "ok");
+
     for (offset, expected) in [
         (25, "expire that much earlier"),
         (-25, "expire that much later"),

@@ -29,6 +29,7 @@ fn unsafe_mysql_settings_are_reported_with_remedy() {
     let dir = TestDir::new();
     let server = MysqlServer::start_with(&["--log-bin", "--sync-binlog=0"]);
     server.query("CREATE DATABASE leasehold");
+
     let report = run_doctor(&dir, &server.url("leasehold"));
     assert_eq!(
         (
@@ -37,6 +38,7 @@ fn unsafe_mysql_settings_are_reported_with_remedy() {
         ),
         ("danger", "warning")
     );
+
     for id in ["mysql.flush", "mysql.binlog"] {
         server.query(report.remedy(id).split('\'').nth(1).unwrap());
     }
@@ -75,6 +77,7 @@ fn unresponsive_server_is_named_in_error() {
             .spawn()
             .unwrap()
     });
+
     for (doctor, url) in doctors.into_iter().zip(urls) {
         let output = doctor.wait_with_output().unwrap();
         assert!(

@@ -52,6 +52,7 @@ fn healthy_database_passes_and_no_file_is_created() {
         entries.collect::<std::collections::BTreeSet<_>>()
     };
     let empty = list_files();
+
     let report = run_doctor(&dir);
     assert_eq!(
         (report.severity("sqlite.file"), list_files()),
@@ -65,6 +66,7 @@ fn healthy_database_passes_and_no_file_is_created() {
         ("ok", "ok")
     );
     assert_eq!(code(&dir.output(&["run", "a", "--", "true"])), 0);
+
     let before = list_files();
     let report = run_doctor(&dir);
     assert_eq!(
@@ -86,6 +88,7 @@ fn healthy_database_passes_and_no_file_is_created() {
         ("ok", "ok")
     );
     assert_eq!(list_files(), before);
+
     // The checks also pass while the database is in use.
     let holder = dir.start("holder", &["run", "a", "--ttl", "10s", "--", "sleep", "60"]);
     wait_for("the lock", || {
@@ -102,6 +105,7 @@ fn healthy_database_passes_and_no_file_is_created() {
         report.json
     );
     assert_eq!(dir.inspect("a")["holders"].as_array().unwrap().len(), 1);
+
     drop(holder);
 }
 
@@ -110,6 +114,7 @@ fn unsafe_file_permissions_are_reported_with_remedy() {
     let dir = TestDir::new();
     dir.output(&["run", "a", "--", "true"]);
     let file = dir.path("locks.db");
+
     for (mode, severity) in [(0o666, "danger"), (0o660, "warning"), (0o644, "warning")] {
         fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
         let report = run_doctor(&dir);
@@ -117,14 +122,17 @@ fn unsafe_file_permissions_are_reported_with_remedy() {
         run_remedy(report.remedy("sqlite.mode"));
         assert_eq!(run_doctor(&dir).severity("sqlite.mode"), "ok");
     }
+
     fs::set_permissions(dir.path(""), fs::Permissions::from_mode(0o777)).unwrap();
     let report = run_doctor(&dir);
     assert_eq!(
         (report.code, report.severity("sqlite.directory")),
         (2, "danger")
     );
+
     run_remedy(report.remedy("sqlite.directory"));
     assert_ne!(run_doctor(&dir).severity("sqlite.directory"), "danger");
+
     fs::hard_link(&file, dir.path("other.db")).unwrap();
     assert_eq!(run_doctor(&dir).severity("sqlite.file"), "danger");
 }
@@ -134,8 +142,10 @@ fn unsuitable_file_system_is_reported() {
     let shm = tempfile::TempDir::new_in("/dev/shm").unwrap();
     let dir = TestDir::new();
     let url = format!("sqlite:{}/locks.db", shm.path().display());
+
     let report = Report::parse(&doctor_at(&dir, &url, &["--json"]));
     assert_eq!(report.severity("sqlite.file_system"), "warning");
+
     let procfs = Report::parse(&doctor_at(
         &dir,
         "sqlite:/proc/locks.db?fs=any",
@@ -145,6 +155,7 @@ fn unsuitable_file_system_is_reported() {
         (procfs.code, procfs.severity("sqlite.file_system")),
         (2, "danger")
     );
+
     let link = dir.path("link");
     std::os::unix::fs::symlink(dir.path(""), &link).unwrap();
     let linked = Report::parse(&doctor_at(
@@ -165,24 +176,30 @@ fn corrupt_or_foreign_file_is_reported() {
     let dir = TestDir::new();
     dir.output(&["run", "a", "--", "true"]);
     let file = dir.path("locks.db");
+
     let mut bytes = fs::read(&file).unwrap();
     assert_eq!(problems(&dir), [""; 0]);
+
     let intact = bytes.clone();
     bytes[4096 * 2..4096 * 3].fill(0xa5);
     fs::write(&file, &bytes).unwrap();
     assert_eq!(problems(&dir), ["sqlite.integrity"]);
+
     bytes = intact;
     bytes[68..72].fill(7);
     fs::write(&file, &bytes).unwrap();
     assert_eq!(problems(&dir), ["sqlite.schema"]);
+
     fs::write(
         &file,
         "not a database, but long enough to be taken for one, if only its first bytes were right",
     )
     .unwrap();
     assert_eq!(problems(&dir), ["sqlite.schema"]);
+
     fs::write(&file, "").unwrap();
     assert_eq!(run_doctor(&dir).severity("sqlite.schema"), "note");
+
     fs::remove_file(&file).unwrap();
     fs::create_dir(&file).unwrap();
     assert_eq!(problems(&dir), ["sqlite.file"]);
@@ -198,6 +215,7 @@ fn blocking_transaction_is_reported_promptly() {
     });
     let mut sqlite3 = start_sqlite3(&dir, "BEGIN IMMEDIATE;");
     let started = Instant::now();
+
     let report = run_doctor(&dir);
     assert_eq!(
         (report.code, report.severity("sqlite.transaction")),
@@ -206,9 +224,11 @@ fn blocking_transaction_is_reported_promptly() {
         report.json
     );
     assert!(started.elapsed() < Duration::from_secs(30));
+
     drop(sqlite3.0.stdin.take());
     sqlite3.wait();
     assert_eq!(run_doctor(&dir).severity("sqlite.transaction"), "ok");
+
     drop(holder);
 }
 
@@ -244,6 +264,7 @@ fn missing_directory_and_dangling_symlink_are_reported() {
         let url = format!("sqlite:{}", dir.path(name).display());
         Report::parse(&doctor_at(&dir, &url, &["--json"]))
     };
+
     let report = doctor_on("mistyped dir/locks.db");
     assert_eq!(
         (report.code, report.severity("sqlite.file")),
@@ -255,13 +276,16 @@ fn missing_directory_and_dangling_symlink_are_reported() {
         !dir.path("mistyped dir").exists(),
         "doctor must not create the directory"
     );
+
     run_remedy(report.remedy("sqlite.file"));
     assert_eq!(
         doctor_on("mistyped dir/locks.db").severity("lock.mutex"),
         "ok"
     );
+
     fs::create_dir(dir.path("blocked.db-wal")).unwrap();
     assert_eq!(doctor_on("blocked.db").severity("sqlite.file"), "danger");
+
     std::os::unix::fs::symlink("/nowhere/locks.db", dir.path("link.db")).unwrap();
     let report = doctor_on("link.db");
     assert_eq!(
@@ -270,6 +294,7 @@ fn missing_directory_and_dangling_symlink_are_reported() {
         "{}",
         report.json
     );
+
     run_remedy(report.remedy("sqlite.file"));
     assert_eq!(doctor_on("link.db").severity("sqlite.file"), "note");
 }

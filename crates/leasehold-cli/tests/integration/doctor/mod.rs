@@ -132,20 +132,24 @@ fn healthy_server_prints_one_line_and_keeps_no_test_keys() {
         (0, ""),
         "{output:?}"
     );
+
     let text = out(&output);
     assert!(
         text.starts_with("nothing found · ") && text.lines().count() == 1,
         "{text}"
     );
     assert_eq!(out(&env.doctor(&["--quiet"])), "");
+
     let verbose = out(&env.doctor(&["-v"]));
     assert!(
         verbose.contains("redis.eviction: ") && verbose.contains("host.clock: "),
         "{verbose}"
     );
     assert_eq!(env.server.keys(), ["leasehold:\u{1}token"]);
+
     let report = env.report();
     assert_eq!(report.json["worst"], "note");
+
     let latency = report.check("redis.latency")["seen"].as_str().unwrap();
     assert!(latency.contains("claim and release p50"), "{latency}");
     assert_eq!(code(&env.doctor(&["-v", "--quiet"])), 64);
@@ -166,6 +170,7 @@ fn server_in_use_is_healthy_and_holder_is_undisturbed() {
     wait_for("the lock, the token counter and two registry keys", || {
         (env.server.keys().len() == 4).then_some(())
     });
+
     while holder.0.try_wait().unwrap().is_none() {
         let report = env.report();
         assert_eq!(
@@ -175,6 +180,7 @@ fn server_in_use_is_healthy_and_holder_is_undisturbed() {
             report.json
         );
     }
+
     assert_eq!(
         holder.wait().code(),
         Some(0),
@@ -243,6 +249,7 @@ fn eviction_persistence_and_each_acl_gap_have_remedies() {
     ]);
     env.server
         .query("ACL SETUSER app on >pw ~leasehold:* &leasehold:* +@all");
+
     for permission in ACL_COMMANDS {
         env.server.query(&format!("ACL SETUSER app -{permission}"));
         let report = env.report_as("app:pw");
@@ -264,6 +271,7 @@ fn eviction_persistence_and_each_acl_gap_have_remedies() {
                 .remedy("redis.persistence")
                 .ends_with(" CONFIG SET appendonly yes")
         );
+
         let denied: Vec<&str> = report
             .problems()
             .into_iter()
@@ -287,10 +295,13 @@ fn eviction_persistence_and_each_acl_gap_have_remedies() {
             "{permission}: {}",
             report.remedy(id)
         );
+
         run_remedy(report.remedy(id));
     }
+
     let report = env.report_as("app:pw");
     assert_eq!(report.problems(), ["redis.eviction", "redis.persistence"]);
+
     let text = out(&doctor_at(
         &env.dir,
         &env.server.url().replace("//", "//app:pw@"),
@@ -310,6 +321,7 @@ fn eviction_persistence_and_each_acl_gap_have_remedies() {
         "{}",
         fixed.json
     );
+
     // No test key is left behind, whichever permission was missing.
     wait_for("the test keys to expire", || {
         env.server
@@ -340,11 +352,13 @@ fn many_missing_permissions_are_reported_together() {
     let env = TestEnv::new(&HEALTHY_CONFIG);
     env.server
         .query("ACL SETUSER app on >pw ~leasehold:orders* resetchannels -@all +get");
+
     let report = env.report_as("app:pw");
     assert_eq!(
         (report.code, report.severity("redis.rights.keys")),
         (2, "danger")
     );
+
     for id in ["redis.rights.locks", "redis.rights.keys"] {
         run_remedy(report.remedy(id));
     }
@@ -362,6 +376,7 @@ fn many_missing_permissions_are_reported_together() {
         "{}",
         fixed.json
     );
+
     let mut run = env.dir.leasehold(&["run", "a", "--", "true"]);
     let output = run
         .env("LEASEHOLD_URL", env.server.url().replace("//", "//app:pw@"))
@@ -378,6 +393,7 @@ fn documented_acl_is_sufficient() {
     env.server.query(&format!(
         "ACL SETUSER app on >pw ~leasehold:* &leasehold:* -@all {permissions}"
     ));
+
     let report = env.report_as("app:pw");
     assert_eq!(
         (
@@ -393,6 +409,7 @@ fn documented_acl_is_sufficient() {
         report.check("redis.rights.locks")["seen"],
         "tried as the user app, all commands are allowed"
     );
+
     run_remedy(report.remedy("redis.view"));
     assert_eq!(env.report_as("app:pw").severity("redis.view"), "ok");
 }
@@ -402,11 +419,13 @@ fn documented_acl_is_sufficient() {
 fn volatile_policy_is_danger_only_with_memory_limit() {
     let env = TestEnv::new(&HEALTHY_CONFIG);
     env.server.query("CONFIG SET maxmemory-policy volatile-ttl");
+
     let unlimited = env.report();
     assert_eq!(
         (unlimited.code, unlimited.problems()),
         (1, vec!["redis.eviction"])
     );
+
     env.server.query("CONFIG SET maxmemory 50mb");
     let report = env.report();
     assert_eq!(
@@ -430,6 +449,7 @@ fn fsync_and_pubsub_buffer_are_reported_with_remedy() {
     env.server
         .query("CONFIG SET client-output-buffer-limit \"pubsub 1000 500 1\"");
     env.server.query("CONFIG SET appendfsync no");
+
     let report = env.report();
     // A buffer this small also disconnects the clients of the test lock.
     assert_eq!(
@@ -438,6 +458,7 @@ fn fsync_and_pubsub_buffer_are_reported_with_remedy() {
     );
     assert_eq!(report.severity("redis.idle_timeout"), "ok");
     assert_eq!(report.code, 2);
+
     for id in report.problems() {
         run_remedy(report.remedy(id));
     }
@@ -477,6 +498,7 @@ fn failed_snapshot_is_reported() {
             .contains("rdb_last_bgsave_status:err")
             .then_some(())
     });
+
     let report = env.report();
     assert_eq!(
         report.problems(),
@@ -490,6 +512,7 @@ fn failed_snapshot_is_reported() {
             .unwrap()
             .ends_with("MISCONF")
     );
+
     fs::remove_dir(env.dir.path("dump.rdb")).unwrap();
     run_remedy(report.remedy("redis.writes"));
     wait_for("the snapshot", || {
@@ -520,11 +543,13 @@ fn sentinel_at_redis_url_is_reported() {
     wait_for("the sentinel", || {
         std::net::TcpStream::connect(("127.0.0.1", port)).ok()
     });
+
     let report = Report::parse(&doctor_at(
         &dir,
         &format!("redis://127.0.0.1:{port}"),
         &["--json"],
     ));
+
     assert_eq!(
         (report.code, report.severity("redis.role")),
         (2, "danger"),
@@ -541,6 +566,7 @@ fn checks_run_without_introspection_permissions() {
     env.server.query(&format!(
         "ACL SETUSER app on >pw ~leasehold:* &leasehold:* +@all {denied}"
     ));
+
     let report = env.report_as("app:pw");
     assert_eq!(
         report.problems(),
@@ -562,6 +588,7 @@ fn checks_run_without_introspection_permissions() {
         ),
         ("note", "note")
     );
+
     for id in ["redis.rights.comfort", "redis.names", "redis.view"] {
         run_remedy(report.remedy(id));
     }
@@ -576,6 +603,7 @@ fn checks_run_without_introspection_permissions() {
 fn checks_use_database_and_prefix_of_url() {
     let env = TestEnv::new(&HEALTHY_CONFIG);
     env.server.query("SELECT 3\r\nRPUSH app*:list x");
+
     let report_for = |suffix: &str| {
         Report::parse(&doctor_at(
             &env.dir,
@@ -590,8 +618,10 @@ fn checks_use_database_and_prefix_of_url() {
         ),
         (vec![], vec![])
     );
+
     let report = report_for("/3?prefix=app*:");
     assert_eq!(report.problems(), ["redis.names.type"]);
+
     run_remedy(report.remedy("redis.names.type"));
     assert_eq!(report_for("/3?prefix=app*:").problems(), [""; 0]);
     assert_eq!(
@@ -602,6 +632,7 @@ fn checks_use_database_and_prefix_of_url() {
         )),
         64
     );
+
     env.server
         .query("ACL SETUSER app on >pw ~app\\*:* &app\\*:* +@all -select");
     let url = format!(
@@ -613,6 +644,7 @@ fn checks_use_database_and_prefix_of_url() {
         code(&rejected) == 77 && err(&rejected).contains("ACL SETUSER app +select"),
         "{rejected:?}"
     );
+
     env.server.query("ACL SETUSER app +select");
     assert_eq!(
         Report::parse(&doctor_at(&env.dir, &url, &["--json"])).problems(),
@@ -635,6 +667,7 @@ fn replica_and_failover_risks_are_reported() {
             .contains("state=online")
             .then_some(())
     });
+
     let report = Report::parse(&doctor_at(&replica_dir, &replica.url(), &["--json"]));
     assert_eq!(
         (
@@ -648,6 +681,7 @@ fn replica_and_failover_risks_are_reported() {
         report.remedy("redis.role"),
         format!("leasehold doctor --url {}", env.server.url())
     );
+
     let with_prefix = Report::parse(&doctor_at(
         &replica_dir,
         &format!("{}/3?prefix=x", replica.url()),
@@ -655,6 +689,7 @@ fn replica_and_failover_risks_are_reported() {
     ));
     let expected = format!("leasehold doctor --url '{}/3?prefix=x'", env.server.url());
     assert_eq!(with_prefix.remedy("redis.role"), expected);
+
     let primary = env.report();
     assert_eq!(
         (primary.severity("redis.replicas"), primary.problems()),
@@ -666,8 +701,10 @@ fn replica_and_failover_risks_are_reported() {
             .remedy("redis.min_replicas")
             .starts_with("# add a second replica")
     );
+
     env.server.query("CONFIG SET min-replicas-to-write 1");
     assert_eq!(env.report().problems(), [""; 0]);
+
     replica.freeze();
     env.server.query("CONFIG SET min-replicas-max-lag 1");
     wait_for("the replica warning", || {
@@ -702,6 +739,7 @@ fn checks_use_info_if_config_is_disabled() {
         "",
     ]);
     let report = env.report();
+
     assert_eq!(
         (
             report.severity("redis.view"),
@@ -749,6 +787,7 @@ fn renamed_commands_are_reported() {
             .unwrap()
             .ends_with("does not know EVALSHA")
     );
+
     let resp2 = TestEnv::new(&["--appendonly", "yes", "--rename-command", "HELLO", ""]);
     let report = resp2.report();
     assert_eq!((report.code, report.problems()), (1, vec!["redis.push"]));
@@ -771,10 +810,13 @@ fn wrong_password_exits_77_and_is_never_printed() {
             &["--json"],
         )
     };
+
     let wrong = doctor_as("u:hunter2");
     assert_eq!(code(&wrong), 77, "{wrong:?}");
+
     let anonymous = env.doctor(&[]);
     assert_eq!(code(&anonymous), 77, "{anonymous:?}");
+
     // Monitoring gets JSON with the error's exit code, and stderr has the message.
     let rejected = Report::parse(&wrong);
     assert_eq!(
@@ -795,12 +837,14 @@ fn wrong_password_exits_77_and_is_never_printed() {
         err(&wrong).contains("refuses this user or password"),
         "{wrong:?}"
     );
+
     let good = doctor_as(":right");
     let verbose = doctor_at(
         &env.dir,
         &env.server.url().replace("//", "//:right@"),
         &["-v"],
     );
+
     for output in [&wrong, &anonymous, &good, &verbose] {
         let printed = format!("{}{}", out(output), err(output));
         assert!(
@@ -808,10 +852,12 @@ fn wrong_password_exits_77_and_is_never_printed() {
             "{printed}"
         );
     }
+
     assert_eq!(
         Report::parse(&good).json["store"],
         format!("redis://…@127.0.0.1:{}", env.server.port())
     );
+
     for (url, expected) in [
         ("nope://u:hunter2@h", 64),
         ("redis://u:hunter2@127.0.0.1:1", 69),
@@ -830,6 +876,7 @@ fn untrusted_certificate_is_reported_and_trusted_one_works() {
     let dir = TestDir::new();
     let key = dir.path("key.pem");
     let cert = dir.path("cert.pem");
+
     let openssl = Command::new("openssl")
         .args([
             "req",
@@ -855,6 +902,7 @@ fn untrusted_certificate_is_reported_and_trusted_one_works() {
         .output()
         .unwrap();
     assert!(openssl.status.success(), "{openssl:?}");
+
     let tls_port = free_port();
     let args = [
         "--tls-port",
@@ -879,6 +927,7 @@ fn untrusted_certificate_is_reported_and_trusted_one_works() {
         err(&untrusted).contains("certificate is not trusted") && err(&untrusted).contains("?ca="),
         "{untrusted:?}"
     );
+
     let report = Report::parse(&doctor_at(
         &dir,
         &format!("{url}?ca={}", cert.display()),
@@ -910,10 +959,12 @@ fn every_finding_id_is_documented() {
     ids.extend(databases::finding_ids(&env.dir));
     ids.insert("redis.rights.untried".into());
     drop(holder);
+
     let missing: Vec<&String> = ids
         .iter()
         .filter(|id| !docs.contains(&format!("`{id}`")))
         .collect();
+
     assert!(missing.is_empty(), "{missing:?}");
     assert!(ids.len() > 40, "{ids:?}");
 }

@@ -8,8 +8,10 @@ fn slow_command_is_reported_without_its_arguments() {
     let env = TestEnv::new(&HEALTHY_CONFIG);
     let busy_loop = "local till = redis.call('TIME')[1] + 3 repeat until tonumber(redis.call('TIME')[1]) >= till";
     env.server.query(&format!("EVAL \"{busy_loop}\" 0 hunter2"));
+
     let output = env.doctor(&["--json"]);
     assert!(!out(&output).contains("hunter2"));
+
     let report = Report::parse(&output);
     assert_eq!(report.severity("redis.slow"), "warning");
     assert!(
@@ -20,6 +22,7 @@ fn slow_command_is_reported_without_its_arguments() {
         "{}",
         report.check("redis.slow")
     );
+
     run_remedy(report.remedy("redis.slow"));
     assert_eq!(env.report().severity("redis.slow"), "ok");
 }
@@ -30,6 +33,7 @@ fn doctor_exits_promptly_if_server_is_frozen_or_down() {
     let mut env = TestEnv::new(&HEALTHY_CONFIG);
     env.server.freeze();
     let started = Instant::now();
+
     let output = env.doctor(&["--json"]);
     assert_eq!(
         (code(&output), Report::parse(&output).ids()),
@@ -41,6 +45,7 @@ fn doctor_exits_promptly_if_server_is_frozen_or_down() {
             && err(&output).contains("did not answer in time"),
         "{output:?}"
     );
+
     env.server.thaw();
     env.server.kill();
     let output = env.doctor(&[]);
@@ -57,6 +62,7 @@ fn doctor_exits_if_server_freezes_during_checks() {
     let env = TestEnv::new(&HEALTHY_CONFIG);
     env.server
         .query("EVAL \"for i = 1, 40000 do redis.call('SET', 'leasehold:' .. i, 'x') end\" 0");
+
     for pause_ms in [5, 40, 120, 250] {
         let mut command = env.dir.leasehold(&["doctor"]);
         let mut doctor = env.dir.start_command("doctor", {
@@ -67,7 +73,9 @@ fn doctor_exits_if_server_freezes_during_checks() {
         env.server.freeze();
         let started = Instant::now();
         let exit_code = doctor.wait().code();
+
         env.server.thaw();
+
         assert!(
             started.elapsed() < Duration::from_secs(15),
             "{:?}",
@@ -101,13 +109,16 @@ fn connection_limit_is_reported() {
             .then_some(())
     });
     let socket_url = format!("redis+unix://{}", env.dir.path("redis.sock").display());
+
     let report = Report::parse(&doctor_at(&env.dir, &socket_url, &["--json"]));
     assert_eq!(report.problems(), ["redis.connections"], "{}", report.json);
+
     connections.extend((0..3).map(|_| connect()));
     let full = wait_for("a full server", || {
         Some(env.doctor(&[])).filter(|output| code(output) == 69)
     });
     assert!(err(&full).contains("too many clients"), "{full:?}");
+
     connections.truncate(17);
     wait_for("the disconnects", || {
         (code(&env.doctor(&[])) == 1).then_some(())

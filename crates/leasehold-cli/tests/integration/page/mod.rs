@@ -181,9 +181,11 @@ fn names_and_labels_are_escaped() {
         browser.evaluate("history.back()");
         browser.expect(&["Last hour"]);
     }
+
     let injected = "document.querySelectorAll('img, b > b, td b, td script, h2 b').length";
     assert_eq!(browser.evaluate(injected), 0);
     assert_eq!(browser.errors, Vec::<String>::new());
+
     holders.into_iter().for_each(terminate);
 }
 
@@ -375,10 +377,13 @@ fn cross_site_requests_are_rejected() {
     let release = "/release?name=order%3A1&by=Ann";
     let status = |method, path, headers: &[&str]| serve.send(method, path, headers).status;
     let evil_host = "Host: evil.example";
+
     for path in ["/", "/page.js", "/events", "/doctor"] {
         assert_eq!(status("GET", path, &[evil_host]), 403, "{path}");
     }
+
     assert_eq!(status("POST", release, &[evil_host, &token]), 403);
+
     for headers in [
         &["Origin: http://evil.example"][..],
         &["Sec-Fetch-Site: cross-site"],
@@ -387,8 +392,10 @@ fn cross_site_requests_are_rejected() {
         assert_eq!(status("GET", "/events", &headers), 403, "{headers:?}");
         assert_eq!(status("POST", release, &headers), 403, "{headers:?}");
     }
+
     assert_eq!(status("POST", release, &[&own_host]), 401);
     assert_eq!(status("POST", release, &[&own_host, &token]), 200);
+
     for path in ["/metrics", "/healthz"] {
         assert_eq!(
             status("GET", path, &[evil_host, "Origin: http://evil.example"]),
@@ -396,6 +403,7 @@ fn cross_site_requests_are_rejected() {
             "{path}"
         );
     }
+
     // A proxy on this host forwards requests from other hosts.
     assert_eq!(
         status("GET", "/doctor", &[&own_host, "X-Forwarded-For: 10.0.0.7"]),
@@ -409,6 +417,7 @@ fn cross_site_requests_are_rejected() {
         ),
         200
     );
+
     let page = serve.send("GET", "/", &[&own_host]);
     let head = page.head.to_lowercase();
     assert!(head.contains("content-security-policy: default-src 'none'; script-src 'self'"));
@@ -435,6 +444,7 @@ fn invalid_files_are_rejected_and_not_overwritten() {
     fs::write(dir.path("short"), "secret\n").unwrap();
     fs::write(dir.path("accents"), "pässwörd-0123456789\n").unwrap();
     fs::write(dir.path("notes"), "my notes").unwrap();
+
     for (args, expected) in [
         (["--token-file", "short"], "16 characters"),
         (["--token-file", "accents"], "only ASCII letters"),
@@ -446,6 +456,7 @@ fn invalid_files_are_rejected_and_not_overwritten() {
         assert_eq!(code(&rejected), 64, "{rejected:?}");
         assert!(err(&rejected).contains(expected), "{rejected:?}");
     }
+
     assert_eq!(dir.read("notes"), "my notes");
 }
 
@@ -463,6 +474,7 @@ fn grafana_and_alerts_use_documented_metrics() {
     let grafana = read("grafana.json");
     serde_json::from_str::<serde_json::Value>(&grafana).unwrap();
     let mut metric_count = 0;
+
     for text in [grafana, read("alerts.yml")] {
         for rest in text.split("leasehold_").skip(1) {
             let end = rest
@@ -477,6 +489,7 @@ fn grafana_and_alerts_use_documented_metrics() {
             metric_count += 1;
         }
     }
+
     assert!(metric_count > 40, "{metric_count}");
 }
 
@@ -494,6 +507,7 @@ fn event_stream_has_no_timeout() {
     .unwrap();
     let started = Instant::now();
     let mut events = 0;
+
     // Other connections are closed after 15 s.
     for line in BufReader::new(stream).lines() {
         events += u32::from(line.unwrap().starts_with("data: "));
@@ -501,6 +515,7 @@ fn event_stream_has_no_timeout() {
             break;
         }
     }
+
     assert!(
         started.elapsed() > Duration::from_secs(20) && events > 3,
         "{events} events"

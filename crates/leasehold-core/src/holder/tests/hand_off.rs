@@ -27,6 +27,7 @@ fn hand_off_without_token_waits_for_renewal() {
         (Vec::new(), None),
         "no task holds yet"
     );
+
     let renew = sim.request();
     assert_eq!(
         renew.verb,
@@ -35,11 +36,14 @@ fn hand_off_without_token_waits_for_renewal() {
             tokens: 32
         }
     );
+
     sim.advance(Duration::from_millis(5));
     assert_eq!(sim.events(), []);
+
     sim.reply_renewed(renew.no, Some((20, 16)), true);
     assert_eq!(sim.events(), [Event::Granted(token(20))]);
     assert_eq!(sim.spare_tokens(), 15);
+
     sim.handle(Input::HandOn);
     assert_eq!(sim.events(), [Event::Granted(token(21))]);
 }
@@ -48,6 +52,7 @@ fn hand_off_without_token_waits_for_renewal() {
 fn earlier_renewal_without_tokens_triggers_another() {
     let mut sim = TimedHolder::with_tokens(HoldPolicy::with_ttl(TTL), 0);
     sim.advance_to_wake();
+
     let plain = sim.request();
     assert_eq!(
         plain.verb,
@@ -56,10 +61,13 @@ fn earlier_renewal_without_tokens_triggers_another() {
             tokens: 0
         }
     );
+
     sim.handle(Input::HandOn);
     assert_eq!(sim.maybe_request(), None, "one at a time");
+
     sim.reply_renewed(plain.no, None, true);
     assert_eq!(sim.events(), []);
+
     let renew = sim.request();
     assert_eq!(
         renew.verb,
@@ -68,6 +76,7 @@ fn earlier_renewal_without_tokens_triggers_another() {
             tokens: 16
         }
     );
+
     sim.reply_renewed(renew.no, Some((30, 16)), true);
     assert_eq!(sim.events(), [Event::Granted(token(30))]);
 }
@@ -82,6 +91,7 @@ fn token_blocks_grow_only_while_uncontended() {
         (128, true),
         (16, true),
     ];
+
     for (next, (tokens, others_wait)) in (1_000..).zip(blocks) {
         sim.handle(Input::HandOn);
         let renew = sim.request();
@@ -106,11 +116,13 @@ fn low_tokens_or_stale_queue_info_need_refresh() {
         spare: 16,
         ..sim.make_grant(LeaseSpan::FromClaim(claim.no))
     };
+
     sim.handle(Input::Granted(grant));
     assert!(
         !sim.holder.needs_refresh(sim.now, 16),
         "granted from the queue, with tokens"
     );
+
     for _ in 0..9 {
         sim.handle(Input::HandOn);
     }
@@ -119,6 +131,7 @@ fn low_tokens_or_stale_queue_info_need_refresh() {
         !sim.holder.needs_refresh(sim.now, 7),
         "enough for the rest of the tenure"
     );
+
     sim.events();
     sim.handle(Input::Refresh);
     let renew = sim.request();
@@ -129,11 +142,13 @@ fn low_tokens_or_stale_queue_info_need_refresh() {
             tokens: 16
         }
     );
+
     sim.reply_renewed(renew.no, Some((100, 16)), true);
     assert!(
         !sim.holder.needs_refresh(sim.now, 16),
         "the queue was just polled"
     );
+
     sim.advance(Duration::from_millis(26));
     assert!(
         sim.holder.needs_refresh(sim.now, 16),
@@ -166,7 +181,9 @@ fn hand_off_fails_and_releases_if_store_has_no_token() {
         let mut sim = TimedHolder::with_tokens(HoldPolicy::with_ttl(TTL), 0);
         sim.handle(Input::HandOn);
         let renew = sim.request();
+
         sim.reply_renewed(renew.no, block, false);
+
         assert_eq!(
             sim.events(),
             [Event::Failed(Failed::GrantTooLate)],
@@ -193,9 +210,11 @@ fn fixed_lease_hand_off_gets_new_token_and_full_ttl() {
         None,
         "a refresh must not extend a fixed lease"
     );
+
     sim.advance(HEARTBEAT_INTERVAL);
     sim.handle(Input::HandOn);
     assert_eq!(sim.events(), []);
+
     let renew = sim.request();
     let sent_at = sim.now;
     assert_eq!(
@@ -205,6 +224,7 @@ fn fixed_lease_hand_off_gets_new_token_and_full_ttl() {
             tokens: 1
         }
     );
+
     sim.advance(HEARTBEAT_INTERVAL / 2);
     sim.reply_renewed(renew.no, Some((8, 1)), true);
     assert_eq!(sim.events(), [Event::Granted(token(8))]);
@@ -225,8 +245,10 @@ fn full_ttl_ignores_renewal_sent_before_hand_off() {
     let early = sim.request();
     sim.advance(HEARTBEAT_INTERVAL / 2);
     sim.handle(Input::HandOn);
+
     sim.reply_renewed(early.no, Some((8, 1)), false);
     assert_eq!(sim.events(), [], "that renewal predates the hand-off");
+
     let renew = sim.request();
     let sent_at = sim.now;
     sim.reply_renewed(renew.no, None, false);
@@ -261,6 +283,7 @@ fn hand_off_renewal_backs_off_and_fails_at_deadline() {
     let deadline = sim.holder.deadline().unwrap();
     sim.handle(Input::HandOn);
     let mut tries = 0;
+
     while sim.holder.is_shareable() {
         if let Some(renew) = sim.maybe_request() {
             tries += 1;
@@ -270,6 +293,7 @@ fn hand_off_renewal_backs_off_and_fails_at_deadline() {
     }
     assert!((3..40).contains(&tries), "{tries}");
     assert_eq!(sim.now, deadline);
+
     let events: Vec<_> = sim
         .events()
         .into_iter()
@@ -310,17 +334,21 @@ fn max_hold_restarts_at_hand_off() {
     sim.advance_to_wake();
     let renew = sim.request();
     sim.reply_renewed(renew.no, None, true);
+
     sim.advance(HEARTBEAT_INTERVAL / 2 * 3);
     assert_eq!(
         (sim.maybe_request(), sim.events()),
         (None, Vec::from([Event::Renewed])),
         "the first task is past its max_hold"
     );
+
     sim.handle(Input::HandOn);
     let hand_off_at = sim.now;
     assert_eq!(sim.events(), [Event::Granted(token(8))]);
+
     let renew = sim.request();
     sim.reply_renewed(renew.no, None, true);
+
     while sim.holder.deadline().is_some() {
         sim.advance_to_wake();
         if let Some(renew) = sim.maybe_request() {
@@ -328,6 +356,7 @@ fn max_hold_restarts_at_hand_off() {
             sim.reply_renewed(renew.no, None, true);
         }
     }
+
     assert_eq!(
         sim.events(),
         [
@@ -350,7 +379,9 @@ fn min_hold_restarts_at_hand_off() {
     sim.advance(HEARTBEAT_INTERVAL);
     sim.handle(Input::HandOn);
     sim.advance(HEARTBEAT_INTERVAL / 4);
+
     sim.handle(Input::Release);
+
     assert_eq!(
         sim.request().verb,
         Verb::Release {
@@ -363,6 +394,7 @@ fn min_hold_restarts_at_hand_off() {
 fn refresh_polls_queue_one_request_at_a_time() {
     let mut sim = TimedHolder::with_tokens(HoldPolicy::with_ttl(TTL), 16);
     assert_eq!(sim.holder.uncontended_at(), Some(sim.now));
+
     sim.handle(Input::Refresh);
     let renew = sim.request();
     let sent_at = sim.now;
@@ -374,8 +406,10 @@ fn refresh_polls_queue_one_request_at_a_time() {
         },
         "there are enough"
     );
+
     sim.handle(Input::Refresh);
     assert_eq!(sim.maybe_request(), None, "one at a time");
+
     sim.advance(HEARTBEAT_INTERVAL / 2);
     sim.reply_renewed(renew.no, None, false);
     assert_eq!(
@@ -383,10 +417,12 @@ fn refresh_polls_queue_one_request_at_a_time() {
         Some(sent_at),
         "counts from the send time"
     );
+
     sim.handle(Input::Refresh);
     let renew = sim.request();
     sim.reply_renewed(renew.no, None, true);
     assert_eq!(sim.holder.uncontended_at(), None);
+
     sim.handle(Input::Refresh);
     let renew = sim.request();
     sim.handle(Input::Reply(renew.no, Reply::Renew(Err(Fault::Down))));

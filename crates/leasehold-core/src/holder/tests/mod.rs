@@ -290,11 +290,13 @@ fn waiter_retries_at_heartbeat_or_holder_expiry() {
     let claim = sim.request();
     let sent_at = sim.now;
     sim.claim_reply(claim.no, ClaimReply::Queued(blocker(60_000)));
+
     let heartbeat_at = sim.holder.poll_wake().unwrap();
     assert!(
         heartbeat_at >= sent_at + HEARTBEAT_INTERVAL
             && heartbeat_at <= sent_at + HEARTBEAT_INTERVAL / 10 * 11
     );
+
     sim.advance_to_wake();
     let claim = sim.request();
     sim.claim_reply(claim.no, ClaimReply::Queued(blocker(100)));
@@ -329,12 +331,14 @@ fn first_request_waits_for_initial_delay() {
             false,
         )
     };
+
     let mut sim = TimedHolder {
         now,
         holder: Holder::new(delayed, now),
     };
     assert_eq!(sim.maybe_request(), None);
     assert_eq!(sim.holder.poll_wake(), Some(now + HEARTBEAT_INTERVAL));
+
     sim.advance(HEARTBEAT_INTERVAL);
     assert!(matches!(sim.request().verb, Verb::Claim(_)));
 }
@@ -418,14 +422,17 @@ fn cancel_waits_for_claim_in_flight_and_releases_it() {
     let claim = sim.request();
     sim.handle(Input::Cancel);
     let release = sim.request();
+
     sim.handle(Input::Reply(
         release.no,
         Reply::Release(Ok(ReleaseReply::Absent)),
     ));
     assert_eq!(sim.events(), [], "the claim may still be granted");
+
     sim.grant(claim.no, LeaseSpan::FromSend(TTL));
     let again = sim.request();
     assert!(matches!(again.verb, Verb::Release { .. }));
+
     sim.handle(Input::Reply(
         again.no,
         Reply::Release(Ok(ReleaseReply::Released)),
@@ -449,12 +456,14 @@ fn claim_overtaken_by_its_release_is_released_again() {
             release.no,
             Reply::Release(Ok(ReleaseReply::Absent)),
         ));
+
         match arrival {
             "last" => sim.claim_reply(claim.no, ClaimReply::Queued(blocker(60_000))),
             "never" => sim.advance(HEARTBEAT_INTERVAL),
             _ => {}
         }
         assert_eq!(sim.events(), [], "{arrival}");
+
         let again = sim.request();
         assert_eq!(
             again.verb,
@@ -463,6 +472,7 @@ fn claim_overtaken_by_its_release_is_released_again() {
             },
             "{arrival}"
         );
+
         sim.handle(Input::Reply(
             again.no,
             Reply::Release(Ok(ReleaseReply::Released)),
@@ -479,6 +489,7 @@ fn cancel_after_grant_starts_no_cooldown() {
     };
     let mut sim = TimedHolder::holding(policy);
     sim.handle(Input::Cancel);
+
     let release = sim.request();
     assert_eq!(
         release.verb,
@@ -486,6 +497,7 @@ fn cancel_after_grant_starts_no_cooldown() {
             keep: Duration::ZERO
         }
     );
+
     sim.handle(Input::Reply(
         release.no,
         Reply::Release(Ok(ReleaseReply::Released)),
@@ -561,15 +573,18 @@ fn grant_from_queue_is_renewed_before_it_is_reported() {
         ..HoldPolicy::with_ttl(TTL)
     };
     let renewed = HoldPolicy::with_ttl(TTL);
+
     for (policy, full_ttl) in [(fixed, false), (renewed, false), (renewed, true)] {
         let mut sim = TimedHolder::new(Wait::Until(Instant::FAR), policy, full_ttl);
         let claim = sim.request();
         sim.claim_reply(claim.no, ClaimReply::Queued(blocker(9_000)));
         sim.events();
+
         sim.handle(Input::Granted(
             sim.make_grant(LeaseSpan::FromClaim(claim.no)),
         ));
         assert_eq!(sim.events(), []);
+
         let renew = sim.request();
         sim.reply_renewed(renew.no, None, true);
         assert_eq!(sim.events(), [Event::Granted(token(7))]);
@@ -632,6 +647,7 @@ fn no_renewal_is_sent_after_max_hold() {
     });
     let granted_at = sim.now;
     let mut renewals = 0;
+
     while sim.holder.deadline().is_some() {
         sim.advance_to_wake();
         if let Some(renew) = sim.maybe_request() {
@@ -640,6 +656,7 @@ fn no_renewal_is_sent_after_max_hold() {
             sim.reply_renewed(renew.no, None, true);
         }
     }
+
     assert_eq!(renewals, 1);
     assert_eq!(sim.events().last(), Some(&Event::Lost(LossReason::Ended)));
 }
@@ -661,6 +678,7 @@ fn release_result_reflects_reply_and_expiry() {
             Released::Taken(blocker(1)),
         ),
     ];
+
     for (late, reply, expected) in cases {
         let mut sim = TimedHolder::holding(HoldPolicy {
             renew: Renewal::Off,
@@ -684,11 +702,13 @@ fn failed_release_is_reported_once_and_retried_for_ttl() {
     sim.handle(Input::Release);
     let mut releases = 0;
     let mut events = Vec::new();
+
     while !events.contains(&Event::Done) {
         releases += usize::from(sim.maybe_request().is_some());
         sim.advance_to_wake();
         events.extend(sim.events());
     }
+
     assert!(releases > 2);
     assert_eq!(
         events,
@@ -717,6 +737,7 @@ fn detach_marks_hold_and_sends_no_release() {
     let plain = sim.request();
     sim.handle(Input::Detach);
     sim.reply_renewed(plain.no, None, true);
+
     let marked = sim.request();
     assert_eq!(
         marked.verb,
@@ -725,8 +746,10 @@ fn detach_marks_hold_and_sends_no_release() {
             tokens: 0
         }
     );
+
     sim.reply_renewed(marked.no, None, true);
     assert_eq!(sim.events(), [Event::Renewed, Event::Detached, Event::Done]);
+
     sim.handle(Input::Release);
     assert_eq!(sim.maybe_request(), None);
 }
@@ -960,12 +983,14 @@ proptest! {
         checker.sim.handle(Input::Cancel);
         checker.poll_and_check();
         let mut rounds = 0;
+
         while let Some(wake) = checker.sim.holder.poll_wake() {
             checker.sim.now = checker.sim.now.max(wake);
             checker.poll_and_check();
             rounds += 1;
             prop_assert!(rounds < 1_000, "the holder finishes by itself");
         }
+
         prop_assert_eq!(checker.events.iter().filter(|event| **event == Event::Done).count(), 1);
     }
 }

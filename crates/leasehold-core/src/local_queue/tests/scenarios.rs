@@ -80,7 +80,9 @@ fn other_process_waits_at_most_one_tenure_and_hold() {
                 sim.release(0);
                 sim.run_until("the next", |sim| sim.holder(0).or(sim.holder(1)).is_some());
             }
+
             let waited = sim.now.since(joined_at.unwrap());
+
             assert!(
                 waited <= ms(50 + 2 * hold + 5),
                 "{waited:?} with holds of {hold} ms"
@@ -111,8 +113,10 @@ fn hold_shorter_than_min_hold_is_not_handed_off() {
     sim.join(0);
     sim.join(0);
     sim.run_until("the first", |sim| sim.holder(0) == Some(1));
+
     let released_at = sim.now;
     assert!(!sim.release(0));
+
     sim.run_until("the second", |sim| sim.holder(0) == Some(2));
     assert!(
         sim.now.since(released_at) >= ms(399),
@@ -132,11 +136,14 @@ fn unused_grant_goes_to_next_task_at_once() {
     sim.join(0);
     sim.run_until("the first", |sim| sim.holder(0) == Some(1));
     sim.advance(ms(15));
+
     let hold = sim.processes[0].holds.pop().unwrap();
     assert!(sim.processes[0].queue.release(sim.now, hold.claim, false));
+
     sim.settle(0);
     sim.advance(ms(1));
     assert_eq!(sim.holder(0), Some(2));
+
     sim.join(0);
     sim.advance(ms(10));
     assert!(!sim.release(0), "its own hold was shorter than `min_hold`");
@@ -176,6 +183,7 @@ fn claim_is_withdrawn_when_last_task_leaves() {
 #[test]
 fn wait_timeout_reports_contention_or_silent_store() {
     let mut sim = held_with_waiters(0);
+
     for process in [0, 1] {
         let task = sim.join_until(process, sim.now + ms(80));
         sim.advance(ms(79));
@@ -183,8 +191,10 @@ fn wait_timeout_reports_contention_or_silent_store() {
         sim.advance(ms(1));
         assert!(matches!(sim.processes[process].failed[..], [(id, Failed::Held(_))] if id == task));
     }
+
     sim.release(0);
     sim.assert_drained();
+
     sim.frozen = true;
     let task = sim.join_until(0, sim.now + ms(80));
     sim.advance(ms(80));
@@ -245,8 +255,10 @@ fn detached_hold_is_not_handed_off() {
     let mut sim = held_with_waiters(1);
     let claim = sim.hold(0).claim;
     sim.input(0, Input::Detach);
+
     sim.advance(ms(1000));
     assert_eq!(sim.waiters(), 1);
+
     sim.processes[0].holds.clear();
     let outcome = sim.store.release(
         sim.now,
@@ -270,6 +282,7 @@ fn fixed_lease_restarts_for_each_task() {
     for _ in 0..4 {
         sim.join(0);
     }
+
     for task in 1..=4 {
         sim.run_until("the next task", |sim| sim.holder(0) == Some(task));
         let claim = sim.hold(0).claim;
@@ -284,6 +297,7 @@ fn fixed_lease_restarts_for_each_task() {
         sim.advance(ms(200));
         sim.release(0);
     }
+
     sim.assert_drained();
 }
 

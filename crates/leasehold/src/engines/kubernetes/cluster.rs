@@ -494,6 +494,7 @@ users:
         let file = folder.path().join("config");
         let ca_file = folder.path().join("ca.crt");
         fs::write(ca_file, include_str!("../../net/tls/test_certificates.pem")).unwrap();
+
         for (extra, warnings) in [("", 1), (", certificate-authority: ca.crt", 0)] {
             let server = format!("'https://127.0.0.1:1', insecure-skip-tls-verify: true{extra}");
             fs::write(

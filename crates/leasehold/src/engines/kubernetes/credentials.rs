@@ -337,6 +337,7 @@ mod tests {
                 runs.display()
             )
         };
+
         for (end, expected) in [("2999-01-01T00:00:00Z", 1), ("1999-01-01T00:00:00Z", 3)] {
             let plugin = plugin(&script(end));
             assert_eq!(plugin.token(&runtime).await.unwrap(), "t7");
@@ -360,6 +361,7 @@ mod tests {
             runs.display(),
             gate.display()
         ));
+
         for _ in 0..2 {
             assert!(
                 Runtime::timeout(Duration::from_millis(200), plugin.token(&runtime))
@@ -367,6 +369,7 @@ mod tests {
                     .is_none()
             );
         }
+
         fs::write(&gate, "").unwrap();
         assert_eq!(plugin.token(&runtime).await.unwrap(), "t7");
         assert_eq!(fs::read_to_string(&runs).unwrap().lines().count(), 1);

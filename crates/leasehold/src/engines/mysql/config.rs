@@ -304,6 +304,7 @@ mod tests {
                 endpoint: actual,
                 ..
             } = Target::parse(url).unwrap();
+
             assert_eq!(actual, endpoint, "{url}");
             assert_eq!(
                 (options.user(), options.pass(), options.db_name()),

@@ -254,6 +254,7 @@ mod tests {
             ),
             (500, "", ErrorKind::Unavailable, "500"),
         ];
+
         for (status, body, kind, expected) in cases {
             let error = status_error(StatusCode::from_u16(status).unwrap(), body).unwrap();
             assert!(
@@ -261,8 +262,10 @@ mod tests {
                 "{status}: {error}"
             );
         }
+
         let error = status_error(StatusCode::BAD_REQUEST, "<Message>No header.</Message>").unwrap();
         assert_eq!(error.source().unwrap().to_string(), "No header.");
+
         for status in [404, 409, 412] {
             assert_eq!(
                 status_error(StatusCode::from_u16(status).unwrap(), "<Code>x</Code>"),

@@ -568,6 +568,7 @@ mod tests {
         let mode =
             |url: &str| Target::parse(url).map(|target| target.hosts[0].config.get_ssl_mode());
         assert_eq!(mode("postgres://h/db").unwrap(), SslMode::Disable);
+
         for option in [
             "ca=/nowhere",
             "sslrootcert=/nowhere",
@@ -578,6 +579,7 @@ mod tests {
                 .to_string();
             assert!(rejected.contains("needs TLS"), "{rejected}");
         }
+
         for url in [
             "postgres+tls://h/db?ca=/nowhere",
             "postgres://h/db?sslmode=verify-ca&sslrootcert=/nowhere",

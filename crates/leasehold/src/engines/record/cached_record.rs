@@ -96,6 +96,7 @@ mod tests {
             };
             let cached =
                 CachedRecord::from_reply(stored, (at(10), at(40))).after_write(7, "a".to_owned());
+
             for later in [40, 41, 500, 1_039] {
                 let CachedRecord { stored, slack, .. } =
                     cached.clone().extrapolate(at(later)).unwrap();
@@ -107,6 +108,7 @@ mod tests {
                     "{actual} in {earliest}..{latest}"
                 );
             }
+
             assert!(cached.extrapolate(at(1_040)).is_none());
         }
     }

@@ -92,8 +92,10 @@ mod tests {
             " a",
             "a ",
         ];
+
         let mut all: Vec<String> = names.iter().map(|name| encode_name(name)).collect();
         assert!(all[0].starts_with("deploy-prod-"), "{}", all[0]);
+
         for (name, encoded) in names.iter().zip(&all) {
             assert!(
                 encoded.len() <= MAX_NAME_LEN && encoded != name && has_hash(encoded),
@@ -104,6 +106,7 @@ mod tests {
                 "{encoded}"
             );
         }
+
         all.sort();
         all.dedup();
         assert_eq!(all.len(), names.len());

@@ -139,6 +139,7 @@ mod tests {
             )
         };
         let servers = parse("x://app:a%40b@h1,h2:8,[::1]/some/path/").unwrap();
+
         assert_eq!(servers.hosts, ["h1:7", "h2:8", "[::1]:7"]);
         assert_eq!(
             servers.login.user.zip(servers.login.password),

@@ -151,6 +151,7 @@ mod tests {
             (0, String::new(), Stat::default())
         );
         assert_eq!(Reader(&[0, 0, 0, 9, 65]).text(), "A");
+
         let huge_count = Message::default().int(i32::MAX).bytes("a").bytes("b");
         assert_eq!(Reader(&huge_count.0).texts(), ["a", "b"]);
     }

@@ -132,6 +132,7 @@ fn urls_of_other_clients_are_normalized() {
     ] {
         assert_eq!(clean_url(url).unwrap(), normalized);
     }
+
     assert_eq!(
         clean_url("\"redis://h\"").unwrap_err().kind(),
         ErrorKind::Config

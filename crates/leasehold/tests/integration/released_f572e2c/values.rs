@@ -96,6 +96,7 @@ fn policy_enums_can_be_matched_exhaustively() {
         [Renewal::default(), Renewal::Off].map(renewal),
         ["auto", "off"]
     );
+
     let all = [
         Durability::default(),
         Durability::Replicas(2),

@@ -90,10 +90,12 @@ fn kill_at_any_point_does_not_affect_other_processes() {
         std::thread::sleep(Duration::from_millis(pause * 3));
         victim.kill();
     }
+
     for survivor in &mut survivors {
         assert!(survivor.read_number("turns") > 0);
         assert!(survivor.wait_success(), "no two workers held at once");
     }
+
     let integrity: String = db
         .raw()
         .query_row("PRAGMA integrity_check", [], |row| row.get(0))
@@ -126,11 +128,13 @@ async fn release_wakes_waiter_in_other_process() {
     holder.read_report("granted");
     let mut client = db.client();
     let request = as_waiter(client.new_claim("a", long_terms()), ReqNo(7));
+
     let claim = request.claim;
     assert!(matches!(
         client.engine.claim(request).await,
         Ok(ClaimReply::Queued(_))
     ));
+
     holder.close_stdin();
     let grant = client.recv_grant().await;
     assert_eq!(
@@ -208,17 +212,20 @@ async fn deleted_database_is_reported_as_loss_and_recreated() {
     let holder = db.client();
     let mut waiter = db.client();
     let claim = holder.must_claim("a", long_terms()).await;
+
     let request = as_waiter(waiter.new_claim("a", long_terms()), ReqNo(1));
     assert!(matches!(
         waiter.engine.claim(request.clone()).await,
         Ok(ClaimReply::Queued(_))
     ));
+
     fs::remove_file(db.path()).unwrap();
     let renewal = renew_request("a", claim);
     assert_eq!(
         holder.engine.renew(renewal).await.unwrap(),
         RenewReply::Lost
     );
+
     let request = as_waiter(request, ReqNo(2));
     assert!(matches!(
         waiter.engine.claim(request).await,
@@ -415,11 +422,14 @@ async fn created_files_are_private_to_user() {
     let nested = db.directory().join("state");
     fs::create_dir(&nested).unwrap();
     let client = db.client_at(&nested.join("locks.db"));
+
     client.must_claim("a", long_terms()).await;
     assert_eq!(db.file_mode(&nested.join("locks.db-wake")), 0o700);
+
     for file in ["locks.db", "locks.db-wal", "locks.db-shm"] {
         assert_eq!(db.file_mode(&nested.join(file)), 0o600, "{file}");
     }
+
     fs::set_permissions(db.directory(), Permissions::from_mode(0o755)).unwrap();
     db.client();
     assert_eq!(
@@ -459,8 +469,10 @@ async fn nothing_is_left_after_last_release_and_close() {
     first.release("a", claim).await;
     second.release("a", request.claim).await;
     first.engine.close().await.unwrap();
+
     second.engine.close().await.unwrap();
     db.assert_no_residue();
+
     let error = first
         .engine
         .claim(first.new_claim("a", long_terms()))
@@ -470,6 +482,7 @@ async fn nothing_is_left_after_last_release_and_close() {
         (error.kind(), error.outcome_unknown()),
         (ErrorKind::Unavailable, false)
     );
+
     first.engine.close().await.unwrap();
 }
 
@@ -518,6 +531,7 @@ async fn busy_database_times_out_as_unavailable_without_effect() {
     let start = StdInstant::now();
     let claim = client.engine.claim(claim);
     let release = client.engine.release(release);
+
     let error = release.await.unwrap_err();
     assert_eq!(
         (error.kind(), error.outcome_unknown()),
@@ -527,11 +541,13 @@ async fn busy_database_times_out_as_unavailable_without_effect() {
         start.elapsed() < Duration::from_secs(3),
         "the release waited for the earlier claim"
     );
+
     let error = claim.await.unwrap_err();
     assert_eq!(
         (error.kind(), error.outcome_unknown()),
         (ErrorKind::Unavailable, false)
     );
+
     raw.execute_batch("ROLLBACK").unwrap();
     client.must_claim("a", long_terms()).await;
 }
@@ -579,11 +595,13 @@ async fn row_of_other_boot_expires_if_unchanged_for_full_ttl() {
     db.mark_other_boot("holder");
     // The row's own expiry time is ignored, since it is from another boot.
     tokio::time::sleep(short_terms().ttl * 2).await;
+
     let first_seen = client.runtime.now();
     assert!(matches!(
         client.try_claim("a", short_terms()).await,
         ClaimReply::Busy(_)
     ));
+
     client.claim_until_granted("a", short_terms()).await;
     assert!(
         client.runtime.now().since(first_seen) >= short_terms().ttl,

@@ -345,9 +345,11 @@ mod tests {
                 &reading(zero, 1000, 1500, server_ms),
             ) / 1000
         };
+
         for plausible in [1000, 1250, 1500] {
             assert_eq!(deviation_ms(plausible), 0, "{plausible}");
         }
+
         // At most 1500 ms and 1 % may have passed, at least 990 ms less 1 %.
         assert!(
             (1479..=1480).contains(&deviation_ms(3000)),

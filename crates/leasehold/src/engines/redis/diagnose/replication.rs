@@ -320,6 +320,7 @@ mod tests {
             command("rediss://h:7/3?prefix=x"),
             "leasehold doctor --url 'rediss://10.0.0.1:6380/3?prefix=x'"
         );
+
         let redacted = command("redis://app:pw@h:7/3");
         assert!(
             redacted
@@ -327,6 +328,7 @@ mod tests {
             "{redacted}"
         );
         assert!(!redacted.contains("pw@"), "{redacted}");
+
         let socket = command("redis+unix:///s?db=2&user=u&password=pw77&prefix=x");
         assert!(
             socket

@@ -125,6 +125,7 @@ mod tests {
             .iter()
             .map(|target| format!("{:?}", target.address))
             .collect();
+
         assert_eq!(addresses, ["a:6379", "b:7001", "::1:7002"]);
         assert!(
             config

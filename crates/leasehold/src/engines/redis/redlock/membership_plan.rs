@@ -345,6 +345,7 @@ mod tests {
         for first_writes in 1..6 {
             let mut servers = Servers::new();
             let mut writes = 0;
+
             while writes < first_writes {
                 let snapshot = servers.0.clone();
                 let mut actions = servers.plan();
@@ -358,6 +359,7 @@ mod tests {
                 }
                 servers.apply(&snapshot, &actions);
             }
+
             assert!(
                 servers
                     .settle()
@@ -389,13 +391,16 @@ mod tests {
     fn flushed_or_restarted_server_waits_for_max_ttl() {
         let flushed = |server: &mut Status| server.record = None;
         let restarted = |server: &mut Status| server.run = "r9".to_owned();
+
         for lose_data in [flushed, restarted] {
             let mut servers = Servers::created();
             lose_data(servers.0[1].as_mut().unwrap());
+
             let Action::Wait(left) = servers.settle()[1] else {
                 panic!("it must not vote")
             };
             assert!(left > MAX_TTL);
+
             servers.advance(left);
             let Action::Votes(record) = &servers.settle()[1] else {
                 panic!("still quarantined")
@@ -416,11 +421,13 @@ mod tests {
             let restarted = servers.0[0].as_mut().unwrap();
             restarted.run = "r9".to_owned();
             restarted.time_us = 0;
+
             servers.0[1..]
                 .iter_mut()
                 .skip(others)
                 .for_each(|server| *server = None);
             assert!(matches!(servers.settle()[0], Action::Wait(_)));
+
             servers.0[0].as_mut().unwrap().time_us = u64::MAX / 2;
             assert!(
                 matches!(servers.settle()[0], Action::Wait(_)),
@@ -446,6 +453,7 @@ mod tests {
             clocks: &clocks,
         };
         let action = quorum.decide("a", &status);
+
         let Action::Write(Membership {
             state: MemberState::Quarantined(until),
             ..
@@ -453,6 +461,7 @@ mod tests {
         else {
             panic!("{action:?}")
         };
+
         assert!(until > now);
     }
 
@@ -503,6 +512,7 @@ mod tests {
             twice,
             "a and c are the same server: each server has one vote"
         );
+
         let other = rejection(&|servers| {
             servers.0[2]
                 .as_mut()
@@ -513,6 +523,7 @@ mod tests {
                 .quorum = "x".to_owned()
         });
         assert!(other.starts_with("c belongs to another quorum"));
+
         let wrong_count = rejection(&|servers| {
             servers
                 .0
@@ -521,6 +532,7 @@ mod tests {
                 .for_each(|status| status.record.as_mut().unwrap().nodes = 5)
         });
         assert!(wrong_count.contains("has 5 servers, and the URL names 3"));
+
         // It has no record, as if it had lost its data.
         let replaced = rejection(&|servers| {
             servers.set_names("a b x");

@@ -585,6 +585,7 @@ mod tests {
             assert_eq!(error.kind(), ErrorKind::Config);
             error.to_string()
         };
+
         assert_eq!(
             message("redis://h?foo=1"),
             "the option \"foo\" of the URL is unknown; valid ones are prefix, db"
@@ -619,6 +620,7 @@ mod tests {
             debug.contains("me") && !debug.contains("hunter2"),
             "{debug}"
         );
+
         let broken = [
             "redis://me:7/hunter2@h",
             "redis://me:7?hunter2@h",
@@ -630,6 +632,7 @@ mod tests {
             "redis://me:hunter2@local host",
             "foo://me:hunter2@h",
         ];
+
         for url in broken.into_iter().chain(rejected) {
             assert!(!parse(url).unwrap_err().to_string().contains("hunter2"));
         }

@@ -738,14 +738,17 @@ mod tests {
         let (connection, mut server) = pair();
         let soon = connection.0.watch.runtime.now() + Duration::from_secs(3600);
         let later = soon + Duration::from_secs(1);
+
         let replies = [
             connection.request(&get("a"), Instant::FAR),
             connection.request(&get("b"), Instant::FAR),
         ];
         assert!(!connection.is_stalled(later), "no request is overdue");
+
         receive(&mut server, &["a", "b"]).await;
         let overdue = connection.request(&get("c"), soon);
         assert!(connection.is_stalled(later) && connection.next_deadline() == Some(soon));
+
         server.write_all(b":1\r\n").await.unwrap();
         let [first, _second] = replies;
         first.await.unwrap();
@@ -754,6 +757,7 @@ mod tests {
             connection.is_stalled(later + MAX_READ_GAP),
             "and then nothing more"
         );
+
         connection.close();
         assert_eq!(overdue.await, Err(NoReply::Unknown));
     }

@@ -338,6 +338,7 @@ mod tests {
             CommandError::rejected(reply, "claim")
         };
         let target = Target::parse("redis://h", &RedisOptions::new()).unwrap();
+
         for (code, detail, expected) in [
             (
                 "UNBLOCKED",
@@ -353,6 +354,7 @@ mod tests {
             ),
         ] {
             let later = rejected(code, detail).into_error(&target.space);
+
             assert_eq!(
                 (later.kind(), later.outcome_unknown()),
                 (ErrorKind::Unavailable, true)
@@ -406,6 +408,7 @@ mod tests {
             assert!(!error.outcome_unknown());
             (error.kind(), error.to_string())
         };
+
         for code in [
             "LOADING",
             "BUSY",
@@ -418,7 +421,9 @@ mod tests {
         ] {
             assert_eq!(translate(code, "").0, ErrorKind::Unavailable, "{code}");
         }
+
         assert_eq!(translate("WRONGTYPE", "").0, ErrorKind::Config);
+
         for (code, detail, missing) in [
             (
                 "NOPERM",
@@ -438,6 +443,7 @@ mod tests {
             ),
         ] {
             let (kind, message) = translate(code, detail);
+
             assert_eq!(kind, ErrorKind::Permission);
             assert!(
                 message.contains(&format!("no permission for {missing}")),
@@ -448,6 +454,7 @@ mod tests {
                 "{message}"
             );
         }
+
         let unknown = translate(
             "ERR",
             "unknown command 'EVALSHA', with args beginning with: ",

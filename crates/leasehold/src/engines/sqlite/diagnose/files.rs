@@ -459,6 +459,7 @@ mod tests {
     #[test]
     fn network_file_system_is_danger_even_with_fs_any() {
         let rate = |kind, any_fs| rate_file_system(&kind, any_fs, Path::new("/x"));
+
         for any_fs in [false, true] {
             let finding = rate(FileSystem::Unsafe("NFS".into()), any_fs);
             assert!(
@@ -466,6 +467,7 @@ mod tests {
                 "{finding:?}"
             );
         }
+
         let severity = |kind| rate(kind, false).severity;
         let local = FileSystem::Local(String::new());
         assert_eq!(
