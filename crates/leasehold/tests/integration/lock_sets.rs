@@ -144,6 +144,22 @@ async fn set_with_many_busy_locks_tries_each_at_most_twice() {
 }
 
 #[tokio::test]
+async fn non_blocking_set_takes_no_lock_after_a_busy_one() {
+    let server = RedisServer::start();
+    let client = Client::connect(&server.url()).await.unwrap();
+    let other = Client::connect(&server.url()).await.unwrap();
+    let _busy = other.mutex(name(1)).unwrap().acquire().await.unwrap();
+    let set = set_of(&client, 100);
+    server.query::<()>(&["CONFIG", "RESETSTAT"]);
+
+    assert!(set.try_acquire().await.unwrap().is_none());
+    assert!(set.acquire_timeout(Duration::ZERO).await.unwrap().is_none());
+
+    let sets = count(&call_counts(&server), "set");
+    assert!(sets <= 10, "{sets}");
+}
+
+#[tokio::test]
 async fn cancelled_or_refused_set_leaves_nothing_behind() {
     let server = RedisServer::start();
     let proxy = Proxy::for_port(server.port());

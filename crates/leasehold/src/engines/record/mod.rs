@@ -377,7 +377,8 @@ impl<S: RecordStore> Shared<S> {
         let mut execution = pin!(self.locks.execute(requests));
         let mut replies = runtime.timeout_at(deadline, execution.as_mut()).await;
         if replies.is_none() && requests.iter().any(is_renewal) {
-            let give_up_at = now + first.terms.ttl;
+            // The progress may be that of other connections, so leave time for a repeat.
+            let give_up_at = now + first.terms.ttl / 3;
             replies = self.await_late_renewal(execution, give_up_at).await;
         }
 

@@ -2,14 +2,14 @@
 
 use super::Lock;
 use crate::driver::{ResumedHold, WaitLimit};
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::fence::Fence;
 use crate::lock::detached_hold::DetachedHold;
 use crate::lock::guard::Guard;
 use crate::outcome::Released;
 use futures_util::StreamExt;
-use futures_util::future::{Either, join_all, select, try_join_all};
-use futures_util::stream::FuturesUnordered;
+use futures_util::future::{Either, select, try_join_all};
+use futures_util::stream::{FuturesOrdered, FuturesUnordered};
 use leasehold_core::{Instant, RequestError, ResourceName};
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,7 +22,8 @@ const MAX_PROBES: usize = 256;
 ///
 /// A set waits for one lock at a time, sorted by name, and meanwhile holds no later one. So clients
 /// with overlapping sets cannot deadlock, in whatever order they list the names. Once it has its
-/// first lock, it tries the others at once, so a free set takes few round trips.
+/// first lock, it tries the others at once, so a free set takes few round trips. Only
+/// [`LockSet::try_acquire`] takes them one by one, so that one of two rivals always succeeds.
 ///
 /// # Examples
 /// ```
@@ -66,7 +67,7 @@ impl LockSet {
     /// Creates a set of locks of any kind, such as readers. Of duplicate names, the first is kept.
     ///
     /// # Errors
-    /// [`ErrorKind::Config`](crate::ErrorKind::Config) if `locks` is empty, or if a name occurs
+    /// [`ErrorKind::Config`] if `locks` is empty, or if a name occurs
     /// twice with different permits.
     pub fn new(locks: impl IntoIterator<Item = Lock>) -> Result<LockSet, Error> {
         let mut locks: Vec<Lock> = locks.into_iter().collect();
@@ -110,7 +111,7 @@ impl LockSet {
     /// Acquires all locks. Waits indefinitely, even while the store is down.
     ///
     /// # Errors
-    /// The errors of [`Lock::acquire`], and [`ErrorKind::Lost`](crate::ErrorKind::Lost) if one lock
+    /// The errors of [`Lock::acquire`], and [`ErrorKind::Lost`] if one lock
     /// was lost while waiting for another.
     ///
     /// # Cancel safety
@@ -125,7 +126,7 @@ impl LockSet {
     /// # Errors
     /// Same as [`LockSet::acquire`] and [`Lock::acquire_timeout`]. Each lock gets the rest of the
     /// timeout. If that elapses before the store can reply, the error is
-    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable), since the lock may be free.
+    /// [`ErrorKind::Unavailable`], since the lock may be free.
     ///
     /// # Cancel safety
     /// Dropping the future releases the locks that were acquired so far.
@@ -212,88 +213,91 @@ impl PartialLockSet {
         locks: &[Lock],
         limit: impl Fn() -> WaitLimit,
     ) -> Result<bool, Error> {
-        let Some(locks) = self.take_free(locks, &limit).await? else {
-            return Ok(false);
-        };
+        let (locks, mut is_next_busy) = self.take_free(locks, &limit).await?;
 
         // Each guard is watched once, so that the work is linear in the number of locks.
         let mut hold_ends = FuturesUnordered::new();
         for lock in locks {
-            for guard in self.guards[hold_ends.len()..].iter().cloned() {
+            while let Some(guard) = self.guards.get(hold_ends.len()).cloned() {
                 hold_ends.push(async move { guard.wait_for_end().await });
             }
 
-            match select(
-                pin!(lock.acquire_with(limit())),
-                hold_ends.select_next_some(),
-            )
-            .await
-            {
-                Either::Left((acquired, _)) => match acquired? {
-                    Some(guard) => self.guards.push(guard),
-                    None => return Ok(false),
-                },
+            let acquire = pin!(lock.acquire_with(limit()));
+            let acquired = match select(acquire, hold_ends.select_next_some()).await {
+                Either::Left((acquired, _)) => acquired,
                 Either::Right((error, _)) => return Err(error),
+            };
+
+            match acquired {
+                Ok(Some(guard)) => self.guards.push(guard),
+                Ok(None) => return Ok(false),
+                // The timeout has left no time for a second reply, but the first one was clear.
+                Err(error) if is_next_busy && error.kind() == ErrorKind::Unavailable => {
+                    return Ok(false);
+                }
+                Err(error) => return Err(error),
             }
+            is_next_busy = false;
         }
 
         Ok(true)
     }
 
     /// Tries many locks at once, and keeps them up to the first that it does not get. Returns the
-    /// locks that remain, or `None` if one is busy and the set does not wait.
+    /// locks that remain, and true if the first of them was busy shortly before the timeout.
     async fn take_free<'a>(
         &mut self,
         mut locks: &'a [Lock],
         limit: impl Fn() -> WaitLimit,
-    ) -> Result<Option<&'a [Lock]>, Error> {
+    ) -> Result<(&'a [Lock], bool), Error> {
         while locks.len() > 1 {
-            let batch = &locks[..locks.len().min(MAX_PROBES)];
+            let timeout = match limit() {
+                WaitLimit::Forever => Duration::MAX,
+                WaitLimit::For(timeout) if !timeout.is_zero() => timeout,
+                // Two sets that do not wait could each take a lock of the other, and both give up.
+                _ => break,
+            };
 
-            // Returning from this loop drops the later results, which gives their locks back.
-            for result in probe_all(batch, limit()).await? {
-                match result {
+            let batch = &locks[..locks.len().min(MAX_PROBES)];
+            let mut probes: FuturesOrdered<_> = batch.iter().map(probe).collect();
+
+            // A probe ends by itself within a heartbeat interval.
+            let is_timeout_near = timeout < batch[0].spec().policy.heartbeat_interval();
+            let runtime = batch[0].session().driver().runtime();
+            let mut timer = pin!(async {
+                if is_timeout_near {
+                    runtime.sleep_anywhere(timeout).await;
+                } else {
+                    std::future::pending::<()>().await;
+                }
+            });
+
+            // Leaving this loop drops the later probes, which gives their locks back.
+            for lock in batch {
+                let Either::Left((result, _)) = select(probes.next(), timer.as_mut()).await else {
+                    return Err(Error::unanswered().with_resource(lock.resource()));
+                };
+
+                match result.expect("each lock of the batch has a probe") {
                     Ok(Some(mut held)) => self.guards.append(&mut held.guards),
-                    Ok(None) if matches!(limit(), WaitLimit::Once) => return Ok(None),
-                    // The next attempt for this lock waits, or reports the error.
-                    Ok(None) | Err(_) => return Ok(Some(locks)),
+                    Ok(None) => return Ok((locks, is_timeout_near)),
+                    // The next attempt for this lock waits for the store, or reports the error.
+                    Err(_) => return Ok((locks, false)),
                 }
                 locks = &locks[1..];
             }
         }
 
-        Ok(Some(locks))
+        Ok((locks, false))
     }
 }
 
-/// The outcome of one try. Its guard is wrapped, so that dropping it starts no cooldown.
-type ProbeResult = Result<Option<PartialLockSet>, Error>;
-
-/// Tries each lock once, all at the same time. Fails if the set's timeout ends first.
-async fn probe_all(locks: &[Lock], limit: WaitLimit) -> Result<Vec<ProbeResult>, Error> {
-    let probe = async |lock: &Lock| {
-        let guard = lock.acquire_with(WaitLimit::Probe).await?;
-        Ok(guard.map(|guard| PartialLockSet {
-            guards: vec![guard],
-        }))
-    };
-    let probes = join_all(locks.iter().map(probe));
-
-    // A try ends by itself within a heartbeat interval.
-    let first = &locks[0];
-    let timeout = match limit {
-        WaitLimit::For(timeout) if !timeout.is_zero() => timeout,
-        _ => Duration::MAX,
-    };
-    if timeout >= first.spec().policy.heartbeat_interval() {
-        return Ok(probes.await);
-    }
-
-    let timer = first.session().driver().runtime().sleep_anywhere(timeout);
-    match select(pin!(probes), pin!(timer)).await {
-        Either::Left((results, _)) => Ok(results),
-        Either::Right(_) => Err(Error::unanswered().with_resource(first.resource())),
-    }
+/// Tries a lock once. Its guard is wrapped, so that dropping it starts no cooldown.
+async fn probe(lock: &Lock) -> Result<Option<PartialLockSet>, Error> {
+    let guard = lock.acquire_with(WaitLimit::Probe).await?;
+    Ok(guard.map(|guard| PartialLockSet {
+        guards: vec![guard],
+    }))
 }
 
 impl Drop for PartialLockSet {
@@ -312,7 +316,7 @@ impl GuardSet {
     /// order, as the clients in all languages do, so that transactions cannot deadlock.
     ///
     /// # Errors
-    /// [`ErrorKind::Config`](crate::ErrorKind::Config) if the set has a reader, or a holder of only
+    /// [`ErrorKind::Config`] if the set has a reader, or a holder of only
     /// some permits.
     pub fn fences(&self) -> Result<Vec<(&str, Fence)>, Error> {
         self.guards.iter().try_for_each(Guard::require_exclusive)?;
@@ -327,7 +331,7 @@ impl GuardSet {
     /// Checks that at least `min_remaining` of each lease is left. See [`Guard::check`].
     ///
     /// # Errors
-    /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if less is left of one, or a hold has ended.
+    /// [`ErrorKind::Lost`] if less is left of one, or a hold has ended.
     pub fn check(&self, min_remaining: Duration) -> Result<(), Error> {
         self.guards
             .iter()
@@ -337,7 +341,7 @@ impl GuardSet {
     /// Runs `work` while all holds last. Drops `work` when one of them ends. See [`Guard::run`].
     ///
     /// # Errors
-    /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if a hold ended before `work` completed.
+    /// [`ErrorKind::Lost`] if a hold ended before `work` completed.
     ///
     /// # Cancel safety
     /// Dropping the future drops `work` and keeps the locks held.

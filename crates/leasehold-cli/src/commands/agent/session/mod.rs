@@ -310,11 +310,7 @@ impl Session {
             .iter()
             .find(|guard| first_name.is_some_and(|name| name == guard.resource().as_str()));
         let first = first.unwrap_or(&guards[0]);
-        let set_guards = if first_name.is_some() {
-            guards
-        } else {
-            &[]
-        };
+        let set_guards = if first_name.is_some() { guards } else { &[] };
 
         let response = GrantResponse {
             token: AsString(first.token()),
