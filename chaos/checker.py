@@ -190,7 +190,7 @@ def _recovery_deadline(gap: _Gap, history: History, promises: Promises) -> float
 
 
 def _waiter_deadline(waiter: Hold, gap: _Gap, history: History, promises: Promises) -> float:
-    """Apply the table "Worst-case recovery time" of reference/guarantees.md."""
+    """Apply the table "Worst-case recovery time" of reference/timing.md."""
     resume = RECONNECT + heartbeat(waiter.ttl)
     deadline = max(gap.start, waiter.asked) + resume
     if promises.switches_stores:

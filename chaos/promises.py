@@ -6,7 +6,7 @@ DEFAULT_TTL = 30.0
 SHORT_TTL = 6.0
 
 RECONNECT = 1.0
-"""How long a client may take to reconnect after an outage (reference/guarantees.md)."""
+"""How long a client may take to reconnect after an outage (reference/timing.md)."""
 
 
 def heartbeat(ttl: float) -> float:
@@ -32,6 +32,6 @@ class Promises:
     runs_abandoned_requests: bool = False
     """A server that resumes can grant a lock to a client that has left (stores/etcd.md)."""
     expires_from_first_sight: bool = False
-    """A dead holder's TTL counts from when a waiter first sees it (reference/guarantees.md)."""
+    """A dead holder's TTL counts from when a waiter first sees it (reference/timing.md)."""
     switches_stores: bool = False
     """Acquires wait while locks move between Redis and a database (stores/fallback.md)."""

@@ -183,7 +183,7 @@ impl Checker<'_> {
         None
     }
 
-    /// Checks the bound from "Many waiters" in `docs/reference/guarantees.md`.
+    /// Checks the bound from "Many waiters" in `docs/reference/timing.md`.
     pub(super) fn check_request_count(&self, attempt: &Attempt) -> Breach {
         let wait = self.wait_period(attempt)?;
         let host = attempt.job.host;

@@ -8,7 +8,7 @@
 //! 2. A claim whose requests failed may have left a lease in the store without a holder. That
 //!    *leftover* blocks the lock until it expires (`end_of_leftovers`).
 //!
-//! The bounds are those of "Worst-case recovery time" in `docs/reference/guarantees.md`. Each
+//! The bounds are those of "Worst-case recovery time" in `docs/reference/timing.md`. Each
 //! special case shortens an excuse where the manual promises more, or lengthens it where the manual
 //! admits a limit.
 

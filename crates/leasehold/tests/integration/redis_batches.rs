@@ -197,7 +197,9 @@ async fn batch_keeps_the_renewals_of_its_locks_apart() {
 
     let held = renew_together(&client, &holds).await;
 
-    let (kept, lost, failed) = (Some(true), Some(false), None);
+    let kept = Some(true);
+    let lost = Some(false);
+    let failed = None;
     assert_eq!(held, [kept, kept, kept, lost, lost, failed, lost, kept]);
     let renewed: Vec<usize> = (0..8).filter(|lock| is_renewed(&server, *lock)).collect();
     assert_eq!(renewed, [0, 1, 2, 7]);

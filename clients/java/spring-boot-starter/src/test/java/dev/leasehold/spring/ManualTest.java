@@ -3,12 +3,16 @@ package dev.leasehold.spring;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import dev.leasehold.Leasehold;
+import dev.leasehold.shedlock.LeaseholdLockProvider;
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
+import java.lang.reflect.Constructor;
 import java.net.URL;
 import java.net.URLClassLoader;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
+import java.time.Instant;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.logging.Logger;
@@ -16,6 +20,9 @@ import java.util.regex.Pattern;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import javax.tools.ToolProvider;
+import net.javacrumbs.shedlock.core.LockConfiguration;
+import net.javacrumbs.shedlock.core.LockProvider;
+import net.javacrumbs.shedlock.core.SimpleLock;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.springframework.boot.builder.SpringApplicationBuilder;
@@ -63,11 +70,14 @@ class ManualTest {
         .toList();
   }
 
+  private static String springCode() throws IOException {
+    return String.join("", snippets("clients/spring.md", "java"))
+        + String.join("", snippets("reference/spring.md", "java"));
+  }
+
   @Test
   void theSnippetsCompile(@TempDir Path directory) throws IOException {
-    String code =
-        String.join("", snippets("clients/spring.md", "java"))
-            + String.join("", snippets("guides/migrating.md", "java"));
+    String code = springCode() + String.join("", snippets("guides/migrating.md", "java"));
 
     compile(code, directory);
 
@@ -76,7 +86,7 @@ class ManualTest {
 
   @Test
   void theSnippetsRunAsOneApplication(@TempDir Path directory) throws Exception {
-    compile(String.join("", snippets("clients/spring.md", "java")), directory);
+    compile(springCode(), directory);
     URL[] classPath = {directory.toUri().toURL()};
 
     try (URLClassLoader loader = new URLClassLoader(classPath, getClass().getClassLoader());
@@ -84,6 +94,35 @@ class ManualTest {
       checkPayments(app);
       checkOtherBeans(app);
       checkLossAlert(app);
+    }
+  }
+
+  @Test
+  void theProviderWithBothLocksExcludesOldAndNewInstances(@TempDir Path directory)
+      throws Exception {
+    compile(springCode() + String.join("", snippets("guides/migrating.md", "java")), directory);
+    URL[] classPath = {directory.toUri().toURL()};
+    LockConfiguration job =
+        new LockConfiguration(Instant.now(), "job", Duration.ofMinutes(10), Duration.ZERO);
+
+    try (URLClassLoader loader = new URLClassLoader(classPath, getClass().getClassLoader());
+        Leasehold oldStore = Leasehold.connect("memory:before");
+        Leasehold newStore = Leasehold.connect("memory:after")) {
+      LockProvider old = new LeaseholdLockProvider(oldStore);
+      LockProvider next = new LeaseholdLockProvider(newStore);
+      Constructor<?> constructor = loader.loadClass("shop.BothLocks").getDeclaredConstructors()[0];
+      constructor.setAccessible(true);
+      LockProvider both = (LockProvider) constructor.newInstance(old, next);
+
+      for (LockProvider other : List.of(old, next)) {
+        SimpleLock theirs = other.lock(job).orElseThrow();
+        assertThat(both.lock(job)).isEmpty();
+        theirs.unlock();
+
+        SimpleLock ours = both.lock(job).orElseThrow();
+        assertThat(other.lock(job)).isEmpty();
+        ours.unlock();
+      }
     }
   }
 
