@@ -140,6 +140,24 @@ async fn lock_survives_lost_renewal_reply() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_connects_although_a_sweep_deletes_its_test_row() {
+    let server = start_server();
+    let proxy = Proxy::for_port(server.port());
+    let url = proxy_url(&proxy);
+    proxy.hold_back_from(b"SET @leasehold_now");
+
+    let connecting = tokio::spawn(async move { Client::connect(&url).await });
+    scenarios::until("no write", async || proxy.has_held_back()).await;
+    server.query("DELETE FROM app.leasehold_lock WHERE body = ''");
+    proxy.resume_request();
+
+    // A slow host may time out, but the server must not count as unsuitable.
+    if let Err(error) = connecting.await.unwrap() {
+        assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holder_and_waiter_survive_server_restart() {
     let mut server = MysqlServer::start_with(&["--innodb-flush-log-at-trx-commit=2"]);
     server.query("CREATE DATABASE app");

@@ -20,7 +20,7 @@ use crate::engines::record::RecordEngine;
 use crate::engines::record::batch::{
     BatchDatabase, BatchError, Batcher, MAX_BATCH_SIZE, Scheduler,
 };
-use crate::engines::record::batch_statement::Statement;
+use crate::engines::record::batch_statement::{Statement, StatementKind};
 use crate::engines::record::link::{IoTask, Link, Opener};
 use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
 use crate::error::Error;
@@ -470,6 +470,8 @@ async fn write_and_verify(conn: &mut Conn, write: &Statement) -> Result<Option<u
 
     let version = number * TOKENS_PER_WRITE;
     let logged = put::parse_log(&log).and_then(|log| log.get(&0).copied());
-    let is_reported = logged == Some(version) && text == write.text;
+    // Another client's sweep may have deleted the empty row, and an insert is not logged.
+    let is_inserted = write.kind == StatementKind::Create && log.is_empty();
+    let is_reported = (is_inserted || logged == Some(version)) && text == write.text;
     Ok((is_reported && version > write.version).then_some(version))
 }
