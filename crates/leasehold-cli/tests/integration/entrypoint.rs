@@ -201,14 +201,17 @@ fn agent_releases_the_lock_of_a_killed_leftover() {
 
 #[test]
 fn keeper_releases_the_lock_of_a_leftover_run() {
-    let dir = TestDir::new();
-    let script = "$LEASEHOLD run a --ttl 10m -- sh -c 'touch up; exec sleep 300'; true";
-    let mut init = start(&dir, script);
+    // The order in which the killed processes exit varies.
+    for _ in 0..8 {
+        let dir = TestDir::new();
+        let script = "$LEASEHOLD run a --ttl 10m -- sh -c 'touch up; exec sleep 300'; true";
+        let mut init = start(&dir, script);
 
-    init.signal("TERM");
+        init.signal("TERM");
 
-    assert_eq!(init.wait().code(), Some(143));
-    assert!(is_free(&dir));
+        assert_eq!(init.wait().code(), Some(143));
+        assert!(is_free(&dir));
+    }
 }
 
 #[test]

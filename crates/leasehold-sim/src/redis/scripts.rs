@@ -108,11 +108,11 @@ fn from_lua(value: Value) -> mlua::Result<Resp> {
         Value::Number(number) => Resp::Int(number as i64),
         Value::Boolean(true) => Resp::Int(1),
         Value::String(text) => bulk(text.to_string_lossy()),
-        Value::Table(to_table) => match (to_table.raw_get("err")?, to_table.raw_get("ok")?) {
+        Value::Table(table) => match (table.raw_get("err")?, table.raw_get("ok")?) {
             (Some(error), _) => Resp::Error(error),
             (None, Some(status)) => Resp::Status(status),
             (None, None) => {
-                let items = to_table.sequence_values().map(|item| from_lua(item?));
+                let items = table.sequence_values().map(|item| from_lua(item?));
                 Resp::List(items.collect::<mlua::Result<_>>()?)
             }
         },

@@ -19,7 +19,7 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(20);
 pub fn clean_up(command: Pid) {
     let deadline = os::now() + RELEASE_TIMEOUT;
 
-    // Without /proc, only the command's process group can be found. Agents have left it.
+    // Without /proc, only the command's process group can be found. Private agents have left it.
     if !tree::is_visible() {
         let _ = kill_process_group(command, Signal::KILL);
     }
@@ -57,13 +57,27 @@ fn reap_exited() -> bool {
 /// Lists parents first, so that no script survives its child and starts its next command. Omits the
 /// children of agents, such as a credential plugin, which a release may need.
 fn find_descendants() -> Vec<Descendant> {
-    let mut found = Vec::new();
-    let mut queue = VecDeque::from_iter(tree::children_of(os::own_pid()));
+    let mut roots = tree::children_of(os::own_pid());
+    // The kernel would kill those of `docker exec` too, and their agents wait for them.
+    if os::own_pid().is_init() {
+        roots.extend(tree::started_from_outside());
+    }
 
-    while let Some(pid) = queue.pop_front() {
+    let mut found = Vec::new();
+    let mut queue: VecDeque<_> = roots.into_iter().map(|pid| (pid, true)).collect();
+    while let Some((pid, is_orphan)) = queue.pop_front() {
         let kind = DescendantKind::of(pid);
-        if kind != DescendantKind::Agent {
-            queue.extend(tree::children_of(pid));
+        let spares_children = match kind {
+            DescendantKind::Agent => true,
+            // A keeper releases only if its `run` has exited before its command.
+            DescendantKind::Keeper => !is_orphan,
+            DescendantKind::Other => false,
+        };
+
+        if !spares_children {
+            let has_no_run = kind == DescendantKind::Keeper;
+            let children = tree::children_of(pid);
+            queue.extend(children.into_iter().map(|child| (child, has_no_run)));
         }
         found.push(Descendant { pid, kind });
     }

@@ -203,6 +203,20 @@ pub fn children_of(root: Pid) -> HashSet<Pid> {
     children(root).into_iter().collect()
 }
 
+/// Returns the other processes whose parent is outside of this PID namespace.
+#[cfg(target_os = "linux")]
+pub fn started_from_outside() -> Vec<Pid> {
+    if !is_visible() {
+        return Vec::new();
+    }
+
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries
+        .filter_map(|entry| parse_pid(entry.file_name().to_str()?))
+        .filter(|pid| !pid.is_init() && parent_of(*pid).is_none())
+        .collect()
+}
+
 fn walk(root: Pid, seen: &mut HashSet<Pid>, spared: &HashSet<Pid>, visit: &mut impl FnMut(Pid)) {
     let mut stack = vec![root];
     while let Some(parent) = stack.pop() {
