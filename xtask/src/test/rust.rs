@@ -172,7 +172,7 @@ impl GroupRun<'_> {
         if self.group.name == MIXED_FLEET {
             command.envs(last_release::binaries(root)?);
         }
-        if self.setup.long && self.group.name == "page" {
+        if self.setup.long && ["page", "many_locks"].contains(&self.group.name.as_str()) {
             command.env(
                 "LEASEHOLD_SHIPPED_PROGRAM",
                 crate::dist::build(root, env::consts::ARCH)?,

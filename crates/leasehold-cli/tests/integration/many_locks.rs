@@ -26,7 +26,10 @@ fn request_all(agent: &mut Agent, verb: &str, requests: &[Value]) -> Vec<Value> 
 fn agent_keeps_100_000_locks_for_five_minutes() {
     let dir = TestDir::new();
     let server = RedisServer::start();
-    let mut agent = Agent::start(&dir, &server.url());
+    // A debug build needs nearly a whole core for this many renewals.
+    let program = std::env::var("LEASEHOLD_SHIPPED_PROGRAM");
+    let program = program.expect("`cargo xtask test --long` sets it");
+    let mut agent = Agent::start_program(&program, &dir, &server.url());
     let acquire = |number| json!({"name": format!("order:{number}")});
     let acquires: Vec<Value> = (0..LOCKS).map(acquire).collect();
     let grants = request_all(&mut agent, "acquire", &acquires);
