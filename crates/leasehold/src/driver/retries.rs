@@ -4,10 +4,14 @@
 //! expire could wait behind all the others.
 
 use super::Driver;
-use crate::runtime::Unpoisoned;
+use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::{ClaimId, Input, Instant};
 use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
+
+/// The connection shares this thread. If it did not get to write, the first retries would time out
+/// unsent, and it would be replaced again.
+const RETRIES_PER_TURN: usize = 64;
 
 /// The holds whose engine has asked for a retry, with their deadlines.
 #[derive(Default)]
@@ -34,7 +38,10 @@ impl Driver {
             let mut holds = std::mem::take(&mut *self.retries.holds.locked());
             holds.sort_unstable();
 
-            for (_, claim) in holds {
+            for (index, (_, claim)) in holds.into_iter().enumerate() {
+                if index > 0 && index % RETRIES_PER_TURN == 0 {
+                    Runtime::yield_now().await;
+                }
                 self.handle_input(claim, Input::AskAgain);
             }
         }
