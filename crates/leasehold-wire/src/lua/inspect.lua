@@ -22,5 +22,5 @@ for _, claim in ipairs(redis.call('LRANGE', QUEUE, 0, max_waiters - 1)) do
   end
 end
 
-local has_more = redis.call('LINDEX', QUEUE, max_waiters) and 1 or 0
+local has_more = #redis.call('LRANGE', QUEUE, max_waiters, max_waiters)
 return { redis.call('GET', LOCK) or '', redis.call('PTTL', LOCK), now_us, waiters, has_more }
