@@ -10,6 +10,7 @@ import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.CountDownLatch;
 import org.junit.jupiter.api.Test;
 
 class HoldTest extends Fixture {
@@ -84,14 +85,25 @@ class HoldTest extends Fixture {
   @Test
   void aBlockedCallbackDelaysNoOtherLock() throws Exception {
     Leasehold locks = client();
-    CompletableFuture<Boolean> never = new CompletableFuture<>();
-    locks.acquireAsync(name + "a").thenRun(never::join);
-    locks.acquire(name + "b", DEFAULTS.lease(Duration.ofSeconds(1)).onLost(loss -> never.join()));
+    CompletableFuture<Boolean> unblocked = new CompletableFuture<>();
+    closing(() -> unblocked.complete(true));
+    CountDownLatch blocked = new CountDownLatch(2);
+    Runnable block =
+        () -> {
+          blocked.countDown();
+          unblocked.join();
+        };
+
+    // Without the rival, the future could be complete already, and run the callback on this thread.
+    Hold rival = client().acquire(name + "a");
+    locks.acquireAsync(name + "a").thenRun(block);
+    rival.release();
+    locks.acquire(name + "b", DEFAULTS.lease(Duration.ofSeconds(1)).onLost(loss -> block.run()));
+    assertThat(blocked.await(LIMIT, SECONDS)).as("both callbacks have begun").isTrue();
 
     Hold hold = locks.acquire(name, DEFAULTS.lease(Duration.ofSeconds(2)));
 
     assertThat(result(lossOf(hold)).reason()).isEqualTo(LossReason.LEASE_ENDED);
-    never.complete(true);
   }
 
   @Test
