@@ -35,6 +35,7 @@ impl QueueLimit {
         max_len: 32,
     };
 
+    /// Returns how many waiters the queue admits with this round-trip time and heartbeat interval.
     fn len_for(self, rtt: Duration, heartbeat: Duration) -> usize {
         let trips_in = |duration: Duration| duration.as_micros() / rtt.as_micros().max(1);
         // With this many attempts per heartbeat, a holder succeeds even if the queue is busy.
@@ -48,7 +49,7 @@ impl QueueLimit {
     }
 }
 
-/// Estimates the round-trip time to the store. Holds the estimate and the number of samples.
+/// Estimates the round-trip time (RTT) to the store. Holds the estimate and the number of samples.
 #[derive(Debug, Default)]
 pub(crate) struct RttEstimator(Mutex<(Duration, u32)>);
 
@@ -76,6 +77,8 @@ impl RttEstimator {
 }
 
 impl<S: RecordStore> Locks<S> {
+    /// Returns how many waiters the queue admits. A request's `place_margin` is its heartbeat
+    /// interval.
     fn queue_limit(&self, request: &Request) -> usize {
         if self.store.limits_writes() {
             // The heartbeats of more waiters would leave no writes for the holder.
@@ -115,7 +118,8 @@ impl<S: RecordStore> Locks<S> {
             return !open.outside_queue;
         }
 
-        // The tasks of one client must not keep all other clients out.
+        // The tasks of one client must not keep all other clients out. So a full queue still admits
+        // the first waiter of another client, as long as fewer than `limit` clients are in it.
         let has_room = ahead < limit
             || ahead < S::QUEUE_LIMIT.max_len && {
                 let clients: BTreeSet<u64> = record
@@ -127,7 +131,9 @@ impl<S: RecordStore> Locks<S> {
             };
 
         // Hundreds may wait outside, and all see the same vacancy. The emptier the queue, the more
-        // of them try to join, so it settles at the length at which as many join as leave.
+        // of them try to join, so it settles at the length at which as many join as leave. The
+        // chance to join is halved up to three times for a slow store, and up to six more times as
+        // the queue fills.
         let heartbeat = request.terms.place_margin.as_micros().max(1);
         let slowness = self.rtt.estimate().as_micros() * 384 / heartbeat;
         let halvings = slowness.clamp(1, 8).ilog2() as usize + 6 * ahead.min(limit) / limit;

@@ -1,4 +1,9 @@
 //! Applies the pending requests for a lock to its record by the core's rules, in a single write.
+//!
+//! This is the general path of the record engine: read the record, apply the rules, write it back
+//! by compare-and-swap, and start again after a conflict. A *blocker* is a holder that has no
+//! record, such as a plain Redis mutex; its engine's queue is the *foreign queue*. Tokens count
+//! from the version that the store assigns to a write, so they are known only after that write.
 
 use super::admission::{is_in_queue, is_waiting_claim};
 use super::cached_record::CachedRecord;
@@ -46,15 +51,20 @@ impl<S: RecordStore> Locks<S> {
             }
 
             let before = text::read(&cached.stored)?;
+
+            // Whether this waiter may queue depends on the round-trip time, and a read measures it.
             if self.needs_sample(&before, &requests[0]) {
                 cached = self.load(name).await?;
                 continue;
             }
 
             let update = Update::new(before.clone(), requests, &cached, |record, request| {
+                // A waiter that has no time for another conflict gets its reply without a write.
                 let gives_up = has_conflicted && self.is_out_of_time(request);
                 self.admits(record, cached.stored.now, request) && !gives_up
             });
+
+            // The requests have changed nothing, so there is nothing to write.
             if update.record == before {
                 // Zero slack means that the record came from the store during this request, so the
                 // replies are current without a write.
@@ -380,7 +390,7 @@ impl Update {
             update.revoked.extend(revoked);
         }
 
-        // Settle a copy, since these grants belong to the next write.
+        // This write has no tokens left. Check on a copy whether another write could grant more.
         if tokens.is_used_up() {
             let mut rest = update.record.clone();
             update.has_more_grants = !rest.settle(now, &mut Tokens::of_next_write()).is_empty();

@@ -3,6 +3,10 @@
 //! There is no timer, so the statement of a single task is sent at once. A batch skips rows that
 //! other transactions have locked. A skipped statement is retried alone, on a connection that
 //! carries no renewals, and waits for its row there.
+//!
+//! A client has up to three connections, identified by their index. Connection 0 carries the
+//! renewals, unless it is down and connection 1 is open. Connection 1 is opened once the client
+//! uses several locks, and connection 2 only for a database in which creates can block.
 
 use super::batch_queue::{Class, MAX_BATCH_BYTES, Pending, Queue, Response, Role};
 use super::batch_statement::Statement;
@@ -234,7 +238,7 @@ impl<D: BatchDatabase> Batcher<D> {
         }
     }
 
-    /// The connection that carries the renewals.
+    /// The connection that carries the renewals: 0, or 1 while only that one of the two is open.
     fn main_connection(&self) -> usize {
         usize::from(!self.links.is_open(0) && self.links.is_open(1))
     }
@@ -269,6 +273,8 @@ impl<D: BatchDatabase> Batcher<D> {
             return roles;
         }
 
+        // Connection 1 takes over the creates if they can block. Otherwise it shares the ordinary
+        // statements with the main connection.
         if main == 0 && self.links.get_or_open(1).is_open() {
             roles[0].classes = &[Renewal, Ordinary];
             roles[1].classes = if D::CREATES_CAN_BLOCK {

@@ -1,4 +1,9 @@
 //! The statements that wait for a connection, and the rules that form batches of them.
+//!
+//! This is the part of group commit that does no I/O. The `Batcher` in `batch.rs` pushes statements
+//! here, reserves an idle connection, takes a batch for it, and reports when that batch has ended.
+//! A batch *skips* a statement whose row is locked. One skipped statement at a time, the *solo*
+//! statement, is then sent alone and waits for its row.
 
 use super::batch_statement::{Statement, StatementKind};
 use super::link::MAX_CONNECTIONS;
@@ -340,6 +345,9 @@ impl Batch {
         writing: &mut FxHashMap<ResourceName, usize>,
     ) -> bool {
         let name = &statement.name;
+
+        // A write needs a name that has no write in flight, and that this batch does not load. A
+        // load only needs a name that this batch does not write.
         match (statement.is_write(), writing.get(name)) {
             (true, None) if !self.loaded.contains(name) => {
                 writing.insert(name.clone(), self.connection);

@@ -1,6 +1,7 @@
 //! The client's cached copy of a record.
 //!
-//! While no other client writes, the next write needs no read.
+//! While no other client writes, the next write needs no read. The rules also need the store's
+//! time, which the client then extrapolates from the last reply with its own clock.
 
 use super::store::Stored;
 use leasehold_core::Instant;
@@ -63,6 +64,9 @@ impl CachedRecord {
         let (sent_at, received_at) = self.request_window;
         // The rates of the two clocks differ by 1 % at most.
         let drift = whole_micros(now.since(sent_at) / 100 + Duration::from_micros(1));
+
+        // The store read its clock between the request and the reply. Counting from the reply gives
+        // a lower bound, and the true time may be later by that round trip and by the drift.
         self.stored.now = (self.reported_time + whole_micros(now.since(received_at))).before(drift);
         self.slack = received_at.since(sent_at) + drift * 2;
 

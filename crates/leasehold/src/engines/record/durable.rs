@@ -1,7 +1,9 @@
 //! Durable locks: a grant or a renewal counts only as far as the durable record confirms it.
 //!
-//! After a failover, the server that confirms a grant may not be the one that made it. So the claim
-//! is looked up in the record that the confirming server has replicated.
+//! A durable lock counts as held only once it is on replicas or on disk; only Redis offers this.
+//! The record engine passes each such grant and renewal through `confirm` before it replies. After
+//! a failover, the server that confirms a grant may not be the one that made it. So `confirm` looks
+//! the claim up in the *durable record*: the record as the store has replicated or synced it.
 
 use super::store::{RecordStore, Stored};
 use super::text;
@@ -11,12 +13,14 @@ use leasehold_core::table::HoldState;
 use leasehold_core::{ClaimId, ClaimReply, LeaseSpan, RenewReply, RequestError, Token};
 use std::time::Duration;
 
-/// Returns the reply to a grant or a renewal, once it is as durable as the request requires.
+/// Returns `reply` once its grant or renewal is as durable as the request requires, with the lease
+/// shortened to the part that is durable. Any other reply is returned unchanged.
 pub(super) async fn confirm<S: RecordStore>(
     store: &S,
     request: &Request,
     mut reply: Reply,
 ) -> Reply {
+    // A grant must appear in the record with its token. A renewal names none, so any token counts.
     let (bound, token) = match &mut reply {
         Reply::Claim(Ok(ClaimReply::Granted(grant))) => (&mut grant.bound, Some(grant.token)),
         Reply::Renew(Ok(RenewReply::Renewed(renewed))) => (&mut renewed.bound, None),
@@ -33,9 +37,11 @@ pub(super) async fn confirm<S: RecordStore>(
     let is_waiting = matches!(request.operation, Operation::Claim(options) if options.wait);
     *bound = match confirmed {
         Ok(confirmed) => confirmed,
-        // A waiting claim releases a grant without a lease, and starts again as a new claim. That
-        // one is held back while the replicas lag, and reports the error.
+        // A waiter should outlast a transient failure, so it gets a lease that has already expired.
+        // Its state machine then releases the grant, and starts again as a new claim. The Redis
+        // engine holds that claim back while the replicas lag, and reports the error there.
         Err(error) if is_waiting && !error.is_permanent() => LeaseSpan::FromSend(Duration::ZERO),
+        // The outcome is unknown, because the server may still have the hold.
         Err(error) => return request.refuse(error.with_engine(S::NAME).with_unknown_outcome()),
     };
 
@@ -51,23 +57,26 @@ pub(crate) fn lost_before_durable() -> Error {
 fn lease_left(stored: &Stored, claim: ClaimId, token: Option<Token>) -> Option<Duration> {
     let record = text::read(stored).ok()?;
 
-    // An earlier hold of the claim may still be in its `lock_delay`.
+    // A claim can appear twice, while its earlier, expired hold is still in its `lock_delay`. Holds
+    // are in the order of their grants, so the last one is the current one.
     let hold = record.holds.iter().rfind(|hold| hold.claim == claim)?;
     let is_held = matches!(hold.state(), HoldState::Live | HoldState::Detached);
     (is_held && token.is_none_or(|token| token == hold.token))
         .then(|| hold.lease_end.since(stored.now))
 }
 
-/// Returns the durable part of a lease, of which the durable record shows `remaining`.
+/// Returns the durable part of the lease `granted`, given that the durable record shows
+/// `remaining`. `None` if the record shows an earlier lease of the claim instead.
 fn confirmed_lease(granted: LeaseSpan, remaining: Duration) -> Option<LeaseSpan> {
     match granted {
-        // The record was read after the request was sent, so it is safe to count `remaining` from
-        // the send. A request times out within a third of the TTL, so if much less than the TTL
-        // remains, the record shows an earlier lease.
+        // This lease counts from when the request was sent. The record was read later, so counting
+        // `remaining` from the send errs on the safe side. A request times out within a third of
+        // the TTL, so if less than half remains, the record still has the previous lease.
         LeaseSpan::FromSend(ttl) => {
             (remaining >= ttl / 2).then(|| LeaseSpan::FromSend(ttl.min(remaining)))
         }
-        // The token identifies a grant from the queue, and its lease is never shortened.
+        // A grant from the queue expires when the waiter's queue entry would have. The matching
+        // token has proved that the record has this grant, and a stored lease is never shortened.
         from_queue => Some(from_queue),
     }
 }

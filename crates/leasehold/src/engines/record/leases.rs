@@ -25,6 +25,7 @@ pub(crate) struct LeaseTracker {
 /// The leases of a record, keyed by their claim and whether it is a holder.
 type SeenLeases = FxHashMap<(ClaimId, bool), SeenLease>;
 
+/// A lease as this client has measured it. `since` and `end` are on this client's clock.
 #[derive(Clone, Copy, Debug)]
 struct SeenLease {
     id: LeaseId,
@@ -59,6 +60,7 @@ impl StoreTimes {
     }
 }
 
+/// How long a store that deletes records by itself must keep one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Retention {
     AtLeast(Duration),
@@ -131,7 +133,9 @@ impl LeaseTracker {
         times: StoreTimes,
     ) -> Stored {
         let now = stored.now;
-        // The age only affects how long claims have held and waited: it is added back to the ends.
+        // Moving the time base back by the record's estimated age shows for how long its claims
+        // have held and waited. An estimate must not expire a lease, so the age is added to each
+        // end again.
         let age = times
             .written
             .map_or(Duration::ZERO, |written| times.likely_now.since(written));
@@ -147,7 +151,8 @@ impl LeaseTracker {
                 let end = end + age;
 
                 // A stamp from an earlier write and the time of the last write both give an upper
-                // bound on the expiry, so the earlier of the two is safe.
+                // bound on the expiry, so the earlier of the two is safe. `carried` is the first of
+                // these bounds, and `fresh` the second.
                 let carried = if let Some(Stamp::At(expiry)) = *stamp {
                     Some(expiry)
                 } else {

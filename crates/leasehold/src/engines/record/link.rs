@@ -1,4 +1,7 @@
 //! A connection that reconnects automatically.
+//!
+//! A store provides an `Opener`, which makes one connection. A `Link` runs it in a background task,
+//! hands out the current session, and opens a new one whenever the connection ends.
 
 use super::store::Claims;
 use crate::error::Error;

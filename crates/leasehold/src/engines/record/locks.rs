@@ -1,6 +1,10 @@
 //! Executes claims, renewals and releases.
 //!
 //! An uncontended mutex takes one round trip per request. All else goes through [`Locks::apply`].
+//!
+//! Two kinds of write are cheaper than reading and swapping a record. A *create* writes the record
+//! of a free lock. If the lock is not free, a store may instead *append* the waiter's request to
+//! the record as a line that starts with `+`, which readers replay and the next rewrite absorbs.
 
 use super::admission::RttEstimator;
 use super::apply::to_reply;
@@ -144,13 +148,18 @@ impl<S: RecordStore> Locks<S> {
         };
 
         let now = self.runtime.now();
+
+        // When this claim sent its previous request. A waiter outside the queue has no entry to
+        // refresh, so it never counts as idle below.
         let last = self.claims.open().get_mut(&claim).and_then(|open| {
             let last = open.requested_at.replace(now);
             if open.outside_queue { None } else { last }
         });
 
-        // An idle waiter also appends its heartbeats, in one round trip. A waiter that polls for
-        // its grant must not, since each appended request delays the writes of other clients.
+        // A first request tries to create the record. So does an idle waiter, whose previous
+        // request is more than half a heartbeat interval old: that appends its heartbeat in one
+        // round trip. A waiter that polls for its grant must not, since each appended request
+        // delays the writes of other clients.
         let is_idle = last.is_some_and(|last| now.since(last) * 2 > terms.place_margin);
         let may_append = terms.ttl <= S::MAX_APPEND_TTL && !self.must_store_place(request, now);
         let appends =
@@ -173,6 +182,8 @@ impl<S: RecordStore> Locks<S> {
         };
         self.rtt.add_sample(self.runtime.now().since(now));
 
+        // Remember the first append for `must_store_place`, until the record is rewritten. A
+        // rewrite changes `token_base`, and stores the waiter's position for good.
         if S::APPENDS_EXPIRE
             && let Some(open) = self.claims.open().get_mut(&claim)
         {
@@ -193,8 +204,9 @@ impl<S: RecordStore> Locks<S> {
         .map_err(Error::with_unknown_outcome)
     }
 
-    /// True once for a waiter whose first appended request expires soon. That request determines its
-    /// position in the queue until a client writes the record.
+    /// True if a waiter must rewrite the record to keep its position in the queue. Until a client
+    /// does, the position depends on the waiter's first appended request, which expires soon.
+    /// Returns true only once for each such request.
     fn must_store_place(&self, request: &Request, now: Instant) -> bool {
         let is_old =
             |(_, sent_at): &mut (u64, Instant)| now.since(*sent_at) > request.terms.ttl * 2 / 3;
@@ -269,8 +281,9 @@ impl<S: RecordStore> Locks<S> {
         let claim = request.claim;
         let sent_at = self.runtime.now();
 
-        // It stays cached if this write fails, so that the retry after an outage is one request too.
-        // If the write was executed after all, that retry is a conflict, which returns the record.
+        // The hold stays cached if this write fails, so that the retry after an outage is one
+        // request too. If the write was executed after all, that retry is a conflict, which returns
+        // the record.
         let cached = self
             .claims
             .open()

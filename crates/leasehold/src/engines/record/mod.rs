@@ -377,7 +377,8 @@ impl<S: RecordStore> Shared<S> {
         let mut execution = pin!(self.locks.execute(requests));
         let mut replies = runtime.timeout_at(deadline, execution.as_mut()).await;
         if replies.is_none() && requests.iter().any(is_renewal) {
-            // The progress may be that of other connections, so leave time for a repeat.
+            // A late renewal is still awaited while the store works through a backlog. But that
+            // progress may be on other connections while this one is dead, so leave time to retry.
             let give_up_at = now + first.terms.ttl / 3;
             replies = self.await_late_renewal(execution, give_up_at).await;
         }
@@ -412,7 +413,7 @@ impl<S: RecordStore> Shared<S> {
 
         while runtime.now() < give_up_at {
             let until = self.backlog.wait_until(runtime.now())?;
-            // The progress may be that of another connection.
+            // The store's progress may be on another connection, so check that this one responds.
             if let Some(scheduler) = self.locks.store.scheduler() {
                 scheduler.check_connections();
             }
@@ -452,15 +453,16 @@ impl<S: RecordStore> Shared<S> {
         let mut is_notified = self.locks.store.notifies();
         if let Some(open) = self.locks.claims.open().get_mut(&request.claim) {
             if matches!(&reply, Reply::Claim(Err(error)) if error.outcome_unknown()) {
-                // Do not append its next request: on a store that is too slow to reply, no client
-                // would ever compact the record.
+                // Clearing `requested_at` keeps the claim's next request from being appended. On a
+                // store that is too slow to reply, no client would ever compact the record.
                 open.lost_reply = true;
                 open.requested_at = None;
             }
             open.is_granted |= is_grant(&reply);
 
             let is_blocked = std::mem::take(&mut open.blocked_by_foreign);
-            // The release of a Leasehold mutex notifies its queue. That of another library does not.
+            // A claim in the foreign queue is notified only if the holder is a Leasehold mutex. The
+            // release of another library's lock sends no notification.
             let is_behind_claim =
                 matches!(&reply, Reply::Claim(Ok(ClaimReply::Queued(by))) if by.by.is_some());
             is_notified &= !is_blocked || is_behind_claim;

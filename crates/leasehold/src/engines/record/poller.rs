@@ -1,4 +1,7 @@
 //! Polls the records in which this client waits, in stores that cannot notify it.
+//!
+//! One task serves all waiters of a client. It only reads: when a record shows that a waiter's turn
+//! may have come, it sends `AskAgain`, and the waiter's own request gets the grant.
 
 use super::locks::Locks;
 use super::store::{Polling, RecordStore, Stored};
@@ -54,7 +57,8 @@ impl Poller {
 
         if !entry.waiters.contains(&claim) {
             entry.waiters.push(claim);
-            // The claim may have been granted before it was added here.
+            // The claim may have been granted before it was added here. So poll at once, with a
+            // version that makes any existing record count as changed.
             entry.version = 0;
             entry.due = Instant::from_nanos(0);
             self.waiter_added.notify_one();
@@ -161,6 +165,7 @@ impl Poller {
             return Vec::new();
         };
 
+        // A client of another engine holds the lock, so there is no queue to look at.
         if stored.blocker.is_some() {
             entry.version = stored.version;
             entry.interval = polling.base;
@@ -184,6 +189,7 @@ impl Poller {
             entry.interval = polling.max.min(polling.base * rank);
         }
 
+        // The n-th cooldown concerns the n-th waiter, so that one waiter retries when each ends.
         let cooldowns = record.cooldowns();
         let has_new_cooldown = cooldowns > std::mem::replace(&mut entry.cooldowns, cooldowns);
         let next_up = if has_new_cooldown {

@@ -1,4 +1,7 @@
 //! What the engine requires of a store: compare-and-swap on one small value.
+//!
+//! Besides the trait `RecordStore` and the types of its reads and writes, this file has `Claims`:
+//! the client's open claims, through which a store delivers its notifications.
 
 use crate::engine::changes::NextChange;
 use crate::engine::{Event, EventSender, Reply, Request};
@@ -343,7 +346,8 @@ impl Notification {
         }
     }
 
-    /// Parses a message with its token. `None` if it is malformed or from a newer version.
+    /// Parses a message with its token. `None` if it is malformed or from a newer version. The
+    /// kinds are `g` (granted), `r` (revoked) and `a` (ask again).
     pub(crate) fn parse(text: &str) -> Option<Event> {
         let mut fields = text.split(' ');
         let kind = fields.next()?;
@@ -380,6 +384,7 @@ pub(crate) struct OpenClaim {
     pub(super) name: ResourceName,
     /// The cached record, if this is its only claim.
     pub(super) uncontended: Option<UncontendedHold>,
+    /// When its last claim request started, unless that request's outcome is unknown.
     pub(crate) requested_at: Option<Instant>,
     /// While its position depends on its first appended request: the [`Stored::token_base`] of the
     /// record, which changes with each write, and when that request was sent.

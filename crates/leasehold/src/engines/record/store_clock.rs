@@ -88,7 +88,8 @@ impl StoreClock {
 
         let stamp = match outcome {
             Some(Ok(Some(stamp))) => stamp,
-            // A read-only user must not fill the store's log with rejected writes.
+            // A read-only user must not fill the store's log with rejected writes, so the next
+            // attempt is postponed by a minute.
             Some(Err(error)) if error.kind() == ErrorKind::Permission => {
                 *last_attempt = Some(now + Duration::from_secs(60));
                 return;

@@ -1,4 +1,7 @@
 //! Periodically removes records that no client has used for a while.
+//!
+//! No background task exists for this. After it has served a lock's requests, a client *sweeps* one
+//! page of the store's records if a sweep is due, and the next sweep continues after that page.
 
 use super::locks::Locks;
 use super::store::{RecordStore, Stored};
@@ -89,9 +92,10 @@ pub(super) async fn discard<S: RecordStore>(
     locks.store.remove(&[(name.as_str(), stored.version)]).await
 }
 
-/// Returns where a process's first sweep starts, since many processes exit after one sweep. A
-/// program that uses a new name each time generates names that share some prefix with this one. So
-/// sweeps that start after prefixes of every length reach its old names, wherever they sort.
+/// Returns a random prefix of `name`, after which a process's first sweep starts. Many processes
+/// exit after one sweep, so they must not all start at the same page. A program that uses a new
+/// name each time generates names that share some prefix with this one. So sweeps that start after
+/// prefixes of every length reach its old names, wherever they sort.
 fn random_prefix(name: &ResourceName, random: u64) -> &str {
     let name = name.as_str();
     let ends: Vec<usize> = name.char_indices().map(|(index, _)| index).collect();

@@ -1,4 +1,7 @@
 //! The text of a record: the core's lines, and a line `i CLIENT JSON` for each client.
+//!
+//! The core formats and parses the holders and waiters. The client lines add who they are, for
+//! `inspect` and `list`; each write copies those of the other clients unchanged.
 
 use super::store::Stored;
 use crate::engine::labels::StoredClient;
