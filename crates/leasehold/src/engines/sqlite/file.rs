@@ -1,4 +1,7 @@
 //! The files of a lock database: paths, access permissions, and a check that they were not replaced.
+//!
+//! Beside the database are its *sidecars*, which SQLite finds by their suffix: the write-ahead log
+//! (WAL, `-wal`) and its index (`-shm`). Leasehold adds the directory `-wake` for its sockets.
 
 use super::config::Config;
 use crate::error::{Error, ErrorKind};
@@ -145,6 +148,7 @@ impl Files {
 
     /// Returns `None` if a file is missing or unreadable, or if the database is empty.
     pub(super) fn file_ids(&self) -> Option<FileIds> {
+        // Where an open file cannot be moved, a sidecar cannot be replaced, so it gets a fixed ID.
         let id = |suffix| match files::OPEN_FILES_CANNOT_MOVE {
             true => Some((0, 0)),
             false => files::file_info(&with_suffix(&self.db, suffix))

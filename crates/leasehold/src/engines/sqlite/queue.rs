@@ -25,6 +25,7 @@ pub(super) struct JobQueue {
     runtime: Runtime,
     events: EventSender,
     jobs: Receiver<Job>,
+    /// The jobs that run next, in order. A job is *admitted* when it moves here.
     admitted: VecDeque<Job>,
     /// Heartbeats that were not admitted yet.
     heartbeats: FxHashMap<ClaimId, Request>,
@@ -89,6 +90,8 @@ impl JobQueue {
                         None => locks.push(vec![request]),
                     }
                 }
+
+                // This job needs no transaction, so it does not end the batch.
                 Some(job @ Job::Forget(_)) => deferred.push(job),
                 barrier => {
                     deferred.extend(barrier);
@@ -123,7 +126,8 @@ impl JobQueue {
             return Err(timeout_error());
         }
 
-        // A short wait must not admit more heartbeats than the transactions in between execute.
+        // New jobs are admitted only at every 16th try. Each admission also lets in a batch of
+        // heartbeats, which would otherwise pile up ahead of renewals during a short wait.
         if tries.is_multiple_of(16) && *tries > 0 {
             self.admit_new();
             self.reject_expired(now);

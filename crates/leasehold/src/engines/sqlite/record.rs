@@ -1,6 +1,12 @@
 //! One write transaction: converts a lock's rows to a record and back.
 //!
-//! The core's rules are applied to the record, and the differences are written.
+//! SQLite keeps one row per holder and per waiter, whereas the core's rules work on a `Record`. So
+//! the database thread reads a lock's rows into a record, applies the requests to a copy, and
+//! writes only the differences. Of a long queue it reads only the front, the *window*.
+//!
+//! Times in a row are on the clock of the *boot* (one run of the operating system) that wrote it. A
+//! row from another boot cannot be compared with this clock, so it expires only after this boot has
+//! seen it unchanged for its whole TTL.
 
 use super::rows::{
     HolderRow, LocalClient, Remaining, RowOrigin, Rows, WaiterRow, instant_nanos, to_duration,
@@ -44,11 +50,14 @@ pub(super) struct Executed {
     pub(super) pushes: Vec<Push>,
 }
 
+/// An open write transaction, and what it needs to know about this client.
 #[derive(Debug)]
 pub(super) struct Transaction<'c> {
     pub(super) rows: Rows<'c>,
     pub(super) local: LocalClient<'c>,
+    /// The wall clock. New tokens are at least this large, even if the counter was lost.
     pub(super) wall_micros: i64,
+    /// This client's description as JSON, which is stored in the rows of its claims.
     pub(super) client_info: &'c str,
     pub(super) labels: &'c Labels,
 }
@@ -83,7 +92,8 @@ impl Transaction<'_> {
         Ok((outcome.reply, to_pushes(&outcome)))
     }
 
-    /// Applies a rule to a lock. It may add or change only the claims of `requests`.
+    /// Reads a lock, calls `rule` on its record, and writes the changes. `rule` may add or change
+    /// only the claims of `requests`, and is called again if the window was too small.
     fn apply<T>(
         &self,
         resource: &ResourceName,
@@ -94,10 +104,11 @@ impl Transaction<'_> {
         let now = to_instant(self.local.now);
         let last_token = self.rows.last_token(self.wall_micros)?;
 
-        let mut size = 2 * requests.len() as u32 + 8;
+        // The first size is only a guess at how many waiters the requests can affect.
+        let mut window_size = 2 * requests.len() as u32 + 8;
         loop {
-            let window = QueueWindow::read(self.rows, resource.as_str(), size, &requesters)?;
-            let lock = self.read_lock(resource.as_str(), window)?;
+            let window = QueueWindow::read(self.rows, resource.as_str(), window_size, &requesters)?;
+            let lock = self.load_lock(resource.as_str(), window)?;
 
             let mut record = lock.record.clone();
             let mut tokens = Tokens::after(last_token);
@@ -106,7 +117,7 @@ impl Transaction<'_> {
             // Waiters behind the window could change the result. The rule has only changed a copy,
             // so it can be applied again to more rows.
             if !lock.waiters.is_sufficient(&record, now, &requesters) {
-                size = size.saturating_mul(8);
+                window_size = window_size.saturating_mul(8);
                 continue;
             }
 
@@ -120,7 +131,7 @@ impl Transaction<'_> {
     }
 
     /// Reads the holders of a lock, and notes when this boot first saw the rows of another boot.
-    fn read_lock<'r>(&self, resource: &'r str, waiters: QueueWindow) -> Result<LockRows<'r>> {
+    fn load_lock<'r>(&self, resource: &'r str, waiters: QueueWindow) -> Result<LockRows<'r>> {
         let rows = self.rows;
         let local = self.local;
         let holders = rows.holders(resource)?;
@@ -136,12 +147,13 @@ impl Transaction<'_> {
             }
         }
 
-        // The capacity comes from the holders, or else from the first waiter.
-        let first = waiters.rows.first().map(|row| row.capacity);
+        // The capacity is the lock's total number of permits. It comes from the holders, or else
+        // from the first waiter, and is 0 for a free lock.
+        let waiter_capacity = waiters.rows.first().map(|row| row.capacity);
         let capacity = holders
             .first()
             .map(|row| row.capacity)
-            .or(first)
+            .or(waiter_capacity)
             .unwrap_or(0);
 
         let record = Record {
@@ -165,6 +177,7 @@ impl Transaction<'_> {
         })
     }
 
+    /// Deletes, updates and inserts holder rows until they match `record`.
     fn write_holders(
         &self,
         lock: &LockRows<'_>,
@@ -172,15 +185,15 @@ impl Transaction<'_> {
         requests: &[Request],
     ) -> Result<()> {
         // The rules keep the order of the holds and append new ones, so one pass pairs each row
-        // with its entry.
-        let mut next = 0;
+        // with its entry. A row without an entry belongs to a hold that has ended.
+        let mut paired = 0;
         for (row, old) in lock.holders.iter().zip(&lock.record.holds) {
             let is_same = |new: &&HoldEntry| (new.claim, new.since) == (old.claim, old.since);
-            let Some(new) = record.holds.get(next).filter(is_same) else {
+            let Some(new) = record.holds.get(paired).filter(is_same) else {
                 self.rows.delete_holder(row)?;
                 continue;
             };
-            next += 1;
+            paired += 1;
 
             let is_resized = record.capacity != lock.record.capacity;
             if new != old || is_resized {
@@ -194,7 +207,9 @@ impl Transaction<'_> {
             }
         }
 
-        for new in &record.holds[next..] {
+        // The remaining holds are new. A claim that was granted from the queue may belong to
+        // another client, so its request and its client info come from its waiter row.
+        for new in &record.holds[paired..] {
             let waiter_row = lock.waiters.rows.iter().find(|row| row.claim == new.claim);
             let requested =
                 waiter_row.and_then(|row| PermitRequest::new(row.permits, row.capacity));
@@ -229,7 +244,8 @@ impl Transaction<'_> {
             };
 
             self.rows.insert_holder(&row)?;
-            // The insert ignores the state, which a later request in this transaction has changed.
+            // The insert always stores the state `Live`, but a later request in this transaction
+            // may already have changed it, for example by a release with a cooldown.
             if row.state != HoldState::Live {
                 self.rows.update_holder(&row)?;
             }
@@ -260,21 +276,27 @@ impl Transaction<'_> {
         row
     }
 
+    /// Deletes, updates and inserts waiter rows until they match `record`. Rows and entries are
+    /// paired as in `write_holders`.
     fn write_waiters(
         &self,
         lock: &LockRows<'_>,
         record: &Record,
         requests: &[Request],
     ) -> Result<()> {
-        let mut next = 0;
+        let mut paired = 0;
+
+        // A waiter's *note* is its original request for permits, which it keeps while another kind
+        // of lock uses the name. Earlier versions would misread some notes, so those are stored
+        // hidden.
         let hides_note = record.hides_note();
         for (row, old) in lock.waiters.rows.iter().zip(&lock.record.places) {
             let is_same = |new: &&QueueEntry| (new.claim, new.since) == (old.claim, old.since);
-            let Some(new) = record.places.get(next).filter(is_same) else {
+            let Some(new) = record.places.get(paired).filter(is_same) else {
                 self.rows.delete_waiter(row)?;
                 continue;
             };
-            next += 1;
+            paired += 1;
 
             let is_refreshed = (new.no, new.end) != (old.no, old.end)
                 || (new.margin, new.lock_delay) != (old.margin, old.lock_delay);
@@ -292,7 +314,8 @@ impl Transaction<'_> {
             }
         }
 
-        for (new, arrival) in record.places[next..]
+        // The remaining entries are new, and join the end of the whole queue, not of the window.
+        for (new, arrival) in record.places[paired..]
             .iter()
             .zip(lock.waiters.last_arrival + 1..)
         {
@@ -363,6 +386,7 @@ fn execute_request(
         tokens,
     );
 
+    // A claim that expects a different number of permits learns that once, with its first request.
     let is_first = matches!(operation, Operation::Claim(options) if options.first);
     let capacity_in_use = if is_first {
         record.other_capacity(want)
@@ -400,8 +424,8 @@ fn to_pushes<R>(outcome: &Outcome<R>) -> Vec<Push> {
 fn to_hold_entry(row: &HolderRow, local: LocalClient<'_>) -> HoldEntry {
     let (lease_end, lock_delay) = match row.row_remaining(local) {
         Remaining::Local(_) => (to_instant(row.expires_at), to_duration(row.lock_delay)),
-        // With another boot's clock it is unknown whether the lease has expired. So the claim loses
-        // its hold, but the row still blocks others.
+        // With another boot's clock it is unknown whether the lease has expired. So the lease ends
+        // now, and the remaining time becomes a lock delay, which still blocks other claims.
         Remaining::Foreign(remaining) | Remaining::Unseen(remaining) => {
             (to_instant(local.now), to_duration(remaining))
         }
@@ -422,7 +446,8 @@ fn to_hold_entry(row: &HolderRow, local: LocalClient<'_>) -> HoldEntry {
 fn to_queue_entry(row: &WaiterRow, capacity: u32, local: LocalClient<'_>) -> QueueEntry {
     let (end, margin) = match row.remaining(local) {
         Remaining::Local(_) => (to_instant(row.expires_at), to_duration(row.margin)),
-        // It may have expired, so it is never granted.
+        // An entry from another boot may have expired, so it must never be granted. A grant needs
+        // `margin` left, which no entry has if that is the maximum.
         Remaining::Foreign(remaining) | Remaining::Unseen(remaining) => (
             to_instant(local.now) + to_duration(remaining),
             Duration::MAX,
@@ -433,6 +458,7 @@ fn to_queue_entry(row: &WaiterRow, capacity: u32, local: LocalClient<'_>) -> Que
     QueueEntry {
         claim: row.claim,
         permits: requested.map_or(capacity, |requested| requested.permits_of(capacity)),
+        // The waiter's note: its original request, if another kind of lock is in use.
         asked: requested.filter(|requested| capacity == 1 || requested.is_other_kind(capacity)),
         no: row.request_no,
         since: to_instant(row.since),

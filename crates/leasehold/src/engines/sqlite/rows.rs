@@ -1,4 +1,8 @@
 //! The rows of a lock database: reading, writing, and expiry.
+//!
+//! Times are on the clock of the *boot* (one run of the operating system) that wrote the row. A row
+//! from another boot cannot be compared with this clock, so this boot notes in the row when it
+//! first saw it, and counts the row's TTL from then.
 
 use leasehold_core::table::HoldState;
 use leasehold_core::{ClaimId, Instant, ReqNo, Token};
@@ -17,7 +21,9 @@ pub(super) type Nanos = i64;
 #[derive(Clone, Debug)]
 pub(super) struct RowOrigin {
     boot: String,
+    /// Increases with each write by the row's owner.
     version: i64,
+    /// Which other boot has seen the row, when by its own clock, and in which `version`.
     first_seen: Option<(String, Nanos, i64)>,
 }
 
@@ -425,6 +431,7 @@ pub(super) fn instant_nanos(instant: Instant) -> Nanos {
     to_nanos(instant.since(Instant::from_nanos(0)))
 }
 
+/// Reads the five columns of a row's origin, of which the first has the index `column`.
 fn read_origin(row: &Row<'_>, column: usize) -> Result<RowOrigin> {
     let first_seen: (Option<String>, Option<Nanos>, Option<i64>) = (
         row.get(column + 2)?,

@@ -1,4 +1,8 @@
 //! The connection to a lock database: opening, checking, and one transaction for each operation.
+//!
+//! The database may be deleted or replaced while it is open, and other clients would then use a
+//! different file. So each transaction checks that the path still names the open file, and
+//! otherwise opens the new one and starts again.
 
 use super::config::Config;
 use super::file::{FileIds, Files, io_error};

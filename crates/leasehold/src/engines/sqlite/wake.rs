@@ -1,4 +1,7 @@
 //! Wake-ups between clients, by datagram sockets in a directory beside the database.
+//!
+//! SQLite has no notifications. So each client binds a socket named after its ID, and a client that
+//! has granted or revoked another's claim sends a datagram there after the commit.
 
 use super::file::io_error;
 use super::record::Push;
@@ -108,7 +111,8 @@ impl From<Push> for Event {
     }
 }
 
-/// `1 granted CLAIM REQUEST_NO TOKEN`, `1 revoked CLAIM` or `1 again CLAIM`.
+/// `1 granted CLAIM REQUEST_NO TOKEN`, `1 revoked CLAIM` or `1 again CLAIM`. The `1` is the version
+/// of the format.
 fn encode(push: Push) -> String {
     match push {
         Push::Granted(Grant {

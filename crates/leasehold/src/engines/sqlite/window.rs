@@ -1,7 +1,8 @@
 //! The part of a lock's queue that a transaction reads, however long the queue is.
 //!
-//! Grants follow arrival order and never skip an eligible waiter. So if one such waiter near the
-//! front still waits after the transaction, the rows behind it had no influence on the result.
+//! Grants follow arrival order and never skip an *eligible* waiter: one whose queue entry has
+//! enough time left for a grant. So if one such waiter near the front still waits after the
+//! transaction, the rows behind it had no influence on the result.
 
 use super::rows::{Rows, WaiterRow};
 use leasehold_core::table::{QueueEntry, Record};
@@ -29,6 +30,8 @@ impl QueueWindow {
         let mut waiters = rows.first_waiters(resource, size)?;
         let front_len = waiters.len();
         let last = waiters.last().map_or(0, |row| row.arrival);
+
+        // Fewer rows than requested means that this is the whole queue.
         if front_len < size as usize {
             return Ok(QueueWindow {
                 rows: waiters,

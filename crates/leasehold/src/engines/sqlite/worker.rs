@@ -1,4 +1,7 @@
 //! The engine's database thread, which executes the requests of each lock in order.
+//!
+//! SQLite blocks, so the engine sends each call to this thread as a `Job`. The `Worker` runs the
+//! jobs, and after each commit the `Notifier` delivers the replies and wakes the affected waiters.
 
 use super::queue::JobQueue;
 use super::record::{Executed, Push, Transaction};

@@ -108,6 +108,7 @@ fn check_schema(path: &Path) -> (Finding, bool) {
         return (finding, false);
     }
 
+    // These bytes are the file format's write and read versions: 1 for a journal, 2 for a WAL.
     let is_wal_mode = header[18] == 2 && header[19] == 2;
     if !is_wal_mode {
         let finding = Finding::warning(id, "the lock database is not in WAL mode", "its header says rollback journal")

@@ -187,6 +187,9 @@ fn check_ancestors(directory: &Path, parent_exists: bool, (uid, gid): (u32, u32)
         };
 
         let mode = meta.mode;
+
+        // In a sticky directory, such as `/tmp`, a user cannot remove or rename another user's
+        // files.
         let is_sticky = meta.mode & 0o1000 != 0;
         let observed = format!(
             "{} has mode {:04o}, owner {}",
