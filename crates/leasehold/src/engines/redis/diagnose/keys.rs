@@ -173,7 +173,8 @@ fn classify_key(scan: &mut KeyScan, key: &str, replies: &[Reply]) {
     let kind = as_text(&replies[0]).unwrap_or_default();
     let pttl = as_number(&replies[1]);
 
-    // The key was deleted or has expired since the scan returned it.
+    // The key was deleted or has expired since the scan returned it. `PTTL` returns -2 for a
+    // missing key, and -1 for a key without an expiry.
     if kind == "none" || pttl == Some(-2) {
         return;
     }

@@ -95,6 +95,8 @@ async fn read_only_checks(server: &Server) -> Result<Vec<Finding>, Error> {
 async fn all_checks(server: &Server) -> Result<Vec<Finding>, Error> {
     let start = server.runtime.now();
     let conn = server.connection();
+
+    // The server's clock is read before, between and after the other probes, to measure its rate.
     let mut readings = Vec::from_iter(clock::read_clock(server, conn).await?);
     let replica_clocks = match readings.first() {
         Some(primary) => clock::check_replicas(server, primary).await,

@@ -193,7 +193,8 @@ fn check_idle_timeout(server: &Server, has_pushes: bool) -> Option<Finding> {
     )
 }
 
-/// `normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60`
+/// Checks the output buffer of subscribers. The setting has a hard limit, a soft limit and a time
+/// in seconds for each class of client, as in `normal 0 0 0 pubsub 33554432 8388608 60`.
 fn check_buffer(server: &Server) -> Option<Finding> {
     let id = "redis.pubsub_buffer";
     let limits: Vec<&str> = server

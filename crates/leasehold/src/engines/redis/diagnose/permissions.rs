@@ -1,4 +1,7 @@
 //! Checks the user's permissions by probing each command, key and channel without side effects.
+//!
+//! A *probe* is a call that changes nothing: it names a missing key or a key of the wrong type, or
+//! has invalid arguments. Only a denial matters; any other error shows that the command is allowed.
 
 use super::network::POLLING_IMPACT;
 use super::server::{Denial, KEY_TTL_MS, Server, cmd, escape_glob};
@@ -43,7 +46,7 @@ const COMMANDS: [CommandProbe; 35] = [
     ("GET", Locks, &[NO_KEY]),
     ("HDEL", Locks, &[NO_KEY, "x"]),
     ("HGET", Locks, &[NO_KEY, "x"]),
-    // An odd number of fields and values.
+    // The last field has no value, so the server rejects this without writing.
     ("HSET", Locks, &[NO_KEY, "x", "y", "z"]),
     ("INCR", Locks, &[TEXT_KEY]),
     ("INCRBY", Locks, &[TEXT_KEY, "1"]),
@@ -61,7 +64,7 @@ const COMMANDS: [CommandProbe; 35] = [
     ("HLEN", Listing, &[NO_KEY]),
     ("HMGET", Listing, &[NO_KEY, "x"]),
     ("LRANGE", Listing, &[NO_KEY, "0", "0"]),
-    // A score that is not a number.
+    // The score is not a number, so the server rejects this without writing.
     ("ZADD", Listing, &[NO_KEY, "x", "y"]),
     ("ZRANGE", Listing, &[NO_KEY, "0", "0"]),
     ("ZREM", Listing, &[NO_KEY, "x"]),

@@ -186,7 +186,8 @@ pub(super) fn replica_addresses(server: &Server) -> Vec<(String, u16)> {
     lines.filter_map(address).collect()
 }
 
-/// `ip=10.0.0.2,port=6379,state=online,offset=1234,lag=0`
+/// Returns a field of a replica's line in `INFO`, such as
+/// `ip=10.0.0.2,port=6379,state=online,offset=1234,lag=0`.
 fn replica_field<'s>(line: &'s str, name: &str) -> Option<&'s str> {
     line.split(',')
         .find_map(|field| field.strip_prefix(name)?.strip_prefix('='))

@@ -1,4 +1,8 @@
 //! Claim requests: native commands for a free lock, and a script for all other cases.
+//!
+//! A first request tries the *native* path: a plain `SET NX` takes the lock, and an increment of
+//! the counter in the same write draws the token. If the lock is held, the claim script follows and
+//! queues the claim. A token that may have been issued before is never used: see `tokens.rs`.
 
 use super::locks::{Locks, Script, SendKind, to_blocker};
 use super::registry;
@@ -103,6 +107,9 @@ impl Locks {
         conn.send_claim(claim, deadline);
     }
 
+    /// Handles the replies to `SET NX` and the increment. The claims of one write share an
+    /// increment, and `token_offset` is this claim's position among them. `seen` is the largest
+    /// token that the client had received before it sent the claim.
     fn on_native_reply(
         self: &Arc<Locks>,
         request: Request,

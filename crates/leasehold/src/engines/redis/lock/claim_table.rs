@@ -1,4 +1,9 @@
 //! The state of this engine's own claims.
+//!
+//! The table answers three questions: on which connections a claim request is still in flight, so
+//! that a release can follow it; which locks were contended recently, so that their requests skip
+//! the fast path; and what has changed since the client last wrote its *registry*, the hash in
+//! Redis that shows its claims to other clients.
 
 use crate::engine::Request;
 use crate::engines::redis::transport::connection::Connection;
@@ -22,9 +27,11 @@ pub(crate) type Connections = SmallVec<[Arc<Connection>; 1]>;
 #[derive(Debug, Default)]
 pub(crate) struct ClaimTable {
     open: FxHashMap<ClaimId, OpenClaim>,
+    /// When each lock was last found contended.
     contended: HashMap<ResourceName, Instant>,
     /// Finished claims that are still in the registry.
     removed: Vec<ClaimId>,
+    /// True if there are changes that the registry writer has not taken yet.
     is_dirty: bool,
 }
 
@@ -35,7 +42,10 @@ struct OpenClaim {
     latest: ReqNo,
     /// The connection of each claim request that has no reply yet. May contain duplicates.
     in_flight: Connections,
+    /// When it entered its current state.
     since: Instant,
+    /// What the registry should show. `None` before the first grant or queue entry, and once
+    /// detached.
     state: Option<HoldState>,
     token: Option<Token>,
     /// The largest token that the client had seen at a time when the claim was not granted yet.
@@ -47,9 +57,11 @@ struct OpenClaim {
     hands_off: bool,
     /// Its latest request, if a grant must be confirmed as durable.
     durable_request: Option<Box<Request>>,
+    /// The state and the token that were last passed to the registry.
     registered: Option<(HoldState, Option<Token>)>,
 }
 
+/// What the registry writer must write to bring the registry up to date.
 #[derive(Debug)]
 pub(crate) struct RegistryDelta {
     pub(crate) removed: Vec<ClaimId>,
@@ -314,6 +326,8 @@ impl ClaimTable {
         !std::mem::replace(&mut self.is_dirty, true)
     }
 
+    /// Returns the changes since the last call, or with `all` every entry, and counts them as
+    /// written.
     pub(crate) fn take_delta(&mut self, now: Instant, all: bool) -> RegistryDelta {
         self.is_dirty = false;
 

@@ -1,4 +1,8 @@
 //! Durable locks: a grant or a renewal counts only once it is on the replicas or on disk.
+//!
+//! This file chooses the scripts that prove a grant, and `transport/confirmations.rs` runs them and
+//! waits with `WAIT` or `WAITAOF`. Those commands wait only for a write of their own connection, so
+//! the last script always writes.
 
 use super::locks::Locks;
 use crate::engine::Request;

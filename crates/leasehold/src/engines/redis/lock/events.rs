@@ -1,4 +1,8 @@
 //! Creates and closes a client's [`Locks`], and passes node events to them.
+//!
+//! A *node* is one Redis server with its connections. It reports two events: a message that was
+//! published to this client, and a new connection, after which the client catches up on what it may
+//! have missed.
 
 use super::locks::Locks;
 use super::notifications::Notifications;

@@ -1,6 +1,8 @@
 //! Removes cooldowns and detached holds from this client's registry once they have ended.
 //!
-//! Their entries have no expiry of their own, and a busy client keeps its registry alive forever.
+//! The *registry* is the hash in Redis that shows a client's claims to `list`. These two kinds of
+//! entry outlive their claims and have no expiry of their own, and a busy client keeps its registry
+//! alive forever. So a background task removes them.
 
 use super::inspect::{LockSnapshot, MAX_CONCURRENCY, read_lock};
 use super::locks::Locks;
@@ -42,6 +44,8 @@ impl Locks {
             return;
         }
 
+        // A renewal creates such an entry by detaching its hold, and a release by starting a
+        // cooldown.
         let is_detached = matches!(request.operation, Operation::Renew { .. });
         let lifetime = if is_detached {
             lifetime.min(MAX_RECHECK_INTERVAL)

@@ -1,4 +1,7 @@
 //! Read-only requests: inspects one lock, or lists all of them.
+//!
+//! A lock's keys name only claims. Who made a claim, its token and its age come from the *registry*
+//! of the claim's client: a hash that each client keeps in Redis, see `registry.rs`.
 
 use super::locks::{Locks, key_cmd};
 use super::permits;
@@ -262,6 +265,7 @@ async fn read_without_script(
     let local_time = || locks.runtime.wall_micros().cast_signed();
     let now_us = time.map_or_else(local_time, |(seconds, micros)| seconds * 1_000_000 + micros);
 
+    // The second field of a queue entry is its expiry. Expired waiters are left out.
     let waiters = queue.iter().take(MAX_WAITERS).filter_map(|claim| {
         let entry = entries.chunks_exact(2).find(|pair| pair[0] == *claim)?;
         let left_us = int_at(&entry[1], 1)? - now_us;

@@ -36,6 +36,7 @@ pub(crate) struct Locks {
     pub(crate) events: EventSender,
     /// One for each slot of a Cluster, and otherwise a single one.
     pub(crate) counters: Vec<CounterBounds>,
+    /// Wakes the task that writes the registry, which shows this client's claims to others.
     pub(crate) registry_wake: Notify,
     /// True if the registry may have been lost, and must be rewritten in full.
     pub(crate) registry_stale: AtomicBool,
@@ -134,6 +135,7 @@ impl Locks {
             .node_for(self.slot(&request.resource))
             .and_then(|node| match request.operation {
                 Operation::Renew { .. } => node.driver_conn(),
+                // A server that is late with this client's renewals gets no new claims.
                 Operation::Claim(_)
                     if node.is_backlogged() && !self.claims().is_open(request.claim) =>
                 {
@@ -179,6 +181,8 @@ impl Locks {
         self.events.send(request.reply_event(reply));
     }
 
+    /// Sends a script, whose handler gets the reply. With `by_source` it sends the script's source
+    /// (`EVAL`) instead of its hash (`EVALSHA`).
     pub(crate) fn run(self: &Arc<Locks>, mut script: Script, kind: SendKind, by_source: bool) {
         script.seen_token = self.seen_token(&script.request.resource);
 

@@ -1,4 +1,7 @@
 //! Messages that the servers publish to this client: grants, revocations, and hints to retry.
+//!
+//! Each client subscribes to a channel of its own. A release that hands the lock to a waiter
+//! publishes the grant there, so that the waiter need not poll.
 
 use super::locks::Locks;
 use crate::engine::Event;

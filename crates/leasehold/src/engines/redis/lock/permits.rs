@@ -3,6 +3,9 @@
 //! A mutex keeps its own key format, which is cheaper for the server. A mutex claim that finds a
 //! record joins it, as a claim for all permits. Claims for permits that find a mutex wait in the
 //! mutex queue. The first of them to be granted there writes the record, and the others join it.
+//!
+//! The `Locks` methods here route requests and messages to the record engine. `RedisRecords` is
+//! that engine's store, for which the mutex queue is the *foreign queue*.
 
 use super::locks::{Locks, reject, to_blocker};
 use crate::engine::{Context, Engine, Event, Inspection, Operation, Reply, Request};
@@ -110,6 +113,8 @@ impl Locks {
             );
         };
 
+        // How long the claim's registry entry must outlive this client, if the request detaches the
+        // hold or starts a cooldown.
         let detach_for = match request.operation {
             Operation::Claim(options) => {
                 // Register the claim so that `list` finds the lock. The details are in the record.
@@ -228,7 +233,7 @@ impl Locks {
     }
 }
 
-/// With this, the script that creates a record only reads it.
+/// An empty record. Given this, the script that creates a record writes nothing, and only reads.
 const READ_ONLY: NewRecord<'static> = NewRecord {
     text: "",
     life: Duration::ZERO,
@@ -293,7 +298,9 @@ impl RedisRecords {
             return Ok(outcome);
         }
 
-        // The store has issued this write's tokens before. Reported as a conflict, it is repeated.
+        // The store has issued this write's tokens before. So raise the counter, and return the
+        // current record as a conflict, which makes the record engine repeat the write with new
+        // tokens.
         let raised = locks.raise_counter(&conn, name, locks.runtime.now() + IO_TIMEOUT);
         raised.await.map_err(Error::with_unknown_outcome)?;
         let read = |locks: &Locks| create(locks.space.keys(name), READ_ONLY);
@@ -330,8 +337,9 @@ impl RedisRecords {
                     ClaimOutcome::Stale => Some(ClaimReply::Stale),
                     ClaimOutcome::Granted { .. } => None,
                     ClaimOutcome::Busy(_) => {
-                        // Do not wait for the whole request to succeed. On a slow network, this extra
-                        // round trip could make every retry time out.
+                        // Note at once that the claim has left the mutex queue, so that a retry
+                        // skips it. On a slow network, this extra round trip could otherwise make
+                        // every retry time out.
                         if let Some(permits) = self.locks()?.permits.get() {
                             permits.claims.on_left_foreign_queue(request.claim);
                         }

@@ -1,4 +1,9 @@
 //! A client's registry, which shows its holders and waiters to other clients.
+//!
+//! A lock's key names only a claim. So each client keeps a hash in Redis, its *registry*, with its
+//! own description and the lock, state and token of each claim; `list` and `inspect` read it. One
+//! background task writes it, at most once per second. The description also carries the client's
+//! usage *counts*, for monitors.
 
 use super::claim_table::RegistryDelta;
 use super::locks::Locks;
@@ -179,7 +184,7 @@ pub(crate) async fn remove(locks: &Locks, claims: &[ClaimId]) -> bool {
         .is_ok()
 }
 
-/// The longest lease, plus the time until the next write.
+/// The longest lease, plus the time until the next write: a third of that lease, and one interval.
 fn registry_ttl(max_ttl: Duration) -> Duration {
     max_ttl / 3 * 4 + WRITE_INTERVAL
 }

@@ -1,4 +1,9 @@
 //! Releases, which are sent on every connection that may still have the claim in flight.
+//!
+//! A client has several connections, and Redis orders commands only within one. A release that
+//! overtook its claim would find nothing, and the claim would then hold the lock without an owner.
+//! A *plain* release is the fast path: it only deletes the key, if no claim has waited for the
+//! lock.
 
 use super::claim_table::Connections;
 use super::locks::{Locks, Script, SendKind, reject, to_blocker};

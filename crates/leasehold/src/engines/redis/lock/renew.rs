@@ -1,4 +1,8 @@
 //! Renewals, which share a script unless they need more than a longer lease.
+//!
+//! A *plain* renewal only extends the lease, and the connection batches it with others. The full
+//! script also reports whether other claims wait, and draws the spare tokens with which the holder
+//! passes the lock between its client's tasks.
 
 use super::locks::{Locks, Script, SendKind};
 use crate::engine::{Operation, Reply, Request};

@@ -1,4 +1,9 @@
 //! Keeps tokens increasing when a server loses its token counter, or the latest writes to it.
+//!
+//! Tokens come from a counter in Redis. To *raise* the counter is to set it to at least the
+//! server's time in microseconds. That puts it above the tokens from before the loss, unless the
+//! clock went back. A client also remembers the tokens that it has seen, and rejects a grant whose
+//! token is not larger.
 
 use super::locks::Locks;
 use crate::engines::redis::transport::connection::Connection;

@@ -1,4 +1,8 @@
 //! Claims: usually one round of votes. Under contention, waiters first queue at the gate.
+//!
+//! In a *round*, a claim asks every server for its vote, and holds the lock if a majority votes for
+//! it. The round's number, the *ballot*, becomes the fencing token. The *gate* is an ordinary lock
+//! on one server: only the waiter that holds it starts rounds, so waiters do not split the votes.
 
 use super::gate::{Gate, superseded};
 use super::votes::{RoundError, VoteRound};
@@ -32,6 +36,7 @@ impl Quorum {
             now < open.may_hold_until
         };
 
+        // The first member's claim table records contention for the whole quorum.
         let contended = self.members[0]
             .locks
             .claims()
@@ -128,6 +133,7 @@ impl Quorum {
         mut outcome: Result<RoundOutcome, RoundError>,
     ) -> Option<Blocker> {
         for round in 0.. {
+            // The claim that is in the way, if any, and whether another round is worth trying.
             let blocked = match outcome {
                 Ok(RoundOutcome::Granted) => {
                     self.on_granted(request, &votes);
@@ -202,6 +208,8 @@ impl Quorum {
             keep: Duration::ZERO,
         };
         let was_at_gate = self.leave_gate(request, mode).is_some();
+
+        // The first request got through the gate without waiting, so the contention is over.
         if was_at_gate && request.number == ReqNo(1) {
             let now = self.runtime.now();
             self.members[0]

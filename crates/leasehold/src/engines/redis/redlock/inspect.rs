@@ -1,4 +1,8 @@
 //! Inspects one lock, or lists all, by merging the views of a majority of the servers.
+//!
+//! A claim holds the lock if a majority of the servers have its *vote* in the lock's key. The
+//! waiters are those of the *gate*, an ordinary lock on one server: see `gate.rs`. The clients'
+//! registries add who made each claim.
 
 use super::Quorum;
 use super::member::Member;
@@ -20,6 +24,7 @@ use std::time::Duration;
 /// How long to wait for the remaining servers once a majority has replied.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// A lock and its gate, as one server has them.
 struct View {
     lock: LockView,
     gate: LockView,

@@ -3,7 +3,9 @@
 //! A server that returns without its data, or with old data, has forgotten which claims it voted
 //! for. It is therefore quarantined: it does not vote until every lease from that time has expired.
 //! Each server stores a membership record with its quorum and the run id for which it was written.
-//! A vote request carries that record, and a server whose record differs rejects the request.
+//! A vote request carries that record, and a server whose record differs rejects the request. The
+//! *run id* is the random ID that a Redis process gets at each start. Each server also stores the
+//! *names* (addresses) of all members. `membership_plan.rs` decides what to write.
 
 use super::Quorum;
 use super::member::{Member, eval_on};
@@ -138,7 +140,8 @@ where
         }
 
         if has_majority {
-            // A known member may be frozen, so it only gets as long again as the majority took.
+            // If all servers are known members, a silent one may be frozen. So it gets only as much
+            // more time as the majority took.
             let elapsed = quorum.runtime.now().since(start);
             let is_known = quorum.all_known.load(Ordering::Relaxed);
             let grace = if is_known {

@@ -1,4 +1,9 @@
 //! Decides from the servers' membership records which of them vote, without any I/O.
+//!
+//! `membership.rs` reads a `Status` from each server, and carries out the `Action` that is decided
+//! here. A record is valid only for the *run id*, which Redis changes at each start, that it was
+//! written for. A server that has restarted or lost its record may have forgotten its votes, so it
+//! is *quarantined*: it does not vote until the longest possible lease has expired.
 
 use leasehold_core::quorum::majority;
 use leasehold_wire::quorum::{MemberState, Membership};
@@ -63,7 +68,8 @@ pub(super) fn plan_all(
             .count()
     });
 
-    // Clocks count too: a forgotten ballot was drawn from one of them, a whole lease ago.
+    // After its quarantine, a server accepts only ballots above this. The clocks count too: ballots
+    // are drawn from them, so they have passed any ballot that was forgotten a whole lease ago.
     let max_token = statuses
         .iter()
         .flatten()
@@ -221,7 +227,8 @@ impl ActiveQuorum<'_> {
         // One lease, the drift between two clocks, and the rounding of a server's clock.
         let quarantine = max_ttl + max_ttl / 100 + Duration::from_secs(1);
         // A server's clock is often set just after it starts. With these ranks, a minority of wrong
-        // clocks can neither start a quarantine too early nor end it too early.
+        // clocks can neither start a quarantine too early nor end it too early. A majority of the
+        // clocks is at or before `start_us`, and a majority is at or after `now_us`.
         let start_us = || clocks[majority(nodes) - 1];
         let now_us = || clocks[clocks.len() - majority(nodes)];
 

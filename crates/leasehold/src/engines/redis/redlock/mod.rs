@@ -217,7 +217,9 @@ impl Engine for RedlockEngine {
                     .map(|member| registry::deregister(&member.locks)),
             );
 
-            // A server that has lost the script gets a release only after the others have replied.
+            // Wait for the pending releases too. A server that has not cached the script gets its
+            // release in a second request, which may be sent after the caller already has its
+            // reply.
             let cleanup = futures_util::future::join(cleanup, quorum.pending_releases.write());
 
             // On a server that does not reply, this client's registry expires by itself.
@@ -305,8 +307,9 @@ impl Quorum {
         }
     }
 
-    /// Awaits the reply to a release in the background, and keeps the engine from closing meanwhile.
-    /// A server that has lost the script gets the release only after that reply.
+    /// Awaits the reply to a release in the background, and keeps the engine from closing
+    /// meanwhile. If the server has not cached the script, that reply is an error and the release
+    /// is sent again.
     fn spawn_release<F>(&self, reply: F) -> impl Future<Output = Option<F::Output>> + use<F>
     where
         F: Future<Output: Send + 'static> + Send + 'static,
@@ -402,7 +405,8 @@ impl Quorum {
         self.claims.locked()
     }
 
-    /// True if a majority cannot do without a server that is late with this client's renewals.
+    /// True if so many servers are late with this client's renewals that the others are no
+    /// majority.
     fn is_backlogged(&self) -> bool {
         let is_backlogged = |member: &&Arc<Member>| member.node.is_backlogged();
         self.members.iter().filter(is_backlogged).count() > self.members.len() - self.majority()

@@ -1,4 +1,9 @@
 //! Releases: one request to every server, including those that never replied.
+//!
+//! A server that never replied may still have voted for the claim. The release names the claim's
+//! largest *ballot* (the number of a voting round), so that a server also rejects a vote request
+//! that arrives after it. A waiter's release also leaves the *gate*, the lock that orders the
+//! waiters.
 
 use super::Quorum;
 use super::renew::Replies;
@@ -86,6 +91,7 @@ impl Quorum {
     }
 }
 
+/// Counts the servers' replies to one release.
 struct Tally {
     resource: ResourceName,
     replies: Replies,
@@ -93,6 +99,7 @@ struct Tally {
     free: usize,
     holders: Vec<Blocker>,
     errors: Vec<Error>,
+    /// Makes a closing engine wait for these replies.
     _pending: Option<OwnedRwLockReadGuard<()>>,
 }
 
@@ -166,7 +173,8 @@ impl Tally {
         taken.or((self.free >= majority).then_some(ReleaseReply::Absent))
     }
 
-    /// Only the gate's server reports that another claim waits.
+    /// Only the gate's server reports that another claim waits. It replies 4 (released) or 5
+    /// (already free) then.
     fn detect_waiters(&self, quorum: &Quorum, reply: &Result<WireReply, Error>) {
         if matches!(reply, Ok(WireReply::Int(4 | 5))) {
             quorum.mark_contended(&self.resource);

@@ -1,4 +1,8 @@
 //! Renewals: a lease is extended if a majority of the servers extends it.
+//!
+//! Each server has its own *vote* for the holder, which a renewal extends but never creates. A
+//! server that lacks the vote, for example after a restart, is asked for it again after the
+//! renewal.
 
 use super::Quorum;
 use super::member::eval_on;
@@ -116,6 +120,7 @@ impl Quorum {
             .timeout_at(request.deadline, replies.next())
             .await
         {
+            // 0 means that this server has no vote for the claim: see `quorum_renew.lua`.
             if matches!(reply, Ok(WireReply::Int(0))) {
                 self.regain_vote(request, i).await;
             }

@@ -1,4 +1,8 @@
 //! One round of voting: a vote request to each server, and the outcome.
+//!
+//! Each server votes for one claim at a time, and a majority grants the lock. A round has a number,
+//! its *ballot*, which becomes the fencing token; a server rejects a ballot that is not larger than
+//! those it has accepted. The core's `Round` counts the votes, and this file does the I/O.
 
 use super::Quorum;
 use super::member::eval_on;
@@ -223,6 +227,8 @@ impl VoteRound {
         }
 
         let keys = QuorumKeys::new(&quorum.space, &request.resource);
+
+        // While another claim holds the lock, this frees nothing, so no waiter is notified.
         let call = if let Some(RoundOutcome::Held(_)) = self.round.outcome() {
             quorum_withdraw(&keys, request.claim, self.ballot)
         } else {

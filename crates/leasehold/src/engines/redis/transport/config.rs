@@ -152,6 +152,7 @@ impl fmt::Debug for Address {
     }
 }
 
+/// One server to connect to, with the login and the key prefix to use there.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) address: Address,

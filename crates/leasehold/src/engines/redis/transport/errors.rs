@@ -58,6 +58,7 @@ impl CommandError {
     pub(crate) fn rejected(reply: Reply, name: &'static str) -> CommandError {
         match reply {
             Reply::Error(code, detail) => CommandError::Rejected { code, detail, name },
+            // Any other reply is malformed. A list is never a counter, so this builds that error.
             other => leasehold_wire::counter(Reply::List(vec![other]))
                 .err()
                 .map_or(CommandError::Unknown, CommandError::Malformed),

@@ -522,6 +522,7 @@ async fn maintain_connection(
                 node.install(kind, link);
 
                 if kind == ConnKind::Driver {
+                    // The first result was already reported, so this is not the first attempt.
                     if report.is_none() && handshake.subscribed {
                         node.evict_stale_connections(&connection);
                     }
