@@ -153,7 +153,8 @@ const MIN_DELETE_DELAY: Duration = Duration::from_secs(2);
 
 const TOKENS_PER_WRITE: u64 = Tokens::PER_WRITE as u64;
 
-/// Converts a revision to the write number that tokens count from.
+/// Converts a revision to the write number that tokens count from. The factor leaves room for the
+/// tokens of one write before those of the next revision begin.
 fn write_number(revision: i64) -> u64 {
     revision.cast_unsigned().saturating_mul(TOKENS_PER_WRITE)
 }
@@ -226,7 +227,7 @@ impl Etcd {
     }
 
     /// Commits a write, with an etcd lease if `keep` sets a new retention time. Returns the current
-    /// record if the comparison fails.
+    /// record if the comparison fails. `request` builds the transaction for the ID of that lease.
     async fn write(
         &self,
         name: &ResourceName,

@@ -1,4 +1,7 @@
 //! Opens connections to the servers of a URL.
+//!
+//! Each connection watches the client's *inbox*: the key into which other clients write its
+//! notifications, such as a grant.
 
 use super::messages::{WatchEvent, WatchResponse};
 use super::session::{EtcdChannel, Session, status_cause, to_error};

@@ -70,7 +70,9 @@ impl Session {
         }
     }
 
-    /// A new password invalidates the token at once, perhaps before the provider has the password.
+    /// Logs in after the token has expired. A new password invalidates the token at once, perhaps
+    /// before the credentials provider has that password. If the provider therefore counts a
+    /// rejection as transient, this returns a status that `to_error` maps to `Unavailable`.
     async fn log_in_again(&self) -> Result<AuthToken, Status> {
         let token = self.log_in().await;
         let classified = self.login.source.on_login(token.clone().map_err(to_error));

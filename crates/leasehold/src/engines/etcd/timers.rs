@@ -1,5 +1,9 @@
 //! Timers: etcd leases that show a short-lived client the remaining time of another client's lease.
 //!
+//! etcd has no readable clock, so a client must otherwise watch a holder's lease for its whole TTL
+//! before it counts as expired. An *etcd lease* is etcd's own expiry for keys, and etcd does report
+//! its remaining time.
+//!
 //! Each grant and renewal attaches the record to a new etcd lease, so a dead reader's hold would
 //! never expire while other readers come and go. A client that extends the record's life starts a
 //! timer for the other holders, and names it in their [stamps](crate::engines::record::stamps). No
@@ -123,7 +127,8 @@ impl Etcd {
             .map(|id| async move { Some((id, self.timer_expiry(id).await?)) });
 
         // The record's own etcd lease outlasts all its holders. For a mutex it is never replaced
-        // while the holder is dead, so it need not be queried.
+        // while the holder is dead, so it need not be queried. A mutex's record starts with `1 1`:
+        // format 1, one permit.
         let is_shared = !stored.text.starts_with("1 1\n");
         let should_query =
             is_shared && !self.leases.has_seen(name) && self.timers.try_spend(self.runtime.now());

@@ -1,4 +1,9 @@
 //! Acquires and renews this process's access lease while the process uses locks.
+//!
+//! A process may use a store only while it has an *access lease* for it. The second store, a
+//! database, grants these for one store at a time, and each change of store starts a new *epoch*.
+//! One task runs a loop: `next_step` decides whether to join (acquire the lease), renew, leave or
+//! sleep, and `send_access` applies the reply.
 
 use super::{Route, Shared, State};
 use crate::engine::{DeferEvents, Engine, Reply};
@@ -54,6 +59,7 @@ impl Shared {
         let no_holds = self.holds_no_lock(state, now);
         let has_waiters = !state.waiting.is_empty();
 
+        // Without an access lease, join for the waiting claims, or else make sure to have left.
         let Some(access) = state.lease.access(now) else {
             // The database may have missed this process's request to leave.
             let may_have_lease = now < state.registered_until;
@@ -127,6 +133,7 @@ impl Shared {
         let has_waiters = !state.waiting.is_empty();
         let has_left = state.lease.access(now).is_none();
 
+        // A join also ends the previous access lease. It is repeated while claims wait.
         if no_holds && (!has_left || (has_waiters && now >= due)) {
             let op = AccessOperation::Join {
                 store: WhichStore::First,

@@ -1,4 +1,8 @@
 //! Tracks whether the first store is available.
+//!
+//! A failed request makes it `Failing`, and it is `Down` once probes have kept failing for the
+//! failure timeout. After a successful probe it is `Recovering`, and it is `Up` again only after a
+//! whole recovery period without a failure.
 
 use super::{Shared, State};
 use crate::engine::{Operation, Reply, Request};

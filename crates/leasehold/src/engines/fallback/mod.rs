@@ -68,6 +68,7 @@ struct State {
 struct SentClaim {
     store: WhichStore,
     epoch: u16,
+    /// How long its queue entry lives after each request.
     entry_ttl: Duration,
     /// From this instant on, no guard of this claim reports itself held.
     may_hold_until: Instant,

@@ -1,4 +1,8 @@
 //! Adds the epoch to the stores' tokens, and limits each hold to the access lease.
+//!
+//! Every reply and event of the two stores passes through here. The *epoch* counts the changes of
+//! store, and keeps tokens increasing across them. The *access lease* is this process's right to
+//! use the current store: a hold that outlasted it could overlap with one in the other store.
 
 use super::{SentClaim, Shared, State};
 use crate::engine::{DeferEvents, Event, Inspection, Reply};
@@ -146,6 +150,7 @@ impl Shared {
         }))
     }
 
+    /// Notes that a claim may hold its lock until `until`, unless it was already released.
     fn record_hold(&self, state: &mut State, claim: ClaimId, until: Instant) {
         if let Some(sent) = state.claims.get_mut(&claim)
             && sent.grantable_until.is_some()
@@ -155,6 +160,7 @@ impl Shared {
     }
 }
 
+/// The longest that a lease can last. A grant from the queue expires with its queue entry.
 fn max_lease(bound: LeaseSpan, sent: &SentClaim) -> Duration {
     if let LeaseSpan::FromSend(ttl) = bound {
         ttl

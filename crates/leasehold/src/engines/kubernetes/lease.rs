@@ -1,4 +1,8 @@
 //! The layout of a `Lease` object, which `kubectl` shows and other elections respect.
+//!
+//! The lock's record is stored in annotations, and the standard fields repeat its holder and its
+//! duration. `managedFields` is where the API server notes when each *field manager*, a name that
+//! the writer chooses, changed the object. That gives a write's time by the server's clock.
 
 use super::TOKENS_PER_WRITE;
 use crate::engine::Inspection;

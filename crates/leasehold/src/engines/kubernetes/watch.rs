@@ -1,4 +1,8 @@
 //! Watches the leases that this client waits for. The server reports each change at once.
+//!
+//! The record engine polls for its waiters, and this file serves those polls without a request. The
+//! first poll starts a task that watches the `Lease` object and keeps its last state, and the task
+//! ends once the polls stop.
 
 use super::Namespace;
 use super::lease::Lease;

@@ -174,7 +174,8 @@ fn batch_error(ScriptError { error, .. }: ScriptError) -> BatchError {
 }
 
 fn guard_sql(writes: &[&Statement]) -> String {
-    // A swap of a missing row would insert a free lock, and so could wait for a gap lock.
+    // The guard passes only if all rows exist, or if none does and there is no swap. A swap of a
+    // missing row would insert a free lock, and so could wait for a gap lock.
     let has_swaps = writes.iter().any(|write| write.kind == StatementKind::Swap);
     let counts = format!("{}{}", if has_swaps { "" } else { "0, " }, writes.len());
     fill(

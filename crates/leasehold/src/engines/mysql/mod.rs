@@ -167,7 +167,8 @@ impl BatchDatabase for MysqlOpener {
                     statements.len()
                 ])
             }
-            // A skipped statement is sent alone, where its texts need half as much room.
+            // Report the statement as skipped. It is then sent alone, with its texts as parameters
+            // instead of hex literals, which need twice the room.
             Err(BatchError::RolledBack(error))
                 if errors::is_too_large(&error) && statements.len() == 1 =>
             {
@@ -269,6 +270,8 @@ impl RecordStore for Mysql {
     }
 }
 
+/// Reads a row of `select.sql`: version, time base, current time, record and token base. Column 5,
+/// the name, is left to the caller.
 fn parse_row(row: &Row) -> Result<Stored, Error> {
     let instant = |index| {
         column::<u64>(row, index).map(|micros| Instant::from_nanos(micros.saturating_mul(1000)))

@@ -1,4 +1,8 @@
 //! Decides what each write has done, from the statement's log and the records that were read back.
+//!
+//! The *log* is a session variable in which the statement of `put.rs` reports on each row that
+//! already existed: its new version, or 0 if its record was not replaced. A row that was inserted
+//! has no log entry.
 
 use crate::engines::record::batch_statement::{Statement, StatementKind};
 use crate::engines::record::store::{Claims, Stored, TIME_ZERO, Write};

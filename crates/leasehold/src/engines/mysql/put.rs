@@ -1,4 +1,9 @@
 //! The one statement that writes records, and the log in which it reports what it did.
+//!
+//! This file fills in `sql/put_batch.sql`, an `INSERT … ON DUPLICATE KEY UPDATE` with one row per
+//! write. A *create* takes a free lock or appends a queue entry, and a *swap* replaces the version
+//! that was read. MySQL returns no result per row, so the statement writes each outcome into a
+//! session variable, the *log*.
 
 use super::literals::{fill, literal, name_list};
 use super::{NOW, TOKENS_PER_WRITE, WRITABLE};
@@ -62,7 +67,8 @@ fn put_sql(writes: &[&Statement], texts: Texts) -> String {
     let may_write = case(&swaps, &may_create, may_swap);
     let is_append = format!("body <> '' AND {}", is_one_of(&creates, &swaps));
 
-    // A release writes an empty text, which its row already has.
+    // The inserted row of a swap has an empty body, so a swap's new text needs a case of its own. A
+    // release needs none, since its text is empty too.
     let mut rewrites = swaps;
     rewrites.retain(|swap| !swap.text.is_empty());
     let body = case(&rewrites, "VALUES(body)", |swap| texts.record(swap));
@@ -103,7 +109,8 @@ fn row_sql(statement: &Statement, texts: Texts) -> String {
     };
 
     match statement.time_base_micros() {
-        // The product keeps the NULL of a read-only server.
+        // On a read-only server, `@leasehold_now` is NULL. Adding it times zero makes this value
+        // NULL too, so that the statement fails.
         Some(time_base) => format!("({name},{VERSION},{time_base} + 0 * @leasehold_now,{body})"),
         None => format!("({name},{VERSION},@leasehold_now,{body})"),
     }

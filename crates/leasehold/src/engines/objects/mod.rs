@@ -132,6 +132,7 @@ const PAGE_SIZE: usize = 64;
 
 const TOKENS_PER_WRITE: u64 = Tokens::PER_WRITE as u64;
 
+/// The first line of an object: two numbers of 16 hexadecimal digits, a space and a newline.
 const HEADER_LEN: usize = 34;
 
 /// Returns an object's write number, lock name and record.

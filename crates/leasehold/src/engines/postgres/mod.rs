@@ -228,6 +228,7 @@ struct PgOpener {
     target: Arc<Target>,
     claims: Claims,
     client: u64,
+    /// True for the connection that receives this client's notifications.
     listens: bool,
     /// True if there is no pooler. A pooler may run each transaction on a different connection, and
     /// lose notifications and prepared statements.
@@ -283,6 +284,8 @@ impl PgOpener {
             let timeline: String = row
                 .and_then(|row| row.ok()?.try_get(0).ok())
                 .unwrap_or_default();
+
+            // The first element ranks the host: the larger one wins.
             Ok(((timeline, Reverse(index)), (client, io)))
         };
 

@@ -41,6 +41,8 @@ impl BatchDatabase for PgOpener {
             rows => rows?,
         };
 
+        // The server omits a record that may not fit into the socket's buffer, since a frozen
+        // client could otherwise block the commit. Those records are loaded afterwards.
         let mut by_name: FxHashMap<&str, (u8, Stored)> = FxHashMap::default();
         let mut oversized = Vec::new();
         for row in &rows {
@@ -131,6 +133,8 @@ impl PgOpener {
             self.query(link, sql::CREATE, &[&name, text, entry]).await?
         };
 
+        // `create.sql` returns a row only if it has written. So a row that is not a new record
+        // means that the queue entry was appended.
         match rows.first().map(parse_write).transpose()? {
             Some(Write::Conflict(stored)) => Ok(Write::Appended(stored)),
             Some(write) => Ok(write),
@@ -265,7 +269,8 @@ pub(super) fn notify_channel(client: u64) -> String {
     format!("leasehold_{client:016x}")
 }
 
-/// Interprets a row that `batch.sql` returned. `None` if the statement was skipped.
+/// Interprets a row that `batch.sql` returned. `None` if the statement was skipped. The outcome is
+/// `d` (done), `a` (appended), `c` (conflict) or `s` (seen without the row lock).
 fn batch_result(statement: &Statement, row: Option<&(u8, Stored)>) -> Option<Write> {
     let (outcome, stored) = row.cloned().unwrap_or_else(|| (b's', Stored::absent()));
     match (outcome, statement.kind) {
@@ -297,6 +302,7 @@ fn parse_write(row: &Row) -> Result<Write, Error> {
     })
 }
 
+/// Reads a record from columns 1 to 5. Column 0 is the outcome, and column 6, if any, the name.
 pub(super) fn parse_row(row: &Row) -> Result<Stored, Error> {
     let number = |index| {
         row.try_get::<_, i64>(index)

@@ -109,6 +109,8 @@ impl<'a> Reader<'a> {
         let _ctime = self.long();
         let mtime = self.long();
         let version = self.int();
+
+        // Skip `cversion`, `aversion`, `ephemeralOwner`, `dataLength`, `numChildren` and `pzxid`.
         self.take(32);
 
         Stat {

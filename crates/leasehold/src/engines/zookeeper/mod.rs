@@ -146,6 +146,8 @@ const TOKENS_PER_WRITE: u64 = Tokens::PER_WRITE as u64;
 /// The characters that are escaped in node names. So no lock's node begins with a dot.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b':');
 
+/// Returns the number that a write's tokens count from. The factor leaves room for the tokens of
+/// one write before those of the next transaction begin.
 fn write_number(stat: &Stat) -> u64 {
     stat.mzxid.cast_unsigned().saturating_mul(TOKENS_PER_WRITE)
 }
@@ -249,6 +251,7 @@ impl Zookeeper {
         let connection = self.link.session().await?;
         let sent_at = leases::now(&self.runtime);
 
+        // Each write is a path, its data and the expected version. Only inboxes have -1, for any.
         let inboxes = Notification::group_by_client(change.notifications).into_iter();
         let mut writes: Vec<_> = inboxes
             .map(|(client, text)| (opener::inbox_path(&self.root, client), text, -1))
@@ -281,7 +284,8 @@ impl Zookeeper {
 
             match result {
                 Ok(stat) => break stat,
-                // That client has no session. It repeats its requests when it reconnects.
+                // An inbox is missing, so its client has no session. Retry without that
+                // notification: the client repeats its requests when it reconnects.
                 Err((index, ZooKeeperError::Rejected(code::NO_NODE))) if writes[index].2 == -1 => {
                     drop(writes.remove(index))
                 }

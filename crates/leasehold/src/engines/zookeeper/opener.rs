@@ -1,4 +1,8 @@
 //! Opens sessions on the servers of a URL.
+//!
+//! Each session creates the client's *inbox*: an ephemeral node into which other clients write its
+//! notifications. ZooKeeper stamps each write with the leader's time, so the inbox also serves to
+//! read that clock.
 
 use super::messages::{Message, Stat, code, opcode};
 use super::session::{Session, ZooKeeperError, to_error};
@@ -62,7 +66,8 @@ impl LeaderClock {
         let leader_now = leader_time(last.mtime) + elapsed.mul_f64(0.99);
         let age = leader_now.since(leader_time(node.mtime.saturating_add(1)));
 
-        // The leader's clock may have been set back, but a write after ours is younger than ours.
+        // The leader's clock may have been set back. Whatever it shows, a node that was written
+        // after this client's last write is no older than that write.
         if node.mzxid > last.mzxid {
             age.min(elapsed)
         } else {
@@ -249,6 +254,8 @@ impl ZookeeperOpener {
 
     /// Logs in and creates the inbox. Its creation also brings the server up to date.
     async fn prepare(&self, session: Session) -> Result<Connection, ZooKeeperError> {
+        // An ACL with one entry, whose permission bits (31) allow everything. After a login, the
+        // scheme `auth` restricts it to the users of this session.
         let acl_for =
             |scheme: &str, id: &str| Message::default().int(1).int(31).bytes(scheme).bytes(id);
         let mut node_acl = acl_for("world", "anyone");
@@ -308,7 +315,7 @@ impl ZookeeperOpener {
         let mut logins = self.logins.locked();
         if let Some(current) = current.filter(|current| !logins.contains(current)) {
             if logins.len() == MAX_LOGINS {
-                // The first one may have created the root.
+                // Drop the second oldest login, because the oldest may have created the root node.
                 logins.remove(1);
             }
             logins.push(current);
@@ -363,6 +370,7 @@ async fn listen(session: &Session, inbox: &str, changed: &Notify, claims: &Claim
             return;
         };
 
+        // Each write of the inbox adds 1 to its version, so a gap shows a missed write.
         if stat.version == last_version + 1 {
             claims.on_notifications(&text, write_number(&stat));
         } else if stat.version != last_version {

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The ids of messages that are not replies to a request.
+/// Each message has an *XID*, which is the number of its request. These mark the other messages.
 const WATCH_EVENT_XID: i32 = -1;
 const PING_XID: i32 = -2;
 
@@ -76,6 +76,9 @@ impl Session {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let timeout_ms = i32::try_from(SESSION_TIMEOUT.as_millis()).unwrap_or(i32::MAX);
+
+        // The connect request: protocol version, last transaction seen, timeout, no session to
+        // resume (ID 0 and a blank password), and no read-only mode.
         let hello = Message::default()
             .int(0)
             .long(last_zxid.load(Ordering::Relaxed))
@@ -204,6 +207,8 @@ impl Session {
         &self,
         writes: &[(String, String, i32)],
     ) -> impl Future<Output = Result<Stat, (usize, ZooKeeperError)>> + Send + use<> {
+        // Each operation has a header: its opcode, whether it ends the list, and an error code (-1
+        // in a request). A header with the opcode -1 and the flag set ends the list.
         let mut message = Message::default();
         for (path, data, version) in writes {
             message = message
