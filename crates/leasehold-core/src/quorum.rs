@@ -123,6 +123,7 @@ impl Round {
             return None;
         }
 
+        // All votes are in, and no claim has a majority. Find out what prevented it.
         if count(Vote::Missing) > self.nodes - majority {
             return Some(RoundOutcome::Missing);
         }
@@ -149,7 +150,7 @@ impl Round {
         });
         let count = |wanted| holders.clone().filter(|holder| *holder == wanted).count();
         let strongest = holders.clone().map(|holder| (count(holder), holder)).max();
-        let Some((nodes, by)) = strongest else {
+        let Some((their_votes, by)) = strongest else {
             return (Blocker::default(), 0);
         };
 
@@ -160,7 +161,7 @@ impl Round {
         delays.sort_by_key(|left| left.unwrap_or(Duration::MAX));
         let lease_left = delays.get(majority(self.nodes) - 1).copied().flatten();
 
-        (Blocker { by, lease_left }, nodes)
+        (Blocker { by, lease_left }, their_votes)
     }
 }
 

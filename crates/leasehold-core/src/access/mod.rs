@@ -10,6 +10,8 @@
 //!    access lease only after all its holds have ended.
 //! 4. Each change of store increments the **epoch**. A grant is valid only in the epoch in which
 //!    its claim was sent.
+//!
+//! `AccessRecord` is the database's side of these rules, and `AccessLease` is a process's side.
 
 #[cfg(test)]
 mod tests;
@@ -122,6 +124,7 @@ pub struct AccessRecord {
 struct LeaseEntry {
     client: u64,
     number: u64,
+    /// When the access lease expires, by the database's clock.
     end: Instant,
 }
 
@@ -217,11 +220,14 @@ impl AccessRecord {
         if !self.clients.is_empty() {
             return same_first && (self.store == store || accepts_either);
         }
+        // No other client has an access lease. The epoch stays if the client wants the store in
+        // use.
         if self.store == store && same_first {
             return true;
         }
 
-        // The last possible change must be to the database, where the locks then stay.
+        // Epochs are limited, because each token contains one. The last possible change must be to
+        // the database, where the locks then stay.
         let max_epoch = if store == WhichStore::First {
             Token::MAX_EPOCH - 1
         } else {

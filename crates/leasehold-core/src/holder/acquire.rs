@@ -1,4 +1,8 @@
 //! The acquiring phase: from the first claim request, through the queue, to a grant or a cancel.
+//!
+//! A grant arrives either in the reply to a claim request, or is *pushed*: the store sends it by
+//! itself when the claim's turn has come. A claim that gives up is *withdrawn* with a release
+//! request, unless the store cannot have recorded it.
 
 use super::hold::Lease;
 use super::parts::Call;
@@ -22,7 +26,10 @@ pub(super) struct Acquiring<E> {
     pub(super) has_result: bool,
     last_error: Option<E>,
     blocker: Blocker,
+    /// How many requests in a row have failed, for the backoff.
     failures: u32,
+    /// True if a retry was requested while a request was in flight. It is sent after that one's
+    /// reply.
     resend_now: bool,
     /// The claim request that was in flight when an operator revoked the claim. If its reply is a
     /// grant, the grant is older than the revocation.
@@ -56,6 +63,8 @@ impl<E: RequestError> Acquiring<E> {
 impl<E: RequestError> Holder<E> {
     pub(super) fn claim_request(&self) -> Verb {
         let first = self.last_req_no == 0;
+
+        // `register_request` fills in the request number.
         Verb::Claim(ClaimOptions {
             no: ReqNo(0),
             first,
@@ -210,7 +219,8 @@ impl<E: RequestError> Holder<E> {
         state.failures = 0;
         state.blocker = blocker;
 
-        // This timer detects a dead holder. A live one has renewed by then, and has a new expiry.
+        // Repeat the claim just after the holder's lease would expire, if that is before the next
+        // heartbeat. A dead holder's lock is then free, and a live holder has a new expiry.
         let lease_end = blocker
             .lease_left
             .map_or(Instant::FAR, |left| now + left + Duration::from_millis(2));

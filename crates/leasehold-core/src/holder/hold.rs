@@ -1,4 +1,11 @@
 //! The held phase: the deadline, renewals, doubt and loss.
+//!
+//! A grant is *reported* once `Event::Granted` has given it to a task. Until then, the claim holds
+//! the lock in the store, but waits for a renewal that extends its lease or fetches a token.
+//!
+//! In a *hand-off*, the hold passes to another task of this process, which needs a larger token. So
+//! that this takes no request, renewals reserve blocks of *spare* tokens in advance. Their replies
+//! also say whether other claims wait in the store, which limits the number of hand-offs.
 
 use super::parts::{Call, Jitter, SpareTokens};
 use super::release::Releasing;
@@ -12,8 +19,9 @@ use core::time::Duration;
 /// How many tokens are reserved at once for hand-offs within the process.
 const MIN_BLOCK_SIZE: u32 = 16;
 
-/// Blocks grow to this size while no other client waits and hand-offs outpace the store's replies.
-/// Unused tokens become gaps, so blocks stay small while the tenure may end soon.
+/// Blocks grow to this size while no other client waits and hand-offs use up tokens faster than
+/// renewals fetch them. While another client waits, blocks stay small: the lock will soon return to
+/// the store, and unused tokens become gaps in the sequence.
 const MAX_BLOCK_SIZE: u32 = 128;
 
 /// How old `others_wait` may get before it is refreshed, so that it is rarely too old to use.
@@ -40,7 +48,9 @@ pub(super) struct Hold {
     queue_polled_at: Option<Instant>,
     /// True if other claims wait in the store, according to its last reply.
     others_wait: bool,
+    /// True if the next renewal should reserve more spare tokens, unless a full block is left.
     wants_refill: bool,
+    /// How many tokens a renewal reserves.
     block_size: u32,
     pub(super) deadline: Instant,
     /// When to send the next renewal, unless one is in flight; `None` once renewals have stopped.
@@ -85,6 +95,7 @@ impl Hold {
         enters
     }
 
+    /// Retries a failed renewal now, instead of after its backoff.
     pub(super) fn renew_if_overdue(&mut self, now: Instant) {
         if self.failures > 0 && self.next_renew.is_some() {
             self.next_renew = Some(now);
@@ -98,6 +109,7 @@ impl Hold {
         }
     }
 
+    /// When the store last said that no other claim waits. `None` if others may be waiting.
     pub(super) fn uncontended_at(&self) -> Option<Instant> {
         if self.others_wait {
             None
@@ -155,13 +167,15 @@ impl Hold {
     }
 }
 
-/// Moves a renewal to a step of its client's schedule, so that the renewals of many locks are sent
-/// together. The result is at most a step before `due`, and never before `earliest`.
+/// Rounds the time of a renewal to a grid that the client's locks share, so that the renewals of
+/// many locks are sent together. The result is at most one grid step before `due`, and never before
+/// `earliest`.
 fn align(params: &Start, due: Instant, earliest: Instant, interval: Duration) -> Instant {
     let step = (interval / 20).min(MAX_RENEWAL_STEP);
     let step_nanos = u64::try_from(step.as_nanos()).unwrap_or(u64::MAX).max(1);
 
-    // The clients of one host share a clock, and their writes to one record must not all collide.
+    // Shift the grid by the client id. The clients of one host share a clock, and their writes to
+    // one record would otherwise all collide.
     let phase = params.claim.client() % step_nanos;
     let offset = due.as_nanos().saturating_add(phase) % step_nanos;
     let aligned = due.before(Duration::from_nanos(offset));
@@ -380,7 +394,8 @@ impl<E: RequestError> Holder<E> {
 
         hold.failures = 0;
         let planned = hold.plan_renewal(&self.params, lease, &mut self.jitter);
-        // A renewal that was already in flight at the detach does not mark the hold as detached.
+        // A renewal that was already in flight at the detach does not mark the hold as detached, so
+        // another one must follow at once: `sent_at` is in the past.
         hold.next_renew = if hold.detaching {
             Some(lease.sent_at)
         } else {

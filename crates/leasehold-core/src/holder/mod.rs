@@ -48,8 +48,9 @@ use overdue::{CallKind, OverdueCalls};
 use parts::{Call, Jitter, SentClaims};
 use release::Releasing;
 
-/// For how many heartbeat intervals an overdue request keeps its repeat back. This only matters if
-/// the store is hopelessly slow, or if an engine fails to send the reply that it has promised.
+/// With `await_every_reply`, a request that has timed out is repeated only after its reply, or
+/// after this many heartbeat intervals. The limit only matters if the store is hopelessly slow, or
+/// if an engine fails to send the reply that it has promised.
 const MAX_OVERDUE_HEARTBEATS: u32 = 14;
 
 /// What the state machine needs to know about an engine's error.
@@ -248,7 +249,9 @@ pub enum Released<E> {
 pub struct Holder<E> {
     params: Start,
     phase: Phase<E>,
+    /// The requests in flight, at most one of each kind.
     calls: PendingCalls,
+    /// The requests that have timed out, but whose replies may still arrive.
     overdue: OverdueCalls,
     /// See [`Holder::await_every_reply`].
     awaits_every_reply: bool,
@@ -271,6 +274,7 @@ enum Phase<E> {
     Held(Hold),
     /// The loss was reported. The machine waits until the task releases the lock.
     Lost {
+        /// True if the deadline passed; false if the hold was revoked or the store lost it.
         is_expired: bool,
     },
     Releasing(Releasing),
@@ -374,8 +378,9 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
-    /// True if the claim holds, unless it found the lock free and still waits for the renewal that
-    /// reports the grant.
+    /// True if the claim's hold explains why a task has to wait: another task has the lock, or the
+    /// claim itself had to wait for it. False if the claim found the lock free, and only awaits the
+    /// renewal that reports the grant.
     pub(crate) fn shows_contention(&self) -> bool {
         matches!(&self.phase, Phase::Held(hold) if hold.is_reported || !hold.is_uncontended)
     }
@@ -521,7 +526,8 @@ impl<E: RequestError> Holder<E> {
         let mut blocks_until = call.io_deadline;
         if self.awaits_every_reply {
             let max_delay = self.params.policy.heartbeat_interval() * MAX_OVERDUE_HEARTBEATS;
-            // The caller of a release with a cooldown gets its result from the attempt at this time.
+            // The caller of a release with a cooldown waits until `cooldown_due`, and gets its
+            // result from the attempt at that time. So that attempt must not be held back.
             let cooldown_due = self.cooldown_due().unwrap_or(Instant::FAR);
             blocks_until = cooldown_due.min(blocks_until + max_delay);
         }
@@ -555,9 +561,10 @@ impl<E: RequestError> Holder<E> {
 
     /// Handles the reply to a request whose timeout was already reported as its failure.
     fn on_late_reply(&mut self, now: Instant, call: Call, reply: Reply<E>) {
-        // No task starts its work on a late reply, since its lease would be short.
+        // A late renewal counts only for a hold that a task already has. No task starts its work on
+        // a late reply, since its lease would be short.
         let is_in_use = matches!(&self.phase, Phase::Held(hold) if hold.is_reported);
-        // Otherwise another release may have been sent since, and that one decides.
+        // A late release counts only if no other request was sent since, whose reply would decide.
         let is_last_release = self.awaits_every_reply && call.no == ReqNo(self.last_req_no);
 
         match reply {

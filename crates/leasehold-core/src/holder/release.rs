@@ -1,4 +1,8 @@
 //! The releasing phase: the release is repeated until the store replies.
+//!
+//! This phase also *withdraws* a claim that no task holds, such as a waiter that gave up. A claim
+//! request may still be in flight then, and reach the store after the release. So the claim
+//! finishes only after that request's reply, and repeats the release if it was granted or queued.
 
 use super::overdue::CallKind;
 use super::{Event, Holder, Phase, Released, RequestError, Start};
@@ -100,9 +104,10 @@ impl<E: RequestError> Holder<E> {
         });
     }
 
-    /// Repeats the release of a claim that was granted after the release's reply. Also repeats it
-    /// if the grant came while the release was in flight, unless a caller awaits the result: a hold
-    /// is released long after its last claim request was sent.
+    /// Called when the store may have recorded the claim after it executed the release. If the
+    /// release already has its reply, it is sent again now. If it is in flight, it is repeated
+    /// after its reply, unless a caller awaits the result: such a hold is released long after its
+    /// last claim request was sent, so the two cannot have changed places.
     pub(super) fn release_again(&mut self, now: Instant) {
         let Phase::Releasing(state) = &mut self.phase else {
             return;

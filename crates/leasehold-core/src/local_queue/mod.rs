@@ -455,7 +455,8 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         }
 
         match holder {
-            // Until the store replies, assume that the lock is still held.
+            // If this process holds the lock or has just held it, report it as held until the store
+            // says otherwise. A missing reply is not an outage then.
             Some(holder) if holder.shows_contention() || self.was_held => Failed::Held(Blocker {
                 by: Some(holder.claim()),
                 lease_left: None,

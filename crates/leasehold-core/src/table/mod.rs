@@ -2,6 +2,10 @@
 //!
 //! Every store must give the same replies as this table. Each operation passes the current time,
 //! and nothing happens between operations: the next write to a resource removes its expired leases.
+//!
+//! The table maps names to records, and each `Record` has the rules for one resource. A store that
+//! keeps one record per lock uses `Record` directly. Such a store may learn the number of a write
+//! only afterwards, so `Tokens` can issue *pending* tokens, which are resolved once it is known.
 
 mod record;
 #[cfg(test)]
@@ -467,9 +471,9 @@ impl Tokens {
 
     fn reserve(&mut self, count: u32) -> Option<Block> {
         let count = count.min(u32::try_from(self.limit - self.last).unwrap_or(u32::MAX));
-        let last = count.checked_sub(1)?;
+        let after_first = count.checked_sub(1)?;
         let first = self.next();
-        self.last += u64::from(last);
+        self.last += u64::from(after_first);
         Some(Block { first, count })
     }
 }

@@ -1,4 +1,13 @@
 //! The record of one resource: its holders, its queue, and the effect of each operation.
+//!
+//! A claim, renewal or release has three steps: `expire` removes what has run out, the operation
+//! changes the record, and `promote` grants the lock to the waiters that now fit. The queue is the
+//! field `places`.
+//!
+//! Claims may disagree about the kind of lock, which their capacity shows: 1 for a mutex,
+//! `PermitRequest::READERS` for a read-write lock, and any other for a semaphore. A waiter of
+//! another kind than the one in use keeps its original request as a *note* (`asked`), so that its
+//! own capacity can apply once no claim holds.
 
 use super::{
     ClaimRequest, ClaimView, HoldState, Outcome, RecordReply, RecordRequest, RenewRequest, Tokens,
@@ -288,6 +297,8 @@ impl Record {
         self.expire(now);
 
         let kept_permits = renewal.want.permits_of(self.capacity);
+
+        // `None` if the claim does not hold. Otherwise it has the block of reserved tokens, if any.
         let reserved = match self.live_hold(now, renewal.claim) {
             Some(hold) if !hold.is_terminated() => {
                 hold.extend_lease(now + renewal.terms.ttl, renewal.terms.lock_delay);
@@ -342,7 +353,7 @@ impl Record {
         }
         let grants = self.promote(now, tokens, None);
 
-        // A holder of only some permits has not taken this claim's.
+        // The lock counts as taken only if one hold has all of its permits.
         let is_taken = self.holds.iter().any(|hold| hold.permits >= self.capacity);
         let reply = match (known, is_taken) {
             (true, _) => ReleaseReply::Released,
@@ -379,6 +390,8 @@ impl Record {
             return Outcome::new(None, self.promote(now, tokens, None));
         }
 
+        // Exclusive claims get all of the new permits. The others keep their count, up to the new
+        // capacity.
         let permits = self.holds.iter_mut().map(|hold| &mut hold.permits);
         for permits in permits.chain(self.places.iter_mut().map(|entry| &mut entry.permits)) {
             *permits = PermitRequest::new(*permits, before)
@@ -434,6 +447,9 @@ impl Record {
             terms,
             ask,
         } = *request;
+
+        // Behind a mutex, a claim of another kind needs a note. Once there is one, mutex waiters
+        // get a note too, which `adopt_next_capacity` requires of all waiters.
         let needs_note = match self.capacity {
             1 => want.capacity() > 1 || self.is_mixed(),
             capacity => want.is_other_kind(capacity),
@@ -662,7 +678,8 @@ impl QueueEntry {
         self.lock_delay = new.lock_delay;
         // A temporarily smaller capacity may have turned a partial request into an exclusive one.
         self.permits = new.permits;
-        // The appended line of a mutex does not repeat its note.
+        // Keep a mutex waiter's note. Its heartbeat may arrive as an appended line of the record's
+        // text, and such a line has no note.
         self.asked = new
             .asked
             .or(self.asked.filter(|asked| asked.capacity() == 1));
