@@ -1,4 +1,8 @@
 //! Script calls, with their keys and arguments.
+//!
+//! Each function only builds the `KEYS` and `ARGV` of a script in `lua/`, in the order that the
+//! script's header lists. The Redis engine sends the call. `scripts.rs` explains the formats of the
+//! keys, and the *registry*, in which each client lists its claims for `leasehold list`.
 
 use crate::keys::{Keys, Space};
 use crate::scripts::{
@@ -55,7 +59,8 @@ impl Call {
 /// ways:
 /// - The lease expires. The reply then arrives after the deadline, which counts from before the
 ///   request was sent.
-/// - The server loses its data. The counter is then below the floor.
+/// - The server loses its data. The counter is then below the *floor*, the smallest token that the
+///   client accepts.
 /// - An operator revokes the lock immediately. On a shared connection, that message precedes the
 ///   reply to `INCR`. Otherwise, `GET` shows that the key is gone.
 ///

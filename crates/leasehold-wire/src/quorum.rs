@@ -1,4 +1,9 @@
 //! Locks on a quorum of independent servers (nodes): key names, calls, replies and membership.
+//!
+//! This is the wire format of Redlock; `leasehold_core::quorum` explains votes and ballots. Two
+//! more things are stored on the nodes. The *gate* is an ordinary lock on one node, at which
+//! waiters queue so that one of them at a time requests votes. The *membership* is each node's
+//! record of its quorum, which keeps a node from voting while it may have forgotten earlier votes.
 
 use crate::call::{Call, ceil_millis};
 use crate::keys::{Keys, Space, slot};
@@ -43,6 +48,7 @@ impl QuorumKeys {
         }
     }
 
+    /// The lock's field in the hash of ballots. Locks with the same slot share one.
     fn slot(&self) -> String {
         slot(&self.lock).to_string()
     }
@@ -231,6 +237,7 @@ impl VoteReply {
     /// # Errors
     /// [`Malformed`].
     pub fn read(reply: &Reply) -> Result<VoteReply, Malformed> {
+        // The numbers are the reply codes that `lua/quorum_vote.lua` names.
         match reply {
             Reply::Int(1) => return Ok(VoteReply::Vote(Vote::Yes)),
             Reply::Int(4) => return Ok(VoteReply::Stale),

@@ -1,4 +1,9 @@
 //! The record of a lock with several permits, which is stored in the lock's key.
+//!
+//! Semaphores and read-write locks on Redis use it. The client applies the locking rules to the
+//! record's text, and the two scripts only store it: `create` for a free lock, and `swap` to
+//! replace a record by compare-and-swap. Each write gets a *write number* from the token counter,
+//! which is both the record's version and the first token that the write may issue.
 
 use crate::call::{Call, ceil_micros, ceil_millis};
 use crate::keys::Keys;
@@ -130,6 +135,7 @@ impl RecordOutcome {
             return Err(malformed(reply));
         };
 
+        // The reply codes are those of `lua/record.lua`: 1 written, 2 appended, 3 conflict.
         match items.as_slice() {
             [Reply::Int(1), Reply::Int(write)] => Ok(RecordOutcome::Done(write.unsigned_abs())),
             [

@@ -1,4 +1,8 @@
 //! Server replies, and their parsing into outcomes.
+//!
+//! The Redis engine converts what the server sends to a `Reply`, and each `read` function here
+//! parses the reply of one script. A leading integer is a reply code, which that script in `lua/`
+//! names. `scripts.rs` explains the formats of the stored values.
 
 use crate::call::HoldState;
 use leasehold_core::{ClaimId, ReqNo, ResourceName, Token};
@@ -310,7 +314,7 @@ fn parse_lock_state(items: &[Reply]) -> Option<LockState> {
 }
 
 fn to_lock_state(value: &[u8], left_ms: i64) -> LockState {
-    // An empty value is a foreign client's, unless there is no key at all.
+    // An empty value is a foreign client's, unless `PTTL` returned -2 for a missing key.
     let record = if value.is_empty() && left_ms != -2 {
         Record::Foreign(Vec::new())
     } else {
