@@ -236,6 +236,9 @@ impl Client {
     #[doc(hidden)]
     pub async fn snapshot(&self) -> Result<StoreSnapshot, Error> {
         let driver = self.session.driver();
+
+        // The generation changes when the store may have lost its data. It is read before and after
+        // the locks, to detect a change in between.
         let generation = || driver.call(CALL_TIMEOUT, |limit| driver.engine().generation(limit));
 
         let first_generation = generation().await?;
@@ -311,7 +314,8 @@ impl Client {
             .await
     }
 
-    /// Returns the mutex that a worker holds while it resumes the ticket with this first claim.
+    /// Returns the mutex that lets only one process at a time resume a ticket, which is the agent's
+    /// name for a set of detached holds. `ticket` is the claim id of the first of them.
     ///
     /// # Errors
     /// Same as [`Client::mutex`].
@@ -409,7 +413,9 @@ impl Client {
         let resource = ResourceName::new(name.as_ref())?;
         let mut reopened = false;
 
-        // Both kinds of cooldown look alike. Only that of `min_hold` is unchanged by a revocation.
+        // An inspection cannot tell the two kinds of cooldown apart. So the first pass revokes each
+        // hold in cooldown: one in its `lock_delay` then shows as revoked, while one of `min_hold`
+        // is unchanged. The second pass removes those that still show as a cooldown.
         for mode in [ReleaseMode::Revoke, ReleaseMode::RevokeNow] {
             for holder in self.inspect(&resource).await?.holders {
                 if let (ClaimState::Cooldown, Some(claim)) = (holder.state, holder.claim) {
@@ -693,7 +699,7 @@ impl ClientBuilder {
         driver::start_threads().map_err(os_error)?;
         let runtime = Runtime::with_thread("leasehold-driver").map_err(os_error)?;
 
-        let inbox = EventRouter::default();
+        let router = EventRouter::default();
         let mut client_info = ClientInfo::this_process(self.label);
         client_info.program = self.program.unwrap_or(client_info.program);
         client_info.pid = self.pid.unwrap_or(client_info.pid);
@@ -701,7 +707,7 @@ impl ClientBuilder {
             world: runtime.clone(),
             client: Runtime::unique_id(),
             about: client_info,
-            events: inbox.event_sender().with_read_only(self.read_only),
+            events: router.event_sender().with_read_only(self.read_only),
         };
         let client = context.client;
 
@@ -719,7 +725,7 @@ impl ClientBuilder {
                 timing,
                 observers,
             },
-            &inbox,
+            &router,
         );
 
         Ok(Client {

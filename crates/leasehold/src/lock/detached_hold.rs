@@ -1,4 +1,8 @@
 //! A handle to a detached hold, which outlives its client.
+//!
+//! The handle has only the lock's name and the claim id, and no state machine. So `renew` and
+//! `release` first read the claim from the store, to find out whether the hold really is detached
+//! or is *live*, which means that the client that acquired it has not detached it.
 
 use crate::driver::{
     LockSpec, PreparedLock, ResumedHold, WaitLimit, lease_terms, reply_to_released,
@@ -96,6 +100,8 @@ impl DetachedHold {
             return Err(Error::config(message).with_resource(&self.resource));
         }
 
+        // With `resumed` set, the driver grants the acquire below by itself, from the lease that
+        // was just renewed.
         spec.resumed = Some(resumed);
         spec.policy.longest_renewal_interval = MAX_RENEWAL_INTERVAL;
         let hold = self
@@ -145,6 +151,7 @@ impl DetachedHold {
         Ok(
             matches!(reply, RenewReply::Renewed(_)).then(|| ResumedHold {
                 claim: self.claim,
+                // If the store does not know the token, use the lowest one: see `resume`.
                 token: holder
                     .token
                     .or(Token::new(0, 1))
@@ -208,6 +215,7 @@ impl DetachedHold {
         loop {
             match self.release_abandoned(cooldown).await {
                 Err(error) if retry_if(&error) => {}
+                // The delay is zero only in the first attempt, so this is a retry.
                 Ok(Released::Gone) if !delay.is_zero() => return Ok(Released::Released),
                 result => return result,
             }

@@ -347,6 +347,7 @@ impl Guard {
         let clones = Arc::strong_count(&self.hold) - 1;
         match Arc::into_inner(self.hold) {
             Some(hold) => hold.release().await,
+            // The count may be outdated, but `into_inner` has just found another clone.
             None => Ok(Released::StillHeld(clones.max(1))),
         }
     }
@@ -405,6 +406,8 @@ impl Guard {
     }
 }
 
+/// Returns the final deadline once the hold is detached, or the reason why it ended before that.
+/// `None` while the detach is pending.
 fn detach_result(state: &mut HoldState) -> Option<Result<Instant, LossReason>> {
     if state.detached {
         return Some(Ok(state.last_deadline));

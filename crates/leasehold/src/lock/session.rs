@@ -1,4 +1,8 @@
 //! The state that a client's locks and guards share, and the hold that a guard's clones share.
+//!
+//! Every acquire passes through here on its way from a `Lock` to the driver. The session validates
+//! the policy, handles re-entrancy, and wraps the driver's `ActiveHold` in a `SharedHold`, which
+//! releases the lock when the last clone of the guard is gone.
 
 use crate::driver::{ActiveHold, Driver, LockSpec, PreparedLock, WaitLimit};
 use crate::error::Error;
@@ -182,7 +186,10 @@ impl ClientSession {
             return Err(Error::unsupported(message).with_engine(capabilities.name));
         }
 
-        // A pushed grant may arrive up to two heartbeats after the request that starts its lease.
+        // A grant from the queue lasts as long as a queue entry, counted from the waiter's last
+        // request, and may arrive up to two heartbeats after that request. So more than that must
+        // be left once drift and margin are subtracted. Only the length matters here, so any start
+        // will do.
         let start = Instant::from_nanos(0);
         let entry_deadline = self.driver.timing().deadline(start, policy.place_life());
         if entry_deadline.since(start) > policy.heartbeat_interval() * 2 {
@@ -233,8 +240,8 @@ impl ClientSession {
             self.driver.call(timeout, call).await.is_ok()
         };
 
-        // Without a release, the leases simply expire. But their cooldowns would not start, so keep
-        // waiting for those.
+        // If the store does not reply in time, the leases simply expire. But only a release starts
+        // a `min_hold` cooldown, so the second call keeps waiting while one can still be started.
         if release_all(SHUTDOWN_TIMEOUT).await
             || release_all(self.driver.cooldown_time_left()).await
         {

@@ -1,4 +1,8 @@
 //! Lock sets: several locks that are held together, and waited for in the order of their names.
+//!
+//! An acquire has three steps. It waits for the first lock. It then *probes* the others, which
+//! means that it tries many of them at once without waiting, and keeps those before the first one
+//! that it does not get. Finally, it waits for each remaining lock in turn.
 
 use super::Lock;
 use crate::driver::{ResumedHold, WaitLimit};
@@ -169,6 +173,7 @@ impl LockSet {
         Ok((!guards.is_empty()).then_some(GuardSet { guards }))
     }
 
+    /// `limit` is called before each wait, so that all locks share one timeout.
     async fn acquire_with(&self, limit: impl Fn() -> WaitLimit) -> Result<Option<GuardSet>, Error> {
         // Releases the acquired locks on an early return, or if this future is dropped.
         let mut partial = PartialLockSet {
@@ -200,7 +205,8 @@ impl LockSet {
     }
 }
 
-/// The locks of a set that were acquired so far. No work has been done under them.
+/// The locks of a set that were acquired so far. No work has been done under them, so dropping this
+/// releases them without a `min_hold` cooldown.
 struct PartialLockSet {
     guards: Vec<Guard>,
 }
@@ -213,11 +219,14 @@ impl PartialLockSet {
         locks: &[Lock],
         limit: impl Fn() -> WaitLimit,
     ) -> Result<bool, Error> {
-        let (locks, mut is_next_busy) = self.take_free(locks, &limit).await?;
+        let (locks, mut was_busy_near_timeout) = self.take_free(locks, &limit).await?;
 
-        // Each guard is watched once, so that the work is linear in the number of locks.
+        // One future per acquired guard, which completes if that hold ends during a wait.
         let mut hold_ends = FuturesUnordered::new();
         for lock in locks {
+            // The length of `hold_ends` is the index of the first guard that is not watched yet,
+            // since this function returns as soon as one future completes. Adding only the new
+            // guards keeps the work linear in the number of locks.
             while let Some(guard) = self.guards.get(hold_ends.len()).cloned() {
                 hold_ends.push(async move { guard.wait_for_end().await });
             }
@@ -231,20 +240,23 @@ impl PartialLockSet {
             match acquired {
                 Ok(Some(guard)) => self.guards.push(guard),
                 Ok(None) => return Ok(false),
-                // The timeout has left no time for a second reply, but the first one was clear.
-                Err(error) if is_next_busy && error.kind() == ErrorKind::Unavailable => {
+                // The timeout left the store no time to reply to this attempt. The probe has just
+                // found the same lock held, so report it as busy and not as an outage.
+                Err(error) if was_busy_near_timeout && error.kind() == ErrorKind::Unavailable => {
                     return Ok(false);
                 }
                 Err(error) => return Err(error),
             }
-            is_next_busy = false;
+            // The probe's result applies only to the first lock of this loop.
+            was_busy_near_timeout = false;
         }
 
         Ok(true)
     }
 
-    /// Tries many locks at once, and keeps them up to the first that it does not get. Returns the
-    /// locks that remain, and true if the first of them was busy shortly before the timeout.
+    /// Probes many locks at once, and keeps them up to the first that it does not get. Returns the
+    /// locks that remain, and `was_busy_near_timeout`: true if the first of them was held by
+    /// another claim, with less than a heartbeat interval of the timeout left.
     async fn take_free<'a>(
         &mut self,
         mut locks: &'a [Lock],
@@ -261,7 +273,8 @@ impl PartialLockSet {
             let batch = &locks[..locks.len().min(MAX_PROBES)];
             let mut probes: FuturesOrdered<_> = batch.iter().map(probe).collect();
 
-            // A probe ends by itself within a heartbeat interval.
+            // A probe times out by itself after a heartbeat interval, so a timer is needed only if
+            // the caller's timeout is shorter than that.
             let is_timeout_near = timeout < batch[0].spec().policy.heartbeat_interval();
             let runtime = batch[0].session().driver().runtime();
             let mut timer = pin!(async {
@@ -280,7 +293,10 @@ impl PartialLockSet {
 
                 match result.expect("each lock of the batch has a probe") {
                     Ok(Some(mut held)) => self.guards.append(&mut held.guards),
-                    Ok(None) => return Ok((locks, is_timeout_near)),
+                    Ok(None) => {
+                        let was_busy_near_timeout = is_timeout_near;
+                        return Ok((locks, was_busy_near_timeout));
+                    }
                     // The next attempt for this lock waits for the store, or reports the error.
                     Err(_) => return Ok((locks, false)),
                 }
