@@ -1,4 +1,8 @@
 //! Acquiring and releasing: a task joins a local queue, and leaves it when its future is dropped.
+//!
+//! A `LockSpec` describes what the task wants, and selects its `LockQueue`. Tasks that wait for a
+//! mutex usually share a queue, and with it one claim in the store. Any other acquire gets a queue
+//! of its own. The task receives its hold, or the failure, through a oneshot channel.
 
 use super::hold::{ActiveHold, HoldState, to_release_result};
 use super::queue::{AcquireResult, LockQueue, QueueMode};
@@ -97,6 +101,7 @@ impl Driver {
         lock: &PreparedLock,
         limit: WaitLimit,
     ) -> Result<Option<Arc<ActiveHold>>, Error> {
+        // A single attempt needs no deadline, since its one request has a timeout of its own.
         let (mode, deadline) = match limit {
             WaitLimit::Once | WaitLimit::For(Duration::ZERO) => (QueueMode::Once, Instant::FAR),
             WaitLimit::Probe => (QueueMode::Probe, Instant::FAR),

@@ -1,4 +1,8 @@
 //! The deadline thread. It reports a lost lease in time, even if all other threads are blocked.
+//!
+//! One thread serves all clients of the process. A queue schedules a timer here for the deadline of
+//! its lease. When it is due, the thread *ticks* the queue: it passes the current time to the
+//! queue's state machine, which then reports the loss unless the lease was renewed.
 
 use super::Driver;
 use super::queue::LockQueue;

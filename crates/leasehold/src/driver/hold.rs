@@ -1,4 +1,8 @@
 //! The state of a hold, for the task that has the lock.
+//!
+//! The task's guard and its `LockQueue` share one `ActiveHold`. The queue copies the deadline and
+//! the events of the claim's state machine into it, and the guard reads them or waits for a change.
+//! The functions at the end convert the core's events and results to the library's public types.
 
 use super::observers::ReportState;
 use super::queue::LockQueue;

@@ -4,6 +4,9 @@
 //! queue's mutex: a task that acquires or releases, the thread that read a reply, the driver thread
 //! when a timer fires, or the deadline thread. Requests go to the engine under the same mutex, so
 //! the requests of one claim reach the store in order.
+//!
+//! This file has the state of one client's driver, the routing of engine events to the queue of
+//! their claim, and the shutdown. Each change of a queue goes through `Driver::step` in `queue.rs`.
 
 mod acquire;
 mod callbacks;
@@ -173,10 +176,10 @@ impl Driver {
         &self.replies
     }
 
-    fn handle_input(self: &Arc<Driver>, claim: ClaimId, handle_input: Input<Error>) {
+    fn handle_input(self: &Arc<Driver>, claim: ClaimId, input: Input<Error>) {
         if let Some(queue) = self.queue_of(claim) {
             self.step(&queue, |step| {
-                step.state.machine.handle(step.now, claim, handle_input)
+                step.state.machine.handle(step.now, claim, input)
             });
         }
     }
@@ -286,6 +289,7 @@ impl Driver {
         is_open
     }
 
+    /// `was_ending` is true if the claim is counted in `ending_claims`.
     fn remove_claim(&self, claim: ClaimId, was_ending: bool) {
         self.live_claims.locked().remove(&claim);
         self.engine.forget(claim);
@@ -324,7 +328,8 @@ impl Driver {
         self.is_shut_down.store(true, Ordering::Relaxed);
         self.on_shutdown.notify_waiters();
 
-        // Not sorted by address: the order must be reproducible in a simulation.
+        // Several claims may share a queue. Duplicates are removed with a set, because sorting by
+        // address would make the order differ between two runs of a simulation.
         let mut seen = FxHashSet::default();
         live_claims
             .values()

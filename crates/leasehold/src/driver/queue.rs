@@ -1,4 +1,9 @@
 //! One step of a local queue: an input, the requests that follow, and the results for its tasks.
+//!
+//! A `LockQueue` wraps the core's `LocalQueue`, here called the *machine*, which decides everything
+//! but does no I/O. `Driver::step` locks the queue and gives the machine one input. It then sends
+//! the machine's requests to the engine, applies its events to the holds, and sets the timers.
+//! Tasks are woken only after the mutex is unlocked.
 
 use super::acquire::LockSpec;
 use super::hold::{self, ActiveHold, LossCallback};
@@ -41,6 +46,8 @@ pub(super) struct QueueState {
     pub(super) machine: LocalQueue<WaitingTask, Error>,
     /// The unfinished claims, oldest first.
     claims: Vec<ClaimEntry>,
+    /// The newest claim, even if it has finished. Observers get the events of an attempt under its
+    /// id.
     last_claim: Option<ClaimId>,
     /// The next tick on the driver thread, for all timers of the state machine.
     driver_timer: Option<TimerKey>,
@@ -226,6 +233,7 @@ impl QueueStep<'_> {
                 .record_hold(resource, held, waited, self.now);
         }
 
+        // An input that goes straight to the claim bypasses the hand-off to the next task.
         if !may_hand_off {
             self.state
                 .machine
@@ -333,6 +341,9 @@ impl QueueStep<'_> {
             resumed,
             ..
         } = &self.queue.spec;
+
+        // For a resumed hold, only renewals reach the store. Its claim and its release are
+        // confirmed locally.
         if let Some(reply) = resumed.and_then(|resumed| resumed.local_reply(request.verb, self.now))
         {
             return self
@@ -360,9 +371,10 @@ impl QueueStep<'_> {
             resource: resource.clone(),
             claim,
             number: request.no,
-            // Renew a partial hold by its count, since a store treats it as exclusive once the
-            // capacity has temporarily shrunk. An exclusive hold may have been downgraded or
-            // resized.
+            // An exclusive hold renews whatever permits it has, since it may have been downgraded
+            // or resized. Any other hold repeats its own count: if the capacity shrinks to that
+            // count and grows again, the store gives it all permits, and this renewal returns the
+            // extra ones.
             want: if is_renewal && permits.is_exclusive() {
                 self.driver.all_held_permits()
             } else {
@@ -397,6 +409,8 @@ impl QueueStep<'_> {
                 hold.lock().waited = waited;
 
                 self.set_hold(claim, Some(Arc::clone(&hold)));
+
+                // Observers learn of a probe only if it succeeds, so its attempt is reported now.
                 if self.queue.mode == QueueMode::Probe {
                     self.report(claim, Duration::ZERO, None, EventKind::Attempt);
                 }
@@ -552,7 +566,8 @@ impl QueueStep<'_> {
         }
     }
 
-    /// Updates the deadline of each hold, and counts the claims that are ending.
+    /// Updates the deadline of each hold, counts the claims that are being released or withdrawn,
+    /// and reports a hold that is near its `max_hold`.
     fn publish_deadlines(&mut self) {
         let QueueState {
             machine, claims, ..
@@ -627,9 +642,11 @@ impl QueueStep<'_> {
             .filter_map(|claim| claim.hold.as_ref()?.deadline())
             .min();
 
-        // Move this timer at each renewal: waking the deadline thread costs ten times as much.
-        let is_settled = deadline.is_some() || state.claims.is_empty();
-        if is_settled && state.deadline_timer.map(|timer| timer.at) != deadline {
+        // Unlike the driver's timer, this one is moved at each renewal, because a needless wake-up
+        // of the deadline thread costs ten times as much. While there are claims but no task has
+        // the lock, the old timer stays: an extra tick is harmless.
+        let may_move_timer = deadline.is_some() || state.claims.is_empty();
+        if may_move_timer && state.deadline_timer.map(|timer| timer.at) != deadline {
             state
                 .deadline_timer
                 .take()

@@ -45,6 +45,7 @@ impl Driver {
             return Err(Error::config(message).with_resource(&spec.resource));
         };
 
+        // A downgrade is a renewal for fewer permits than the claim holds.
         let renewal = Operation::Renew {
             detached: false,
             tokens: 0,

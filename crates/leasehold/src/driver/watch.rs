@@ -1,4 +1,8 @@
 //! Reads a lock: once, or until its holders change.
+//!
+//! A watch repeats two steps. It waits for a notification from the engine, and reads the lock
+//! itself if none arrives. On a store without notifications the first step fails at once, so the
+//! watch polls.
 
 use super::{Driver, shutdown_error};
 use crate::engine::Inspection;
@@ -43,6 +47,7 @@ impl Driver {
         previous: Option<&Inspection>,
     ) -> Result<Inspection, Error> {
         let shutdown = pin!(async {
+            // Create the future before the check, so that a shutdown between the two is not missed.
             let notified = self.on_shutdown.notified();
             if !self.is_shut_down.load(Ordering::Relaxed) {
                 notified.await;
@@ -98,6 +103,7 @@ impl Driver {
         }
     }
 
+    /// The longer a lock has not changed, the less often it is polled.
     fn poll_interval(&self, unchanged_for: Duration) -> Duration {
         // Stores that charge per request also have a longer heartbeat interval.
         if self.engine.capabilities().max_heartbeat_interval()

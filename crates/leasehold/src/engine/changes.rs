@@ -74,6 +74,7 @@ impl Subscribers {
 
     /// Wakes the subscribers of `key`. False if it has none.
     pub(crate) fn notify(&self, key: &str) -> bool {
+        // Dropping a sender completes the future of its subscriber.
         self.0.locked().remove(key).is_some()
     }
 

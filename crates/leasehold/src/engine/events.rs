@@ -1,4 +1,9 @@
 //! The events that an engine reports to the library, and their delivery.
+//!
+//! The driver calls `Engine::send` while it holds the mutex of the claim's queue; the claim is then
+//! said to be *locked*. Delivering an event takes a queue's mutex too, so an event that the engine
+//! emits during that call would deadlock. `DeferEvents` keeps such events in a thread-local queue
+//! until the mutex is unlocked.
 
 use super::Reply;
 use super::labels::Labels;
@@ -164,6 +169,7 @@ impl fmt::Debug for EventSender {
 
 /// Defers this thread's events until it is dropped. Create it before locking a claim.
 pub(crate) struct DeferEvents {
+    /// These guards can nest. Only the outermost one delivers the deferred events.
     outermost: bool,
 }
 

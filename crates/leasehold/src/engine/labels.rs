@@ -101,8 +101,9 @@ fn append_labels<'a>(
     Some(format!("{start},\"labels\":{{{}}}{end}", fields.join(",")))
 }
 
-/// Each write of a lock carries the labels of all of this client's claims on it. So a label that
-/// the database's encoding lacks would fail the requests of the other claims too.
+/// Encodes a JSON string with all non-ASCII characters escaped. Each write of a lock carries the
+/// labels of all of this client's claims on it. So a character that the database's encoding lacks
+/// would fail the requests of the other claims too.
 fn to_ascii_json(text: &str) -> Option<String> {
     let mut json = String::with_capacity(text.len() + 2);
 

@@ -1,4 +1,8 @@
 //! Matches replies to requests that no claim's state machine sent, such as an operator's.
+//!
+//! An engine delivers all replies as events with a claim id and a request number. Renewals and
+//! releases that are sent from here get numbers from 2^31 up, so the driver can tell by the number
+//! whether a reply belongs here or to the claim's state machine.
 
 use super::{Engine, Reply, Request};
 use crate::error::Error;

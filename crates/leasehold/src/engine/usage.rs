@@ -2,6 +2,10 @@
 //!
 //! The report is an extra JSON field, `"usage":{…}`, which older versions ignore. All counts are
 //! cumulative, so a monitor may miss reports.
+//!
+//! The driver calls `record_hold` whenever a task releases a lock. The Redis engine calls
+//! `update_report` when a report is due, and adds the result to the client info with
+//! `append_report`.
 #![cfg_attr(
     not(feature = "redis"),
     allow(dead_code, reason = "only Redis has reports")
@@ -143,6 +147,8 @@ impl UsageCounter {
             return false;
         }
 
+        // Keep the locks with the most holds since the last report. Among equals, prefer those with
+        // the most holds before it.
         let mut locks: Vec<_> = state.locks.drain().collect();
         locks.sort_unstable_by_key(|(_, (lock, reported_holds))| {
             (

@@ -1,6 +1,8 @@
 //! Clock, timers, threads and random numbers, for engine authors.
 
-// Other modules never use these directly. Platform-specific code is in `unix` and `windows`.
+// Other modules get these only from here, so that the simulator can replace them: in a simulation,
+// `hooks::current()` returns it, and the functions below delegate to it. Platform-specific code is
+// in `unix` and `windows`.
 
 #[cfg(any(test, not(target_os = "linux")))]
 mod alarm;

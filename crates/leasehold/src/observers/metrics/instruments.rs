@@ -147,6 +147,7 @@ impl Instruments {
                 self.releases.get(release_label(result)).increment(1);
                 match event.release_latency() {
                     Some(latency) => self.release.record(latency),
+                    // Only a hand-off within the client has no latency, since it sends no request.
                     None => self.hand_offs.increment(1),
                 }
                 self.record_hold_end(event.elapsed());
@@ -181,7 +182,8 @@ impl Instruments {
         self.failures.get(cause).increment(1);
         self.acquire_failed.get(cause).record(elapsed);
 
-        // The ratio is defined without grants that came too late: see `SUCCESS_HELP`.
+        // `spent` is the label of a grant that arrived too late to be used. The ratio is defined
+        // without those: see `SUCCESS_HELP`.
         if cause != "spent" {
             self.success_ratio.add_failure();
         }

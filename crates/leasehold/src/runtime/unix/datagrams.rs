@@ -1,4 +1,7 @@
 //! Datagrams between the processes of a Unix host, through sockets in a directory.
+//!
+//! The SQLite engine uses them to wake a waiter in another process. Each receiver binds a socket
+//! under its own name, and a sender addresses it by that name.
 
 use rustix::fs::{AtFlags, Mode, OFlags, open, unlinkat};
 use std::fs::{self, Permissions};

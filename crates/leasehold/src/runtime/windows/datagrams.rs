@@ -2,6 +2,8 @@
 //!
 //! Any user can send to such a port. So each socket has a file with its port and a secret, and only
 //! accepts messages that begin with this secret.
+//!
+//! The SQLite engine uses them to wake a waiter in another process.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
