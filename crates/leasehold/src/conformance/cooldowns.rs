@@ -1,5 +1,9 @@
 //! Cooldowns, in which a lock has no holder but cannot be acquired: `min_hold` and `lock_delay`.
 
+// Each `expect_` method sends one request and checks its reply. `expect_lost` sends a renewal, to
+// check that a claim does not hold the lock. Nothing renews in the background, so a claim named
+// `dead` acts as a crashed client. `keep` is the length of the cooldown that a release starts.
+
 use super::Store;
 use super::test_client::{
     SHORT_TTL, TestClient, assert_clean, assert_elapsed, eventually, long_terms, short_terms,

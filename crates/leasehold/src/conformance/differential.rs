@@ -52,11 +52,13 @@ struct Harness {
     rng: SplitMix,
     step: u32,
     clients: Vec<TestClient>,
+    /// Each resource with its capacity.
     resources: Vec<(ResourceName, u32)>,
     attempts: Vec<AttemptState>,
     table: Table,
     /// The engine's last token of each claim.
     tokens: BTreeMap<ClaimId, Token>,
+    /// Every grant that the engine has made, to check pushed grants and the tokens that it shows.
     granted: BTreeSet<(ClaimId, Token)>,
     /// The last token per resource, or under `None` if the engine has one order for all resources.
     last_token: BTreeMap<Option<ResourceName>, Token>,
@@ -247,7 +249,8 @@ impl Harness {
             (reply, reference) => self.mismatch(idx, "release", &reply, &reference),
         }
 
-        // The client of a revoked hold may still repeat its claim, which is then not granted.
+        // A hold that `Revoke` has marked is not done: its client may still repeat the claim, which
+        // is then not granted.
         self.attempts[idx].is_done |= by_owner || matches!(mode, ReleaseMode::RevokeNow) || waited;
         if held && !by_owner {
             let claim = self.attempts[idx].attempt.claim;

@@ -1,5 +1,10 @@
 //! Hand-offs: which waiter comes next, and how it learns of its grant.
 
+// Each `expect_` method sends one request and checks its reply. `expect_lost` sends a renewal, to
+// check that a claim does not hold the lock. A waiter's *place* is its queue entry, which lasts
+// `place_life` after each of its requests, or *asks*. A release grants the lock only to a waiter
+// whose entry has at least `place_margin` left.
+
 use super::Store;
 use super::test_client::{
     SHORT_TTL, TestClient, assert_clean, long_terms, short_terms, states, unique_name,

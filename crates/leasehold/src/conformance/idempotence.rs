@@ -1,5 +1,9 @@
 //! Requests that reach the store twice.
 
+// A client repeats a request whose reply was lost, and a waiter repeats its claim as a heartbeat.
+// Here, each call of `expect_granted` or `expect_queued` sends the claim again, with the same id. A
+// waiter's *place* is its queue entry.
+
 use super::Store;
 use super::test_client::{
     SHORT_TTL, TestClient, assert_clean, long_terms, short_terms, states, unique_name,

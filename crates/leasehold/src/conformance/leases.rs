@@ -1,5 +1,9 @@
 //! Holds that expire, and requests that must not revive them.
 
+// Each `expect_` method sends one request and checks its reply. `expect_lost` sends a renewal, to
+// check that a claim does not hold the lock. Nothing renews in the background, so a claim named
+// `dead` acts as a crashed client.
+
 use super::Store;
 use super::test_client::{
     SHORT_TTL, TestClient, assert_clean, assert_elapsed, long_terms, short_terms, unique_name,

@@ -1,5 +1,9 @@
 //! Several permits of one resource, for engines that have them.
 
+// `permits(k, n)` makes a claim request k of n permits, so `(1, 8)` acts as a reader and `(8, 8)`
+// as a writer. Each `expect_` method sends one request and checks its reply. `expect_lost` sends a
+// renewal, to check that a claim does not hold the lock.
+
 use super::Store;
 use super::test_client::{
     TestClient, assert_clean, eventually, permits_and_queue, states, unique_name,

@@ -82,6 +82,8 @@ pub async fn nobody_holds_beside_a_writer_or_a_mutex(store: &dyn Store) {
     let resource = unique_name(store);
     let mut held = Vec::<Attempt>::new();
     for _ in 0..60 {
+        // One random number makes all choices of a step: the client, whether to release a hold (one
+        // time in three) or to claim, and which hold or kind of claim.
         let random = store.world().random();
         let client = &clients[(random % 2) as usize];
         if (random / 2).is_multiple_of(3) && !held.is_empty() {
@@ -95,8 +97,9 @@ pub async fn nobody_holds_beside_a_writer_or_a_mutex(store: &dyn Store) {
             1 => client.attempt(&resource).permits(PERMITS, PERMITS),
             _ => reader(client, &resource),
         };
-        let is_write = next.want.is_exclusive() || held.iter().any(|held| held.want.is_exclusive());
-        if is_write && !held.is_empty() {
+        let needs_exclusion =
+            next.want.is_exclusive() || held.iter().any(|held| held.want.is_exclusive());
+        if needs_exclusion && !held.is_empty() {
             next.expect_busy().await;
         } else {
             next.poll_until_granted().await;
@@ -118,6 +121,8 @@ pub async fn each_kind_keeps_its_limit_after_any_other(store: &dyn Store) {
         return;
     };
 
+    // A kind of claim is `(permits, capacity)`. Each case has the first holder's kind, and the
+    // number of readers that queue behind it.
     let reader = (1, PermitRequest::READERS);
     let writer = (PermitRequest::READERS, PermitRequest::READERS);
     for (first, readers) in [

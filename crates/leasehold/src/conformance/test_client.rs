@@ -1,4 +1,8 @@
 //! The test clients of the suites, and their attempts to acquire a lock.
+//!
+//! A `TestClient` talks to an engine directly, without the driver, so nothing is renewed or retried
+//! unless a suite does it. An `Attempt` is one claim. Each of its `expect_` methods sends one
+//! request and panics on an unexpected reply.
 
 use super::Requester;
 use super::Store;
@@ -405,7 +409,8 @@ impl Attempt {
     }
 
     pub(super) async fn release(&self, mode: ReleaseMode) -> ReleaseReply {
-        // All earlier requests have their replies, so the release may take either path.
+        // An engine may choose the connection by `awaited`. All earlier requests have their
+        // replies, so either value is valid, and this condition makes the suites use both.
         let req = Request {
             awaited: self.req_no <= 2,
             ..self.new_request(Operation::Release(mode))

@@ -1,4 +1,8 @@
 //! The checks of a store with a fallback.
+//!
+//! A fallback is a database that serves locks while the *first store*, Redis, is down. Each switch
+//! between the two increments the *epoch*, which starts at 1 and is a part of every token. A token
+//! has only 10 bits for it, so the number of switches is limited.
 
 use super::{clean_up, connect, unique_name};
 use crate::client::Client;

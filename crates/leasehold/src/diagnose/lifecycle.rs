@@ -1,4 +1,8 @@
 //! Tests the full lifecycle of a temporary mutex and semaphore, with two clients.
+//!
+//! One client acquires the lock and the other queues behind it. The lock is then renewed, handed
+//! off, force-released, acquired again and released. `TestLock::step` names the step in progress,
+//! so that the finding can say where the test failed.
 
 use super::{clean_up, connect, unique_name};
 use crate::client::Client;
@@ -91,7 +95,7 @@ pub(super) async fn run_checks(url: &str, runtime: &Runtime) -> Result<Vec<Findi
 
     let result = result.await;
     second.shutdown().await;
-    // The latency check reports a missing privilege.
+    // Ignore an error: `check_latency` cleans up too, and reports a missing privilege.
     let _ = clean_up(first, &name).await;
     result
 }
@@ -129,7 +133,8 @@ impl TestLock<'_> {
         }
 
         self.step = "renew";
-        // The guard's own renewal would come later, and hide the store's error.
+        // Renew by claim id. The guard's background renewal would come later, and would not return
+        // the store's error.
         let renewed = self.clients[1]
             .detached_hold(self.name, holder.claim())?
             .renew(TTL)

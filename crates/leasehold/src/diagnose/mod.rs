@@ -1,4 +1,9 @@
 //! Checks a store for conditions that endanger locks. `leasehold doctor` prints the findings.
+//!
+//! A store goes through three stages: the checks of its engine, a test of real locks with a
+//! temporary name, and for some stores a measurement of the latency. The last two write to the
+//! store, so they are skipped in a read-only run, or if an earlier finding shows that they could do
+//! harm.
 
 mod fallback;
 mod lifecycle;
@@ -68,6 +73,7 @@ async fn run_on_thread(
         .unwrap_or_else(|| Err(Error::unavailable("the checks ended early")))
 }
 
+/// Stops the thread of the checks when it is dropped.
 struct RuntimeGuard(Runtime);
 
 impl Drop for RuntimeGuard {
@@ -133,6 +139,7 @@ async fn check_store(url: &str, runtime: &Runtime, read_only: bool) -> Result<Ve
                 && error.kind() == ErrorKind::Permission
                 && can_read(url).await == Ok(true) =>
         {
+            // The credentials can read but not write, so run the checks that only read.
             let (mut findings, _) = engine_checks(url, runtime, true).await?;
             findings.push(FailedStep::at_connect(error).into_skipped());
             return Ok(findings);
@@ -185,10 +192,13 @@ async fn explain_failure(
     let is_outage = |error: &Error| error.kind() == ErrorKind::Unavailable;
 
     match can_read(url).await {
+        // The credentials can read but not write.
         Ok(true) if failed.is_denied() => Ok(failed.into_skipped()),
+        // The store cannot be read either, and there is no other finding to report.
         Ok(false) | Err(_) if others.is_empty() && failed.is_before_first_grant() => {
             Err(failed.error)
         }
+        // The store is down, and no finding says why.
         Err(error) if !is_explained && is_outage(&error) && is_outage(&failed.error) => {
             Err(failed.error)
         }

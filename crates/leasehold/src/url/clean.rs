@@ -1,4 +1,9 @@
 //! Normalizes a store URL that comes from a secret, an `.env` file or copied text.
+//!
+//! `clean` deals with a trailing comment. `normalize` does the rest: it converts a connection
+//! string to a URL, rejects text that is not a URL, and then rewrites the scheme, the login, the
+//! hosts and the options. A *foreign* option is one that only other clients use, such as a pool
+//! size.
 
 use super::comment;
 use super::dsn::{dsn_to_url, normalize_login, reject_split_password};
@@ -68,6 +73,8 @@ fn clean(url: &str, warnings: &mut Vec<String>) -> Result<String, Error> {
 
     let raw = url.trim_matches(is_invisible);
     let url = comment::without_harmless_comment(raw);
+
+    // A comment may be why `normalize` fails, so the error about the comment takes precedence.
     let cleaned = normalize(url, warnings);
     comment::reject_comment(url, cleaned.as_deref().ok())?;
 
@@ -120,7 +127,8 @@ fn reject_misplaced_password(text: &str) -> Result<(), Error> {
     };
 
     let address = format!("{}{}", url.head, url.address).to_ascii_lowercase();
-    // A password that ends with such a word has no separator before it.
+    // In the login, a keyword counts only after a separator, so that a password which merely
+    // contains it is accepted.
     let login = url.login.unwrap_or_default().to_ascii_lowercase();
     let has_keyword = |name: &&str| {
         address.contains(name)
@@ -218,6 +226,8 @@ fn escape_login(scheme: &str, rest: &str) -> String {
         return rest.to_owned();
     };
 
+    // True if the `@` may belong to a path instead of ending a login. The prefix `red` covers the
+    // Redis and Redlock schemes.
     let may_be_path = match scheme {
         "redis+unix" => true,
         _ if scheme.starts_with("red") => false,
@@ -230,16 +240,17 @@ fn escape_login(scheme: &str, rest: &str) -> String {
         _ => true,
     };
 
-    // After a database number, `#` begins the fragment.
-    let is_complete = address
+    // In `//u:p@h/1#a@b`, the `#` follows a database number. It then begins the fragment, and is
+    // not a part of the password.
+    let host_and_database = address
         .split_once('#')
         .and_then(|(url, _)| url.rsplit_once('@')?.1.split_once('/'));
-    let is_complete =
-        is_complete.is_some_and(|(_, number)| number.bytes().all(|c| c.is_ascii_digit()));
+    let has_fragment =
+        host_and_database.is_some_and(|(_, number)| number.bytes().all(|c| c.is_ascii_digit()));
     let starts_with_user = login
         .find([':', '/'])
         .is_some_and(|at| login[at..].starts_with(':'));
-    if may_be_path || is_complete || !starts_with_user {
+    if may_be_path || has_fragment || !starts_with_user {
         return rest.to_owned();
     }
 
@@ -250,6 +261,8 @@ fn escape_login(scheme: &str, rest: &str) -> String {
     format!("//{login}@{host}{}", &rest[address.len()..])
 }
 
+/// Removes the options of other clients from `rest`, which is the URL after its scheme. Rejects or
+/// warns about those whose removal could change the security of the connection.
 fn strip_foreign_options(
     scheme: &str,
     rest: &str,
@@ -293,19 +306,21 @@ fn strip_foreign_options(
             .any(|option| parse_opt_out(option).is_some());
 
     let is_foreign = |option: &&str| {
+        // Some listed options must stay: PostgreSQL's `connect_timeout`, and the options about
+        // certificate verification if one of them turns it off.
         let is_supported = scheme.starts_with("postgres") && name(option) == "connect_timeout"
             || may_have_tls
                 && has_opt_out
                 && parse_opt_out(option)
                     .or(parse_verify_demand(option))
                     .is_some();
-        let is_writable = option.split_once('=').is_some_and(|(name, value)| {
+        let is_read_only_off = option.split_once('=').is_some_and(|(name, value)| {
             is_same_option(name, "readOnly") && parse_bool(value) == Some(false)
         });
         let is_listed = FOREIGN_OPTIONS
             .iter()
             .any(|other| is_same_option(other, &name(option)));
-        is_writable || (is_listed && !is_supported)
+        is_read_only_off || (is_listed && !is_supported)
     };
 
     let mut kept: Vec<&str> = options
@@ -313,7 +328,8 @@ fn strip_foreign_options(
         .filter(|option| !is_foreign(option))
         .collect();
 
-    // Earlier releases dropped a fragment with these options. It would swallow a fallback's prefix.
+    // Cut a `#fragment` off these options, as earlier releases did. A fallback appends its `prefix`
+    // option to the URL, which would otherwise become a part of the fragment.
     for option in kept
         .iter_mut()
         .filter(|option| is_redis_verify_option(option))
@@ -321,7 +337,7 @@ fn strip_foreign_options(
         *option = option.split('#').next().unwrap_or_default();
     }
     if is_insecure && !kept.iter().any(|option| has_insecure_mark(option)) {
-        // The fragment was dropped with the option before it.
+        // `#insecure` was removed with the option before it. This option means the same.
         kept.push("skip_verify=true");
     }
 

@@ -1,4 +1,8 @@
 //! Handles a comment after a URL, which crontabs and env files keep as a part of the value.
+//!
+//! In `redis://cache?prefix=app # production`, the comment would become a part of the prefix, and
+//! select other locks. A comment that changes the address of the locks is therefore rejected. One
+//! that is certainly harmless is removed, and text that may belong to the URL stays.
 
 use super::driver_options::is_driver_option;
 use super::known::is_known_option;
@@ -44,14 +48,16 @@ pub(super) fn without_harmless_comment(raw: &str) -> &str {
     };
 
     let name = last.split('=').next().unwrap_or_default();
+
+    // `fs` is an option of SQLite, and `is_known_option` covers only stores with a password.
     let is_known = is_known_option(name) || is_driver_option(name) || name == "fs";
-    let mut kept = ADDRESS_OPTIONS
+    let mut significant_options = ADDRESS_OPTIONS
         .iter()
         .chain(&TEXT_OPTIONS)
         .chain(&LOGIN_OPTIONS);
     // Text before an `@` may be a password.
     let may_matter = last.contains('@') || has_insecure_mark(last);
-    if !is_known || may_matter || kept.any(|kept| has_name(name, kept)) {
+    if !is_known || may_matter || significant_options.any(|known| has_name(name, known)) {
         return raw;
     }
 
@@ -203,6 +209,7 @@ impl Comment<'_> {
             false => url.scheme().is_some_and(Scheme::is_redis),
         };
 
+        // Remove all parts that may contain any text. A mark in what is left changes the address.
         let public = url.without_secrets();
         let (base, query) = public.split_once('?').unwrap_or((&public, ""));
         let is_text = |option: &&str| TEXT_OPTIONS.iter().any(|name| has_name(option, name));

@@ -1,4 +1,9 @@
 //! Credentials separate from the URL, and the provider that refreshes them.
+//!
+//! The *provider* is the application's callback from `ClientBuilder::credentials`. Before each new
+//! connection, an engine asks its `CredentialSource`, which calls the provider on a separate thread
+//! and falls back to the last good result. The methods on `Url` extract the credentials from a URL
+//! that differs from the client's own only in them.
 
 use super::parse::{Url, is_same_option};
 use crate::error::{Error, ErrorKind};
@@ -88,7 +93,7 @@ impl Url<'_> {
         }
         .split_at(None);
 
-        // The identity would cut the text at an `@`.
+        // Escape `@`, since `identity` would take the text before it for a login and drop it.
         let bare = format!("{}{}", self.head, url.address.replace('@', "%40"));
         let mut options: Vec<String> = url.options().map(str::to_owned).collect();
         options.sort();
@@ -202,7 +207,8 @@ impl CredentialSource {
         self.0.as_ref()?.refresh(REFRESH_TIMEOUT).await
     }
 
-    /// Records the result of a login. During the grace period, a rejection becomes an outage.
+    /// Records the result of a login. Once the client has connected, rejections count as an outage
+    /// for `ROTATION_TIMEOUT`, so that waiters survive a change of the password.
     pub(crate) fn on_login<T>(&self, login: Result<T, Error>) -> Result<T, Error> {
         let Some(calls) = &self.0 else { return login };
         let now = calls.runtime.now();

@@ -1,4 +1,8 @@
 //! Translates the options of JDBC drivers and of Go's MySQL driver to those of a URL.
+//!
+//! `dsn.rs` calls this when it converts a connection string. Options that do not concern locks are
+//! dropped. The *switches*, which are boolean TLS options such as `useSSL` of MySQL's Connector/J,
+//! are replaced by a single TLS option that the engines understand.
 
 use super::opt_out::{PREFER_TLS, UNVERIFIED_TLS, parse_bool};
 use super::parse::has_name;
@@ -114,13 +118,15 @@ fn tls_option(options: &[&str], prefers_tls: bool) -> Option<&'static str> {
     }
 }
 
-/// An unknown value counts as a demand, so that a typo never ends in plain text.
+/// True if `useSSL` or `requireSSL` turns TLS on. An unknown value counts as on, so that a typo
+/// never ends in plain text.
 fn has_legacy_demand(options: &[&str]) -> bool {
     options
         .iter()
         .any(|option| is_legacy_switch(option) && parse_switch(option) != Some(false))
 }
 
+/// Returns a warning for a switch whose value is neither true nor false.
 fn odd_switch_warning(query: &str, option: &str) -> Option<String> {
     let is_switch = is_legacy_switch(option) || has_name(option, VERIFY_SWITCH);
     if !is_switch || parse_switch(option).is_some() {
@@ -134,6 +140,7 @@ fn odd_switch_warning(query: &str, option: &str) -> Option<String> {
     ))
 }
 
+/// True for an option that does not concern locks, or that `tls_option` has accounted for.
 fn is_dropped(option: &str) -> bool {
     is_driver_option(option)
         || has_name(option, "ssl") && parse_switch(option) == Some(true)

@@ -12,11 +12,13 @@ use super::scheme::Scheme;
 use crate::error::Error;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
+/// The characters to percent-encode in a user, a password or a database name.
 const LOGIN_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
     .remove(b'~');
+/// The characters to percent-encode in an option's value, which may be a path or a list of hosts.
 const OPTION_SET: &AsciiSet = &LOGIN_SET.remove(b'/').remove(b',').remove(b':');
 
 /// Converts a connection string to a URL. Returns `None` if the text is not a connection string.
@@ -51,6 +53,8 @@ pub(super) fn normalize_login(text: &str) -> String {
     move_login(text, is_redis)
 }
 
+/// Moves the options `user` (or `username`) and `password` before the host. `plus_is_space` is true
+/// if their values are form-encoded.
 fn move_login(text: &str, plus_is_space: bool) -> String {
     let (bare, fragment) = text
         .strip_suffix("#insecure")

@@ -1,6 +1,10 @@
 //! Decides whether two URLs name the same store.
 //!
 //! Different releases compare these texts, or their hashes, so they must never change.
+//!
+//! There are three such texts. `identity` is the canonical one, `literal_identity` is what the
+//! earliest releases compute, and `fallback_identity` names a Redis store in the database of its
+//! fallback. None of them contains the login.
 
 use super::opt_out::{UNVERIFIED_TLS, is_prefer_tls, is_redis_verify_option};
 use super::parse::{Url, is_same_option};
@@ -98,7 +102,8 @@ impl Url<'_> {
     }
 }
 
-/// Removes the TLS options that released versions never saw.
+/// Removes the TLS options that earlier releases dropped or did not have, so that the identity is
+/// the same as theirs.
 fn without_tls_options(url: &str) -> String {
     filter_options(url, |option| {
         !is_redis_verify_option(option) && !is_prefer_tls(option) && *option != UNVERIFIED_TLS

@@ -2,6 +2,9 @@
 //!
 //! The rules are those of <https://www.postgresql.org/docs/current/libpq-ssl.html>, except that a
 //! URL that itself turns TLS on always verifies the server.
+//!
+//! `LibpqTls::apply` is the entry point. It adds options to the URL, and returns what options
+//! cannot express. A *demand* is a setting that requires TLS, kept as `NAME=VALUE` for messages.
 
 use super::opt_out::is_prefer_tls;
 use super::parse::Url;
@@ -65,6 +68,9 @@ impl LibpqTls {
     ) -> Result<LibpqTls, Error> {
         let env = &|name: &str| env(name).filter(|value| !value.is_empty());
         let mut tls = LibpqTls::default();
+
+        // `requires_tls` is evaluated before and after the environment has added its options,
+        // because the rules for verification depend on which of the two requires TLS.
         let is_required_by_url = requires_tls(url)?;
 
         let mode_demand = tls.apply_mode(url, env)?;
@@ -181,7 +187,8 @@ impl LibpqTls {
         }
     }
 
-    /// Without a root certificate, such a URL verifies against the system's roots.
+    /// Chooses the root certificates for a URL that itself turns TLS on, and so always verifies the
+    /// server. Without a root certificate, it verifies against the system's roots.
     fn apply_roots_to_verifying_url(&mut self, url: &mut StoreUrl, env: Env<'_>) {
         if url.ca_file().is_some() {
             return;

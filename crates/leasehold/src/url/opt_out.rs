@@ -1,4 +1,8 @@
 //! The options by which a user turns off the verification of a server's certificate.
+//!
+//! Users paste URLs that were written for other clients, so the tables below list their spellings.
+//! An *opt-out* lowers the verification, and a *demand* cancels the opt-outs that would verify less
+//! than it asks for. Of the remaining opt-outs, the one that verifies least applies.
 
 use super::libpq_tls::LibpqTls;
 use super::parse::{Url, is_same_option};
@@ -140,6 +144,7 @@ pub(super) fn odd_value_warning(query: &str, option: &str) -> Option<String> {
         .unwrap_or_default()
         .to_ascii_lowercase();
     let expected = match is_same_option(name, "ssl_cert_reqs") {
+        // `optional`, or its number 1, is a valid value that leaves verification on.
         true if value.ends_with("optional") || value == "1" => return None,
         true => "required, optional or none",
         false => "true or false",
@@ -184,7 +189,8 @@ pub(super) fn is_redis_verify_option(option: &str) -> bool {
         .any(|dropped| is_same_option(dropped, name))
 }
 
-/// True if a text has the fragment `#insecure`. A fallback appends its prefix to it.
+/// True if a text has the fragment `#insecure`, an opt-out of Redis URLs. Options may follow it,
+/// because a fallback appends its `prefix` option to the URL.
 pub(crate) fn has_insecure_mark(text: &str) -> bool {
     let rest = text.rsplit_once("#insecure").map(|(_, rest)| rest);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['?', '&']))

@@ -1,4 +1,7 @@
 //! Splits a URL into scheme, login, hosts, path and options.
+//!
+//! The parser is lenient, because users paste passwords with an unescaped `@`, `/` or `?`. The
+//! difficult part is thus where the login ends, which `login_end` decides. Nothing is decoded here.
 
 use super::scheme::Scheme;
 use crate::runtime::system::user_paths;
@@ -154,6 +157,8 @@ fn login_end(tail: &str, known: &[&str]) -> Option<usize> {
         return Some(at);
     }
 
+    // No `@` precedes the first `/` or `?`. A later one ends the login only if a password contains
+    // such a character: a `:` must precede it, and it must not be in the value of a known option.
     let query = tail.find('?').unwrap_or(tail.len());
     let at = tail[..query].rfind('@').or_else(|| tail.find('@'))?;
 

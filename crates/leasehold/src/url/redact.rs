@@ -1,4 +1,7 @@
 //! Formats a URL for messages, without user and password.
+//!
+//! A password with unescaped characters can be split in the wrong place, so that a part of it looks
+//! like a path or an option. Wherever that is possible, these functions hide the text.
 
 use super::parse::Url;
 use super::scheme::Scheme;
@@ -105,6 +108,9 @@ pub(crate) fn invalid_option(url: &str, name: &str, value: &str, expected: &str)
         .split_once("://")
         .map_or(url, |(_, tail)| tail)
         .to_ascii_lowercase();
+
+    // The value is hidden if it looks like a login or a connection string itself, if the URL's
+    // login has an unescaped separator, or if another option follows `password=`.
     let may_be_secret = value.replace("://", "").contains(['@', '=', ':'])
         || tail
             .rsplit_once('@')

@@ -1,4 +1,8 @@
 //! An HTTP client that tracks the service's clock (`Date`) and honours `Retry-After`.
+//!
+//! The engines for object storage and Kubernetes use it. They build and send their own requests
+//! with the pool from `Http::client`, and pass each response to `Http::on_response`. This file also
+//! turns failures into errors, and decides whether the server may have executed a failed request.
 
 mod pool;
 
@@ -69,7 +73,8 @@ struct ServiceState {
     paused_until: Instant,
     /// Until then, the service is assumed to limit the rate of writes to an object.
     write_limit_until: Instant,
-    /// True once a response has named MinIO as its server.
+    /// True once a response has named MinIO as its server. Its older releases ignore `If-Match` for
+    /// a missing object, which the engine has to work around.
     is_minio: bool,
 }
 
@@ -185,7 +190,8 @@ impl Http {
         if tls::is_rejection(error, is_connect) {
             let remedies = self.state.locked().route.remedies;
             let tls_error = tls::rejection_error(remedies, address, error);
-            // The settings worked before, so the server's certificate may become valid again.
+            // If the server has responded before, the settings are right and its certificate may
+            // become valid again. The error is then an outage, which is retried.
             return if self.has_responded() {
                 Error::unavailable(format!("{tls_error:?}"))
             } else {

@@ -1,4 +1,8 @@
 //! The parts of an X.509 certificate that WebPKI does not expose.
+//!
+//! The verifier uses them for certificates that OpenSSL accepts and `rustls` does not, such as
+//! those of version 1. *TBS* ("to be signed") is the part of a certificate that its signature
+//! covers.
 
 use rustls::pki_types::SignatureVerificationAlgorithm;
 use x509_cert::certificate::{CertificateInner, Raw, Version};
@@ -23,6 +27,8 @@ impl<'a> X509<'a> {
     pub(crate) fn parse(der: &'a [u8]) -> Option<X509<'a>> {
         // Bytes after the certificate are ignored.
         let der = SliceReader::new(der).ok()?.tlv_bytes().ok()?;
+
+        // A certificate is a DER sequence, whose first element is the TBS part.
         let tbs_bytes = SliceReader::new(AnyRef::from_der(der).ok()?.value())
             .ok()?
             .tlv_bytes()

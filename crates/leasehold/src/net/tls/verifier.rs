@@ -53,6 +53,9 @@ impl CertificateVerifier {
             let Some(parsed) = X509::parse(certificate) else {
                 continue;
             };
+
+            // Only a CA becomes an authority. Any other certificate is usable as it is: a server
+            // that presents exactly that one is trusted.
             has_usable |= !parsed.is_ca() || authorities.add(certificate.clone()).is_ok();
         }
         if !has_usable {
@@ -101,7 +104,7 @@ impl CertificateVerifier {
         intermediates: &[CertificateDer<'_>],
         now: u64,
     ) -> bool {
-        let is_signed = |last: &X509<'_>, count| {
+        let is_issued_by_root = |last: &X509<'_>, count| {
             let mut trusted = self
                 .trusted
                 .iter()
@@ -111,9 +114,10 @@ impl CertificateVerifier {
 
         let mut last = certificate;
         let mut count = 0;
-        // A server sends each certificate before that of its issuer.
+        // A server sends each certificate before that of its issuer, so one pass builds the chain.
+        // `last` is the top of the chain so far, and `count` its number of intermediate CAs.
         for next in intermediates.iter().filter_map(|next| X509::parse(next)) {
-            if is_signed(&last, count) {
+            if is_issued_by_root(&last, count) {
                 return true;
             }
             if next.is_valid_at(now) && self.has_issued(&next, &last, count) {
@@ -122,7 +126,7 @@ impl CertificateVerifier {
             }
         }
 
-        is_signed(&last, count)
+        is_issued_by_root(&last, count)
     }
 
     /// True if `authority` signed `certificate`, and may have `count` intermediate CAs below it.
