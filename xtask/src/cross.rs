@@ -60,6 +60,7 @@ pub fn cargo(root: &Path, subcommand: &str, target: &str) -> io::Result<Command>
     let path = std::iter::once(tools).chain(env::split_paths(&inherited));
     command.env("PATH", env::join_paths(path).map_err(io::Error::other)?);
 
+    // The toolchain knows the target without the glibc version.
     let target = target.split('.').next().unwrap_or(target);
     if let Some(source) = std_source(root, target)? {
         // Both the option and the variable are unstable Cargo features.

@@ -1,4 +1,8 @@
 //! Checks the documentation: its links, the tests that it names, and its shell commands.
+//!
+//! In a `console` or `sh` block, each line that starts with `$ ` is run. The command must succeed,
+//! leave no process behind, and print the lines that follow it in the block. An HTML comment before
+//! the block can exempt it, or give it Redis servers.
 
 use crate::processes;
 use crate::tree::{self, TextFile};
@@ -262,6 +266,7 @@ fn has_test(files: &[TextFile], stem: &str, test: &str) -> bool {
 struct Block {
     /// The 1-based number of its first line.
     line: usize,
+    /// How many Redis servers its commands need.
     redis_count: usize,
     /// Each command with its expected output lines.
     commands: Vec<(String, Vec<String>)>,

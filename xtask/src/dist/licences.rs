@@ -21,6 +21,7 @@ const PREFIXES: [&str; 6] = [
 /// # Errors
 /// Fails if Cargo fails or a licence cannot be read.
 pub fn collect(root: &Path) -> io::Result<String> {
+    // `cargo tree` says which crates the CLI uses, and `cargo metadata` where their sources are.
     let used = cargo_stdout(
         root,
         &[

@@ -1,4 +1,8 @@
 //! `cargo xtask dist`: builds the release artifacts for Linux and Windows in `target/dist`.
+//!
+//! Each Linux architecture gets an archive and a Python wheel, and Windows gets a zip file and a
+//! wheel. The module `clients` packs the binaries for the other languages. `image` receives the
+//! files from which a container image is built.
 
 mod clients;
 mod licences;
@@ -148,7 +152,8 @@ fn pack_windows(root: &Path, folder: &Path) -> io::Result<PathBuf> {
     Ok(binary)
 }
 
-/// Runs the binary in a root directory that contains only the binary and `/proc`.
+/// Runs the binary in a root directory that contains only the binary and `/proc`, which shows that
+/// it needs no shared library.
 fn run_in_chroot(binary: &Path) -> io::Result<()> {
     let temp_dir = tempfile::tempdir()?;
     let proc_folder = temp_dir.path().join("proc");

@@ -1,8 +1,12 @@
 //! Derives the mutants of a Lua script. It reads single lines, which is enough for our scripts.
+//!
+//! A *mutant* is a copy of the script with one deliberate bug: a negated condition, or a write to
+//! Redis that is left out. `cargo xtask mutants` expects a test to fail for each of them.
 
 use std::ops::Range;
 
-/// Every other command counts as a write, so a new one is mutated without a change here.
+/// The Redis commands that only read. Every other command counts as a write, so a new one is
+/// mutated without a change here.
 const READ_COMMANDS: [&str; 11] = [
     "EXISTS", "GET", "HEXISTS", "HGET", "HGETALL", "HLEN", "HMGET", "LINDEX", "LRANGE", "PTTL",
     "TIME",
@@ -17,7 +21,7 @@ const OPPOSITES: [(&str, &str); 6] = [
     (" <= ", " > "),
 ];
 
-/// Stands in for a call that is dropped.
+/// Starts each mutant. It defines the function that is called in place of a write.
 pub const PRELUDE: &str = "local function dropped() return 0 end\n";
 
 /// A script with one changed line.
@@ -32,6 +36,7 @@ pub struct Mutant {
 /// A part of a line, and what replaces it.
 type Edit = (Range<usize>, String);
 
+/// Returns one mutant for each possible edit of a line that is not a comment.
 pub fn mutants(source: &str) -> Vec<Mutant> {
     let lines: Vec<&str> = source.lines().collect();
     let code = lines
@@ -58,7 +63,8 @@ pub fn mutants(source: &str) -> Vec<Mutant> {
     mutants
 }
 
-/// Negates the condition of a branch or a loop, and each comparison that is not all of it.
+/// Negates the condition of a branch or a loop, and each comparison on the line. A comparison that
+/// is the whole condition is skipped, since it would give the same mutant twice.
 fn negations(line: &str) -> Vec<Edit> {
     let condition = [("if ", " then"), ("while ", " do")]
         .into_iter()
@@ -80,9 +86,11 @@ fn negations(line: &str) -> Vec<Edit> {
     edits
 }
 
+/// Replaces the function name of each call that writes with `dropped`.
 fn dropped_writes(line: &str) -> Vec<Edit> {
     let calls = line.match_indices("call('").filter_map(|(at, opening)| {
         let (command, _) = line[at + opening.len()..].split_once('\'')?;
+        // The name starts earlier if it is `redis.call` or `redis.pcall`.
         let start = line[..at]
             .trim_end_matches('p')
             .trim_end_matches("redis.")

@@ -88,6 +88,7 @@ pub fn run(root: &Path, options: &MutantOptions) -> io::Result<bool> {
     Ok(!counts.is_empty() && !counts.contains_key(SURVIVED))
 }
 
+/// Runs the detectors on a mutant until one fails. Returns its verdict, or `SURVIVED`.
 fn judge(detectors: &[Detector], original: &str, mutant: &str) -> io::Result<&'static str> {
     let variables = [
         ("LEASEHOLD_LUA_ORIGINAL", original),
@@ -104,7 +105,8 @@ fn judge(detectors: &[Detector], original: &str, mutant: &str) -> io::Result<&'s
     Ok(SURVIVED)
 }
 
-/// The quickest comes first.
+/// Builds the detectors, and returns them with the quickest first. Each runs once without a mutant,
+/// which shows that it passes and determines its timeout.
 fn prepare_detectors(root: &Path) -> io::Result<[Detector; 3]> {
     let tests = build(
         root,

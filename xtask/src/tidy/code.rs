@@ -1,4 +1,8 @@
 //! The rules for Rust code that Clippy cannot check.
+//!
+//! `cargo xtask tidy` applies them to the facts that `source` has collected about one file. They
+//! limit a file's length, forbid `unwrap` and inline SQL or Lua, and keep clocks and threads in the
+//! library's `runtime`. The *pure* crates, core and wire, may have neither I/O nor async code.
 
 use super::Violation;
 use super::source::Source;
@@ -61,6 +65,7 @@ pub fn check(source: &Source) -> Vec<Violation> {
             "use `expect(\"…\")`, or return the error",
         );
     }
+    // The empty name matches everything under `crates/`.
     if is_in("") {
         for (line, text) in &source.strings {
             let has_input = text.contains('?') || text.contains(" WHERE ");
@@ -115,6 +120,7 @@ pub fn check(source: &Source) -> Vec<Violation> {
     violations
 }
 
+/// Returns advice for a file that is longer than recommended, but within the hard limit.
 pub fn soft_limit_note(Source { path, lines, .. }: &Source) -> Option<String> {
     let is_over = (SOFT_MAX_LINES + 1..=MAX_LINES).contains(lines);
     is_over.then(|| {
@@ -122,6 +128,7 @@ pub fn soft_limit_note(Source { path, lines, .. }: &Source) -> Option<String> {
     })
 }
 
+/// Returns true if `path` is one of the space-separated `prefixes`, or an item inside one.
 fn is_under(path: &str, prefixes: &str) -> bool {
     let mut suffixes = prefixes
         .split(' ')

@@ -1,4 +1,7 @@
 //! Checks that each crate's modules respect its layers, and form no cycle across directories.
+//!
+//! For `cargo xtask tidy`, it resolves each path in a file to the file that defines the item, and
+//! checks the resulting graph. `ARCHITECTURE.md` describes the layers.
 
 use super::Violation;
 use super::source::Source;
@@ -20,7 +23,8 @@ const LAYERS: [(&str, &str); 2] = [
 /// The library's modules that may use an engine only through the trait in `engine`.
 const ENGINE_AGNOSTIC: [&str; 4] = ["blocking", "driver", "lock", "observers"];
 
-/// Directories whose children must not use each other, and the one child that all may use.
+/// Directories whose children must not use each other, each with the one child that all may use. An
+/// empty name means that there is no such child.
 const SIBLINGS: [(&str, &str); 2] = [("engines", "record"), ("commands", "")];
 
 /// A module: its crate's `src/` directory, and its path in the crate.
@@ -96,6 +100,7 @@ fn resolve<'a>(
             "super" => drop(module.1.pop()),
             "self" => {}
             _ => {
+                // The name is a child module, an import of the current module, or an item.
                 let source = *modules.get(&module)?;
                 module.1.push(name);
                 if modules.contains_key(&module) {
@@ -104,6 +109,7 @@ fn resolve<'a>(
                 module.1.pop();
                 let Some((_, import)) = source.imports.iter().find(|import| import.0 == name)
                 else {
+                    // At the start of a path, such a name is another crate or a local item.
                     return (index > 0).then_some(source);
                 };
                 let path = import
@@ -117,6 +123,7 @@ fn resolve<'a>(
     modules.get(&module).copied()
 }
 
+/// Returns the files that `from` uses, directly or through other files.
 fn reachable<'a>(graph: &Graph<'a>, from: &'a str) -> BTreeSet<&'a str> {
     let mut reached = BTreeSet::new();
     let mut next = vec![from];
@@ -132,6 +139,7 @@ fn violated_rule(from: &str, to: &str) -> Option<&'static str> {
     let (root, from) = module_of(from)?;
     let (_, to) = module_of(to)?;
     let (_, layers) = LAYERS.iter().find(|(folder, _)| *folder == root)?;
+    // The root of a crate has an empty path, and is the highest layer.
     let layer = |path: &[&str]| match path.first() {
         Some(top) => layers.split(' ').position(|layer| layer == *top),
         None => Some(0),

@@ -1,4 +1,7 @@
 //! Checks the dependencies in each crate's `Cargo.toml`.
+//!
+//! This check of `cargo xtask tidy` keeps the crates in their layers. It reads a manifest line by
+//! line, without a TOML parser, and ignores crates that have no entry in `RULES`.
 
 use super::Violation;
 use crate::tree::TextFile;
@@ -76,6 +79,7 @@ fn dependencies(manifest: &str) -> Vec<(usize, &str)> {
     for (number, line) in (1..).zip(manifest.lines().map(str::trim)) {
         if let Some(header) = line.strip_prefix('[') {
             section = header.trim_end_matches(']');
+            // A dependency can also have a section of its own, such as `[dependencies.tokio]`.
             let own_section = section
                 .rsplit_once('.')
                 .filter(|(kind, _)| is_shipped(kind));
@@ -88,6 +92,7 @@ fn dependencies(manifest: &str) -> Vec<(usize, &str)> {
     found
 }
 
+/// Returns true for a section that lists a crate's normal or build dependencies, for any target.
 fn is_shipped(section: &str) -> bool {
     let last = section.rsplit('.').next().unwrap_or_default();
     matches!(last, "dependencies" | "build-dependencies") && !section.starts_with("workspace")

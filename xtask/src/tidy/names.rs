@@ -1,4 +1,8 @@
 //! Checks that type names are unique within each crate.
+//!
+//! This is one of the checks of `cargo xtask tidy`. It compares the top-level types, traits and
+//! aliases outside of tests. A name may repeat in the blocking API, in the files for different
+//! operating systems, and in the engines of different stores.
 
 use super::Violation;
 use super::source::Source;
@@ -13,14 +17,17 @@ const PLATFORM_DIRS: [&str; 3] = [
     "crates/leasehold-cli/src/keeper/",
 ];
 
+/// Each directory or file in here, except for `mod.rs`, is an engine with its own names.
 const ENGINES_DIR: &str = "crates/leasehold/src/engines/";
 
+/// The name of a type, and the file and line that declare it.
 struct TypeDecl<'a> {
     name: &'a str,
     path: &'a str,
     line: usize,
 }
 
+/// Reports each type whose name clashes with that of an earlier one in `sources`.
 pub fn check(sources: &[Source]) -> Vec<Violation> {
     let types: Vec<TypeDecl> = sources.iter().flat_map(top_level_types).collect();
     let mut violations = Vec::new();
@@ -47,7 +54,7 @@ fn top_level_types(source: &Source) -> impl Iterator<Item = TypeDecl<'_>> {
 /// Returns true if a reader could confuse the two types. Two types with one name in one file are
 /// `cfg` alternatives, or they would not compile.
 fn is_clash(one: &TypeDecl, other: &TypeDecl) -> bool {
-    let exempt = one.path == other.path
+    let may_share_name = one.path == other.path
         || [one, other]
             .iter()
             .any(|item| item.path.starts_with(BLOCKING_DIR))
@@ -56,29 +63,31 @@ fn is_clash(one: &TypeDecl, other: &TypeDecl) -> bool {
                 .iter()
                 .all(|item| item.path.starts_with(folder))
         });
-    one.name == other.name && !exempt && share_scope(one.path, other.path)
+    one.name == other.name && !may_share_name && share_scope(one.path, other.path)
 }
 
-/// Returns true if both files are in the same crate, and do not belong to different stores.
+/// Returns true if the scope of one file contains that of the other. So an engine's types are
+/// compared with those of the rest of its crate, but not with those of another engine.
 fn share_scope(one: &str, other: &str) -> bool {
     let one = scope_of(one);
     let other = scope_of(other);
     one.starts_with(other) || other.starts_with(one)
 }
 
-/// Returns the path within which a name must be unique: that of a store, or of a crate.
+/// Returns the start of `path` within which a name must be unique: the engine's directory, the
+/// engine's only file, or else the crate's `src/`. Without a `src/`, it is the file itself.
 fn scope_of(path: &str) -> &str {
-    let subdir_of = |folder: &str| {
+    let first_subdir_of = |folder: &str| {
         let end = path.strip_prefix(folder)?.find('/')?;
         Some(&path[..=folder.len() + end])
     };
-    let engine_file = path
+    let single_file_engine = path
         .strip_prefix(ENGINES_DIR)
         .filter(|file| *file != "mod.rs")
         .map(|_| path);
     let crate_dir = || path.split_inclusive("src/").next().unwrap_or(path);
-    subdir_of(ENGINES_DIR)
-        .or(engine_file)
+    first_subdir_of(ENGINES_DIR)
+        .or(single_file_engine)
         .unwrap_or_else(crate_dir)
 }
 

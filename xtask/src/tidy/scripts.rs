@@ -1,4 +1,7 @@
 //! Checks that Lua and SQL files start with a header that describes their input and output.
+//!
+//! This check of `cargo xtask tidy` only looks for certain words in the leading comment, in any
+//! letter case. A SQL statement counts as having parameters if it contains a `?`.
 
 use super::Violation;
 use crate::tree::TextFile;

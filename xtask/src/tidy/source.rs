@@ -1,4 +1,6 @@
 //! Collects the facts about a Rust file that the checks need, using `syn`.
+//!
+//! `Source` visits the syntax tree once, and the other modules of `tidy` read its fields.
 
 use crate::tree::TextFile;
 use std::ops::RangeInclusive;
@@ -30,8 +32,11 @@ pub struct Source {
     /// The public async functions that have no `# Cancel safety` section.
     pub undocumented_futures: Vec<Located>,
     pub async_lines: Vec<usize>,
+    /// The lines of the `#[cfg(test)]` items.
     test_lines: Vec<RangeInclusive<usize>>,
+    /// True while the visitor is in test code.
     in_test: bool,
+    /// How many items enclose the one that is being visited.
     depth: usize,
 }
 
@@ -59,6 +64,7 @@ impl Source {
         Ok(source)
     }
 
+    /// Records each import of a `use` tree. `prefix` is the path that leads to `tree`.
     fn add_use(&mut self, prefix: &str, tree: &UseTree) {
         let (name, last) = match tree {
             UseTree::Path(path) => {
@@ -82,6 +88,7 @@ impl Source {
         self.paths.push((line_of(tree), path));
     }
 
+    /// Records a public async function that has no `# Cancel safety` section.
     fn check_fn(&mut self, attributes: &[Attribute], vis: &syn::Visibility, sig: &syn::Signature) {
         let is_public = matches!(vis, syn::Visibility::Public(_));
         let is_documented = attributes
@@ -203,6 +210,7 @@ impl Visit<'_> for Source {
         self.visit_path(&call.path);
     }
 
+    // These two are empty, so that paths in attributes and in `pub(in …)` are not recorded.
     fn visit_attribute(&mut self, _: &Attribute) {}
 
     fn visit_visibility(&mut self, _: &syn::Visibility) {}

@@ -1,4 +1,8 @@
 //! Finds the servers and programs that the tests need, and installs the missing ones if it may.
+//!
+//! `catalog` has a *recipe* for each tool: a shell command that probes for it, and where it comes
+//! from. `install` gets the missing tools through `apt` or `download`. A `Toolbox` is the result,
+//! with which `cargo xtask test` sets up the environment of its tests.
 
 mod apt;
 mod catalog;
