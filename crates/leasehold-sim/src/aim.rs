@@ -1,4 +1,8 @@
 //! Counts the requests of a run, and triggers the faults that are aimed at them.
+//!
+//! An *aimed* fault starts at the n-th request of a kind, such as the second renewal, instead of at
+//! a fixed time. `jobs` arms each one at the start of a run, and the library reports its requests
+//! to `on_request`. The *victim* is the host and the lock that the fault then hits.
 
 use crate::executor::{now, with_random};
 use crate::fault::{AimedFault, Effect, Fault, FaultKind, RequestKind};
@@ -23,7 +27,9 @@ type Hit = (Victim, Vec<Fault>);
 #[derive(Default)]
 struct Triggers {
     store: Option<StoreKind>,
+    /// How many requests of each kind have been sent.
     counts: BTreeMap<RequestKind, u32>,
+    /// The faults whose requests have not been sent yet, each with the channel to its waiting task.
     armed: Vec<(AimedFault, oneshot::Sender<Hit>)>,
 }
 
@@ -46,7 +52,8 @@ pub(crate) fn disarm_all() {
     drop(TRIGGERS.take());
 }
 
-/// Adds the faults at once, so that they apply to this very request.
+/// Counts a request, and triggers the faults that are aimed at it. They enter the history at once,
+/// so that they apply to this very request.
 pub(crate) fn on_request(host: usize, name: &str, claim: ClaimId, verb: Verb) {
     TRIGGERS.with_borrow_mut(|triggers| {
         if triggers.armed.is_empty() {
@@ -76,13 +83,15 @@ pub(crate) fn on_request(host: usize, name: &str, claim: ClaimId, verb: Verb) {
     });
 }
 
-/// A release can be two things at once, since it is also the grant to the first waiter.
+/// Returns what a request counts as, each kind with its victim. A claim on a held lock counts as
+/// nothing. A release also counts as the grant to the first waiter, if there is one.
 fn classify(
     history: &History,
     sender: Victim,
     claim: ClaimId,
     verb: Verb,
 ) -> Vec<(RequestKind, Victim)> {
+    // A claim is in the history once a job has received its guard.
     let was_reported = history.holds.iter().any(|hold| hold.claim == claim);
     let mut running = history.attempts.iter().filter(|attempt| {
         attempt.job.uses(sender.lock)
@@ -117,6 +126,7 @@ fn classify(
     requests
 }
 
+/// Turns the effect of an aimed fault into the faults that happen to this victim.
 fn faults_of(aimed: AimedFault, victim: Victim, store: StoreKind) -> Vec<Fault> {
     let servers = redis::shard_count(store);
     let server = match store {
@@ -166,6 +176,7 @@ fn faults_of(aimed: AimedFault, victim: Victim, store: StoreKind) -> Vec<Fault> 
                 ..new_fault(kind, length)
             })
             .collect(),
+        // A force-release is no fault. The operator's task in `jobs` sends it.
         Effect::Revoke(_) => Vec::new(),
     }
 }

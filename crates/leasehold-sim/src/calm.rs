@@ -1,4 +1,8 @@
 //! The end of a random scene: the faults stop, and the clients that survived them must work again.
+//!
+//! After the jobs of the fault phase have ended, a new client acquires each lock in the *recovery*
+//! phase, which waits out the leases that were left behind. In the *calm* phase the clients then
+//! compete again, and the checkers excuse nothing that happened before.
 
 use crate::executor::{now, sleep, sleep_until};
 use crate::history::{self, Attempt};
@@ -15,6 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Adds the jobs of the last two phases.
 pub(crate) fn add_jobs(mut scene: Scene) -> Scene {
+    // The seed is scrambled, so that these choices are independent of the rest of the scene.
     let random = &mut Random(scene.seed.rotate_left(16) ^ 0xca1);
     let first = scene.jobs[0];
     let LockOptions {
@@ -64,7 +69,8 @@ pub(crate) fn add_jobs(mut scene: Scene) -> Scene {
     scene
 }
 
-/// Calls `start` at the start of each phase after the first.
+/// Ends the faults, and calls `start` at the start of the recovery and the calm phase. A network
+/// that is too slow for the scene's TTLs becomes fast before them.
 pub(crate) async fn run_phases(scene: &Scene, start: impl Fn(Phase)) {
     let speed_up = || history::with(|history| history.fast_since = Some(now()));
 
@@ -93,7 +99,7 @@ pub(crate) async fn run_phases(scene: &Scene, start: impl Fn(Phase)) {
     start(Phase::Calm);
 }
 
-/// On a network that is too slow, the jobs may never finish.
+/// Returns when to stop waiting for jobs on a network that is too slow, where they may never end.
 pub(crate) fn end_of_slow_network(scene: &Scene) -> Duration {
     let jobs = scene.jobs.iter().filter(|job| job.phase == Phase::Faults);
     jobs.map(|job| job.start + job.options.ttl * 4)
@@ -101,7 +107,8 @@ pub(crate) fn end_of_slow_network(scene: &Scene) -> Duration {
         .unwrap_or_default()
 }
 
-/// Also waits for the operators.
+/// Waits until the jobs of `phase` have finished or crashed and no operator is busy, or until
+/// `deadline`.
 async fn wait_for_jobs(phase: Phase, deadline: Duration) {
     let is_over = || {
         history::with(|history| {

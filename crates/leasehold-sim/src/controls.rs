@@ -1,4 +1,8 @@
 //! Negative controls: deliberate bugs that the checkers must catch. Most wrap the real engine.
+//!
+//! They test the checkers: a scene with a `Control` should violate a guarantee. `BuggyEngine`
+//! changes or fakes requests on their way to the store, and `corrupt_reply` changes the replies.
+//! The remaining bugs are in `jobs` and `redis/interruption`.
 
 use crate::executor::now;
 use crate::guarantee::Guarantee;
@@ -101,6 +105,7 @@ impl Control {
 struct BugState {
     /// The send time and TTL of each claim's last request.
     last_requests: BTreeMap<ClaimId, (Duration, Duration)>,
+    /// The holder that the last "queued" reply has named.
     last_blocker: Option<ClaimId>,
     /// When each renewal times out.
     renewal_deadlines: BTreeMap<(ClaimId, ReqNo), Instant>,
@@ -173,6 +178,7 @@ fn corrupt_reply(bug: Control, state: &mut BugState, event: &mut Event) -> Optio
     let (sent, ttl) = *state.last_requests.get(claim)?;
     match (bug, bound, token) {
         (Control::DeadlineFromReply, LeaseSpan::FromSend(lease), _) => *lease += now() - sent,
+        // The store got a wrong TTL. Hide that from the holder, which keeps the real one.
         (Control::OverlongLease | Control::EarlyExpiry, LeaseSpan::FromSend(lease), _) => {
             *lease = ttl
         }

@@ -1,6 +1,10 @@
 //! Runs the tasks of all simulated processes on one thread, in virtual time.
 //!
 //! *True* time is the simulation's own clock, from which the clock of a host may drift.
+//!
+//! Time stands still while any task is ready, and then jumps to the next timer. A *process* is one
+//! host's client, which can be paused or crash. A *thread* is only a label on tasks, by which the
+//! library stops them together. `VirtualRuntime` gives the library its clock, tasks and network.
 
 use crate::random::Random;
 use leasehold::Instant;
@@ -155,7 +159,8 @@ pub(crate) fn run(limit: Duration, mut is_done: impl FnMut() -> bool) {
             waker.wake();
             continue;
         }
-        // The order of wake-ups may depend on addresses, or on tokio's own random numbers.
+        // The order of wake-ups may depend on addresses, or on tokio's own random numbers. So sort
+        // the tasks, and let the seed choose the first one.
         ready.sort_unstable();
         ready.dedup();
         let first = with_random(Random::next) as usize % ready.len();
@@ -175,7 +180,8 @@ fn poll(id: u64) {
         .as_mut()
         .poll(&mut Context::from_waker(&waker))
         .is_ready();
-    // Dropped outside of the borrow: a destructor may spawn tasks or cancel timers.
+    // A finished future is dropped outside of the borrow, because its destructor may spawn tasks or
+    // cancel timers.
     let _finished = EXECUTOR.with_borrow_mut(|executor| {
         if !is_done && let Some(task) = executor.tasks.get_mut(&id) {
             return task.future.replace(future);
@@ -204,6 +210,7 @@ pub(crate) fn clock_of(process: usize) -> Instant {
     EXECUTOR.with_borrow(|executor| executor.processes[process].clock.reading_at(executor.now))
 }
 
+/// Converts an instant on a process's clock to true time.
 pub(crate) fn to_true_time(process: usize, instant: Instant) -> Duration {
     let clock = EXECUTOR.with_borrow(|executor| executor.processes[process].clock);
     clock.true_duration(instant.since(clock.reading_at(Duration::ZERO)))

@@ -1,4 +1,8 @@
 //! Generates the basic scene of a seed: its clients, their jobs and the network faults.
+//!
+//! This is the first step of `Campaign::scene`; `variations`, `swarm` and `calm` follow. A value
+//! that is listed twice in a `pick` is twice as likely. Any change to the order of the random draws
+//! gives each seed another scene.
 
 use crate::executor::HostClock;
 use crate::fault::{Fault, FaultKind};

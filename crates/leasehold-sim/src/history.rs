@@ -1,4 +1,8 @@
 //! The record of a run, for the checkers and the timeline.
+//!
+//! The tasks of a run write to one thread-local `History`. It has an `Attempt` for each job of the
+//! scene, and a `HoldRecord` for each lock that a job was granted. All times count from the start
+//! of the scene, on the simulation's own clock.
 
 use crate::executor::now;
 use crate::fault::Fault;
@@ -151,6 +155,7 @@ impl History {
         let current = &self.attempts[job];
         let is_sharer =
             |other: &Attempt| other.job.uses(lock) && scene.share_a_claim(&other.job, &current.job);
+        // Step back through the tasks that were still active when the later one started.
         let earlier_start = |since: &Duration| {
             let tasks = self.attempts.iter().filter(|other| is_sharer(other));
             let active = tasks.filter(|other| other.finished.is_none_or(|at| *since <= at));

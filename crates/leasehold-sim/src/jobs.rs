@@ -1,4 +1,8 @@
 //! Runs the jobs of a scene through the library's public API.
+//!
+//! A *job* is one acquire, some work under the lock, and its end: a release, a drop, a detach or a
+//! crash. Each step is recorded in `history`, and reported to the checks in `safety`. This file
+//! also starts the faults, and the *interventions*: an operator's force-releases and resizes.
 
 use crate::aim::{self, Victim};
 use crate::check::safety;
@@ -69,6 +73,7 @@ fn start_jobs(scene: &Rc<Scene>, phase: Phase, clients: &Rc<[OnceCell<Client>]>)
     }
 }
 
+/// Starts a task that waits for the request at which a fault is aimed, and then injects it.
 fn start_aimed(scene: Rc<Scene>, aimed: AimedFault) {
     let trigger = aim::arm(&scene, aimed);
 
@@ -241,6 +246,7 @@ impl JobTask {
     async fn run_with_client(&self, client: &Client) {
         let guards = self.acquire_and_record(client).await;
         let Some(first) = guards.first() else { return };
+        // The work has two halves, so that a writer can downgrade between them.
         self.do_half_of_work(&guards).await;
         if self.job.kind == LockKind::Downgrade {
             safety::on_downgrade(self.index);
@@ -276,7 +282,8 @@ impl JobTask {
         });
     }
 
-    /// Stops early if a lock is lost.
+    /// Works under the guards, and compares the leases with the store whenever they change. Stops
+    /// early if a lock is lost.
     async fn do_half_of_work(&self, guards: &[Guard]) {
         let started = now();
         let watch_lease = async |guard: &Guard| {
@@ -379,6 +386,7 @@ impl JobTask {
         guards
     }
 
+    /// Returns `None` if the job has dropped the acquire before it returned.
     async fn acquire_or_cancel(&self, client: &Client) -> Option<Result<Vec<Guard>, Error>> {
         if self.job.cancels_when_woken {
             let mut acquire = pin!(self.acquire(client, None));

@@ -1,4 +1,8 @@
 //! Carries requests between clients and stores, with latency and faults.
+//!
+//! `send` serves every store but Redis, whose connections are in `redis/connection` and use the
+//! latencies and partitions of this file. A *pool* is the number by which a client identifies its
+//! connection to a store. Faults are looked up in the history as each message passes.
 
 use crate::executor::{self, START_TIME, now, sleep, sleep_until, with_random};
 use crate::fault::{Fault, FaultKind};
@@ -138,6 +142,7 @@ fn is_dead(pool: u64) -> bool {
     })
 }
 
+/// Never returns if the connection is dead, so that its message is lost.
 async fn hang_if_dead(host: usize, pool: u64) {
     if !is_dead(pool) {
         return;
@@ -251,6 +256,8 @@ pub(crate) fn send(
             hang_if_dead(host, pool).await;
             let _ = sender.send(Ok(response));
         });
+        // A dropped sender means that the request or its response was lost. The client then gets a
+        // reset at once, a reset after the partition, or no response at all.
         match response.await {
             Ok(response) => response,
             Err(_) if with_random(|random| random.percent(50)) => {
@@ -316,6 +323,7 @@ fn forward(
     receiver
 }
 
+/// How often a notification arrives: not at all, once or twice.
 fn notification_copies(route: Route) -> usize {
     if is_partitioned(route) || is_hit_by(route, FaultKind::LoseReplies) {
         return 0;

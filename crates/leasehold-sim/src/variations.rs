@@ -1,4 +1,7 @@
 //! Extends a basic scene: Redis and its faults, operators, bursts of tasks and rarer options.
+//!
+//! This is the second step of `Campaign::scene`, after `generate`. Each extension applies to a
+//! random share of the scenes. A value that is listed twice in a `pick` is twice as likely.
 
 use crate::fault::{Fault, FaultKind};
 use crate::random::Random;
@@ -51,6 +54,8 @@ pub fn vary(mut scene: Scene) -> Scene {
     scene
 }
 
+/// Switches the scene to a Redis store: removes the faults and kinds of locks that this store does
+/// not have, and adds faults of its servers.
 fn move_to_redis(random: &mut Random, scene: &mut Scene, store: StoreKind) {
     use FaultKind::{Duplicate, Throttle, Unavailable};
     scene.store = store;
@@ -73,6 +78,7 @@ fn move_to_redis(random: &mut Random, scene: &mut Scene, store: StoreKind) {
         let kind = random.pick(kinds);
         let fault = fault_during_job(random, scene, kind);
         let is_failover = matches!(kind, FaultKind::PrimaryKilled | FaultKind::PrimaryVanishes);
+        // Replicas that lag just before a failover make it lose writes.
         if is_failover && random.percent(50) {
             let from = fault
                 .from

@@ -2,6 +2,10 @@
 //!
 //! A wrong lease becomes two holders only if a rival arrives at the right moment. Looking into the
 //! store finds it in every scene.
+//!
+//! These checks run during a scene: `safety` calls them for each hold, and `check_releases` runs at
+//! regular intervals. A lease that the store lacks is `None`, which compares as earlier than any
+//! deadline.
 
 use super::data_loss::is_excused;
 use super::{Checker, Guarantee, has_time_for_conflicts};
@@ -32,6 +36,7 @@ pub(crate) fn start() {
     drop(RELEASES.take());
 }
 
+/// Remembers a release after which the claim must be gone, for `check_releases`.
 pub(crate) fn on_request(host: usize, name: &str, claim: ClaimId, verb: Verb) {
     let Verb::Release { keep } = verb else { return };
     let was_used = || history::with(|history| history.holds.iter().any(|hold| hold.claim == claim));
@@ -77,7 +82,7 @@ pub(super) fn check_lease(scene: &Scene, hold: &HoldRecord) {
     }
 }
 
-/// Checks a new hold. Redis would issue a token again that it has not counted.
+/// Checks that Redis has counted the token of a new hold. Otherwise it would issue it again.
 pub(super) fn check_token_is_counted(scene: &Scene, hold: &HoldRecord) {
     let required = match scene.store {
         StoreKind::Redlock => redis::shard_count(scene.store) / 2 + 1,
@@ -114,7 +119,8 @@ pub(super) fn check_lock_delay(scene: &Scene, hold: &HoldRecord) {
     }
 }
 
-/// Returns `None` if the store does not have the claim at all.
+/// Returns when the store lets a hold's lease expire: never in a store without a clock, and `None`
+/// if the store does not have the claim.
 fn stored_lease_end(store: StoreKind, hold: &HoldRecord) -> Option<Duration> {
     let name = lock_name(hold.lock);
     if !store.has_clock() {
@@ -128,6 +134,7 @@ fn stored_lease_end(store: StoreKind, hold: &HoldRecord) -> Option<Duration> {
     };
     let on_redis = redis::lease_ends(&format!("{prefix}{name}"), hold.claim);
 
+    // The ends are sorted latest first, so the middle one is when the majority is lost.
     if store == StoreKind::Redlock {
         return on_redis.get(redis::shard_count(store) / 2).copied();
     }
@@ -137,12 +144,14 @@ fn stored_lease_end(store: StoreKind, hold: &HoldRecord) -> Option<Duration> {
         .max(network::lease_end(&name, hold.claim))
 }
 
-/// The fallback can switch stores as soon as the last access lease is over.
+/// Checks that the client's *access lease*, its right to use one of a fallback's two stores, lasts
+/// until the hold's deadline. The fallback can switch stores once the last one is over.
 fn check_access_lease(scene: &Scene, hold: &HoldRecord) {
     let mut record = network::access_record();
     let deadline = Instant::from_nanos(0) + START_TIME + hold.deadline;
 
-    // A reply counts the leases of all clients but the one that asks.
+    // A reply counts the leases of all clients but the one that asks. So the holder's client has
+    // one only if its count differs from that of a client that does not exist.
     let [own, stranger] = [hold.claim.client(), u64::MAX].map(|client| {
         let look = AccessRequest {
             client,
@@ -203,6 +212,7 @@ pub(crate) fn check_releases(scene: &Scene) {
 }
 
 impl Checker<'_> {
+    /// True if a server that the release could reach still has the claim, without an excuse.
     fn has_left_claim_behind(&self, release: &Release) -> bool {
         let Release {
             host, claim, sent, ..

@@ -1,4 +1,8 @@
 //! Decides which holds a data loss in the store can affect, and for how long.
+//!
+//! A flush, a failover or a deleted record can *erase* a hold from the store. The hold is then
+//! *stale* until its holder notices, and may overlap with another one. The other checks ask this
+//! file before they report a violation.
 
 use super::{Breach, Checker, SECOND};
 use crate::fault::FaultKind;
@@ -36,19 +40,20 @@ impl Checker<'_> {
         let is_overtaken = old.token != new.token && self.may_be_erased(new, old.granted);
         // After its object is deleted, a lock's tokens restart from `Date`, which has whole seconds.
         let hosts = &self.scene.hosts;
-        let own = hosts[self.attempt(new).job.host].gateway_offset_s;
-        let lag = hosts
+        let own_offset_s = hosts[self.attempt(new).job.host].gateway_offset_s;
+        let clock_lag_s = hosts
             .iter()
-            .map(|host| host.gateway_offset_s - own)
+            .map(|host| host.gateway_offset_s - own_offset_s)
             .max()
             .unwrap_or_default();
         let is_clock_behind = self.scene.store.is_bucket()
             && self.may_be_erased(old, new.granted)
-            && new.requested < old.granted + Duration::from_secs(lag.unsigned_abs() + 2);
+            && new.requested < old.granted + Duration::from_secs(clock_lag_s.unsigned_abs() + 2);
 
         has_two_primaries || is_overtaken || is_clock_behind
     }
 
+    /// Checks that a holder whose lock was certainly erased learns of that in time.
     pub(super) fn check_data_loss_is_noticed(&self, hold: &HoldRecord) -> Breach {
         // A failover may keep the hold, and with a fallback it may be in the database.
         let is_certain = |loss: &DataLoss| {
@@ -78,7 +83,8 @@ impl Checker<'_> {
         })
     }
 
-    /// Uses the initial slot map, since no scene that migrates a slot loses data.
+    /// True if a data loss can affect this lock. A deleted record is always that of the first lock.
+    /// A Cluster uses the initial slot map, since no scene that migrates a slot loses data.
     fn includes(&self, loss: &DataLoss, lock: usize) -> bool {
         match self.scene.store {
             StoreKind::Cluster => redis::initial_shard(&lock_name(lock)) == loss.cause.server,

@@ -1,4 +1,8 @@
 //! Decides when the store counts as healthy, and what each fault excuses.
+//!
+//! The other checks promise progress only while a client can use the store. This file gives each
+//! fault an `Impact`, and computes how long that lasts after the fault has ended. Most bounds are
+//! those of `docs/reference/timing.md`. A heartbeat interval counts 1.1 times, for its jitter.
 
 use super::{Checker, MAX_TIME, Period, SECOND, overlap};
 use crate::fault::{Fault, FaultKind};
@@ -27,6 +31,7 @@ pub(super) const QUARANTINE_DELAY: Duration =
 /// A request has the time to win its write conflicts if this many round trips fit into a heartbeat.
 const ROUND_TRIPS_PER_HEARTBEAT: u32 = 12;
 
+/// How badly a fault may affect the clients, and so what it excuses.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Impact {
     None,
@@ -47,6 +52,7 @@ pub(crate) fn is_fast_enough(scene: &Scene) -> bool {
     !scene.jobs.iter().any(|job| is_too_slow_for(scene, job))
 }
 
+/// True if the round trip is so long that this job's requests time out without any fault.
 pub(super) fn is_too_slow_for(scene: &Scene, job: &Job) -> bool {
     // A fallback's probe of its first store times out after a second.
     let probe_timeout = if scene.store.has_fallback() {
@@ -91,6 +97,7 @@ pub(super) fn heartbeats(scene: &Scene) -> impl Iterator<Item = Duration> {
         .map(|job| scene.store.heartbeat(job.options.ttl))
 }
 
+/// How long a job's claim can keep others out after its last request.
 pub(super) fn max_blocking_time(job: &Job) -> Duration {
     (job.options.ttl + job.options.lock_delay).max(job.options.min_hold)
 }
@@ -164,6 +171,7 @@ impl Checker<'_> {
         })
     }
 
+    /// True if an operator's force-release may have hit the job's lock in this period.
     pub(super) fn may_be_revoked(&self, job: &Job, period: &Period) -> bool {
         let mut records = self
             .history
@@ -214,6 +222,7 @@ impl Checker<'_> {
         })
     }
 
+    /// When a fault no longer excuses anything. On Redlock, that may include the quarantine.
     pub(super) fn end_of_impact(&self, fault: &Fault) -> Duration {
         match self.impact(fault) {
             Impact::MinorityDown | Impact::Quarantine if fault.kind != FaultKind::Unreachable => {
@@ -225,8 +234,8 @@ impl Checker<'_> {
         }
     }
 
-    /// A server's quarantine starts when a client first reaches it. After the last fault, an
-    /// acquire does so within one heartbeat interval.
+    /// Returns when the Redlock servers vote again. A server's quarantine starts when a client
+    /// first reaches it. After the last fault, an acquire does so within one heartbeat interval.
     fn find_end_of_quarantine(&self) -> Duration {
         use FaultKind::{DelayReplies, DelayRequests, LoseReplies};
 
@@ -248,6 +257,7 @@ impl Checker<'_> {
         })
     }
 
+    /// Classifies a fault. The first arm that matches decides.
     pub(super) fn impact(&self, fault: &Fault) -> Impact {
         use FaultKind::{Flush, MigrateSlot, Partition, PrimaryKilled, PrimaryVanishes};
         use FaultKind::{ReplicationLag, Restart, RestartEmpty, SplitBrain, Unreachable};

@@ -1,4 +1,8 @@
 //! Checks how leases end: cooldowns, `max_hold` and force-releases.
+//!
+//! Each `check_` method looks at one hold of a finished run. It returns the time and the text of a
+//! violation, or `None` if the check passes or does not apply. Factors close to 1, such as 0.99,
+//! leave room for clocks that drift.
 
 use super::{Breach, Checker, Period, SECOND};
 use crate::history::HoldRecord;
@@ -7,6 +11,7 @@ use leasehold::LossReason;
 use std::time::Duration;
 
 impl Checker<'_> {
+    /// Checks that the hold was not granted during the `min_hold` cooldown of an earlier one.
     pub(super) fn check_min_hold(&self, hold: &HoldRecord) -> Breach {
         self.check_cooldown(hold, "min_hold", |old| {
             let attempt = self.attempt(old);
@@ -32,7 +37,8 @@ impl Checker<'_> {
         })
     }
 
-    /// A release is retried while its client runs, until the lease would expire.
+    /// True if the store certainly receives a release. It is retried while its client runs, until
+    /// the lease would expire.
     fn release_arrives(&self, hold: &HoldRecord, released: Duration) -> bool {
         let attempt = self.attempt(hold);
         let host = self.attempt(hold).job.host;
@@ -50,6 +56,7 @@ impl Checker<'_> {
                     .is_some_and(is_in_time)
     }
 
+    /// Checks that the hold was not granted during the `lock_delay` of an expired one.
     pub(super) fn check_lock_delay(&self, hold: &HoldRecord) -> Breach {
         self.check_cooldown(hold, "lock_delay", |old| {
             let attempt = self.attempt(old);
@@ -59,7 +66,8 @@ impl Checker<'_> {
         })
     }
 
-    /// Checks that a grant fits beside the cooldowns and the other holds at that time.
+    /// Checks that a grant fits beside the cooldowns and the other holds at that time. `cooldown`
+    /// returns the period in which an earlier hold certainly still keeps others out.
     fn check_cooldown(
         &self,
         hold: &HoldRecord,
@@ -97,6 +105,7 @@ impl Checker<'_> {
         .then(|| (at, format!("holds during the {option} of #{}", first.job)))
     }
 
+    /// Checks that a lease was not renewed after `max_hold`, and a fixed lease not at all.
     pub(super) fn check_max_hold(&self, hold: &HoldRecord) -> Breach {
         let options = self.attempt(hold).job.options;
         let renewal_limit = if options.renews {
@@ -114,7 +123,8 @@ impl Checker<'_> {
         })
     }
 
-    /// The last renewal before `max_hold` is at most a third of the TTL earlier.
+    /// Checks that `max_hold` or a fixed lease did not end a hold too early. The last renewal
+    /// before `max_hold` is at most a third of the TTL earlier.
     pub(super) fn check_early_expiry(&self, hold: &HoldRecord) -> Breach {
         let attempt = self.attempt(hold);
         let job = self.attempt(hold).job;
@@ -139,7 +149,8 @@ impl Checker<'_> {
         )
     }
 
-    /// Only a store with a clock knows the age of a lease immediately.
+    /// Checks that a detached hold was not renewed after it had expired. This applies only to a
+    /// store with a clock, since no other knows the age of a lease immediately.
     pub(super) fn check_expiry_is_final(&self, hold: &HoldRecord) -> Breach {
         let attempt = self.attempt(hold);
         let job = self.attempt(hold).job;
@@ -153,6 +164,8 @@ impl Checker<'_> {
             .then(|| (renewal.end, "renewed an expired lease".to_owned()))
     }
 
+    /// Checks that a healthy store did not reject the renewal of a detached hold before its
+    /// deadline.
     pub(super) fn check_detached_hold(&self, hold: &HoldRecord) -> Breach {
         let (renewal, false) = self.attempt(hold).detached_renewal.clone()? else {
             return None;
@@ -165,6 +178,7 @@ impl Checker<'_> {
         .then(|| (renewal.end, "lost its detached lock".to_owned()))
     }
 
+    /// Checks that the holder of a force-released lock learned of its loss in time.
     pub(super) fn check_revocation(&self, hold: &HoldRecord) -> Breach {
         let revocation = self.history.interventions.iter().find(|op| {
             let is_revocation =
@@ -213,6 +227,7 @@ impl Checker<'_> {
     pub(super) fn next_renewal(&self, hold: &HoldRecord, after: Duration) -> Option<Duration> {
         let attempt = self.attempt(hold);
         let options = self.attempt(hold).job.options;
+        // A holder renews after each third of the TTL.
         let at = after + options.ttl.mul_f64(0.34) + self.slack();
         let stops = self
             .crash_time(attempt)

@@ -1,4 +1,8 @@
 //! Checks that a resized semaphore enforces its new limit while it stays in use.
+//!
+//! Each check returns the time and the text of a violation, or `None` if it passes or does not
+//! apply. An unused semaphore forgets its limit, so both apply only while one holder outlasts the
+//! resize.
 
 use super::{Breach, Checker, Period, overlap};
 use crate::history::{Attempt, HoldRecord};
@@ -6,6 +10,7 @@ use crate::scene::{LockKind, OperatorAction};
 use std::time::Duration;
 
 impl Checker<'_> {
+    /// Checks that an acquire that started after the resize was granted only within the new limit.
     pub(super) fn check_lowered_limit(&self, hold: &HoldRecord) -> Breach {
         let attempt = self.attempt(hold);
         let at = hold.granted;
@@ -25,7 +30,8 @@ impl Checker<'_> {
         .then(|| (at, format!("holds beyond the new limit of {limit}")))
     }
 
-    /// Applies only if every claim that may be in the store requests one permit, and all fit.
+    /// Checks that a waiter is granted its permit soon after the resize. Applies only if every
+    /// claim that may be in the store requests one permit, and all fit.
     pub(super) fn check_raised_limit(&self, attempt: &Attempt) -> Breach {
         let wait = self.wait_period(attempt)?;
         let last_end = self

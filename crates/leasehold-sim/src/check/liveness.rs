@@ -1,4 +1,8 @@
 //! Checks for lost locks, slow recovery and excessive requests while the store is healthy.
+//!
+//! Each `check_` method looks at one *attempt*, the record of one job, and its *contenders*, the
+//! other attempts on its lock. It returns the time and the text of a violation, or `None` if the
+//! check passes or something excuses it. Most numbers come from `docs/reference/timing.md`.
 
 use super::health::max_blocking_time;
 use super::{Breach, Checker, MAX_TIME, SECOND, overlap};
@@ -11,6 +15,7 @@ use std::time::Duration;
 const MAX_HTTP_QUEUE_LEN: usize = 32;
 
 impl Checker<'_> {
+    /// Checks that a holder did not lose its lock after a whole TTL on a healthy store.
     pub(super) fn check_keeps_lock(&self, attempt: &Attempt) -> Breach {
         let (at, reason) = self.unexplained_loss(attempt)?;
         let period = at.saturating_sub(attempt.job.options.ttl)..at;
@@ -65,6 +70,8 @@ impl Checker<'_> {
             && (self.scene.store.has_fallback() || attempt.started.is_some_and(is_old))
     }
 
+    /// Checks that an acquire on a healthy store returned no error, unless its timeout was too
+    /// short.
     pub(super) fn check_acquire_succeeds(&self, attempt: &Attempt) -> Breach {
         let Some((at, AcquireOutcome::Failed(error))) = &attempt.outcome else {
             return None;
@@ -168,6 +175,7 @@ impl Checker<'_> {
         );
         excused.push(wait.end..MAX_TIME);
         excused.sort_by_key(|period| period.start);
+        // In the gaps between the excused periods, the lock was free while the job waited.
         let mut free_since = wait.start;
         for period in excused
             .into_iter()
@@ -207,6 +215,7 @@ impl Checker<'_> {
             StoreKind::Bucket | StoreKind::BucketWithoutTimes => seconds / 2.0,
             _ => 0.0,
         };
+        // A waiter may send four requests per heartbeat, and ten for each change of holder.
         let per_server = 4.0 * seconds / self.min_heartbeat.as_secs_f64()
             + polls
             + 10.0 * (hand_offs + 3) as f64;
@@ -311,6 +320,7 @@ impl Checker<'_> {
         backoff * attempts + poll_delay + self.backlog_delay + self.slack()
     }
 
+    /// True if the clients' limit on the queue length may leave some of these waiters outside.
     pub(super) fn queue_may_overflow(&self, waiters: usize) -> bool {
         self.scene.round_trip * waiters as u32 * 16 > self.min_heartbeat
             || self.scene.store.is_http() && waiters > MAX_HTTP_QUEUE_LEN

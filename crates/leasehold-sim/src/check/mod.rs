@@ -1,4 +1,8 @@
 //! Checks a run against the guarantees in `docs/reference/guarantees.md`.
+//!
+//! `safety` and `audit` check while the scene runs. The other modules add methods to `Checker`,
+//! which `check_run` applies to the history afterwards: `leases`, `limits`, `liveness` and `order`
+//! have the checks, and `health`, `recovery` and `data_loss` decide what a fault excuses.
 
 pub(crate) mod audit;
 mod data_loss;
@@ -26,6 +30,7 @@ use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 
+/// Stands for "never". Unlike `Duration::MAX`, it can be added to without an overflow.
 const MAX_TIME: Duration = Duration::from_secs(1_000_000);
 
 /// The time and description of a violation, or `None` if the check passes.
@@ -93,6 +98,7 @@ impl Checker<'_> {
         }
     }
 
+    /// Runs the checks that apply to the whole run.
     fn lease_violations(&self) -> Vec<Violation> {
         let mut violations = Vec::new();
 
@@ -107,6 +113,8 @@ impl Checker<'_> {
         violations
     }
 
+    /// Runs the checks that apply to each phase separately. `first_job` converts the phase's job
+    /// numbers to those of the whole scene.
     fn liveness_violations(&self, first_job: usize) -> Vec<Violation> {
         let mut violations = Vec::new();
         let mut report =
@@ -198,6 +206,7 @@ impl Checker<'_> {
             .fold(hold.deadline, Duration::min)
     }
 
+    /// The other attempts that use one of this attempt's locks.
     fn contenders<'a>(&'a self, attempt: &'a Attempt) -> impl Iterator<Item = &'a Attempt> {
         let others = self
             .history
@@ -207,6 +216,7 @@ impl Checker<'_> {
         others.filter(|other| other.job.contends_with(&attempt.job))
     }
 
+    /// When the job's host crashed, if that may have interrupted the job or its release.
     fn crash_time(&self, attempt: &Attempt) -> Option<Duration> {
         // The release of a dropped guard or a withdrawn claim continues in the background.
         let interrupts = |crash: &Duration| {
@@ -217,6 +227,7 @@ impl Checker<'_> {
         self.history.crashes[attempt.job.host].filter(interrupts)
     }
 
+    /// From the start of the acquire until it returned, its host crashed, or the run ended.
     fn wait_period(&self, attempt: &Attempt) -> Option<Period> {
         let returned = attempt.outcome.as_ref().map(|(at, _)| *at);
         Some(

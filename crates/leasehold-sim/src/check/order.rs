@@ -1,4 +1,8 @@
 //! Checks that waiters are granted the lock in order while the store is healthy.
+//!
+//! Both checks look at one grant, whose job is the *winner*, and search for a waiter that should
+//! have come first. The tasks of one client can *share a claim*: they wait in a local queue behind
+//! one entry in the store. Lock sets are exempt, since they wait for one lock after the other.
 
 use super::{Breach, Checker, MAX_TIME, Period, SECOND, overlap};
 use crate::history::{Attempt, HoldRecord};
@@ -10,6 +14,7 @@ use std::time::Duration;
 const MAX_OVERTAKING_DURATION: Duration = Duration::from_millis(50);
 
 impl Checker<'_> {
+    /// Checks that the winner did not overtake a waiter that was queued before it.
     pub(super) fn check_arrival_order(&self, hold: &HoldRecord) -> Breach {
         let winner = self.attempt(hold);
         let at = hold.granted;
@@ -44,6 +49,8 @@ impl Checker<'_> {
         ))
     }
 
+    /// Checks that a client did not pass the lock among its tasks for too long while another
+    /// waited.
     pub(super) fn check_overtaking(&self, hold: &HoldRecord) -> Breach {
         let winner = self.attempt(hold);
         let at = hold.granted;
@@ -109,7 +116,8 @@ impl Checker<'_> {
             .contenders(waiter)
             .filter(is_active)
             .any(|other| self.share_a_claim(other, waiter));
-        // The tasks of a local queue share one queue entry.
+        // The tasks of a local queue share one queue entry. A job shares a claim with itself
+        // exactly if it uses such a queue.
         let (grouped, single): (Vec<_>, Vec<_>) = self
             .contenders(waiter)
             .filter(is_active)
@@ -129,7 +137,8 @@ impl Checker<'_> {
         })
     }
 
-    /// etcd deletes the record of an expired hold or cooldown, and the queue with it.
+    /// True if the waiter may have lost its place: etcd deletes the record of an expired hold or
+    /// cooldown, and the queue with it.
     fn may_lose_queue(&self, waiter: &Attempt, at: Duration) -> bool {
         let wait = waiter.started.unwrap_or(MAX_TIME)..=at;
         let name = lock_name(waiter.job.lock);

@@ -1,4 +1,8 @@
 //! Splits a run at its calm phase, and decides when that can start.
+//!
+//! The *calm phase* ends a scene, after all faults are over (see `calm`). The liveness checks see
+//! the run as two separate ones, so that no earlier fault excuses anything in that phase. Known
+//! delays that are not faults of the scene are added to the first part as `Unavailable` faults.
 
 use super::health::{FAILBACK_DELAY, QUARANTINE_DELAY, is_too_slow_for};
 use super::{Checker, SECOND};
@@ -18,7 +22,7 @@ pub(super) struct PhaseView {
 }
 
 impl PhaseView {
-    /// Returns `None` if the network was too slow until the end.
+    /// Returns the part before the calm phase, or `None` if the network was too slow until the end.
     pub(super) fn before_calm(scene: &Scene, history: &History) -> Option<PhaseView> {
         let mut view = PhaseView::new(scene, history, 0..first_calm_job(scene));
 
@@ -49,7 +53,7 @@ impl PhaseView {
         Some(view)
     }
 
-    /// Has none of the faults, operators and leases that could excuse anything.
+    /// Returns the calm phase, without the faults, operators and leases that could excuse anything.
     pub(super) fn calm(scene: &Scene, history: &History) -> PhaseView {
         let mut view = PhaseView::new(scene, history, first_calm_job(scene)..scene.jobs.len());
 
@@ -84,7 +88,8 @@ impl PhaseView {
     }
 }
 
-/// After a switch, the clients of a fallback pause at each full minute of the database's clock.
+/// Returns a short outage for each attempt of a fallback to move back to its first store. After a
+/// switch, its clients pause at each full minute of the database's clock.
 fn failback_attempts(scene: &Scene, history: &History) -> Vec<Fault> {
     // Epochs start at 1, and each switch begins a new one.
     let has_switched =

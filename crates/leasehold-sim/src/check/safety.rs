@@ -1,4 +1,7 @@
 //! Safety checks, which compare each grant with the current guards and apply under every fault.
+//!
+//! `jobs` calls the `on_` functions as a job acquires, works and releases. This file keeps a clone
+//! of each guard, so it can ask at any instant which holders believe that they hold a lock.
 
 use super::data_loss::is_excused;
 use super::{Guarantee, audit};
@@ -39,6 +42,7 @@ pub(crate) fn finish() -> Vec<Guard> {
     holds.into_iter().filter_map(|hold| hold.guard).collect()
 }
 
+/// Records a new hold, and checks its lease, its token, and that it fits beside the other holds.
 pub(crate) fn on_grant(job: usize, scene: &Scene, guard: &Guard) {
     let host = scene.jobs[job].host;
     let kind = scene.jobs[job].kind;
@@ -99,6 +103,8 @@ pub(crate) fn on_grant(job: usize, scene: &Scene, guard: &Guard) {
                 format!("{} hold at once", jobs.join(", ")),
             );
         }
+        // An expired holder that conflicts with this one must already know of its loss, unless its
+        // process is paused or dead.
         let conflicts = |old| !LockKind::can_coexist([old, kind].into_iter(), capacity);
         for old in expired.into_iter().filter(|old| conflicts(old.kind)) {
             old.is_superseded = true;
@@ -184,6 +190,7 @@ pub(crate) fn on_detach(job: usize, deadline: Instant) {
     HOLDS.with_borrow_mut(|holds| holds.extend(hold));
 }
 
+/// Closes a job's holds, and checks that none has come back to life after it was superseded.
 pub(crate) fn on_release(job: usize) {
     let released: Vec<_> = HOLDS.with_borrow_mut(|holds| {
         holds
@@ -233,6 +240,8 @@ impl OpenHold {
     }
 }
 
+/// Checks a grant's token against all earlier ones: those of its lock, and those of other locks if
+/// the store has one order for all.
 fn check_token(scene: &Scene, grant: PastGrant) {
     use StoreKind::{Bucket, BucketWithoutTimes, Cluster, Redlock};
     let has_global_order = !matches!(scene.store, Bucket | BucketWithoutTimes | Cluster | Redlock);

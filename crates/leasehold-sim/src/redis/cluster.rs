@@ -1,4 +1,8 @@
 //! The slots of a Redis Cluster: which node serves a key, also while its slot migrates.
+//!
+//! The redirects follow those of Redis. `MOVED` names the owner of a slot. While a slot migrates,
+//! `ASK` sends one request to the importing shard, and `TRYAGAIN` rejects a request of whose keys
+//! only some are there.
 
 use super::resp::{Resp, bulk, error};
 use super::{Deployment, ServerId, wall_clock};
@@ -14,7 +18,7 @@ pub(super) struct Slots {
     pub(super) migrating: Option<(usize, usize)>,
 }
 
-/// The CRC-16 of a key, or of its `{tag}`.
+/// Returns the slot of a key, from the CRC-16 of the key or of its `{tag}`.
 pub(super) fn slot_of(key: &str) -> usize {
     let tag = key
         .split_once('{')
@@ -84,6 +88,7 @@ impl Deployment {
 
     /// The reply to `CLUSTER SLOTS`. A former primary still reports itself.
     pub(super) fn slot_ranges(&self, id: ServerId, slots: &Slots) -> Resp {
+        // A range starts at each shard's first slot, and on both sides of a slot that has moved.
         let first_slots = (0..=SHARDS).map(|shard| (shard * SLOTS).div_ceil(SHARDS));
         let mut starts: Vec<usize> = slots
             .moved

@@ -1,4 +1,8 @@
 //! Executes the commands of a connection on its server or sentinel.
+//!
+//! This is the part of the simulated Redis above the data: handshakes, `INFO`, scripts, Pub/Sub,
+//! Cluster redirects and replication. The commands on keys are in `keyspace`. A session without a
+//! server is connected to a sentinel.
 
 use super::keyspace::{is_write, keys};
 use super::resp::{Resp, bulk, error, ok};
@@ -10,6 +14,7 @@ use crate::{history, network};
 
 impl Deployment {
     pub(super) fn execute(&mut self, session: u64, args: &[String]) -> Resp {
+        // `ASKING` applies only to the command that follows it.
         let is_asking =
             std::mem::replace(&mut self.session(session).is_asking, args[0] == "ASKING");
         let parts: Vec<&str> = args.iter().map(String::as_str).collect();
@@ -143,6 +148,7 @@ impl Deployment {
         let is_redlock = self.shards.len() > 1 && self.slots.is_none();
         let has_lost_everything = self.flushed_shards.len() == self.shards.len();
         let server = self.server_mut(id);
+        // A vote creates a lock's key. The library's other keys contain the character U+0001.
         let is_vote = is_redlock
             && args[0] == "SET"
             && !args[1].contains('\u{1}')

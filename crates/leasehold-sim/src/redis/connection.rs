@@ -1,4 +1,8 @@
 //! TCP connections to the servers: bytes arrive in order, late or never.
+//!
+//! Each connection has three tasks. `send_requests` gives the client's bytes an arrival time,
+//! `serve` executes the commands once they have arrived, and `deliver_replies` writes the replies
+//! back after their own delay.
 
 use super::interruption::Interruption;
 use super::resp::{Resp, take_command};
@@ -244,6 +248,8 @@ impl Deployment {
         ids.into_iter().for_each(|id| self.close(id, true));
     }
 
+    /// Closes a connection. If it `is_silent`, the client learns of that only through TCP
+    /// keepalive.
     fn close(&mut self, id: u64, is_silent: bool) {
         let Some(Session {
             route, to_client, ..
@@ -262,7 +268,8 @@ impl Deployment {
     }
 }
 
-/// The handshake and registry keys contain a control character.
+/// True for a command on a lock, or on Redlock's gate, which is a lock too. The library marks all
+/// its keys but those of ordinary locks with the character U+0001.
 fn is_lock_command(args: &[String]) -> bool {
     super::keyspace::keys(args)
         .first()

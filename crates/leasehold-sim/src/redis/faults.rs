@@ -1,4 +1,8 @@
 //! Server faults: restarts, flushes, failovers and slot migrations.
+//!
+//! Each fault runs as a task that changes the simulated servers at its start and at its end. One
+//! that loses writes records that in the history, so that the checkers can excuse the affected
+//! holds.
 
 use super::cluster::{SHARDS, slot_of};
 use super::keyspace::Keyspace;
@@ -22,7 +26,7 @@ pub(crate) async fn inject(fault: Fault) {
         return;
     }
 
-    let (id, is_running, has_replicas) = with(|redis| {
+    let (id, is_running, has_spare_replica) = with(|redis| {
         let id = redis.primary(fault.server);
         let is_running = redis.server(id).state == ServerState::Running;
         (
@@ -37,10 +41,10 @@ pub(crate) async fn inject(fault: Fault) {
         FaultKind::DeadConnections => with(|redis| redis.kill_connections(fault)),
         FaultKind::Flush => with(|redis| redis.flush_keys(id, fault)),
         FaultKind::Restart | FaultKind::RestartEmpty => restart(id, fault).await,
-        FaultKind::PrimaryKilled | FaultKind::PrimaryVanishes if has_replicas => {
+        FaultKind::PrimaryKilled | FaultKind::PrimaryVanishes if has_spare_replica => {
             fail_over(id, fault).await;
         }
-        FaultKind::SplitBrain if has_replicas => split_brain(id, fault).await,
+        FaultKind::SplitBrain if has_spare_replica => split_brain(id, fault).await,
         FaultKind::MigrateSlot => migrate(fault).await,
         _ => {}
     }
@@ -74,6 +78,7 @@ async fn fail_over(old: ServerId, fault: Fault) {
     with(|redis| redis.demote(old));
 }
 
+/// Promotes a replica while the old primary still accepts writes, until the fault ends.
 async fn split_brain(old: ServerId, fault: Fault) {
     with(|redis| redis.shards[old.shard].stop_replication());
     history::record_data_loss(fault, fault.from..fault.until + MAX_ANNOUNCEMENT_DELAY);
@@ -105,6 +110,7 @@ async fn migrate(fault: Fault) {
     }) else {
         return;
     };
+    // A few keys move at random times during the fault, and the rest at its end.
     for _ in 0..4 {
         sleep(with_random(|random| {
             random.up_to((fault.until - fault.from) / 4)

@@ -1,4 +1,8 @@
 //! Interrupts a batch of claims between `SET` and `INCRBY`, as when it arrives in two TCP segments.
+//!
+//! A client takes several free locks with one `SET` each, and then one `INCRBY` for all their
+//! tokens. In the gap, this file force-releases the first lock and lets other clients run. With the
+//! deliberate bug `EarlyToken`, it executes the `INCRBY` first and pauses before the `SET`s.
 
 use super::resp::Resp;
 use super::{Deployment, with};
@@ -20,6 +24,7 @@ pub(super) struct Interruption {
     first_set: usize,
     increment: usize,
     control: Option<Control>,
+    /// The reply to an `INCRBY` that was executed ahead of its turn.
     early_reply: Option<Resp>,
 }
 
@@ -35,6 +40,7 @@ impl Interruption {
         commands: &[Vec<String>],
     ) -> Option<Interruption> {
         let increment = commands.iter().position(|args| args[0] == "INCRBY")?;
+        // The amount of the `INCRBY` is the number of `SET`s before it.
         let first_set = increment.checked_sub(commands[increment][2].parse().ok()?)?;
 
         with(|redis| {

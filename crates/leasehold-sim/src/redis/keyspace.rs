@@ -106,6 +106,8 @@ impl Data {
 }
 
 fn exec_key(name: &str, args: &[&str], entry: &mut Option<Entry>, now_ms: i64) -> RespResult {
+    // The other commands treat a missing key as an empty value of their type. That value also says
+    // which type an existing key must have.
     let empty = match (name, args) {
         ("SET", [value, options @ ..]) => return set(entry, value, options, now_ms),
         ("PTTL" | "PERSIST" | "PEXPIRE" | "PEXPIREAT", _) => {

@@ -1,4 +1,8 @@
 //! In-memory Redis: a standalone server, Redlock servers, a primary with sentinels, or a Cluster.
+//!
+//! All four are a `Deployment` of shards, each a primary with its replicas, if any. The real client
+//! connects to them through `connection`. The functions in this file let the checkers look into the
+//! servers' keys without a request.
 
 mod cluster;
 mod commands;
@@ -252,7 +256,8 @@ fn with<T>(f: impl FnOnce(&mut Deployment) -> T) -> T {
 }
 
 impl Deployment {
-    /// A Redlock server that has lost its data does not vote, which protects a hold just as well.
+    /// Until when a Redlock server that has lost its data does not vote. That protects a hold as
+    /// well as its lost vote did.
     fn silent_until(&self, shard: usize) -> Option<Duration> {
         let end = *self.flushed_shards.get(&shard)? + MAX_TTL;
         (self.shards.len() > 1 && now() < end).then_some(end)

@@ -1,4 +1,8 @@
 //! Runs Lua scripts as Redis does, on Lua 5.1.
+//!
+//! The simulated server executes the library's real scripts here. `runner.lua` provides the `redis`
+//! object, and each command that a script calls goes to the caller's `execute`. `to_lua` and
+//! `from_lua` convert between replies and Lua values by the rules of Redis.
 
 use super::resp::{Resp, bulk};
 use mlua::{Function, Lua, MultiValue, Value};

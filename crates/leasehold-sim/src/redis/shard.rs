@@ -1,4 +1,7 @@
 //! A primary and its replicas, with asynchronous replication.
+//!
+//! A write is *in transit* until its arrival time, and is lost if the primary fails before then.
+//! Each server of the simulated Redlock is a shard without replicas.
 
 use super::keyspace::{Entry, Keyspace};
 use crate::executor::now;
@@ -48,6 +51,7 @@ struct ReplicatedWrite {
 }
 
 impl Server {
+    /// Starts the period after a restart or a flush in which a Redlock server must not vote.
     pub(super) fn start_quarantine(&mut self) {
         if self.has_voted {
             self.quarantined_until = now() + MAX_TTL;
@@ -72,6 +76,7 @@ impl Shard {
         }
     }
 
+    /// How many running replicas follow `server`. Only the current primary has any.
     pub(super) fn replica_count(&self, server: usize) -> usize {
         let is_replica = |candidate: &&Server| {
             candidate.state == ServerState::Running && !candidate.accepts_writes

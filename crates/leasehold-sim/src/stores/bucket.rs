@@ -1,4 +1,7 @@
 //! Object storage with the conditional writes of S3.
+//!
+//! This is the simulated server for the library's real S3 client. It keeps each object under its
+//! URL, and rejects a `PUT` with 412 if its `If-Match` or `If-None-Match` does not hold.
 
 use super::{Store, Writes, current_second, ok, status};
 use leasehold::simulation::{NetworkRequest, NetworkResponse};
@@ -54,7 +57,7 @@ impl Bucket {
                 "if-none-match" => etag.is_none(),
                 _ => true,
             });
-        // The client's probes cause conflicts on purpose.
+        // The client's probes, whose names start with a dot, cause conflicts on purpose.
         if !request.target.contains("/.") {
             self.writes.count(is_match);
         }

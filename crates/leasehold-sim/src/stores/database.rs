@@ -1,4 +1,8 @@
 //! Databases that execute the statements of the PostgreSQL store.
+//!
+//! No SQL is involved: the library's simulated client sends each `Statement` as JSON. A lock is one
+//! row with a text record, which `Create` inserts or appends a waiter to, and `Swap` replaces by
+//! compare-and-swap. There is one database per URL, since a fallback has two.
 
 use super::{DATABASE_URL, Store, Subscriber, Writes, lease_in_record, ok, subscription};
 use crate::executor::{START_TIME, now};
@@ -9,6 +13,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
+/// Each write advances the version by this much, which reserves that many fencing tokens.
 const TOKENS_PER_WRITE: u64 = 16;
 
 const PAGE_SIZE: usize = 256;
@@ -130,6 +135,7 @@ impl Store for Databases {
 }
 
 impl Database {
+    /// Executes a statement of a batch, which skips a row whose last write is still committing.
     fn execute_unless_locked(&mut self, statement: Statement, commit_latency: Duration) -> Row {
         if let Statement::Create { name, .. } | Statement::Swap { name, .. } = &statement
             && self
@@ -181,6 +187,8 @@ impl Database {
         Row { outcome, ..row }
     }
 
+    /// Writes `text` if the lock has no record. Otherwise appends the queue `entry`, if there is
+    /// one.
     fn create(&mut self, name: &str, text: String, entry: &str) -> RowOutcome {
         let Some(row) = self.rows.get_mut(name).filter(|row| !row.text.is_empty()) else {
             self.writes.count(true);
@@ -201,6 +209,9 @@ impl Database {
         RowOutcome::Appended
     }
 
+    /// Replaces a row if its version is unchanged and it is younger than `valid_for` microseconds.
+    /// Then sends the `messages`: each has a client, a text, and a token relative to the new
+    /// version.
     fn swap(&mut self, new: Row, valid_for: u64, messages: Vec<(u64, String, u64)>) -> RowOutcome {
         let Some(old) = self.rows.get(&new.name) else {
             return RowOutcome::Unchanged;

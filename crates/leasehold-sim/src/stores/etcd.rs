@@ -1,4 +1,8 @@
 //! An etcd server: keys, transactions, leases and watches.
+//!
+//! This is the simulated server for the library's real etcd client. The last part of a request's
+//! target names the method. A *lease* here is etcd's own, which deletes its keys when it
+//! expires, and not that of a lock.
 
 // A symlink to the message types of the library's etcd client.
 #[allow(dead_code, reason = "the simulated server has no authentication")]
@@ -162,6 +166,7 @@ impl Etcd {
             .iter()
             .map(|entry| entry.mod_revision)
             .max();
+        // In etcd's protocol, 0 means equal, 1 greater and 2 less.
         match compare.result {
             0 => newest.unwrap_or(0) == expected,
             1 => newest.unwrap_or(0) > expected,
@@ -187,6 +192,7 @@ impl Etcd {
                 ..ok("etcdserver: requested lease not found")
             };
         }
+        // A transaction that writes nothing counts as a conflict, and keeps the revision.
         let has_writes = operations
             .iter()
             .any(|operation| !matches!(operation, Operate::Range(_)));

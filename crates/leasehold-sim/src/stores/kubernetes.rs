@@ -1,4 +1,8 @@
 //! A Kubernetes API server with the Leases of one namespace.
+//!
+//! This is the simulated server for the library's real Kubernetes client, which keeps each lock in
+//! a Lease object. A write succeeds only with the current `resourceVersion`. The server also
+//! maintains the times in `managedFields`, from which clients learn the age of a record.
 
 use super::{Store, Subscriber, Writes, current_second, ok, status, subscription};
 use chrono::SecondsFormat;
@@ -147,6 +151,8 @@ impl ApiServer {
         self.leases.remove(name).ok_or(404)
     }
 
+    /// Gives a Lease a new version, notifies its watchers, and stores it unless `kind` is
+    /// `DELETED`.
     fn commit(&mut self, name: &str, mut lease: Value, kind: &str) -> NetworkResponse {
         self.resource_version += 1;
         lease["metadata"]["resourceVersion"] = self.resource_version.to_string().into();

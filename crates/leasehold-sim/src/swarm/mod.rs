@@ -11,7 +11,8 @@ use crate::random::Random;
 use crate::scene::{Host, JobEnd, Scene, StoreKind};
 use std::time::Duration;
 
-/// Leaves a quarter of the scenes as they are, so that some have all kinds, and some have no fault.
+/// Enables one to four kinds of fault in a scene, and aims them at requests. A quarter of the
+/// scenes stay as they are, so that some have all kinds, and some have no fault.
 pub(crate) fn specialize(mut scene: Scene) -> Scene {
     let random = &mut Random(scene.seed.rotate_left(32) ^ 0x5a5a);
     scene.run_id_suffix = format!("{:x}", scene.seed);
@@ -117,7 +118,8 @@ fn migrates(scene: &Scene) -> bool {
         || scene.aimed_faults.iter().any(is_migration)
 }
 
-/// A kind that is listed twice is twice as likely.
+/// Returns the faults that the scene's store can have. A kind that is listed twice is twice as
+/// likely.
 fn possible_faults(scene: &Scene) -> Vec<FaultKind> {
     use FaultKind::{Crash, DeadConnections, DelayReplies, DelayRequests, DeleteRecord, Duplicate};
     use FaultKind::{Flush, ForgetScripts, LoseReplies, MigrateSlot, Partition, Pause};
@@ -170,6 +172,7 @@ fn possible_faults(scene: &Scene) -> Vec<FaultKind> {
     [&everywhere, of_store, of_store].concat()
 }
 
+/// Adds a fault of this kind, of a suitable length, that starts at a random request.
 fn add_aimed_fault(random: &mut Random, scene: &mut Scene, kind: FaultKind) {
     use FaultKind::{Crash, DeadConnections, DelayReplies, DelayRequests, DeleteRecord, Duplicate};
     use FaultKind::{Flush, ForgetScripts, LoseReplies, Throttle, Unavailable, Unreachable};
@@ -252,6 +255,7 @@ fn add_aimed_revocation(random: &mut Random, scene: &mut Scene) {
     scene.aimed_faults.push(fault);
 }
 
+/// Chooses the request that triggers `effect`, and the delay after it.
 fn aim(random: &mut Random, scene: &Scene, effect: Effect) -> AimedFault {
     use RequestKind::{Confirmation, Detach, Grant, Release, Renewal, Withdrawal};
 

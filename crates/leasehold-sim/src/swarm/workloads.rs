@@ -1,4 +1,8 @@
 //! The options and habits that a scene's clients may have.
+//!
+//! A *habit* is a pattern of use that random jobs rarely produce, such as cancelling an acquire
+//! just as it succeeds. Each one adds or changes jobs, in the percentage of scenes that is listed
+//! beside it. A *model* is an existing job from which the new ones take their host, lock and TTL.
 
 use crate::random::Random;
 use crate::scene::{Host, Job, JobEnd, LockKind, LockOptions, Scene};
@@ -182,7 +186,8 @@ fn add_changing_options(random: &mut Random, scene: &mut Scene) {
     ]);
 }
 
-/// No queue keeps the record of a dead holder alive, while requests for another lock go on.
+/// Makes all acquires non-blocking and crashes the first holder, so that no queue keeps its record
+/// alive. Meanwhile, a new client keeps taking the other lock.
 fn abandon_without_waiters(_: &mut Random, scene: &mut Scene) {
     for job in &mut scene.jobs {
         *job = Job {
