@@ -107,6 +107,7 @@ fn missing_dashes_hint(argv: &[OsString]) -> Option<String> {
         Cli::try_parse_from(fixed).is_ok()
     };
     let is_option = |index: &usize| argv[*index].as_encoded_bytes().starts_with(b"-");
+    // The command comes after at least the binary, the subcommand and one name.
     let index = (3..argv.len().min(MAX_ARGS))
         .filter(|index| !is_option(index))
         .find(is_command)?;

@@ -1,6 +1,10 @@
 //! Detects lock names on a command line that are probably mistyped options, or badly pasted.
 //!
 //! Any text is a valid name, so these are warnings.
+//!
+//! Any word that is not an option or its value is a name, so `--min-hold 1h 30m` makes `run` take a
+//! lock `30m`. Each `with_`, `without_` and `as_` method recognizes one such mistake, and returns
+//! what the user probably meant.
 
 use super::times::parse_duration;
 use super::{Cli, Command};

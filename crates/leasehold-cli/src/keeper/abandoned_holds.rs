@@ -1,4 +1,8 @@
 //! Releases the locks of a `leasehold` process that was killed.
+//!
+//! The keeper calls this once the command's processes are gone, and the standby if the run died
+//! before its command started. Neither has the guards, so they connect anew and release by claim
+//! ID.
 
 use super::messages::HeldLock;
 use crate::os::{new_runtime, now};

@@ -1,4 +1,9 @@
 //! The keeper's state machine, free of clocks and system calls so that tests control time exactly.
+//!
+//! The *tree* is the command of `leasehold run` with all its descendants, and `leasehold` is the
+//! process that renews the lease. The keeper passes in events and the time, and performs the
+//! returned `TreeAction`. Without a renewal, SIGKILL comes `reserve` before the deadline, and
+//! SIGTERM `grace` before that.
 
 use leasehold::Instant;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Acquires a lock for a command: connects, waits, reports the holder, and aborts on a signal.
+//!
+//! `run`, `elect` and `acquire` use it. While a wait lasts, it also publishes *notices* in the
+//! store, from which `leasehold serve` tells a blocked waiter from a standby, and finds deadlocks.
 
 use super::lock::{CapacityWarning, build_lock};
 use super::nested;
@@ -30,8 +33,8 @@ use tokio::time::{sleep, timeout};
 
 const WAIT_MESSAGE_DELAY: Duration = Duration::from_millis(300);
 
-/// When a wait is reported to monitors as blocked: if the process holds other locks, and so may be
-/// deadlocked, and if it holds none.
+/// How long a wait lasts before it is reported to monitors as blocked. The first delay applies if
+/// the process holds other locks, and so may be deadlocked, and the second if it holds none.
 const BLOCKED_NOTICE_DELAY: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(60)];
 
 /// How often a waiting nested run checks which outer runs it blocks.

@@ -1,4 +1,7 @@
 //! One holder or waiter, tracked across polls.
+//!
+//! `top` and `serve` see a store only through snapshots, which give a claim's age and remaining
+//! lease. This file turns those into times on the monitor's clock, and notices renewals.
 
 use super::ending::{ClaimEnd, EndCause, Ending, PollWindow};
 use super::snapshot::PollTime;

@@ -1,4 +1,7 @@
 //! Compares two inspections of one lock: which holders changed, and which claims have ended.
+//!
+//! `Tracker` keeps one `LockTracker` per lock, for `top` and `serve`. Polls miss short holds, so
+//! the counts also use the holds that clients *report* to the store, and take the larger number.
 
 use super::claims::{ClaimRole, EndedClaim, TrackedClaim};
 use super::ending::{ClaimEnd, Ending, PollWindow};
@@ -89,6 +92,7 @@ impl LockTracker {
                 .iter()
                 .position(|hold| hold.same_claim(holder))
                 .map(|at| old.swap_remove(at));
+            // With the same token, it is the same hold. With another, the claim has a new hold.
             let (same, earlier) = match known {
                 Some(hold) if hold.matches_token(holder) => (Some(hold), None),
                 other => (None, other),

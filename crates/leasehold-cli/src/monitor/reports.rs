@@ -1,4 +1,7 @@
 //! Turns the cumulative counts that clients report into the number of recent holds.
+//!
+//! Polls miss short holds, so Redis clients publish their own counts. `Tracker` keeps one
+//! `ClientReports` per client, and computes rates from the differences between its reports.
 
 use super::lock_tracker::LockTracker;
 use leasehold::{ClientUsage, LockUsage, ResourceName};
@@ -85,6 +88,8 @@ impl ClientReports {
 
     /// Adds the holds of the last `period` to `recent_holds` in `locks`, and returns their total.
     pub fn add_recent(&mut self, now: Duration, period: Duration, locks: &mut Locks) -> f64 {
+        // On the client's clock, the period ends at its last report. It moves on only once the
+        // client counts as idle, so that the rate does not dip between two reports.
         let end =
             Duration::from_millis(self.last.at_ms) + now.saturating_sub(self.seen + IDLE_TIMEOUT);
         let start_ms = end.saturating_sub(period).as_millis() as u64;

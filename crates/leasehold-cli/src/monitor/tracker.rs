@@ -1,4 +1,8 @@
 //! Compares consecutive snapshots to find changed holders, lost locks and ended claims.
+//!
+//! `top` and `serve` feed it each poll. It keeps a `LockTracker` per lock, and adds what concerns
+//! the whole store: outages, data loss, notices, and the clients' reports of their holds. A
+//! *generation* is a text from the store that changes when it may have lost its data.
 
 use super::claims::EndedClaim;
 use super::ending::{ClaimEnd, Ending, PollWindow};
@@ -9,6 +13,7 @@ use leasehold::{Inspection, ResourceName, Usage};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
+/// How long the counts of a lock are kept after it was last in use.
 const FREE_LOCK_TTL: Duration = Duration::from_secs(600);
 
 const MAX_FREE_LOCKS: usize = 20_000;
@@ -273,6 +278,7 @@ impl Tracker {
         let locks = &mut self.locks;
 
         for (client, report) in &usage.clients {
+            // A client's first report counts as recent only if all its holds fit into the period.
             let is_old = is_first || Duration::from_millis(report.at_ms) > period;
             let start = || {
                 ClientReports::since(
@@ -316,8 +322,9 @@ impl Tracker {
     }
 }
 
-/// Returns true if a new generation proves a data loss. After a Redis restart or failover, only a
-/// missing token counter does. A generation starts with 1 if the counter exists, and has `run_id`.
+/// Returns true if a changed generation proves a data loss. On Redis, a generation has a digit that
+/// says whether the token counter exists, the `run_id`, and the counts of flushes. Any change under
+/// the same `run_id` counts. After a restart or a failover, only a lost counter does.
 fn is_data_loss(before: &str, now: &str) -> bool {
     let [old_run, new_run] =
         [before, now].map(|info| info.split_once("run_id:")?.1.split("cmdstat_").next());

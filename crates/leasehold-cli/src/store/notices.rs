@@ -1,4 +1,7 @@
 //! Posts notices, from which `top` and the dashboard learn why holds have ended.
+//!
+//! A *notice* is a fact about a claim, such as that it was lost, which a client publishes through
+//! the store. Monitors need it because a lost hold disappears just like a released one.
 
 use crate::os::now;
 use futures_util::FutureExt;
@@ -64,8 +67,9 @@ pub fn for_loss<'g>(guards: impl IntoIterator<Item = &'g Guard>) -> Vec<Notice> 
     loss_notices(&states.collect::<Vec<_>>())
 }
 
-/// If the store lost some of the locks or an operator revoked them, the others are released as
-/// usual. Otherwise all count as expired. A revocation posts its own notice.
+/// Returns the notices for a set of locks, given the loss of each. If the store lost some or an
+/// operator revoked them, the others are released as usual and get none. Otherwise all count as
+/// expired. A revoked lock gets none either, since the revocation posts its own.
 fn loss_notices(states: &[(ClaimId, Option<LossReason>)]) -> Vec<Notice> {
     let were_taken = states
         .iter()

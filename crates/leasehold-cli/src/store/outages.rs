@@ -45,6 +45,7 @@ impl OutageReporter {
 }
 
 fn outage_message(store: &str, error: &Error) -> String {
+    // The kind of an error does not tell these cases apart, so they are recognized by their text.
     let text = error.to_string();
     if text.contains("did not answer") {
         return format!("{store} does not answer, still trying");

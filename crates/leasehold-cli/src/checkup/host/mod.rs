@@ -1,4 +1,7 @@
 //! The checks of this host: its clocks, the system calls of `leasehold run`, its processors.
+//!
+//! `leasehold doctor` prints them beside the checks of the store. Each returns one `Finding`: what
+//! was observed and, for a problem, what it means for locks and how to fix it.
 
 mod cpu;
 
@@ -143,6 +146,7 @@ fn check_processes() -> Finding {
     if set_child_subreaper(Some(getpid())).is_err() {
         missing.push("no child subreaper");
     }
+    // This was only a test, so undo it.
     let _ = set_child_subreaper(None);
 
     let death_signal = parent_process_death_signal().and_then(set_parent_process_death_signal);

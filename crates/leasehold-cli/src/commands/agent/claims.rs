@@ -1,4 +1,7 @@
 //! The holds, waits and watches of one connection, with the holds indexed by their `max_hold_ms`.
+//!
+//! The session finds each of them by the id of the request that started it. The second index lets
+//! its supervisor find the next hold that reaches `max_hold_ms` without a scan.
 
 use super::hold::{AgentHold, HoldLoss};
 use leasehold::Instant;

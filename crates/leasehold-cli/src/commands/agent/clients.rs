@@ -1,4 +1,7 @@
 //! One library client per process that uses the agent, so that `list` shows that process.
+//!
+//! A *session* is one connection to the agent. It checks out the `StoreLink` of its process at
+//! `hello`, and checks it in when it closes. Sessions with the same `ClientKey` share one link.
 
 use super::link::{ClientKey, StoreLink};
 use super::requests::HelloRequest;

@@ -1,4 +1,8 @@
 //! The locks that the agent holds for one `acquire` of a client, and the ways to lose them.
+//!
+//! The agent renews the leases, and the client asks it how long they are guaranteed. A hold ends by
+//! a release, by a detach, or is *abandoned* if its client is gone or overdue. A hold from `resume`
+//! also has a *worker* (see `worker`), and its locks are called the *reservation*.
 
 use super::detached::DetachedLocks;
 use super::requests::AcquireRequest;

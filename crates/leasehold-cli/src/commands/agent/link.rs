@@ -1,4 +1,7 @@
 //! The connection of one client process to its store, which is opened once the store responds.
+//!
+//! An agent must also serve clients while their store is down. So a `StoreLink` starts without a
+//! connection, and the first request that needs the store makes an attempt, which all others share.
 
 use super::capacities::MismatchQueue;
 use super::credentials::SuppliedCredentials;

@@ -1,6 +1,10 @@
 //! One worker per ticket: a ticket is a reservation, and its worker holds a mutex on it.
 //!
 //! The guards of a resumed reservation never release it. Only this module does, under that mutex.
+//!
+//! `detach` leaves locks in the store, the *reservation*, and returns a *ticket* for them. The
+//! client that resumes the ticket is its *worker*. A job queue may deliver a ticket twice, and the
+//! mutex keeps the second worker out.
 
 use super::detached::DetachedLocks;
 use super::requests::AcquireRequest;
@@ -271,6 +275,7 @@ impl RecentExits {
         self.0.borrow_mut().remove(&ticket);
     }
 
+    /// Returns how much longer this process's own release of the ticket's mutex may take.
     fn grace(&self, ticket: ClaimId) -> Duration {
         self.0
             .borrow()

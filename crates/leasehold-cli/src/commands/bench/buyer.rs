@@ -1,4 +1,7 @@
 //! A buyer process. Its buyers acquire, read the stock, wait, sell and release until the sale ends.
+//!
+//! `bench --verify` starts several of these processes. Each buyer is a task that competes for one
+//! lock. The stock is in the parent process, the *shop*, so every read and sale is a message to it.
 
 use super::measure::join_tasks;
 use super::messages::{BuyerHold, BuyerMessage, BuyerSetup, ShopMessage, ShopReply};

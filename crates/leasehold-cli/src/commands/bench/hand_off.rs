@@ -1,4 +1,7 @@
 //! Measures the hand-off latency between two clients: from the call of `release` to the next grant.
+//!
+//! In each round the *giver* holds the lock until the *taker* is queued, and then releases it. Both
+//! run in this process, so they share a clock, and take turns through two local semaphores.
 
 use super::measure::{Anomalies, SharedOverlapCheck};
 use super::report::HandOff;

@@ -1,4 +1,7 @@
 //! The locks that buyers use: Leasehold, and the textbook protocols for comparison.
+//!
+//! The *buyers* are the tasks of `bench --verify`. The textbook protocols are common Redis recipes,
+//! from a plain `SETNX` to Redlock, with their known flaws: they have no renewal and no token.
 
 use super::shop::FencingProof;
 use crate::args::Protocol;

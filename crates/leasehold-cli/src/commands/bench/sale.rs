@@ -1,4 +1,7 @@
 //! One sale: replies to the buyers, injects the faults on schedule, and detects the end.
+//!
+//! This is the parent's side of `bench --verify`. Buyer processes take one lock, and ask the `Shop`
+//! in this process for the stock and for a sale. If the lock fails, an item is sold twice.
 
 use super::faults::{FaultPlan, InjectedFault, PausedProcess};
 use super::messages::{BuyerHold, BuyerMessage, ShopMessage, ShopReply};

@@ -1,4 +1,8 @@
 //! A stock outside the lock's store, which can check fencing tokens and detects double sales.
+//!
+//! In `bench --verify`, it stands for the resource that a lock protects. Items are numbered from 1.
+//! A buyer reads the stock and then buys the item with that number, so two buyers that hold the
+//! lock at once buy the same item.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,8 @@
 //! Kills the processes that the command has left, and waits for those that release its locks.
+//!
+//! When a container's init process exits, the kernel kills all others, and their locks stay until
+//! the TTL expires. So `leasehold entrypoint` first kills the ordinary processes, and gives agents
+//! and keepers time to notice that and to release.
 
 use crate::keeper::{self, standby, tree};
 use crate::os::{self, init};
@@ -64,6 +68,8 @@ fn find_descendants() -> Vec<Descendant> {
     }
 
     let mut found = Vec::new();
+    // The flag matters only for a keeper. It is true for an orphan whose `leasehold run` has
+    // exited, and which this process or another keeper has adopted.
     let mut queue: VecDeque<_> = roots.into_iter().map(|pid| (pid, true)).collect();
     while let Some((pid, is_orphan)) = queue.pop_front() {
         let kind = DescendantKind::of(pid);

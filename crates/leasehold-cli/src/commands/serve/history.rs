@@ -1,4 +1,7 @@
 //! The holds and waits that have ended in the last hours, in bounded memory.
+//!
+//! A *bar* is one such hold or wait, as the dashboard's timeline draws it. When a lock has too
+//! many, waits and short holds are dropped first, and losses last.
 
 use super::bars::ClaimBar;
 use super::order::sorted_by;
@@ -26,7 +29,8 @@ const MAX_LOCKS: usize = 10_000;
 pub struct History {
     /// The bars.
     pub locks: HashMap<String, VecDeque<ClaimBar>>,
-    /// Since when no bar was missed or dropped, and no long hold or loss; zero before the start.
+    /// Two Unix times in milliseconds: since when no bar is missing, and since when no long hold or
+    /// loss is missing. Both are zero before the first poll.
     pub complete_since: [u64; 2],
 }
 
@@ -191,6 +195,7 @@ fn trim(bars: &mut VecDeque<ClaimBar>, quota: usize, complete_since: &mut [u64; 
     }
 }
 
+/// Records that `bar` was dropped. Only a long hold or a loss also moves the second time.
 fn record_gap(bar: &ClaimBar, complete_since: &mut [u64; 2]) {
     for since in complete_since
         .iter_mut()

@@ -1,4 +1,6 @@
 //! The file that persists the dashboard's history across restarts.
+//!
+//! It is one JSON document, which each save replaces. The file calls incidents *troubles*.
 
 use super::bars::ClaimBar;
 use super::history::History;

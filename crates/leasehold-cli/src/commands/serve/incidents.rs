@@ -1,4 +1,8 @@
 //! The incidents of the last hours, by kind and lock, each with its start and its end.
+//!
+//! Each poll of `leasehold serve` yields *observations*, such as a long queue. Those of one kind
+//! and lock merge into an *incident*, which lasts while polls show it. The dashboard's list of
+//! events shows similar incidents as one group.
 
 use super::history::MAX_AGE;
 use super::order::sorted_by;
@@ -196,12 +200,14 @@ impl Incidents {
     pub fn sorted(&self) -> Vec<&Incident> {
         sorted_by(self.entries.values().collect(), |item: &&Incident| {
             let ended = if item.is_now { u64::MAX } else { item.to };
+            // The sort is ascending, so the subtraction puts the latest first.
             ([u64::MAX - ended, item.kind as u64], &item.name)
         })
     }
 
     /// Returns the start and the end of each past outage, the latest first.
     pub fn outages(&self) -> impl Iterator<Item = [u64; 2]> {
+        // `StoreDown` is the only kind that sorts before `Deadlock`.
         let outages = self
             .entries
             .range(..(IncidentKind::Deadlock, String::new()))
@@ -217,6 +223,7 @@ impl Incidents {
             return;
         }
 
+        // For each kind: how many are kept, the last of those, and the count to add to it.
         let mut kinds: BTreeMap<IncidentKind, (usize, &Incident, u32)> = BTreeMap::new();
         let mut excess = Vec::new();
         for item in self.sorted() {

@@ -1,4 +1,8 @@
 //! The current state and the recent history of a store's locks, without I/O.
+//!
+//! `watcher` feeds each poll into `Records`, and the dashboard and the metrics read from it. The
+//! `Tracker` finds the holds and waits that have ended. This file keeps them as the timeline's
+//! *bars*, corrects them when a client's notice arrives late, and derives the incidents.
 
 use super::bars::ClaimBar;
 use super::deadlocks::{DeadlockDetector, WaitEdge};
@@ -316,6 +320,7 @@ impl Records {
         }
     }
 
+    /// Corrects holds in the history that turn out to be losses, and counts them.
     fn amend(&mut self, now: Duration, ending: &dyn Fn(&ClaimBar) -> Option<Ending>) {
         for (name, bar) in self.history.amend(ending) {
             ResourceName::new(&name)
@@ -353,6 +358,7 @@ impl Records {
         }
     }
 
+    /// Returns the problems that the current holders and waiters show, other than deadlocks.
     fn observations(&self, now: Duration) -> Vec<Observation> {
         let mut found = Vec::new();
         for (resource, lock) in self.tracker.locks() {

@@ -1,4 +1,8 @@
 //! Renders the metrics of one scrape. They are built afresh, so unused locks disappear.
+//!
+//! This is `/metrics` of `leasehold serve`. The claims come from a listing of the locks, or from
+//! the last poll if listing is slow. The counters come from `Records`, which the polls keep up to
+//! date.
 
 use super::monitor::Scrape;
 use super::records::Records;

@@ -1,4 +1,7 @@
 //! The JSON of the dashboard's two views: the overview, and the page of one lock.
+//!
+//! Each view is computed from `Records`, and the scripts in `page/` read its fields by name. In
+//! those names, a *trouble* is an incident, and `hand_offs` is a rate per second.
 
 use super::bars::ClaimBar;
 use super::history::DurationStats;
@@ -105,6 +108,7 @@ impl<'r> Overview<'r> {
         let sorted = records.incidents.sorted();
 
         let cutoff = millis(now.saturating_sub(LOSS_BADGE_TTL));
+        // The most severe incident of each lock becomes the badge of its row.
         let mut worst: HashMap<&str, IncidentKind> = HashMap::new();
         let has_badge = |incident: &&&Incident| {
             incident.is_now || incident.kind.is_instant() && incident.to > cutoff
@@ -164,10 +168,13 @@ impl<'r> Overview<'r> {
     }
 }
 
+/// Serializes a rate with the mark that makes the dashboard show it as "at least".
 fn lower_bound<S: Serializer>(rate: &f64, serializer: S) -> Result<S::Ok, S::Error> {
     serde_json::json!({"per_second": rate, "is_least": true}).serialize(serializer)
 }
 
+/// Returns a key that sorts ascending, so values that come highest first are subtracted from the
+/// maximum. The default order is by the most severe incident, then by the number of waiters.
 fn sort_key(lock: &LockTracker, incident: Option<IncidentKind>, sort: &str) -> [u64; 2] {
     let waiting = u64::MAX - lock.waits.len() as u64;
     match sort {

@@ -1,4 +1,8 @@
 //! Polls the store and notifies the open dashboards.
+//!
+//! One task of `leasehold serve` lists all locks at an interval, and applies the result to
+//! `Records`. While the page of one lock is open, `follow` also inspects that lock at each change
+//! of its holder.
 
 use super::history_file::HistoryFile;
 use super::monitor::StoreMonitor;

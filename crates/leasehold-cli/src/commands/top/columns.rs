@@ -191,15 +191,17 @@ pub fn fit_columns(width: u16, cells: &[Cells]) -> Vec<Column> {
             .max()
             .unwrap_or(0)
     };
-    let flex = MIN_NAME_WIDTH.min(width) + spare + if has_holder { min_holder } else { 0 };
+    // The name and the holder share the remaining width. The name gets what it needs, up to half of
+    // it, or more if the holders are short.
+    let shared_width = MIN_NAME_WIDTH.min(width) + spare + if has_holder { min_holder } else { 0 };
     let name = match has_holder {
         true => max_width(Field::Name).clamp(
             MIN_NAME_WIDTH,
-            (flex / 2)
-                .max(flex.saturating_sub(max_width(Field::Holder)))
-                .clamp(MIN_NAME_WIDTH, flex - min_holder),
+            (shared_width / 2)
+                .max(shared_width.saturating_sub(max_width(Field::Holder)))
+                .clamp(MIN_NAME_WIDTH, shared_width - min_holder),
         ),
-        false => flex,
+        false => shared_width,
     };
 
     let mut columns = vec![Column {
@@ -211,7 +213,7 @@ pub fn fit_columns(width: u16, cells: &[Cells]) -> Vec<Column> {
         columns.push(Column {
             field: Field::Holder,
             title: "HELD BY",
-            width: flex - name,
+            width: shared_width - name,
         });
     }
     columns.extend(fixed);

@@ -1,4 +1,7 @@
 //! `leasehold top`: all locks of a store, live on a terminal.
+//!
+//! Three threads send events to one channel: the store's `poller`, the keyboard, and signals. The
+//! main loop applies them to the `model`, and lets `view` draw it on the `screen`.
 
 mod columns;
 mod model;
@@ -148,6 +151,7 @@ impl App {
     fn draw(&mut self, screen: &mut Screen) -> io::Result<()> {
         self.context.now = self.start.elapsed();
         let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+        // These bytes of an RFC 3339 timestamp are `HH:MM:SS`.
         self.context.clock = now
             .get(11..19)
             .map_or(now.clone(), |time| format!("{time} UTC"));

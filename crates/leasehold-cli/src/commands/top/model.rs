@@ -79,11 +79,15 @@ pub struct StoreHealth {
 #[derive(Debug, Default)]
 pub struct Model {
     rows: Vec<Row>,
+    /// The indices of the `rows` that match the filter, in the order in which they are shown.
     filtered: Vec<usize>,
     /// The rates and loss counts of all locks.
     pub tracker: Tracker,
+    /// The lock that the cursor follows when the rows change.
     selected: Option<ResourceName>,
+    /// The position of the selected row in `filtered`.
     cursor: usize,
+    /// The position of the first visible row in `filtered`.
     offset: usize,
     page_size: usize,
     pub health: StoreHealth,

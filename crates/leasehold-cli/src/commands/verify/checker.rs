@@ -1,4 +1,8 @@
 //! Judges a history. It has no I/O and no clock, and shares no code with the lock.
+//!
+//! The *history* has every hold that the workers of `leasehold verify` saw, and the *disturbances*:
+//! periods in which a process was paused, the host stalled or the store was slow. A disturbance can
+//! excuse a lost lock, but never two holders or a wrong token.
 
 use super::history::{Cause, Disturbance, FinalState, Hold, HoldEnding, RunHistory};
 use serde::Serialize;
@@ -103,6 +107,7 @@ impl Judgement {
         }
     }
 
+    /// Checks that one lock's tokens are unique, and rise between holds that exclude each other.
     fn check_tokens_of_lock(&mut self, holds: &[&Hold]) {
         const DECREASED: &str = "a lock's token decreased";
 

@@ -1,4 +1,7 @@
 //! Chooses from a seed which locks a task acquires next, how it waits, and how long it holds them.
+//!
+//! Each task of `leasehold verify` has its own sequence. Locks are identified by number, and the
+//! *pool* is the range of numbers that is in use at the moment.
 
 use super::history::HoldKind;
 use super::plan::{NameKind, Plan, SEMAPHORE_PERMITS};

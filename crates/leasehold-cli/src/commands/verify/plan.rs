@@ -1,4 +1,7 @@
 //! The size of the load and its pool of names, suited to the store.
+//!
+//! `leasehold verify` numbers its locks, and the number decides a lock's kind. The *pool* is the
+//! range of numbers in use. It moves on during the run, so that new locks keep being created.
 
 use super::checker::Promises;
 use crate::args::Verify;

@@ -1,4 +1,8 @@
 //! Runs the workers, kills and pauses some of them, and collects their records.
+//!
+//! This is the parent process of `leasehold verify`. It leads the worker processes through three
+//! stages: connect, run and stop. A worker reports a *long hold* while it lasts, so that a fault
+//! can hit a holder, and the hold is still on record after a kill.
 
 use super::choices::Choices;
 use super::faults::{FaultSchedule, WorkerFault};

@@ -1,4 +1,8 @@
 //! The tasks of a worker: they acquire, hold and release locks, and report what they see.
+//!
+//! Each task of a `leasehold verify` worker has a `Role`, and repeats the attempts that `choices`
+//! draws for it. It sends each hold to the supervisor, and also each *disturbance*: a slow or
+//! failed request, which may excuse a lost lock.
 
 use super::choices::{Attempt, Choices, Patience, Role};
 use super::history::{Cause, Disturbance, Hold, HoldEnding, HoldKind};

@@ -1,4 +1,7 @@
 //! Gives the terminal's foreground to the command, and reclaims it when the command stops or exits.
+//!
+//! The *job* is the process group in which the shell started `leasehold run`. Only the terminal's
+//! foreground group may read input and gets Ctrl-C, so a command in a group of its own needs it.
 
 use super::tree;
 use crate::os;
@@ -29,7 +32,9 @@ pub struct Terminal {
     tty: Option<OwnedFd>,
     /// The job's process group; `None` if it is outside this pid namespace.
     job: Option<Pid>,
+    /// True if `leasehold` leads the job, and its input and output are both a terminal.
     is_sole_job: bool,
+    /// The terminal's settings before the command started.
     modes: Option<Termios>,
     /// The command's relation to the terminal.
     pub role: TerminalRole,

@@ -1,4 +1,8 @@
 //! Acquires all locks of a run, one by one.
+//!
+//! A lock that an outer `leasehold run` holds is joined, one from `--claim` is resumed, and any
+//! other is requested from the store. Until the keeper starts, a *standby* process releases the
+//! earlier locks if this one is killed.
 
 use super::report::RunReport;
 use super::{RunPlan, held_lock};
@@ -40,7 +44,8 @@ pub async fn acquire_all(
     // The `--min-hold` cooldown applies only once the command has finished its job.
     report.skips_cooldown = plan.request.lock.min_hold.is_some();
 
-    // Every client acquires locks in the order of their names, so clients cannot deadlock.
+    // Every client acquires locks in the order of their names, so clients cannot deadlock. The
+    // reversal makes a repeated name keep its first position.
     let positions: BTreeMap<&String, usize> = plan
         .names
         .iter()

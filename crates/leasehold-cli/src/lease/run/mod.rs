@@ -1,4 +1,8 @@
 //! Runs a command under a lock, and terminates it before the lease expires.
+//!
+//! `run` and `elect` both end up here. A run acquires its `locks`, starts a keeper process that
+//! starts the command, passes renewals and signals on while it is `running`, and then `releases`
+//! the locks. `elect` repeats this after a loss.
 
 mod locks;
 mod metrics;

@@ -1,4 +1,7 @@
 //! Releases the locks of a run, and reports the store's replies.
+//!
+//! Only the run's own locks are released. One from `--claim` stays held, and one of an outer run is
+//! left to that run. Each result becomes a *label* for the field `release` of `--report`.
 
 use super::plan::RunPlan;
 use super::report::RunReport;

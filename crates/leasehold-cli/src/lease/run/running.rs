@@ -1,4 +1,8 @@
 //! Handles events while the command runs: those of the keeper, changes of the lease, signals.
+//!
+//! The keeper, a separate process, starts and terminates the command. This loop sends it each new
+//! deadline and signal, records its events in the report, and decides the exit code. *Leftovers*
+//! are processes that outlive the command.
 
 use super::missing_interpreter::{explain_crlf, explain_not_found};
 use super::{Leftovers, RunPlan};

@@ -1,4 +1,7 @@
 //! The requests that pass locks between agents: `detach` and `free`.
+//!
+//! `detach` leaves a hold's locks in the store, and returns a *ticket* with which another process
+//! resumes them. `free` releases the locks of an agent that has died, on behalf of its client.
 
 use super::Session;
 use crate::commands::agent::detached::DetachedLocks;

@@ -1,4 +1,8 @@
 //! One client connection: its requests, waits and holds, all of which end when it closes.
+//!
+//! After `hello`, a session reads requests, and starts a task for each one that has to wait. Beside
+//! that, `supervisor` watches the holds and the client's process. A request's `read_at` is when the
+//! agent read it: the time left on a lease is reported from that instant.
 
 mod handover;
 mod hello;

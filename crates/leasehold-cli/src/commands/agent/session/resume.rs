@@ -1,4 +1,8 @@
 //! The request `resume`, which makes its client the one worker of a ticket.
+//!
+//! A *ticket* names locks that a `detach` has left in the store, the *reservation*. A job queue may
+//! deliver it twice, so the client first takes a mutex for the ticket (see `worker`), and only then
+//! resumes the locks.
 
 use super::Session;
 use crate::commands::agent::claims::SessionClaim;

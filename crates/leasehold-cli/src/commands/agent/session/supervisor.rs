@@ -1,4 +1,7 @@
 //! Supervises the holds of a connection between requests: losses, timeouts, and the client process.
+//!
+//! Each session runs one such task. It sleeps until the next poll of the client's process, the next
+//! `max_hold_ms`, or a loss. To *abandon* a hold is to release it without its client's request.
 
 use super::Session;
 use crate::commands::agent::claims::SessionClaim;
