@@ -3,7 +3,10 @@ package dev.leasehold;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Condition;
 
-/** Reduces the seven ways to lock to one. */
+/**
+ * The base of {@code SingleLock} and {@code MultiLock}. It turns each variant of {@code lock} and
+ * {@code tryLock} into one call of {@code enter}.
+ */
 abstract class AbstractLeaseLock implements LeaseLock {
   /**
    * How to lock. The spans are in nanoseconds, or {@link Clock#NEVER}.
@@ -12,6 +15,7 @@ abstract class AbstractLeaseLock implements LeaseLock {
    */
   record Terms(long timeout, long lease, boolean isInterruptible) {}
 
+  /** Acquires or re-enters the lock for this thread. Returns false if it stayed busy. */
   abstract boolean enter(Terms terms) throws InterruptedException;
 
   @Override

@@ -13,7 +13,15 @@ import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 
-/** One wait for a lock. It survives stale grants and restarts of the agent (rules 3 and 10). */
+/**
+ * One wait for a lock, blocking or asynchronous. It sends {@code acquire} requests, called
+ * <em>attempts</em>, until one yields a usable hold, the timeout is over, or an error is final.
+ *
+ * <p>Another attempt follows if the agent has exited, or if a grant is <em>stale</em>: it has
+ * expired before user code could get it (rules 3 and 10 of docs/internals/protocol.md). Responses
+ * arrive on the connection's reader thread, which completes {@code result} but runs no user code.
+ * The caller's thread, or a background thread, then hands the hold to the user.
+ */
 @SuppressWarnings("FutureReturnValueIgnored") // each dependent stage reports through `result`
 final class Acquisition {
   /** How long a wait without a timeout tolerates a store that has never responded. */
@@ -47,7 +55,10 @@ final class Acquisition {
    */
   private final CompletableFuture<Optional<AgentHold>> result = new CompletableFuture<>();
 
+  /** Guards {@code current}, so that a cancellation cannot miss an attempt that is being sent. */
   private final ReentrantLock lock = new ReentrantLock();
+
+  /** The hold of the latest attempt. */
   private @Nullable AgentHold current;
 
   /** Null without listeners. */
@@ -56,7 +67,10 @@ final class Acquisition {
   // One attempt follows the other, so these have one user at a time.
   private int staleGrants;
   private int restarts;
+
+  /** The TTL that follows from the lease if the user has set none, or 0 to send none. */
   private long impliedTtl;
+
   private boolean isNonBlockingRetry;
   private long reconnectDelay = 25 * Clock.MILLISECOND;
 
@@ -393,6 +407,8 @@ final class Acquisition {
     boolean mayRecover = wasServing || client.settings.agent() != null;
     restarts = wasServing && left > 0 ? 0 : restarts + 1;
     boolean hasRestartsLeft = restarts < MAX_RESTARTS;
+    // Even after the timeout, an agent that was serving is replaced, so that a non-blocking acquire
+    // survives its exit.
     boolean shouldRetry = left > 0 ? mayRecover || hasRestartsLeft : wasServing && hasRestartsLeft;
 
     if (shouldRetry) {

@@ -124,7 +124,7 @@ final class AgentHold implements Hold {
         });
   }
 
-  /** Precedes the release of an unused grant, whose cooldown would make every host skip a job. */
+  /** Cancels the cooldown before an unused grant is released, or every host would skip the job. */
   void dropMinHold() {
     if (options.minHoldNanos() > 0) {
       minHoldEnd = 0;

@@ -45,8 +45,13 @@ final class Background {
 
   private final @Nullable Executor callbackExecutor;
   private final @Nullable ClassLoader loader = Thread.currentThread().getContextClassLoader();
+
+  /**
+   * The threads for which {@code join} waits. The set is weak, so that it keeps no ended thread.
+   */
   private final Set<Thread> threads =
       Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>()));
+
   private final ThreadPoolExecutor pool =
       new ThreadPoolExecutor(
           0,
@@ -87,6 +92,7 @@ final class Background {
   void schedule(long delay, Runnable work) {
     Task task = new Task(System.nanoTime() + delay, work);
     tasks.add(task);
+    // The timer thread of a closed client may have exited. If so, it will not dispatch this task.
     if (isClosed && tasks.remove(task)) {
       dispatch(work);
     }
@@ -140,6 +146,7 @@ final class Background {
     while (!isClosed || !tasks.isEmpty()) {
       try {
         boolean isDraining = isClosed;
+        // After the close, the remaining tasks run at once, whether or not they are due.
         Task task = isDraining ? tasks.peek() : tasks.take();
         if (task != null && (!isDraining || tasks.remove(task))) {
           dispatch(task.work);

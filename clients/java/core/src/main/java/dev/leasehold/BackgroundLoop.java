@@ -3,11 +3,20 @@ package dev.leasehold;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.locks.LockSupport;
 
-/** A thread that repeats a step until it or its client is closed, and pauses after errors. */
+/**
+ * The thread behind an election's {@code campaign} ({@code Candidacy}) or {@code watch} ({@code
+ * LeaderWatch}). It repeats the subclass's step until this registration or its client is closed.
+ * After an error such as an outage, it pauses and tries again.
+ *
+ * <p>Closing sets a flag and interrupts the thread. The interrupt only ends the current wait; the
+ * flag ends the loop.
+ */
 abstract class BackgroundLoop implements Election.Registration {
   private static final long RETRY_DELAY_MILLIS = 1000;
 
   final Client client;
+
+  /** The name of the election. */
   final String name;
 
   private final Thread thread;
@@ -20,7 +29,10 @@ abstract class BackgroundLoop implements Election.Registration {
     this.thread = client.background.newThread("election", this::run);
   }
 
-  /** Must wait only in ways that an interrupt ends. */
+  /**
+   * Runs one term, or one watch on one connection. Every wait in it must be interruptible, or
+   * closing would block.
+   */
   abstract void step() throws InterruptedException;
 
   final BackgroundLoop start() {
@@ -28,7 +40,10 @@ abstract class BackgroundLoop implements Election.Registration {
     return this;
   }
 
-  /** Runs a listener, which may swallow the interrupt of {@link #close}. */
+  /**
+   * Runs the user's listener. The listener may clear the interrupt of {@link #close}, so the
+   * interrupt is set again afterwards: otherwise the step's next wait would not end.
+   */
   final void call(Runnable listener) {
     Threads.guarded(listener);
     if (isClosed) {
@@ -41,7 +56,10 @@ abstract class BackgroundLoop implements Election.Registration {
     stop().join();
   }
 
-  /** Returns a future that completes when the loop has ended, or at once on its own thread. */
+  /**
+   * Stops the loop, and returns a future that completes when it has ended. A listener that closes
+   * its own registration gets a completed future, since its thread would wait for itself.
+   */
   final CompletableFuture<Boolean> stop() {
     if (!isClosed) {
       isClosed = true;
@@ -59,8 +77,10 @@ abstract class BackgroundLoop implements Election.Registration {
         try {
           lastError = stepOrPause(lastError);
         } catch (InterruptedException e) {
-          // The loop's condition decides.
+          // If the interrupt came from stop(), the loop's condition is now false. Any other
+          // interrupt only starts the next step.
         } catch (VirtualMachineError e) {
+          // The step may have left a hold that no code will release, so the connection must end.
           client.abort(e);
           LockSupport.parkNanos(RETRY_DELAY_MILLIS * Clock.MILLISECOND);
         }
@@ -71,12 +91,16 @@ abstract class BackgroundLoop implements Election.Registration {
     }
   }
 
-  /** Returns the message of the step's error, so that an outage is logged once. */
+  /**
+   * Runs one step, and pauses if it fails. Returns the error's message, or "" after a success. The
+   * caller passes that back in, so that an error that repeats is logged only once.
+   */
   private String stepOrPause(String lastError) throws InterruptedException {
     try {
       step();
       return "";
     } catch (LeaseholdException | IllegalStateException e) {
+      // A closed client throws IllegalStateException, which needs neither a warning nor a pause.
       String error = String.valueOf(e.getMessage());
       if (!client.isClosed()) {
         if (!error.equals(lastError)) {

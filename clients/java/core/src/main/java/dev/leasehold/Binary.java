@@ -24,7 +24,7 @@ import org.jspecify.annotations.Nullable;
 
 /** Starts an agent from a named binary, from the one in a jar, or from the one in the PATH. */
 final class Binary {
-  private static final String WAYS_OUT =
+  private static final String UNPACK_REMEDIES =
       "Do one of these: set -Dleasehold.tmpdir to a writable directory that allows execution;"
           + " install the binary and set LEASEHOLD_PROGRAM to its path,"
           + " as `leasehold entrypoint` does in a container;"
@@ -37,10 +37,16 @@ final class Binary {
   private static final String NOT_INSTALLED =
       ". Install the binary there, or correct LEASEHOLD_PROGRAM or the option `program`";
 
-  /** An unpacked binary that is deleted, but stays open, and its path under {@code /proc}. */
+  /**
+   * An unpacked binary that this JVM keeps open. Its path under {@code /proc} can still be executed
+   * after the file has been deleted.
+   */
   private record Copy(InputStream file, Path path) {}
 
-  /** Later agents start from the same copy. Only Linux has one. */
+  /**
+   * The copy from which later agents start, which saves unpacking the binary again. Only Linux has
+   * one. Guarded by the class's monitor.
+   */
   private static @Nullable Copy shared;
 
   private Binary() {}
@@ -141,7 +147,7 @@ final class Binary {
         "its binary cannot be unpacked and run in "
             + String.join(" or ", failures)
             + ". "
-            + WAYS_OUT);
+            + UNPACK_REMEDIES);
   }
 
   private static List<String> defaultPlaces() {
@@ -194,6 +200,10 @@ final class Binary {
     return connection.getInputStream();
   }
 
+  /**
+   * Keeps the file open as the shared copy. Java does not reveal the number of a descriptor, so
+   * this searches {@code /proc} for the one that refers to the file.
+   */
   private static void share(Path file) {
     // The real path has the id of this process, since for a child "self" is the child.
     try (DirectoryStream<Path> descriptors =
@@ -224,7 +234,10 @@ final class Binary {
     }
   }
 
-  /** A child that another thread has just forked may still have the file open for writing. */
+  /**
+   * Runs a file that was just written, and retries for a second while it is "busy": a child that
+   * another thread has just forked may still have it open for writing.
+   */
   private static Process runNewFile(Path file) throws IOException {
     for (int attempt = 0; ; attempt++) {
       try {

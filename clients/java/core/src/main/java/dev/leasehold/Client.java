@@ -9,7 +9,11 @@ import java.util.concurrent.Executor;
 import java.util.concurrent.locks.ReentrantLock;
 import org.jspecify.annotations.Nullable;
 
-/** What all locks of one {@link Leasehold} share. It opens a connection whenever there is none. */
+/**
+ * The state behind one {@link Leasehold}, which all its locks share: the connection to the agent,
+ * the background threads, and the records of which thread holds what. It opens a connection for the
+ * first request, and a new one whenever the last has ended.
+ */
 final class Client {
   /** How long a request that waits for no lock may take. */
   private static final long RESPONSE_TIMEOUT = 30 * Clock.SECOND;
@@ -36,10 +40,15 @@ final class Client {
   /** The longest TTL plus lock delay, once the store has rejected a longer one. */
   volatile long maxTtl = Clock.NEVER;
 
+  /** Guards {@code probe} and the opening of a connection, so that none opens after the close. */
   private final ReentrantLock lock = new ReentrantLock();
+
   private volatile @Nullable Connection connection;
   private volatile boolean isClosed;
+
+  /** Whether the store has ever responded. Until then, even a wait without a timeout may fail. */
   private volatile boolean hasSeenStore;
+
   private @Nullable CompletableFuture<Message> probe;
 
   Client(Settings settings, @Nullable Executor callbackExecutor) {
@@ -160,7 +169,8 @@ final class Client {
     List<AgentHold> own =
         holds().stream().filter(it -> it.name().equals(name) && it.isHeld()).toList();
     long revoked = call(Protocol.revoke(name)).number("revoked");
-    // The agent may learn of it only at its next renewal.
+    // The agent may notice the revocation only at its next renewal, so this client ends its own
+    // holds now.
     for (AgentHold hold : own) {
       hold.lose(LossReason.REVOKED, "it was force-released");
       hold.giveUp();

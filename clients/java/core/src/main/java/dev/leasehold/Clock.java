@@ -30,7 +30,11 @@ final class Clock {
 
   private static final long UPTIME_ORIGIN = uptime();
   private static final long ORIGIN = System.nanoTime();
+
+  /** The total time for which the host was suspended since this class was loaded. */
   private static final AtomicLong SUSPENDED = new AtomicLong();
+
+  /** The wall clock minus the time awake, as last measured. A suspend changes this difference. */
   private static final AtomicLong WALL_OFFSET = new AtomicLong(wallOffset());
 
   private Clock() {}
@@ -66,9 +70,12 @@ final class Clock {
     long before = WALL_OFFSET.get();
     long suspended = SUSPENDED.get();
     long offset = wallOffset();
+    // The uptime includes suspend and the time awake does not, so they differ by the time
+    // suspended. Without an uptime, the jump of the wall clock stands in for it.
     long total =
         UPTIME_ORIGIN < 0 ? suspended + offset - before : uptime() - UPTIME_ORIGIN - awake();
     if (total > suspended + TOLERANCE) {
+      // Round up by the resolution of the uptime: a clock that is ahead only ends a hold early.
       SUSPENDED.accumulateAndGet(total + TOLERANCE / 2, Math::max);
     }
     // Last, so that no other thread skips the measurement before its result is visible.

@@ -21,6 +21,9 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>An {@link Error} in the midst of a request leaves it unknown what the agent holds, so it ends
  * the connection. Otherwise the agent could renew a lock that no code will release.
+ *
+ * <p>It has three threads. The reader starts or reaches the agent, and dispatches its messages. The
+ * writer sends what callers could not write without blocking. The watchdog supervises the holds.
  */
 final class Connection {
   /** A request that waits for its response. */
@@ -31,10 +34,17 @@ final class Connection {
      */
     final Consumer<Message> onResponse;
 
-    /** From when a silent agent fails this call. */
+    /**
+     * The instant from which this call fails if the agent is silent. With 0, only the silence
+     * counts.
+     */
     final long deadline;
 
     final AtomicBoolean isCompleted = new AtomicBoolean();
+
+    /**
+     * Where the request ends in the stream to the agent, in bytes. The outbox sets and reads it.
+     */
     volatile long position;
 
     Call(long deadline, Consumer<Message> onResponse) {
@@ -55,7 +65,10 @@ final class Connection {
   private final Settings settings;
   private final Outbox outbox = new Outbox();
   private final Watchdog watchdog;
+
+  /** The number after which the request ids begin. It is 0 unless clients share a memory agent. */
   private final long idRange;
+
   private final AtomicLong ids;
   private final Map<Long, Call> calls = new ConcurrentHashMap<>();
   private final Map<Long, AgentHold> holds = new ConcurrentHashMap<>();
@@ -63,7 +76,10 @@ final class Connection {
   private final AtomicReference<@Nullable Ending> ending = new AtomicReference<>();
   private final CompletableFuture<Boolean> drained = new CompletableFuture<>();
   private volatile @Nullable Transport transport;
+
+  /** The cause of an abort. Storing it needs no memory; {@code ending} is built from it later. */
   private volatile @Nullable Throwable failure;
+
   private volatile long longPollId;
   private volatile Message greeting = new Message(Map.of());
 
@@ -240,7 +256,8 @@ final class Connection {
   void finishAbort() {
     while (failure != null) {
       try {
-        // A class whose initialization runs out of memory would stay unusable.
+        // This allocation tests that the heap has room again. Reporting the end may load classes,
+        // and one whose initialization runs out of memory stays unusable.
         var unused = new byte[MIN_FREE_HEAP];
         reportEnd();
         return;

@@ -15,10 +15,17 @@ import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import org.jspecify.annotations.Nullable;
 
-/** The table {@code leasehold_fence}, in PostgreSQL, MySQL, MariaDB or H2. */
+/**
+ * The table {@code leasehold_fence}, in PostgreSQL, MySQL, MariaDB or H2.
+ *
+ * <p>It has one row per lock, with the token and the claim of the newest holder that has written.
+ * The statement of an older holder sets the token to 0, which violates the table's {@code CHECK}
+ * constraint, so the database rejects it.
+ */
 public final class FenceTable {
   private static final String CONSTRAINT = "a_newer_holder_has_written";
 
+  /** The SQLSTATE codes for a missing table: that of PostgreSQL, and those of MySQL and H2. */
   private static final Set<String> MISSING_TABLE_STATES =
       Set.of("42P01", "42S02", "42S03", "42S04");
 
@@ -74,8 +81,9 @@ public final class FenceTable {
   }
 
   /**
-   * PostgreSQL answers nothing in a transaction after an error. So this asks for the schemas
-   * beforehand, but only until a fence has found the table.
+   * The error for a missing table names the schemas that were searched. PostgreSQL rejects every
+   * query in a transaction after an error, so this asks for them beforehand, but only until a fence
+   * has found the table.
    */
   private static void writeOnPostgresql(Connection connection, Collection<Fence> fences)
       throws SQLException {

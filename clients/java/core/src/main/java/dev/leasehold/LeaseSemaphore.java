@@ -17,6 +17,8 @@ public final class LeaseSemaphore {
   private final Client client;
   private final String name;
   private final LockOptions options;
+
+  /** The number of permits that was passed to {@code getSemaphore}, or -1 if none was. */
   private final int initialCapacity;
 
   LeaseSemaphore(Client client, String name, LockOptions options, int initialCapacity) {
@@ -39,6 +41,7 @@ public final class LeaseSemaphore {
   public boolean trySetPermits(int permits) {
     requireNonNegative(permits);
     int inUse = capacityInUse(client.inspect(name));
+    // If the semaphore is in use, this client adopts that capacity, and the result is false.
     return capacity() < 0
         && client.permits.capacities.putIfAbsent(name, inUse > 0 ? inUse : permits) == null
         && inUse == 0;
@@ -71,12 +74,17 @@ public final class LeaseSemaphore {
     return capacity - info.holders().stream().mapToInt(ClaimInfo::permits).sum();
   }
 
+  /**
+   * Returns the capacity in the store, or 0 if the semaphore is unused. With one permit it is a
+   * mutex there, for which the store reports no permits.
+   */
   private static int capacityInUse(LockInfo info) {
     return Math.max(info.permits(), info.holders().isEmpty() ? 0 : 1);
   }
 
   /** Acquires all free permits without waiting, and returns their number. */
   public int drainPermits() {
+    // Others may take permits meanwhile. Each round asks for fewer, so the loop ends.
     for (int free = availablePermits(); free > 0; free = Math.min(free - 1, availablePermits())) {
       if (tryAcquire(free)) {
         return free;

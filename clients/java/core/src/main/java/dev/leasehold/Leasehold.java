@@ -341,9 +341,14 @@ public final class Leasehold implements AutoCloseable {
 
   /** The settings of a client. */
   public static final class Builder {
+    /** Matches a SQLite URL with a relative path, which is its group 1. */
     private static final Pattern RELATIVE_SQLITE =
         Pattern.compile(
             Windows.IS_CURRENT ? "(?i)sqlite:(?![a-z]:)([^/\\\\?:].*)" : "(?i)sqlite:([^/?:].*)");
+
+    /**
+     * Matches a {@code memory:} URL, with or without quotes around it. Group 2 follows the scheme.
+     */
     private static final Pattern MEMORY = Pattern.compile("(?i)([\"']?)memory:(.*)\\1");
 
     private @Nullable String url;
@@ -416,9 +421,12 @@ public final class Leasehold implements AutoCloseable {
 
     /** Creates the client. This starts no process and opens no connection. */
     public Leasehold build() {
+      // An agent or a binary that was set in code overrides both environment variables.
       boolean isChosen = agent != null || program != null;
       Path socket = isChosen ? agent : path("LEASEHOLD_AGENT");
       String store = url != null ? url : variable("LEASEHOLD_URL");
+      // A memory store exists only inside its agent, so its clients in this JVM must share one.
+      // They find it by a hello without their own label and credentials.
       Matcher memory = MEMORY.matcher(store == null || socket != null ? "" : store);
       boolean isMemory = memory.matches();
 
@@ -454,7 +462,9 @@ public final class Leasehold implements AutoCloseable {
       return value == null || value.isBlank() ? null : absolute(value.strip());
     }
 
-    /** A shared agent has another working directory. */
+    /**
+     * Makes the path of a SQLite URL absolute, since a shared agent has another working directory.
+     */
     private static String absolute(String url) {
       Matcher relative = RELATIVE_SQLITE.matcher(url);
       if (!relative.matches()) {

@@ -21,10 +21,14 @@ import org.jspecify.annotations.Nullable;
  * uses its own range of ids.
  */
 final class MemoryAgent {
+  /** The low bits of an id count a client's requests. The bits above them identify the client. */
   private static final int ID_BITS = 40;
+
   private static final AtomicLong RANGES = new AtomicLong();
 
-  /** By program and greeting. Its monitor also guards the joining and leaving of clients. */
+  /**
+   * The running agents, by binary and {@code hello} request. Its monitor also guards {@code users}.
+   */
   private static final Map<String, MemoryAgent> RUNNING = new HashMap<>();
 
   /** The response to the one {@code hello}, whose id is 1. */
@@ -33,8 +37,15 @@ final class MemoryAgent {
   final ProcessTransport process;
 
   private final String key;
+
+  /**
+   * The receivers of messages, by the high bits of their ids. One stays here during its cleanup.
+   */
   private final Map<Long, MemoryTransport> clients = new ConcurrentHashMap<>();
+
   private final ReentrantLock writing = new ReentrantLock();
+
+  /** The number of clients that have not been closed. */
   private int users;
 
   private MemoryAgent(String key, ProcessTransport process) {
@@ -125,6 +136,7 @@ final class MemoryAgent {
 
   private void route(String line) {
     Message message = Json.parse(line);
+    // A notification has no id of its own, but names the request of its hold or watch.
     long id = message.number(message.has("id") ? "id" : message.has("lost") ? "lost" : "watch");
     MemoryTransport client = clients.get(id >> ID_BITS);
     if (id == 1) {

@@ -11,33 +11,56 @@ import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.ReentrantLock;
 import org.jspecify.annotations.Nullable;
 
-/** One client's share of the pipes to a {@link MemoryAgent}. It acts as a connection of its own. */
+/**
+ * The transport of one client of a {@code memory:} store. All such clients share the pipes of one
+ * {@link MemoryAgent}, and this class makes a client's share look like a connection of its own.
+ *
+ * <p>An agent frees a client's locks when its connection ends, but the shared pipes stay open for
+ * the other clients. So this class records each hold, wait and watch as the requests pass through.
+ * When it is closed, it sends a <em>cleanup</em> request for each, and ends its stream once the
+ * agent has responded to all of them.
+ */
 final class MemoryTransport implements Transport {
+  /** Marks the end of the stream in the inbox. Every real line has at least one byte. */
   private static final ByteBuffer END = ByteBuffer.allocate(0);
 
   /** What the end of this connection must do about a hold, a wait or a watch. */
   private enum Cleanup {
     RELEASE,
-    /** A wait with a lock delay. */
+    /** A wait with a lock delay. It is cancelled by a release, until a grant makes it EXPIRE. */
     EXPIRE_IF_GRANTED,
-    /** A release would skip the lock delay. */
+    /** A hold with a lock delay. It must expire, since a release would skip the delay. */
     EXPIRE
   }
 
   private final MemoryAgent agent;
+
+  /** The number after which this client's request ids begin. */
   private final long range;
+
+  /** The agent's lines for this client, until the reader thread of its connection takes them. */
   private final BlockingQueue<ByteBuffer> inbox = new LinkedBlockingQueue<>();
-  private final Map<Long, Cleanup> open = new ConcurrentHashMap<>();
-  private final AtomicInteger openCleanups = new AtomicInteger(1);
+
+  /** The holds, waits and watches that have not ended, by the id of the request that began them. */
+  private final Map<Long, Cleanup> cleanups = new ConcurrentHashMap<>();
+
+  /**
+   * The cleanup requests without a response, plus one until all have been sent. The extra one lets
+   * the stream end also if there is nothing to clean up.
+   */
+  private final AtomicInteger pendingCleanups = new AtomicInteger(1);
+
+  /** Responses from this id on belong to the cleanup, and are not passed on to the connection. */
   private volatile long firstCleanupId = Long.MAX_VALUE;
+
   private volatile @Nullable String label;
 
-  /** Keeps a request from following the cleanup. */
+  /** Guards {@code isClosed}, so that no request reaches the agent after the cleanup has begun. */
   private final ReentrantLock lock = new ReentrantLock();
 
   private boolean isClosed;
 
-  /** Only the reader thread uses it. */
+  /** The rest of the line that is being read. Only the connection's reader thread uses it. */
   private ByteBuffer unread = END;
 
   MemoryTransport(MemoryAgent agent, long range) {
@@ -54,7 +77,7 @@ final class MemoryTransport implements Transport {
         continue;
       }
       if (!unread.hasRemaining()) {
-        inbox.add(END);
+        inbox.add(END); // so that a later read ends too
         return -1;
       }
     }
@@ -84,12 +107,14 @@ final class MemoryTransport implements Transport {
     switch (action) {
       case "hello" -> {
         label = request.text("label");
+        // The shared agent has had its one hello, so each client gets a copy of that response.
         var unused = agent.greeting.thenAccept(it -> deliver(Protocol.greetingWithId(it, id)));
         return;
       }
       case "acquire", "resume", "watch" ->
-          open.put(id, request.has("lock_delay_ms") ? Cleanup.EXPIRE_IF_GRANTED : Cleanup.RELEASE);
-      case "release", "detach" -> open.remove(request.number("hold"));
+          cleanups.put(
+              id, request.has("lock_delay_ms") ? Cleanup.EXPIRE_IF_GRANTED : Cleanup.RELEASE);
+      case "release", "detach" -> cleanups.remove(request.number("hold"));
       default -> {}
     }
 
@@ -102,6 +127,7 @@ final class MemoryTransport implements Transport {
     }
   }
 
+  /** Receives a message for this client, on the thread that reads the shared agent's output. */
   void onMessage(String line, Message message) {
     long id = message.number("id");
     if (id >= firstCleanupId) {
@@ -110,12 +136,14 @@ final class MemoryTransport implements Transport {
     }
 
     if (message.isError() || message.has("busy")) {
-      open.remove(id);
+      cleanups.remove(id);
     } else if (message.has("token")) {
-      // The lock delay of a resumed hold is known only from its response.
-      Cleanup before =
+      // A grant with a lock delay changes its entry to EXPIRE, and any other grant leaves it alone.
+      // An acquire has the delay in its request, so its entry is EXPIRE_IF_GRANTED. A resume learns
+      // the delay only from this response, so its entry is still RELEASE.
+      Cleanup stateOfWait =
           message.number("lock_delay_ms") > 0 ? Cleanup.RELEASE : Cleanup.EXPIRE_IF_GRANTED;
-      open.replace(id, before, Cleanup.EXPIRE);
+      cleanups.replace(id, stateOfWait, Cleanup.EXPIRE);
     }
 
     deliver(line);
@@ -136,6 +164,7 @@ final class MemoryTransport implements Transport {
     try {
       boolean wasClosed = isClosed;
       isClosed = true;
+      // The last client needs no cleanup: the agent then frees all locks and exits.
       if (!wasClosed && !agent.leave()) {
         cleanUp();
       }
@@ -145,9 +174,10 @@ final class MemoryTransport implements Transport {
   }
 
   private void cleanUp() {
-    Map<Long, Cleanup> left = Map.copyOf(open);
+    Map<Long, Cleanup> left = Map.copyOf(cleanups);
+    // The connection counts its ids up from the start of the range, so those at its end are unused.
     long id = MemoryAgent.lastIdOf(range) - left.size();
-    openCleanups.addAndGet(left.size());
+    pendingCleanups.addAndGet(left.size());
     firstCleanupId = id;
 
     for (Map.Entry<Long, Cleanup> each : left.entrySet()) {
@@ -161,7 +191,7 @@ final class MemoryTransport implements Transport {
   }
 
   private void finishCleanup() {
-    if (openCleanups.decrementAndGet() == 0) {
+    if (pendingCleanups.decrementAndGet() == 0) {
       onEnd();
     }
   }

@@ -12,6 +12,9 @@ import java.util.stream.Stream;
 
 /** Several locks as one. They are acquired in the order of their names, so that none deadlock. */
 final class MultiLock extends AbstractLeaseLock {
+  /** How often all locks are acquired before the call fails, if one is lost each time. */
+  private static final int MAX_ROUNDS = 10;
+
   private final List<SingleLock> locks;
 
   MultiLock(List<LeaseLock> members) {
@@ -38,8 +41,9 @@ final class MultiLock extends AbstractLeaseLock {
   @Override
   boolean enter(Terms terms) throws InterruptedException {
     long until = Clock.after(Clock.now(), terms.timeout());
-    // An early lock may be lost during the wait for a later one.
-    for (int round = 0; round < 10; round++) {
+    // An early lock may be lost during the wait for a later one. Then all are released, and another
+    // round begins.
+    for (int round = 0; round < MAX_ROUNDS; round++) {
       List<SingleLock> entered = new ArrayList<>();
       try {
         for (SingleLock lock : locks) {
@@ -52,6 +56,7 @@ final class MultiLock extends AbstractLeaseLock {
 
         // The leases start only now, so that the wait does not use them up.
         if (locks.stream().allMatch(lock -> lock.startLease(terms))) {
+          // Keeps the finally block from releasing them.
           entered.clear();
           return true;
         }
@@ -130,6 +135,7 @@ final class MultiLock extends AbstractLeaseLock {
 
   @Override
   public boolean forceUnlock() {
+    // Not anyMatch, which would stop at the first lock that had a holder.
     return !locks.stream().filter(SingleLock::forceUnlock).toList().isEmpty();
   }
 

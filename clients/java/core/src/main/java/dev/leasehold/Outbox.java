@@ -19,10 +19,19 @@ final class Outbox {
   private final ReentrantLock lock = new ReentrantLock();
   private final Condition hasWork = lock.newCondition();
   private @Nullable Transport transport;
+
+  /** The requests that are not written yet, in its first {@code length} bytes. */
   private byte[] queued = new byte[MAX_UNREAD_BYTES];
+
   private byte[] spare = new byte[MAX_UNREAD_BYTES];
   private int length;
+
+  /**
+   * How many bytes were ever added. The lock guards this and all other fields that are not
+   * volatile.
+   */
   private long added;
+
   private boolean isWriting;
   private boolean isClosed;
 

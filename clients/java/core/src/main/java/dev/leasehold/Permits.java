@@ -7,7 +7,13 @@ import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.locks.ReentrantLock;
 
-/** The permits that a client holds. All its objects for one semaphore share them. */
+/**
+ * The semaphore permits that a client holds, which all its {@code LeaseSemaphore} objects share.
+ *
+ * <p>Users release any number of permits, but the agent can only release a whole hold, or downgrade
+ * it to one permit. So this class counts the unreleased permits of each hold, and has a request
+ * sent when one or none is left.
+ */
 final class Permits {
   private static final class Grant {
     final Thread thread = Thread.currentThread();

@@ -18,13 +18,18 @@ final class Report {
     void close();
   }
 
+  /** The client's live list. A listener that is removed from it gets no further events. */
   private final List<LockListener> registered;
+
   private final List<LockListener> listeners;
   private final LockAttempt attempt = new LockAttempt();
   private final AtomicBoolean isWaiting = new AtomicBoolean(true);
   private final long began = Clock.now();
   private volatile long granted;
+
+  /** When the release or the detach was sent, or {@code NEVER} before that. */
   private volatile long endSent = Clock.NEVER;
+
   private volatile boolean isDetached;
 
   private Report(List<LockListener> registered) {

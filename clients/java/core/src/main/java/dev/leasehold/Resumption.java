@@ -8,7 +8,13 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 
-/** One {@code resume} request, which turns the ticket of a detached lock into a hold. */
+/**
+ * One {@code resume} request, which turns the ticket of a detached lock into a hold.
+ *
+ * <p>The caller's thread sends the request and waits. The connection's reader thread creates the
+ * hold from the response, since only that says which lock the ticket is for. If the caller gives
+ * up, the lock is detached again and not released, so that the ticket stays valid.
+ */
 final class Resumption {
   private static final long TIMEOUT_SECONDS = 30;
 
@@ -18,6 +24,8 @@ final class Resumption {
   private final long id;
   private final long sent = Clock.now();
   private final CompletableFuture<AgentHold> result = new CompletableFuture<>();
+
+  /** The response that granted the lock. Until then it is a placeholder. */
   private volatile Message grant = Message.unavailable("");
 
   Resumption(Client client, ResumeOptions options) {
@@ -120,6 +128,7 @@ final class Resumption {
   /** Keeps the lock for its ticket, whether or not the agent has resumed it. Never releases it. */
   private void abandon() {
     connection.holds().remove(id);
+    // A store never shortens a lease, so the shortest TTL leaves the detached lock as it was.
     connection.send(Protocol.detach(id, AgentHold.MIN_DETACHED_TTL.toNanos()), response -> {});
   }
 

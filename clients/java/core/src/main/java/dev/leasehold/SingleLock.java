@@ -7,7 +7,14 @@ import java.util.Optional;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
-/** A mutex, or one side of a read-write lock. Re-entering costs no request. */
+/**
+ * A re-entrant mutex, or one side of a read-write lock. Re-entering needs no new grant.
+ *
+ * <p>The object itself never changes. The client's {@code ThreadHolds} has an <em>entry</em> for
+ * each thread and lock, with the hold and one <em>level</em> for each call that is not yet
+ * unlocked. A <em>lease</em> here is the user's limit on a hold, in nanoseconds: {@code
+ * Clock.NEVER} is no limit, and outside of {@code Terms}, 0 means that a multi-lock sets it later.
+ */
 final class SingleLock extends AbstractLeaseLock {
   /** The permits of a writer in the store. */
   private static final int ALL_PERMITS = 65_536;
@@ -85,6 +92,7 @@ final class SingleLock extends AbstractLeaseLock {
 
   private boolean enter(Terms terms, long lease) throws InterruptedException {
     ThreadHold entry = entry();
+    // This thread holds only the read lock, which cannot be upgraded.
     if (entry != null && side == Side.WRITE && entry.exclusive == 0 && entry.hold.confirm()) {
       return rejectUpgrade(terms);
     }
@@ -134,7 +142,10 @@ final class SingleLock extends AbstractLeaseLock {
     }
   }
 
-  /** Code that gave a lease may never unlock, so only a level without one keeps a hold renewed. */
+  /**
+   * Returns whether the hold has no limit although each of its levels asked for a lease. Code that
+   * gave a lease may never unlock, so the caller must then set one.
+   */
   private static boolean isRenewedNeedlessly(ThreadHold entry) {
     return entry.hold.leaseEnd() == Clock.NEVER && entry.maxLease() != Clock.NEVER;
   }
@@ -282,6 +293,7 @@ final class SingleLock extends AbstractLeaseLock {
   /** Returns the holders of this side in the store. */
   private List<ClaimInfo> claims() {
     return client.inspect(name).activeHolders().stream()
+        // A writer has all permits, and any other holder is a reader.
         .filter(it -> side == Side.MUTEX || (it.permits() == ALL_PERMITS) == (side == Side.WRITE))
         .toList();
   }

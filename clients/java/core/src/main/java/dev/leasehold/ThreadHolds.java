@@ -11,7 +11,10 @@ import java.util.concurrent.ArrayBlockingQueue;
 import java.util.concurrent.ConcurrentHashMap;
 import org.jspecify.annotations.Nullable;
 
-/** Which thread has entered which lock how often. All lock objects of a client share this. */
+/**
+ * Records which thread has locked which lock, and how often, so that locks are re-entrant. All lock
+ * objects of a client share it, so two objects with the same name are the same lock.
+ */
 final class ThreadHolds {
   /**
    * How many lost holds are remembered for the message of {@code unlock()}. Programs often let a
@@ -19,7 +22,10 @@ final class ThreadHolds {
    */
   private static final int MAX_LOST_HOLDS = 4096;
 
-  /** On JDK 17, the generated {@code equals} of a record pins its class loader. */
+  /**
+   * The key of an entry. It declares {@code equals} itself, since on JDK 17 the generated one of a
+   * record pins its class loader.
+   */
   record Owner(String name, boolean isReadWrite, Thread thread) {
     @Override
     public boolean equals(@Nullable Object other) {
@@ -100,6 +106,11 @@ final class ThreadHolds {
   }
 
   private final Map<Owner, ThreadHold> entries = new ConcurrentHashMap<>();
+
+  /**
+   * The entries whose hold was lost or detached, oldest first. When it is full, the oldest is
+   * dropped from {@code entries} too.
+   */
   private final Queue<ThreadHold> lost = new ArrayBlockingQueue<>(MAX_LOST_HOLDS);
 
   @Nullable ThreadHold get(Owner owner) {
@@ -114,6 +125,8 @@ final class ThreadHolds {
     ThreadHold entry = new ThreadHold(owner, hold);
     ThreadHold outer = entries.put(owner, entry);
     if (outer != null) {
+      // The thread locks again without having unlocked a lost hold. Only the latest such hold is
+      // kept, or a thread that never unlocks would build an endless chain.
       outer.outer = null;
       entry.outer = outer;
     }

@@ -25,13 +25,25 @@ final class Watchdog {
 
   private final Connection connection;
   private final Thread thread;
+
+  /**
+   * The latest instant of the next sweep. Only a caller that needs an earlier one wakes the thread.
+   */
   private volatile long wakesAt;
 
-  /** An unpark alone is not enough: waiting for the lock of a hold during a sweep consumes it. */
+  /**
+   * Whether to skip the next sleep. An unpark alone is not enough: if this thread waits for the
+   * lock of a hold during a sweep, that wait consumes it.
+   */
   private volatile boolean isWoken;
 
   private volatile boolean hasReceivedMessage;
   private volatile boolean endsWhenIdle;
+
+  /**
+   * For how many nanoseconds the agent has sent nothing, counted from when a request was pending.
+   * Only this thread uses it.
+   */
   private long silence;
 
   Watchdog(Connection connection) {
@@ -106,6 +118,7 @@ final class Watchdog {
       return;
     }
 
+    // A wait for a busy lock is silent too, so ping once with a request that is answered at once.
     if (silence < PING_DELAY && silence + elapsed >= PING_DELAY) {
       connection.release(0, response -> {}); // no hold has this id
     }

@@ -22,6 +22,9 @@ import org.springframework.util.ClassUtils;
 /**
  * Makes each {@link Locked} method authorize its caller, take its lock, begin its transaction and
  * fence in that order, whichever precedence the application has given to them.
+ *
+ * <p>It does so by rearranging the advisors in each bean's proxy, after Spring has created it. An
+ * advisor with a lower index runs further out.
  */
 final class AdvisorOrder implements SmartInstantiationAwareBeanPostProcessor, Ordered {
   /** The package of the advisor of {@code EnableGlobalMethodSecurity}, which does all checks. */
@@ -102,7 +105,10 @@ final class AdvisorOrder implements SmartInstantiationAwareBeanPostProcessor, Or
     }
   }
 
-  /** The application's aspects in the transaction end up between the two advisors of the fence. */
+  /**
+   * Puts an early fence right inside the transaction, and moves the fence itself to the innermost
+   * place. The application's aspects in the transaction end up between the two.
+   */
   private static void fenceAroundAspects(Advised proxy, FenceAdvisor fence) {
     List<Advisor> advisors = List.of(proxy.getAdvisors());
     if (advisors.stream().anyMatch(EarlyFenceAdvisor.class::isInstance)) {
@@ -122,8 +128,10 @@ final class AdvisorOrder implements SmartInstantiationAwareBeanPostProcessor, Or
   }
 
   /**
-   * The bean's other methods keep their order. So do the checks after a call, which an application
-   * puts inside the transaction so that a denial rolls it back.
+   * Splits each authorization check that runs inside the lock in two: a copy in front of the lock
+   * for the locked methods, and one in its old place for the bean's other methods. Checks after a
+   * call stay where they are, since an application puts them inside the transaction so that a
+   * denial rolls it back.
    */
   private void authorizeBeforeLock(Advised proxy, LockedAdvisor lock) {
     List<Advisor> advisors = List.of(proxy.getAdvisors());
@@ -131,6 +139,7 @@ final class AdvisorOrder implements SmartInstantiationAwareBeanPostProcessor, Or
     for (Advisor advisor : advisors.subList(proxy.indexOf(lock), advisors.size())) {
       if (advisor instanceof PointcutAdvisor check && authorizesCaller(check)) {
         boolean isLegacy = check.getClass().getPackageName().equals(LEGACY_PACKAGE);
+        // The legacy advisor also does the checks after a call, so it stays for methods with one.
         MethodMatcher moved =
             isLegacy ? MethodMatchers.intersection(lock, new WithoutPostAuthorize()) : lock;
 

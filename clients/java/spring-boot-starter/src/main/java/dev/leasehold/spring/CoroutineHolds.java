@@ -18,6 +18,9 @@ import org.springframework.aop.ProxyMethodInvocation;
 /**
  * Makes {@link CurrentLock} follow a coroutine from thread to thread, and keeps the locks until the
  * coroutine has completed: a cancelled one runs on to its next suspension.
+ *
+ * <p>It is an element of the coroutine's context. Kotlin calls {@code updateThreadContext} whenever
+ * the coroutine resumes on a thread, and {@code restoreThreadContext} when it leaves that thread.
  */
 final class CoroutineHolds extends AbstractCoroutineContextElement
     implements ThreadContextElement<Runnable> {

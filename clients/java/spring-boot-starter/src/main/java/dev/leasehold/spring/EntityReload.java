@@ -24,7 +24,8 @@ import org.hibernate.type.Type;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Reads one unmodified entity again, into the same instance.
+ * Reads one unmodified entity again, into the same instance. {@code HibernateSession} does this
+ * after a fence, since an entity that was read earlier may lack the previous holder's writes.
  *
  * <p>JPA's {@code refresh} would break correct applications. It cascades to modified entities and
  * drops their changes, it detaches the collections that a caller still uses, and it dooms the
@@ -39,6 +40,7 @@ final class EntityReload {
   private final ManagedEntity entity;
   private final EntityPersister persister;
 
+  /** Whether {@code reloadRow} has found the row. Otherwise the collections are left alone. */
   private boolean hasRow;
 
   EntityReload(SessionImplementor session, ManagedEntity entity) {
@@ -183,8 +185,8 @@ final class EntityReload {
   }
 
   /**
-   * The caller may have compared the earlier version with that of its user's form. So a write must
-   * still fail if the row has another one.
+   * Restores the version that the session tracked before the reload. The caller may have compared
+   * that with the version in its user's form, so a write must still fail if the row has another.
    */
   private void keepVersion(EntityEntry earlier) {
     EntityEntry loaded = context.getEntry(entity.instance);
@@ -195,7 +197,10 @@ final class EntityReload {
     }
   }
 
-  /** A setter that clears and fills its collection empties it if it gets that very collection. */
+  /**
+   * Throws if loading has modified a collection. A setter that clears its collection and adds its
+   * argument's elements ends up empty when Hibernate passes it that same collection.
+   */
   private void rejectChangedCollections() {
     for (CollectionProperty property : entity.collections()) {
       PersistentCollection<?> collection = entity.wrapperOf(property);
@@ -245,7 +250,11 @@ final class EntityReload {
         /* disableVersionIncrement= */ false);
   }
 
-  /** The caller may have passed an embedded or mutable value, which the method then changes. */
+  /**
+   * Puts the earlier objects of embedded and mutable values back if their content is unchanged. The
+   * caller may have passed one to the method, which then modifies it. If the content has changed,
+   * modifying the earlier object fails the flush instead.
+   */
   private void keepUnchangedValues(Object[] earlier) {
     Type[] types = persister.getPropertyTypes();
     Object[] values = persister.getValues(entity.instance);

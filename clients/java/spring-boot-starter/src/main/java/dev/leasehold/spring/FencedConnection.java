@@ -20,6 +20,10 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 /**
  * Finds out whether the connection of a fenced transaction ended before its commit, as by the
  * database's idle timeout. The fence is then gone, and nothing was committed.
+ *
+ * <p>In that case, {@code explain} replaces the driver's exception with a {@code
+ * LockLostException}. Once the commit may have been sent, its outcome is unknown, and the exception
+ * is left as it is.
  */
 final class FencedConnection implements TransactionSynchronization {
   private static final int PING_TIMEOUT_SECONDS = 5;
@@ -32,9 +36,14 @@ final class FencedConnection implements TransactionSynchronization {
   private final Connection connection;
   private final Hold hold;
 
+  /** Whether JPA flushes during the commit, and reports when that flush is done. */
   private boolean flushesInCommit;
+
   private boolean mayHaveCommitted;
+
+  /** Whether the connection failed a ping after the rollback. */
   private boolean isBroken;
+
   private boolean hasRollbackFailed;
   private @Nullable Throwable failure;
   private @Nullable LockLostException loss;
@@ -98,9 +107,10 @@ final class FencedConnection implements TransactionSynchronization {
     }
   }
 
-  /** Returns the exception for the caller, once the transaction has ended with this one. */
+  /** Returns the exception for the caller, given the one with which the transaction has ended. */
   RuntimeException explain(RuntimeException thrown) {
-    // After a failed rollback, the method's exception may be any: Hibernate 7's find returns null.
+    // After a failed rollback, the method's exception need not be a database error: Hibernate 7's
+    // find returns null on a broken connection.
     boolean hasEnded = hasRollbackFailed || isDisconnect(thrown) || isDisconnect(failure);
 
     // A pool closes the connection after a statement's timeout, which the caller should see.

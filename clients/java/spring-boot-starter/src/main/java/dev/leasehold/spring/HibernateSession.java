@@ -16,7 +16,10 @@ import org.springframework.transaction.CannotCreateTransactionException;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
-/** A session of Hibernate 6 or 7. This class needs Hibernate and spring-orm. */
+/**
+ * The {@code JpaSession} for Hibernate 6 or 7. It keeps a fenced transaction from using data that
+ * the session or its caches have read before the fence. This class needs Hibernate and spring-orm.
+ */
 final class HibernateSession implements JpaSession {
   /** Hibernate reads both names, and prefers the older one. */
   private static final List<String> RETRIEVE_MODE_PROPERTIES =
@@ -54,7 +57,9 @@ final class HibernateSession implements JpaSession {
     return session.getJdbcCoordinator().getLogicalConnection().isPhysicallyConnected();
   }
 
-  /** A rollback would drop what the application has written there. */
+  /**
+   * Commits, since a rollback would drop what the application has written outside of a transaction.
+   */
   @Override
   public void endImplicitTransaction() {
     if (!hasConnection() || session.isTransactionInProgress()) {

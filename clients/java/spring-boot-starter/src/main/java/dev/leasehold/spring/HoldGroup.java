@@ -17,7 +17,12 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 
-/** The locks of one {@link Locked} method, which may come from several holds, as one hold. */
+/**
+ * The locks of one {@link Locked} method, which may come from several holds, as one hold.
+ *
+ * <p>There can be several if the method has several names, or re-enters a lock of an outer method.
+ * The {@code members} are those holds, and {@code tokens} has only the method's own locks.
+ */
 record HoldGroup(List<String> names, List<Hold> members, Map<String, Long> tokens) implements Hold {
   /** Returns a hold for the names. For each of them, one of the candidates must have the lock. */
   static Hold of(List<String> names, List<Hold> candidates) {
@@ -36,6 +41,7 @@ record HoldGroup(List<String> names, List<Hold> members, Map<String, Long> token
       throw new IllegalStateException("not all of these locks are held: " + names);
     }
 
+    // A single hold needs no wrapper if it also has the right name, and so the right token.
     boolean isWhole = members.size() == 1 && members.get(0).name().equals(names.get(0));
     return isWhole
         ? members.get(0)

@@ -14,7 +14,12 @@ import org.springframework.transaction.interceptor.TransactionAttributeSource;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.ClassUtils;
 
-/** Reports an unfenced method that joins a transaction whose snapshot may precede its lock. */
+/**
+ * Reports an unfenced method that joins a transaction whose snapshot may precede its lock.
+ *
+ * <p>At REPEATABLE READ, such a method can read data from before the previous holder's commit, and
+ * so lose an update although it holds the lock.
+ */
 final class JoinedTransactions {
   private static final boolean HAS_JDBC =
       ClassUtils.isPresent(
@@ -67,7 +72,8 @@ final class JoinedTransactions {
     static boolean haveRepeatableRead(Map<Object, Integer> levels) {
       Map<Object, Object> resources = TransactionSynchronizationManager.getResourceMap();
 
-      // Such a transaction has read nothing, and the question would choose its database.
+      // A transaction without a connection has read nothing yet. Asking for its isolation level
+      // would take a connection, and so make a routing data source choose the database too early.
       if (resources.values().stream()
           .anyMatch(it -> JpaSession.ofResource(it).awaitsConnection())) {
         return false;

@@ -91,6 +91,9 @@ public final class LeaseholdLockRegistry implements LockRegistry<Lock> {
       return isLocked;
     }
 
+    /**
+     * Returns the lock, but throws once if this thread has entered it here and has lost it since.
+     */
     private LeaseLock unlessLost() {
       if (!delegate.isHeldByCurrentThread()) {
         delegate.currentHold().filter(entered::remove).ifPresent(Hold::check);

@@ -43,7 +43,10 @@ public final class LeaseholdMetrics implements MeterBinder {
 
   private final WeakReference<Leasehold> client;
   private final Set<Leasehold> observed = Collections.newSetFromMap(new WeakHashMap<>());
+
+  /** Has all meters, since the application's registry is known only in {@code bindTo}. */
   private final CompositeMeterRegistry meters = new CompositeMeterRegistry();
+
   private final Map<List<String>, LongAdder> counters = new ConcurrentHashMap<>();
   private final Map<String, Timer> waits = new ConcurrentHashMap<>();
   private final Timer holds =
@@ -91,7 +94,10 @@ public final class LeaseholdMetrics implements MeterBinder {
     }
   }
 
-  /** A registry keeps the first meter of each name, so a later instance counts into those. */
+  /**
+   * Publishes the meters. A registry keeps only the first meter of each name, so if another
+   * instance is bound to it already, that instance observes this one's client too.
+   */
   @Override
   public void bindTo(MeterRegistry registry) {
     synchronized (FIRST) {

@@ -17,7 +17,10 @@ import org.jspecify.annotations.Nullable;
  * the spans {@code leasehold.acquire} and {@code leasehold.hold}.
  */
 public final class LeaseholdObservations implements LockListener {
-  /** The observations' names differ from their spans', which {@link LeaseholdMetrics} uses. */
+  /**
+   * The prefix of the observations' names. They differ from the spans' names, since the timers of
+   * {@link LeaseholdMetrics} already have those.
+   */
   static final String PREFIX = "leasehold.span.";
 
   private static final Set<String> EXPECTED = Set.of("granted", "held", "timeout", "cancelled");
@@ -102,6 +105,7 @@ public final class LeaseholdObservations implements LockListener {
       hold.check();
       return scope;
     } catch (RuntimeException loss) {
+      // Closes the scope, and keeps the loss as the exception even if closing fails.
       try (scope) {
         throw loss;
       }

@@ -16,7 +16,10 @@ import org.springframework.core.annotation.AnnotationUtils;
 import org.springframework.core.env.Environment;
 import org.springframework.util.function.SingletonSupplier;
 
-/** Intercepts the {@link Locked} methods of all beans. */
+/**
+ * Intercepts the {@link Locked} methods of all beans. It parses each method's annotation once, and
+ * runs each call as a {@code LockedCall}, or as a {@code ReactiveCall} if the method is reactive.
+ */
 @SuppressWarnings("serial") // a proxy that takes locks is never serialized
 final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
   /** Inside Spring Security's checks (up to 600), and outside transactions and caches. */
@@ -32,7 +35,8 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
   LockedAdvisor(ConfigurableBeanFactory beans, Environment environment) {
     this.beans = beans;
 
-    // Advisors are created early, before a bean that is created now could be post-processed.
+    // These are looked up at their first use. Spring creates advisors so early that a bean which is
+    // created now would miss its post-processors.
     this.client = SingletonSupplier.of(() -> beans.getBean(Leasehold.class));
     this.findings = SingletonSupplier.of(() -> new Findings(environment));
     this.streams = SingletonSupplier.of(() -> Sequences.Mode.of(environment));

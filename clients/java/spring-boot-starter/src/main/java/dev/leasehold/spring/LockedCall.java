@@ -26,7 +26,13 @@ import org.apache.commons.logging.LogFactory;
 import org.jspecify.annotations.Nullable;
 import org.springframework.util.ReflectionUtils;
 
-/** One call of a {@link Locked} method that blocks while it waits for its locks. */
+/**
+ * One call of a {@link Locked} method that blocks while it waits for its locks.
+ *
+ * <p>It acquires only the locks that no outer method holds, and calls the method. It releases them
+ * when the method returns or its future completes, but not before a surrounding transaction has
+ * completed.
+ */
 final class LockedCall {
   private static final Log LOG = LogFactory.getLog(Locked.class);
 
@@ -56,7 +62,11 @@ final class LockedCall {
     this.names = method.evaluateNames(call);
   }
 
-  /** Takes turns with the other coroutines of a reactive method whose locks this call re-enters. */
+  /**
+   * Performs the call. Inside a reactive method, parallel branches may re-enter the same lock, and
+   * the store cannot tell them apart. So the call first waits for its {@code Turn} at the gate of
+   * each such lock.
+   */
   @Nullable Object run() throws Throwable {
     List<Gate> gates =
         HoldGroup.held(names, CurrentLock.holds()).stream()
@@ -72,6 +82,7 @@ final class LockedCall {
       hasTurn = await(() -> completes(turn.enter(gates), method.timeout));
       return hasTurn ? runInTurn() : skipOrThrow();
     } finally {
+      // Like a lock, the turn lasts until the caller's transaction has completed.
       if (hasTurn && TransactionGuard.isActive()) {
         TransactionGuard.register(List.of(), turn::leave);
       } else {
@@ -104,8 +115,8 @@ final class LockedCall {
       return holdUntilComplete();
     }
 
-    // An outer @Locked method outlives this call, but code that called lock() itself may not
-    // outlive this call's transaction.
+    // Only the locks of an outer @Locked method are used without locking again. A lock that the
+    // caller took with lock() is re-entered, since it may unlock before the transaction completes.
     return missing.isEmpty() ? proceed(HoldGroup.of(names, outer)) : holdUntilReturn(members);
   }
 
@@ -138,7 +149,9 @@ final class LockedCall {
   }
 
   /**
-   * Brings the work of a sequence, or of a result that is declared as a wider type, under the lock.
+   * Handles a result whose work may go on after the method has returned. A lazy sequence is read
+   * now, a publisher that is declared as {@code Object} locks again when it is subscribed to, and a
+   * future is awaited. Any other such result is reported as a mistake.
    */
   private Object cover(Object result) throws InterruptedException {
     Class<?> declared = call.getMethod().getReturnType();
@@ -196,8 +209,8 @@ final class LockedCall {
   }
 
   /**
-   * The method's transaction has completed, and its fence has made a loss harmless. After an
-   * exception, the caller might repeat work that was committed.
+   * Releases the lock, and only logs a loss. The method's transaction has completed, and its fence
+   * has made a loss harmless. An exception might make the caller repeat work that was committed.
    */
   private void leaveFenced(LeaseLock lock) {
     try {
@@ -252,7 +265,11 @@ final class LockedCall {
     }
   }
 
-  /** The future of the release does not wait for a transaction, whose thread may wait for it. */
+  /**
+   * Returns the step that releases the hold once the work is done. If the caller's transaction is
+   * still open then, the release is postponed, and the step's future only checks for a loss. It
+   * must not wait for the transaction, whose thread may be waiting for that future.
+   */
   private static Supplier<CompletableFuture<Void>> releaseAfterTransaction(Hold hold) {
     if (!TransactionGuard.isActive()) {
       return hold::releaseAsync;

@@ -19,7 +19,13 @@ import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
-/** A transaction that began inside a {@link Locked} method, and the fences that it has written. */
+/**
+ * A transaction that began inside a {@link Locked} method, and the fences that it has written.
+ *
+ * <p>{@code TransactionGuard} creates one for each such transaction, and {@code FenceAdvisor} calls
+ * {@code fence} for each fenced method. A thread's transactions form a stack through {@code outer},
+ * as with REQUIRES_NEW. Only that thread uses them.
+ */
 final class LockedTransaction implements TransactionSynchronization {
   /** The innermost of this thread's transactions that has not completed. */
   private static final ThreadLocal<LockedTransaction> CURRENT = new ThreadLocal<>();
@@ -29,6 +35,8 @@ final class LockedTransaction implements TransactionSynchronization {
   private final @Nullable LockedTransaction outer = CURRENT.get();
   private final TransactionManager manager;
   private final TransactionExecution execution;
+
+  /** The holds that the thread had when the transaction began. Only their locks can be fenced. */
   private final List<Hold> holds;
 
   /** The locks whose fence is certainly in force. */
@@ -38,8 +46,13 @@ final class LockedTransaction implements TransactionSynchronization {
   private final Set<String> rows = new HashSet<>();
 
   private @Nullable String databaseId;
+
+  /** Null until the first fence. */
   private @Nullable FencedConnection connection;
+
+  /** The failure of a fence, which is thrown again before the commit. */
   private @Nullable RuntimeException rejection;
+
   private boolean isSuspended;
 
   private LockedTransaction(
@@ -140,6 +153,7 @@ final class LockedTransaction implements TransactionSynchronization {
     return !isSuspended && DeclaredTransaction.mayBe(this);
   }
 
+  /** Returns whether a further locked method was entered after the transaction had begun. */
   private boolean beganInCaller() {
     return holds.size() < CurrentLock.holds().size();
   }
@@ -166,7 +180,10 @@ final class LockedTransaction implements TransactionSynchronization {
     }
   }
 
-  /** Whether they matter depends on what the method reads, so this only warns. */
+  /**
+   * Reports reads that may precede the fence. They matter only if the method relies on their data,
+   * so by default this only warns.
+   */
   private void reportEarlierReads(Method method, JpaSession session, Findings findings) {
     if (beganInCaller()) {
       findings.reportSuspicion(
@@ -218,8 +235,9 @@ final class LockedTransaction implements TransactionSynchronization {
   }
 
   /**
-   * Skipping the statement would not be safe: the database may have ended the suspended
-   * transaction, as its idle timeout does during a pause.
+   * Throws if a suspended transaction of this thread has locked one of the fence's rows, since the
+   * statement would wait for it. Skipping the statement would not be safe: the database may have
+   * ended the suspended transaction, as its idle timeout does during a pause.
    */
   private void rejectSelfDeadlock(Method method, List<String> names) {
     for (LockedTransaction other = outer; other != null; other = other.outer) {
@@ -262,7 +280,7 @@ final class LockedTransaction implements TransactionSynchronization {
     }
   }
 
-  /** Returns the exception for the caller of a fenced method that has ended with this one. */
+  /** Returns the exception for the caller, given the one with which a fenced method has ended. */
   static RuntimeException explain(MethodInvocation call, RuntimeException thrown) {
     if (call instanceof ProxyMethodInvocation invocation
         && invocation.getUserAttribute(ATTRIBUTE) instanceof LockedTransaction transaction

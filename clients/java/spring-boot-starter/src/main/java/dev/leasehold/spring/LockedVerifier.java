@@ -22,7 +22,12 @@ import org.springframework.core.annotation.AnnotationUtils;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils.MethodFilter;
 
-/** Reports at start-up if a {@link Locked} method would run without its lock. */
+/**
+ * Reports at start-up if a {@link Locked} method would run without its lock.
+ *
+ * <p>Spring applies the lock through a proxy. So this class looks for beans without one, methods
+ * that a proxy cannot intercept, lifecycle callbacks, and calls on {@code this}.
+ */
 final class LockedVerifier implements BeanFactoryPostProcessor, SmartInitializingSingleton {
   private static final String ROUTER =
       "org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource";
@@ -40,7 +45,10 @@ final class LockedVerifier implements BeanFactoryPostProcessor, SmartInitializin
     this.advisor = advisor;
   }
 
-  /** A post-processor that is itself a bean would miss the beans that other ones depend on. */
+  /**
+   * Registers the check of each bean directly. As a bean of its own, the post-processor would miss
+   * the beans that Spring creates early for other post-processors.
+   */
   @Override
   public void postProcessBeanFactory(ConfigurableListableBeanFactory factory) {
     factory.addBeanPostProcessor(
@@ -160,7 +168,8 @@ final class LockedVerifier implements BeanFactoryPostProcessor, SmartInitializin
     String problem = caller.name() + "() calls it on `this`, which bypasses the proxy";
     String remedy = "call it through an injected reference to the bean";
 
-    // A class that appears only now is hidden behind an interface, which may not have the caller.
+    // A class that is first seen after start-up was known only by its interface. That may not
+    // expose the calling method, so the call is only a suspicion.
     if (caller.lacksLock() && !hasStarted) {
       advisor.findings().reportMistake(callee, problem + ": " + remedy);
     } else {

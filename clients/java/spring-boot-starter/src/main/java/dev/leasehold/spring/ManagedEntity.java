@@ -22,6 +22,9 @@ import org.jspecify.annotations.Nullable;
 /**
  * An entity in a Hibernate session, and whether it has unflushed changes. Hibernate itself only
  * tells that for a whole session.
+ *
+ * <p>After a fence, only unmodified entities are read again, since reading a modified one would
+ * overwrite the application's changes.
  */
 final class ManagedEntity {
   final Object instance;

@@ -68,14 +68,24 @@ final class ReactiveSection {
   private final @Nullable Enclosing transaction;
   private final AtomicBoolean hasLeft = new AtomicBoolean();
   private final CompletableFuture<Boolean> workEnded = new CompletableFuture<>();
-  private final CompletableFuture<Boolean> unused = new CompletableFuture<>();
+
+  /** Completes when nothing uses the locks any more, which makes the client release them. */
+  private final CompletableFuture<Boolean> lastUserLeft = new CompletableFuture<>();
+
   private final Sinks.One<Boolean> lost = Sinks.one();
+
+  /** Excludes the other sections of the same transaction, until the work has ended. */
   private final Turn turnInTransaction = new Turn(null);
+
+  /** Excludes the other sections that borrow from the same parent, until the last user has left. */
   private final Turn turn = new Turn(null);
 
   /** The subscriber, running code and nested sections. Together they are one user of the locks. */
   private final Users workers = new Users(this::onLastWorkerLeft);
 
+  /**
+   * The workers as one, the sections that borrow the locks, and the transactions that keep them.
+   */
   private final Users lockUsers = new Users(this::onUnused);
 
   /** By lock name: where nested calls take turns. */
@@ -87,7 +97,12 @@ final class ReactiveSection {
   /** The sections whose locks this one re-enters. */
   private final List<ReactiveSection> borrowed = new CopyOnWriteArrayList<>();
 
+  /**
+   * Completes after the release of this section's own locks. Cancelling it ends a wait for them.
+   */
   private volatile CompletableFuture<?> released = CompletableFuture.completedFuture(true);
+
+  /** Runs an action once the work has really ended. Only a coroutine delays that. */
   private volatile Consumer<Runnable> afterWork = Runnable::run;
 
   /** Null until the grant. */
@@ -103,6 +118,7 @@ final class ReactiveSection {
     List<ReactiveSection> outer = of(context);
     for (String name : names) {
       gates.put(name, new Gate());
+      // Find the innermost section with this lock, and keep it from ending before this one.
       for (int i = outer.size() - 1; i >= 0 && !parents.containsKey(name); i--) {
         if (outer.get(i).gates.containsKey(name) && outer.get(i).retain()) {
           parents.put(name, outer.get(i));
@@ -172,6 +188,9 @@ final class ReactiveSection {
     for (String name : names) {
       ReactiveSection keeper = transaction == null ? null : transaction.keeperOf(name);
       ReactiveSection parent = parents.get(name);
+      // A lock that the transaction already keeps needs no further gate, since this section has its
+      // turn in the transaction. Otherwise it borrows from its parent, and must pass that one's
+      // gate.
       if ((keeper == null || !borrowFrom(keeper)) && parent != null && borrowFrom(parent)) {
         needed.add(parent.gate(name));
       }
@@ -183,7 +202,7 @@ final class ReactiveSection {
     boolean isHeld = lender.retainLocks();
     if (isHeld) {
       borrowed.add(lender);
-      unused.thenRun(lender::releaseLocks);
+      lastUserLeft.thenRun(lender::releaseLocks);
     }
     return isHeld;
   }
@@ -213,7 +232,7 @@ final class ReactiveSection {
                     HoldGroup.of(names, Stream.concat(Stream.of(grant), outer.stream()).toList());
                 grant.onLost(loss -> lost.tryEmitValue(true));
                 granted.tryEmitValue(true);
-                return unused;
+                return lastUserLeft;
               });
     }
 
@@ -307,7 +326,7 @@ final class ReactiveSection {
 
   private void onUnused() {
     turn.leave();
-    unused.complete(true);
+    lastUserLeft.complete(true);
   }
 
   /** The subscriber is gone, so a wait leaves the queue. */
@@ -340,7 +359,8 @@ final class ReactiveSection {
 
   private Mono<Optional<Throwable>> end() {
     Optional<Throwable> known = knownLoss();
-    // The caller's transaction completes only after this method has.
+    // An open transaction of the caller keeps the locks, and completes only after this method has.
+    // Waiting for the release would then never end.
     boolean awaitsRelease = hold != null && (transaction == null || transaction.isComplete());
     releaseSubscriber();
     CompletableFuture<?> release = awaitsRelease ? released : workEnded;

@@ -29,6 +29,10 @@ import reactor.util.context.ContextView;
 /**
  * Does for reactive transactions what {@link TransactionGuard} does for blocking ones. As an
  * advisor, it runs inside a {@code @Transactional} method.
+ *
+ * <p>There are two cases. A transaction around locked methods ({@code Enclosing}) keeps their locks
+ * until it completes. A transaction inside locked methods ({@code Commit}) keeps them during its
+ * commit. Both fail before the commit if a lock was lost.
  */
 @SuppressWarnings("serial") // a proxy that takes locks is never serialized
 final class ReactiveTransactions extends StaticMethodMatcherPointcutAdvisor {

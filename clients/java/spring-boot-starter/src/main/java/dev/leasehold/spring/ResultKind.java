@@ -19,7 +19,13 @@ import org.springframework.core.ResolvableType;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.ConcurrentReferenceHashMap;
 
-/** When the work of a {@link Locked} method ends. Optional libraries appear only by name. */
+/**
+ * Says when the work of a {@link Locked} method ends, and so when its lock may be released. This
+ * follows from the method's return type.
+ *
+ * <p>A type is <em>deferred</em> if its work goes on, or begins, after the method has returned.
+ * Types of optional libraries are compared by name, so that this class loads without them.
+ */
 enum ResultKind {
   /** At its return. */
   VALUE,
@@ -77,6 +83,7 @@ enum ResultKind {
     if (kind == SUSPEND) {
       result = suspendedResult(method);
     } else if (kind != VALUE || Sequences.isSequence(method.getReturnType())) {
+      // The lock covers the outer future, publisher or sequence, so only its elements matter.
       result = result.getGeneric(0);
     }
 
@@ -136,6 +143,7 @@ enum ResultKind {
     };
   }
 
+  /** Kotlin compiles the result type into a last parameter, of the type {@code Continuation}. */
   private static ResolvableType suspendedResult(Method method) {
     return ResolvableType.forMethodParameter(method, method.getParameterCount() - 1).getGeneric(0);
   }

@@ -14,6 +14,10 @@ import org.springframework.util.ReflectionUtils;
 /**
  * A routing data source that chooses a transaction's database only at its first statement. This
  * class needs spring-jdbc.
+ *
+ * <p>The fence is that first statement, so it chooses the database before the method runs. A
+ * routing key that the method sets comes too late. This class finds such data sources, and reads
+ * their current choice for {@code RoutingGuard}.
  */
 final class Routing {
   static final String RULE =

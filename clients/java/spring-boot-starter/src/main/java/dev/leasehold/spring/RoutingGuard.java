@@ -7,8 +7,12 @@ import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /**
- * Rolls a transaction back if its fence has chosen another database than the application's first
- * statement would have. Later statements could not choose one without the fence either.
+ * Rolls a transaction back if it is routed to another database after the fence.
+ *
+ * <p>A lazy routing data source chooses the database at a transaction's first statement, which is
+ * now the fence. If the key names another database at the application's own first statement, that
+ * statement would silently run in the wrong one. Later statements are not checked, since they could
+ * not change the database without a fence either.
  */
 final class RoutingGuard implements TransactionSynchronization {
   private final Method method;
@@ -18,6 +22,8 @@ final class RoutingGuard implements TransactionSynchronization {
 
   private @Nullable IllegalStateException rejection;
   private boolean isCommitting;
+
+  /** Whether the first statement was checked, or the transaction is over. */
   private boolean isSettled;
 
   private RoutingGuard(Method method, Routing routing) {

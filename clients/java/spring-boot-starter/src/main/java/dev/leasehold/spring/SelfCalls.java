@@ -24,6 +24,9 @@ import org.springframework.util.ClassUtils;
  *
  * <p>A caller is reported only if it handles no other value of its own class, so a call through an
  * injected reference to the bean itself is never mistaken for one.
+ *
+ * <p>It reads the bytecode of the bean's class for {@code LockedVerifier}. The <em>callee</em> is
+ * the locked method, and a {@code Body} scans one method that may call it.
  */
 final class SelfCalls extends ClassVisitor {
   /**
@@ -80,6 +83,8 @@ final class SelfCalls extends ClassVisitor {
       String descriptor,
       @Nullable String signature,
       String @Nullable [] exceptions) {
+    // A static method has no `this`, and a bridge method only forwards. A method whose signature
+    // has the class itself may make the call on another instance.
     boolean isSkipped = (access & (Opcodes.ACC_BRIDGE | Opcodes.ACC_STATIC)) != 0;
     return isSkipped || mentions(descriptor, scannedClass) ? null : new Body(name, descriptor);
   }

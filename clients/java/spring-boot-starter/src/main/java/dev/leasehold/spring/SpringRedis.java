@@ -26,6 +26,8 @@ import org.springframework.util.ResourceUtils;
 /**
  * Translates the Redis settings of the application into a URL, with Spring Boot's order of
  * precedence.
+ *
+ * <p>The starter uses it if neither {@code leasehold.url} nor {@code leasehold.agent} is set.
  */
 final class SpringRedis {
   /** A store, and its URL without credentials for the log. */
@@ -44,6 +46,8 @@ final class SpringRedis {
 
   private final Binder binder;
   private final StringJoiner options = new StringJoiner("&", "?", "").setEmptyValue("");
+
+  /** Whether the SSL bundle names its own certificate authority, so that none is exported. */
   private boolean hasAuthority;
 
   /** The certificates that a connection-details bean trusts instead of the JVM's. */
@@ -58,7 +62,8 @@ final class SpringRedis {
   static String url(Environment environment, ListableBeanFactory beans) {
     Optional<Store> ofProperties = store(environment);
     if (ofProperties.isPresent()) {
-      // Earlier versions lock in this server, and must be excluded during an upgrade.
+      // The properties win over the bean. Earlier versions of the starter lock in this server, and
+      // old and new instances must exclude each other during an upgrade.
       warnIfBeanDiffers(ofProperties.get(), environment, beans);
       LOG.info("locks are stored in " + ofProperties.get() + ", from spring.data.redis.*");
       return ofProperties.get().url();
@@ -244,6 +249,7 @@ final class SpringRedis {
     return secret(property).strip();
   }
 
+  /** Reads a property without stripping it, since spaces may be part of a password. */
   private String secret(String property) {
     return binder.bind(property, String.class).orElseGet(() -> "");
   }

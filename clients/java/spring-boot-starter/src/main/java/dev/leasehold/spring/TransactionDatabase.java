@@ -16,8 +16,12 @@ import org.springframework.transaction.support.ResourceTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.ReflectionUtils;
 
-/** The database of this thread's transaction. This class needs spring-jdbc. */
+/**
+ * The JDBC connection of this thread's transaction, on which {@code LockedTransaction} writes its
+ * fences. This class needs spring-jdbc.
+ */
 final class TransactionDatabase {
+  /** Matches each option of a JDBC URL except {@code currentSchema}. */
   private static final Pattern OPTIONS = Pattern.compile("[?&;](?!currentSchema=)[^&;]*");
 
   /** It applies the transaction's timeout, and translates errors as the application expects. */
@@ -58,7 +62,7 @@ final class TransactionDatabase {
     return Routing.isPossible(source, session);
   }
 
-  /** Ask before the first statement. */
+  /** Returns the router that has yet to choose the database. Call it before the first statement. */
   Optional<Routing> routing(JpaSession session) {
     return Routing.of(source, session);
   }

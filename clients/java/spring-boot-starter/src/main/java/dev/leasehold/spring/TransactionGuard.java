@@ -12,7 +12,13 @@ import org.springframework.transaction.support.AbstractPlatformTransactionManage
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
-/** Ties transactions to locks: none commits after a loss, and none outlives its lock. */
+/**
+ * Ties transactions to locks: none commits after a loss, and none outlives its lock.
+ *
+ * <p>As a post-processor, it adds a listener to each transaction manager, for the transactions that
+ * begin under a lock. If a locked method runs inside its caller's transaction, {@code LockedCall}
+ * uses {@code register} to postpone the release.
+ */
 final class TransactionGuard implements BeanPostProcessor {
   @Override
   public Object postProcessBeforeInitialization(Object bean, String beanName) {
@@ -34,7 +40,10 @@ final class TransactionGuard implements BeanPostProcessor {
       this.manager = manager;
     }
 
-    /** Any later, this would also commit what the transaction's own set-up has executed. */
+    /**
+     * Ends the snapshot of earlier reads, which may precede the lock. That takes a commit, so it
+     * must come before the new transaction's set-up executes anything.
+     */
     @Override
     public void beforeBegin(TransactionExecution transaction) {
       if (!CurrentLock.holds().isEmpty()) {

@@ -11,6 +11,10 @@ import org.jspecify.annotations.Nullable;
 /**
  * One call's exclusive use of locks that it re-enters. Reactive methods and coroutines can make
  * such calls in parallel, and the store cannot tell those apart.
+ *
+ * <p>So the calls exclude each other in this process. Each re-entered lock has a {@code Gate},
+ * which one turn occupies at a time, and a call runs once its turn occupies all the gates that it
+ * needs.
  */
 final class Turn {
   /** Admits one of the calls that re-enter one lock of one method or transaction. */
@@ -88,6 +92,7 @@ final class Turn {
       gates.forEach(gate -> admitNext(gate, admitted));
     }
 
+    // Outside of the monitor, since completing a future runs the code that waits for it.
     admitted.forEach(next -> next.granted.complete(true));
   }
 
