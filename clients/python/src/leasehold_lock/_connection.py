@@ -2,6 +2,10 @@
 
 Any thread may send and read. A signal handler may raise after any call, so bytes move between the
 socket and a buffer in one step of C code, and handling a message twice does no harm.
+
+`Connection` is the base of `ThreadConnection` and `LoopConnection`, which fill in its empty
+methods. Its mutex is held while it writes, reads and handles messages. Work that may block, such as
+logging, is queued in `_later`, and runs after the mutex is released.
 """
 
 from __future__ import annotations
@@ -27,8 +31,9 @@ from ._protocol import Message, log, now
 _HELLO = 1
 """The id of the first request."""
 
-_SIZE = (1 << 16,)
-_FLAGS = (getattr(_socket, "MSG_NOSIGNAL", 0),)
+# These are tuples because `read` and `flush` call the socket through `map`.
+_RECV_SIZE = (1 << 16,)
+_SEND_FLAGS = (getattr(_socket, "MSG_NOSIGNAL", 0),)
 _scan = json.JSONDecoder().scan_once  # type: ignore[attr-defined]
 """The C function behind `json.loads`."""
 
@@ -109,7 +114,9 @@ class Connection:
 
         self._outbox = bytearray(f'{{"id":1,"do":"hello"{protocol.encode(hello)}}}\n'.encode())
         self._written: list[int] = []
+        """The count of the last `send`, until those bytes are removed from the outbox."""
         self._unsent = bytearray()
+        """The requests that a broken socket did not take, for `has_written`."""
         self._was_full = False
         self._inbox: list[bytes] = []
         self._later: deque[Callable[[], object]] = deque()
@@ -126,6 +133,7 @@ class Connection:
 
             self.calls[call.id] = call
             self._outbox += f'{{"id":{call.id},"do":"{verb}"{fields}}}\n'.encode()
+            # Batching pays only if other requests are in flight too.
             if not (can_wait and len(self.calls) > 2 and self._flush_soon()):
                 self.flush()
         return call
@@ -164,7 +172,7 @@ class Connection:
 
             try:
                 # `extend(map(...))` sends and records the count before a signal handler can run.
-                written.extend(map(self.socket.send, (outbox,), _FLAGS))
+                written.extend(map(self.socket.send, (outbox,), _SEND_FLAGS))
             except BlockingIOError:
                 self._was_full = True
                 self._flush_later()
@@ -227,7 +235,7 @@ class Connection:
                     self.flush()
                 try:
                     # As in `flush`, no signal handler can run between the call and the store.
-                    inbox.extend(map(self.socket.recv, _SIZE))
+                    inbox.extend(map(self.socket.recv, _RECV_SIZE))
                 except OSError as error:
                     self._on_read_error(error)
 
@@ -383,6 +391,7 @@ class Connection:
         self.is_retired = True
         if self.is_ours():
             with self.mutex:
+                # A call with a lease belongs to a hold, and none is left that needs its response.
                 if not self.leases and all(call.lease for call in self.calls.values()):
                     self._end(NoAgent("the connection to the agent was closed"))
 

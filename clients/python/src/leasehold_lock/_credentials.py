@@ -17,7 +17,12 @@ CredentialProvider = Callable[[], "str | tuple[str] | tuple[str, str]"]
 
 
 class Supplier:
-    """Calls a provider on a background thread, for as long as its pool has a connection."""
+    """Calls a provider on a background thread, for as long as its pool has a connection.
+
+    The agent responds to a `credentials` request only when it wants new ones, so one request is
+    always pending. It has a connection of its own, `_own`, which closes once all the connections in
+    `_served` have ended.
+    """
 
     def __init__(self, provider: CredentialProvider, connect: Callable[[], Connection]) -> None:
         self._provider = provider
@@ -78,4 +83,5 @@ def _fields(result: object) -> Message:
     parts = list(result) if isinstance(result, tuple | list) else [result]
     if len(parts) not in (1, 2) or not all(isinstance(part, str) for part in parts):
         raise TypeError("a credential provider returns a password, or (user, password), as str")
+    # The password is the last part, and the user is optional.
     return dict(zip(("password", "user"), reversed(parts), strict=False))

@@ -1,4 +1,9 @@
-"""The other half of fencing: what a lock protects rejects the writes of late holders."""
+"""The statements and scripts with which a database or Redis rejects a stale holder's writes.
+
+The table `leasehold_fence` has one row per resource, with the token and the claim of the newest
+holder that has written. For a Redis value, the key `KEY:fence` has them. The statements and scripts
+are copies of those in the Rust library, and a test compares them.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +21,9 @@ TABLE = """CREATE TABLE IF NOT EXISTS leasehold_fence (
   CONSTRAINT a_newer_holder_has_written CHECK (token > 0)
 )"""
 
+# A holder may write if its token is larger than the stored one, or if the row has its own token and
+# claim. For any other holder, `ELSE 0` stores a token that violates the CHECK constraint, so the
+# statement fails with an error.
 WRITE = """INSERT INTO leasehold_fence AS newest (resource, token, claim) VALUES ($1, $2, $3)
 ON CONFLICT (resource) DO UPDATE SET claim = excluded.claim, token = CASE
   WHEN newest.token < excluded.token \
@@ -29,12 +37,16 @@ MYSQL_TABLE = """CREATE TABLE IF NOT EXISTS leasehold_fence (
   CONSTRAINT a_newer_holder_has_written CHECK (token > 0)
 ) ENGINE=InnoDB"""
 
+# The same rule. MySQL assigns from left to right, so `claim` comes last: the condition must see the
+# stored one.
 MYSQL_WRITE = """INSERT INTO leasehold_fence (resource, token, claim) VALUES ($1, $2, $3)
 ON DUPLICATE KEY UPDATE
   token = IF(token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim)), \
 VALUES(token), 0),
   claim = VALUES(claim)"""
 
+# KEYS[1] is the value, and KEYS[2] has "TOKEN CLAIM" of its newest holder. ARGV has the caller's
+# token, its claim, and for a write the new value.
 _REDIS_CHECK = """\
 local token, newest, claim = ARGV[1], \
 string.match(redis.call('GET', KEYS[2]) or '', '^(%d+) (%x+)$')
@@ -116,6 +128,7 @@ class Fence:
     def parse(cls, text: str) -> Fence:
         """Read a fence that came as text."""
         token, _, claim = text.partition("-")
+        # A token is a positive `bigint`, and a claim has 32 hexadecimal digits.
         if not re.fullmatch("[0-9]{1,19}-[0-9a-f]{32}", text) or not 0 < int(token) < 1 << 63:
             raise InvalidRequest(f"{text!r} is not the fence of a lock")
         return cls(int(token), claim)

@@ -1,4 +1,8 @@
-"""Runs `held.fence(transaction)`, with or without asyncio."""
+"""Runs `held.fence(transaction)`, with or without asyncio.
+
+`_fence_steps` yields the SQL statements, and this module executes them. The result can always be
+awaited, so that one method serves synchronous and asynchronous drivers.
+"""
 
 from __future__ import annotations
 
@@ -51,6 +55,8 @@ def require_awaited(hold: Hold) -> None:
 
 
 def _must_be_awaited(hold: Hold, run: Callable[[], Coroutine[Any, Any, None]]) -> Awaitable[None]:
+    """Count the fence as unawaited until it starts, so that the release can report a mistake."""
+
     def start() -> Coroutine[Any, Any, None]:
         with hold.connection.mutex:
             hold.unawaited_fences -= 1

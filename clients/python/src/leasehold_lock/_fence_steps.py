@@ -1,4 +1,8 @@
-"""The statements that fence a transaction, and what their errors mean. There is no I/O here."""
+"""The statements that fence a transaction, and what their errors mean. There is no I/O here.
+
+Each function that returns `Steps` is a generator of SQL statements. `_fence_call` executes them,
+with or without asyncio, and throws each error back in at the `yield`.
+"""
 
 from __future__ import annotations
 
@@ -50,6 +54,7 @@ def _require_postgres_transaction() -> Steps:
         # The write takes this lock anyway.
         yield "LOCK TABLE leasehold_fence IN ROW EXCLUSIVE MODE"
     except Exception as error:
+        # PostgreSQL's code for a statement that is allowed only in a transaction.
         if _mentions(error, "25P01"):
             raise InvalidRequest(_NO_TRANSACTION) from error
         raise
@@ -70,6 +75,8 @@ def _confirm_mysql_transaction() -> Steps:
     yield "DO (SELECT 1 FROM leasehold_fence WHERE FALSE)"
 
     try:
+        # MySQL rejects this with error 1568 inside a transaction, so success means that none is
+        # open.
         yield "SET TRANSACTION READ WRITE"
     except Exception as error:
         if not _mentions(error, r"\b1568\b|transaction is in progress"):
@@ -83,6 +90,7 @@ def _require_sqlite_transaction() -> Steps:
     yield "UPDATE leasehold_fence SET token = token WHERE 0"
 
     try:
+        # SQLite rejects this inside a transaction, so success means that none was open.
         yield "BEGIN"
     except Exception as error:
         if not _mentions(error, "within a transaction"):

@@ -1,4 +1,9 @@
-"""Acquiring a lock and querying the store, written once for threads and for tasks."""
+"""Acquiring a lock and querying the store, written once for threads and for tasks.
+
+A flow is a generator that does no waiting itself. It yields a `Call` to wait for its response, a
+future, or a number of seconds to sleep. `_threads.run` and `_tasks.run_async` do the waiting. The
+cited rules are those of `docs/internals/protocol.md`.
+"""
 
 from __future__ import annotations
 
@@ -172,6 +177,8 @@ class Acquisition:
 
     def _wait_in_stages(self, call: Call) -> Flow[None]:
         """Wait for the grant, and check meanwhile that the agent and the store respond."""
+        # Each stage moves `call.until` and waits again for the same request, which keeps its place
+        # in the queue.
         until = call.until
         call.until = call.sent + _SLOW_WAIT_THRESHOLD
         yield call
@@ -215,7 +222,10 @@ class Acquisition:
         return "token" in response
 
     def _recover(self, hold: Hold, call: Call) -> Flow[None]:
-        """Raise the error of a request without a response, unless another attempt may succeed."""
+        """Raise the error of a request without a response, unless another attempt may succeed.
+
+        Without a response, `call.result()` always raises, so each such call below ends the wait.
+        """
         connection = call.connection
         error = call.error
         hold.abandon()
@@ -395,9 +405,11 @@ class Watch:
 
         while not self._events:
             if call.error:
+                # Drop the first response, so that `result` raises the error.
                 call.response = None
                 call.result()
             call.until = inf
+            # One call serves the whole watch: each notification marks it as done again.
             call.is_done = False
             yield call
         return LockInfo.read(self._events.popleft()["lock"])

@@ -42,6 +42,7 @@ def detach(hold: Hold, ttl: Duration) -> Flow[str]:
             _check_detachable(hold)
             hold.ending = call
             hold.is_detached = True
+            # This only changes the state of the lease, and sends nothing.
             hold.release()
             connection.send(
                 call, "detach", encode({"hold": hold.id, "ttl_ms": ceil(duration * 1e3)})

@@ -1,4 +1,9 @@
-"""One hold: its lease, joined to a connection and to the listeners for its loss."""
+"""One hold: its lease, joined to a connection and to the listeners for its loss.
+
+`Lease` is the state machine. `Hold` adds the requests to the agent, the release, and the callbacks
+for a loss. User code sees it only through `Held` or `AsyncHeld`. The cited rules are those of
+`docs/internals/protocol.md`.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +60,9 @@ class Hold(Lease):
     """The ids of the tasks to which a check has raised the loss."""
     report: Report | None = None
     logs_loss = can_free = True
+    """Whether to log a loss, and whether a new agent may free the lock if this one dies."""
     _options: tuple[OnLost, ...] = ()
+    """The callbacks from the option `on_lost` that are registered already."""
 
     def __init__(self, name: str, pool: Pool, connection: Connection, timeout: float) -> None:
         Lease.__init__(self)
@@ -145,6 +152,7 @@ class Hold(Lease):
     def check(self, min_left: float) -> Flow[None]:
         """Raise `Lost` unless the lock is held for so many seconds more."""
         yield from self.refresh()
+        # With a `min_left` of 0, being live is enough.
         if not self.is_live() or self.deadline - now() < min_left > 0:
             raise self.error()
 
@@ -167,6 +175,7 @@ class Hold(Lease):
         self._step(lambda _: self.lose(reason, why))
 
     def _step(self, step: Callable[[float], None]) -> None:
+        """Apply a change to the lease under the mutex, and then announce any loss outside of it."""
         with self.connection.mutex:
             step(now())
             self.connection.changed(self)

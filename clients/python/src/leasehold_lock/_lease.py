@@ -34,6 +34,8 @@ class Lease:
 
     def __init__(self) -> None:
         self.state = WAITING
+        # `_began` is the start of `max_hold`, and `_confirmed` is when the request was sent whose
+        # response set the deadline.
         self.deadline = self._began = self._confirmed = 0.0
         self.reason = self.why = ""
         self.is_granted = False
@@ -66,7 +68,7 @@ class Lease:
             return
         if duration <= 0:
             self.expire(now)
-        elif sent >= self._confirmed:
+        elif sent >= self._confirmed:  # or else a later check has been applied already
             self.deadline = sent + duration
             self._confirmed = sent
             self._is_check_pending = False

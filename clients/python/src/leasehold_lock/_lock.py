@@ -1,4 +1,10 @@
-"""The lock that users see: for `with`, `async with`, `acquire()` and as a decorator."""
+"""The lock that users see: for `with`, `async with`, `acquire()` and as a decorator.
+
+One lock object may be in use many times at once. Each use is a `Section`, which belongs to a thread
+or a task, its owner. A section is paired if it came from a `with` statement, whose exit then knows
+it. `release()` has to find its section by the owner instead. The cited rules are those of
+`docs/internals/protocol.md`.
+"""
 
 from __future__ import annotations
 
@@ -56,9 +62,11 @@ class BaseLock:
         self.name = name
         self._scope = scope
         self._kind = kind
+        """The fields of the request that say which lock this is, without its options."""
         self._terms = terms
         self._request = {**kind, **fields(terms)} if terms else kind
         self._sections: dict[Section, None] = {}
+        """The open sections, oldest first. The dictionary serves as an ordered set."""
 
     def _enter(self, section: Section, request: Message, raises_busy: bool) -> Any:
         try:
@@ -194,6 +202,8 @@ class BaseLock:
         """Choose the section for an `__exit__` that was called by hand, or after `release()`."""
         unmatched.disarm()
         sections = list(self._sections)
+        # Prefer sections that no `with` statement will close. If there is none to choose, an empty
+        # section makes the exit do nothing.
         loose = [each for each in sections if not each.is_paired]
         if unmatched.is_paired:
             return _choose(_own(loose)) or Section()

@@ -20,6 +20,7 @@ from ._protocol import Message
 from ._threads import run
 
 _ENDLESS_WAIT_MS = 10**15
+"""Stands for no timeout, since a `resume` without `wait_ms` does not wait at all."""
 
 
 class Locks:
@@ -182,6 +183,7 @@ def connect(
 def _again(
     path: str | None, hello: Message, credentials: CredentialProvider | None = None
 ) -> Locks:
+    """Create a client from its settings, for `connect` and for unpickling."""
     return Locks(Agent(path) if path else own_agent, hello, credentials)
 
 

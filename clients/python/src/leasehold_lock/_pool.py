@@ -1,4 +1,10 @@
-"""The connections of one `Locks` object: which to use for a request, and when to close them."""
+"""The connections of one `Locks` object: which to use for a request, and when to close them.
+
+There are three kinds. A private connection serves one blocking request or hold at a time, and is
+then idle until the next. The shared one is read by a background thread, and serves any number of
+threads. Each event loop has one for all its tasks. A forked child opens its own, so the methods
+that hand them out first compare the process id.
+"""
 
 from __future__ import annotations
 
@@ -121,7 +127,8 @@ class Pool:
             if self._supplier:
                 self._supplier.serve(connection)
 
-            # Afterwards, since the agent exits with its last connection.
+            # Close the connections of closed loops only now, since the agent exits with its last
+            # one.
             for old, unused in list(self.loops.items()):
                 if old.is_closed():
                     self.loops.pop(old, unused).retire()
@@ -163,6 +170,7 @@ class Pool:
 
     def give_up(self, connection: Connection) -> None:
         """Stop using a connection whose agent does not respond, unless it has other holds."""
+        # A lease has a deadline only once it was granted, so mere waits do not keep the connection.
         if connection.ended or any(lease.deadline for lease in list(connection.leases.values())):
             return
 
@@ -191,11 +199,14 @@ class Pool:
 
     def _close_idle(self) -> None:
         for connection in list(self._idle):
+            # Each value is `None`, so `False` means that another thread has just taken the
+            # connection.
             if self._idle.pop(connection, False) is None:
                 connection.retire()
 
 
 def _again(path: str | None, hello: Message, credentials: CredentialProvider | None = None) -> Pool:
+    """Create a pool from its settings, for unpickling."""
     return Pool(Agent(path) if path else own_agent, hello, credentials)
 
 

@@ -56,8 +56,11 @@ class Section:
     """Returns the thread, greenlet or task. Weak, so that Python can close an abandoned task."""
     on_close: Callable[[], None] | None = None
     _task: weakref.ref[Task] | None = None
+    """The task to cancel if the lock is lost."""
     _cancelled: weakref.ref[Task] | None = None
+    """The task that a loss has cancelled, until `uncancel`."""
     _cancelled_before = 0
+    """How many cancellations the task had pending already, which are not due to the loss."""
     _instruction = 0
     """Where in its frame's code `__exit__` was looked up."""
 
@@ -70,7 +73,9 @@ class Section:
         self.is_paired = False
         """Whether a lookup of `__exit__` made it, and thus knows it."""
         self._guard: weakref.ref[Any] | None = None
+        """A weak reference to the exit function, which calls `_on_dropped` when that is freed."""
         self._frame: Any = None
+        """The frame that looked up `__exit__`; after `__enter__`, only its id and its code."""
 
     @staticmethod
     def entering(frame: FrameType) -> Section:
@@ -222,6 +227,7 @@ def _values(task: Task) -> Iterator[object]:
 def _leads_to(start: object, goal: object) -> bool:
     """Return whether a short path through `contextlib`'s objects leads from one to the other."""
     level = [start]
+    # A breadth-first search, of limited depth and width.
     for _ in range(10):
         level = gc.get_referents(*level)
         if any(each is goal for each in level):

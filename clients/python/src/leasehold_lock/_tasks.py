@@ -61,7 +61,8 @@ class LoopConnection(Connection):
         self._planned = inf
         self._is_batching = False
 
-        # A loop has no hook for `close()`, but it drops its readers then.
+        # A loop has no hook for `close()`, but it drops its readers then. Only the loop keeps this
+        # bound method alive, so the weak reference calls `_end_waits` when the loop is closed.
         reader = self.read
         self._guard = weakref.ref(reader, self._end_waits)
         self._reader = system.LoopReader(self.loop, self.socket, reader)

@@ -1,4 +1,8 @@
-"""Runs flows for code that blocks its thread, and watches its holds in the background."""
+"""Runs flows for code that blocks its thread, and watches its holds in the background.
+
+A flow is a generator that yields whatever it has to wait for. `run` waits by blocking, and
+`_tasks.run_async` by awaiting, so the logic of each operation is written only once.
+"""
 
 from __future__ import annotations
 
@@ -91,6 +95,7 @@ class ThreadConnection(Connection):
             self._close_socket()
 
     def _turn(self, waker: system.Waker) -> None:
+        """Read until the time of the next `tick`, which is `_planned`, or call it if it is due."""
         left = self._planned - now()
         if left > 0:
             self.poll(min(left, MAX_POLL_INTERVAL if self.leases else 3600), waker)

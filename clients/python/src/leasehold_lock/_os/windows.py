@@ -199,7 +199,8 @@ class LoopReader:
         self._read = weakref.ref(read)
         self._waker = Waker()
         weakref.finalize(self, self._waker.close).atexit = False
-        # A loop drops its timers when it is closed. This one is due in 30 years.
+        # Only this timer keeps `read` alive. It is due in 30 years, and the loop drops it when it
+        # is closed, which ends the thread.
         self._keeper = weakref.ref(loop.call_later(1e9, read))
         _thread.start_new_thread(self._serve, ())
 

@@ -34,8 +34,9 @@ from .._threads import run
 _Base = redis.lock.Lock  # the application may replace that name with our class
 
 _TTLS = (0.4, 86_400.0)
+"""The shortest and the longest TTL that the agent accepts, in seconds."""
 
-_FILES = {"ca": "ssl_ca_certs", "cert": "ssl_certfile", "key": "ssl_keyfile"}
+_TLS_FILE_OPTIONS = {"ca": "ssl_ca_certs", "cert": "ssl_certfile", "key": "ssl_keyfile"}
 """The options for TLS in a URL, and those of redis-py."""
 
 _DELETE = """\
@@ -138,6 +139,7 @@ class Lock(_Base):
         if isinstance(wait, int | float) or hasattr(wait, "as_integer_ratio"):
             wait = None if wait >= 1e12 else max(wait, 0)  # it may be `deadline - now`
         terms: Terms = {"timeout": wait}
+        # In redis-py, `timeout` is the time after which the lock expires, not a limit on the wait.
         if self.timeout:
             timeout = seconds("timeout", self.timeout)
             terms["max_hold"] = timeout
@@ -246,6 +248,7 @@ class Redis(redis.Redis):
 
     def lock(self, *arguments: Any, **options: Any) -> Any:
         """Return a `Lock`, unless `lock_class` names another class."""
+        # `lock_class` is the sixth parameter of redis-py's method.
         if len(arguments) < 6 and options.get("lock_class") is None:
             options["lock_class"] = Lock
         return super().lock(*arguments, **options)
@@ -343,7 +346,7 @@ def _url(kind: str, hosts: list[str], options: dict[str, Any], path: str) -> str
     login = f"{user}:{password}@" if password else ""
     has_tls = options.get("ssl") or False
     query = "prefix="
-    for key, option in _FILES.items():
+    for key, option in _TLS_FILE_OPTIONS.items():
         if has_tls and options.get(option):
             query += f"&{key}={quote(options[option])}"
     query += _opt_out(options) if has_tls else ""
@@ -351,11 +354,13 @@ def _url(kind: str, hosts: list[str], options: dict[str, Any], path: str) -> str
 
 
 def _opt_out(options: dict[str, Any]) -> str:
-    """Return the option for a TLS opt-out that the application wrote. A default is none."""
+    """Return the URL option that turns off a TLS check, if the application itself has done so."""
     if options.get("ssl_cert_reqs", "required") in (None, 0, "none"):
         return "&ssl_cert_reqs=none"
 
-    # `Redis()` passes on all its defaults, `from_url` none. Before redis-py 6, this one was false.
+    # `Redis()` passes on all its defaults, which `ssl_ocsp_context` reveals, and `from_url` passes
+    # on none. Before redis-py 6, `ssl_check_hostname` was false by default, so a false value from
+    # `Redis()` need not be the application's choice.
     default = inspect.signature(SSLConnection).parameters.get("ssl_check_hostname")
     is_written = "ssl_ocsp_context" not in options or (
         default is not None and default.default is True
