@@ -1,4 +1,7 @@
 // One wait for a lock. It survives stale grants and restarts of the agent.
+//
+// It sends `acquire` requests, called attempts, until one yields a usable hold, the timeout is
+// over, or an error is final. A grant is stale if it has expired before user code could get it.
 
 import { now } from "./clock.js";
 import type { Connection } from "./connection.js";

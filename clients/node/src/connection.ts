@@ -1,4 +1,8 @@
 // One multiplexed connection to an agent.
+//
+// It matches responses to requests by their ids, and passes notifications to the holds and watches
+// that have subscribed. The heartbeat here is a local timer, not a waiter's request to the store:
+// it notices a frozen agent, closes an idle one, and lets each hold read the clock.
 
 import { open } from "./agent.js";
 import { now } from "./clock.js";

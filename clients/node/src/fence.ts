@@ -20,6 +20,9 @@ export const FENCE_TABLE: Readonly<{ postgres: string; mysql: string }> = {
 ) ENGINE=InnoDB`,
 };
 
+// A holder may write if its token is larger than the stored one, or if the row has its own token
+// and claim. For any other holder, both statements store the token 0, which violates the table's
+// CHECK constraint, so they fail.
 const POSTGRES_WRITE = `INSERT INTO leasehold_fence AS newest (resource, token, claim) VALUES ($1, $2, $3)
 ON CONFLICT (resource) DO UPDATE SET claim = excluded.claim, token = CASE
   WHEN newest.token < excluded.token OR (newest.token = excluded.token AND newest.claim = excluded.claim) THEN excluded.token
@@ -30,6 +33,8 @@ ON DUPLICATE KEY UPDATE
   token = IF(token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim)), VALUES(token), 0),
   claim = VALUES(claim)`;
 
+// KEYS[1] is the value, and KEYS[2] has "TOKEN CLAIM" of its newest holder. ARGV has the caller's
+// token, its claim, and for a write the new value.
 const REDIS_CHECK = `local token, newest, claim = ARGV[1], string.match(redis.call('GET', KEYS[2]) or '', '^(%d+) (%x+)$')
 if newest then
   -- Longer digits are the larger number. Lua's own numbers are not exact above 2^53.
@@ -78,6 +83,7 @@ export async function fenceTransaction(transaction: Transaction, fences: Fence[]
     }
   } catch (cause) {
     // Our own errors quote the name of a lock, which may contain anything.
+    // The codes are those of PostgreSQL and MySQL for a missing table.
     if (cause instanceof LockError || !mentions(cause, /42P01|42S02|Code: `1146`/)) throw cause;
 
     const why = "the table leasehold_fence is missing: create it with a statement of FENCE_TABLE";

@@ -1,4 +1,9 @@
 // One grant of a lock: it connects a lease to the clock, the agent and user code.
+//
+// `Lease` is the state machine, and this class sends the checks and the release, and reports a
+// loss. User code may block the event loop, so `left` and `check` cannot rely on timers or I/O
+// events. They read the agent's messages themselves (`poll`), and may block briefly for the
+// response to a check.
 
 import { onAbort } from "./abort.js";
 import { now } from "./clock.js";
@@ -287,12 +292,14 @@ export class Hold implements Held, Subscriber {
 
   /** Releases the lock, and never rejects. Afterwards, `loss` is final. */
   finish(): Promise<void> {
-    // Once a release is written, the next agent cannot free the lock if this one has exited.
+    // Find out first whether the agent has exited: once a release is written, the next agent may no
+    // longer free the lock.
     if (!this.#isOver() && this.#lease.isPollDue(now())) this.#connection.poll();
 
     return this.#released ?? this.#endWith(this.#isOrphaned ? this.#free() : this.#sendRelease());
   }
 
+  /** Ends the lease, and stores the promise that later calls of `finish` return. */
   #endWith(released: Promise<void>): Promise<void> {
     this.#lease.end();
     this.#released = released;

@@ -1,4 +1,7 @@
 // Starts a private agent on a listening Unix socket, outside this process's tree.
+//
+// This process creates the socket, passes it to the agent as its standard input, and connects to
+// it. That connection has a descriptor, so it can be read while the event loop is blocked.
 
 import { spawn, type ChildProcess } from "node:child_process";
 import { mkdtempSync, readFileSync, readlinkSync, rmSync } from "node:fs";
@@ -22,6 +25,7 @@ export function launch(
   receiver: Receiver,
   explain: (error: string) => string,
 ): Transport | undefined {
+  // Linux needs no folder (`undefined`). `null` means that none could be created.
   const folder = process.platform === "linux" ? undefined : privateFolder();
   if (folder === null) return undefined;
 
@@ -57,6 +61,7 @@ function privateFolder(): string | null {
  */
 function shouldDetach(): boolean {
   try {
+    // PM2 sets `pm_id` for the processes that it manages.
     return process.env.pm_id !== undefined || readlinkSync("/proc/1/exe") !== process.execPath;
   } catch {
     return true;
@@ -67,7 +72,10 @@ class PrivateAgent implements Transport, Receiver {
   readonly #child: ChildProcess;
   readonly #socket: SocketTransport;
   readonly #receiver: Receiver;
-  /** The events of a child do not come while `process.nextTick` is faked. */
+  /**
+   * Reports a failed start if the child's own events do not, as while a test fakes
+   * `process.nextTick`.
+   */
   readonly #giveUp: Timer;
   #hasResponded = false;
   #hasEnded = false;

@@ -38,12 +38,13 @@ export class Lock {
   using<T>(work: Work<T>): Promise<T>;
   using<T>(options: LockOptions, work: Work<T>): Promise<T>;
   async using<T>(first: LockOptions | Work<T>, second?: Work<T>): Promise<T> {
-    const isLast = typeof first === "function";
-    if (isLast && second !== undefined) throw invalid("the last argument", "the callback", second);
-    const work = isLast ? first : second;
+    const hasNoOptions = typeof first === "function";
+    if (hasNoOptions && second !== undefined)
+      throw invalid("the last argument", "the callback", second);
+    const work = hasNoOptions ? first : second;
     if (typeof work !== "function") throw invalid("the last argument", "the callback", work);
 
-    const acquisition = this.#acquisition(isLast ? {} : first);
+    const acquisition = this.#acquisition(hasNoOptions ? {} : first);
     return await acquisition.run((hold, connection) => perform(work, hold, connection), this.#busy);
   }
 

@@ -63,13 +63,13 @@ export class Locks implements AsyncDisposable {
     first: ResumeOptions | Work<T> = {},
     second?: Work<T>,
   ): Promise<T | Held> {
-    const isLast = typeof first === "function";
-    if (second !== undefined && (isLast || typeof second !== "function")) {
+    const hasNoOptions = typeof first === "function";
+    if (second !== undefined && (hasNoOptions || typeof second !== "function")) {
       throw invalid("the last argument", "the callback", second);
     }
 
-    const work = isLast ? first : second;
-    const options = isLast ? {} : object(first);
+    const work = hasNoOptions ? first : second;
+    const options = hasNoOptions ? {} : object(first);
     if (options.keepOnFailure && !work) {
       throw new InvalidRequestError(
         "keepOnFailure needs a callback, to learn whether the job fails",

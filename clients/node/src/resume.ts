@@ -1,4 +1,7 @@
 // Takes over a lock that was detached, possibly by another process.
+//
+// It sends one `resume` request. Unlike an acquire, it is never retried. If it fails or is
+// cancelled, the lock is detached again so that the ticket stays valid, unless the lock was lost.
 
 import type { Connection } from "./connection.js";
 import { BusyError, LostError } from "./errors.js";

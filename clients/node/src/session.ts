@@ -26,13 +26,17 @@ function allLinks(): Map<string, Link> {
   return ((childProcess as { [LINKS]?: Map<string, Link> })[LINKS] ??= new Map<string, Link>());
 }
 
+/** What the clients with equal settings share: the connection to one agent. */
 interface Link {
+  /** The number of clients that are not closed. */
   sessions: number;
   connection?: Connection;
   hasSeenStore: boolean;
+  /** The request in flight that tests a store which has never responded. */
   probe?: Promise<Message> | undefined;
 }
 
+/** The state behind one `connect()`. */
 export class Session {
   readonly link: Link;
   readonly #key: string;

@@ -18,9 +18,11 @@ export function descriptorOf(socket: Socket | Server): number | undefined {
 export class SocketTransport implements Transport {
   readonly #socket: Socket;
   readonly #receiver: Receiver;
+  /** The message for the end of the connection. */
   readonly #closed: string;
   readonly #buffer = Buffer.allocUnsafe(65_536);
   readonly #decoder = new StringDecoder();
+  /** `Atomics.wait` on it always times out, which is a sleep without the event loop. */
   readonly #neverNotified = new Int32Array(new SharedArrayBuffer(4));
   readonly #retry = new Timer(() => this.#drain());
   readonly #unsent: Buffer[] = [];
@@ -41,6 +43,7 @@ export class SocketTransport implements Transport {
   }
 
   write(text: string): void {
+    // If earlier data is queued, the socket was full, and the retry timer or `poll` writes both.
     if (this.#unsent.push(Buffer.from(text)) === 1) this.#drain();
   }
 
@@ -88,6 +91,7 @@ export class SocketTransport implements Transport {
     }
   }
 
+  /** Returns true, since `false` from the `onread` callback would pause the socket. */
   #deliver(length: number): boolean {
     this.#receiver.onText(this.#decoder.write(this.#buffer.subarray(0, length)));
     return true;

@@ -1,4 +1,8 @@
 // A worker thread that owns the streams of an agent, where they have no usable descriptor.
+//
+// The main thread must be able to talk to the agent while its event loop is blocked. So the worker
+// does the I/O on its own loop, and posts what it reads to a port, which `poll` reads
+// synchronously.
 
 import { MessageChannel, receiveMessageOnPort, Worker } from "node:worker_threads";
 import { describeExit, MAX_STDERR, type Receiver, type Transport } from "./transport.js";

@@ -54,6 +54,8 @@ export function transactionOf(target: unknown, execute: unknown): Transaction {
     return generalTransaction(target, execute as ExecuteSql);
   }
 
+  // No driver is imported, so each is recognized by methods that its connections have and its pools
+  // lack.
   const has = (member: string): boolean => member in Object(target);
   if (has("escapeIdentifier")) return postgresTransaction(target as PostgresClient);
   if (has("beginTransaction") && has("execute")) return mysqlTransaction(target as MysqlConnection);
@@ -80,7 +82,8 @@ function generalTransaction(database: Database, callback: ExecuteSql): Transacti
   };
 }
 
-// The drivers need no probe. Their callers may queue a statement right behind the fence, which would
+// A probe is a statement of its own that checks for an open transaction. These two need none: the
+// write itself shows it. Their callers may queue a statement right behind the fence, which would
 // overtake a write that waited for a probe.
 
 function postgresTransaction(client: PostgresClient): Transaction {
@@ -93,6 +96,7 @@ function postgresTransaction(client: PostgresClient): Transaction {
         // Unlike `LOCK TABLE`, a savepoint also fails in the implicit transaction of one message.
         await execute(`SAVEPOINT leasehold_probe; RELEASE SAVEPOINT leasehold_probe; ${sql}`);
       } catch (error) {
+        // 25P01 is PostgreSQL's code for a statement that is allowed only in a transaction.
         throw mentions(error, /25P01/) ? new InvalidRequestError(NO_TRANSACTION) : error;
       }
     },
