@@ -1,5 +1,10 @@
 package leasehold
 
+// This file waits for a lock. An acquisition sends acquire requests, called attempts, until one
+// yields a usable hold, the timeout is over, or an error is final. A grant is stale if it has
+// expired before the caller could get it. Instants are readings of now(), and so have the type
+// time.Duration.
+
 import (
 	"context"
 	"errors"

@@ -1,5 +1,8 @@
 package leasehold
 
+// This file finds the agent, and opens a transport to it: a connection to the socket of a shared
+// agent, or the pipes of a new child process.
+
 import (
 	"cmp"
 	"errors"

@@ -40,6 +40,9 @@ type call struct {
 }
 
 // A connection multiplexes all requests of a link to one agent. Ids mean nothing outside of it.
+//
+// It has three goroutines: read dispatches the agent's messages, write sends the requests that
+// callers could not write without blocking, and sweep supervises the holds and the calls.
 type connection struct {
 	link      *link
 	transport *transport
@@ -238,6 +241,8 @@ func (c *connection) sweep() {
 	defer ticker.Stop()
 
 	var lines uint64
+	// silent counts the sweeps without a message. A wait for a busy lock is silent too, so the agent
+	// is pinged before it counts as frozen.
 	for silent := 0; ; {
 		select {
 		case <-ticker.C:

@@ -21,7 +21,9 @@ func (h *Hold) start(grant *response, deadline, maxHoldAt time.Duration) bool {
 	return true
 }
 
-// wakeAt calls supervise at that time. A later sweep takes care of times that are far away.
+// wakeAt arranges a call of supervise at the time at; t is the current time. A time that is far
+// away needs no timer yet, since the connection's sweep calls supervise before then. The caller has
+// locked h.mu.
 func (h *Hold) wakeAt(at, t time.Duration) {
 	switch {
 	case at-t > 2*sweepInterval:

@@ -29,6 +29,9 @@ const (
 
 // A test compares these statements with those of the Rust library.
 const (
+	// A holder may write if its token is larger than the stored one, or if the row has its own token
+	// and claim. For any other holder, both statements store the token 0, which violates the table's
+	// CHECK constraint, so they fail.
 	postgresWrite = `INSERT INTO leasehold_fence AS newest (resource, token, claim) VALUES ($1, $2, $3)
 ON CONFLICT (resource) DO UPDATE SET claim = excluded.claim, token = CASE
   WHEN newest.token < excluded.token OR (newest.token = excluded.token AND newest.claim = excluded.claim) THEN excluded.token
@@ -175,6 +178,7 @@ func explainFenceError(name string, err error) error {
 }
 
 func explainMissingTable(err error) error {
+	// These are the SQLSTATE codes of PostgreSQL and MySQL for a missing table.
 	if mentions(err, "42P01", "42S02") {
 		remedy := errorf(ErrInvalid, "create the table leasehold_fence with PostgresFenceTable or MySQLFenceTable")
 		return fmt.Errorf("%w: %w", remedy, err)

@@ -91,7 +91,9 @@ func (c *Client) Resize(ctx context.Context, name string, capacity int) (int, er
 	return reply.Before, reply.err
 }
 
-// roundTrip performs a request that holds nothing. If the agent exits meanwhile, it tries up to attempts.
+// roundTrip performs a request that holds nothing. If the agent exits meanwhile, it tries a new
+// one, up to attempts times in all. A request that changes the store gets one attempt, since the
+// agent may have performed it before it exited.
 func (c *Client) roundTrip(ctx context.Context, r request, attempts int) *response {
 	if inBubble() && ctx.Err() == nil {
 		return outside(func() *response { return c.roundTrip(context.WithoutCancel(ctx), r, attempts) })

@@ -66,6 +66,8 @@ func (h *Hold) release() (loss *LostError) {
 	}
 	reply = <-h.conn.request(h.conn.nextID(), body, due)
 	h.conn.forget(h.id)
+	// The agent was gone before it could get the release, and the work ended in time. If the next
+	// agent frees the lock, there is no loss to report.
 	if reply.isUnsent && wasHeld && h.freeThroughNextAgent() {
 		return nil
 	}

@@ -26,6 +26,7 @@ var outsideTasks = make(chan func())
 
 // outside runs task on a goroutine that belongs to no bubble. The fake clock stands still meanwhile.
 func outside[T any](task func() T) (result T) {
+	// The mutex serves as a signal: the task unlocks it, and the second Lock below waits for that.
 	var running sync.Mutex // unlike a channel, it may cross the border of a bubble
 	running.Lock()
 
@@ -35,6 +36,7 @@ func outside[T any](task func() T) (result T) {
 			running.Lock()
 			return result
 		default:
+			// No goroutine outside is ready for the task, so start one by forcing a garbage collection.
 			// A new goroutine would join the caller's bubble, but a cleanup runs outside of all bubbles.
 			runtime.AddCleanup(new(*int), func(int) { go serveOutside() }, 0)
 			runtime.GC()

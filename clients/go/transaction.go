@@ -1,5 +1,9 @@
 package leasehold
 
+// This file has the checks that go with a SQL fence: that a transaction is open, and that the
+// caller's ExecFunc reports errors. Outside a transaction, or with hidden errors, a fence would
+// succeed and protect nothing.
+
 import (
 	"errors"
 	"reflect"
@@ -37,6 +41,7 @@ func requireTransaction(database Database, exec ExecFunc) error {
 func requirePostgresTransaction(exec ExecFunc) error {
 	// The write takes this lock anyway.
 	err := exec("LOCK TABLE leasehold_fence IN ROW EXCLUSIVE MODE")
+	// 25P01 is PostgreSQL's code for a statement that is allowed only in a transaction.
 	if mentions(err, "25P01") {
 		return errNoTransaction
 	}
@@ -60,6 +65,7 @@ func confirmMySQLTransaction(exec ExecFunc) error {
 		return err
 	}
 
+	// MySQL rejects this inside a transaction, so success means that none is open.
 	err := exec("SET TRANSACTION READ WRITE")
 	switch {
 	case err == nil:
@@ -91,6 +97,7 @@ func requireErrorReports(database Database, exec ExecFunc) error {
 			return err
 		}
 	}
+	// No savepoint has this name, so the statement must fail.
 	failure := exec("RELEASE SAVEPOINT leasehold_expects_this_error")
 	if database == Postgres {
 		err := errors.Join(exec("ROLLBACK TO SAVEPOINT leasehold_probe"), exec("RELEASE SAVEPOINT leasehold_probe"))

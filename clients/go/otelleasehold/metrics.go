@@ -26,7 +26,7 @@ type metrics struct {
 	attempts, grants, failures, releases, losses, detached metric.Int64Counter
 	waitTimes, holdTimes, releaseTimes                     metric.Float64Histogram
 
-	// These are the terms of the gauges.
+	// mu guards the totals below, from which the gauges are computed.
 	mu                                sync.Mutex
 	waiting, finished, granted, ended int64
 	holdSeconds                       float64
