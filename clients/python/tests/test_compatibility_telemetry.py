@@ -1,14 +1,11 @@
-"""A change that breaks this program breaks programs of users.
+"""Compatibility tests for listeners and OpenTelemetry.
 
-It uses what the package offered at commit 3c8d29ff beyond `test_released_b25a8772.py`, and passes
-with the package and the binary of that commit. It never loses an assertion.
+A change that breaks them breaks users' programs, so they never lose an assertion.
 """
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterator
-from datetime import timedelta
 
 import pytest
 from opentelemetry.sdk.metrics import MeterProvider
@@ -20,8 +17,6 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from conftest import eventually
 from leasehold_lock import (
     Attempt,
-    DetachedLock,
-    InvalidRequest,
     LockListener,
     Locks,
     Lost,
@@ -29,52 +24,6 @@ from leasehold_lock import (
     remove_listener,
 )
 from leasehold_lock.opentelemetry import LeaseholdInstrumentor
-
-HOUR = timedelta(hours=1)
-
-OLD_TICKET = (
-    "lh1.W1tbIm9yZGVyOjciLCI0Mzc3MDcxMjc3MWZmOTg4MGUyNjAwZGZkZjQ3MWE5"
-    "YSIsMTc5ODQyMTQ3Njg0MTE4Nl1dLHsidSI6IjM5ZGQwMzU1In1d.a55a3081"
-)
-"""A ticket that this release has issued, for a lock that no longer exists."""
-
-
-def test_a_detached_lock_is_resumed(locks: Locks, name: str) -> None:
-    with locks.lock(name) as first:
-        ticket = first.detach(ttl=HOUR)
-    assert ticket.startswith("lh1.")
-    assert not locks.lock(name).acquire(blocking=False)
-
-    detached = locks.resume(ticket=ticket)
-    assert isinstance(detached, DetachedLock)
-    with detached as second:
-        assert (second.name, second.token) == (name, first.token)
-        ticket = second.detach(3600)
-
-    with locks.resume(ticket.encode()) as third:
-        third.check()
-    assert not locks.lock(name).locked()
-
-
-def test_a_ticket_of_this_release_is_understood(locks: Locks) -> None:
-    with pytest.raises(Lost) as raised, locks.resume(OLD_TICKET):
-        pass
-    assert raised.value.reason == "store"
-
-    with pytest.raises(InvalidRequest), locks.resume(OLD_TICKET[:-1]):
-        pass
-
-
-def test_a_task_detaches_resumes_and_works_in_a_thread(locks: Locks, name: str) -> None:
-    async def main() -> None:
-        async with locks.lock(name) as first:
-            ticket = await first.detach(ttl=HOUR)
-
-        async with locks.resume(ticket) as second:
-            assert second.token == first.token
-            assert await second.to_thread(int, "ff", base=16) == 255
-
-    asyncio.run(main())
 
 
 class Recorder(LockListener):

@@ -1,19 +1,52 @@
-"""A change that breaks this program breaks programs of users.
+"""Compatibility tests for fences.
 
-It uses what the package offered at commit b395537d beyond `test_released_3c8d29ff.py`, and passes
-with the package and the binary of that commit. It never loses an assertion.
+A change that breaks them breaks users' programs, so they never lose an assertion.
 """
 
 from __future__ import annotations
 
-import asyncio
 import sqlite3
-from contextlib import closing, suppress
+from contextlib import closing
 
 import pytest
 import redis
 
-from leasehold_lock import AsyncHeld, Busy, Fence, InvalidRequest, Locks, Lost
+from leasehold_lock import (
+    Fence,
+    InvalidRequest,
+    Locks,
+    SqlFence,
+)
+
+
+def test_fences(locks: Locks, url: str, name: str) -> None:
+    with locks.lock(name) as held:
+        old = held.fence()
+    with locks.lock(name) as held:
+        new = held.fence()
+    assert Fence.parse(text=str(new)) == Fence(token=held.token, claim=held.claim)
+    assert str(new) == f"{new.token}-{new.claim}"
+    with pytest.raises(InvalidRequest):
+        Fence.parse("17")
+
+    write = new.sql(resource="order:1", paramstyle="qmark")
+    assert write == SqlFence(write.create_table, write.sql, ("order:1", new.token, new.claim))
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.execute(write.create_table)
+        database.execute(write.sql, write.parameters)
+        with pytest.raises(sqlite3.IntegrityError, match="a_newer_holder_has_written"):
+            database.execute(write.sql, old.sql("order:1").parameters)
+    for make in (new.sql, new.mysql):
+        assert "(%s, %s, %s)" in make("a").sql
+        assert make("a") == make("a", "format") == make(resource="a", paramstyle="pyformat")
+        assert "($1, $2, $3)" in make("a", "numeric_dollar").sql
+    assert "ON DUPLICATE KEY" in new.mysql("a").sql
+
+    with redis.Redis.from_url(url) as client:
+        client.eval(*new.redis(key=name, value="new"))
+        with pytest.raises(redis.ResponseError, match="STALE"):
+            client.eval(*old.redis(name, "old"))
+        assert (client.get(name), client.exists(f"{name}:fence")) == (b"new", 1)
 
 
 def test_the_statements_of_a_set_reject_an_older_holder(locks: Locks, name: str) -> None:
@@ -57,32 +90,3 @@ def test_a_fenced_read_shuts_out_an_older_holder(locks: Locks, name: str, url: s
 
         with pytest.raises(redis.ResponseError, match="STALE"):
             client.eval(*older.fence().redis(name, 2))
-
-
-def test_a_ticket_has_one_worker_and_outlasts_a_failure(locks: Locks, name: str) -> None:
-    with locks.lock(name) as first:
-        ticket = first.detach(3600)
-
-    with suppress(OSError), locks.resume(ticket, keep_on_failure=True):
-        with pytest.raises(Busy), locks.resume(ticket):
-            pass
-        raise OSError
-
-    with locks.resume(ticket, timeout=60, keep_on_failure=True) as retry:
-        assert retry.token == first.token
-    with pytest.raises(Lost), locks.resume(ticket, timeout=None):
-        pass
-
-
-def test_a_check_in_a_thread_needs_no_await(locks: Locks, name: str) -> None:
-    def check(held: AsyncHeld) -> None:
-        _ = held.check()
-
-    async def main() -> None:
-        async with locks.lock(name) as held:
-            await asyncio.to_thread(check, held)
-
-        with pytest.raises(Lost):
-            await asyncio.to_thread(check, held)
-
-    asyncio.run(main())

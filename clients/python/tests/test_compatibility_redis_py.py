@@ -1,0 +1,60 @@
+"""Compatibility tests for the lock that replaces that of redis-py.
+
+A change that breaks them breaks users' programs, so they never lose an assertion.
+"""
+
+from __future__ import annotations
+
+import threading
+from typing import Any
+
+import pytest
+import redis
+from redis.exceptions import LockNotOwnedError
+
+from compatibility import HOUR
+from conftest import LIMIT
+from leasehold_lock.compat.redis import Lock as RedisLock
+from leasehold_lock.compat.redis import Redis, url_of
+
+
+@pytest.mark.filterwarnings("ignore:.*ignores `token`:RuntimeWarning")
+def test_the_lock_for_redis_py(url: str, name: str) -> None:
+    with redis.Redis.from_url(url) as client:
+        assert url_of(client) == f"{url}/0?prefix="
+        lock = client.lock(name, timeout=HOUR, lock_class=RedisLock)
+        assert isinstance(lock, redis.lock.Lock)
+        assert isinstance(lock, RedisLock)
+        assert (lock.fence, lock.owned(), lock.locked()) == (None, False, False)
+
+        assert lock.acquire(sleep=0.1, blocking=True, blocking_timeout=LIMIT, token="mine")
+        first = lock.fence
+        assert (lock.owned(), lock.locked(), lock.local.token) == (True, True, client.get(name))
+        assert not RedisLock(client, name).acquire(blocking=False)
+        assert not client.lock(name).acquire(blocking=False)
+        assert lock.extend(60)
+        assert lock.extend(additional_time=HOUR, replace_ttl=True)
+        assert lock.reacquire()
+        lock.release()
+
+        options: dict[str, Any] = {"sleep": 0.1, "blocking": True, "blocking_timeout": LIMIT}
+        shared = RedisLock(redis=client, name=name, timeout=None, thread_local=False, **options)
+        with shared:
+            assert (shared.fence or 0) > (first or 0) > 0
+        assert shared.acquire()
+        releaser = threading.Thread(target=shared.release)
+        releaser.start()
+        releaser.join()
+        assert not lock.locked()
+
+        assert lock.acquire()
+        client.delete(name)
+        for step in (lambda: lock.extend(1), lock.reacquire, lock.release):
+            with pytest.raises(LockNotOwnedError):
+                step()
+
+
+def test_a_redis_client_that_returns_our_lock(url: str, name: str) -> None:
+    with Redis.from_url(url) as client, client.lock(name, timeout=3600) as lock:
+        assert isinstance(lock, RedisLock)
+        assert lock.fence
