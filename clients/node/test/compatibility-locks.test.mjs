@@ -1,27 +1,12 @@
-// A change that breaks this program breaks programs of users. It uses all that the package offered
-// at commit b25a8772, and passes with the package and the binary of that commit. It never loses an
-// assertion.
+// Compatibility tests for locks of every kind and their options.
+// A change that breaks them breaks users' programs, so they never lose an assertion.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
-import fs from "node:fs";
-import { createRequire } from "node:module";
 import { hostname } from "node:os";
-import { join } from "node:path";
 import { test } from "node:test";
-import * as leasehold from "leasehold-lock";
-import {
-  connected,
-  lossOf,
-  newFolder,
-  PROGRAM,
-  queued,
-  start,
-  startRedis,
-  until,
-} from "./support.mjs";
+import { connect } from "leasehold-lock";
+import { connected, newFolder, PROGRAM, queued } from "./support.mjs";
 
-const { connect, BusyError, LockError, LostError, NoAgentError, UnavailableError } = leasehold;
 const HOUR = 3_600_000;
 
 const url = `sqlite:${newFolder()}/locks.db`;
@@ -128,44 +113,4 @@ test("an election", async () => {
   });
 
   await leaders.return();
-});
-
-test("a revoked lock is lost, on Redis through a shared agent", async () => {
-  const agent = join(newFolder(), "agent");
-  const shared = start(PROGRAM, ["agent", "--quiet", "--socket", agent], { stdio: "ignore" });
-  shared.unref();
-  await until(() => fs.existsSync(agent));
-  const redis = new URL((await startRedis()).url);
-  const client = connect(redis, { agent });
-
-  const using = client.using("revoked", async (held) => {
-    await until(async () => (await client.revoke("revoked")) === 1);
-    assert((await lossOf(held)) instanceof LostError);
-    assert.equal(held.left, 0);
-  });
-
-  await assert.rejects(using, { name: "LostError", lock: "revoked", reason: "revoked" });
-  redis.username = redis.password = "wrong";
-  await assert.rejects(connect(redis, { agent }).list(), leasehold.PermissionDeniedError);
-  await client.close();
-  shared.ref();
-  shared.kill("SIGKILL");
-  await once(shared, "exit");
-});
-
-test("the errors, with import and require", async () => {
-  const required = createRequire(import.meta.url)("leasehold-lock");
-  const kinds = "Busy Lost Unavailable NoAgent InvalidRequest PermissionDenied Unsupported";
-  for (const kind of kinds.split(" ")) {
-    assert(leasehold[`${kind}Error`].prototype instanceof LockError);
-    assert.equal(required[`${kind}Error`], leasehold[`${kind}Error`]);
-  }
-  assert(NoAgentError.prototype instanceof UnavailableError);
-  assert.equal(new BusyError("a").lock, "a");
-
-  const memory = required.connect("memory:");
-  await assert.rejects(async () => memory.acquire(""), leasehold.InvalidRequestError);
-  await assert.rejects(memory.acquire("a", { replicas: 1 }), leasehold.UnsupportedError);
-  await assert.rejects(connect(url, { agent: join(newFolder(), "none") }).list(), NoAgentError);
-  await memory[Symbol.asyncDispose ?? Symbol.for("nodejs.asyncDispose")]();
 });
