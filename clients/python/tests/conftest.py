@@ -36,7 +36,7 @@ BUSY_TIMEOUT = 2.5
 """The timeout, in seconds, of an acquire that must learn from the store that a lock is busy.
 
 If the store responds later, the acquire raises `Unavailable`. A mutex that the same client holds
-needs no response, so any timeout will do for it.
+with the same TTL needs no response, so any timeout will do for it.
 """
 
 LONG_TEST_TIMEOUT = 3600

@@ -75,7 +75,9 @@ def test_a_lock_with_all_its_options(locks: Locks, name: str) -> None:
 
 
 def test_acquire_and_release(locks: Locks, name: str) -> None:
-    lock, rival = locks.lock(name, **Terms(ttl=HOUR_DELTA, timeout=HOUR_DELTA)), locks.lock(name)
+    lock = locks.lock(name, **Terms(ttl=HOUR_DELTA, timeout=HOUR_DELTA))
+    # With another TTL, the rival would need a response of the store within its short timeouts.
+    rival = locks.lock(name, ttl=HOUR_DELTA)
     assert (lock.held, lock.owned(), lock.locked()) == (None, False, False)
 
     assert lock.acquire(blocking=True, timeout=-1)
