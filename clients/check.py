@@ -28,14 +28,11 @@ import re
 import shutil
 import signal
 import sys
-import time
 from collections import Counter
-from collections.abc import Callable
 
 from conformance.runner import MOST_RUNNING, Outcome, Run, quick_variant, run_all, variants
 from conformance.scenes import SCENES, Scene
 from conformance.stage import Program, Variant
-from conformance.verdicts import LIMIT
 
 CHECKS = {
     "one_at_a_time": ["holders_take_turns", "lock_outlasts_its_ttl"],
@@ -46,19 +43,6 @@ CHECKS = {
     "store_stopped": ["store_is_frozen"],
 }
 """The checks for a holder, each with the scenes that it consists of."""
-
-
-def wait_until(works: Callable[[], object]) -> None:
-    """Call `works` until it raises no error of the operating system."""
-    give_up = time.monotonic() + LIMIT
-    while True:
-        try:
-            works()
-            return
-        except OSError:
-            if time.monotonic() > give_up:
-                raise
-            time.sleep(0.01)
 
 
 def check_holder(command: list[str], repeats: int) -> int:

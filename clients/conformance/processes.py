@@ -1,22 +1,25 @@
-"""Starts the servers of the suite. `system` has what depends on the operating system."""
+"""Starts the servers of all Python tests. `system` has what depends on the operating system."""
 
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
+import time
 from asyncio.subprocess import Process
-from contextlib import AsyncExitStack
+from collections.abc import Callable, Iterator
+from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
 
 from .ports import free_port
-from .verdicts import until
+from .verdicts import LIMIT, until
 
 if sys.platform == "win32":
     from . import windows as system
 else:
     from . import unix as system
 
-__all__ = ["environment", "start_agent", "start_redis", "system"]
+__all__ = ["environment", "redis_server", "start_agent", "system", "wait_until"]
 
 
 def environment(**variables: str) -> dict[str, str]:
@@ -25,22 +28,30 @@ def environment(**variables: str) -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if name not in chosen} | variables
 
 
-async def start_redis(place: Path, stack: AsyncExitStack) -> int:
-    """Start a Redis server on loopback, and return its port."""
-    port = free_port()
+@contextmanager
+def redis_server(
+    place: Path, *options: str, port: int | None = None
+) -> Iterator[tuple[str, subprocess.Popen[bytes]]]:
+    """Run a Redis server on loopback, by default on a free port. Yield its URL and its process."""
+    port = port or free_port()
+    log = place / f"redis-{port}.log"
+    log.write_text("")
+    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
+    command += ["--dir", str(place), "--logfile", log.name, *options]
 
-    # Redis opens its Unix socket after its port, so the socket shows that the port is its own.
-    ready = str(place / "redis")
-    options = ["--port", str(port), "--bind", "127.0.0.1", "--unixsocket", ready]
-    options += ["--save", "", "--dir", str(place), "--logfile", "log"]
-    server = await system.start(["redis-server", *options], environment(), stack)
-    await until(
-        lambda: server.returncode is not None or system.accepts(ready), "Redis did not start"
-    )
+    # Unlike a connection to the port, the log shows that the port is this server's own.
+    def require_ready() -> None:
+        if server.poll() is not None:
+            raise RuntimeError(f"Redis did not start:\n{log.read_text()}")
+        if "Ready to accept" not in log.read_text():
+            raise TimeoutError("Redis did not start")
 
-    if server.returncode is not None:
-        raise RuntimeError(f"Redis did not start:\n{(place / 'log').read_text()}")
-    return port
+    with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL) as server:
+        try:
+            wait_until(require_ready)
+            yield f"redis://127.0.0.1:{port}", server
+        finally:
+            server.kill()
 
 
 async def start_agent(address: str, stack: AsyncExitStack) -> Process:
@@ -51,3 +62,16 @@ async def start_agent(address: str, stack: AsyncExitStack) -> Process:
     )
     await until(lambda: system.accepts(address), "the agent did not start")
     return agent
+
+
+def wait_until(works: Callable[[], object]) -> None:
+    """Call `works` until it raises no error of the operating system."""
+    give_up = time.monotonic() + LIMIT
+    while True:
+        try:
+            works()
+            return
+        except OSError:
+            if time.monotonic() > give_up:
+                raise
+            time.sleep(0.01)

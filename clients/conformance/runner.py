@@ -112,10 +112,10 @@ async def _start_shared(store: str | None, stack: AsyncExitStack) -> Shared:
     # Windows cannot delete the files of a process that is still exiting.
     folder = tempfile.TemporaryDirectory(prefix="leasehold-", ignore_cleanup_errors=True)
     place = Path(stack.enter_context(folder))
-    port = urlsplit(store).port if store else await processes.start_redis(place, stack)
+    url = store or stack.enter_context(processes.redis_server(place))[0]
     agent = processes.system.address(place / "rival")
     await processes.start_agent(agent, stack)
-    return Shared(place, port, agent)
+    return Shared(place, urlsplit(url).port, agent)
 
 
 async def _perform(run: Run, shared: Shared, starting: asyncio.Semaphore) -> Outcome:

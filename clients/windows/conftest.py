@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -13,9 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from check import wait_until
-from conformance.ports import free_port
-from conformance.processes import environment
+from conformance.processes import environment, redis_server
 from machine import IS_NATIVE, Windows, Word, install_python, spell, wine
 
 CLIENTS = Path(__file__).parents[1]
@@ -66,15 +63,8 @@ def redis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     if IS_NATIVE:
         pytest.skip("Redis does not run on Windows")
 
-    port = free_port()
-    place = tmp_path_factory.mktemp("redis")
-    options = ["--port", str(port), "--bind", "127.0.0.1", "--save", "", "--logfile", "log"]
-    with subprocess.Popen(["redis-server", *options], cwd=place) as server:
-        try:
-            wait_until(lambda: socket.create_connection(("127.0.0.1", port)).close())
-            yield f"redis://127.0.0.1:{port}"
-        finally:
-            server.kill()
+    with redis_server(tmp_path_factory.mktemp("redis")) as (url, _):
+        yield url
 
 
 @pytest.fixture(scope="session")

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from check import wait_until
 from conformance.ports import free_port
+from conformance.processes import wait_until
 from machine import IS_NATIVE, Windows, Word, eventually, spell
 
 

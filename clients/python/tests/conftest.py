@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import queue
 import signal
-import socket
 import subprocess
 import sys
 import textwrap
@@ -13,14 +12,14 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 import leasehold_lock
-from check import wait_until
-from conformance.ports import free_port
+from conformance.processes import redis_server as redis_server
+from conformance.processes import wait_until
 from leasehold_lock import Lock, Locks
 
 LIMIT = 30.0
@@ -195,20 +194,6 @@ def _no_holds_left() -> Iterator[None]:
     yield
     for hold in list(leasehold_lock._hold._holds):
         hold.abandon()
-
-
-@contextmanager
-def redis_server(place: Path) -> Iterator[tuple[str, subprocess.Popen[bytes]]]:
-    """Start a Redis server. Return its URL and its process."""
-    port = free_port()
-    options = ["--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", str(place)]
-    server = subprocess.Popen(["redis-server", *options, "--logfile", "log"])
-    try:
-        wait_until(lambda: socket.create_connection(("127.0.0.1", port)).close())
-        yield f"redis://127.0.0.1:{port}", server
-    finally:
-        server.kill()
-        server.wait()
 
 
 @pytest.fixture(scope="session")

@@ -18,8 +18,8 @@ import psycopg
 import pymysql
 import pytest
 
-from check import wait_until
 from conformance.ports import free_port
+from conformance.processes import wait_until
 
 
 def connect(url: str) -> Any:

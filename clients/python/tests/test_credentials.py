@@ -12,8 +12,8 @@ import pytest
 import redis
 
 import leasehold_lock
-from check import wait_until
 from conformance.ports import free_port
+from conformance.processes import wait_until
 from conftest import LIMIT, eventually, redis_server
 from leasehold_lock.compat.redis import Lock, url_of
 

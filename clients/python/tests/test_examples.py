@@ -4,20 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import os
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
-from functools import partial
 from pathlib import Path
 
 import httpx
 import pytest
 
-from check import wait_until
-from conformance.ports import free_port
-from conftest import LIMIT, eventually
+from conftest import LIMIT, eventually, redis_server
 
 EXAMPLES = Path(__file__).parents[1] / "examples"
 
@@ -70,31 +66,17 @@ def test_a_request_has_the_lock_of_its_order(monkeypatch: pytest.MonkeyPatch, ur
     asyncio.run(main())
 
 
-def reach(port: int) -> None:
-    socket.create_connection(("127.0.0.1", port)).close()
-
-
 @pytest.fixture
-def servers(tmp_path: Path) -> Iterator[dict[int, subprocess.Popen[bytes]]]:
-    """Start three independent Redis servers. Return them by their ports."""
+def servers(tmp_path: Path) -> Iterator[dict[str, subprocess.Popen[bytes]]]:
+    """Start three independent Redis servers. Return them by their URLs."""
     with ExitStack() as stack:
-        ports = [free_port() for _ in range(3)]
-        servers = {}
-        for port in ports:
-            options = ["--port", str(port), "--bind", "127.0.0.1", "--save", ""]
-            command = ["redis-server", *options, "--dir", str(tmp_path), "--logfile", str(port)]
-            servers[port] = subprocess.Popen(command)
-            stack.callback(servers[port].wait)
-            stack.callback(servers[port].kill)
-        for port in ports:
-            wait_until(partial(reach, port))
-        yield servers
+        yield dict(stack.enter_context(redis_server(tmp_path)) for _ in range(3))
 
 
 def test_a_lock_on_three_servers_survives_the_loss_of_one(
-    servers: dict[int, subprocess.Popen[bytes]],
+    servers: dict[str, subprocess.Popen[bytes]],
 ) -> None:
-    hosts = [f"127.0.0.1:{port}" for port in servers]
+    hosts = [url.removeprefix("redis://") for url in servers]
     first = int(run("redlock.py", *hosts).split()[-1])
     next(iter(servers.values())).kill()
     assert int(run("redlock.py", *hosts).split()[-1]) > first

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import leasehold_lock
-from check import wait_until
+from conformance.processes import wait_until
 from conftest import LIMIT, SHORT_TTL, Start, redis_server, skip_unless_permitted
 from databases import postgres_server
 from leasehold_lock import Locks, Unavailable

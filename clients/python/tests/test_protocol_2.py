@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import signal
-import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -15,9 +14,8 @@ from pathlib import Path
 import pytest
 from test_protocol import Message, Pipes
 
-from check import wait_until
 from conformance.ports import free_port
-from conftest import LIMIT, Start
+from conftest import LIMIT, Start, redis_server
 
 
 @contextmanager
@@ -42,18 +40,6 @@ def port() -> int:
     return free_port()
 
 
-@contextmanager
-def redis_at(port: int, place: Path, *options: str) -> Iterator[subprocess.Popen[bytes]]:
-    words = ["--port", str(port), "--bind", "127.0.0.1", "--save", "", "--logfile", "log"]
-    server = subprocess.Popen(["redis-server", *words, "--dir", str(place), *options])
-    try:
-        wait_until(lambda: socket.create_connection(("127.0.0.1", port)).close())
-        yield server
-    finally:
-        server.kill()
-        server.wait()
-
-
 def test_an_acquire_waits_for_a_store_that_is_down(port: int, tmp_path: Path) -> None:
     with session(f"redis://127.0.0.1:{port}") as agent:
         assert agent.ask(id=2, do="acquire", name="a", wait_ms=0)["error"] == "unavailable"
@@ -67,13 +53,13 @@ def test_an_acquire_waits_for_a_store_that_is_down(port: int, tmp_path: Path) ->
 
         for number in range(10, 210):
             agent.send({"id": number, "do": "acquire", "name": str(number), "wait_ms": 60_000})
-        with redis_at(port, tmp_path):
+        with redis_server(tmp_path, port=port):
             assert all(agent.read()["for_ms"] > 0 for _ in range(200))
             assert "token" in agent.ask(id=7, do="acquire", name="a", wait_ms=0)
 
 
 def test_a_frozen_store_is_unavailable_and_not_busy(port: int, tmp_path: Path) -> None:
-    with redis_at(port, tmp_path) as server:
+    with redis_server(tmp_path, port=port) as (_, server):
         server.send_signal(signal.SIGSTOP)
         with session(f"redis://127.0.0.1:{port}") as agent:
             assert agent.ask(id=2, do="acquire", name="a", wait_ms=300)["error"] == "unavailable"
@@ -82,7 +68,7 @@ def test_a_frozen_store_is_unavailable_and_not_busy(port: int, tmp_path: Path) -
 
 
 def test_a_mistake_is_not_waited_for(port: int, tmp_path: Path) -> None:
-    with redis_at(port, tmp_path, "--requirepass", "right"):
+    with redis_server(tmp_path, "--requirepass", "right", port=port):
         for url, error in [(f"redis://:wrong@127.0.0.1:{port}", "permission"), ("no:", "config")]:
             pipes = Pipes()
             answer = pipes.ask(id=1, do="hello", version=2, url=url)

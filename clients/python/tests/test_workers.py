@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 import leasehold_lock
-from check import wait_until
 from conformance.ports import free_port
+from conformance.processes import wait_until
 from conftest import LIMIT
 from leasehold_lock import Locks
 
