@@ -2,7 +2,7 @@
 """Checks a client of `leasehold agent`, in any language.
 
 `clients/check.py --driver -- COMMAND …` runs the whole conformance suite. COMMAND starts a
-*driver*, which clients/conformance/README.md describes.
+*driver*, which suites/conformance/README.md describes.
 
 `clients/check.py -- COMMAND …` runs six basic checks with a simpler program, the *holder*. It is
 started as `COMMAND URL NAME TTL`, with the agent's socket in LEASEHOLD_AGENT, and does this:
@@ -29,6 +29,9 @@ import shutil
 import signal
 import sys
 from collections import Counter
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "suites"))
 
 from conformance.runner import MOST_RUNNING, Outcome, Run, quick_variant, run_all, variants
 from conformance.scenes import SCENES, Scene

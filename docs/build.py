@@ -32,7 +32,8 @@ def main() -> int:
     """Return the exit code."""
     pages = sorted(DOCS.rglob("*.md"))
     # The generator sees neither the links that leave the manual nor those that lead into it.
-    documents = [*pages, *ROOT.glob("*.md"), *ROOT.glob("clients/*/README.md")]
+    readmes = [*ROOT.glob("clients/*/README.md"), *ROOT.glob("suites/*/README.md")]
+    documents = [*pages, *ROOT.glob("*.md"), *readmes]
     problems = [problem for document in documents for problem in broken_links(document)]
     nav = sidebar()
     listed = json.dumps(nav)

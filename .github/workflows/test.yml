@@ -72,5 +72,5 @@ jobs:
         if: runner.os == 'Windows'
         env:
           LEASEHOLD_WINDOWS_PROGRAM: ${{ env.LEASEHOLD_PROGRAM }}
-        working-directory: clients/windows
-        run: python -m pip install --constraint ../python/requirements.in pytest pytest-timeout hatchling && python -m pytest
+        working-directory: suites/windows
+        run: python -m pip install --constraint ../../clients/python/requirements.in pytest pytest-timeout hatchling && python -m pytest

@@ -79,6 +79,7 @@ pub fn lint(root: &Path) -> io::Result<bool> {
     let bin_dir = dev_tools(root)?;
     let folders = [
         ".",
+        "../suites",
         "../crates/leasehold-bench/rivals",
         "../chaos",
         "../docs/build.py",
@@ -93,7 +94,7 @@ pub fn lint(root: &Path) -> io::Result<bool> {
             .current_dir(root.join("clients"));
         passed &= ruff.status()?.success();
     }
-    for folder in [PACKAGE_DIR, "clients/windows"] {
+    for folder in [PACKAGE_DIR, "suites/windows"] {
         let mut mypy = Command::new(bin_dir.join("mypy"));
         mypy.arg("--cache-dir")
             .arg(tree::target(root).join("mypy").join(folder));

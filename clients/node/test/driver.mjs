@@ -1,4 +1,4 @@
-// The driver for the client conformance suite, which clients/conformance/README.md describes.
+// The driver for the client conformance suite, which suites/conformance/README.md describes.
 
 import { createInterface } from "node:readline";
 import { setFlagsFromString } from "node:v8";

@@ -1,6 +1,6 @@
 """The conformance driver of this package: `driver.py [--async [--selector]]`.
 
-clients/conformance/README.md describes the commands. Each hold is a `with` or `async with` block.
+suites/conformance/README.md describes the commands. Each hold is a `with` or `async with` block.
 """
 
 from __future__ import annotations

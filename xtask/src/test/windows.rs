@@ -13,7 +13,7 @@ use std::process::Command;
 /// Selects the unit tests and conformance suites, including those that need a Redis server.
 const CARGO_TEST_ARGS: &str = "--no-fail-fast --lib --bins --test windows -- --include-ignored";
 
-/// The files of `clients/windows` that test the CLI. All others test a client.
+/// The files of `suites/windows` that test the CLI. All others test a client.
 const CLI_TESTS: [&str; 2] = ["test_commands.py", "test_run.py"];
 
 /// What a group runs under Wine.
@@ -44,7 +44,7 @@ impl GroupRun<'_> {
             WindowsSuite::Clients => CLI_TESTS.map(|file| format!("--ignore={file}")),
         };
 
-        let mut pytest = self.pytest_command("clients/windows")?;
+        let mut pytest = self.pytest_command("suites/windows")?;
         pytest.args(files);
         pytest.env("LEASEHOLD_WINDOWS_PROGRAM", out_dir.join("leasehold.exe"));
         self.run_pytest(pytest.env(

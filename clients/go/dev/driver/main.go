@@ -1,4 +1,4 @@
-// Driver performs the commands of the client conformance suite, which clients/conformance/README.md
+// Driver performs the commands of the client conformance suite, which suites/conformance/README.md
 // describes. Each hold is a call of Hold.Do that lasts until its release command.
 package main
 

@@ -14,7 +14,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
 
-/** The driver for the client conformance suite, which clients/conformance/README.md describes. */
+/** The driver for the client conformance suite, which suites/conformance/README.md describes. */
 public final class Driver {
   private final PrintStream out =
       new PrintStream(new FileOutputStream(FileDescriptor.out), true, UTF_8);

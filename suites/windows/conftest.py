@@ -15,7 +15,7 @@ import pytest
 from conformance.processes import environment, redis_server
 from machine import IS_NATIVE, Windows, Word, install_python, spell, wine
 
-CLIENTS = Path(__file__).parents[1]
+CLIENTS = Path(__file__).parents[2] / "clients"
 
 Conformance = Callable[..., list[str]]
 
@@ -23,7 +23,7 @@ Conformance = Callable[..., list[str]]
 def named(variable: str) -> Path:
     """Return the path in an environment variable that the tests need."""
     if not os.environ.get(variable):
-        pytest.exit(f"{variable} is not set: see clients/windows/README.md", 4)
+        pytest.exit(f"{variable} is not set: see suites/windows/README.md", 4)
     return Path(os.environ[variable]).absolute()
 
 
