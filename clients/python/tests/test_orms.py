@@ -229,4 +229,4 @@ def test_a_program_of_0_4_0_still_fences(language: str, url_of: UrlOf, programs:
     for url in urls:
         Bank(url).query("DROP TABLE IF EXISTS leasehold_fence")
 
-    assert subprocess.run([*programs.released_b395537d(language), *urls]).returncode == 0
+    assert subprocess.run([*programs.compatibility_test(language), *urls]).returncode == 0

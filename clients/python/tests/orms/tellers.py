@@ -61,11 +61,11 @@ class Programs:
                 is_library = layer.name.startswith(_LONG_GO_LAYERS)
                 return [self._go_with_libraries if is_library else self._go, layer.name, url]
 
-    def released_b395537d(self, language: str) -> list[str]:
-        """Return the command of the program that fences as that release did."""
+    def compatibility_test(self, language: str) -> list[str]:
+        """Return the command of the program that fences as earlier releases did."""
         if language == "node":
-            return ["node", str(self._node / "released-b395537d.mjs")]
-        return [self._build_go("released_b395537d")]
+            return ["node", str(self._node / "compatibility.mjs")]
+        return [self._build_go("compatibility")]
 
     @cached_property
     def _mysqlclient(self) -> Path:

@@ -1,6 +1,5 @@
-// A change that breaks this program breaks programs of users. It fences transactions as the package
-// offered at commit b395537d, and passes with the package and the binary of that commit. It never
-// loses an assertion. Its arguments are the URLs of PostgreSQL and MariaDB.
+// A compatibility test for fenced transactions. It takes the URLs of PostgreSQL and MariaDB.
+// A change that breaks it breaks users' programs, so it never loses an assertion.
 
 import assert from "node:assert/strict";
 import { connect, FENCE_TABLE } from "leasehold-lock";

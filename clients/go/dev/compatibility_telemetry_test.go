@@ -1,5 +1,5 @@
-// A change that breaks this program breaks programs of users. It uses all that otelleasehold offered at
-// commit 3c8d29ff, and passes with the modules and the binary of that commit. It never loses an assertion.
+// Compatibility tests for otelleasehold.
+// A change that breaks them breaks users' programs, so they never lose an assertion.
 
 package dev
 
@@ -15,7 +15,7 @@ import (
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 )
 
-func TestReleased3c8d29ffOpenTelemetry(t *testing.T) {
+func TestCompatibilityOpenTelemetry(t *testing.T) {
 	recorder := tracetest.NewSpanRecorder()
 	reader := metric.NewManualReader()
 	options := []otelleasehold.Option{
