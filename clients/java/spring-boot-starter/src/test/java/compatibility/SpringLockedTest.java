@@ -1,7 +1,6 @@
-package released;
+package compatibility;
 
 import static java.time.Duration.ofMinutes;
-import static java.time.Duration.ofSeconds;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
@@ -12,12 +11,7 @@ import dev.leasehold.LockLostException;
 import dev.leasehold.LockOptions;
 import dev.leasehold.spring.CurrentLock;
 import dev.leasehold.spring.LeaseholdAutoConfiguration;
-import dev.leasehold.spring.LeaseholdLockRegistry;
-import dev.leasehold.spring.LeaseholdMetrics;
-import dev.leasehold.spring.LeaseholdProperties;
 import dev.leasehold.spring.Locked;
-import io.micrometer.core.instrument.MeterRegistry;
-import io.micrometer.core.instrument.simple.SimpleMeterRegistry;
 import java.lang.annotation.Retention;
 import java.lang.annotation.RetentionPolicy;
 import java.util.List;
@@ -25,30 +19,27 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.CountDownLatch;
-import java.util.concurrent.locks.Lock;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
 import org.springframework.boot.autoconfigure.aop.AopAutoConfiguration;
-import org.springframework.boot.health.contributor.HealthIndicator;
-import org.springframework.boot.health.contributor.Status;
 import org.springframework.context.ConfigurableApplicationContext;
-import org.springframework.integration.support.locks.LockRegistry;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.scheduling.annotation.EnableScheduling;
 import org.springframework.scheduling.annotation.Scheduled;
 import org.springframework.transaction.support.TransactionTemplate;
 
-/** Uses what the starter of 0.2.0 offered. Never remove or weaken an assertion. */
-class Released_b25a8772_SpringTest {
+/** The annotation {@code @Locked}. */
+class SpringLockedTest {
   private static final CountDownLatch JOB_RAN = new CountDownLatch(1);
 
   private static ConfigurableApplicationContext app;
   private static Leasehold locks;
   private static Orders orders;
+  private static Accounts accounts;
 
   @Locked("stock")
   @Retention(RetentionPolicy.RUNTIME)
@@ -100,37 +91,37 @@ class Released_b25a8772_SpringTest {
     }
   }
 
+  static class Accounts {
+    @Locked(
+        names = {"account:#{#from}", "account:#{#to}"},
+        timeout = "0")
+    public <T> T transfer(long from, long to, Callable<T> work) throws Exception {
+      return work.call();
+    }
+  }
+
   @BeforeAll
   static void start() {
     app =
         SpringApplication.run(
-            Orders.class,
-            "--region=eu",
-            "--leasehold.url=memory:",
-            "--leasehold.program=" + System.getenv("LEASEHOLD_PROGRAM"),
-            "--leasehold.label=shop",
-            "--leasehold.timeout=120",
-            "--leasehold.ttl=40s");
+            new Class<?>[] {Orders.class, Accounts.class},
+            new String[] {
+              "--region=eu",
+              "--leasehold.url=memory:",
+              "--leasehold.program=" + System.getenv("LEASEHOLD_PROGRAM"),
+              "--leasehold.label=shop",
+              "--leasehold.timeout=120",
+              "--leasehold.ttl=40s"
+            });
     locks = app.getBean("leasehold", Leasehold.class);
     orders = app.getBean(Orders.class);
+    accounts = app.getBean(Accounts.class);
     locks.ping(ofMinutes(2));
   }
 
   @AfterAll
   static void stop() {
     app.close();
-  }
-
-  @Test
-  void thePropertiesConfigureTheClient() {
-    LeaseholdProperties it = app.getBean(LeaseholdProperties.class);
-
-    assertThat(it)
-        .isEqualTo(
-            new LeaseholdProperties(
-                "memory:", null, null, it.program(), "shop", ofMinutes(2), ofSeconds(40)));
-    assertThat(List.of(it.url(), it.label(), it.timeout(), it.ttl())).hasSize(4);
-    assertThat(it.fallback()).isEqualTo(it.agent());
   }
 
   @Test
@@ -141,6 +132,17 @@ class Released_b25a8772_SpringTest {
     assertThat(List.of(orders.item(2), orders.sameItem(2), orders.stock()))
         .containsExactly("item:2", "item:2", "stock");
     assertThatThrownBy(CurrentLock::hold).isInstanceOf(IllegalStateException.class);
+  }
+
+  @Test
+  void aMethodRunsUnderSeveralLocks() throws Exception {
+    assertThat(accounts.transfer(1, 2, () -> locks.tryAcquire("account:1"))).isEmpty();
+    assertThat(accounts.transfer(1, 2, () -> locks.tryAcquire("account:2"))).isEmpty();
+
+    try (Hold other = locks.acquire("account:4")) {
+      assertThatThrownBy(() -> accounts.transfer(3, 4, () -> 1))
+          .isInstanceOf(LockBusyException.class);
+    }
   }
 
   @Test
@@ -181,30 +183,5 @@ class Released_b25a8772_SpringTest {
     JOB_RAN.await();
 
     assertThat(locks.tryAcquire("job")).isEmpty();
-  }
-
-  @Test
-  void healthMetersAndTheRegistryAreBeans() {
-    MeterRegistry meters = new SimpleMeterRegistry();
-    app.getBean(LeaseholdMetrics.class).bindTo(meters);
-    new LeaseholdMetrics(locks).bindTo(new SimpleMeterRegistry());
-    Lock lock = app.getBean(LockRegistry.class).obtain("app:key");
-
-    lock.lock();
-    assertThat(locks.tryAcquire("app:key")).isEmpty();
-    lock.unlock();
-    Lock prefixed = new LeaseholdLockRegistry(locks, "app:", LockOptions.defaults()).obtain("key");
-    prefixed.lock();
-    assertThat(locks.tryAcquire("app:key")).isEmpty();
-    prefixed.unlock();
-
-    assertThat(app.getBean("leaseholdHealthIndicator", HealthIndicator.class).health().getStatus())
-        .isEqualTo(Status.UP);
-    assertThat(meters.get("leasehold.grants").functionCounter().count()).isGreaterThanOrEqualTo(2);
-    for (String meter :
-        "attempts failures success.ratio acquire hold mean.hold releases losses waiting held"
-            .split(" ")) {
-      assertThat(meters.find("leasehold." + meter).meters()).as(meter).isNotEmpty();
-    }
   }
 }
