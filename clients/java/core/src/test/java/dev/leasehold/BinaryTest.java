@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
+import dev.leasehold.testkit.RedisServer;
 import java.io.IOException;
 import java.net.StandardProtocolFamily;
 import java.net.UnixDomainSocketAddress;
@@ -100,7 +101,7 @@ class BinaryTest extends Fixture {
     // The clients of `memory:` share an agent, whose output another class reads.
     ProcessBuilder command = holder("--module-path", jar.toString());
     if (!isInMemory) {
-      Collections.replaceAll(command.command(), "memory:", Redis.shared().url());
+      Collections.replaceAll(command.command(), "memory:", RedisServer.shared().url());
     }
 
     start(command).expect("held");

@@ -3,6 +3,7 @@ package dev.leasehold;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import dev.leasehold.testkit.RedisServer;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CopyOnWriteArrayList;
@@ -107,7 +108,7 @@ class DetachTest extends Fixture {
     Leasehold locks =
         closing(
             Leasehold.builder()
-                .url(closing(Redis.start()).url())
+                .url(closing(RedisServer.start()).url())
                 .fallback("local-unsafe")
                 .program(PROGRAM)
                 .build());

@@ -3,6 +3,7 @@ package dev.leasehold;
 import static java.util.concurrent.TimeUnit.SECONDS;
 import static org.assertj.core.api.Assertions.assertThat;
 
+import dev.leasehold.testkit.RedisServer;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -40,14 +41,14 @@ class ExamplesTest extends Fixture {
 
   @TempDir Path directory;
 
-  private Child myLock(Redis redis, int lease, int work) throws IOException {
+  private Child myLock(RedisServer redis, int lease, int work) throws IOException {
     String source = REPOSITORY.resolve("clients/java/examples/MyLock.java").toString();
     return start(Child.java(source, redis.url(), "" + lease, "" + work));
   }
 
   @Test
   void withALeaseTheLockExpiresAndItsHolderIsNotified() throws Exception {
-    Redis redis = closing(Redis.start());
+    RedisServer redis = closing(RedisServer.start());
     Child example = myLock(redis, 2, 3600);
     example.expect("locked");
 
@@ -59,7 +60,7 @@ class ExamplesTest extends Fixture {
 
   @Test
   void withoutALeaseTheLockOutlastsItsTtl() throws Exception {
-    Redis redis = closing(Redis.start());
+    RedisServer redis = closing(RedisServer.start());
     Child example = myLock(redis, -1, 32);
     example.expect("locked");
 
@@ -76,7 +77,7 @@ class ExamplesTest extends Fixture {
     blocks.add(blocks("docs/getting-started/quick-start.md").get(0));
     String body = String.join("", blocks.stream().map(block -> "{\n" + block + "}\n").toList());
     Path source = directory.resolve("Snippet.java");
-    Files.writeString(source, program(body, closing(Redis.start()).url()));
+    Files.writeString(source, program(body, closing(RedisServer.start()).url()));
 
     start(Child.java(source.toString())).expect("finished");
   }

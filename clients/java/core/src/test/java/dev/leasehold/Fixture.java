@@ -3,6 +3,7 @@ package dev.leasehold;
 import static java.util.concurrent.TimeUnit.SECONDS;
 import static org.assertj.core.api.Assertions.assertThat;
 
+import dev.leasehold.testkit.RedisServer;
 import java.io.IOException;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -51,7 +52,7 @@ abstract class Fixture {
 
   /** Returns a new client of the shared server, with an agent of its own. */
   Leasehold client() throws Exception {
-    Leasehold client = client(Redis.shared().url());
+    Leasehold client = client(RedisServer.shared().url());
 
     // A non-blocking acquire allows only 2 s for connecting.
     client.ping(Duration.ofSeconds(LIMIT));

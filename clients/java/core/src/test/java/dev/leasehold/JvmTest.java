@@ -6,6 +6,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import com.sun.jdi.Bootstrap;
 import com.sun.jdi.VirtualMachine;
 import com.sun.jdi.connect.AttachingConnector;
+import dev.leasehold.testkit.RedisServer;
 import java.io.InputStream;
 import java.lang.ref.WeakReference;
 import java.net.URL;
@@ -26,7 +27,7 @@ class JvmTest extends Fixture {
 
   private ProcessBuilder scene(Class<?> main, String... options) throws Exception {
     ProcessBuilder command = Child.java(options);
-    command.command().addAll(List.of(main.getName(), Redis.shared().url(), name));
+    command.command().addAll(List.of(main.getName(), RedisServer.shared().url(), name));
     return command;
   }
 

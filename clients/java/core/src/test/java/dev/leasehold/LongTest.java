@@ -3,6 +3,7 @@ package dev.leasehold;
 import static java.util.concurrent.TimeUnit.SECONDS;
 import static org.assertj.core.api.Assertions.assertThat;
 
+import dev.leasehold.testkit.RedisServer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
@@ -53,7 +54,7 @@ class LongTest extends Fixture {
 
   @Test
   void fourJvmsPythonAndTheCommandLineCountExactly() throws Exception {
-    String url = Redis.shared().url();
+    String url = RedisServer.shared().url();
     Path counter = Files.writeString(directory.resolve("counter"), "0");
     List<Child> workers = new ArrayList<>();
     for (int i = 0; i < 4; i++) {
@@ -94,7 +95,7 @@ class LongTest extends Fixture {
     String quickStart = ExamplesTest.blocks("docs/clients/java.md").get(0);
     Files.writeString(
         project.resolve("src/main/java/Snippet.java"),
-        ExamplesTest.program(quickStart, Redis.shared().url()));
+        ExamplesTest.program(quickStart, RedisServer.shared().url()));
 
     maven(project, "compile", "dependency:copy-dependencies");
 

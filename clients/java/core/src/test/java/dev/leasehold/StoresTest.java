@@ -6,6 +6,7 @@ import static java.util.concurrent.TimeUnit.SECONDS;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import dev.leasehold.testkit.RedisServer;
 import java.net.InetAddress;
 import java.net.Socket;
 import java.nio.file.Path;
@@ -34,16 +35,19 @@ class StoresTest extends Fixture {
 
   @Test
   void redlockWorksWithoutOneOfThreeServers() throws Exception {
-    List<Redis> servers =
-        List.of(closing(Redis.start()), closing(Redis.start()), closing(Redis.start()));
+    List<RedisServer> servers =
+        List.of(
+            closing(RedisServer.start()),
+            closing(RedisServer.start()),
+            closing(RedisServer.start()));
     String url =
         "redlock://"
-            + String.join(",", servers.stream().map(it -> "127.0.0.1:" + it.port).toList());
+            + String.join(",", servers.stream().map(it -> "127.0.0.1:" + it.port()).toList());
     LeaseLock lock = client(url).getLock(name);
     lock.lock();
     lock.unlock();
 
-    servers.get(0).process.signal("STOP");
+    servers.get(0).signal("STOP");
 
     assertThat(lock.tryLock(LIMIT, SECONDS)).isTrue();
     assertThat(onOtherThread(() -> lock.tryLock())).isFalse();
@@ -69,9 +73,12 @@ class StoresTest extends Fixture {
   @ParameterizedTest
   @CsvSource({"'', 120, 180", "?max_ttl=90500ms, 0, 90"})
   void theTtlOfALongLeaseFitsTheLimitOfRedlock(String query, int delay, int ttl) throws Exception {
-    List<Redis> servers =
-        List.of(closing(Redis.start()), closing(Redis.start()), closing(Redis.start()));
-    String hosts = String.join(",", servers.stream().map(it -> "127.0.0.1:" + it.port).toList());
+    List<RedisServer> servers =
+        List.of(
+            closing(RedisServer.start()),
+            closing(RedisServer.start()),
+            closing(RedisServer.start()));
+    String hosts = String.join(",", servers.stream().map(it -> "127.0.0.1:" + it.port()).toList());
     LeaseLock lock =
         client("redlock://" + hosts + query)
             .getLock(name, DEFAULTS.lockDelay(Duration.ofSeconds(delay)));
@@ -87,7 +94,7 @@ class StoresTest extends Fixture {
 
   @Test
   void theGuardAroundUnlockNeedsNoStore() throws Exception {
-    Redis redis = closing(Redis.start());
+    RedisServer redis = closing(RedisServer.start());
     Leasehold locks = client(redis.url());
     LockOptions options = DEFAULTS.ttl(Duration.ofHours(1));
     List<LeaseLock> kinds =
@@ -99,12 +106,12 @@ class StoresTest extends Fixture {
     kinds.forEach(LeaseLock::lock);
     locks.acquireAll(List.of("c", "d"), options);
 
-    redis.process.signal("STOP");
+    redis.signal("STOP");
 
     assertThat(kinds).allMatch(lock -> lock.isLocked() && lock.isHeldByCurrentThread());
     assertThat(onOtherThread(() -> kinds.stream().allMatch(LeaseLock::isLocked))).isTrue();
     assertThat(locks.getLock("d").isLocked()).isTrue();
-    redis.process.signal("CONT");
+    redis.signal("CONT");
   }
 
   @Test
@@ -122,7 +129,7 @@ class StoresTest extends Fixture {
 
   @Test
   void theFallbackServesWhileRedisIsDown() throws Exception {
-    Redis redis = closing(Redis.start());
+    RedisServer redis = closing(RedisServer.start());
     Leasehold locks =
         closing(
             Leasehold.builder().url(redis.url()).fallback("local-unsafe").program(PROGRAM).build());
@@ -131,7 +138,7 @@ class StoresTest extends Fixture {
 
     lock.unlock();
 
-    redis.process.signal("STOP");
+    redis.signal("STOP");
 
     assertThat(lock.tryLock(2 * LIMIT, SECONDS)).isTrue();
     lock.unlock();
@@ -139,12 +146,12 @@ class StoresTest extends Fixture {
 
   @Test
   void aTimeoutShorterThanTheRoundTripIsNoOutage() throws Exception {
-    Redis redis = closing(Redis.start());
+    RedisServer redis = closing(RedisServer.start());
     Leasehold locks = client(redis.url());
     locks.acquire(name + "held");
 
     for (String suffix : List.of("free", "held")) {
-      try (Socket server = new Socket(InetAddress.getLoopbackAddress(), redis.port)) {
+      try (Socket server = new Socket(InetAddress.getLoopbackAddress(), redis.port())) {
         server.getOutputStream().write("CLIENT PAUSE 200\r\n".getBytes(UTF_8));
         assertThat(server.getInputStream().read()).isEqualTo('+');
       }
@@ -163,8 +170,8 @@ class StoresTest extends Fixture {
 
   @Test
   void aClientStartsWhileTheStoreIsDownAndLocksOnceItRecovers() throws Exception {
-    Redis redis = closing(Redis.start());
-    redis.process.signal("STOP");
+    RedisServer redis = closing(RedisServer.start());
+    redis.signal("STOP");
     Leasehold locks = client(redis.url());
     LeaseLock lock = locks.getLock(name);
     Future<Boolean> longWait = spawn(() -> locks.getLock(name + "b").tryLock(5 * LIMIT, SECONDS));
@@ -173,7 +180,7 @@ class StoresTest extends Fixture {
         .isInstanceOf(UnavailableException.class);
     assertThatThrownBy(() -> lock.tryLock(1, SECONDS)).isInstanceOf(UnavailableException.class);
     assertThatThrownBy(lock::lock).isInstanceOf(UnavailableException.class);
-    redis.process.signal("CONT");
+    redis.signal("CONT");
 
     assertThat(result(longWait)).isTrue();
     locks.ping(Duration.ofSeconds(LIMIT));

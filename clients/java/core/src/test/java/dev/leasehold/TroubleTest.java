@@ -6,6 +6,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
 import static org.junit.jupiter.api.Assumptions.abort;
 
+import dev.leasehold.testkit.RedisServer;
 import java.io.IOException;
 import java.net.InetAddress;
 import java.net.ServerSocket;
@@ -47,7 +48,7 @@ class TroubleTest extends Fixture {
     Process writer = new ProcessBuilder("sh", "-c", write, script.toString(), text).start();
     assertThat(writer.waitFor()).isZero();
 
-    return closing(Leasehold.builder().url(Redis.shared().url()).program(script).build());
+    return closing(Leasehold.builder().url(RedisServer.shared().url()).program(script).build());
   }
 
   private long agent() throws IOException {
@@ -267,11 +268,11 @@ class TroubleTest extends Fixture {
     Path socket = directory.resolve("socket");
     start(new ProcessBuilder(PROGRAM.toString(), "agent", "--socket", socket.toString()));
     until(() -> Files.exists(socket));
-    return closing(Leasehold.builder().url(Redis.shared().url()).agent(socket).build());
+    return closing(Leasehold.builder().url(RedisServer.shared().url()).agent(socket).build());
   }
 
   private ProcessBuilder program(String scene) throws Exception {
-    return Child.java(Programs.class.getName(), scene, Redis.shared().url(), name);
+    return Child.java(Programs.class.getName(), scene, RedisServer.shared().url(), name);
   }
 
   @Test
@@ -335,7 +336,7 @@ class TroubleTest extends Fixture {
                 "-Djdk.virtualThreadScheduler.maxPoolSize=1",
                 Programs.class.getName(),
                 "virtual",
-                Redis.shared().url(),
+                RedisServer.shared().url(),
                 name));
 
     assertThat(jvm.expect("counted")).isEqualTo("counted 1000");

@@ -2,10 +2,8 @@ package dev.leasehold.bench;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import dev.leasehold.testkit.RedisServer;
 import java.io.IOException;
-import java.net.InetAddress;
-import java.net.ServerSocket;
-import java.net.Socket;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -45,19 +43,13 @@ public final class Benchmark {
    * @throws Exception if Redis or a worker fails
    */
   public static void main(String[] args) throws Exception {
-    int port = freePort();
-    Process redis =
-        new ProcessBuilder("redis-server", "--bind", "127.0.0.1", "--port", "" + port, "--save", "")
-            .redirectOutput(ProcessBuilder.Redirect.DISCARD)
-            .start();
     Benchmark benchmark = new Benchmark();
     boolean met;
-    try (DelayProxy proxy = new DelayProxy(port, DELAY)) {
-      awaitServer(port);
-      met = benchmark.run(port, proxy.port());
+    try (RedisServer redis = RedisServer.start();
+        DelayProxy proxy = new DelayProxy(redis.port(), DELAY)) {
+      met = benchmark.run(redis.port(), proxy.port());
     } finally {
       benchmark.workers.forEach(Process::destroy);
-      redis.destroy();
     }
 
     System.exit(met ? 0 : 1);
@@ -136,26 +128,6 @@ public final class Benchmark {
 
   private static double median(double[] values) {
     return Arrays.stream(values).sorted().toArray()[values.length / 2];
-  }
-
-  private static int freePort() throws IOException {
-    try (ServerSocket socket = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
-      return socket.getLocalPort();
-    }
-  }
-
-  private static void awaitServer(int port) throws IOException, InterruptedException {
-    for (int attempt = 0; ; attempt++) {
-      try {
-        new Socket(InetAddress.getLoopbackAddress(), port).close();
-        return;
-      } catch (IOException refused) {
-        if (attempt == 500) {
-          throw refused;
-        }
-        Thread.sleep(20);
-      }
-    }
   }
 
   private record Result(double ours, double theirs, double ratio, double lowest, double highest) {

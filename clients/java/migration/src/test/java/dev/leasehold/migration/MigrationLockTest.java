@@ -11,9 +11,7 @@ import dev.leasehold.Hold;
 import dev.leasehold.Leasehold;
 import dev.leasehold.LeaseholdException;
 import dev.leasehold.LockLostException;
-import dev.leasehold.testkit.Ports;
-import java.io.BufferedReader;
-import java.io.IOException;
+import dev.leasehold.testkit.RedisServer;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.Callable;
@@ -39,8 +37,7 @@ import org.redisson.config.Config;
 class MigrationLockTest {
   private static final ExecutorService THREADS = Executors.newCachedThreadPool();
 
-  private static Process redis;
-  private static String url;
+  private static RedisServer redis;
   private static RedissonClient redisson;
   private static Leasehold locks;
 
@@ -50,36 +47,29 @@ class MigrationLockTest {
 
   @BeforeAll
   static void start() throws Exception {
-    startRedis();
+    redis = RedisServer.start();
 
     Config config = new Config().setNettyThreads(2);
-    config.useSingleServer().setAddress(url).setConnectionMinimumIdleSize(2).setTimeout(60_000);
+    config
+        .useSingleServer()
+        .setAddress(redis.url())
+        .setConnectionMinimumIdleSize(2)
+        .setTimeout(60_000);
     config.useSingleServer().setSubscriptionTimeout(60_000).setConnectTimeout(60_000);
     redisson = Redisson.create(config);
-    locks = Leasehold.connect(url);
+    locks = Leasehold.connect(redis.url());
     // A non-blocking acquire allows only 2 s for connecting.
     locks.acquire("connect").release();
   }
 
-  private static void startRedis() throws IOException {
-    String port = String.valueOf(Ports.freePort());
-    url = "redis://127.0.0.1:" + port;
-    redis =
-        new ProcessBuilder("redis-server", "--bind", "127.0.0.1", "--port", port, "--save", "")
-            .start();
-    BufferedReader log = redis.inputReader();
-    boolean isReady = log.lines().anyMatch(line -> line.contains("Ready to accept"));
-    assertThat(isReady).as("Redis has started").isTrue();
-  }
-
   @AfterAll
-  static void stop() throws InterruptedException {
+  static void stop() {
     try {
       THREADS.shutdownNow();
       locks.close();
       redisson.shutdown();
     } finally {
-      redis.destroyForcibly().waitFor();
+      redis.close();
     }
   }
 
@@ -230,20 +220,15 @@ class MigrationLockTest {
   void theGuardOfAnUnlockHoldsWhileRedisIsFrozen() throws Exception {
     both.lock();
 
-    signalRedis("STOP");
+    redis.signal("STOP");
     try {
       assertThat(both.isLocked() && both.isHeldByCurrentThread()).isTrue();
     } finally {
-      signalRedis("CONT");
+      redis.signal("CONT");
     }
 
     both.unlock();
     assertThat(both.isLocked()).isFalse();
-  }
-
-  private static void signalRedis(String signal) throws Exception {
-    String command = "kill -" + signal + " " + redis.pid();
-    assertThat(new ProcessBuilder("sh", "-c", command).start().waitFor()).isZero();
   }
 
   @Test
@@ -259,7 +244,7 @@ class MigrationLockTest {
 
   @Test
   void sharingRedissonsKeyIsAnErrorThatLeavesNothingLocked() {
-    try (Leasehold sameKeys = Leasehold.connect(url + "?prefix=")) {
+    try (Leasehold sameKeys = Leasehold.connect(redis.url() + "?prefix=")) {
       Lock lock = new MigrationLock(oldLock, sameKeys.getLock(name));
 
       assertThatThrownBy(lock::tryLock).isInstanceOf(LeaseholdException.class);

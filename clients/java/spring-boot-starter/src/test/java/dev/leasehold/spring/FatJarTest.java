@@ -3,6 +3,7 @@ package dev.leasehold.spring;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import dev.leasehold.testkit.Ports;
+import dev.leasehold.testkit.RedisServer;
 import java.io.IOException;
 import java.net.URI;
 import java.net.http.HttpClient;
@@ -24,7 +25,7 @@ class FatJarTest {
   void theQuickStartRunsOnTheBundledBinary(String version) throws Exception {
     Path project = createProject(version);
     Projects.maven(project, "package");
-    String redisPort = String.valueOf(Ports.freePort());
+    int redisPort = Ports.freePort();
     String webPort = String.valueOf(Ports.freePort());
     Path log = project.resolve("app.log");
     ProcessBuilder application =
@@ -40,9 +41,7 @@ class FatJarTest {
             .redirectOutput(log.toFile());
     application.environment().clear();
     application.environment().put("LEASEHOLD_URL", "redis://127.0.0.1:" + redisPort);
-    Process redis =
-        new ProcessBuilder("redis-server", "--bind", "127.0.0.1", "--port", redisPort, "--save", "")
-            .start();
+    RedisServer redis = RedisServer.startOn(redisPort);
     Process shop = application.start();
     try {
       Apps.await(() -> !shop.isAlive() || Files.readString(log).contains("paying order"));
@@ -50,11 +49,11 @@ class FatJarTest {
       assertThat(Files.readString(log)).containsPattern("paying order 42 with token \\d+");
       assertThat(get(webPort, "health")).contains("\"leasehold\":{\"status\":\"UP\"}");
       assertThat(get(webPort, "prometheus")).contains("leasehold_grants_total 1");
-      redis.destroyForcibly().waitFor();
+      redis.close();
       assertThat(get(webPort, "health")).contains("\"leasehold\":{\"status\":\"DOWN\"}");
     } finally {
       shop.destroyForcibly().waitFor();
-      redis.destroyForcibly().waitFor();
+      redis.close();
     }
   }
 

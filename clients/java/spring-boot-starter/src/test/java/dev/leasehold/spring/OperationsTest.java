@@ -7,6 +7,7 @@ import dev.leasehold.Hold;
 import dev.leasehold.Leasehold;
 import dev.leasehold.UnavailableException;
 import dev.leasehold.testkit.Ports;
+import dev.leasehold.testkit.RedisServer;
 import io.micrometer.prometheusmetrics.PrometheusMeterRegistry;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -35,7 +36,7 @@ class OperationsTest {
 
   @Test
   void theApplicationStartsWhileTheStoreIsDownAndItsHealthFollowsTheStore() throws Exception {
-    String port = String.valueOf(Ports.freePort());
+    int port = Ports.freePort();
     try (ConfigurableApplicationContext app =
         Apps.full(Service.class, "leasehold.url=redis://:secret@127.0.0.1:" + port)) {
       HealthIndicator indicator =
@@ -45,23 +46,9 @@ class OperationsTest {
       assertThat(indicator.health().getDetails().toString()).doesNotContain("secret");
       assertThatThrownBy(app.getBean(Service.class)::run).isInstanceOf(UnavailableException.class);
 
-      Process redis =
-          new ProcessBuilder(
-                  "redis-server",
-                  "--bind",
-                  "127.0.0.1",
-                  "--port",
-                  port,
-                  "--save",
-                  "",
-                  "--requirepass",
-                  "secret")
-              .start();
-      try {
+      try (RedisServer redis = RedisServer.startOn(port, "--requirepass", "secret")) {
         Apps.await(() -> indicator.health().getStatus().equals(Status.UP));
         app.getBean(Service.class).run();
-      } finally {
-        redis.destroyForcibly().waitFor();
       }
 
       assertThat(indicator.health().getStatus()).isEqualTo(Status.DOWN);

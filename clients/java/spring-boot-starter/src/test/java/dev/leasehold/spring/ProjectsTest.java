@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import dev.leasehold.testkit.Ports;
+import dev.leasehold.testkit.RedisServer;
 import java.io.IOException;
 import java.io.InputStream;
 import java.net.InetAddress;
@@ -39,12 +40,9 @@ class ProjectsTest {
   void cancelledRequestsLeakAndOverlapNothing(String version) throws Exception {
     Path project = Projects.create("webflux", "pom.xml", version);
     Projects.maven(project, "package");
-    String redisPort = String.valueOf(Ports.freePort());
     String port = String.valueOf(Ports.freePort());
     Path log = project.resolve("app.log");
-    Process redis =
-        new ProcessBuilder("redis-server", "--bind", "127.0.0.1", "--port", redisPort, "--save", "")
-            .start();
+    RedisServer redis = RedisServer.start();
     Process shop =
         Projects.command(
                 project,
@@ -54,13 +52,12 @@ class ProjectsTest {
                 "target/shop-1.jar",
                 "--server.address=127.0.0.1",
                 "--server.port=" + port,
-                "--spring.data.redis.url=redis://127.0.0.1:" + redisPort)
+                "--spring.data.redis.url=" + redis.url())
             .redirectOutput(log.toFile())
             .start();
     try {
       Apps.await(() -> !shop.isAlive() || Files.readString(log).contains("Started "));
-      assertThat(Files.readString(log))
-          .contains("Started ", "locks are stored in redis://127.0.0.1:" + redisPort);
+      assertThat(Files.readString(log)).contains("Started ", "locks are stored in " + redis.url());
       assertThat(get(port, "suspend/0")).isEqualTo("order:0");
       assertThat(get(port, "parallel")).isEqualTo("0 overlaps");
       assertThat(get(port, "loss")).isEqualTo("cancelled, LockLostException");
@@ -76,7 +73,7 @@ class ProjectsTest {
       assertThat(counts).matches("0 overlaps, [1-9]\\d+ completed, [1-9]\\d+ cancelled");
     } finally {
       shop.destroyForcibly().waitFor();
-      redis.destroyForcibly().waitFor();
+      redis.close();
     }
   }
 

@@ -6,6 +6,7 @@ import dev.leasehold.Hold;
 import dev.leasehold.Leasehold;
 import dev.leasehold.LockOptions;
 import dev.leasehold.testkit.Ports;
+import dev.leasehold.testkit.RedisServer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -25,27 +26,21 @@ class RedisTopologiesTest {
 
   @TempDir Path directory;
 
-  private final List<Process> servers = new ArrayList<>();
+  private final List<RedisServer> servers = new ArrayList<>();
 
   @AfterEach
-  void stopServers() throws Exception {
-    for (Process server : servers) {
-      server.destroyForcibly().waitFor();
-    }
+  void stopServers() {
+    servers.forEach(RedisServer::close);
   }
 
   @Test
   void sentinelLeadsToThePrimarysDatabase() throws Exception {
-    String primary = String.valueOf(Ports.freePort());
-    start(List.of("port " + primary, "requirepass data@pw"));
-    String sentinel = String.valueOf(Ports.freePort());
-    start(
-        List.of(
-            "port " + sentinel,
+    int primary = start("--requirepass data@pw");
+    int sentinel =
+        startSentinel(
             "requirepass sentinel&pw",
             "sentinel monitor shop 127.0.0.1 " + primary + " 1",
-            "sentinel auth-pass shop data@pw"),
-        "--sentinel");
+            "sentinel auth-pass shop data@pw");
 
     assertSharesLocksWith(
         "redis://:data%40pw@127.0.0.1:" + primary + "/3",
@@ -60,14 +55,8 @@ class RedisTopologiesTest {
   void aClusterIsFoundFromSomeOfItsNodes() throws Exception {
     List<String> nodes = new ArrayList<>();
     for (int i = 0; i < 3; i++) {
-      String port = String.valueOf(Ports.freePort());
-      start(
-          List.of(
-              "port " + port,
-              "cluster-enabled yes",
-              "cluster-port " + Ports.freePort(),
-              "cluster-config-file nodes-" + port,
-              "requirepass pw"));
+      String options = "--cluster-enabled yes --cluster-port %s --cluster-config-file nodes-%s";
+      int port = start(options.formatted(Ports.freePort(), i) + " --requirepass pw");
       nodes.add("127.0.0.1:" + port);
     }
     run("redis-cli -a pw --cluster create " + String.join(" ", nodes) + " --cluster-yes");
@@ -86,14 +75,11 @@ class RedisTopologiesTest {
         newCertificate
             + "-subj /CN=redis -keyout redis.key -out redis.pem -CA ca.pem -CAkey ca.key"
             + " -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE");
-    String port = String.valueOf(Ports.freePort());
+    int port = Ports.freePort();
     start(
-        List.of(
-            "port 0",
-            "tls-port " + port,
-            "tls-cert-file redis.pem",
-            "tls-key-file redis.key",
-            "tls-ca-cert-file ca.pem"));
+        "--tls-port "
+            + port
+            + " --tls-cert-file redis.pem --tls-key-file redis.key --tls-ca-cert-file ca.pem");
     String bundle = "spring.ssl.bundle.pem.myRedis.";
 
     assertSharesLocksWith(
@@ -123,16 +109,19 @@ class RedisTopologiesTest {
     }
   }
 
-  private void start(List<String> settings, String... arguments) throws Exception {
-    Path file = Files.write(directory.resolve(servers.size() + ".conf"), settings);
-    List<String> command = new ArrayList<>(List.of("redis-server", file.toString()));
-    command.addAll(List.of(arguments));
-    command.addAll(List.of("--bind", "127.0.0.1"));
-    Process server = Projects.command(directory, command.toArray(String[]::new)).start();
+  /** Starts a server in the test's directory, and returns its port. */
+  private int start(String options) throws Exception {
+    return keep(RedisServer.start((options + " --dir " + directory).split(" ")));
+  }
+
+  private int startSentinel(String... settings) throws Exception {
+    Path file = Files.write(directory.resolve("sentinel.conf"), List.of(settings));
+    return keep(RedisServer.startSentinel(file));
+  }
+
+  private int keep(RedisServer server) {
     servers.add(server);
-    boolean isReady =
-        server.inputReader().lines().anyMatch(it -> it.matches(".*(Ready to accept|\\+monitor).*"));
-    assertThat(isReady).as("the server has started").isTrue();
+    return server.port();
   }
 
   private void run(String command) throws Exception {

@@ -4,7 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import dev.leasehold.Leasehold;
-import dev.leasehold.testkit.Ports;
+import dev.leasehold.testkit.RedisServer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -92,35 +92,22 @@ class SpringRedisTest {
 
   @Test
   void theLocksAreInTheApplicationsDatabase() throws Exception {
-    String port = String.valueOf(Ports.freePort());
-    Process redis =
-        new ProcessBuilder(
-                "redis-server",
-                "--bind",
-                "127.0.0.1",
-                "--port",
-                port,
-                "--save",
-                "",
-                "--requirepass",
-                "p@ss w+rd")
-            .start();
-    try (var app =
+    try (RedisServer redis = RedisServer.start("--requirepass", "p@ss w+rd");
+        var app =
             Apps.minimal(
                 StartUpTest.Valid.class,
                 "leasehold.url=",
                 "spring.data.redis.host=127.0.0.1",
-                "spring.data.redis.port=" + port,
+                "spring.data.redis.port=" + redis.port(),
                 "spring.data.redis.database=3",
                 "spring.data.redis.password=p@ss w+rd");
-        Leasehold other = Leasehold.connect("redis://:p%40ss%20w+rd@127.0.0.1:" + port + "/3")) {
+        Leasehold other =
+            Leasehold.connect("redis://:p%40ss%20w+rd@127.0.0.1:" + redis.port() + "/3")) {
       other.getLock("a").lock();
       app.getBean(Leasehold.class).ping(Duration.ofMinutes(1));
 
       assertThat(app.getBean(Leasehold.class).getLock("a").tryLock(Duration.ofSeconds(3)))
           .isFalse();
-    } finally {
-      redis.destroyForcibly().waitFor();
     }
   }
 }
