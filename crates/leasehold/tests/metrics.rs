@@ -413,6 +413,7 @@ fn renewals_and_failures_are_counted_by_cause() {
             stats.count("leasehold_renewals_total", &[]) >= 2
         })
         .await;
+
         store.fail(Some(Error::unavailable("the store is loading")));
         assert!(short_lock("b").try_acquire().await.is_err());
         assert_eq!(
@@ -421,6 +422,7 @@ fn renewals_and_failures_are_counted_by_cause() {
         );
         store.fail(None);
         drop(guard);
+
         let stats = poll(&handle, |stats| {
             stats.count("leasehold_losses_total", &[("cause", "expired")]) == 1
         })
@@ -454,18 +456,22 @@ fn gauges_track_holders_and_waiters() {
         let client = new_client(&MemoryStore::new(), &[metrics]).await;
         let lock = client.mutex("a").unwrap();
         let guard = lock.acquire().await.unwrap();
+
         // Each task releases the lock itself, since the tasks may queue in any order.
         let wait = |lock: Mutex| {
             tokio::spawn(async move { lock.acquire().await.unwrap().release().await })
         };
         let waiters: Vec<_> = (0..7).map(|_| wait(lock.clone())).collect();
+
         let stats = poll(&handle, |stats| stats.count("leasehold_waiting", &[]) == 7).await;
         assert_eq!(stats.count("leasehold_held", &[]), 1);
         stats.assert_consistent();
+
         drop(guard);
         for wait in waiters {
             timeout(TIMEOUT, wait).await.unwrap().unwrap().unwrap();
         }
+
         let stats = poll(&handle, |stats| stats.count("leasehold_held", &[]) == 0).await;
         assert_eq!(
             (
@@ -494,6 +500,7 @@ fn resources_are_counted_by_group_not_by_name() {
             &[Arc::new(Metrics::on(Arc::new(recorder)).by(kind))],
         )
         .await;
+
         for name in ["order:1:pay", "order:2:pay", "user:7:mail"] {
             client
                 .mutex(name)
@@ -505,6 +512,7 @@ fn resources_are_counted_by_group_not_by_name() {
                 .await
                 .unwrap();
         }
+
         let stats = poll(&handle, |stats| {
             stats.count("leasehold_releases_total", &[]) == 3
         })
@@ -518,6 +526,7 @@ fn resources_are_counted_by_group_not_by_name() {
             1
         );
         assert!(!handle.render().contains("pay"), "{}", handle.render());
+
         for i in 0..1000 {
             client
                 .mutex(format!("{i}:x"))
@@ -529,6 +538,7 @@ fn resources_are_counted_by_group_not_by_name() {
                 .await
                 .unwrap();
         }
+
         let stats = poll(&handle, |stats| {
             stats.count("leasehold_releases_total", &[]) == 1003
         })
@@ -598,6 +608,7 @@ fn totals_agree_under_faults() {
             new_client(&store, &metrics).await,
             new_client(&store, &metrics).await,
         ];
+
         let stop = Arc::new(AtomicUsize::new(0));
         let task = |number: u64| {
             let client = clients[number as usize % 2].clone();
@@ -616,6 +627,7 @@ fn totals_agree_under_faults() {
             })
         };
         let tasks: Vec<_> = (0..24).map(task).collect();
+
         let resource = ResourceName::new("a").unwrap();
         for round in 0..12 {
             sleep(Duration::from_millis(150)).await;
@@ -628,10 +640,12 @@ fn totals_agree_under_faults() {
             store.fail(None);
             store.thaw();
         }
+
         stop.store(1, Ordering::SeqCst);
         for task in tasks {
             timeout(TIMEOUT, task).await.unwrap().unwrap();
         }
+
         // Make sure that there is at least one loss and one detached hold.
         let last = clients[0]
             .mutex("b")
@@ -648,6 +662,7 @@ fn totals_agree_under_faults() {
             .detach()
             .await
             .unwrap();
+
         let is_idle = |stats: &Stats| {
             stats.sum("leasehold_held", &[]) == 0.0 && stats.sum("leasehold_waiting", &[]) == 0.0
         };
@@ -657,6 +672,7 @@ fn totals_agree_under_faults() {
             stats.sum("leasehold_success_ratio", &[]),
             stats.success_ratio()
         );
+
         let minimums = [
             ("attempts", 100),
             ("grants", 20),
@@ -696,6 +712,7 @@ fn panicking_observer_affects_no_lock_or_observer() {
         let queued = Arc::new(Panicking(AtomicUsize::new(0), false));
         let observers: [Arc<dyn Observer>; 3] = [inline.clone(), queued.clone(), metrics];
         let client = new_client(&MemoryStore::new(), &observers).await;
+
         for _ in 0..3 {
             client
                 .mutex("a")
@@ -707,11 +724,13 @@ fn panicking_observer_affects_no_lock_or_observer() {
                 .await
                 .unwrap();
         }
+
         let stats = poll(&handle, |stats| {
             stats.count("leasehold_releases_total", &[]) == 3
         })
         .await;
         stats.assert_consistent();
+
         // Panics are slow, so a lease may have been renewed too.
         let events = inline.0.load(Ordering::SeqCst);
         assert!(

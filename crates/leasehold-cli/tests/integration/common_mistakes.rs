@@ -134,6 +134,7 @@ fn multi_host_example_uses_shared_store() {
 #[test]
 fn terminated_background_processes_are_reported() {
     let dir = TestDir::new();
+
     let one = dir.output(&[
         "run",
         "d",
@@ -142,6 +143,7 @@ fn terminated_background_processes_are_reported() {
         "-c",
         "nohup sleep 77 >/dev/null 2>&1 & sleep 1",
     ]);
+
     assert_eq!(
         (code(&one), err(&one).as_str()),
         (
@@ -150,12 +152,14 @@ fn terminated_background_processes_are_reported() {
              --leave-tree spares such processes\n"
         )
     );
+
     let script = "setsid sleep 77 & setsid sleep 78 & true";
     let two = err(&dir.output(&["run", "d", "--", "sh", "-c", script]));
     assert!(
         two.starts_with("leasehold: terminated 2 processes that the command left running: "),
         "{two}"
     );
+
     let help = out(&dir.output(&["run", "--help"]));
     let summary = help.split("Usage").next().unwrap();
     assert!(
@@ -176,6 +180,7 @@ fn busy_message_names_min_hold() {
             )),
             0
         );
+
         let busy = run_at(dir, url, &["run", "cron", "--wait", "0s", "--", "true"]);
         let text = err(&busy);
         assert!(
@@ -403,6 +408,7 @@ fn force_release_rejects_foreign_key() {
 fn renew_reuses_ttl_and_prints_remaining_time() {
     on_each_store(|dir, url| {
         let claim = acquire_claim(dir, url, &["acquire", "a", "--ttl", "30m"]);
+
         for _ in 0..3 {
             let renewed = run_at(dir, url, &["renew", "a", "--claim", &claim]);
             let text = out(&renewed);
@@ -413,6 +419,7 @@ fn renew_reuses_ttl_and_prints_remaining_time() {
                 "{renewed:?}"
             );
         }
+
         let shorter = out(&run_at(
             dir,
             url,
@@ -509,10 +516,12 @@ fn list_and_waiters_show_command_of_holder() {
             ],
         );
         wait_for_file(&dir.path("up"));
+
         let listed = wait_for("the holder in the list", || {
             let text = out(&run_at(dir, url, &["list"]));
             text.contains("a     sh pid ").then_some(text)
         });
+
         let waiter = err(&run_at(
             dir,
             url,
@@ -527,6 +536,7 @@ fn list_and_waiters_show_command_of_holder() {
             first.ends_with(", renewed until it is released"),
             "{waiter}"
         );
+
         std::fs::write(dir.path("go"), "").unwrap();
         assert_eq!(holder.wait().code(), Some(0));
     });
@@ -537,6 +547,7 @@ fn list_and_waiters_show_command_of_holder() {
 fn run_with_claim_uses_detached_hold_and_keeps_it() {
     on_each_store(|dir, url| {
         let claim = acquire_claim(dir, url, &["acquire", "build", "--ttl", "5s"]);
+
         let script =
             "sleep 6; echo $LEASEHOLD_CLAIM; $LEASEHOLD run build --wait 0s -- echo joined; exit 3";
         let step = run_at(
@@ -547,12 +558,14 @@ fn run_with_claim_uses_detached_hold_and_keeps_it() {
                 "sh", "-c", script,
             ],
         );
+
         assert_eq!(
             (code(&step), out(&step)),
             (3, format!("{claim}\njoined\n")),
             "{step:?}"
         );
         assert!(dir.read("report").contains("\"release\": \"kept\""));
+
         assert_eq!(
             code(&run_at(
                 dir,
@@ -565,6 +578,7 @@ fn run_with_claim_uses_detached_hold_and_keeps_it() {
             code(&run_at(dir, url, &["release", "build", "--claim", &claim])),
             0
         );
+
         let late = run_at(
             dir,
             url,
@@ -599,9 +613,12 @@ fn run_with_claim_is_terminated_when_hold_is_revoked() {
             ],
         );
         wait_for_file(&dir.path("up"));
+
         assert_eq!(code(&run_at(dir, url, &["release", "build", "--force"])), 0);
+
         assert_eq!(step.wait().code(), Some(70), "{}", dir.read("step.err"));
         assert!(children(step.pid()).is_empty());
+
         std::fs::remove_file(dir.path("up")).unwrap();
     });
 }

@@ -169,6 +169,7 @@ fn expired_lease_leaves_no_tree() {
         let (dir, holder) = (0..20)
             .find_map(|_| start_tree(&["--ttl", ttl, "--no-renew"]))
             .expect("a lease that is long enough");
+
         let waiter = dir.start(
             "waiter",
             &[
@@ -180,6 +181,7 @@ fn expired_lease_leaves_no_tree() {
             holder,
             waiter,
         };
+
         scenario.assert_tree_gone_at_grant();
         assert_eq!(scenario.holder.wait().code(), Some(70));
     });
@@ -231,9 +233,11 @@ fn command_survives_outage_of_half_ttl_minus_grace() {
         let mut run = dir.start("run", &[&options[..], &["--", "sh", "-c", job]].concat());
         wait_for_file(&dir.path("up"));
         std::thread::sleep(delay);
+
         let started = Instant::now();
         server.freeze();
         wait_for_file(&dir.path("term"));
+
         assert!(
             started.elapsed() >= outage,
             "SIGTERM after {:?} < {outage:?}",
@@ -241,6 +245,7 @@ fn command_survives_outage_of_half_ttl_minus_grace() {
         );
         assert_eq!(run.wait().code(), Some(70));
     };
+
     std::thread::scope(|scope| {
         for fraction in [0.0, 0.2, 0.32] {
             scope.spawn(move || check_survival(ttl.mul_f64(fraction)));

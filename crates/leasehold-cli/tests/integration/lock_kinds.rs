@@ -239,7 +239,9 @@ fn run_holds_several_locks_and_inner_runs_join_each() {
         let args = [
             "run", "b", "a", "b", "--report", "report", "--", "sh", "-c", script,
         ];
+
         let output = env.output(&args);
+
         assert_eq!(code(&output), 0, "{output:?}");
         let text = out(&output);
         let lines: Vec<&str> = text.lines().collect();
@@ -250,11 +252,13 @@ fn run_holds_several_locks_and_inner_runs_join_each() {
             (&"b".into(), &"a".into())
         );
         assert_eq!((held.as_array().unwrap().len(), lines[2]), (2, "joined"));
+
         let report: Value = serde_json::from_str(&env.dir.read("report")).unwrap();
         assert_eq!(
             (&report["claim"], &report["release"]),
             (&held[0]["claim"], &"released".into())
         );
+
         assert_eq!(
             env.code(&["run", "a", "b", "--wait", "0s", "--", "true"]),
             0
@@ -371,10 +375,13 @@ fn run_releases_other_locks_if_one_is_not_granted() {
             "touch",
             "ran",
         ];
+
         let output = env.output(&both);
+
         assert_eq!(code(&output), 75, "{output:?}");
         assert!(err(&output).contains("b was not granted") && !env.dir.path("ran").exists());
         assert_eq!(env.code(&["run", "a", "--wait", "0s", "--", "true"]), 0);
+
         env.finish(holder);
     });
 }

@@ -69,8 +69,10 @@ fn killed_leasehold_starts_no_cooldown() {
     ];
     let mut run = dir.start("run", &args);
     wait_for_file(&dir.path("up"));
+
     run.signal("KILL");
     run.wait();
+
     wait_for("the release", || (try_run(&dir) == 0).then_some(()));
 }
 
@@ -87,8 +89,10 @@ fn leasehold_killed_after_job_finished_starts_cooldown() {
     wait_for("the job to exit", || {
         (process_names(&children(keeper)) == ["sleep\n"]).then_some(())
     });
+
     run.signal("KILL");
     run.wait();
+
     wait_for("the release", || {
         (dir.inspect("cron")["holders"][0]["state"] == "cooldown").then_some(())
     });

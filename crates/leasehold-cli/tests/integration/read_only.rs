@@ -114,6 +114,7 @@ fn monitoring_only_reads_redlock() {
         format!("redlock://{hosts}"),
         format!("redlock://reader:secret@{hosts}"),
     ];
+
     check_read_only(
         &urls[0],
         &urls[1],
@@ -174,6 +175,7 @@ fn monitoring_only_reads_etcd() {
         )
     };
     as_root("role grant-permission --prefix locks read leasehold/");
+
     check_read_only(
         &writer,
         &reader,

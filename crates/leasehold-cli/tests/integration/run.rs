@@ -41,6 +41,7 @@ fn environment_describes_lock_without_url() {
     let dir = TestDir::new();
     let script = "echo $LEASEHOLD_NAME; echo $LEASEHOLD_TOKEN; echo $LEASEHOLD_CLAIM; echo $LEASEHOLD_HELD; \
                   $LEASEHOLD inspect $LEASEHOLD_NAME --json";
+
     let output = dir.output(&[
         "run",
         "order:1:pay",
@@ -51,6 +52,7 @@ fn environment_describes_lock_without_url() {
         "-c",
         script,
     ]);
+
     let text = out(&output);
     let mut lines = text.splitn(5, '\n');
     let mut line = || lines.next().unwrap().to_string();
@@ -63,6 +65,7 @@ fn environment_describes_lock_without_url() {
         (&"order:1:pay".into(), &claim.clone().into(), &token.into())
     );
     assert!(!held.to_string().contains("locks.db"), "{held}");
+
     let lock: serde_json::Value = serde_json::from_str(&line()).unwrap();
     let holder = &lock["holders"][0];
     assert_eq!(

@@ -18,7 +18,9 @@ fn each_signal_is_forwarded_to_command() {
         );
         let mut run = dir.start("run", &["run", "a", "--", "sh", "-c", &script]);
         wait_for_file(&dir.path("up"));
+
         run.signal(signal);
+
         assert_eq!(run.wait().code(), Some(9), "{signal}");
         assert_eq!(dir.read("run.out"), format!("got {signal}\n"));
         assert!(
@@ -40,15 +42,18 @@ fn signal_racing_with_grant_terminates_command() {
             wait_for_file(&dir.path(&format!("up{delay}")));
             let mut waiter = dir.start("waiter", &["run", "a", "--", "sleep", "60"]);
             wait_for("the waiter", || has_waiters(&dir, 1));
+
             holder.signal("TERM");
             std::thread::sleep(Duration::from_millis(delay));
             waiter.signal("TERM");
+
             assert_eq!(
                 (holder.wait().code(), waiter.wait().code()),
                 (Some(143), Some(143))
             );
         }
     };
+
     std::thread::scope(|scope| {
         (0..8).for_each(|_| drop(scope.spawn(stop_both)));
     });

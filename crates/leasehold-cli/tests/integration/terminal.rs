@@ -308,14 +308,18 @@ fn ctrl_z_stops_whole_script_and_fg_continues_it() {
     )
     .unwrap();
     let mut shell = Shell::start(&dir);
+
     shell.enter("bash script");
     shell.expect("up");
+
     shell.press("\x1a");
     shell.expect("Stopped");
+
     // The shell reports the script's stop. On a busy machine, `leasehold` stops a little later.
     shell.enter("until grep -q stopped /proc/$(cat pid)/status; do sleep 0.1; done; fg");
     shell.expect("bash script");
     std::thread::sleep(std::time::Duration::from_millis(300));
+
     shell.enter("text");
     shell.expect("got <text>");
     shell.expect("last");

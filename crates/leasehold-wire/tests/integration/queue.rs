@@ -337,7 +337,9 @@ fn grant_skips_entries_that_expire_within_margin() {
         let mut lock = Lock::held_by_first_claim();
         lock.insert_entry(2, (ttl * SECOND_US, margin * SECOND_US));
         lock.insert_entry(3, (50 * SECOND_US, SECOND_US));
+
         assert_eq!(lock.release(1), ReleaseOutcome::Released);
+
         assert_eq!(
             (lock.value(), lock.queue()),
             (held_by(holder), waiters),

@@ -527,6 +527,7 @@ fn loss_is_reported_while_runtime_is_blocked() {
         .build()
         .unwrap();
     let (loss_tx, loss_rx) = channel();
+
     runtime.block_on(async {
         let client = connect(&store).await;
         let guard = client
@@ -537,7 +538,9 @@ fn loss_is_reported_while_runtime_is_blocked() {
             .await
             .unwrap();
         guard.on_lost(move |reason| loss_tx.send(reason).unwrap());
+
         store.freeze();
+
         // This blocks the runtime's only thread.
         assert_eq!(loss_rx.recv_timeout(MAX_WAIT).unwrap(), LossReason::Expired);
         store.thaw();

@@ -366,6 +366,7 @@ impl leasehold::conformance::Store for Fixture<'_> {
 #[test]
 fn cluster_passes_every_suite() {
     let cluster = RedisCluster::start(0);
+
     std::thread::scope(|scope| {
         for (name, suite) in leasehold::conformance::SUITES {
             let store = Fixture {
@@ -516,6 +517,7 @@ async fn seed_node_without_cluster_state_is_ignored() {
         ]);
     }
     let url = format!("{},127.0.0.1:{}", cluster.url(), lone_node.port());
+
     for _ in 0..10 {
         let client = Client::connect(&url).await.unwrap();
         let guard = client.mutex("a").unwrap().acquire().await.unwrap();
@@ -533,16 +535,19 @@ async fn migrating_durable_lock_does_not_block_others() {
         let lock = client.mutex(name).unwrap();
         lock.durable(Durability::Replicas(1))
     };
+
     // Short, so that it is renewed during the loop below.
     let _held = durable("{x}held".to_owned())
         .ttl(Duration::from_secs(3))
         .acquire()
         .await
         .unwrap();
+
     cluster.start_migration(moving_slot, from, (from + 1) % SHARDS);
     let port = cluster.nodes[(from + 1) % SHARDS].port().to_string();
     let key = "leasehold:{x}held";
     cluster.nodes[from].query::<String>(&["MIGRATE", "127.0.0.1", &port, key, "0", "5000"]);
+
     let deadline = Instant::now() + Duration::from_secs(3);
     for n in 0.. {
         let name = cluster.name_on_shard(from, n);

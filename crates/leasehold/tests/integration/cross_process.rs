@@ -105,11 +105,13 @@ fn worker() {
     let Ok(url) = env::var(WORKER_URL_VAR) else {
         return;
     };
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()
         .unwrap();
+
     let holds = runtime.block_on(async {
         let client = Client::connect(&url).await.unwrap();
         let deadline = clock::now() + test_duration().as_nanos() as u64;
@@ -123,6 +125,7 @@ fn worker() {
         client.shutdown().await;
         holds
     });
+
     let mut out = std::io::stdout().lock();
     for hold in holds {
         writeln!(

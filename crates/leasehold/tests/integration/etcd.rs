@@ -338,11 +338,13 @@ fn leader_change_keeps_exclusion_and_leaks_no_lock() {
         .collect::<Vec<_>>()
         .join(",")
         .replace(",etcd://", ",");
+
     // ENDPOINT, ID, VERSION, DB SIZE, IS LEADER, …
     let is_leader = |server: &EtcdServer| {
         server.ctl(&["endpoint", "status"])[0].split(", ").nth(4) == Some("true")
     };
     let leader = || servers.iter().position(is_leader).unwrap();
+
     scenarios::take_turns(
         &url,
         scenarios::freeze_leader(leader, |server, signal| servers[server].signal(signal)),

@@ -78,6 +78,7 @@ fn striped_stock_sells_exactly_and_faster() {
             assert_eq!(sold, 160, "{url}");
             let (sold, striped) = striped_stock::sell(&url, 16).await.unwrap();
             assert_eq!(sold, 160, "{url}");
+
             if striped < unstriped {
                 return;
             }
@@ -176,9 +177,11 @@ fn two_clients_lose_no_increment_of_shared_file() {
             let duration = Duration::from_millis(200);
             tokio::task::spawn_blocking(move || counter::increment(&url, &file, duration).unwrap())
         };
+
         let first = count();
         let second = count();
         let total = first.await.unwrap() + second.await.unwrap();
+
         assert_eq!(
             std::fs::read_to_string(&file).unwrap(),
             format!("{total}\n"),
@@ -210,7 +213,9 @@ fn order_is_paid_once_despite_repeated_requests() {
                 to_bytes(response.into_body(), 100).await.unwrap()
             }
         };
+
         let bodies = futures_util::future::join_all((0..20).map(|n| pay(n % 2))).await;
+
         assert_eq!(
             bodies.iter().filter(|body| ***body == *b"paid\n").count(),
             2,
@@ -236,6 +241,7 @@ fn service_process() {
     let Ok(url) = env::var(SERVICE_URL_VAR) else {
         return;
     };
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -244,6 +250,7 @@ fn service_process() {
         let locks = Client::connect(&url).await.unwrap();
         let job = locks.mutex("job").unwrap().ttl(Duration::from_secs(3600));
         let guard = job.acquire().await.unwrap();
+
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         println!("http://{}", listener.local_addr().unwrap());
         web_orders::serve(listener, locks).await.unwrap();

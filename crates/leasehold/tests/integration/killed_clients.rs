@@ -25,6 +25,7 @@ fn child_process() {
     let [role, url, name] = job.split(' ').collect::<Vec<_>>()[..] else {
         panic!("{job}")
     };
+
     runtime().block_on(async {
         let client = Client::connect(url).await.unwrap();
         if role == "hold" {
@@ -38,6 +39,7 @@ fn child_process() {
             print_line("held");
             std::future::pending::<()>().await;
         }
+
         let lock = client.mutex(name).unwrap().ttl(TTL);
         print_line("waiting");
         let _guard = lock.acquire().await.unwrap();

@@ -81,6 +81,7 @@ fn redlock_supports_only_exclusive_kinds() {
     runtime().block_on(async {
         let one = connect(&store).await;
         let two = connect(&store).await;
+
         let errors = [
             one.semaphore("a", 2).unwrap_err(),
             one.rw_lock("a").unwrap_err(),
@@ -91,6 +92,7 @@ fn redlock_supports_only_exclusive_kinds() {
                 .all(|error| error.kind() == ErrorKind::Unsupported),
             "{errors:?}"
         );
+
         let kinds = [
             Kind::Mutex,
             Kind::SemaphoreOfOne,
@@ -407,6 +409,7 @@ fn follower_sees_new_leader_quickly_on_redis() {
             .unwrap();
         let follower = Client::connect(&server.url()).await.unwrap();
         let mut leaders = follower.election("e").unwrap().changes();
+
         let mut latencies = Vec::new();
         for _ in 0..20 {
             while leaders.next().await.unwrap().is_some() {}
@@ -416,6 +419,7 @@ fn follower_sees_new_leader_quickly_on_redis() {
             latencies.push(start.elapsed());
             term.release().await.unwrap();
         }
+
         latencies.sort_unstable();
         println!(
             "a new leader was seen after {:?}, at most {:?}",
@@ -574,6 +578,7 @@ impl Hold {
 fn worker() {
     let Ok(job) = env::var(JOB_VAR) else { return };
     let (job, url) = job.split_once(' ').unwrap();
+
     runtime().block_on(async {
         let client = Client::connect(url).await.unwrap();
         let locks: Vec<(Lock, i64)> = match job {
@@ -584,6 +589,7 @@ fn worker() {
             }
             _ => return hold_until_killed(&client).await,
         };
+
         let deadline = clock::now() + test_duration().as_nanos() as u64;
         let tasks = locks
             .into_iter()

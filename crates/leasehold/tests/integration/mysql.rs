@@ -321,6 +321,7 @@ async fn unused_records_are_swept() {
             .query("SELECT name FROM app.leasehold_lock WHERE name LIKE 'upload:%'")
             .len()
     };
+
     scenarios::sweep_old_names(&server.url("app"), add, count).await;
 }
 

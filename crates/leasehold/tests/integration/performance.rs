@@ -114,10 +114,13 @@ fn hand_off_takes_at_most_three_requests() {
         let two = Client::connect(&server.url()).await.unwrap();
         let one = one.mutex("stock:shoes:sell").unwrap();
         let two = two.mutex("stock:shoes:sell").unwrap();
+
         // The first contention costs one more request, until both clients know of it.
         ping_pong(&one, &two, 4).await;
         reset_stats(&server);
+
         ping_pong(&one, &two, 300).await;
+
         let count = requests(&server);
         // On a busy machine, a waiter may find the lock free and need no renewal.
         assert!(
@@ -155,6 +158,7 @@ fn idle_waiters_send_only_heartbeats() {
             .acquire()
             .await
             .unwrap();
+
         let locks: Vec<_> = (0..32)
             .map(|_| client.mutex("a").unwrap().local_queue(false))
             .collect();
@@ -165,17 +169,20 @@ fn idle_waiters_send_only_heartbeats() {
         while holder.inspect("a").await.unwrap().waiters.len() < 32 {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+
         reset_stats(&server);
         let start = clock::now();
         tokio::time::sleep(Duration::from_secs(5)).await;
         let heartbeats = requests(&server);
         let seconds = (clock::now() - start) as f64 / 1e9;
+
         // One heartbeat per waiter every 2 s to 2.2 s. No renewal of the holder is due.
         let max = 32.0 * (seconds / 2.0).ceil();
         assert!(
             (heartbeats as f64) <= max,
             "{heartbeats} requests in {seconds} s, at most {max}"
         );
+
         drop(guard);
         tasks.iter().for_each(tokio::task::JoinHandle::abort);
     });

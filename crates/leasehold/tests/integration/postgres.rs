@@ -291,6 +291,7 @@ async fn stalled_commit_leaves_no_lock_behind() {
          CREATE CONSTRAINT TRIGGER stall AFTER INSERT ON leasehold.lock DEFERRABLE INITIALLY DEFERRED
          FOR EACH ROW WHEN (NEW.body <> '') EXECUTE FUNCTION stall()",
     );
+
     let is_stalled = || {
         server
             .query("SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
@@ -298,6 +299,7 @@ async fn stalled_commit_leaves_no_lock_behind() {
             == 1
     };
     let resume = async || drop(server.query("UPDATE public.stall SET is_on = false"));
+
     scenarios::stall_commit(
         &server.url(),
         &proxy_url(&proxy),
@@ -319,16 +321,19 @@ async fn failed_waiter_leaves_no_queue_entry() {
          CREATE TRIGGER refuse BEFORE UPDATE ON leasehold.lock
          FOR EACH ROW WHEN (NEW.token_base IS NULL AND NEW.body <> '') EXECUTE FUNCTION refuse()",
     );
+
     scenarios::until("the lease does not expire", async || {
         clock::now() > dead.deadline.as_nanos() + 100_000_000
     })
     .await;
+
     let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(60));
     assert!(
         lock.acquire_timeout(Duration::from_millis(300))
             .await
             .is_err()
     );
+
     scenarios::assert_no_locks(&server.url()).await;
 }
 
@@ -337,6 +342,7 @@ async fn queue_is_limited_to_1000_waiters() {
     let server = PostgresServer::start();
     let client = Client::connect(&server.url()).await.unwrap();
     acquire(&client, "a").await.release().await.unwrap();
+
     let waiter_sql = "'w ' || lpad(to_hex(n), 32, '0') || E' 1 1 0 600000000 1000 0\\n'";
     let record = format!(
         "E'1 1\\nh {:032x} 1 1 0 600000000 0 l 0\\n' || string_agg({waiter_sql}, '')",
@@ -346,6 +352,7 @@ async fn queue_is_limited_to_1000_waiters() {
         "UPDATE leasehold.lock SET time_base = extract(epoch FROM now()) * 1000000,
          body = (SELECT {record} FROM generate_series(1, 1000) AS n) RETURNING version"
     ));
+
     let lock = client.mutex("a").unwrap();
     let waiting = tokio::spawn(async move { lock.acquire().await });
     let waiters = async || client.inspect("a").await.unwrap().waiters.len();
@@ -354,6 +361,7 @@ async fn queue_is_limited_to_1000_waiters() {
         was_written() && waiters().await == 1000
     })
     .await;
+
     assert!(!waiting.is_finished());
     waiting.abort();
 }
@@ -472,6 +480,7 @@ async fn unused_records_are_swept() {
             .query("SELECT name FROM leasehold.lock WHERE name LIKE 'upload:%'")
             .len()
     };
+
     scenarios::sweep_old_names(&server.url(), add_rows, count).await;
 }
 

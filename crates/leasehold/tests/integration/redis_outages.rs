@@ -620,6 +620,7 @@ fn blocked_worker_thread_does_not_delay_other_requests() {
         .unwrap();
     runtime.block_on(async {
         let client = Client::connect(&server.url()).await.unwrap();
+
         let mut slowest = Duration::ZERO;
         for round in 0..5 {
             slowest = slowest.max(
@@ -629,6 +630,7 @@ fn blocked_worker_thread_does_not_delay_other_requests() {
             );
             sleep(UNBLOCK_DELAY).await;
         }
+
         assert!(slowest < UNBLOCK_DELAY / 5 * 4, "{slowest:?}");
     });
 }

@@ -42,6 +42,7 @@ fn child_drops_everything_and_exits() {
     let Ok(url) = std::env::var(URL_VAR) else {
         return;
     };
+
     new_runtime().block_on(async {
         let client = Client::connect(&url).await.unwrap();
         let guard = client
@@ -53,6 +54,7 @@ fn child_drops_everything_and_exits() {
             .unwrap();
         let waiter_lock = client.mutex("wanted").unwrap().ttl(LONG_TTL);
         let _ = tokio::time::timeout(Duration::ZERO, waiter_lock.acquire()).await;
+
         drop(guard);
         drop(client);
     });

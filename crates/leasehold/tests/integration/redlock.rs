@@ -591,6 +591,7 @@ async fn metrics_name_failing_server() {
         .connect(&servers.url(SHORT_MAX_TTL))
         .await
         .unwrap();
+
     servers.0[1].kill();
     let address = format!("127.0.0.1:{}", servers.0[1].port());
     for _ in 0..5 {
@@ -602,6 +603,7 @@ async fn metrics_name_failing_server() {
             .await
             .unwrap();
     }
+
     let metric = format!("leasehold_server_failures_total{{server=\"{address}\"}}");
     eventually("the failures are counted", || {
         recorder.handle().render().contains(&metric)

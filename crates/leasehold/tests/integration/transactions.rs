@@ -146,6 +146,7 @@ async fn mysql_check_works_with_any_client_collation() {
     server.query("CREATE DATABASE app");
     let client = Client::connect(&server.url("app")).await.unwrap();
     let guard = acquire(&client, "a").await;
+
     for collation in ["utf8mb4_bin", "utf8mb4_general_ci", "utf8mb4_unicode_ci"] {
         let pool = MySqlPool::connect(&server.url("app")).await.unwrap();
         let mut connection = pool.acquire().await.unwrap();
@@ -154,6 +155,7 @@ async fn mysql_check_works_with_any_client_collation() {
             .execute(&mut *connection)
             .await
             .unwrap();
+
         let TransactionCheck {
             sql,
             resource,

@@ -191,6 +191,7 @@ fn leader_change_keeps_exclusion_and_leaks_no_lock() {
             .position(|server| server.status().contains("Mode: leader"))
             .unwrap()
     };
+
     scenarios::take_turns(
         &url,
         scenarios::freeze_leader(leader, |server, signal| servers[server].signal(signal)),

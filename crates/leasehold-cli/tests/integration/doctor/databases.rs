@@ -93,11 +93,13 @@ fn unresponsive_server_is_named_in_error() {
 fn postgres_without_timeline_is_noted_and_works_as_fallback() {
     let env = TestEnv::new(&HEALTHY_CONFIG);
     let server = PostgresServer::start();
+
     assert!(
         !run_doctor(&env.dir, &server.url())
             .ids()
             .contains("postgres.timeline")
     );
+
     server.query(
         "REVOKE EXECUTE ON FUNCTION pg_current_wal_lsn() FROM PUBLIC; CREATE USER app; GRANT CREATE ON DATABASE postgres TO app;
          DROP SCHEMA leasehold CASCADE",
@@ -107,6 +109,7 @@ fn postgres_without_timeline_is_noted_and_works_as_fallback() {
         run_doctor(&env.dir, &url).severity("postgres.timeline"),
         "note"
     );
+
     let args = [
         "run",
         "a",

@@ -200,13 +200,16 @@ fn semaphore_permits_are_shown() {
         start_run("two", &["pool", "--permits", "2/5"]),
         start_run("one", &["pool", "--permits", "1/5"]),
     ];
+
     let mut browser = open_dashboard(&env, &serve);
     browser.expect(&["Semaphore 3/5", "+1"]);
+
     browser.open(&format!("http://{}/#lock=pool", serve.address));
     let permits = "[...document.querySelectorAll('#claims tr td:last-child')].map((td) => td.textContent).sort().join()";
     wait_for("both holders", || {
         (browser.evaluate(permits) == "1/5,2/5").then_some(())
     });
+
     holders.into_iter().for_each(terminate);
 }
 

@@ -654,8 +654,10 @@ fn timeout_while_queue_claims_again_reports_busy() {
         let new_lock = || lock(&one).min_hold(MAX_WAIT);
         let held = new_lock().acquire().await.unwrap();
         let waiter = enqueue_timeout(new_lock(), Duration::from_millis(400)).await;
+
         store.freeze();
         drop(held);
+
         assert!(
             timeout(MAX_WAIT, waiter)
                 .await
@@ -675,6 +677,7 @@ fn timeout_while_store_is_down_reports_unavailable() {
         let one = connect_memory(&store).await;
         let short_lock = || lock(&one).ttl(Duration::from_secs(3));
         let kind = |result: Result<Option<Guard>, leasehold::Error>| result.unwrap_err().kind();
+
         // The lock is free, and the queue makes a new claim.
         let held = short_lock().acquire().await.unwrap();
         let waiter = enqueue_timeout(short_lock(), Duration::from_secs(5)).await;
@@ -685,6 +688,7 @@ fn timeout_while_store_is_down_reports_unavailable() {
         );
         store.thaw();
         drop(held);
+
         // The next task should get the lock, but the store issues no token for it.
         let held = lock(&one).acquire().await.unwrap();
         store.fail(Some(leasehold::Error::unavailable("the store is loading")));
@@ -694,6 +698,7 @@ fn timeout_while_store_is_down_reports_unavailable() {
             kind(timeout(MAX_WAIT, waiter).await.unwrap().unwrap()),
             ErrorKind::Unavailable
         );
+
         // No task has had the lock yet.
         let waiter = enqueue_timeout(
             lock(&one).ttl(Duration::from_secs(20)),
@@ -716,14 +721,17 @@ fn expired_hold_is_not_handed_off() {
         let short_lock = || lock(&one).ttl(Duration::from_secs(4));
         let held = short_lock().acquire().await.unwrap();
         let next = enqueue(short_lock()).await;
+
         store.freeze();
         timeout(MAX_WAIT, held.lost()).await.unwrap();
         let lost_token = held.token();
         assert!(!next.is_finished());
+
         store.thaw();
         assert_ne!(held.release().await.unwrap(), Released::Released);
         let next = granted(next).await;
         assert!(next.token() > lost_token && next.state() == GuardState::Held);
+
         // If the lease expires in the store, the holder reports a loss and the queue continues.
         let third = enqueue(short_lock()).await;
         store.expire(&ResourceName::new("a").unwrap());
@@ -754,6 +762,7 @@ fn sixteen_tasks_send_at_most_one_request_per_8_hand_offs() {
     run_test(async {
         let one = connect(&server.url()).await;
         let before = count_requests(&server);
+
         let tasks = (0..16).map(|_| {
             let lock = lock(&one);
             tokio::spawn(async move {
@@ -765,6 +774,7 @@ fn sixteen_tasks_send_at_most_one_request_per_8_hand_offs() {
         for task in tasks.collect::<Vec<_>>() {
             timeout(MAX_WAIT, task).await.unwrap().unwrap();
         }
+
         let requests = count_requests(&server) - before;
         // On a slow machine the last reply may be too old, so the lock is released in the store.
         assert!(requests <= 4_000 / 8, "{requests} requests in 4000 cycles");
@@ -783,6 +793,7 @@ fn tokens_rise_in_queue_when_store_loses_counter() {
             .keys()
             .into_iter()
             .find(|key| key.contains("counter") || key.contains("token"));
+
         let mut last = 0;
         for round in 0..3 {
             let mut held = lock(&one).acquire().await.unwrap();
@@ -806,6 +817,7 @@ fn tokens_rise_in_queue_when_store_loses_counter() {
                 let _ = held.release().await;
                 held = granted(next).await;
             }
+
             for client in [&one, &other] {
                 assert!(held.token().as_u64() > last, "round {round}");
                 last = held.token().as_u64();
@@ -815,6 +827,7 @@ fn tokens_rise_in_queue_when_store_loses_counter() {
                     .unwrap()
                     .unwrap();
             }
+
             held.release().await.unwrap();
             server.kill();
             server.restart();

@@ -36,6 +36,7 @@ fn joining_as_last_waiter_leaves_does_not_fail() {
         let one = connect(url).await;
         let other = connect(url).await;
         let held = lock(&other).acquire().await.unwrap();
+
         let client = one.clone();
         let churn = tokio::task::spawn_blocking(move || {
             churn_queue(&client, |result| {
@@ -43,6 +44,7 @@ fn joining_as_last_waiter_leaves_does_not_fail() {
             });
         });
         churn.await.unwrap();
+
         await_waiters(&other, 0).await;
         held.release().await.unwrap();
         await_empty(&other).await;
@@ -244,7 +246,9 @@ fn shutdown_reports_outcome_of_every_attempt() {
             [&first, &first, &second, &second].map(|lock| enqueue_timeout(lock.clone(), MAX_WAIT)),
         )
         .await;
+
         one.shutdown().await;
+
         for waiter in waiters {
             let error = timeout(MAX_WAIT, waiter)
                 .await
@@ -257,6 +261,7 @@ fn shutdown_reports_outcome_of_every_attempt() {
             first.acquire().await.unwrap_err().kind(),
             ErrorKind::Unavailable
         );
+
         drop(held);
         let count = |count: &AtomicUsize| count.load(Ordering::SeqCst);
         wait_for("all outcomes", async || count(&attempts.ended) == 5).await;
@@ -297,16 +302,19 @@ fn only_release_in_store_reports_latency() {
             .connect(url)
             .await
             .unwrap();
+
         let held = lock(&one).acquire().await.unwrap();
         let next = enqueue(lock(&one)).await;
         held.release().await.unwrap();
         granted(next).await.release().await.unwrap();
+
         let fixed = lock(&one)
             .ttl(Duration::from_millis(400))
             .renew(Renewal::Off);
         let lost = fixed.acquire().await.unwrap();
         lost.lost().await;
         drop(lost);
+
         let expected = [
             ("released", false),
             ("released", true),
