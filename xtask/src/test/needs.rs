@@ -50,7 +50,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         | "redis_queue" | "redis_races" | "redis_wire" | "redlock" | "redlock_quarantine"
         | "redlock_speed" | "scripts" | "sentinel" | "serve" | "units" | "url_file" => &[&[Redis]],
         "redis_batches" | "redis_tokens" | "registry" | "script_replies" | "agent_tickets"
-        | "metrics_file" | "nested" | "run" => &[&[Redis]],
+        | "compatibility" | "metrics_file" | "nested" | "run" => &[&[Redis]],
         "common_mistakes" | "host_limits" => &[&[Redis, UserNamespaces]],
         "entrypoint" => &[&[UserNamespaces]],
         "redis_services" => &[&[Redis, Lua]],
@@ -75,11 +75,8 @@ pub fn of_rust_group(name: &str) -> Needs {
         "objects" => &[&[Minio]],
         "kubernetes" | "kubernetes_config" => &[&[Kubernetes]],
         "clouds" => &[&CLOUD_STORES, &[Faketime]],
-        "released_bebb3f0" => &[&CLOUD_STORES, &[Redis]],
 
-        "credentials" | "fallback" | "records" | "released_f572e2c" | "rivals" | "top" | "urls" => {
-            &[&DEBIAN_STORES]
-        }
+        "credentials" | "fallback" | "records" | "rivals" | "top" | "urls" => &[&DEBIAN_STORES],
         "tls" => &[&DEBIAN_STORES, &[Openssl]],
         "conformance" | "kinds" | "mixed_fleet" | "network" | "read_only" | "stores" | "verify" => {
             &[&DEBIAN_STORES, &CLOUD_STORES]

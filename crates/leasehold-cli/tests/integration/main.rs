@@ -18,6 +18,7 @@ mod commands;
 #[cfg(feature = "_servers")]
 mod commands_on_redis;
 mod common_mistakes;
+mod compatibility;
 #[cfg(feature = "_servers")]
 mod cooldown_outage;
 #[cfg(feature = "_servers")]
@@ -48,10 +49,6 @@ mod portable;
 mod read_only;
 #[cfg(feature = "_servers")]
 mod redlock;
-mod released_3c8d29ff;
-mod released_b395537d;
-mod released_bebb3f0;
-mod released_f572e2c;
 #[cfg(feature = "_servers")]
 mod rivals;
 mod run;

@@ -9,6 +9,7 @@ mod broken_engines;
 mod client_api;
 #[cfg(feature = "_servers")]
 mod cluster;
+mod compatibility;
 mod conformance;
 mod connect;
 #[cfg(feature = "_servers")]
@@ -94,11 +95,6 @@ mod redlock;
 mod redlock_quarantine;
 #[cfg(feature = "_servers")]
 mod redlock_speed;
-mod released_3c8d29ff;
-mod released_b25a8772;
-mod released_b395537d;
-mod released_bebb3f0;
-mod released_f572e2c;
 mod resume;
 #[cfg(feature = "_servers")]
 mod sentinel;

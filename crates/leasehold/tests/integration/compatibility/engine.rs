@@ -1,28 +1,28 @@
-//! The API for engine authors: the `Engine` trait, clock and threads, and conformance suites.
+//! The `Engine` trait, and the types that the author of an engine uses.
 
-use crate::released_f572e2c::TIMEOUT;
-use leasehold::conformance::{Pending, Requester, SUITES, Store, Suite};
+use crate::compatibility::{LONG_TTL, TIMEOUT};
 use leasehold::engine::{
-    Answer, Capabilities, Context, Engine, Event, EventSender, Inspection, Operation, Reach, Reply,
-    Request,
+    Answer, Capabilities, Context, Engine, EngineFuture, Event, EventSender, Inspection, Operation,
+    Reach, Reply, Request,
 };
 use leasehold::engines::memory::MemoryStore;
-use leasehold::world::{ThreadKey, World};
+use leasehold::runtime::Runtime;
 use leasehold::{
-    ClaimId, ClaimInfo, ClaimState, Client, ClientInfo, Durability, Error, ErrorKind, Instant,
-    ResourceName,
+    ClaimId, ClaimInfo, ClaimState, Client, ClientInfo, Durability, Error, ErrorKind, HoldPolicy,
+    Instant, LossReason, PermitRequest, ResourceName,
 };
-use std::future::pending;
 use std::sync::Arc;
-use std::sync::mpsc::channel;
 use std::time::Duration;
+use tokio::time::timeout;
 
 /// An engine that rejects one lock and delegates all others to an in-memory store.
+///
+/// It implements only the methods of the first release, so any later method needs a default.
 #[derive(Debug)]
-struct OwnEngine(Arc<dyn Engine>);
+pub struct OwnEngine(Arc<dyn Engine>);
 
 impl OwnEngine {
-    fn open(store: &MemoryStore, context: Context) -> Arc<dyn Engine> {
+    pub fn open(store: &MemoryStore, context: Context) -> Arc<dyn Engine> {
         let Context {
             world,
             client,
@@ -39,22 +39,6 @@ impl OwnEngine {
             about,
             events,
         })))
-    }
-}
-
-/// The match has no wildcard, because a new variant would break engines that match exhaustively.
-fn event_name(event: &Event) -> &'static str {
-    match event {
-        Event::Reply {
-            claim: _,
-            number: _,
-            reply: _,
-        } => "reply",
-        Event::Granted(_) => "granted",
-        Event::AskAgain(_) => "ask again",
-        Event::Revoked(_) => "revoked",
-        Event::ServerFailed(_, _) => "server failed",
-        Event::Unprotected(_) => "unprotected",
     }
 }
 
@@ -116,6 +100,22 @@ impl Engine for OwnEngine {
     }
 }
 
+/// The match has no wildcard, because a new variant would break engines that match exhaustively.
+fn event_name(event: &Event) -> &'static str {
+    match event {
+        Event::Reply {
+            claim: _,
+            number: _,
+            reply: _,
+        } => "reply",
+        Event::Granted(_) => "granted",
+        Event::AskAgain(_) => "ask again",
+        Event::Revoked(_) => "revoked",
+        Event::ServerFailed(_, _) => "server failed",
+        Event::Unprotected(_) => "unprotected",
+    }
+}
+
 #[tokio::test]
 async fn custom_engine_serves_and_rejects_locks() {
     let store = MemoryStore::new();
@@ -134,6 +134,96 @@ async fn custom_engine_serves_and_rejects_locks() {
     assert_eq!(client.list().await.unwrap().len(), 1);
 }
 
+/// An engine that reports a warning and delegates everything else to an in-memory store.
+#[derive(Debug)]
+pub struct WatchingEngine(Arc<dyn Engine>);
+
+impl WatchingEngine {
+    pub fn open(store: &MemoryStore, context: Context) -> Arc<dyn Engine> {
+        let Context {
+            world,
+            client,
+            about,
+            events: outer,
+        } = context;
+        let inner = outer.clone();
+        let events = EventSender::new(move |event| inner.send(event)).and_capacity_to(&outer);
+        Arc::new(WatchingEngine(store.engine(Context {
+            world,
+            client,
+            about,
+            events,
+        })))
+    }
+}
+
+impl Engine for WatchingEngine {
+    fn capabilities(&self) -> Capabilities {
+        self.0.capabilities()
+    }
+
+    fn send(&self, request: Request) -> Option<Reply> {
+        self.0.send(request)
+    }
+
+    fn forget(&self, claim: ClaimId) {
+        self.0.forget(claim);
+    }
+
+    fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
+        self.0.inspect(resource, deadline)
+    }
+
+    fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
+        self.0.list(deadline)
+    }
+
+    fn watch(&self, resource: ResourceName, seen: Inspection) -> Answer<Inspection> {
+        self.0.watch(resource, seen)
+    }
+
+    fn resize(
+        &self,
+        resource: ResourceName,
+        permits: u32,
+        deadline: Instant,
+    ) -> Answer<Option<u32>> {
+        self.0.resize(resource, permits, deadline)
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        vec!["it forgets".to_owned()]
+    }
+
+    fn close(&self) -> Answer<()> {
+        self.0.close()
+    }
+}
+
+#[tokio::test]
+async fn custom_engine_can_watch_resize_and_warn() {
+    let store = MemoryStore::new();
+    let open = |context| async move { Ok(WatchingEngine::open(&store, context)) };
+    let client = Client::builder().connect_with(open).await.unwrap();
+    let free = client.inspect("a").await.unwrap();
+
+    let _guard = client
+        .semaphore("a", 2)
+        .unwrap()
+        .ttl(LONG_TTL)
+        .acquire()
+        .await
+        .unwrap();
+
+    let held = timeout(TIMEOUT, client.changed("a", &free))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!((held.holders.len(), held.permits), (1, Some(2)));
+    assert_eq!(client.resize("a", 3).await.unwrap(), Some(2));
+    assert_eq!(client.warnings(), ["it forgets"]);
+}
+
 #[test]
 fn capabilities_have_stable_defaults() {
     let mut plain = Capabilities::new("own", Reach::Network);
@@ -145,6 +235,16 @@ fn capabilities_have_stable_defaults() {
     plain.one_token_order = true;
     assert_eq!(plain, Capabilities::with_queue("own", Reach::Network));
     assert!(Reach::Process < Reach::Host && Reach::Host < Reach::Network);
+}
+
+#[test]
+fn engine_can_report_heartbeat_limit_and_capacity() {
+    let mut custom = Capabilities::new("own", Reach::Network);
+    assert_eq!(custom.longest_beat, HoldPolicy::LONGEST_BEAT);
+    custom.longest_beat = Duration::from_secs(10);
+    assert_ne!(custom, Capabilities::new("own", Reach::Network));
+
+    EventSender::new(|_| panic!("a capacity is not an event")).capacity(ClaimId::new(7, 1), 2);
 }
 
 #[test]
@@ -188,95 +288,12 @@ fn inspection_types_keep_their_fields_and_json() {
     assert_eq!(lock.holders[0].state, ClaimState::default());
 }
 
-struct Fixture(MemoryStore, World);
-
-impl Store for Fixture {
-    fn world(&self) -> &World {
-        &self.1
-    }
-
-    fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
-        let engine = OwnEngine::open(&self.0, context);
-        Box::pin(async { engine })
-    }
-
-    fn patience(&self) -> Duration {
-        TIMEOUT
-    }
-
-    fn residue<'a>(&'a self, _: &'a ResourceName) -> Pending<'a, Vec<String>> {
-        Box::pin(async { Vec::new() })
-    }
-}
-
-/// Expands to an array of the suites' names, as `topic::suite`.
-macro_rules! names_of {
-    ($($topic:ident: [$($suite:ident),* $(,)?])*) => {
-        [$($(concat!(stringify!($topic), "::", stringify!($suite))),*),*]
-    };
-}
-
-#[tokio::test]
-async fn conformance_suites_run_on_custom_engine() {
-    let fixture = Fixture(
-        MemoryStore::new(),
-        World::with_thread("released suites").unwrap(),
-    );
-    let names: Vec<&str> = SUITES.iter().map(|(name, _)| *name).collect();
-    assert_eq!(leasehold::for_each_suite!(names_of! {}).as_slice(), names);
-    let quick = SUITES
-        .iter()
-        .filter(|(name, _)| name.starts_with("idempotence::"));
-    let quick: Vec<Suite> = quick.map(|(_, suite)| *suite).collect();
-    assert!(!quick.is_empty());
-
-    for suite in quick {
-        suite(&fixture).await;
-    }
-    let store: &dyn Store = &fixture;
-    let about = ClientInfo::this_process(None);
-    let open = |context| async { Ok(store.connect(context).await) };
-    let (requester, _events) = Requester::open((store.world(), 1, about), open)
-        .await
-        .unwrap();
-    assert_eq!(requester.capabilities().name, "own");
-}
-
-#[tokio::test]
-async fn runtime_provides_clock_timers_and_threads() {
-    let tick = Duration::from_millis(1);
-    let world = World::with_thread("released world").unwrap();
-    let (sender, receiver) = channel();
-    let task_world = world.clone();
-    world.spawn(async move {
-        let start = task_world.now();
-        task_world.sleep(tick).await;
-        task_world.sleep_until(start + tick * 2).await;
-        let timed_out = task_world.until(start + tick * 3, pending::<()>()).await;
-        let elapsed = task_world.now().since(start);
-        sender
-            .send((task_world.on_driver(), timed_out, elapsed >= tick * 2))
-            .unwrap();
-    });
-    assert_eq!(receiver.recv_timeout(TIMEOUT).unwrap(), (true, None, true));
-    assert!(!world.on_driver() && world.wall_micros() > 0);
-    assert_ne!(world.random(), World::unique());
-    assert_eq!(World::within(tick, pending::<()>()).await, None);
-    assert!(World::current_runtime().is_some() && World::current_handle().is_some());
-
-    let (sender, task_result) = tokio::sync::oneshot::channel();
-    World::spawn_beside(async { sender.send(7).unwrap() });
-    assert_eq!(task_result.await.unwrap(), 7);
-
-    let (sender, thread_key) = channel::<ThreadKey>();
-    let work = move || {
-        World::pause(tick);
-        sender.send(World::current_thread()).unwrap();
-    };
-    World::thread("released thread", work).unwrap();
-    assert_ne!(
-        thread_key.recv_timeout(TIMEOUT).unwrap(),
-        World::current_thread()
-    );
-    world.stop();
+/// This only has to compile.
+#[expect(dead_code, reason = "it pins names and signatures")]
+fn engine_and_policy_names_exist() {
+    let _: fn(&Context) -> &Runtime = Context::runtime;
+    let _: fn(&Context) -> &ClientInfo = Context::client_info;
+    let _: fn(&HoldPolicy) -> Duration = HoldPolicy::heartbeat_interval;
+    let _: fn(&HoldPolicy) -> Duration = HoldPolicy::max_heartbeat_interval;
+    let _: Option<(EngineFuture<()>, LossReason, PermitRequest)> = None;
 }

@@ -1,17 +1,36 @@
-//! Compatibility tests for the agent's messages that commit b395537d added for a ticket's worker.
-//!
-//! A change that breaks them breaks users' programs. Never edit an assertion or a request.
+//! The agent's tickets, with which a worker resumes a detached hold.
 
+use crate::compatibility::HOUR_MS;
 use crate::support::TestDir;
 use crate::support::agent::Agent;
-use serde_json::json;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde_json::{Value, json};
 
-/// Long enough that no lease expires during a test.
-const HOUR_MS: u64 = 3_600_000;
+#[test]
+fn ticket_has_format_1_and_is_resumed_by_another_agent() {
+    let dir = TestDir::new();
+    let mut sender = Agent::start(&dir, &dir.url());
+    let mut worker = Agent::start(&dir, &dir.url());
+    let grant = sender.acquire(json!({"name": "a", "ttl_ms": HOUR_MS}));
 
-fn queue_job(agent: &mut Agent) -> String {
-    let grant = agent.acquire(json!({"name": "job", "ttl_ms": HOUR_MS}));
-    agent.detach(&grant, HOUR_MS)
+    let ticket = sender.detach(&grant, HOUR_MS);
+    let ["lh1", body, checksum] = ticket.split('.').collect::<Vec<_>>()[..] else {
+        panic!("{ticket}");
+    };
+    let body: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(body).unwrap()).unwrap();
+    let token: u64 = grant["token"].as_str().unwrap().parse().unwrap();
+    assert_eq!(body[0], json!([["a", grant["claim"], token]]));
+    assert_eq!(body[1]["t"], HOUR_MS);
+    assert_eq!(checksum.len(), 8);
+
+    let resumed = worker.resume(&ticket);
+    assert_eq!(resumed["token"], grant["token"]);
+    assert_eq!(resumed["name"], "a");
+    assert_eq!(resumed["ttl_ms"], HOUR_MS);
+    assert!(worker.release(&resumed) && worker.is_free("a"));
+    assert_eq!(sender.resume(&ticket)["error"], "lost");
+    assert_eq!(sender.resume("no ticket")["error"], "config");
 }
 
 #[test]
@@ -61,4 +80,9 @@ fn job_of_dead_agent_is_freed_with_its_worker() {
 
     assert_eq!(new.request("free", free)["freed"], true);
     assert!(new.is_free("job"));
+}
+
+fn queue_job(agent: &mut Agent) -> String {
+    let grant = agent.acquire(json!({"name": "job", "ttl_ms": HOUR_MS}));
+    agent.detach(&grant, HOUR_MS)
 }

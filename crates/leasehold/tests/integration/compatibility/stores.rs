@@ -1,6 +1,6 @@
-//! Every store's URLs with all their options, and the engines that they open.
+//! The engines of the built-in stores, opened directly or with a fallback.
 
-use crate::released_f572e2c::{LONG_TTL, TIMEOUT};
+use crate::compatibility::{LONG_TTL, TIMEOUT};
 use crate::support::redis::RedisServer;
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::memory::MemoryStore;
@@ -17,52 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-
-/// Valid URLs at which no server listens.
-const URLS: [&str; 14] = [
-    "redis://me:p%40ss@127.0.0.1:1/3?prefix=app%3A",
-    "redis+unix:///no/such.sock?db=3&user=me&password=p&prefix=app%3A",
-    "redis+sentinel://me:p@127.0.0.1:1/mymaster/3?prefix=app%3A&sentinel_user=me&sentinel_password=p",
-    "redis+cluster://me:p@127.0.0.1:1?prefix=app%3A",
-    "redlock://me:p@127.0.0.1:1,127.0.0.1:2,127.0.0.1:3/3?prefix=app%3A&max_ttl=5m",
-    "postgres://me:p%40ss@127.0.0.1:1,127.0.0.1:2/app?schema=locks&connect_timeout=3",
-    "postgresql://127.0.0.1:1/app?tls=off",
-    "postgres://127.0.0.1:1/app?sslmode=disable",
-    "mysql://me:p%40ss@127.0.0.1:1/app?tls=off",
-    "mariadb://127.0.0.1:1/app",
-    "mysql+tls://127.0.0.1:1/app?ca=/no/ca.pem",
-    "mysql://127.0.0.1:1/app?tls=on&ca=/no/ca.pem",
-    "etcd://me:p%40ss@127.0.0.1:1,127.0.0.1:2?prefix=locks/&tls=off",
-    "zookeeper://me:p%40ss@127.0.0.1:1,127.0.0.1:2/app?tls=off",
-];
-
-/// Valid TLS URLs that name a missing CA file.
-const TLS_URLS: [&str; 12] = [
-    "rediss://127.0.0.1:1?ca=/no/ca.pem",
-    "rediss+sentinel://127.0.0.1:1/mymaster?ca=/no/ca.pem",
-    "rediss+cluster://127.0.0.1:1?ca=/no/ca.pem",
-    "redlocks://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3?ca=/no/ca.pem",
-    "postgres+tls://127.0.0.1:1/app?ca=/no/ca.pem&cert=/no/cert.pem&key=/no/key.pem",
-    "postgres://127.0.0.1:1/app?tls=on&ca=/no/ca.pem",
-    "postgres://127.0.0.1:1/app?sslmode=require&ca=/no/ca.pem",
-    "postgres://127.0.0.1:1/app?sslmode=verify-full&ca=/no/ca.pem",
-    "etcd+tls://127.0.0.1:1?ca=/no/ca.pem&cert=/no/cert.pem&key=/no/key.pem",
-    "etcd://127.0.0.1:1?tls=on&ca=/no/ca.pem",
-    "zookeeper+tls://127.0.0.1:1?ca=/no/ca.pem&cert=/no/cert.pem&key=/no/key.pem",
-    "zookeeper://127.0.0.1:1?tls=on&ca=/no/ca.pem",
-];
-
-#[tokio::test]
-async fn urls_with_all_options_are_accepted() {
-    for url in URLS {
-        let error = Client::connect(url).await.unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::Unavailable, "{url}: {error:?}");
-    }
-    for url in TLS_URLS {
-        let error = Client::connect(url).await.unwrap_err();
-        assert!(error.to_string().contains("/no/ca.pem"), "{url}: {error:?}");
-    }
-}
 
 #[tokio::test]
 async fn engines_can_be_opened_directly() {

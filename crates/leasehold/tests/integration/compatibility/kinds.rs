@@ -1,13 +1,11 @@
 //! Semaphores, read-write locks, lock sets and elections.
 
-use crate::released_bebb3f0::{LONG_TTL, TIMEOUT};
+use crate::compatibility::{LONG_TTL, TIMEOUT, temp_sqlite_url};
 use leasehold::{
-    Client, Election, ErrorKind, Guard, GuardSet, LeaderChanges, Lock, LockSet, Mutex, Observed,
-    Observer, Released, RwLock, What,
+    ClaimState, Client, Election, ErrorKind, Guard, GuardSet, LeaderChanges, Lock, LockSet, Mutex,
+    Released, RwLock,
 };
 use std::future::pending;
-use std::sync::Arc;
-use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -42,41 +40,6 @@ async fn semaphore_limits_permits_and_can_be_resized() {
         client.semaphore("a", 0).unwrap_err().kind(),
         ErrorKind::Config
     );
-}
-
-/// Sends the permit counts of each capacity event to a channel.
-struct Capacities(Sender<(u32, u32)>);
-
-impl Observer for Capacities {
-    fn saw(&self, event: &Observed) {
-        if let What::Capacity { in_use, wanted } = &event.what {
-            let _ = self.0.send((*in_use, *wanted));
-        }
-    }
-}
-
-#[tokio::test]
-async fn observer_sees_capacity_mismatch() {
-    let (sender, receiver) = channel();
-    let builder = Client::builder().observer(Arc::new(Capacities(sender)));
-    let client = builder.connect("memory:").await.unwrap();
-
-    let _first = client
-        .semaphore("a", 2)
-        .unwrap()
-        .ttl(LONG_TTL)
-        .acquire()
-        .await
-        .unwrap();
-    let _second = client
-        .semaphore("a", 5)
-        .unwrap()
-        .ttl(LONG_TTL)
-        .acquire()
-        .await
-        .unwrap();
-
-    assert_eq!(receiver.recv_timeout(TIMEOUT).unwrap(), (2, 5));
 }
 
 #[tokio::test]
@@ -131,6 +94,31 @@ async fn lock_set_acquires_all_locks_and_reports_loss() {
         client.lock_all(Vec::<String>::new()).unwrap_err().kind(),
         ErrorKind::Config
     );
+}
+
+#[tokio::test]
+async fn mixed_lock_set_supports_labels_and_cooldowns() {
+    let (_folder, url) = temp_sqlite_url();
+    let client = Client::connect(&url).await.unwrap();
+    let mutex = client.mutex("a").unwrap().label("import");
+    let reader = client.rw_lock("b").unwrap().read();
+
+    let guards = LockSet::new([mutex.clone(), reader])
+        .unwrap()
+        .acquire()
+        .await
+        .unwrap();
+
+    let holder = client.inspect("a").await.unwrap().holders.remove(0);
+    assert_eq!(holder.about.unwrap().label.as_deref(), Some("import"));
+    guards.guards()[0].set_min_hold(LONG_TTL).unwrap();
+    assert_eq!(guards.release().await.unwrap(), [Released::Released; 2]);
+    assert!(mutex.try_acquire().await.unwrap().is_none());
+    assert_eq!(
+        client.inspect("a").await.unwrap().holders[0].state,
+        ClaimState::Cooldown
+    );
+    assert_eq!(client.lock_warning("a"), None);
 }
 
 #[tokio::test]

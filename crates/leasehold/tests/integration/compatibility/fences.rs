@@ -1,8 +1,7 @@
 //! `Fence`, and the checks that use it to reject writes from a stale holder.
 
-use crate::support::redis::RedisServer;
 use leasehold::fence::{Checker, Fence, FencedWrite, RedisFence, SqlFence};
-use leasehold::{ClaimId, Client, ErrorKind, Token};
+use leasehold::{ClaimId, Client, Error, ErrorKind, LockSet, Token, blocking};
 
 fn fence(token: u64) -> Fence {
     Fence {
@@ -53,9 +52,10 @@ fn sql_fence_rejects_stale_token() {
 }
 
 #[test]
+#[cfg(feature = "redis")]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn redis_fence_rejects_stale_token() {
-    let server = RedisServer::start();
+    let server = crate::support::redis::RedisServer::start();
     let write = |token: u64| {
         let RedisFence {
             script,
@@ -76,6 +76,16 @@ fn redis_fence_rejects_stale_token() {
 }
 
 #[tokio::test]
+async fn redis_fence_has_a_script_for_reads() {
+    let client = Client::connect("memory:").await.unwrap();
+    let guard = client.mutex("a").unwrap().acquire().await.unwrap();
+
+    let script: &'static str = guard.fence().redis("balance").read_script;
+
+    assert!(script.contains("STALE") && script.contains("'GET', KEYS[1]"));
+}
+
+#[tokio::test]
 async fn checker_rejects_stale_token() {
     for checker in [Checker::new(), Checker::default()] {
         let write: FencedWrite = checker.enter("a", fence(2)).await.unwrap();
@@ -87,4 +97,45 @@ async fn checker_rejects_stale_token() {
         );
         assert!(checker.enter("b", fence(1)).await.is_ok());
     }
+}
+
+#[tokio::test]
+async fn set_has_one_fence_per_name_in_name_order() {
+    let client = Client::connect("memory:").await.unwrap();
+    let locks = [client.mutex("b").unwrap(), client.mutex("a").unwrap()];
+    let set = LockSet::new(locks).unwrap().acquire().await.unwrap();
+
+    let fences: Result<Vec<(&str, Fence)>, Error> = set.fences();
+
+    let guards = set.guards();
+    assert_eq!(
+        fences.unwrap(),
+        [("a", guards[0].fence()), ("b", guards[1].fence())]
+    );
+}
+
+#[tokio::test]
+async fn set_with_a_reader_has_no_fences() {
+    let client = Client::connect("memory:").await.unwrap();
+    let locks = [
+        client.mutex("a").unwrap(),
+        client.rw_lock("b").unwrap().read(),
+    ];
+    let set = LockSet::new(locks).unwrap().acquire().await.unwrap();
+
+    assert_eq!(set.fences().unwrap_err().kind(), ErrorKind::Config);
+}
+
+#[test]
+fn blocking_set_has_fences() {
+    let client = blocking::Client::connect("memory:").unwrap();
+    let set = client.lock_all(["b", "a"]).unwrap().acquire().unwrap();
+
+    let fences: Result<Vec<(&str, Fence)>, Error> = set.fences();
+
+    let guards = set.guards();
+    assert_eq!(
+        fences.unwrap(),
+        [("a", guards[0].fence()), ("b", guards[1].fence())]
+    );
 }

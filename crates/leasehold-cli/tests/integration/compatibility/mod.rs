@@ -1,15 +1,19 @@
-//! A change that breaks these tests breaks users' scripts and clients.
+//! Compatibility tests, which use every command, option, variable, route and message of every release.
 //!
-//! They use every command, option, variable, route and message that the CLI had at commit bebb3f0
-//! beyond `released_f572e2c`, and the output that scripts parse. They never lose an assertion.
+//! They also check the output that scripts parse. A change that breaks them breaks users' scripts
+//! and clients. Never edit an assertion or a request.
 
 mod agent;
 #[cfg(all(feature = "kubernetes", feature = "objects"))]
 mod clouds;
 mod commands;
+mod kinds;
+mod run;
 mod serve;
+mod stores;
+mod tickets;
 
-use crate::support::code;
+use crate::support::{TestDir, code};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::process::Output;
@@ -20,9 +24,13 @@ fn stdout_json(output: &Output) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
 }
 
+fn exit_code(place: &TestDir, line: &str) -> i32 {
+    code(&place.output(&split_args(line)))
+}
+
 /// Checks that an object has each of these space-separated keys.
 fn assert_keys(value: &Value, keys: &str) {
-    for key in keys.split(' ') {
+    for key in keys.split_whitespace() {
         assert!(value.get(key).is_some(), "{key} is missing in {value}");
     }
 }
@@ -41,3 +49,6 @@ fn closed_port() -> (SocketAddr, TcpSocket) {
 /// The keys of a holder or a waiter.
 const CLAIM_KEYS: &str =
     "claim foreign token since_ms lease_left_ms state host pid program label permits";
+
+/// Long enough that no lease expires during a test.
+const HOUR_MS: u64 = 3_600_000;

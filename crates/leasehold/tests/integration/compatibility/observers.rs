@@ -1,8 +1,8 @@
 //! The `Observer` trait and the built-in observers.
 
-use crate::released_f572e2c::TIMEOUT;
+use crate::compatibility::{LONG_TTL, TIMEOUT};
 use leasehold::observers::{Metrics, Tracing};
-use leasehold::{Client, Failure, Observed, Observer, ResourceName, What};
+use leasehold::{Client, EventKind, Failure, LockEvent, Observed, Observer, ResourceName, What};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
@@ -73,6 +73,87 @@ async fn custom_observer_receives_events_in_order() {
         events,
         ["attempt", "granted", "attempt", "held", "released"]
     );
+}
+
+#[derive(Default)]
+struct Recorder(Mutex<Vec<LockEvent>>);
+
+impl Observer for Recorder {
+    fn on_event(&self, event: &LockEvent) {
+        self.0.lock().unwrap().push(event.clone());
+    }
+
+    fn is_inline(&self) -> bool {
+        true
+    }
+}
+
+#[tokio::test]
+async fn observer_gets_events_with_their_accessors() {
+    let recorder = Arc::new(Recorder::default());
+    let client = Client::builder()
+        .observer(recorder.clone())
+        .connect("memory:")
+        .await
+        .unwrap();
+
+    let guard = client
+        .mutex("a")
+        .unwrap()
+        .ttl(LONG_TTL)
+        .acquire()
+        .await
+        .unwrap();
+    let token = guard.token();
+    guard.release().await.unwrap();
+    client.shutdown().await;
+
+    let events = recorder.0.lock().unwrap();
+    assert!(
+        events
+            .iter()
+            .any(|event| matches!(event.kind(), EventKind::Granted(granted) if *granted == token))
+    );
+    let release = events
+        .iter()
+        .find(|event| matches!(event.kind(), EventKind::Released(Ok(_))))
+        .unwrap();
+    assert!(release.elapsed() < LONG_TTL && release.release_latency().is_some());
+}
+
+/// Sends the permit counts of each capacity event to a channel.
+struct Capacities(Sender<(u32, u32)>);
+
+impl Observer for Capacities {
+    fn saw(&self, event: &Observed) {
+        if let What::Capacity { in_use, wanted } = &event.what {
+            let _ = self.0.send((*in_use, *wanted));
+        }
+    }
+}
+
+#[tokio::test]
+async fn observer_sees_capacity_mismatch() {
+    let (sender, receiver) = channel();
+    let builder = Client::builder().observer(Arc::new(Capacities(sender)));
+    let client = builder.connect("memory:").await.unwrap();
+
+    let _first = client
+        .semaphore("a", 2)
+        .unwrap()
+        .ttl(LONG_TTL)
+        .acquire()
+        .await
+        .unwrap();
+    let _second = client
+        .semaphore("a", 5)
+        .unwrap()
+        .ttl(LONG_TTL)
+        .acquire()
+        .await
+        .unwrap();
+
+    assert_eq!(receiver.recv_timeout(TIMEOUT).unwrap(), (2, 5));
 }
 
 /// The metrics that dashboards and alerts read.

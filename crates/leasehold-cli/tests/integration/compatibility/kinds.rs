@@ -1,12 +1,8 @@
-//! Permits, readers, several names, elections, and the options of `run`.
+//! Permits, readers and elections.
 
-use crate::released_bebb3f0::{CLAIM_KEYS, assert_keys, split_args, stdout_json};
-use crate::support::{TestDir, code, err, out, wait_for, wait_for_file};
+use crate::compatibility::{CLAIM_KEYS, assert_keys, exit_code, split_args, stdout_json};
+use crate::support::{TestDir, code, err, out, wait_for};
 use serde_json::Value;
-
-fn exit_code(place: &TestDir, line: &str) -> i32 {
-    code(&place.output(&split_args(line)))
-}
 
 #[test]
 fn permits_limit_holders_and_can_be_resized() {
@@ -54,58 +50,6 @@ fn readers_share_lock_and_exclude_writer() {
 }
 
 #[test]
-fn run_holds_several_locks() {
-    let place = TestDir::new();
-    let script = "echo $LEASEHOLD_NAME $LEASEHOLD_TOKEN
-        $LEASEHOLD run a -q --wait 0s -- echo joined &&
-        env -u LEASEHOLD_HELD $LEASEHOLD run a -q --wait 0s -- true";
-
-    let output = place.output(&[
-        "run", "b", "a", "--report", "report", "--", "sh", "-c", script,
-    ]);
-
-    assert_eq!(code(&output), 75, "{output:?}");
-    let report: Value = serde_json::from_str(&place.read("report")).unwrap();
-    assert_eq!(out(&output), format!("b {}\njoined\n", report["token"]));
-    assert_eq!(report["name"], "b");
-    assert_eq!(report["names"], serde_json::json!(["b", "a"]));
-}
-
-#[test]
-fn reopen_options_cancel_cooldown() {
-    let place = TestDir::new();
-
-    assert_eq!(
-        exit_code(&place, "run a --min-hold 1h --reopen-on-failure -- false"),
-        1
-    );
-    assert_eq!(
-        exit_code(
-            &place,
-            "run a --min-hold 1h --reopen-on-failure --wait 0s -- true"
-        ),
-        0
-    );
-    assert_eq!(exit_code(&place, "run a --wait 0s -- true"), 75);
-    assert_eq!(exit_code(&place, "run a --wait 0s --reopen -- true"), 0);
-}
-
-#[test]
-fn leave_tree_spares_background_processes() {
-    let place = TestDir::new();
-    let script = "(for i in $(seq 600); do test -e go && break; sleep 0.05; done; touch done) &";
-
-    let mut run = place.start(
-        "run",
-        &["run", "a", "--leave-tree", "--", "sh", "-c", script],
-    );
-
-    assert_eq!(run.wait().code(), Some(0));
-    assert_eq!(exit_code(&place, "run a --wait 0s -- touch go"), 0);
-    wait_for_file(&place.path("done"));
-}
-
-#[test]
 fn watch_reports_elected_leader() {
     let place = TestDir::new();
     let mut watchers = [
@@ -147,31 +91,4 @@ fn watch_reports_elected_leader() {
     std::fs::write(place.path("go"), "").unwrap();
     assert_eq!(leader.wait().code(), Some(7));
     assert!(watchers.iter_mut().all(|watcher| !watcher.has_exited()));
-}
-
-#[test]
-fn store_options_and_completions_are_accepted() {
-    let place = TestDir::new();
-    std::fs::write(place.path("url"), format!("{}\r\n", place.url())).unwrap();
-    assert_eq!(exit_code(&place, "acquire a --permits 2 --ttl 1h"), 0);
-
-    let mut resize = place.leasehold(&split_args("resize a 3 --json -q --url-file url"));
-    resize
-        .env_remove("LEASEHOLD_URL")
-        .env("XDG_STATE_HOME", place.path("state"));
-
-    assert_eq!(stdout_json(&resize.output().unwrap())["before"], 2);
-    for line in ["elect b --replicas 1 -- true", "elect b --fsync -- true"] {
-        let refused = place.output(&split_args(line));
-        assert!(
-            code(&refused) == 64 && err(&refused).contains("Redis"),
-            "{refused:?}"
-        );
-    }
-    for shell in ["elvish", "powershell"] {
-        assert!(
-            out(&place.output(&["completions", shell])).contains("leasehold"),
-            "{shell}"
-        );
-    }
 }

@@ -1,13 +1,44 @@
-//! The options, routes and metrics of `serve`.
+//! The options, routes and metrics of `serve`, and the options of `top`.
 
-use crate::released_bebb3f0::{assert_keys, split_args, stdout_json};
+use crate::compatibility::{assert_keys, split_args, stdout_json};
 use crate::support::metrics::ServeProcess;
-use crate::support::{STEP_TIMEOUT, TestDir, wait_for};
+use crate::support::{STEP_TIMEOUT, TestDir, code, err, wait_for};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
+#[test]
+fn serve_and_top_keep_their_interface() {
+    let place = TestDir::new();
+    place.output(&["acquire", "a:1", "--ttl", "1h"]);
+    place.output(&["acquire", "b:1", "--ttl", "1h"]);
+    let mut served = ServeProcess::start(&place, place.leasehold(&["serve", "a:*", "--max", "10"]));
+
+    let held = || served.metrics().for_lock("leasehold_resource_held", "a:1");
+    assert_eq!(wait_for("the lock", held), 1.0);
+    let seen = served.metrics();
+    for name in ["lease_left_seconds", "hold_seconds", "waiters"] {
+        assert!(
+            seen.for_lock(&format!("leasehold_resource_{name}"), "a:1")
+                .is_some(),
+            "{name}"
+        );
+    }
+    let totals = ["up", "resources", "holders", "waiters"];
+    let total = |name: &str| seen.get(&format!("leasehold_store_{name}"));
+    assert_eq!(totals.map(total), [1.0, 1.0, 1.0, 0.0]);
+    assert_eq!(served.request("GET", "/healthz").status, 200);
+    served.stop("TERM");
+
+    let top = place.output(&["top", "--every", "1s"]);
+    assert!(
+        code(&top) == 64 && err(&top).contains("terminal"),
+        "{top:?}"
+    );
+}
+
 const HOST: &str = "Host: locks.test";
+
 const TOKEN: &str = "Authorization: Bearer 0123456789abcdef";
 
 /// Starts `leasehold serve` with all its options.

@@ -1,9 +1,14 @@
-//! Names, policies, times, tokens and claims.
+//! Names, policies, times, tokens, claims, parsed URLs, and the traits of public types.
 
+use leasehold::fence::{Checker, Fence, FencedWrite, RedisFence, SqlFence};
+use leasehold::url::{Scheme, Url};
 use leasehold::{
-    ClaimId, Durability, HoldPolicy, Instant, NameError, Owner, PolicyError, Renewal, ResourceName,
-    Timing, Token, Want,
+    About, ClaimId, ClaimInfo, ClaimState, Client, ClientInfo, Credentials, Durability, Failure,
+    HoldPolicy, Instant, NameError, Owner, Party, PartyState, PolicyError, Renewal, ResourceName,
+    Timing, Token, Want, blocking,
 };
+use std::fmt::Debug;
+use std::hash::Hash;
 use std::time::Duration;
 
 const TIME_UNIT: Duration = Duration::from_secs(1);
@@ -78,6 +83,17 @@ fn policy_has_defaults_and_checks_limits() {
         error.to_string().starts_with("ttl must be at least 400ms"),
         "{error}"
     );
+}
+
+#[test]
+fn policy_caps_heartbeat_interval() {
+    let mut policy = HoldPolicy::default();
+    assert_eq!(policy.longest_beat, HoldPolicy::LONGEST_BEAT);
+    assert_eq!(HoldPolicy::LONGEST_BEAT, Duration::from_secs(2));
+
+    policy.longest_beat = Duration::from_secs(1);
+
+    assert_eq!(policy.beat(), Duration::from_secs(1));
 }
 
 /// The matches have no wildcard, because a new variant would break exhaustive matches by users.
@@ -163,3 +179,77 @@ fn claim_ids_permit_requests_and_owners_are_stable() {
     assert_ne!(Owner::new(), Owner::new());
     assert_eq!(Owner::current_thread(), Owner::current_thread());
 }
+
+#[test]
+fn permit_request_adapts_to_capacity_in_use() {
+    assert_eq!(Want::READERS, 65_536);
+    assert!(Want::AS_HELD.is_exclusive());
+    let fit = |permits, capacity, in_use| Want::new(permits, capacity).unwrap().permits_of(in_use);
+    assert_eq!([fit(1, 5, 10), fit(3, 5, 2), fit(5, 5, 10)], [1, 2, 10]);
+}
+
+#[test]
+fn urls_are_parsed_and_redacted() {
+    let url = Url::parse("redis://app:secret@host:1/2?prefix=app:");
+
+    assert_eq!(url.scheme(), Some(Scheme::Redis));
+    assert!(Scheme::Redis.is_redis() && Scheme::Redis.has_password());
+    assert_eq!(
+        (url.hosts(), url.path(), url.query()),
+        ("host:1", "/2", Some("prefix=app:"))
+    );
+    let texts = [
+        url.redacted(),
+        url.without_login(),
+        url.title(),
+        url.identity(),
+        url.literal_identity(),
+    ];
+    assert!(
+        texts
+            .iter()
+            .all(|text| text.contains("host") && !text.contains("secret")),
+        "{texts:?}"
+    );
+    assert_eq!((url.tls_warning(), url.database_of_user()), (None, None));
+    let rotated = Url::parse("redis://app:other@host:1/2?prefix=app:").credentials_for(&url);
+    assert!(rotated.is_some());
+    let _builder = Client::builder().credentials(|| Ok(Credentials::password("other").user("app")));
+}
+
+#[test]
+fn deprecated_names_still_work() {
+    let about: leasehold::engine::About = About::this_process(None);
+    let party: leasehold::engine::Party = Party::default();
+    let state: leasehold::engine::PartyState = PartyState::Ghost;
+
+    assert_eq!(about, ClientInfo::this_process(None));
+    assert_eq!((party, state), (ClaimInfo::default(), ClaimState::Cooldown));
+    assert_eq!(Failure::Spent, Failure::GrantTooLate);
+}
+
+/// Compile-time checks of trait bounds.
+const _: () = {
+    const fn is_shared<T: Debug + Send + Sync + 'static>() {}
+    const fn is_handle<T: Clone + Debug + Send + Sync + 'static>() {}
+    const fn is_value<T: Clone + Debug + Eq + Send + Sync>() {}
+    const fn is_key<T: Copy + Eq + Hash>() {}
+
+    is_handle::<(
+        leasehold::Lock,
+        leasehold::RwLock,
+        leasehold::LockSet,
+        leasehold::GuardSet,
+    )>();
+    is_handle::<(leasehold::Election, leasehold::LeaderChanges)>();
+    is_handle::<(
+        blocking::Lock,
+        blocking::RwLock,
+        blocking::LockSet,
+        blocking::GuardSet,
+    )>();
+    is_handle::<(blocking::Election, blocking::LeaderChanges)>();
+    is_shared::<(Checker, FencedWrite)>();
+    is_value::<(Fence, RedisFence, SqlFence)>();
+    is_key::<Fence>();
+};

@@ -1,6 +1,7 @@
 //! The three ways to reach an agent, and the messages of protocol 1.
 
-use crate::released_bebb3f0::{CLAIM_KEYS, assert_keys, closed_port, split_args};
+use crate::compatibility::{CLAIM_KEYS, HOUR_MS, assert_keys, closed_port, split_args};
+use crate::support::agent::Agent;
 use crate::support::{Process, STEP_TIMEOUT, TestDir, wait_for};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
@@ -8,9 +9,6 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::process::Stdio;
-
-/// Long enough that no lease expires during a test.
-const HOUR_MS: u64 = 3_600_000;
 
 /// A client's connection to an agent.
 struct Session {
@@ -87,6 +85,17 @@ impl Session {
             .as_u64()
             .unwrap()
     }
+}
+
+#[test]
+fn hello_names_agent_process_and_offers_detach() {
+    let dir = TestDir::new();
+
+    let agent = Agent::start(&dir, &dir.url());
+
+    assert_eq!(agent.hello["pid"], agent.process.pid());
+    assert!(agent.hello["instance"].is_string());
+    assert_eq!(agent.hello["detach"], true);
 }
 
 #[test]
@@ -258,6 +267,21 @@ fn agent_exits_with_its_client_and_releases_locks() {
 
     assert_eq!(agent.wait().code(), Some(0));
     assert_eq!(place.inspect("a")["holders"], json!([]));
+}
+
+#[test]
+fn set_of_dead_agent_is_freed_by_its_claims() {
+    let dir = TestDir::new();
+    let mut old = Agent::start(&dir, &dir.url());
+    let mut new = Agent::start(&dir, &dir.url());
+    let grant = old.acquire(json!({"names": ["a", "b"], "ttl_ms": HOUR_MS}));
+    assert!(grant["tokens"]["a"].is_string() && grant["tokens"]["b"].is_string());
+
+    old.process.signal("KILL");
+    old.process.wait();
+
+    assert!(new.free(&old.hello, grant["claims"].clone(), 0));
+    assert!(new.is_free("a") && new.is_free("b"));
 }
 
 #[test]

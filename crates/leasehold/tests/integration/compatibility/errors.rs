@@ -1,6 +1,9 @@
 //! `Error` and `ErrorKind`.
 
-use leasehold::{Error, ErrorKind, HoldPolicy, NameError, PolicyError, ResourceName};
+use leasehold::world::World;
+use leasehold::{
+    Error, ErrorKind, Failure, HoldPolicy, NameError, PolicyError, ResourceName, What,
+};
 use std::error::Error as _;
 use std::time::Duration;
 
@@ -39,6 +42,20 @@ fn error_reports_engine_resource_and_cause() {
 }
 
 #[test]
+fn error_is_built_with_engine_resource_and_outcome() {
+    let name = ResourceName::new("a").unwrap();
+
+    let error = Error::unavailable("down")
+        .with_engine("mine")
+        .with_resource(&name);
+    let error = error.with_unknown_outcome();
+
+    assert_eq!(error.engine(), Some("mine"));
+    assert_eq!(error.resource(), Some(&name));
+    assert!(error.outcome_unknown());
+}
+
+#[test]
 fn name_and_policy_errors_convert_to_config_errors() {
     let name: NameError = ResourceName::new("").unwrap_err();
     let policy: PolicyError = HoldPolicy::with_ttl(Duration::ZERO).check().unwrap_err();
@@ -46,4 +63,15 @@ fn name_and_policy_errors_convert_to_config_errors() {
     for error in [Error::from(name), Error::from(policy)] {
         assert_eq!(error.kind(), ErrorKind::Config);
     }
+}
+
+#[test]
+fn errors_can_be_compared_and_observed() {
+    assert_eq!(Error::config("x"), Error::config("x"));
+    assert_ne!(Error::config("x"), Error::lost("x"));
+    assert_ne!(Failure::Error(Error::config("x")), Failure::Held);
+
+    let what = What::RequestFailed(Error::unavailable("x"));
+    assert!(matches!(what, What::RequestFailed(error) if error.kind() == ErrorKind::Unavailable));
+    World::check_files().unwrap();
 }

@@ -1,6 +1,6 @@
 //! The URLs and environment variables for object storage and Kubernetes.
 
-use crate::released_bebb3f0::closed_port;
+use crate::compatibility::closed_port;
 use crate::support::{TestDir, code};
 
 /// Valid URLs. Their server is down, and all credentials come from the test.

@@ -1,82 +1,13 @@
-//! `Client`, `ClientBuilder`, `Mutex`, `Guard` and `Claimed`.
+//! `Mutex` and `Guard`.
 
-use crate::released_f572e2c::{LONG_TTL, TIMEOUT};
+use crate::compatibility::{LONG_TTL, TIMEOUT};
 use leasehold::{
-    Claimed, Client, ClientBuilder, Detached, Durability, ErrorKind, Guard, GuardState, HoldPolicy,
-    Instant, LostWhy, Mutex, Owner, Released, Renewal, Timing,
+    Client, Durability, ErrorKind, Guard, GuardState, HoldPolicy, Instant, LostWhy, Mutex, Owner,
+    Released, Renewal,
 };
 use std::sync::mpsc::channel;
 use std::time::Duration;
 use tokio::time::timeout;
-
-#[tokio::test]
-async fn client_inspects_lists_and_revokes_locks() {
-    let builder: ClientBuilder = Client::builder()
-        .label("checkout".to_owned())
-        .program("shop".to_owned())
-        .timing(Timing {
-            drift_ppm: 20_000,
-            margin: Duration::from_millis(5),
-        });
-    let client: Client = builder.connect("memory:released client").await.unwrap();
-    let other = ClientBuilder::default().label(None::<String>);
-    let other = other.connect("memory:released client").await.unwrap();
-    let guard = client
-        .mutex("a")
-        .unwrap()
-        .ttl(LONG_TTL)
-        .acquire()
-        .await
-        .unwrap();
-
-    let inspection = other.inspect("a").await.unwrap();
-    let info = inspection.holders[0].about.as_ref().unwrap();
-    assert_eq!(
-        (info.program.as_str(), info.label.as_deref()),
-        ("shop", Some("checkout"))
-    );
-    assert_eq!(other.list().await.unwrap()[0].resource, *guard.resource());
-
-    let next = client
-        .mutex(String::from("b"))
-        .unwrap()
-        .ttl(LONG_TTL)
-        .acquire()
-        .await
-        .unwrap();
-    assert_eq!(other.revoke("a", false).await.unwrap(), 1);
-    assert_eq!(other.revoke(next.resource(), true).await.unwrap(), 1);
-    assert!(
-        other
-            .mutex("a")
-            .unwrap()
-            .try_acquire()
-            .await
-            .unwrap()
-            .is_none()
-    );
-    assert!(
-        other
-            .mutex("b")
-            .unwrap()
-            .try_acquire()
-            .await
-            .unwrap()
-            .is_some()
-    );
-
-    client.clone().shutdown().await;
-    assert!(client.mutex("c").unwrap().try_acquire().await.is_err());
-    assert!(
-        Client::connect("memory:")
-            .await
-            .unwrap()
-            .list()
-            .await
-            .unwrap()
-            .is_empty()
-    );
-}
 
 #[tokio::test]
 async fn mutex_accepts_all_options() {
@@ -195,33 +126,4 @@ async fn guard_reports_loss_after_revocation() {
         LostWhy::Store,
     ];
     assert!(reasons.iter().all(|reason| !reason.to_string().is_empty()));
-}
-
-#[tokio::test]
-async fn detached_hold_can_be_renewed_and_released() {
-    let client = Client::connect("memory:").await.unwrap();
-    let guard = client.mutex("a").unwrap().acquire().await.unwrap();
-    let token = guard.token();
-
-    let detached: Detached = guard.detach().await.unwrap();
-    let claimed: Claimed = client.claimed("a", detached.claim).unwrap();
-
-    assert_eq!((detached.resource.as_str(), detached.token), ("a", token));
-    assert!(claimed.renew(LONG_TTL).await.unwrap().unwrap() > detached.deadline);
-    assert_eq!(claimed.release().await.unwrap(), Released::Released);
-    assert_eq!(claimed.renew(LONG_TTL).await.unwrap(), None);
-
-    let next = client.mutex("a").unwrap().acquire().await.unwrap();
-    assert_eq!(
-        claimed.release().await.unwrap(),
-        Released::Taken {
-            by: Some(next.claim())
-        }
-    );
-    let abandoned = client.claimed("a", next.claim()).unwrap();
-    assert_eq!(
-        abandoned.release_abandoned(Duration::ZERO).await.unwrap(),
-        Released::Released
-    );
-    assert_ne!(Released::Expired, Released::Gone);
 }
