@@ -1,6 +1,9 @@
 //! The checks of `leasehold doctor` for the clock and the token counter of a Redis server.
 
-use super::*;
+use super::{HEALTHY_CONFIG, Report, TestEnv, doctor_at, run_remedy};
+use crate::support::server::Server;
+use crate::support::{TestDir, wait_for};
+use std::time::Duration;
 
 /// Starts a proxy that adds `skew` seconds to each unpipelined `TIME` reply. Returns its URL.
 fn skewed_clock_proxy(

@@ -1,6 +1,7 @@
 //! Keys of other programs that collide with lock names.
 
-use super::*;
+use super::{HEALTHY_CONFIG, Report, TestEnv, doctor_at, run_remedy};
+use std::time::{Duration, Instant};
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]

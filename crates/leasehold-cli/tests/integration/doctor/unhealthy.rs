@@ -1,6 +1,9 @@
 //! Redis servers that are slow, frozen, down or out of connections.
 
-use super::*;
+use super::{HEALTHY_CONFIG, Report, TestEnv, doctor_at, run_remedy};
+use crate::support::{code, err, out, wait_for};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
