@@ -109,6 +109,7 @@ pub fn of_python_file(name: &str, long: bool) -> Needs {
         "payments" => &[Redis, Postgres, Node, Go],
         "queues" => &[Redis, Postgres, Node],
         "sale" => &[Redis, Postgres, Mariadb, Maven, Node, Go],
+        "schedulers" if long => &[Redis, Node, Go],
         _ => &[Redis],
     };
     let for_some_tests: &[Tool] = match name {
