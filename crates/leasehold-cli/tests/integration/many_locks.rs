@@ -51,7 +51,17 @@ fn agent_keeps_100_000_locks_for_five_minutes() {
     let mut process = agent.disconnect();
     process.signal("TERM");
     wait_for("the agent's exit", || process.has_exited().then_some(()));
-    let keys = server.keys();
-    assert_eq!(keys.len(), 1, "{:?}", &keys[..keys.len().min(5)]);
-    assert_eq!(keys, ["leasehold:\u{1}token"]);
+    let locks = server
+        .keys()
+        .into_iter()
+        .filter(|key| key.contains("order:"));
+    assert_eq!(locks.count(), 0);
+
+    // The notices that report abandoned locks to monitors last for 30 s, and the client's registry
+    // lasts a little longer.
+    sleep(Duration::from_secs(45));
+    let has_only_counter = || server.keys() == ["leasehold:\u{1}token"];
+    wait_for("the other keys' expiry", || {
+        has_only_counter().then_some(())
+    });
 }

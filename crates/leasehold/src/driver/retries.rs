@@ -4,14 +4,11 @@
 //! expire could wait behind all the others.
 
 use super::Driver;
+use super::timers::CLAIMS_PER_TURN;
 use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::{ClaimId, Input, Instant};
 use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
-
-/// The connection shares this thread. If it did not get to write, the first retries would time out
-/// unsent, and it would be replaced again.
-const RETRIES_PER_TURN: usize = 64;
 
 /// The holds whose engine has asked for a retry, with their deadlines.
 #[derive(Default)]
@@ -39,8 +36,8 @@ impl Driver {
             holds.sort_unstable();
 
             for (index, (_, claim)) in holds.into_iter().enumerate() {
-                if index > 0 && index % RETRIES_PER_TURN == 0 {
-                    Runtime::yield_now().await;
+                if index > 0 && index % CLAIMS_PER_TURN == 0 {
+                    Runtime::yield_to_tasks().await;
                 }
                 self.handle_input(claim, Input::AskAgain);
             }

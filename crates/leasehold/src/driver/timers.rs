@@ -6,6 +6,11 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use tokio::sync::Notify;
 
+/// How many claims a task of the driver thread advances before it yields. The connections share
+/// that thread. If they did not get to write, the first requests would time out unsent, and their
+/// retries would keep the thread just as busy.
+pub(super) const CLAIMS_PER_TURN: usize = 256;
+
 /// Items ordered by due time. Any thread may insert them, and one thread waits for them.
 #[derive(Debug)]
 pub(crate) struct Timers<T> {
@@ -86,8 +91,14 @@ impl<T> Timers<T> {
     /// Calls `on_due` for each due item, forever. Inserting an earlier timer must notify `changed`.
     pub(crate) async fn run(&self, runtime: &Runtime, changed: &Notify, on_due: impl Fn(T)) {
         loop {
+            let mut handled = 0;
             while let Some(item) = self.pop_due(runtime.now()) {
                 on_due(item);
+
+                handled += 1;
+                if handled % CLAIMS_PER_TURN == 0 {
+                    Runtime::yield_to_tasks().await;
+                }
             }
 
             let mut next = Instant::FAR;
@@ -101,6 +112,8 @@ impl<T> Timers<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
     fn at(nanos: u64) -> Instant {
         Instant::from_nanos(nanos)
@@ -153,6 +166,26 @@ mod tests {
         assert_eq!(timers.pop_due(at(9)), Some("another"));
 
         timers.cancel(another);
+    }
+
+    #[tokio::test]
+    async fn backlog_of_due_timers_lets_other_tasks_run() {
+        let runtime = Runtime::with_thread("clock").unwrap();
+        let changed = Notify::new();
+        let timers = Timers::new();
+        for _ in 0..10 * CLAIMS_PER_TURN {
+            timers.insert(at(0), (), |_| {});
+        }
+        let handled = AtomicUsize::new(0);
+        let count = |()| {
+            handled.fetch_add(1, Ordering::Relaxed);
+        };
+
+        let first_turn = timers.run(&runtime, &changed, count).now_or_never();
+
+        assert_eq!(first_turn, None);
+        assert_eq!(handled.into_inner(), CLAIMS_PER_TURN);
+        runtime.stop();
     }
 
     fn pseudo_random_numbers() -> impl Iterator<Item = u64> {

@@ -254,6 +254,17 @@ impl Runtime {
         tokio::task::yield_now().await;
     }
 
+    /// Yields to the other tasks of this thread, and keeps the core. Only for tasks started by
+    /// [`Runtime::spawn`].
+    pub(crate) async fn yield_to_tasks() {
+        #[cfg(feature = "_simulation")]
+        if hooks::current().is_some() {
+            return;
+        }
+
+        tokio::task::yield_now().await;
+    }
+
     /// Sleeps for `duration`. Only for tasks started by [`Runtime::spawn`].
     ///
     /// # Cancel safety
