@@ -6,7 +6,7 @@ use crate::support::redis_client::{Client, eventually};
 use futures_util::future::{join, join_all};
 use leasehold::engine::Operation;
 use leasehold::{ClaimId, Error, Token};
-use leasehold_core::{ClaimReply, ReleaseMode, ReleaseReply, RenewReply, RequestError};
+use leasehold_core::{ClaimReply, ReleaseMode, ReleaseReply, RequestError};
 use leasehold_testkit::proxy::Proxy;
 use std::collections::BTreeSet;
 
@@ -56,15 +56,6 @@ async fn claim_together(client: &Client, count: usize) -> Vec<Result<ClaimReply,
             .await
     };
     join_all((0..count).map(claim)).await
-}
-
-/// Renews the locks of [`Client::hold_together`], and returns which of them are still held.
-async fn renew_together(client: &Client, holds: &[(ClaimId, Token)]) -> Vec<Option<bool>> {
-    let renew = async |lock: usize| {
-        let reply = client.renew(&lock.to_string(), holds[lock].0).await.ok()?;
-        Some(matches!(reply, RenewReply::Renewed(_)))
-    };
-    join_all((0..holds.len()).map(renew)).await
 }
 
 /// Leaves each lock a minute of its 90 s, so that a renewal shows.
@@ -172,7 +163,7 @@ async fn renewals_share_a_script_under_the_acl_of_earlier_versions() {
         shorten_leases(&server);
         server.query::<()>(&["CONFIG", "RESETSTAT"]);
 
-        let held = renew_together(&client, &holds).await;
+        let held = client.renew_together(&holds).await;
 
         assert_eq!(held, [Some(true); 40]);
         assert!((0..40).all(|lock| is_renewed(&server, lock)));
@@ -195,7 +186,7 @@ async fn batch_keeps_the_renewals_of_its_locks_apart() {
     other.engine.release(revoke).await.unwrap();
     shorten_leases(&server);
 
-    let held = renew_together(&client, &holds).await;
+    let held = client.renew_together(&holds).await;
 
     let kept = Some(true);
     let lost = Some(false);

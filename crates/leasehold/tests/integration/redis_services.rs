@@ -4,7 +4,6 @@
 use crate::support::redis::RedisServer;
 use crate::support::redis_client::{self, TIMEOUT};
 use crate::support::scenarios::{acquire, open_error};
-use futures_util::future::join_all;
 use leasehold::{Client, ErrorKind, HoldPolicy, Lock, Released};
 use leasehold_core::{ClaimReply, LeaseSpan, ReleaseReply, ReqNo};
 use leasehold_testkit::proxy::Proxy;
@@ -309,13 +308,7 @@ async fn every_script_runs_on_lua_5_4() {
 
     let client = redis_client::Client::open(&services[0].url()).await;
     let holds = client.hold_together(8).await;
-    let renew = async |lock: usize| {
-        client
-            .renew(&lock.to_string(), holds[lock].0)
-            .await
-            .unwrap()
-    };
-    join_all((0..holds.len()).map(renew)).await;
+    assert_eq!(client.renew_together(&holds).await, [Some(true); 8]);
     client.release_together(&holds).await;
 
     for script in leasehold_wire::scripts() {

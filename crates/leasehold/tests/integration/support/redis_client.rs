@@ -1,6 +1,6 @@
 //! A test client that sends requests directly to the Redis engine, without the driver.
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use leasehold::conformance::Requester;
 use leasehold::engine::{ClientInfo, Engine, Event, Operation, Request};
 use leasehold::engines::redis::{RedisEngine, RedisOptions};
@@ -9,9 +9,10 @@ use leasehold::{ClaimId, Error, Instant, ResourceName, Token};
 use leasehold_core::{
     ClaimOptions, ClaimReply, Grant, LeaseTerms, ReleaseMode, ReleaseReply, RenewReply, ReqNo,
 };
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::oneshot;
 
 /// How long a test waits for an expected reply, event or condition.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
@@ -132,6 +133,33 @@ impl Client {
     /// alone, and the others in a batch.
     pub async fn hold_together(&self, count: usize) -> Vec<(ClaimId, Token)> {
         join_all((0..count).map(async |lock| self.hold(&lock.to_string()).await)).await
+    }
+
+    /// Renews the locks of [`Client::hold_together`], and returns which of them are still held.
+    pub async fn renew_together(&self, holds: &[(ClaimId, Token)]) -> Vec<Option<bool>> {
+        let renew = async |lock: usize| {
+            let reply = self.renew(&lock.to_string(), holds[lock].0).await.ok()?;
+            Some(matches!(reply, RenewReply::Renewed(_)))
+        };
+
+        // Renewals use the connection of the driver thread. If that thread ran meanwhile, it could
+        // write each of them before the next one is sent.
+        let pause = self.pause_driver().await;
+        let renewals = join_all((0..holds.len()).map(renew));
+        join(renewals, async move { drop(pause) }).await.0
+    }
+
+    /// Blocks the driver thread until the result is dropped.
+    async fn pause_driver(&self) -> mpsc::Sender<()> {
+        let (pause, resumed) = mpsc::channel();
+        let (report_paused, paused) = oneshot::channel();
+        self.runtime.spawn(async move {
+            report_paused.send(()).unwrap();
+            resumed.recv().unwrap_err();
+        });
+
+        paused.await.unwrap();
+        pause
     }
 
     /// Releases the locks of [`Client::hold_together`].
