@@ -172,6 +172,13 @@ mod servers {
 
     #[test]
     fn outage_is_reported_apart_from_violations() {
+        // A long hold that was renewed before the outage ends within its lease. The test cannot
+        // choose that moment, so it may take several outages to lose a lock.
+        assert!((0..5).any(|_| count_losses_in_outage() > 0));
+    }
+
+    /// Freezes the store during a run, which must report the outage and no violation.
+    fn count_losses_in_outage() -> u64 {
         let server = RedisServer::start();
         let options = [&["--json"], &LIGHT_LOAD[..]].concat();
         let run = OpenRun::start(&["--url", &server.url()], &options);
@@ -181,9 +188,9 @@ mod servers {
         server.thaw();
 
         let report = run.stop_without_violation();
-        let losses = report["excused_losses"].as_object().unwrap();
         assert!(report["store_unavailable_ms"].as_u64().unwrap() > 2_000);
-        assert!(losses.values().any(|count| count != 0));
+        let losses = report["excused_losses"].as_object().unwrap();
+        losses.values().map(|count| count.as_u64().unwrap()).sum()
     }
 
     #[test]
