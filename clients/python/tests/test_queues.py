@@ -87,13 +87,17 @@ export const PLAN = JSON.parse(fs.readFileSync("plan.json"));
 
 export async function writeExport(client, account) {
   const [log, attempt] = [`${account}.log`, crypto.randomUUID()];
-  const fate = fs.existsSync(log) ? "succeed" : PLAN[account].first_attempt;
   await client.query("INSERT INTO export VALUES ($1)", [account]);
 
   for (let step = 0; step < 3; step++) {
     fs.appendFileSync(log, `${attempt}\\n`);
     await sleep(20);
   }
+
+  // A fate is used up only here, since another job may kill the worker during the steps.
+  const marker = `${account}.fate`;
+  const fate = fs.existsSync(marker) ? "succeed" : PLAN[account].first_attempt;
+  fs.writeFileSync(marker, "");
 
   // This also kills the worker's other jobs, wherever they are.
   if (fate === "die") process.kill(process.pid, "SIGKILL");

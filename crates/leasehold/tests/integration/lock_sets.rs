@@ -2,7 +2,7 @@
 
 use crate::support::databases::Database;
 use crate::support::redis::{RedisServer, call_counts, count, residue};
-use leasehold::{Client, LockSet};
+use leasehold::{Client, HoldPolicy, LockSet};
 use leasehold_testkit::proxy::Proxy;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -44,10 +44,16 @@ fn taken(server: &RedisServer) -> Vec<String> {
 /// between its writes, and for background requests.
 async fn assert_few_round_trips(proxy: &Proxy, url: &str) {
     let client = Client::connect(url).await.unwrap();
+    // After a probe that times out, the set would take its locks one by one.
+    let mut policy = HoldPolicy::with_ttl(MAX_WAIT * 10);
+    policy.set_max_heartbeat_interval(MAX_WAIT);
+    let set = set_of(&client, 100).with(|lock| lock.policy(policy));
+    // This opens all of the client's connections.
+    set.acquire().await.unwrap().release().await.unwrap();
     proxy.set_delay(Duration::from_millis(20));
     let before = proxy.round_trips();
 
-    let guards = set_of(&client, 100).acquire().await.unwrap();
+    let guards = set.acquire().await.unwrap();
 
     let round_trips = proxy.round_trips() - before;
     assert!(round_trips <= 25, "{round_trips}");

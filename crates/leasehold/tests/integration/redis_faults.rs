@@ -137,6 +137,7 @@ fn driver_sends_release_while_caller_runtime_is_blocked() {
     runtime.block_on(async {
         let client = Client::open(&server.url()).await;
         let (claim, _) = client.hold("r").await;
+
         let deadline = client.deadline(Duration::from_millis(300));
         let request = Request {
             awaited: true,
@@ -145,6 +146,7 @@ fn driver_sends_release_while_caller_runtime_is_blocked() {
         };
         let mut release = Box::pin(client.engine.release(request));
         assert!(is_pending(&mut release).await);
+
         // This thread runs the caller's connection, which makes no progress during this wait.
         let give_up_at = std::time::Instant::now() + Duration::from_secs(20);
         while has_keys(&server, "r") {
@@ -414,7 +416,7 @@ async fn proxy_generated_reply_aborts_no_wait_or_hold() {
         "-UNBLOCKED force",
         "+hello",
     ] {
-        proxy.fake_reply_to(b"SET", reply);
+        proxy.fake_reply_to(b"$3\r\nSET\r\n", reply);
         let guard = lock.acquire().await.unwrap();
         assert!(proxy.has_faked_reply());
 
