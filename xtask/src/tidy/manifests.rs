@@ -65,7 +65,7 @@ pub fn check(file: &TextFile) -> Vec<Violation> {
         let is_third_party = allowed.contains(&"*") && !name.starts_with("leasehold");
         if !is_third_party && !allowed.contains(&name) {
             let message = format!("this crate may not depend on `{name}`");
-            let fix = "see the allowed dependencies in ARCHITECTURE.md";
+            let fix = "see the allowed dependencies in xtask/src/tidy/manifests.rs";
             violations.push(Violation::new(&file.path, line, message, fix));
         }
     }
