@@ -36,5 +36,9 @@ pub mod operating {}
 pub mod fallback {}
 
 #[cfg(doctest)]
+#[doc = include_str!("../../../docs/operations/upgrading.md")]
+pub mod upgrading {}
+
+#[cfg(doctest)]
 #[doc = include_str!("../checks.md")]
 pub mod checks {}
