@@ -31,7 +31,8 @@ class AdaptersTest extends Fixture {
   @Test
   void theShedLockProviderLocksExtendsAndCoolsDown() {
     ExtensibleLockProvider plain = new LeaseholdLockProvider(locks);
-    ExtensibleLockProvider labelled = new LeaseholdLockProvider(locks, it -> it.label("nightly"));
+    ExtensibleLockProvider labelled =
+        new LeaseholdLockProvider(locks, options -> options.label("nightly"));
     LockConfiguration job = new LockConfiguration(Instant.now(), "job", ofHours(1), ZERO);
 
     plain.lock(job).orElseThrow().unlock();

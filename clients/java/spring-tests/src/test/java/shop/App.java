@@ -42,7 +42,7 @@ record App(ConfigurableApplicationContext context, ListAppender<ILoggingEvent> l
                 "logging.level.root=off",
                 "leasehold.url=memory:")
             .initializers(unused -> captureWarnings(log))
-            .run(Stream.of(properties).map(it -> "--" + it).toArray(String[]::new));
+            .run(Stream.of(properties).map(property -> "--" + property).toArray(String[]::new));
     return new App(context, log);
   }
 
@@ -74,7 +74,7 @@ record App(ConfigurableApplicationContext context, ListAppender<ILoggingEvent> l
   List<String> warnings() {
     return log.list.stream()
         .map(ILoggingEvent::getFormattedMessage)
-        .filter(it -> !it.startsWith("locks are not available yet"))
+        .filter(message -> !message.startsWith("locks are not available yet"))
         .toList();
   }
 

@@ -304,20 +304,20 @@ class CorrectApplicationsTest {
 
   static List<Scene<?>> scenes() {
     return List.of(
-        new Scene<>(SavedEntity.class, it -> it.pay(new Order(1, "new"))),
-        new Scene<>(CheckedArgument.class, it -> it.pay("1")),
-        new Scene<>(Overload.class, it -> it.pay(UUID.randomUUID())),
+        new Scene<>(SavedEntity.class, bean -> bean.pay(new Order(1, "new"))),
+        new Scene<>(CheckedArgument.class, bean -> bean.pay("1")),
+        new Scene<>(Overload.class, bean -> bean.pay(UUID.randomUUID())),
         new Scene<>(NamedInnerClass.class, NamedInnerClass::restock),
-        new Scene<>(SelfOrThis.class, it -> it.checkout(1)),
-        new Scene<>(OverriddenDefault.class, it -> it.importAll(List.of(1L, 2L))),
+        new Scene<>(SelfOrThis.class, bean -> bean.checkout(1)),
+        new Scene<>(OverriddenDefault.class, bean -> bean.importAll(List.of(1L, 2L))),
         new Scene<>(CompletedFuture.class, CompletedFuture::restock),
-        new Scene<>(PrivateHelper.class, it -> it.pay(1)),
-        new Scene<>(OtherParameterName.class, it -> it.transfer(1, 2)),
-        new Scene<>(HoldsByGetLock.class, it -> it.checkout(1)),
-        new Scene<>(ThroughTheProxy.class, it -> it.checkout(it)),
-        new Scene<>(LazyBehindInterface.class, it -> it.jobs.getObject().run()),
-        new Scene<>(SelfAsInterface.class, it -> it.checkout(1)),
-        new Scene<>(LockedOverride.class, it -> it.checkout(1)),
+        new Scene<>(PrivateHelper.class, bean -> bean.pay(1)),
+        new Scene<>(OtherParameterName.class, bean -> bean.transfer(1, 2)),
+        new Scene<>(HoldsByGetLock.class, bean -> bean.checkout(1)),
+        new Scene<>(ThroughTheProxy.class, bean -> bean.checkout(bean)),
+        new Scene<>(LazyBehindInterface.class, bean -> bean.jobs.getObject().run()),
+        new Scene<>(SelfAsInterface.class, bean -> bean.checkout(1)),
+        new Scene<>(LockedOverride.class, bean -> bean.checkout(1)),
         new Scene<>(ReferenceUnderLock.class, ReferenceUnderLock::restock));
   }
 

@@ -108,7 +108,7 @@ class FenceTest {
     assertThatThrownBy(call)
         .hasMessageContaining("Resetting fences")
         .isInstanceOfSatisfying(
-            LockLostException.class, it -> assertThat(it.reason()).isEqualTo(LossReason.STALE));
+            LockLostException.class, lost -> assertThat(lost.reason()).isEqualTo(LossReason.STALE));
   }
 
   private static void assertRejected(String reason, Consumer<Runnable> call) {
@@ -190,7 +190,9 @@ class FenceTest {
         () -> scopes.fencedInNewTransaction(this::payAndLoseTheLockAfterTheCommit));
 
     assertThat(payments()).isEqualTo(2);
-    assertThat(app.warnings()).hasSize(2).allMatch(it -> it.contains("since it is fenced"));
+    assertThat(app.warnings())
+        .hasSize(2)
+        .allMatch(warning -> warning.contains("since it is fenced"));
     assertThat(losses.await(1, TimeUnit.MINUTES)).isTrue();
   }
 

@@ -105,7 +105,8 @@ class IdleTimeoutTest {
 
     assertFencedCallFails(this::deposit, this::pauseOnPostgresql, revoke)
         .isInstanceOfSatisfying(
-            LockLostException.class, it -> assertThat(it.reason()).isEqualTo(LossReason.REVOKED));
+            LockLostException.class,
+            lost -> assertThat(lost.reason()).isEqualTo(LossReason.REVOKED));
   }
 
   @Test

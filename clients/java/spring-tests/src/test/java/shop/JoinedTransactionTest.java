@@ -63,7 +63,8 @@ class JoinedTransactionTest {
 
       assertThat(app.warnings())
           .hasSize(2)
-          .allMatch(it -> it.contains("put @Locked on the outermost transactional method"));
+          .allMatch(
+              warning -> warning.contains("put @Locked on the outermost transactional method"));
     }
   }
 

@@ -196,7 +196,7 @@ class VerificationTest {
 
   static class InLambda extends Schema {
     public void deploy() {
-      List.of(1).forEach(it -> migrate());
+      List.of(1).forEach(element -> migrate());
     }
   }
 

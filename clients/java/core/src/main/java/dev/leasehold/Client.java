@@ -114,7 +114,7 @@ final class Client {
   boolean isHolding(String name) {
     Connection current = connection;
     return current != null
-        && current.holds().values().stream().anyMatch(it -> it.covers(name) && it.isHeld());
+        && current.holds().values().stream().anyMatch(hold -> hold.covers(name) && hold.isHeld());
   }
 
   /** Sends a request that holds nothing, and waits for its response regardless of interrupts. */
@@ -167,7 +167,7 @@ final class Client {
 
   int revoke(String name) {
     List<AgentHold> own =
-        holds().stream().filter(it -> it.name().equals(name) && it.isHeld()).toList();
+        holds().stream().filter(hold -> hold.name().equals(name) && hold.isHeld()).toList();
     long revoked = call(Protocol.revoke(name)).number("revoked");
     // The agent may notice the revocation only at its next renewal, so this client ends its own
     // holds now.

@@ -146,7 +146,7 @@ public final class LeaseSemaphore {
 
   private boolean keep(Optional<AgentHold> hold, int permits) {
     try {
-      hold.ifPresent(it -> client.permits.add(it, permits));
+      hold.ifPresent(granted -> client.permits.add(granted, permits));
     } catch (Error e) {
       client.abort(e);
       throw e;

@@ -223,7 +223,8 @@ public final class Leasehold implements AutoCloseable {
 
   /** Does what {@link #tryAcquire(String, LockOptions)} does, without blocking. */
   public CompletableFuture<Optional<Hold>> tryAcquireAsync(String name, LockOptions options) {
-    return new Acquisition(client, name, bounded(options)).async(hold -> hold.map(it -> it));
+    return new Acquisition(client, name, bounded(options))
+        .async(granted -> granted.map(Hold.class::cast));
   }
 
   /**

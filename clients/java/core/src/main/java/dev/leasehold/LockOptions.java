@@ -99,12 +99,12 @@ public final class LockOptions {
    * limit. The methods of {@link LeaseLock} and {@link LeaseSemaphore} have their own timeouts.
    */
   public LockOptions timeout(Duration timeout) {
-    return with(it -> it.timeout = timeout.isNegative() ? 0 : Clock.nanos(timeout));
+    return with(copy -> copy.timeout = timeout.isNegative() ? 0 : Clock.nanos(timeout));
   }
 
   /** Lets the hold expire this long after the grant. Default: it is renewed until its release. */
   public LockOptions lease(Duration lease) {
-    return with(it -> it.lease = positive("lease", lease));
+    return with(copy -> copy.lease = positive("lease", lease));
   }
 
   /**
@@ -112,17 +112,17 @@ public final class LockOptions {
    * longer lease, up to 5 minutes and the limit of the store.
    */
   public LockOptions ttl(Duration ttl) {
-    return with(it -> it.ttl = positive("ttl", ttl));
+    return with(copy -> copy.ttl = positive("ttl", ttl));
   }
 
   /** Keeps the lock in cooldown after a release, until this long after the grant. Default: 0. */
   public LockOptions minHold(Duration minHold) {
-    return with(it -> it.minHold = nonNegative("minHold", minHold));
+    return with(copy -> copy.minHold = nonNegative("minHold", minHold));
   }
 
   /** Keeps the lock in cooldown for this long after a loss or the JVM's exit. Default: 0. */
   public LockOptions lockDelay(Duration lockDelay) {
-    return with(it -> it.lockDelay = nonNegative("lockDelay", lockDelay));
+    return with(copy -> copy.lockDelay = nonNegative("lockDelay", lockDelay));
   }
 
   /**
@@ -130,7 +130,7 @@ public final class LockOptions {
    * {@link Hold#remaining} is over. A running JVM keeps it. Default: no limit.
    */
   public LockOptions silence(Duration silence) {
-    return with(it -> it.silence = positive("silence", silence));
+    return with(copy -> copy.silence = positive("silence", silence));
   }
 
   /** Sets how many replicas of a Redis server must have the lock. Default: 0. */
@@ -138,27 +138,27 @@ public final class LockOptions {
     if (replicas < 0) {
       throw new IllegalArgumentException("replicas must not be negative, got " + replicas);
     }
-    return with(it -> it.replicas = replicas);
+    return with(copy -> copy.replicas = replicas);
   }
 
   /** Requires that the lock is on the disk of the Redis server. */
   public LockOptions fsync() {
-    return with(it -> it.fsync = true);
+    return with(copy -> copy.fsync = true);
   }
 
   /** Sets free-form text of up to 256 bytes, which {@code leasehold list} shows for the hold. */
   public LockOptions label(String label) {
-    return with(it -> it.label = Objects.requireNonNull(label));
+    return with(copy -> copy.label = Objects.requireNonNull(label));
   }
 
   /** Requests the read side of a read-write lock. */
   public LockOptions read() {
-    return with(it -> it.setKind(Kind.READ, 0, 0));
+    return with(copy -> copy.setKind(Kind.READ, 0, 0));
   }
 
   /** Requests the write side of a read-write lock. */
   public LockOptions write() {
-    return with(it -> it.setKind(Kind.WRITE, 0, 0));
+    return with(copy -> copy.setKind(Kind.WRITE, 0, 0));
   }
 
   /** Requests {@code permits} of the {@code capacity} permits of a semaphore. */
@@ -167,12 +167,12 @@ public final class LockOptions {
       throw new IllegalArgumentException(
           "cannot acquire " + permits + " of " + capacity + " permits");
     }
-    return with(it -> it.setKind(Kind.SEMAPHORE, permits, capacity));
+    return with(copy -> copy.setKind(Kind.SEMAPHORE, permits, capacity));
   }
 
   /** Sets a callback that runs on a background thread for each hold that is lost. */
   public LockOptions onLost(Consumer<? super LockLostException> callback) {
-    return with(it -> it.onLost = Objects.requireNonNull(callback));
+    return with(copy -> copy.onLost = Objects.requireNonNull(callback));
   }
 
   /**
@@ -180,7 +180,7 @@ public final class LockOptions {
    * methods reject this option, since they have no such thread.
    */
   public LockOptions interruptOnLoss() {
-    return with(it -> it.interrupts = true);
+    return with(copy -> copy.interrupts = true);
   }
 
   /** Returns the {@link #timeout}, if one is set. */
@@ -273,13 +273,13 @@ public final class LockOptions {
   @Override
   public String toString() {
     StringJoiner text = new StringJoiner(", ", "LockOptions[", "]");
-    getTimeout().ifPresent(it -> text.add("timeout=" + it));
-    getLease().ifPresent(it -> text.add("lease=" + it));
-    getTtl().ifPresent(it -> text.add("ttl=" + it));
-    getSilence().ifPresent(it -> text.add("silence=" + it));
-    optional(values.minHold, 0).ifPresent(it -> text.add("minHold=" + it));
-    optional(values.lockDelay, 0).ifPresent(it -> text.add("lockDelay=" + it));
-    getLabel().ifPresent(it -> text.add("label=" + it));
+    getTimeout().ifPresent(timeout -> text.add("timeout=" + timeout));
+    getLease().ifPresent(lease -> text.add("lease=" + lease));
+    getTtl().ifPresent(ttl -> text.add("ttl=" + ttl));
+    getSilence().ifPresent(silence -> text.add("silence=" + silence));
+    optional(values.minHold, 0).ifPresent(minHold -> text.add("minHold=" + minHold));
+    optional(values.lockDelay, 0).ifPresent(lockDelay -> text.add("lockDelay=" + lockDelay));
+    getLabel().ifPresent(label -> text.add("label=" + label));
     addIf(text, isRead(), "read");
     addIf(text, isWrite(), "write");
     addIf(text, values.permits > 0, "permits=" + values.permits + "/" + values.capacity);
@@ -307,7 +307,7 @@ public final class LockOptions {
   }
 
   LockOptions timeoutNanos(long timeout) {
-    return timeout == values.timeout ? this : with(it -> it.timeout = timeout);
+    return timeout == values.timeout ? this : with(copy -> copy.timeout = timeout);
   }
 
   long timeoutNanos() {
@@ -315,7 +315,7 @@ public final class LockOptions {
   }
 
   LockOptions leaseNanos(long lease) {
-    return lease == values.lease ? this : with(it -> it.lease = lease);
+    return lease == values.lease ? this : with(copy -> copy.lease = lease);
   }
 
   long leaseNanos() {
@@ -324,7 +324,7 @@ public final class LockOptions {
 
   /** Lets the TTL follow this lease, even a short one, unless the user has set a TTL. */
   LockOptions withTtlOfLease(long lease) {
-    return lease == Clock.NEVER ? this : with(it -> it.impliedTtl = ttlOf(lease));
+    return lease == Clock.NEVER ? this : with(copy -> copy.impliedTtl = ttlOf(lease));
   }
 
   /** Returns the TTL that follows from the lease, so that it outlasts an outage, or 0. */

@@ -108,7 +108,8 @@ final class MemoryTransport implements Transport {
       case "hello" -> {
         label = request.text("label");
         // The shared agent has had its one hello, so each client gets a copy of that response.
-        var unused = agent.greeting.thenAccept(it -> deliver(Protocol.greetingWithId(it, id)));
+        var unused =
+            agent.greeting.thenAccept(greeting -> deliver(Protocol.greetingWithId(greeting, id)));
         return;
       }
       case "acquire", "resume", "watch" ->

@@ -41,27 +41,27 @@ final class Report {
   static Report ofAcquire(List<LockListener> listeners, List<String> names, String kind) {
     Report report = new Report(listeners);
     report.describe(names, kind);
-    report.emit(it -> it.onWaitStarted(report.attempt));
+    report.emit(listener -> listener.onWaitStarted(report.attempt));
     return report;
   }
 
   /** Reports the start of a {@code resume}, which learns its locks from the grant. */
   static Report ofResume(List<LockListener> listeners) {
     Report report = new Report(listeners);
-    report.emit(it -> it.onWaitStarted(report.attempt));
+    report.emit(listener -> listener.onWaitStarted(report.attempt));
     return report;
   }
 
   void describe(List<String> names, String kind) {
     attempt.names = names;
     attempt.kind = kind;
-    emit(it -> it.onAttempt(name()));
+    emit(listener -> listener.onAttempt(name()));
   }
 
   void grant(Hold hold) {
     attempt.hold = hold;
     if (endWait("granted")) {
-      emit(it -> it.onAcquired(name(), attempt.waitTime));
+      emit(listener -> listener.onAcquired(name(), attempt.waitTime));
     }
   }
 
@@ -76,7 +76,7 @@ final class Report {
 
   private void fail(Failure failure, String cause) {
     if (endWait(cause) && !attempt.names.isEmpty()) {
-      emit(it -> it.onFailed(name(), failure, attempt.waitTime));
+      emit(listener -> listener.onFailed(name(), failure, attempt.waitTime));
     }
   }
 
@@ -106,7 +106,7 @@ final class Report {
     granted = Clock.now();
     attempt.waitTime = Duration.ofNanos(granted - began);
     attempt.outcome = outcome;
-    emit(it -> it.onWaitEnded(attempt));
+    emit(listener -> listener.onWaitEnded(attempt));
     return true;
   }
 
@@ -116,7 +116,7 @@ final class Report {
       return null;
     }
     Deque<Runnable> exits = new ArrayDeque<>();
-    report.emit(it -> exits.push(it.onWorkStarted(report.attempt)));
+    report.emit(listener -> exits.push(listener.onWorkStarted(report.attempt)));
     return () -> exits.forEach(Threads::guarded);
   }
 
@@ -135,19 +135,19 @@ final class Report {
 
   void released() {
     endHold(isDetached ? "detached" : "released");
-    emit(it -> it.onReleased(name(), attempt.holdTime));
+    emit(listener -> listener.onReleased(name(), attempt.holdTime));
   }
 
   void lost(LockLostException loss) {
     attempt.lossReason = loss.reason() == LossReason.LEASE_ENDED ? "max_hold" : word(loss.reason());
     endHold("lost");
-    emit(it -> it.onLost(name(), loss.reason(), attempt.holdTime));
+    emit(listener -> listener.onLost(name(), loss.reason(), attempt.holdTime));
   }
 
   private void endHold(String outcome) {
     attempt.holdTime = Duration.ofNanos(Math.min(endSent, Clock.now()) - granted);
     attempt.outcome = outcome;
-    emit(it -> it.onHoldEnded(attempt));
+    emit(listener -> listener.onHoldEnded(attempt));
   }
 
   private String name() {

@@ -294,7 +294,8 @@ final class SingleLock extends AbstractLeaseLock {
   private List<ClaimInfo> claims() {
     return client.inspect(name).activeHolders().stream()
         // A writer has all permits, and any other holder is a reader.
-        .filter(it -> side == Side.MUTEX || (it.permits() == ALL_PERMITS) == (side == Side.WRITE))
+        .filter(
+            claim -> side == Side.MUTEX || (claim.permits() == ALL_PERMITS) == (side == Side.WRITE))
         .toList();
   }
 
@@ -302,8 +303,8 @@ final class SingleLock extends AbstractLeaseLock {
   private Stream<ThreadHold> holders() {
     return client.threadHolds.all().stream()
         .filter(
-            it -> it.owner.name().equals(name) && it.owner.isReadWrite() == (side != Side.MUTEX))
-        .filter(it -> count(it) > 0 && it.hold.isHeld());
+            own -> own.owner.name().equals(name) && own.owner.isReadWrite() == (side != Side.MUTEX))
+        .filter(own -> count(own) > 0 && own.hold.isHeld());
   }
 
   private @Nullable ThreadHold entry() {

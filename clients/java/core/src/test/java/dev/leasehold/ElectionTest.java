@@ -37,7 +37,9 @@ class ElectionTest extends Fixture {
     Leasehold observer = client();
     BlockingQueue<String> leaders = new LinkedBlockingQueue<>();
     closing(
-        observer.getElection(name).watch(it -> leaders.add(it.map(ClaimInfo::label).orElse(""))));
+        observer
+            .getElection(name)
+            .watch(leader -> leaders.add(leader.map(ClaimInfo::label).orElse(""))));
     Election.Registration first = campaign("a");
     assertThat(events.poll(LIMIT, SECONDS)).isEqualTo("a elected");
     campaign("b");

@@ -93,7 +93,7 @@ class ExamplesTest extends Fixture {
         Pattern.compile("(?s)```java\n(.*?)```")
             .matcher(text)
             .results()
-            .map(it -> it.group(1).replaceAll("(?m)^import .*", ""))
+            .map(block -> block.group(1).replaceAll("(?m)^import .*", ""))
             .toList();
     assertThat(blocks).isNotEmpty();
     return blocks;

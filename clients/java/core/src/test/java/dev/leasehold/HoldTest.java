@@ -128,7 +128,7 @@ class HoldTest extends Fixture {
 
     assertThat(client().inspect(name).holders())
         .singleElement()
-        .satisfies(it -> assertThat(it.leaseLeft()).isGreaterThan(Duration.ofMinutes(50)));
+        .satisfies(holder -> assertThat(holder.leaseLeft()).isGreaterThan(Duration.ofMinutes(50)));
   }
 
   @Test

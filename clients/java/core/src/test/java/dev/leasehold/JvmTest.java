@@ -140,7 +140,7 @@ class JvmTest extends Fixture {
     Child jvm = start(scene(AtABreakpoint.class, agent));
     AttachingConnector connector =
         Bootstrap.virtualMachineManager().attachingConnectors().stream()
-            .filter(it -> it.name().endsWith("SocketAttach"))
+            .filter(candidate -> candidate.name().endsWith("SocketAttach"))
             .findAny()
             .orElseThrow();
     var address = connector.defaultArguments();

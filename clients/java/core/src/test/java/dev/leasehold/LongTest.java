@@ -77,7 +77,7 @@ class LongTest extends Fixture {
     System.out.println("counts of 4 JVMs, Python and the command line: " + counts);
     assertThat(counts).allMatch(count -> count > 0);
     assertThat(Long.parseLong(Files.readString(counter).strip()))
-        .isEqualTo(counts.stream().mapToLong(it -> it).sum());
+        .isEqualTo(counts.stream().mapToLong(count -> count).sum());
   }
 
   @Test

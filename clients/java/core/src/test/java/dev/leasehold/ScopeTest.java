@@ -41,7 +41,7 @@ class ScopeTest extends Fixture {
   @Test
   void withLockAsyncReleasesHoweverTheWorkEnds() throws Exception {
     Hold both =
-        result(locks.withLocksAsync(List.of("a", "b"), DEFAULTS, it -> completedFuture(it)));
+        result(locks.withLocksAsync(List.of("a", "b"), DEFAULTS, held -> completedFuture(held)));
     assertThat(both.tokens()).containsOnlyKeys("a", "b");
     assertThatThrownBy(() -> result(locks.withLockAsync(name, DEFAULTS, hold -> null)))
         .hasCauseInstanceOf(NullPointerException.class);
@@ -111,7 +111,7 @@ class ScopeTest extends Fixture {
     for (int i = 0; i < 500; i++) {
       CompletableFuture<Integer> scope =
           locks.withLockAsync(name + i, DEFAULTS, hold -> completedFuture(1));
-      CompletableFuture<Integer> dependent = scope.thenApply(it -> it);
+      CompletableFuture<Integer> dependent = scope.thenApply(value -> value);
       LockSupport.parkNanos(random.nextInt(600_000));
       (random.nextBoolean() ? scope : dependent).cancel(true);
     }
@@ -121,7 +121,7 @@ class ScopeTest extends Fixture {
 
   @Test
   void callbacksRunOnTheExecutorUntilItRejectsThem() throws Exception {
-    ExecutorService executor = Executors.newSingleThreadExecutor(it -> new Thread(it, "mine"));
+    ExecutorService executor = Executors.newSingleThreadExecutor(task -> new Thread(task, "mine"));
     Leasehold client =
         closing(Leasehold.builder().url("memory:test-" + name).callbackExecutor(executor).build());
     CompletableFuture<String> notified = new CompletableFuture<>();
@@ -138,7 +138,7 @@ class ScopeTest extends Fixture {
   private String threadOfWork(Leasehold client) throws Exception {
     return result(
         client.withLockAsync(
-            name, DEFAULTS, it -> completedFuture(Thread.currentThread().getName())));
+            name, DEFAULTS, held -> completedFuture(Thread.currentThread().getName())));
   }
 
   @Test

@@ -42,7 +42,7 @@ class StoresTest extends Fixture {
             closing(RedisServer.start()));
     String url =
         "redlock://"
-            + String.join(",", servers.stream().map(it -> "127.0.0.1:" + it.port()).toList());
+            + String.join(",", servers.stream().map(node -> "127.0.0.1:" + node.port()).toList());
     LeaseLock lock = client(url).getLock(name);
     lock.lock();
     lock.unlock();
@@ -66,7 +66,8 @@ class StoresTest extends Fixture {
 
     assertThat(List.of(holdOf(locks.getLock(name)), holdOf(member), hold))
         .map(Hold::remaining)
-        .allSatisfy(it -> assertThat(it).isBetween(Duration.ofMinutes(3), Duration.ofMinutes(5)));
+        .allSatisfy(
+            left -> assertThat(left).isBetween(Duration.ofMinutes(3), Duration.ofMinutes(5)));
     assertThat(chosen.remaining()).isLessThan(Duration.ofMinutes(1));
   }
 
@@ -78,7 +79,8 @@ class StoresTest extends Fixture {
             closing(RedisServer.start()),
             closing(RedisServer.start()),
             closing(RedisServer.start()));
-    String hosts = String.join(",", servers.stream().map(it -> "127.0.0.1:" + it.port()).toList());
+    String hosts =
+        String.join(",", servers.stream().map(node -> "127.0.0.1:" + node.port()).toList());
     LeaseLock lock =
         client("redlock://" + hosts + query)
             .getLock(name, DEFAULTS.lockDelay(Duration.ofSeconds(delay)));

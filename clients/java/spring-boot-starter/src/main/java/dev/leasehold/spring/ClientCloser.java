@@ -52,7 +52,8 @@ final class ClientCloser implements BeanFactoryPostProcessor, DisposableBean {
 
   private void takeOver(String name, BeanDefinition definition) {
     switch (String.valueOf(definition.getDestroyMethodName())) {
-      case "closeWhenIdle" -> destroyMethods.put(name, it -> it.closeWhenIdle(CLOSE_TIMEOUT));
+      case "closeWhenIdle" ->
+          destroyMethods.put(name, client -> client.closeWhenIdle(CLOSE_TIMEOUT));
       case "close", "shutdown", AbstractBeanDefinition.INFER_METHOD ->
           destroyMethods.put(name, Leasehold::close);
       default -> {

@@ -138,7 +138,9 @@ final class FencedConnection implements TransactionSynchronization {
   private static boolean isDisconnect(@Nullable Throwable failure) {
     return sqlErrors(failure).stream()
         .map(error -> String.valueOf(error.getSQLState()))
-        .anyMatch(it -> it.startsWith(CONNECTION_ERROR_CLASS) || SESSION_ENDED_STATES.contains(it));
+        .anyMatch(
+            state ->
+                state.startsWith(CONNECTION_ERROR_CLASS) || SESSION_ENDED_STATES.contains(state));
   }
 
   private static boolean isTimeout(@Nullable Throwable failure) {

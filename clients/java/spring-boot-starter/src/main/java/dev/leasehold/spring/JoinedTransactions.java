@@ -75,7 +75,7 @@ final class JoinedTransactions {
       // A transaction without a connection has read nothing yet. Asking for its isolation level
       // would take a connection, and so make a routing data source choose the database too early.
       if (resources.values().stream()
-          .anyMatch(it -> JpaSession.ofResource(it).awaitsConnection())) {
+          .anyMatch(resource -> JpaSession.ofResource(resource).awaitsConnection())) {
         return false;
       }
 

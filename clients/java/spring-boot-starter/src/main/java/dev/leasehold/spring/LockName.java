@@ -129,7 +129,7 @@ final class LockName {
     Collection<?> elements = elementsOf(value);
     if (elements != null) {
       return elements.stream()
-          .flatMap(it -> texts(it, "an element of " + origin).stream())
+          .flatMap(element -> texts(element, "an element of " + origin).stream())
           .distinct()
           .toList();
     }

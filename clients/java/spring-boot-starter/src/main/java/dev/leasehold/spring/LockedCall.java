@@ -101,7 +101,7 @@ final class LockedCall {
     }
 
     List<LeaseLock> members =
-        missing.stream().map(it -> locks.getLock(it, method.options)).toList();
+        missing.stream().map(name -> locks.getLock(name, method.options)).toList();
     if (!method.isFenced && !members.stream().allMatch(LeaseLock::isHeldByCurrentThread)) {
       joined.check(call, findings);
     }

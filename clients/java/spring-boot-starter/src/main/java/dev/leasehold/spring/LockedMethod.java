@@ -78,7 +78,10 @@ final class LockedMethod {
 
     // An interface's annotation refers to the interface's parameter names.
     Method source = merged.getSource() instanceof Method declared ? declared : method;
-    names = templates(locked, text).stream().map(it -> new LockName(it, source, beans)).toList();
+    names =
+        templates(locked, text).stream()
+            .map(template -> new LockName(template, source, beans))
+            .toList();
     locksEachElement = locked.names().length > 0;
 
     timeout =
@@ -150,7 +153,7 @@ final class LockedMethod {
 
     // Without a TTL, the client derives one from a long lease.
     boolean isTtlSet = !text.resolve(locked.ttl()).isBlank() || text.isSet("leasehold.ttl");
-    if (isTtlSet || lease.filter(it -> it.compareTo(ttl) > 0).isEmpty()) {
+    if (isTtlSet || lease.filter(limit -> limit.compareTo(ttl) > 0).isEmpty()) {
       options = options.ttl(ttl);
     }
 

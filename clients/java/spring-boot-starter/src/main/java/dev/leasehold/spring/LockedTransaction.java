@@ -208,7 +208,7 @@ final class LockedTransaction implements TransactionSynchronization {
 
   private void write(Method method, Hold hold, TransactionDatabase database) {
     List<Fence> missing =
-        hold.fences().values().stream().filter(it -> !fenced.contains(it.name())).toList();
+        hold.fences().values().stream().filter(fence -> !fenced.contains(fence.name())).toList();
     List<String> names = missing.stream().map(Fence::name).toList();
 
     databaseId = database.id();

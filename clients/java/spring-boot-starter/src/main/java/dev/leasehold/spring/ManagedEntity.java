@@ -45,9 +45,9 @@ final class ManagedEntity {
   /** Leaves out the entities that were never read, and those whose removal was flushed. */
   static List<ManagedEntity> listIn(SessionImplementor session) {
     return Arrays.stream(session.getPersistenceContextInternal().reentrantSafeEntityEntries())
-        .filter(it -> Hibernate.isInitialized(it.getKey()))
-        .filter(it -> it.getValue().getStatus() != Status.GONE)
-        .map(it -> new ManagedEntity(session, it.getKey(), it.getValue()))
+        .filter(entry -> Hibernate.isInitialized(entry.getKey()))
+        .filter(entry -> entry.getValue().getStatus() != Status.GONE)
+        .map(entry -> new ManagedEntity(session, entry.getKey(), entry.getValue()))
         .toList();
   }
 

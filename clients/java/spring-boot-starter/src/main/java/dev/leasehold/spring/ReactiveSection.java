@@ -53,7 +53,7 @@ final class ReactiveSection {
 
     /** Adds a user, unless the last one has left. */
     boolean retain() {
-      return count.getAndUpdate(it -> it == 0 ? 0 : it + 1) > 0;
+      return count.getAndUpdate(users -> users == 0 ? 0 : users + 1) > 0;
     }
 
     void release() {
@@ -351,7 +351,7 @@ final class ReactiveSection {
     return end()
         .flatMap(
             loss -> {
-              loss.filter(it -> !(failure instanceof LockLostException))
+              loss.filter(lost -> !(failure instanceof LockLostException))
                   .ifPresent(failure::addSuppressed);
               return Mono.error(failure);
             });

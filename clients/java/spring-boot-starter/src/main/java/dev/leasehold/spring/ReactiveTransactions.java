@@ -43,7 +43,7 @@ final class ReactiveTransactions extends StaticMethodMatcherPointcutAdvisor {
   /** Adds the advisor to a bean that has transactions. */
   static void addTo(Advised proxy) {
     List<Advisor> advisors = List.of(proxy.getAdvisors());
-    if (advisors.stream().anyMatch(it -> it.getAdvice() instanceof TransactionInterceptor)
+    if (advisors.stream().anyMatch(advisor -> advisor.getAdvice() instanceof TransactionInterceptor)
         && advisors.stream().noneMatch(ReactiveTransactions.class::isInstance)) {
       proxy.addAdvisor(new ReactiveTransactions());
     }
@@ -108,7 +108,8 @@ final class ReactiveTransactions extends StaticMethodMatcherPointcutAdvisor {
   private static @Nullable TransactionContext transaction(ContextView context) {
     return context
         .<TransactionContext>getOrEmpty(TransactionContext.class)
-        .filter(it -> it.isActualTransactionActive() && it.getSynchronizations() != null)
+        .filter(
+            manager -> manager.isActualTransactionActive() && manager.getSynchronizations() != null)
         .orElse(null);
   }
 
@@ -121,7 +122,7 @@ final class ReactiveTransactions extends StaticMethodMatcherPointcutAdvisor {
     private final CompletableFuture<Boolean> completed = new CompletableFuture<>();
 
     Gate gate(String name) {
-      return gates.computeIfAbsent(name, it -> new Gate());
+      return gates.computeIfAbsent(name, key -> new Gate());
     }
 
     /** Returns the section through which this transaction has the lock. */

@@ -185,10 +185,10 @@ enum ResultKind {
   static boolean isDeferred(Class<?> type) {
     return IS_DEFERRED.computeIfAbsent(
         type,
-        it ->
-            hasDeferredSupertype(it)
-                || (it != Object.class
-                    && ReactiveAdapterRegistry.getSharedInstance().getAdapter(it) != null));
+        key ->
+            hasDeferredSupertype(key)
+                || (key != Object.class
+                    && ReactiveAdapterRegistry.getSharedInstance().getAdapter(key) != null));
   }
 
   private static boolean hasDeferredSupertype(@Nullable Class<?> type) {

@@ -46,7 +46,9 @@ final class Routing {
             ? Optional.of(source)
             : unwrap(source, LazyConnectionDataSourceProxy.class);
 
-    return delayed.flatMap(it -> unwrap(it, AbstractRoutingDataSource.class)).map(Routing::new);
+    return delayed
+        .flatMap(target -> unwrap(target, AbstractRoutingDataSource.class))
+        .map(Routing::new);
   }
 
   /** A lazy proxy may also hide a router that is not Spring's. */

@@ -151,7 +151,9 @@ final class SelfCalls extends ClassVisitor {
     @Override
     public void visitEnd() {
       boolean hasOtherReceiver =
-          valueTypes.stream().anyMatch(it -> mentions(it, scannedClass) || mentions(it, beanClass));
+          valueTypes.stream()
+              .anyMatch(
+                  valueType -> mentions(valueType, scannedClass) || mentions(valueType, beanClass));
       if (hasOtherReceiver || !(callsCallee || referencesCallee)) {
         return;
       }

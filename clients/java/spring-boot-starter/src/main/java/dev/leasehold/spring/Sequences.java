@@ -34,7 +34,7 @@ final class Sequences {
     boolean leavesUnread(Class<?> type) {
       return this == LAZY
           && Stream.of(BaseStream.class, Iterator.class, Iterable.class)
-              .anyMatch(it -> it.isAssignableFrom(type));
+              .anyMatch(sequence -> sequence.isAssignableFrom(type));
     }
   }
 

@@ -36,7 +36,7 @@ final class Apps {
   private static ConfigurableApplicationContext start(
       Class<?> base, Class<?> beans, String... properties) {
     return new SpringApplicationBuilder(base, beans)
-        .run(Arrays.stream(properties).map(it -> "--" + it).toArray(String[]::new));
+        .run(Arrays.stream(properties).map(property -> "--" + property).toArray(String[]::new));
   }
 
   /** Waits until the test's timeout. */

@@ -106,7 +106,7 @@ class LockedTest {
 
     @Locked("stream")
     public LongStream numbers() {
-      return LongStream.of(7).filter(it -> isLocked("stream"));
+      return LongStream.of(7).filter(element -> isLocked("stream"));
     }
 
     @Locked("stream")
@@ -374,7 +374,7 @@ class LockedTest {
     assertThat(service.stream()).containsExactly(true);
     assertThat(service.numbers()).containsExactly(7L);
     assertThat(service.iterator()).toIterable().containsExactly(true);
-    assertThat(service.run("h", () -> IntStream.of(7).filter(it -> isLocked("h"))).sum())
+    assertThat(service.run("h", () -> IntStream.of(7).filter(element -> isLocked("h"))).sum())
         .isEqualTo(7);
     assertThat(service.run("i", () -> CompletableFuture.supplyAsync(() -> isLocked("i"), later)))
         .isCompletedWithValue(true);

@@ -131,13 +131,18 @@ class ManualTest {
     Stream<String> properties =
         String.join("", snippets("clients/spring.md", "properties"))
             .lines()
-            .filter(it -> !it.startsWith("spring.datasource.") && !it.startsWith("leasehold.url="));
+            .filter(
+                line ->
+                    !line.startsWith("spring.datasource.") && !line.startsWith("leasehold.url="));
     Stream<String> overrides =
         Stream.of("leasehold.url=memory:manual", "logging.level.locks=error");
 
     return new SpringApplicationBuilder(
             new DefaultResourceLoader(loader), loader.loadClass("shop.Shop"))
-        .run(Stream.concat(properties, overrides).map(it -> "--" + it).toArray(String[]::new));
+        .run(
+            Stream.concat(properties, overrides)
+                .map(property -> "--" + property)
+                .toArray(String[]::new));
   }
 
   private static void checkPayments(ConfigurableApplicationContext app) throws IOException {

@@ -297,7 +297,7 @@ class ReactiveTest {
     AtomicInteger count = new AtomicInteger();
     Sinks.Empty<Object> queued = Sinks.empty();
     Mono<?> call =
-        service.mono("a", () -> queued.asMono().doOnSuccess(it -> count.incrementAndGet()));
+        service.mono("a", () -> queued.asMono().doOnSuccess(value -> count.incrementAndGet()));
     Mono<?> open = Mono.fromRunnable(queued::tryEmitEmpty);
 
     service.mono("a", () -> inParallel(1001, i -> i < 1000 ? call : open)).block();
@@ -312,7 +312,8 @@ class ReactiveTest {
         service
             .mono(
                 "busy",
-                () -> Mono.deferContextual(it -> Mono.never().doFirst(() -> inside.complete(it))))
+                () ->
+                    Mono.deferContextual(view -> Mono.never().doFirst(() -> inside.complete(view))))
             .subscribe();
     ContextView context = inside.get();
     Mono<String> record = service.mono("busy", () -> Mono.just("" + OUTCOMES.add("ran")));
@@ -363,7 +364,7 @@ class ReactiveTest {
 
   @Test
   void aTurnLastsUntilTheCallersTransactionCompletes() {
-    commit = Mono.delay(Duration.ofMillis(5)).doOnNext(it -> OUTCOMES.add("committed")).then();
+    commit = Mono.delay(Duration.ofMillis(5)).doOnNext(tick -> OUTCOMES.add("committed")).then();
     Mono<?> call = service.transaction(service.mono("a", () -> Mono.just(OUTCOMES.add("work"))));
 
     service.mono("a", () -> inParallel(2, i -> call)).block();
@@ -400,8 +401,8 @@ class ReactiveTest {
     Mono<Long> section =
         Mono.using(
             () -> overlaps.addAndGet(inside.getAndIncrement()),
-            it -> Mono.delay(Duration.ofNanos(300_000)),
-            it -> inside.decrementAndGet());
+            resource -> Mono.delay(Duration.ofNanos(300_000)),
+            resource -> inside.decrementAndGet());
     Random random = new Random(1);
 
     Disposable previous = () -> {};

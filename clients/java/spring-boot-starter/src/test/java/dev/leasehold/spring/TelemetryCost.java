@@ -38,7 +38,7 @@ final class TelemetryCost {
         instrument(locks);
       }
       List<Callable<Boolean>> callers =
-          IntStream.range(0, THREADS).mapToObj(it -> cycles(locks, "cost:" + it)).toList();
+          IntStream.range(0, THREADS).mapToObj(thread -> cycles(locks, "cost:" + thread)).toList();
       long began = 0;
       for (int round = -WARM_UP_ROUNDS; round < ROUNDS; round++) {
         began = round == 0 ? system.getProcessCpuTime() : began;
@@ -67,7 +67,7 @@ final class TelemetryCost {
     new LeaseholdMetrics(locks).bindTo(new PrometheusMeterRegistry(PrometheusConfig.DEFAULT));
     BatchSpanProcessor batches = BatchSpanProcessor.builder(SpanExporter.composite()).build();
     SdkTracerProvider sdk = SdkTracerProvider.builder().addSpanProcessor(batches).build();
-    OtelTracer tracer = new OtelTracer(sdk.get("cost"), new OtelCurrentTraceContext(), it -> {});
+    OtelTracer tracer = new OtelTracer(sdk.get("cost"), new OtelCurrentTraceContext(), event -> {});
     ObservationRegistry registry = ObservationRegistry.create();
     registry.observationConfig().observationHandler(new DefaultTracingObservationHandler(tracer));
     locks.addListener(new LeaseholdObservations(registry));

@@ -105,7 +105,7 @@ class TelemetryTest {
     }
 
     Stream<SpanData> spans(String name) {
-      return exporter.getFinishedSpanItems().stream().filter(it -> it.getName().equals(name));
+      return exporter.getFinishedSpanItems().stream().filter(span -> span.getName().equals(name));
     }
 
     /** Returns these attributes of each span with the name, joined by spaces. */
@@ -125,7 +125,7 @@ class TelemetryTest {
           .flatMap(
               child ->
                   exporter.getFinishedSpanItems().stream()
-                      .filter(it -> it.getSpanId().equals(child.getParentSpanId())))
+                      .filter(span -> span.getSpanId().equals(child.getParentSpanId())))
           .map(SpanData::getName)
           .toList();
     }
@@ -163,7 +163,10 @@ class TelemetryTest {
                 parent.scoped(app::work);
                 return Mono.just(true);
               });
-      app.service.mono(work).contextWrite(it -> it.put("micrometer.observation", request)).block();
+      app.service
+          .mono(work)
+          .contextWrite(view -> view.put("micrometer.observation", request))
+          .block();
       request.stop();
 
       assertThat(app.parents(WAIT)).hasSize(5).containsOnly("request");
