@@ -8,7 +8,9 @@ export default defineConfig(
   {
     files: ["**/*.mjs"],
     languageOptions: {
-      globals: Object.fromEntries(Object.getOwnPropertyNames(globalThis).map((it) => [it, false])),
+      globals: Object.fromEntries(
+        Object.getOwnPropertyNames(globalThis).map((name) => [name, false]),
+      ),
     },
   },
   {

@@ -38,7 +38,10 @@ function stage(folder, fields) {
 
 // The checkout's manifest is private and lacks the binaries, so `npm ci` needs no release.
 function stageClient(place) {
-  const binaries = Object.values(PLATFORMS).map((it) => [packageOf(it), manifest.version]);
+  const binaries = Object.values(PLATFORMS).map((platform) => [
+    packageOf(platform),
+    manifest.version,
+  ]);
   const fields = { ...manifest, optionalDependencies: Object.fromEntries(binaries) };
   for (const key of ["private", "scripts", "devDependencies", "prettier"]) delete fields[key];
   const folder = stage(join(place, "client"), fields);
@@ -86,7 +89,7 @@ if (!directory || /^-|=/.test(directory)) refuse("the first argument must be a d
 const binaries = rest.map(parseBinary);
 const place = fs.mkdtempSync(join(tmpdir(), "leasehold-pack-"));
 try {
-  const folders = [stageClient(place), ...binaries.map((it) => stageBinary(place, it))];
+  const folders = [stageClient(place), ...binaries.map((binary) => stageBinary(place, binary))];
   fs.mkdirSync(fromCaller(directory), { recursive: true });
   const options = ["--loglevel=warn", "--offline", "--pack-destination", fromCaller(directory)];
   // On Windows, `npm` is a batch file, which only a shell can start.

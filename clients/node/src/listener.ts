@@ -79,7 +79,7 @@ const losses: Report[] = [];
 
 /** Aborts the signals of all lost holds, without waiting for the event loop. */
 function abortLost(): void {
-  for (const source of new Set(Array.from(holds.values(), (it) => it.source))) source.poll();
+  for (const source of new Set(Array.from(holds.values(), (hold) => hold.source))) source.poll();
   // Reading `left` has the effect of expiring a hold, so it is read for each that has no time left.
   // eslint-disable-next-line @typescript-eslint/no-unused-expressions
   for (const { hold } of holds.values()) hold.knownLeft || hold.left;

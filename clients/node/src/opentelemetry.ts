@@ -164,13 +164,15 @@ class Metrics {
       .createObservableGauge("leasehold.success.ratio", {
         description: "Share of finished attempts granted",
       })
-      .addCallback((it) => it.observe(totals.finished ? totals.granted / totals.finished : 1));
+      .addCallback((gauge) =>
+        gauge.observe(totals.finished ? totals.granted / totals.finished : 1),
+      );
     meter
       .createObservableGauge("leasehold.mean.hold.seconds", {
         description: "Mean time of finished holds",
         unit: "s",
       })
-      .addCallback((it) => it.observe(totals.holdSeconds / Math.max(totals.ended, 1)));
+      .addCallback((gauge) => gauge.observe(totals.holdSeconds / Math.max(totals.ended, 1)));
   }
 
   onAttempt(): void {

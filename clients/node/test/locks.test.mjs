@@ -235,7 +235,7 @@ test("an election names its leader, and a watch follows it until its signal", as
 test("inspect shows the holder's process, label and token", async () => {
   await locks.using("seen", async (lock) => {
     const holder = await until(async () =>
-      (await rival.inspect("seen")).holders.find((it) => it.pid && it.token),
+      (await rival.inspect("seen")).holders.find((holder) => holder.pid && holder.token),
     );
 
     assert.deepEqual([holder.pid, holder.label, holder.token], [process.pid, "ours", lock.token]);
@@ -266,7 +266,7 @@ test("an answer of more than 64 KB keeps its multi-byte characters", async () =>
   await client.using(names, async (lock) => {
     assert.deepEqual(Object.keys(lock.tokens).sort(), names);
     assert.deepEqual(
-      (await client.list()).map((it) => it.name),
+      (await client.list()).map((info) => info.name),
       names,
     );
   });

@@ -28,7 +28,9 @@ function backend(wrap = (listener) => listener) {
   const meterProvider = new MeterProvider({ readers: [reader] });
   const spans = (name) => exporter.getFinishedSpans().filter((span) => span.name === name);
   const parentOf = ({ parentSpanContext }) =>
-    exporter.getFinishedSpans().find((it) => it.spanContext().spanId === parentSpanContext.spanId);
+    exporter
+      .getFinishedSpans()
+      .find((span) => span.spanContext().spanId === parentSpanContext.spanId);
   return {
     locks: connect(url, { listener: wrap(openTelemetry({ tracerProvider, meterProvider })) }),
     inSpan: (name, work) =>
@@ -48,7 +50,7 @@ async function scrape(reader) {
   const text = new PrometheusSerializer().serialize(resourceMetrics);
   const plain = text
     .replace(/otel_scope_\w+="[^"]*",?/g, "")
-    .replace(/,}|{}/g, (it) => (it === "{}" ? "" : "}"));
+    .replace(/,}|{}/g, (match) => (match === "{}" ? "" : "}"));
   const samples = [...plain.matchAll(/^leasehold_(\S+) (\S+)/gm)];
   return Object.fromEntries(samples.map(([, series, value]) => [series, Number(value)]));
 }
@@ -132,7 +134,9 @@ test("a grant, a timeout and a loss have the metrics of the manual", async () =>
   assert.doesNotMatch(Object.keys(seen).join(), /counted/);
   const manual = fs.readFileSync(join(PACKAGE, "../../docs/operations/telemetry.md"), "utf8");
   const shared = manual.split("## Metrics")[1].split("###")[0];
-  const families = Object.keys(seen).map((it) => it.replace(/(_bucket|_sum|_count)?({.*)?$/, ""));
+  const families = Object.keys(seen).map((series) =>
+    series.replace(/(_bucket|_sum|_count)?({.*)?$/, ""),
+  );
   assert.deepEqual(new Set(families), new Set(shared.match(/(?<=`leasehold_)\w+/g)));
 });
 
@@ -290,7 +294,9 @@ for (const [how, fail] of Object.entries({
   test(`a listener that ${how} harms no lock`, async (t) => {
     const warnings = t.mock.method(process, "emitWarning", () => {});
     const events = ["onAttempt", "onAcquired", "onFailed", "onEnded", "aroundWork"];
-    const locks = connect(url, { listener: Object.fromEntries(events.map((it) => [it, fail])) });
+    const locks = connect(url, {
+      listener: Object.fromEntries(events.map((event) => [event, fail])),
+    });
 
     assert.equal(await locks.using(how, () => locks.tryAcquire(how)), null);
     assert.equal(warnings.mock.callCount(), 6);

@@ -50,7 +50,9 @@ async function play({ scene, names, ttl, order }) {
     case "pay":
       return await layer.pay(locks, order);
     case "idle":
-      return await layer.example({ using: (_name, work) => underLock((it) => work(idling(it))) });
+      return await layer.example({
+        using: (_name, work) => underLock((held) => work(idling(held))),
+      });
     case "outside":
       return await underLock((lock) => layer.fence(lock, layer.outside));
     case "savepoints":

@@ -54,7 +54,8 @@ export async function open(url, _database, pg = currentPg) {
         (sql) => client.query(sql),
         () => work(client),
       ),
-    fence: (lock, client) => (client ? lock.fence(client) : withClient((it) => lock.fence(it))),
+    fence: (lock, client) =>
+      client ? lock.fence(client) : withClient((pooled) => lock.fence(pooled)),
     withdraw,
     outside: undefined,
   };
