@@ -29,6 +29,7 @@ class Agent:
     def __init__(self, path: str | None = None) -> None:
         self.path = path
         self._own: Address = b""
+        """The address of the agent that this process has started; empty if there is none."""
         self._user = -1
         self._starting = new_mutex()
 
@@ -52,7 +53,8 @@ class Agent:
                     return system.reach_own(address), address
 
             connection, address = system.start(find_program())
-            # The call runs before both stores, so an interrupt changes both fields or neither.
+            # A signal handler can raise after the call, but not between the two assignments, so
+            # both fields change or neither.
             self._own, self._user = address, system.user()
             return connection, address
 
@@ -63,5 +65,5 @@ class Agent:
                 self._own = b""
 
     def after_fork(self) -> None:
-        """Forget a lock that another thread of the parent may have held."""
+        """Replace the mutex, which another thread of the parent may have held at the fork."""
         self._starting = new_mutex()

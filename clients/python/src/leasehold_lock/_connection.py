@@ -1,11 +1,15 @@
 """A connection to the agent: its requests in flight, its holds and their timers.
 
-Any thread may send and read. A signal handler may raise after any call, so bytes move between the
-socket and a buffer in one step of C code, and handling a message twice does no harm.
+Any thread may send and read. A signal handler may raise an exception, an interrupt, after any call.
+So that no bytes are lost then, they move between the socket and a buffer in one step of C code.
+After an interrupt, `read` handles its messages again, so handling one twice must do no harm.
 
 `Connection` is the base of `ThreadConnection` and `LoopConnection`, which fill in its empty
 methods. Its mutex is held while it writes, reads and handles messages. Work that may block, such as
 logging, is queued in `_later`, and runs after the mutex is released.
+
+A `Lease` is the state machine of one hold. It is watched if the client refreshes its deadline on a
+timer, to report a loss unasked. The cited rules are those of `docs/internals/protocol.md`.
 """
 
 from __future__ import annotations
@@ -98,8 +102,9 @@ class Connection:
         """The agent's response to `hello`."""
 
         self.ended: LockError | None = None
+        """Why the connection has ended; `None` while it is open."""
         self.was_cut = False
-        """Whether it was the agent's side that ended it."""
+        """Whether the agent's side ended the connection, which suggests that the agent has died."""
         self.is_private = False
         """Whether it serves one hold at a time, and then returns to its pool."""
         self.has_reader = False
@@ -109,6 +114,7 @@ class Connection:
 
         self.calls: dict[int, Call] = {}
         self.leases: dict[int, Lease] = {}
+        """The holds and the waits, by the id of their `acquire` or `resume`."""
         self.mutex = new_mutex()
         self._on_hello = on_hello
 
@@ -118,6 +124,7 @@ class Connection:
         self._unsent = bytearray()
         """The requests that a broken socket did not take, for `has_written`."""
         self._was_full = False
+        """Whether a `send` has ever found the socket full, for `has_written`."""
         self._inbox: list[bytes] = []
         self._later: deque[Callable[[], object]] = deque()
 
@@ -133,7 +140,7 @@ class Connection:
 
             self.calls[call.id] = call
             self._outbox += f'{{"id":{call.id},"do":"{verb}"{fields}}}\n'.encode()
-            # Batching pays only if other requests are in flight too.
+            # Batching pays only if other requests are in flight too: here, at least two.
             if not (can_wait and len(self.calls) > 2 and self._flush_soon()):
                 self.flush()
         return call
@@ -143,8 +150,12 @@ class Connection:
         return False
 
     def cancel(self, request: int, *, keep_detached: bool = False) -> None:
-        """End the wait, the hold or the watch that a request began, and await no response."""
-        # A store never shortens a lease, so the shortest TTL leaves a detached lock as it was.
+        """End the wait, the hold or the watch that a request began, and await no response.
+
+        With `keep_detached`, the request is a `resume`, and its lock stays in the store.
+        """
+        # A store never shortens a lease, so the shortest TTL, 400 ms, leaves a detached lock as it
+        # was.
         verb = b'"detach","ttl_ms":400' if keep_detached else b'"release"'
         if self.is_ours():
             with self.mutex:
@@ -185,7 +196,8 @@ class Connection:
         """Return whether a request may have reached the agent, once the connection has ended."""
         with self.mutex:
             unwritten = self._unsent + self._outbox[sum(self._written) :]
-        # On Windows, a write that would block goes on in the background.
+        # On Windows, a write that would block goes on in the background, so after one, even a
+        # request that is still in the outbox may have been sent.
         return self._was_full or b'{"id":%d,"do"' % call.id not in unwritten
 
     def _flush_later(self) -> None:
@@ -282,7 +294,8 @@ class Connection:
     def _handle_response(self, call: Call, message: Message) -> None:
         lease = call.lease
         if lease and "for_ms" in message:
-            # Here and not in the caller, so that a `lost` behind a grant finds the hold.
+            # Apply the response here and not in the waiting caller: a loss notification may follow
+            # in the same read, and must find the lease up to date.
             step = lease.grant if "token" in message else lease.confirm
             step(call.sent, message["for_ms"] / 1000, now())
             if lease.is_watched or lease.state is LOST:
@@ -305,6 +318,7 @@ class Connection:
             if (call := self.calls.get(message["watch"])) and call.events is not None:
                 call.events.append(message)
                 self._finish(call)
+        # The first such message is the response to `hello`, which has no `Call`.
         elif not (self.version or self.ended):  # a grant may follow a rejected `hello`
             if error := protocol.error_of_hello(message):
                 self._end(error)
@@ -368,8 +382,8 @@ class Connection:
 
     def disown(self) -> None:
         """Let go of the connection in a forked child, without notifying the agent."""
-        # The fork may have copied a locked mutex. The call runs before both stores, so an interrupt
-        # changes both fields or neither.
+        # The fork may have copied a locked mutex. No interrupt can come between these two
+        # assignments, since the call runs before both.
         self.pid, self.mutex = -1, new_mutex()
         self.ended = NoAgent("the connection belongs to the parent process")
         self.socket.close_inherited()

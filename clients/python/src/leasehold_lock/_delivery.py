@@ -58,15 +58,19 @@ class Delivery:
 
 
 def _start(work: Callable[[], None]) -> None:
-    """Python waits for both kinds of thread at its exit, so that no event is lost."""
+    """Run `work` on a pooled or a new thread. Python joins both at exit, so no event is lost."""
     if asyncio._get_running_loop():
         _pool_of(os.getpid()).submit(work)
     else:
-        # This is a loss, which is rare. An idle pool would not suit gevent or a forking worker.
+        # Outside of an event loop, an event comes here for a loss, which is rare. So it gets a
+        # thread of its own: an idle pool would not suit gevent or a forking worker.
         threading.Thread(target=work, name="leasehold-event", daemon=False).start()
 
 
 @cache
 def _pool_of(_pid: int) -> ThreadPoolExecutor:
-    """Return a pool that grows only while all its threads are busy, so no event waits for one."""
+    """Return a pool that grows only while all its threads are busy, so no event waits for one.
+
+    The process id is the key of the cache, so a forked child gets a new pool.
+    """
     return ThreadPoolExecutor(sys.maxsize, thread_name_prefix="leasehold-event")

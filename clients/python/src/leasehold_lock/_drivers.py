@@ -68,7 +68,7 @@ def transaction_of(connection: Any) -> Transaction:
         connection = _connection_of_session(connection)
 
     if _is_instance(connection, "sqlalchemy.engine.Connection"):
-        # SQLAlchemy itself also reports a transaction at the isolation level AUTOCOMMIT.
+        # Ask the driver: SQLAlchemy reports a transaction even at the isolation level AUTOCOMMIT.
         is_certain = _is_in_transaction(connection.connection.driver_connection)
         database = _database_named(connection.dialect.name)
         return Transaction(database, connection.exec_driver_sql, is_certain)
@@ -117,7 +117,8 @@ def _is_in_transaction(connection: Any) -> bool:
     if _is_instance(connection, "asyncpg.Connection"):
         return bool(connection.is_in_transaction())
 
-    # Their flag for an open transaction stays set after a deadlock has rolled it back.
+    # Only autocommit is reliable with these drivers: their flag for an open transaction stays set
+    # after a deadlock has rolled it back.
     if _is_instance(connection, *_MYSQL):
         return not connection.get_autocommit()
 

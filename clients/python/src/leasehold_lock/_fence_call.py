@@ -1,7 +1,8 @@
 """Runs `held.fence(transaction)`, with or without asyncio.
 
 `_fence_steps` yields the SQL statements, and this module executes them. The result can always be
-awaited, so that one method serves synchronous and asynchronous drivers.
+awaited, so that one method serves synchronous and asynchronous drivers. It is an
+`OptionalCoroutine`, which starts its work only when awaited, and causes no warning otherwise.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from ._fence_steps import Steps, fence_steps
 from ._hold import Hold
 
 Fences = Mapping[str, Fence]
+"""The token and the claim of each lock, by its name."""
 
 
 def fence_connection(hold: Hold, fences: Fences, connection: object) -> Awaitable[None]:

@@ -66,7 +66,8 @@ def _require_mysql_transaction() -> Steps:
         yield "SAVEPOINT leasehold_probe"
         yield "RELEASE SAVEPOINT leasehold_probe"
     except Exception:
-        # That proves nothing yet, since MySQL cannot prepare these two statements.
+        # Either no transaction is open, or the driver prepares its statements, which MySQL cannot
+        # do for these two. A second test tells which.
         yield from _confirm_mysql_transaction()
 
 

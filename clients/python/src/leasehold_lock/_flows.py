@@ -3,6 +3,9 @@
 A flow is a generator that does no waiting itself. It yields a `Call` to wait for its response, a
 future, or a number of seconds to sleep. `_threads.run` and `_tasks.run_async` do the waiting. The
 cited rules are those of `docs/internals/protocol.md`.
+
+A yielded call resumes the flow when it is done or at `call.until`, so it may have no response. A
+grant is stale if it has expired, or nearly, by the time that this process reads it.
 """
 
 from __future__ import annotations
@@ -70,7 +73,11 @@ class Acquisition:
         return self._run_reported() if listeners else self._run()
 
     def _run_reported(self) -> Flow[Hold | None]:
-        """Begin a new attempt if a grant is lost while a listener blocks, until the timeout."""
+        """Do what `_run` does, and report each attempt to the listeners.
+
+        A slow listener may outlast the grant. A new attempt then begins, unless the timeout is
+        over.
+        """
         request = self._request
         while True:
             report = Report(request)
@@ -112,6 +119,8 @@ class Acquisition:
             try:
                 connection = self._connect()
             except NoAgent as error:
+                # Only a shared agent, which has a path, can come back by itself. Wait for that if
+                # it has worked before, and if a timeout limits the wait.
                 if not (self._pool.agent.path and self._pool.has_seen_store and self._until < inf):
                     raise
                 yield self._back_off(error)  # a shared agent is being restarted
@@ -169,7 +178,8 @@ class Acquisition:
             hold.ttl = request["ttl_ms"] / 1000
         if "max_hold_ms" in request:
             hold.max_hold = request["max_hold_ms"] / 1000
-        # An event loop refreshes its holds itself, so only a synchronous one can fall silent.
+        # `silence` ends a hold that is not checked for so long. An event loop checks its holds
+        # automatically, so only a synchronous one can fall silent.
         if "silence_ms" in request and not isinstance(connection, LoopConnection):
             hold.silence = request["silence_ms"] / 1000
 
@@ -215,6 +225,7 @@ class Acquisition:
                 raise
 
     def _is_grant(self, response: Message) -> bool:
+        """Return whether the response is a grant. Also log its warnings."""
         self._pool.has_seen_store = True
         if "capacities" in response:
             protocol.log_capacities(response)
@@ -230,6 +241,8 @@ class Acquisition:
         error = call.error
         hold.abandon()
 
+        # No error means that the call has timed out. `connection.version` is 0 until the agent has
+        # responded to `hello`. Only an own agent that never did is replaced, and only once.
         if error is None:
             self._pool.give_up(connection)
             if connection.version or self._pool.agent.path or self._restarts:
@@ -277,6 +290,7 @@ class Acquisition:
         log.info("the grant of the lock %r expired before it was used; waiting again", self._name)
 
     def _shorten_wait(self) -> None:
+        """Let the next request wait only for what is left of the caller's timeout."""
         if self._until < inf:
             left = ceil(max(self._until - now(), 0.0) * 1000)
             self._request = {**self._request, "wait_ms": left}
@@ -341,7 +355,8 @@ def inspect(pool: Pool, connect: Connect, name: str, timeout: float = 0.0) -> Fl
 def _look_up(pool: Pool, connect: Connect, name: str, timeout: float) -> Flow[LockInfo]:
     """Inspect a lock, or share the response to a request that is in flight.
 
-    A response lists the waiters, so one for each of a crowd would delay all other messages.
+    Each response lists the waiters. If many waiters time out together and each sends its own
+    request, the large responses delay all other messages.
     """
     until = now() + timeout
     while (lookup := pool.lookups.get(name)) and now() < min(lookup.until, until):

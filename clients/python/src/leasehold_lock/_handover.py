@@ -1,4 +1,7 @@
-"""Locks that change hands between agents: detaching, resuming, and freeing after a crash."""
+"""Locks that change hands between agents: detaching, resuming, and freeing after a crash.
+
+Each operation is a `Flow`: a generator that yields the calls whose responses it waits for.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +17,7 @@ from ._options import Duration, seconds
 from ._protocol import Message, encode, log, now
 from ._threads import Flow
 
+# The range of TTLs that the agent accepts, in seconds.
 _MIN_TTL = 0.4
 _MAX_TTL = 86_400.0
 
@@ -98,7 +102,7 @@ class Resumption(Acquisition):
 
         response = call.response
         if response.get("busy"):
-            response.pop("error", None)  # it is for clients of 0.3.0
+            response.pop("error", None)  # the agent adds it only for clients of 0.3.0
         if "error" in response:
             error = protocol.error_of(response)
             if isinstance(error, Lost):
@@ -121,13 +125,16 @@ class Resumption(Acquisition):
         return hold
 
     def _is_fresh(self, hold: Hold) -> Flow[bool]:
-        """Raise `Lost` if the grant is gone."""
+        """Raise `Lost` if the grant is gone. Unlike an acquire, a `resume` cannot queue again."""
         yield from hold.check(0.0)
         return True
 
 
 def free(hold: Hold, connect: Connect) -> Flow[None]:
-    """Release an orphaned hold through a new agent, which checks that the old one has exited."""
+    """Release a hold whose connection the agent has ended, and which it may have died with.
+
+    The request goes to a new agent, which first checks that the old one has exited.
+    """
     grant = hold.grant_message
     request: Message = {
         "instance": hold.connection.greeting["instance"],

@@ -1,4 +1,8 @@
-"""The handles of a held lock that user code gets."""
+"""The handles of a held lock that user code gets.
+
+Both wrap a `Hold`, which has the state. Their operations are written once, as a `Flow`: a generator
+that yields what it waits for. `run` waits by blocking, and `run_async` by awaiting.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +36,7 @@ _FENCES_ONE_OF_SEVERAL = (
 )
 
 _OMITTED = object()
-"""Unlike `None`, it cannot be a connection that the caller has failed to open."""
+"""The default of `fence`. With `None`, passing a connection that is `None` would fence nothing."""
 
 
 class BaseHeld:
@@ -146,6 +150,8 @@ class Held(BaseHeld):
 
     def on_lost(self, callback: Callback) -> Callback:
         """Call back once, in a thread of its own, if the lock is lost or has been."""
+        # The deadline of an unwatched hold may have passed although the agent has renewed the lock.
+        # Update it first, except with `silence`, where only the user's own checks may count.
         if not self._hold.is_watched and not self._hold.remaining() and self._hold.silence is None:
             run(self._hold.refresh())
         self._hold.on_lost(callback)
@@ -195,6 +201,7 @@ class AsyncHeld(BaseHeld):
         # The known deadline is enough, unless the hold's loop has been too busy to refresh it.
         if self._hold.remaining() <= _min_left_seconds(min_left):
             run(self._check(min_left))
+        # The caller may still await the result in a loop, but need not.
         return OptionalCoroutine(partial(self._check_async, min_left))
 
     async def _check_async(self, min_left: Duration) -> None:
@@ -271,7 +278,10 @@ def _min_left_seconds(min_left: Duration) -> float:
 
 
 def release(hold: Hold) -> None:
-    """Release a hold, and wait for the response. An interrupt releases it too."""
+    """Release a hold, and wait for the response. An interrupt releases it too.
+
+    A hold is orphaned if its agent may have died with it. A new agent then frees its lock.
+    """
     try:
         call = hold.begin_release()
         if call:

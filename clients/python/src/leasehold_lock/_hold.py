@@ -1,7 +1,9 @@
 """One hold: its lease, joined to a connection and to the listeners for its loss.
 
 `Lease` is the state machine. `Hold` adds the requests to the agent, the release, and the callbacks
-for a loss. User code sees it only through `Held` or `AsyncHeld`. The cited rules are those of
+for a loss. User code sees it only through `Held` or `AsyncHeld`. A section is one `with` block or
+`acquire()` that uses the hold. A method that returns a `Flow` is a generator that yields the calls
+to wait for, so that threads and tasks can share it. The cited rules are those of
 `docs/internals/protocol.md`.
 """
 
@@ -28,10 +30,10 @@ from ._tasks import LoopConnection
 from ._threads import Flow, ThreadConnection
 
 _holds: set[Hold] = set()
-"""Every hold until its release: garbage collection never closes its connection (rule 6)."""
+"""Keeps every hold alive until its release, so that garbage collection cannot end it (rule 6)."""
 
 _callbacks: set[asyncio.Task[object]] = set()
-"""The asynchronous callbacks that run."""
+"""The running asynchronous callbacks. asyncio itself keeps only weak references to tasks."""
 
 
 class Hold(Lease):
@@ -47,7 +49,10 @@ class Hold(Lease):
     is_resuming = False
     """Whether it is a `resume` whose block has not begun, so that its ticket must stay valid."""
     finishes_job = False
-    """Whether it is a `resume` with `keep_on_failure` whose block has not failed."""
+    """Whether it is a `resume` with `keep_on_failure` whose block has not failed.
+
+    Its release then says `done`. Without that, the agent keeps the lock for another `resume`.
+    """
     ending: Call | None = None
     """The `release` or `detach` that was sent."""
     threads = 0
@@ -57,8 +62,9 @@ class Hold(Lease):
     unawaited_fences = 0
     """How many asynchronous calls of `fence` have not begun to run."""
     informed: tuple[int, ...] = ()
-    """The ids of the tasks to which a check has raised the loss."""
+    """The ids of the tasks that have already got `Lost`, so that the loss does not cancel them."""
     report: Report | None = None
+    """Sends the events of this hold to the `LockListener`s, if there are any."""
     logs_loss = can_free = True
     """Whether to log a loss, and whether a new agent may free the lock if this one dies."""
     _options: tuple[OnLost, ...] = ()
@@ -134,7 +140,7 @@ class Hold(Lease):
         connection = self.connection
         while self.is_live():
             if self._is_check_pending:
-                connection.read()
+                connection.read()  # the response to an earlier check may have arrived since
             call = self._send_request("check", self.check_timeout(now()))
             yield call
 
@@ -142,10 +148,12 @@ class Hold(Lease):
                 self._step(partial(self._miss, call))
             if self.left(now()):
                 return
-            # Otherwise, if it is live, this process was paused before it read the response.
+            # No time is left. If the hold is still live, this process was paused before it read the
+            # response, so the loop asks again.
 
     def _miss(self, call: Call, when: float) -> None:
-        # Another thread may have read the response just now, and then no other would follow.
+        # Look again, under the mutex: another thread may have just read the response. `miss` would
+        # then mark the check as pending, and no response would come to clear that.
         if call.response is None or "error" in call.response:
             self.miss(when)
 
@@ -184,7 +192,8 @@ class Hold(Lease):
     def begin_release(self) -> Call | None:
         """Send the release. Return the call to wait for, if any. Then call `end_release`."""
         connection = self.connection
-        # A forked child leaves its parent's lock alone. After a loss, the agent may be frozen.
+        # A forked child leaves its parent's lock alone. A lost hold awaits no response, since its
+        # agent may be frozen: `end_release` abandons it instead.
         if not self.is_live():
             return None
 
@@ -197,7 +206,8 @@ class Hold(Lease):
                 return None
             self.release()
 
-            # During an outage, the agent retries a cooldown until it is over or the lease expires.
+            # With `min_hold`, the release starts a cooldown. During an outage, the agent retries
+            # that until the cooldown is over or the lease expires, so wait that much longer.
             timeout = protocol.RESPONSE_TIMEOUT + min(self.min_hold, self.ttl)
             call = self.ending = Call(connection, timeout)
             done = ',"done":true' if self.finishes_job else ""
@@ -210,7 +220,9 @@ class Hold(Lease):
                 self.abandon()
             return
 
-        # `for_ms` is the time that the hold had left at its release: 0 means that it was lost.
+        # `settle(was_held, now)` ends the lease as released or lost, and needs the time only for a
+        # loss. `for_ms` is the time that the hold had left at its release: 0 means that it was
+        # lost.
         if call.response is None:
             self._step(partial(self.settle, call.sent < self.deadline))
             self.connection.cancel(self.id)

@@ -4,6 +4,10 @@
        └────────────────┴────── lose ───────┴───────────────────▶ LOST
 
 RELEASED and LOST are final. The rules that comments cite are those of `docs/internals/protocol.md`.
+
+The agent renews the lock in the store. The client only learns the new deadline, from the response
+to a `check`. A watched hold sends checks on a timer, which is called refreshing, and other holds
+only when the user asks. Instants and durations are in seconds.
 """
 
 from __future__ import annotations
@@ -46,8 +50,12 @@ class Lease:
         """When a watched hold is refreshed or expires."""
 
         self.max_hold = inf
+        """The limit on the whole hold. The agent enforces it, not this class."""
         self.silence: float | None = None
-        """The `silence` of a synchronous hold, which only the user's own checks may interrupt."""
+        """The option `silence` of a synchronous hold: it is lost if it is not checked for so long.
+
+        Such a hold is never refreshed, since only the user's own checks show that the work goes on.
+        """
         self._is_check_pending = False
 
     def left(self, now: float) -> float:
@@ -101,17 +109,20 @@ class Lease:
         if self.state is not HELD:
             return False
 
-        # In these cases no check is due before the hold expires.
+        # Send no check if one is unanswered, if `silence` forbids it, or if the deadline comes
+        # first. Only the expiry is left to detect.
         if self._is_check_pending or self.silence is not None or self.due >= self.deadline:
             if now >= self.next_tick():
                 self.expire(now)
             return False
 
-        # A little early is fine, and lets one timer serve many holds.
+        # Refresh early by up to an eighth of the time from `due` to the deadline, so that one timer
+        # serves many holds.
         if now < self.due - (self.deadline - self.due) / 8:
             return False
 
-        # Past the deadline, a pause has kept the client from asking: it asks once (rule 4).
+        # The response is due by the deadline. If that has already passed, a pause has kept the
+        # client from asking, and the lock may well have been renewed: wait briefly (rule 4).
         self.due = self.deadline if now < self.deadline else now + CHECK_TIMEOUT
         self._is_check_pending = True
         return True
@@ -120,6 +131,7 @@ class Lease:
         """Return when `tick` has something to do."""
         if self.state is not HELD or not self.is_watched:
             return inf
+        # In these two cases `due` is the time of the expiry, which may be after the deadline.
         is_exact = self._is_check_pending or self.silence is not None
         return self.due if is_exact else min(self.due, self.deadline)
 

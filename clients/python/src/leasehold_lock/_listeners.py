@@ -111,6 +111,7 @@ class Report:
         self._attempt = Attempt()
         self._describe(request)
         self._began = self.granted = now()
+        # Its only key is "winner", which the first call of `end` sets.
         self._first_end: dict[str, object] = {}
 
     def begin(self) -> None:

@@ -1,9 +1,13 @@
 """The lock that users see: for `with`, `async with`, `acquire()` and as a decorator.
 
 One lock object may be in use many times at once. Each use is a `Section`, which belongs to a thread
-or a task, its owner. A section is paired if it came from a `with` statement, whose exit then knows
-it. `release()` has to find its section by the owner instead. The cited rules are those of
-`docs/internals/protocol.md`.
+or a task, its owner. A section is paired if it came from a `with` statement: `PairedExit` then
+passes it to the exit. `release()` has to find its section by the owner instead. The cited rules are
+those of `docs/internals/protocol.md`.
+
+A section's `hold` is the internal state of its grant, which re-entrant sections share, and its
+`held` is the handle for user code. A `Flow` is a generator that yields what it waits for; `run` and
+`run_async` do the waiting.
 """
 
 from __future__ import annotations
@@ -79,7 +83,7 @@ class BaseLock:
 
             self._sections[section] = None
             if section.hold:
-                section.hold.is_resuming = False
+                section.hold.is_resuming = False  # from now on, an abort releases a resumed lock
             return section.held
         except BaseException:
             section.abort()
@@ -164,10 +168,13 @@ class BaseLock:
         self._scope.reentrant[owner] = own
 
     def _exit(self, section: Section, _kind: object, error: object, _trace: object) -> None:
+        """Close a section, and release its hold unless another section still uses it."""
         try:
+            # `table` is the set of open sections that this one is in, if any.
             if section.table is not self._sections:
                 section = self._section_for(section)
             if hold := section.close():
+                # With `keep_on_failure`, an error leaves a resumed lock in the store for a retry.
                 hold.finishes_job &= error is None
                 release(hold)
             section.disarm()
@@ -368,7 +375,9 @@ class Lock(BaseLock):
         return leaving
 
     def _releasable(self) -> Section:
+        """Return the section that `release()` closes, or raise `NotHeld`."""
         own = _own(list(self._sections))
+        # After `detach`, a `release()` must do nothing instead of raising `NotHeld` (rule 14).
         if own and own[-1].hold and own[-1].hold.is_detached:
             return own[-1]
         if section := self._current() or _choose_orphan(list(self._sections)):
@@ -379,7 +388,7 @@ class Lock(BaseLock):
         )
 
     def _current(self) -> Section | None:
-        """Return the caller's section, or the only one if the thread or task of that has ended."""
+        """Return the caller's section, or else the only section if its owner has ended."""
         sections = [each for each in list(self._sections) if not _is_stale(each)]
         if own := _own(sections):
             return own[-1]
@@ -498,7 +507,11 @@ def _choose(sections: list[Section]) -> Section | None:
 
 
 def _choose_orphan(sections: list[Section]) -> Section | None:
-    """Return one of the sections whose owners have ended, unless the release may be a late one."""
+    """Return a section whose owner has ended, so that another thread or task can release it.
+
+    Return none if another section has lost its hold. The release may be meant for that one, and
+    must not end the hold of a later owner (rule 7).
+    """
     if any(_is_lost(each) and not _is_orphan(each) for each in sections):
         return None
     return _choose(list(filter(_is_orphan, sections)))

@@ -59,6 +59,7 @@ class Pool:
 
     def _reset(self) -> None:
         self._mutex = new_mutex()
+        # An ordered set. `popitem` and `pop` are atomic, so it needs no mutex.
         self._idle: dict[Connection, None] = {}
         self._private: weakref.WeakSet[ThreadConnection] = weakref.WeakSet()
         self._shared: ThreadConnection | None = None
@@ -174,6 +175,7 @@ class Pool:
         if connection.ended or any(lease.deadline for lease in list(connection.leases.values())):
             return
 
+        # The agent has not even responded to `hello`, so the next connection starts another one.
         if not connection.version:
             self.agent.forget(connection.address)
         connection.close()
@@ -257,4 +259,5 @@ def _in_child() -> None:
 
 
 _forks = {_pid: new_mutex()}
+"""A mutex for each process id, since the fork may have copied the parent's while it was locked."""
 system.on_fork(_in_child)

@@ -3,6 +3,10 @@
 Python tells `__exit__` nothing about the `__enter__` that it belongs to, and one lock object may
 have many open blocks. But a `with` statement looks `__exit__` up just before it calls `__enter__`,
 as `ExitStack` does. So each lookup makes a section, and returns a function that is tied to it.
+
+`PairedExit` handles that lookup, and `Section.entering` finds its section again by the caller's
+frame. A weak reference to the exit function also shows when a `with` statement drops it without
+having run it: see `_on_dropped`. The cited rules are those of `docs/internals/protocol.md`.
 """
 
 from __future__ import annotations
@@ -113,7 +117,10 @@ class Section:
         self.disarm()
 
     def disarm(self) -> None:
-        """Stop watching the exit function: Python would ignore a signal in `_on_dropped`."""
+        """Drop the weak reference to the exit function, so that `_on_dropped` is not called.
+
+        Python ignores exceptions in such a callback, so it would swallow a `KeyboardInterrupt`.
+        """
         self._guard = None
         if not self.is_paired and self._frame is not None:
             if _unentered.get(self._frame) is self:
@@ -127,7 +134,9 @@ class Section:
         in its own frame. If the garbage collector or other code drops it, the hold stays (rule 6).
         """
         frame = sys._getframe().f_back
-        # Only a `with` statement keeps its frame alive. After others, the id may have been reused.
+        # Release only if the function is dropped in the frame that looked it up. The frame's id
+        # proves that only for a `with` statement, whose frame is still alive. After any other
+        # lookup, a new frame may have got the same id.
         if (
             frame is not None
             and self._frame == (id(frame), frame.f_code)
@@ -145,7 +154,8 @@ class Section:
             hold.listen(self._on_lost)
 
     def _on_lost(self) -> None:
-        # By way of the loop: only a suspended task is sure to get the cancellation inside its body.
+        # Cancel from a callback of the loop, when the task is suspended. A running task might leave
+        # its block before its next `await`, and get the cancellation outside of it.
         loop = self.hold.loop if self.hold else None
         if loop and self.table is not None:
             with contextlib.suppress(RuntimeError):  # the loop is closed
@@ -161,6 +171,7 @@ class Section:
             task = _task_that_exits(self._guard and self._guard())
             self._cancelled_before = task.cancelling() if task else 0
 
+        # A task in `informed` has already got `Lost`, and may be cleaning up.
         if task and id(task) not in self.hold.informed:
             self._cancelled = weakref.ref(task)
             task.cancel()
@@ -237,6 +248,7 @@ def _leads_to(start: object, goal: object) -> bool:
 
 
 def _is_carrier(value: object) -> bool:
+    """Return whether `contextlib` may keep an exit function in such an object."""
     kind = type(value)
     if kind is dict:  # the attributes of an exit stack or of a generator's context manager
         return "_exit_callbacks" in cast(Any, value) or "gen" in cast(Any, value)

@@ -1,4 +1,8 @@
-"""Runs flows in asyncio: each event loop has one connection, which all its tasks share."""
+"""Runs flows in asyncio: each event loop has one connection, which all its tasks share.
+
+A flow is a generator that yields what it has to wait for: a `Call` to the agent, a future, or a
+number of seconds. `_threads.run` runs the same flows by blocking.
+"""
 
 from __future__ import annotations
 
@@ -59,6 +63,7 @@ class LoopConnection(Connection):
         self._thread = get_ident()
         self._timer: asyncio.TimerHandle | None = None
         self._planned = inf
+        """When the timer is due."""
         self._is_batching = False
 
         # A loop has no hook for `close()`, but it drops its readers then. Only the loop keeps this
@@ -133,6 +138,7 @@ class LoopConnection(Connection):
 
     def _set_timer(self, when: float) -> None:
         if when < self._planned and not self.ended:
+            # The loop's timers stand still during a suspend, so read the clock regularly.
             delay = min(when - now(), MAX_POLL_INTERVAL)
             old = self._timer
             self._timer = self.loop.call_later(delay, self._on_timer)
@@ -141,7 +147,10 @@ class LoopConnection(Connection):
                 old.cancel()
 
     def _on_timer(self) -> None:
-        """Serve all holds and calls with one timer: most are over long before it is due."""
+        """Refresh the holds that are due, and wake the calls that have timed out.
+
+        One timer serves them all, since most would end long before a timer of their own was due.
+        """
         self._planned = inf
         self._timer = None
 

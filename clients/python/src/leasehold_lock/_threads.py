@@ -76,6 +76,7 @@ class ThreadConnection(Connection):
         start_thread(self._serve)
 
     def _serve(self) -> None:
+        """Read the connection and run its timer until it ends. This is the background thread."""
         with self.mutex:
             if self._waker or self.ended:
                 return  # two threads have started one at once
@@ -98,6 +99,8 @@ class ThreadConnection(Connection):
         """Read until the time of the next `tick`, which is `_planned`, or call it if it is due."""
         left = self._planned - now()
         if left > 0:
+            # A poll's timeout stands still during a suspend, so with holds, read the clock often.
+            # Without any, an hour stands for no limit.
             self.poll(min(left, MAX_POLL_INTERVAL if self.leases else 3600), waker)
             self.read()
             if not self.ended:

@@ -113,8 +113,9 @@ class Socket(_socket.socket):
         with suppress(OSError):
             self.shutdown(_socket.SHUT_RDWR)
 
-    # No `ResourceWarning`, since a hold may last until its process exits. And no Python code, in
-    # which the exception of a signal handler would be ignored.
+    # This replaces the finalizer that gives a `ResourceWarning`, since a hold may last until its
+    # process exits. It is a C function: in a finalizer written in Python, a signal handler could
+    # run, and its exception would be ignored.
     __del__ = _socket.socket.close
 
 

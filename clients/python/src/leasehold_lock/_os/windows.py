@@ -75,6 +75,8 @@ class Socket:
 
     def __init__(self, handle: int) -> None:
         self._handle = handle
+        # Each list has the pending operation, if any. It is a list so that `extend(map(...))` can
+        # start the operation and store it in one step.
         self._reads: list[tuple[_winapi.Overlapped, int]] = []
         self._writes: list[tuple[_winapi.Overlapped, int]] = []
         self._arrived = b""
@@ -99,7 +101,8 @@ class Socket:
         if status == _ERROR_IO_INCOMPLETE:
             raise BlockingIOError
         if status:
-            # Windows has cancelled it with its thread, and does not say how much was written.
+            # Windows cancels a write when the thread that began it exits, and does not say how much
+            # was written, so the stream cannot be continued.
             self.close()
             raise BrokenPipeError
 

@@ -30,6 +30,7 @@ class _Block(context.Context):
         if (outer := self._resolve(current)) is not current:
             context.attach(outer)
 
+    # OpenTelemetry reads a context through `get` and `copy`, so these two do the redirection.
     def get(self, key: str, default: Any = None, /) -> Any:
         return dict.get(self._resolve(self), key, default)
 

@@ -142,11 +142,14 @@ class Lock(_Base):
         # In redis-py, `timeout` is the time after which the lock expires, not a limit on the wait.
         if self.timeout:
             timeout = seconds("timeout", self.timeout)
+            # So it becomes the limit on the whole hold. It is also the TTL, as far as the agent
+            # allows, so that the lock of a crashed host lasts as long as with redis-py.
             terms["max_hold"] = timeout
             terms["ttl"] = min(max(timeout, _TTLS[0]), _TTLS[1])
         return terms
 
     def _keep(self, key: tuple[str, str], hold: Hold) -> None:
+        # redis-py keeps the token in `self.local`, and passes it back to `do_release`.
         token = _Token(f"{_claim(hold)}+".encode())
         token.hold = hold
         _holds[key] = hold
@@ -186,7 +189,8 @@ class Lock(_Base):
         release(hold)
         _forget(hold)
 
-        # Without its agent, the key would stay until it expires.
+        # `has_claim` means that the hold was lost with its agent, and that no other hold can have
+        # its claim id. The key would then stay until it expires, so delete it directly.
         if hold.has_claim() and self.redis.eval(_DELETE, 1, self.name, _claim(hold)):
             return
         if was_released or hold.state is LOST:
@@ -345,7 +349,7 @@ def _url(kind: str, hosts: list[str], options: dict[str, Any], path: str) -> str
     user, password = _credentials(options)
     login = f"{user}:{password}@" if password else ""
     has_tls = options.get("ssl") or False
-    query = "prefix="
+    query = "prefix="  # an empty prefix gives a lock the same key as in redis-py
     for key, option in _TLS_FILE_OPTIONS.items():
         if has_tls and options.get(option):
             query += f"&{key}={quote(options[option])}"
