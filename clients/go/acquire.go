@@ -4,6 +4,9 @@ package leasehold
 // yields a usable hold, the timeout is over, or an error is final. A grant is stale if it has
 // expired before the caller could get it. Instants are readings of now(), and so have the type
 // time.Duration.
+//
+// The due time of a request is not its timeout: the connection waits 10 s longer for the response.
+// "Bubble" means a test under testing/synctest; see synctest.go.
 
 import (
 	"context"
@@ -65,7 +68,8 @@ func (c *Client) acquire(ctx context.Context, target request, opts []Option) (*H
 	return a.take(ctx)
 }
 
-// takeReported begins a new attempt if a grant is lost while the listener blocks, until the timeout.
+// takeReported is take with events for the listener. A slow listener may outlast the grant. The
+// wait then starts again, unless its timeout is over.
 func (a *acquisition) takeReported(ctx context.Context) (*Hold, error) {
 	for {
 		hold, err := a.client.reported(ctx, &a.request, a.timeout == 0, func() (*Hold, error) { return a.take(ctx) })
@@ -76,8 +80,10 @@ func (a *acquisition) takeReported(ctx context.Context) (*Hold, error) {
 			return nil, hold.Release()
 		}
 
+		// The first call frees the lock without its cooldown. The second returns the loss, and waits
+		// until the listener has seen OnEnded.
 		a.release(hold)
-		loss := hold.Release() // waits for OnEnded
+		loss := hold.Release()
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
@@ -180,8 +186,9 @@ func (a *acquisition) prepareRetry(ctx context.Context, conn *connection, sent t
 		return nil
 	}
 
-	// A timeout shorter than a round trip to the store looks like an outage to the agent. The next
-	// attempt is non-blocking, and so gets the store's response.
+	// A timeout shorter than a round trip to the store looks like an outage to the agent. So try
+	// once more. With the timeout over, that attempt is non-blocking, and the agent then waits for
+	// the store's response.
 	hasShortTimeout := !a.endsWithContext && a.until-a.began < time.Second
 	timedOutInFlight := sent < a.until && now() >= a.until
 	if reply.Error == "unavailable" && hasShortTimeout && timedOutInFlight {
@@ -193,6 +200,8 @@ func (a *acquisition) prepareRetry(ctx context.Context, conn *connection, sent t
 
 // wait returns the response to an acquire or a resume, or a stand-in with the error that ended the wait.
 func (a *acquisition) wait(ctx context.Context, replies <-chan *response) *response {
+	// Without a timeout, a wrong URL would look like a lock that is busy forever. So if the store
+	// has never responded, ping it after firstContactTimeout.
 	var probe <-chan time.Time
 	if a.until == never && !a.client.hasSeenStore.Load() {
 		probe = time.After(a.began + firstContactTimeout - now())
@@ -242,7 +251,8 @@ func (a *acquisition) unlessLate(ctx context.Context, reply *response) *response
 
 // accept hands a grant to the caller only if it has time left.
 func (a *acquisition) accept(ctx context.Context, hold *Hold, sent time.Duration, grant *response) (*Hold, error) {
-	// The deadline counts from the request, so after a long wait only a check shows the time left.
+	// The deadline counts from when the request was sent. If the grant seems to have little time
+	// left, a check shows whether the agent has renewed it since.
 	deadline := sent + fromMillis(grant.ForMillis)
 	if deadline-now() < minTimeLeft {
 		conn := hold.conn
@@ -296,8 +306,9 @@ func (a *acquisition) release(hold *Hold) {
 	hold.conn.notify(setMinHoldRequest(hold.id, 0), releaseRequest(hold.id))
 }
 
-// earliestMaxHoldAt returns the time from which an expiry is put down to WithMaxHold. It affects only the
-// reason of a loss. The grant came after the request, and is assumed to be at most 2 s old.
+// earliestMaxHoldAt returns the time from which an expiry is attributed to WithMaxHold. It affects
+// only the reason of a loss, so an estimate is enough. The limit counts from the grant, which came
+// after the request was sent, and is assumed to be at most 2 s old.
 func (a *acquisition) earliestMaxHoldAt(sent time.Duration) time.Duration {
 	if a.request.MaxHold == nil {
 		return never
@@ -321,7 +332,7 @@ func (a *acquisition) backOff(ctx context.Context, err error, hasResponded bool)
 		return err
 	}
 
-	delay := 10 * time.Millisecond << min(a.failures, 6)
+	delay := 10 * time.Millisecond << min(a.failures, 6) // doubles from 20 ms to 640 ms
 	select {
 	case <-time.After(min(delay, left)):
 	case <-a.client.closed:
@@ -344,7 +355,8 @@ func (a *acquisition) busy() error {
 	return errorf(ErrBusy, "the lock %q is busy", names[0])
 }
 
-// withDeadline makes the error of a wait that lasted until the context's deadline match that too.
+// withDeadline wraps err so that it also matches context.DeadlineExceeded, if the wait lasted until
+// the context's deadline.
 func (a *acquisition) withDeadline(err error) error {
 	isOutageUntilDeadline := errors.Is(err, ErrUnavailable) && now() >= a.until-time.Millisecond
 	isTimeout := errors.Is(err, ErrBusy) || isOutageUntilDeadline

@@ -13,15 +13,16 @@ import (
 	"time"
 )
 
-// One sweep supervises all calls and holds, so a short hold needs no timer. Timeouts for the agent
-// are counted in sweeps instead of time, so a pause of this process is not blamed on the agent.
+// A sweep is a periodic pass over all calls and holds, so a short hold needs no timer of its own.
+// Timeouts for the agent are counted in sweeps instead of time, so a pause of this process is not
+// blamed on the agent.
 const (
 	sweepInterval = 500 * time.Millisecond
 	// overdueSweeps is how long a call waits for a response that is due: 10 s.
 	overdueSweeps = 20
-	// pingSweeps is how long the agent may be silent before it is pinged.
+	// pingSweeps is how long the agent may be silent before it is pinged: 2 s.
 	pingSweeps = 4
-	// frozenSweeps is how long it may be silent before it is replaced.
+	// frozenSweeps is how long the agent may be silent before it is replaced: 14 s.
 	frozenSweeps = 28
 )
 
@@ -39,7 +40,8 @@ type call struct {
 	deliver func(*response)
 }
 
-// A connection multiplexes all requests of a link to one agent. Ids mean nothing outside of it.
+// A connection multiplexes requests to one agent. Its link is the owner that opens a new connection
+// when this one has ended. The ids of requests and holds are valid only on their own connection.
 //
 // It has three goroutines: read dispatches the agent's messages, write sends the requests that
 // callers could not write without blocking, and sweep supervises the holds and the calls.
@@ -56,7 +58,8 @@ type connection struct {
 	// lines counts the messages of the agent.
 	lines atomic.Uint64
 
-	// mu may be locked under a hold's mutex, so no hold is called under it.
+	// mu guards the fields below. A hold locks it while it has its own mutex, so calling a hold's
+	// method under mu could deadlock.
 	mu      sync.Mutex
 	output  []byte
 	calls   map[uint64]call
@@ -126,7 +129,8 @@ func (c *connection) sendLocked(id uint64, body []byte, pending call) {
 	c.inFlight++
 
 	if c.inFlight == 1 && len(c.output) <= maxDirectWriteSize {
-		// The agent has read all earlier requests, so this cannot block, and saves waking the writer.
+		// The agent has responded to all earlier requests, so the pipe is empty and this write
+		// cannot block. Writing here saves waking the writer.
 		if n, _ := c.transport.out.Write(c.output); n == 0 && pending.deliver != nil {
 			pending.isUnsent = true // the reader notices the broken connection
 			c.calls[id] = pending
@@ -235,7 +239,8 @@ func (c *connection) dispatch(reply *response) {
 	}
 }
 
-// sweep also notices deadlines that passed during a suspend, which Go's timers do not count.
+// sweep supervises the holds, times out calls, and ends the connection if the agent is frozen. It
+// also notices deadlines that passed during a suspend, which Go's timers do not count.
 func (c *connection) sweep() {
 	ticker := time.NewTicker(sweepInterval)
 	defer ticker.Stop()

@@ -1,16 +1,21 @@
 package leasehold
 
-// This file connects the lease of a hold to the clock, the timer and the agent.
+// This file connects the lease of a hold, a state machine without I/O, to the clock, the timer and
+// the agent. The agent renews the lock, and a check request fetches the new deadline. If this
+// process was paused past the deadline, a short grace period allows for one late check. Instants
+// are readings of now(), and so have the type time.Duration.
 
 import "time"
 
-// start begins a hold whose grant has arrived, and reports whether it has time left.
+// start begins a hold whose grant has arrived, and reports whether it has time left. From maxHoldAt
+// on, an expiry is attributed to WithMaxHold.
 func (h *Hold) start(grant *response, deadline, maxHoldAt time.Duration) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
 	t := now()
-	// A connection that ended before the hold was registered has not reported its loss.
+	// A connection reports its end only to the holds that it has at that time. If it ended before
+	// this one was registered, no loss was reported, so check for that here.
 	if isClosed(h.conn.ended) || !h.lease.start(deadline, maxHoldAt, t) {
 		return false
 	}
@@ -50,7 +55,7 @@ func (h *Hold) supervise() bool {
 		return false
 	case actionCheck:
 		if h.lease.isInGrace() {
-			h.graceOver = make(chan struct{})
+			h.graceOver = make(chan struct{}) // Check waits for this to be closed
 		}
 		h.sendCheck(t)
 	}

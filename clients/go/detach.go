@@ -9,7 +9,8 @@ import (
 const (
 	minTTL = 400 * time.Millisecond
 	maxTTL = 24 * time.Hour
-	// The agent may wait this long for the store before its response counts as overdue.
+	// detachTimeout is when the response to a detach is due. The connection waits 10 s longer,
+	// which makes the 15 s of Detach.
 	detachTimeout = 5 * time.Second
 )
 

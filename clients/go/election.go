@@ -75,7 +75,8 @@ func (e *Election) watch(ctx context.Context, yield func(*ClaimInfo, error) bool
 	}
 	conn.mu.Unlock()
 
-	// The agent never responds to a watch that is cancelled before its first response, so that is awaited.
+	// The agent never responds to a watch that is cancelled before its first response, which would
+	// leave the call pending. So the deferred cancellation waits for that response.
 	first := make(chan *response, 1)
 	responded := make(chan struct{})
 	deliver := func(reply *response) {

@@ -109,7 +109,8 @@ func (h *Hold) fence(database Database, exec ExecFunc) error {
 		return explainMissingTable(err)
 	}
 
-	// All languages use this order, so that transactions cannot deadlock.
+	// The clients of all languages fence in the order of the names, so that transactions cannot
+	// deadlock.
 	tokens := h.Tokens()
 	for _, name := range slices.Sorted(maps.Keys(tokens)) {
 		if err := exec(writeStatement(database, name, tokens[name], h.claimOf(name))); err != nil {
@@ -126,7 +127,8 @@ func writeStatement(database Database, name string, token uint64, claim string) 
 		return strings.Replace(mysqlWrite, "?, ?, ?", values, 1)
 	}
 
-	// The server reads a parameter in this encoding too, so earlier releases use the same row.
+	// Earlier releases passed the name as a parameter, which the server decodes with the client's
+	// encoding. Using that here too gives the same name, and so the same row, in all releases.
 	const text = "convert_from(decode('%x', 'hex'), pg_client_encoding())"
 	values := fmt.Sprintf(text+", %d, "+text, name, token, claim)
 	return strings.Replace(postgresWrite, "$1, $2, $3", values, 1)

@@ -22,13 +22,16 @@ type Hold struct {
 	grant *response
 	// ctx is cancelled when the lease is over.
 	ctx holdContext
-	// userCtx points to ctx, unless the hold was acquired in a synctest bubble.
+	// userCtx is what Context returns. It points to ctx, unless the hold was acquired in a bubble
+	// of testing/synctest, which needs a context of its own. For the same reason, methods that are
+	// called in a bubble run outside of it; see synctest.go.
 	userCtx *holdContext
 
 	// Only the first Release does the work, and later ones return its releaseErr.
 	releaseOnce sync.Once
 	releaseErr  error
-	// finishesJob is true for a resume with WithKeepOnFailure whose work has not failed.
+	// finishesJob is true for a resume with WithKeepOnFailure whose work has not failed. Release
+	// then frees the lock. Otherwise such a lock stays in the store for another resume.
 	finishesJob atomic.Bool
 
 	// detaching is locked while a Detach is in progress, and guards ticketReturned.
@@ -41,6 +44,8 @@ type Hold struct {
 	// timer calls supervise. It is nil until a tick is too near to be left to the connection's sweep.
 	timer *time.Timer
 	// graceOver exists during the lease's grace period, and is closed at its end to wake Check.
+	// That period is the wait for one late check, after a pause of this process has outlasted the
+	// deadline.
 	graceOver chan struct{}
 	// loss is the first loss, or nil.
 	loss *LostError
@@ -154,7 +159,8 @@ func (h *Hold) Do(ctx context.Context, work func(context.Context, *Hold) error) 
 	}
 	inner.outlivesDetach = true
 
-	// The work is cancelled with the hold, unless it has a ticket to enqueue.
+	// Cancel the work when the hold ends. The exception is a successful Detach, after which the
+	// work still has to pass the ticket on.
 	stop := context.AfterFunc(h.userCtx.Context, func() {
 		if !h.awaitTicket() {
 			inner.cancel(context.Cause(h.ctx.Context))

@@ -95,6 +95,7 @@ func (c *Client) Resize(ctx context.Context, name string, capacity int) (int, er
 // one, up to attempts times in all. A request that changes the store gets one attempt, since the
 // agent may have performed it before it exited.
 func (c *Client) roundTrip(ctx context.Context, r request, attempts int) *response {
+	// Under testing/synctest, the request must run outside of the test's bubble; see synctest.go.
 	if inBubble() && ctx.Err() == nil {
 		return outside(func() *response { return c.roundTrip(context.WithoutCancel(ctx), r, attempts) })
 	}
@@ -113,6 +114,7 @@ func (c *Client) roundTrip(ctx context.Context, r request, attempts int) *respon
 			return &response{err: err}
 		}
 
+		// The response is due once the agent has had time to connect. The call fails 10 s later.
 		reply := await(ctx, conn.request(conn.nextID(), body, now()+firstConnectTimeout))
 		if reply.err == nil {
 			c.hasSeenStore.Store(true)

@@ -5,7 +5,8 @@ import "time"
 const (
 	// graceTimeout is how long the one check after a pause of this process may take.
 	graceTimeout = 200 * time.Millisecond
-	// minCheckInterval spaces the checks as a deadline that does not move comes closer.
+	// minCheckInterval limits the rate of checks. Each comes after a third of the time left, so
+	// they would get ever more frequent if the deadline is not extended.
 	minCheckInterval = 10 * time.Millisecond
 )
 
@@ -66,6 +67,7 @@ func (l *lease) start(deadline, maxHoldAt, t time.Duration) bool {
 
 // tick returns what is due for a held lease and, unless it has expired, when to tick again.
 func (l *lease) tick(t time.Duration) (due action, next time.Duration) {
+	// Once the deadline has passed, this means that a check was planned before it, but never sent.
 	hasMissedCheck := !l.isChecking && l.checkAt < l.deadline
 
 	switch {

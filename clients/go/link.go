@@ -26,8 +26,9 @@ type memoryKey struct {
 // memoryLinks maps a memoryKey to its *link.
 var memoryLinks sync.Map
 
-// joinLink returns the link for a new client. An in-memory store exists only inside its agent, so its
-// clients exclude each other only if they share that agent. The shared link has no label.
+// joinLink returns the link for a new client. An in-memory store exists only inside its agent, so
+// its clients exclude each other only if they share that agent. The shared link has no label, so
+// each client sends its own with every acquire.
 func joinLink(hello request, endpoint endpoint) *link {
 	l := &link{hello: hello, endpoint: endpoint}
 	scheme, name, _ := strings.Cut(strings.TrimSpace(hello.URL), ":")

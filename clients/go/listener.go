@@ -155,7 +155,8 @@ func (r *report) end(at time.Duration, loss *LostError, reply *response) {
 			attempt.Outcome = "lost"
 			attempt.Reason = loss.Reason
 		case reply != nil && reply.ForMillis > 0 && len(reply.Warnings) == 0:
-			attempt.ReleaseTime = max(now()-at, 1) // the clock of Windows is coarse
+			// Zero means unconfirmed, but the coarse clock of Windows may measure zero.
+			attempt.ReleaseTime = max(now()-at, 1)
 		}
 		r.guard(func() { r.listener.OnEnded(attempt) })
 	})

@@ -129,7 +129,8 @@ func keepCredentialsRequest() []byte { return []byte(`{"do":"credentials","wait"
 // checkRequest fetches the time that a hold has left.
 func checkRequest(hold uint64) []byte { return encodeForHold("check", hold, "") }
 
-// pingRequest needs no store and changes nothing, since the id of hello belongs to no hold.
+// pingRequest shows whether the agent responds. It checks a hold that cannot exist, since its id is
+// that of hello, so it needs no store and changes nothing.
 func pingRequest() []byte {
 	const helloID = 1
 	return checkRequest(helloID)

@@ -16,6 +16,7 @@ const freeTimeout = 5 * time.Second
 // for the store. If the store does not confirm the release, Release logs a warning and returns nil: the
 // lock has covered the work, and expires after its TTL.
 func (h *Hold) Release() error {
+	// Under testing/synctest, the release must run outside of the test's bubble; see synctest.go.
 	if inBubble() {
 		return h.callOutside(h.Release)
 	}
@@ -35,7 +36,8 @@ func (h *Hold) release() (loss *LostError) {
 	endedByDetach := h.endedByDetach
 	sent := now()
 	wasHeld := sent < h.lease.deadline
-	// During an outage, the agent retries a cooldown until it is over or the lease expires.
+	// With WithMinHold, the release starts a cooldown. During an outage, the agent retries that
+	// until the cooldown is over or the lease expires, so its response is due that much later.
 	due := sent + min(h.minHold, h.ttl)
 	h.finish(nil)
 	h.mu.Unlock()
@@ -73,7 +75,8 @@ func (h *Hold) release() (loss *LostError) {
 	}
 	h.logRelease(reply)
 
-	// Without a response, the clock says whether the lock covered the work.
+	// ForMillis is the time that the hold had left at its release, and zero if it was lost. After
+	// an error, the last known deadline says whether the lock covered the work.
 	hasCoveredWork := reply.ForMillis > 0 || (reply.err != nil && wasHeld)
 	if hasCoveredWork {
 		return nil
@@ -99,11 +102,8 @@ func (h *Hold) logRelease(reply *response) {
 	}
 }
 
-// freeThroughNextAgent releases a lock whose agent has hung up, and reports whether it did. The next
-// agent does nothing unless the earlier one's process has exited.
-//
-// No release of this hold may have reached the earlier agent, which could have passed the claim on to
-// another hold.
+// Call it only if no release of this hold can have reached the earlier agent. After a release, that
+// agent may have passed the claim on to another hold, whose lock this would free.
 func (h *Hold) freeThroughNextAgent() bool {
 	instance := h.conn.helloResponse().Instance
 	if instance == "" || !h.conn.hasHungUp.Load() {

@@ -69,6 +69,7 @@ func (a *acquisition) resume(ctx context.Context) (*Hold, error) {
 	sent := now()
 	hold.finishesJob.Store(a.request.KeepOnFailure)
 	reply := a.wait(ctx, conn.request(hold.id, body, sent+a.timeout+resumeTimeout))
+	// A busy response also has an error, which the agent adds for clients of 0.3.0.
 	if reply.err != nil && !reply.Busy {
 		a.abandon(hold)
 		return nil, resumeError(conn, reply)
@@ -88,6 +89,8 @@ func (a *acquisition) resume(ctx context.Context) (*Hold, error) {
 	hold.share = shareOf(reply.Permits, reply.Shared)
 	hold.mu.Unlock()
 
+	// accept returns neither a hold nor an error for a grant that has expired. An acquire would
+	// queue again, but a resume cannot.
 	if hold, err := a.accept(ctx, hold, sent, reply); hold != nil || err != nil {
 		return hold, err
 	}

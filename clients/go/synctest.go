@@ -1,9 +1,11 @@
 package leasehold
 
-// This file lets code under testing/synctest take locks. The agent and the store run in real time, and
-// a goroutine that waits for them stops a bubble's fake clock. A bubble's channels and timers must not
-// be touched from outside either. So each call is performed outside of the bubble, and whatever waits
-// for another goroutine polls on the fake clock instead.
+// This file lets code under testing/synctest take locks. A bubble is the group of goroutines of
+// such a test, with a fake clock that advances only while all of them are blocked on each other or
+// on that clock. The agent and the store run in real time, and a goroutine that waits for them
+// stops the fake clock. A bubble's channels and timers must not be touched from outside either. So
+// each call is performed outside of the bubble, and whatever waits for another goroutine polls on
+// the fake clock instead.
 
 import (
 	"context"
@@ -14,8 +16,9 @@ import (
 	"time"
 )
 
-// inBubble reports whether the caller runs in a bubble, where a time has no monotonic reading. The real
-// clock lacks one only from the year 2157.
+// inBubble reports whether the caller runs in a bubble. There, time.Now has no monotonic reading,
+// so Round(0), which strips that reading, changes nothing. Real times lack one only from the year
+// 2157.
 func inBubble() bool {
 	t := time.Now()
 	return t == t.Round(0) && t.Year() < 2157

@@ -54,8 +54,9 @@ func requireMySQLTransaction(exec ExecFunc) error {
 		return nil
 	}
 
-	// That proves nothing yet. MySQL cannot prepare these two statements, and a concurrent fence in this
-	// transaction may have released the savepoint.
+	// A failure does not prove that no transaction is open. The driver may prepare its statements,
+	// which MySQL cannot do for these two, or a concurrent fence in this transaction may have
+	// released the savepoint.
 	return confirmMySQLTransaction(exec)
 }
 

@@ -47,11 +47,13 @@ func (m *memoryCopy) command() (*exec.Cmd, error) {
 		}
 		m.file = file
 	}
-	// The child rearranges its descriptors before it executes the path, so only a passed one is reliable.
+	// The child renumbers its descriptors before it executes the path, so the file's number in this
+	// process is unreliable. The first of ExtraFiles always becomes descriptor 3.
 	return &exec.Cmd{Path: "/proc/self/fd/3", Args: []string{"leasehold"}, ExtraFiles: []*os.File{m.file}}, nil
 }
 
 func createInMemory() (*os.File, error) {
+	// These are the system call numbers of memfd_create.
 	number, ok := map[string]uintptr{"amd64": 319, "arm64": 279}[runtime.GOARCH]
 	if !ok {
 		return nil, os.NewSyscallError("memfd_create", syscall.ENOSYS)

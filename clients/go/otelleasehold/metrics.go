@@ -56,8 +56,9 @@ func newMetrics(meter metric.Meter) *metrics {
 	return m
 }
 
-// registerGauges observes waiting and held, since a counter would go negative if the SDK started during
-// a hold. Unlike the callback of an instrument, a registered one also works for a second listener.
+// registerGauges reports waiting and held from this package's own totals. A counter that is added
+// to would go negative if the SDK started during a hold. The callback is registered with the meter,
+// since one that is passed to an instrument would not work for a second listener.
 func (m *metrics) registerGauges(meter metric.Meter) {
 	text := metric.WithDescription
 	waiting := checked(meter.Int64ObservableUpDownCounter("leasehold.waiting", text("Attempts in progress")))

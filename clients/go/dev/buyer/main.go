@@ -1,4 +1,5 @@
-// The Go buyer of the sale. clients/python/tests/sale/buyers.py describes its commands.
+// The Go buyer of the sale, a test in which processes in several languages buy from one stock under
+// a lock. clients/python/tests/sale/buyers.py describes its commands.
 package main
 
 import (
@@ -20,7 +21,8 @@ import (
 )
 
 var (
-	// It is not the hold's context, so that only the fence can stop a stale buyer.
+	// Purchases use ctx instead of the hold's context, so that only the fence can stop a stale
+	// buyer.
 	ctx      = context.Background()
 	commands = bufio.NewScanner(os.Stdin)
 
@@ -52,6 +54,7 @@ func openMariaDB(server *url.URL) *sql.DB {
 	return must(sql.Open("mysql", fmt.Sprintf("%s@tcp(%s)%s", server.User, server.Host, server.Path)))
 }
 
+// pause prints a report, and waits for the next line from the test.
 func pause(report ...any) {
 	fmt.Println(report...)
 	commands.Scan()
