@@ -11,7 +11,7 @@ abstract class AbstractLeaseLock implements LeaseLock {
   /**
    * How to lock. The spans are in nanoseconds, or {@link Clock#NEVER}.
    *
-   * @param lease 0 stands for the lease in the lock's options
+   * @param lease the limit on the whole hold; 0 stands for the one in the lock's options
    */
   record Terms(long timeout, long lease, boolean isInterruptible) {}
 

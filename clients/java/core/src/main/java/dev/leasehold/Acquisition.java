@@ -21,6 +21,9 @@ import org.jspecify.annotations.Nullable;
  * expired before user code could get it (rules 3 and 10 of docs/internals/protocol.md). Responses
  * arrive on the connection's reader thread, which completes {@code result} but runs no user code.
  * The caller's thread, or a background thread, then hands the hold to the user.
+ *
+ * <p>Times are nanoseconds of {@link Clock}. <em>Lease</em> means the option of that name: the
+ * user's limit on the whole hold. The TTL is how long the lock lasts without a renewal.
  */
 @SuppressWarnings("FutureReturnValueIgnored") // each dependent stage reports through `result`
 final class Acquisition {
@@ -51,7 +54,8 @@ final class Acquisition {
   private final long deadline;
 
   /**
-   * Empty if the lock was busy. Only this class waits for it, so no user code runs on the reader.
+   * Empty if the lock was busy. User code never gets this future, since its dependent stages would
+   * run on the reader thread.
    */
   private final CompletableFuture<Optional<AgentHold>> result = new CompletableFuture<>();
 
@@ -68,7 +72,10 @@ final class Acquisition {
   private int staleGrants;
   private int restarts;
 
-  /** The TTL that follows from the lease if the user has set none, or 0 to send none. */
+  /**
+   * The TTL to send if the user has set a lease but no TTL, or 0 to send none. It follows the
+   * lease, so that the hold survives an outage of that length, as in Redisson.
+   */
   private long impliedTtl;
 
   private boolean isNonBlockingRetry;
@@ -100,6 +107,7 @@ final class Acquisition {
     this.staleGrants = earlier.staleGrants;
   }
 
+  /** Shortens a TTL so that, together with the lock delay, it is within the store's known limit. */
   private long withinLimit(long ttl) {
     return Math.max(Math.min(ttl, client.maxTtl - options.lockDelayNanos()), 0);
   }
@@ -151,7 +159,10 @@ final class Acquisition {
     return new Acquisition(this).awaitUninterruptibly();
   }
 
-  /** No caller will get the grant, which may be on its way. */
+  /**
+   * Ends the connection after an error such as {@code OutOfMemoryError}. A grant may be on its way,
+   * and the agent would renew it although no caller will get it.
+   */
   private Error abort(Error error) {
     client.abort(error);
     result.completeExceptionally(error);
@@ -191,7 +202,11 @@ final class Acquisition {
     }
   }
 
-  /** Calls the listeners in the pool: on the callback executor, they could delay a loss. */
+  /**
+   * Reports the result to the listeners, and then completes the user's future on the callback
+   * executor. This runs in the client's own pool, since on that executor a slow listener could
+   * delay the callback for another hold's loss.
+   */
   private <T> void handOver(CompletableFuture<T> future, Function<Optional<AgentHold>, T> convert) {
     if (result.isCancelled()) {
       return;
@@ -369,7 +384,8 @@ final class Acquisition {
     } else if (connection.hasEnded()) {
       reconnect(connection, error);
     } else if (timeout > 0 && timeout < SHORT_TIMEOUT && !isNonBlockingRetry) {
-      // The second attempt is a non-blocking acquire, which waits for the store's response.
+      // The timeout may have been shorter than a round trip to the store. Try once more with a
+      // non-blocking acquire, for which the agent waits for the store's response.
       isNonBlockingRetry = true;
       attempt();
     } else {
@@ -377,7 +393,10 @@ final class Acquisition {
     }
   }
 
-  /** A TTL that the caller did not choose must not fail the call. Returns whether it changed. */
+  /**
+   * Shortens the implied TTL after a rejection, since a TTL that the caller did not choose must not
+   * fail the call. Returns whether it is now shorter.
+   */
   private boolean shortenTtl(LeaseholdException rejection) {
     long rejected = impliedTtl;
     Matcher limit = Pattern.compile(TTL_LIMIT).matcher(String.valueOf(rejection.getMessage()));
@@ -395,6 +414,7 @@ final class Acquisition {
     return impliedTtl < rejected;
   }
 
+  /** Schedules an attempt on a new connection after this one has ended, or fails the wait. */
   private void reconnect(Connection connection, LeaseholdException error) {
     long limit =
         (deadline == Clock.NEVER && !client.hasSeenStore())

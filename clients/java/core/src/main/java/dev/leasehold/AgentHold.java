@@ -19,6 +19,11 @@ import org.jspecify.annotations.Nullable;
  * <p>The user's threads, the connection's reader and the {@link Watchdog} all call it. The lease
  * changes under the lock, together with the request that the change needs, so the agent receives
  * requests in the order of the changes. Checking a valid hold takes no lock.
+ *
+ * <p>The agent renews the lock, and a <em>check</em> request fetches the new deadline. If this
+ * process was paused past the deadline, a short <em>grace period</em> allows for one late check.
+ * Apart from the class {@code Lease} and its field, <em>lease</em> means the user's limit on the
+ * whole hold, as in {@link LockOptions#lease}. Times are nanoseconds of {@link Clock}.
  */
 final class AgentHold implements Hold {
   static final String LEASE_IS_OVER = "its lease is over";
@@ -124,7 +129,10 @@ final class AgentHold implements Hold {
         });
   }
 
-  /** Cancels the cooldown before an unused grant is released, or every host would skip the job. */
+  /**
+   * Cancels the cooldown of {@code minHold} before an unused grant is released. No work was done,
+   * so a cooldown would make every host skip the job.
+   */
   void dropMinHold() {
     if (options.minHoldNanos() > 0) {
       minHoldEnd = 0;
@@ -211,7 +219,10 @@ final class AgentHold implements Hold {
             };
   }
 
-  /** Sets whether the release says that the job of a ticket with {@code keepOnFailure} is done. */
+  /**
+   * Sets whether the release says that the job is done. A hold that was resumed with {@code
+   * keepOnFailure} otherwise leaves its lock in the store, for another resume.
+   */
   void setFinishesJob(boolean finishes) {
     finishesJob = finishes;
   }
@@ -263,6 +274,7 @@ final class AgentHold implements Hold {
 
   private void warnOfDeadThread() {
     Thread holder = thread;
+    // A hold with a lease ends by itself, so only one without needs the warning.
     if (isThreadBound && holder != null && lease.end() == Clock.NEVER && !holder.isAlive()) {
       isThreadBound = false;
       connection.background.warn(
@@ -309,7 +321,8 @@ final class AgentHold implements Hold {
           endGrace();
           notifyCallbacks();
 
-          // The work may go on until the deadline that it was promised, so others wait that long.
+          // The work may go on until its last confirmed deadline, so the lock is not freed yet. At
+          // that deadline, supervise() gives it up.
           connection.watchdog().wakeBy(lease.deadline());
         });
   }
@@ -320,7 +333,7 @@ final class AgentHold implements Hold {
       return;
     }
     if (options.hasLockDelay()) {
-      // A release would skip the delay.
+      // The lock delay is a cooldown after a loss. A release would skip it, so expire the hold.
       connection.send(Protocol.expire(id), response -> {});
     } else {
       connection.release(id, response -> {});
@@ -679,7 +692,8 @@ final class AgentHold implements Hold {
   /** If the hold was lost with its agent, a new agent frees the lock, since the work has ended. */
   private CompletableFuture<Boolean> releaseLost() {
     String instance = connection.departedInstance();
-    // After a release, the agent may have passed the claim on to another hold of this process.
+    // The hold is still registered only if no release was sent. After one, the agent may have
+    // passed the claim on to another hold of this process, whose lock must not be freed.
     boolean isNeverReleased = connection.holds().containsKey(id);
     giveUp();
     if (instance == null || !isNeverReleased || lossException().reason() != LossReason.AGENT) {
@@ -699,12 +713,15 @@ final class AgentHold implements Hold {
     lock.lock();
     try {
       forget();
-      // Without a response, the clock says whether the work was covered.
+      // The validity is the time that the hold had left at its release, and 0 if it was lost. After
+      // an error, the last known deadline says whether the lock covered the work.
       if (response.isError() ? wasHeld : response.validity() > 0) {
         loss = null;
         return Outcome.RELEASED;
       }
 
+      // If neither the deadline nor the user's limit explains the loss, the store has lost the
+      // lock.
       if (wasHeld && leaseLeft() > Lease.END_TOLERANCE) {
         lose(LossReason.STORE, "the store no longer had it at its release");
       } else {

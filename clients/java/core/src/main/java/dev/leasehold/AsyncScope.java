@@ -7,7 +7,13 @@ import java.util.concurrent.CompletionStage;
 import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
 
-/** Asynchronous work under a lock. Its release depends on no future that the user can reach. */
+/**
+ * Runs the work of {@code withLockAsync}: it waits for the lock, starts the work, and releases the
+ * lock when the work's stage completes.
+ *
+ * <p>The user gets only {@code result}. Cancelling that ends a wait, but the release does not
+ * depend on it, so the user can neither skip the release nor cause it while the work still runs.
+ */
 @SuppressWarnings("FutureReturnValueIgnored") // each dependent stage reports through `result`
 final class AsyncScope<T extends @Nullable Object> {
   private final Function<? super Hold, ? extends CompletionStage<T>> work;

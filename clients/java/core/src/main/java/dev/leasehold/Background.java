@@ -19,11 +19,16 @@ import org.jspecify.annotations.Nullable;
 /**
  * The threads of one client. They end with it, so that none pins the application's class loader.
  *
- * <p>Tasks run in a pool that grows, so that a blocked callback delays no other. While the JVM
- * cannot start a thread, the timer thread runs them instead.
+ * <p>Tasks run in a pool that grows, so that a blocked callback delays no other. A timer thread
+ * passes delayed tasks to that pool. While the JVM cannot start a thread, the timer thread runs the
+ * tasks itself.
  */
 final class Background {
   private static final class Task implements Delayed {
+    /**
+     * An instant of {@link System#nanoTime}. Unlike the client's {@code Clock}, that may not count
+     * a suspend, which is harmless here: no task watches the deadline of a hold.
+     */
     final long due;
     final Runnable work;
 
@@ -89,6 +94,7 @@ final class Background {
     }
   }
 
+  /** Runs the work after {@code delay} nanoseconds, or at once when the client is closed. */
   void schedule(long delay, Runnable work) {
     Task task = new Task(System.nanoTime() + delay, work);
     tasks.add(task);
@@ -100,7 +106,8 @@ final class Background {
 
   /** Runs user code on the callback executor, or on a background thread. */
   void executeCallback(Runnable callback) {
-    // The executor may run it on the calling thread, which must never be the reader.
+    // Go through the pool, since the user's executor may run the callback on the calling thread.
+    // That may be the thread that reads the agent's responses, which must never block.
     execute(() -> runCallback(callback));
   }
 
@@ -111,7 +118,8 @@ final class Background {
         callbackExecutor.execute(() -> Threads.guarded(callback));
         return;
       } catch (RuntimeException | OutOfMemoryError rejected) {
-        // A release or the news of a loss may depend on the callback.
+        // The callback may release a lock or report a loss, so it must not be dropped. It runs on
+        // this thread instead.
       }
     }
     callback.run();
@@ -121,14 +129,21 @@ final class Background {
     execute(() -> Threads.log().log(Level.WARNING, message));
   }
 
-  /** Runs the scheduled tasks now. From here on, a thread ends with its task. */
+  /**
+   * Runs all scheduled tasks now, even those that are not due. They include retries and timeouts
+   * that callers wait for, so they cannot be dropped, and waiting for them would keep the timer
+   * thread alive. From here on, a thread of the pool ends with its task.
+   */
   void close() {
     isClosed = true;
     pool.setKeepAliveTime(1, NANOSECONDS);
     tasks.add(new Task(System.nanoTime(), () -> {})); // wakes the timer thread
   }
 
-  /** Waits for the other threads of a closed client, since a servlet container reports them. */
+  /**
+   * Waits at most {@code timeout} nanoseconds for the other threads of a closed client. A servlet
+   * container reports threads that outlive their application as leaks.
+   */
   void join(long timeout) {
     long until = Clock.now() + timeout;
     try {
@@ -146,13 +161,14 @@ final class Background {
     while (!isClosed || !tasks.isEmpty()) {
       try {
         boolean isDraining = isClosed;
-        // After the close, the remaining tasks run at once, whether or not they are due.
+        // After close(), use peek(), since take() would wait until the task is due.
         Task task = isDraining ? tasks.peek() : tasks.take();
         if (task != null && (!isDraining || tasks.remove(task))) {
           dispatch(task.work);
         }
       } catch (Throwable e) {
-        LockSupport.parkNanos(100 * Clock.MILLISECOND); // waiting needs memory too
+        // Even take() can throw an OutOfMemoryError. This thread must survive that, so back off.
+        LockSupport.parkNanos(100 * Clock.MILLISECOND);
       }
     }
   }

@@ -205,7 +205,7 @@ final class Binary {
    * this searches {@code /proc} for the one that refers to the file.
    */
   private static void share(Path file) {
-    // The real path has the id of this process, since for a child "self" is the child.
+    // Resolve "self" to the id of this process, since a child will open the path.
     try (DirectoryStream<Path> descriptors =
         Files.newDirectoryStream(Path.of("/proc/self/fd").toRealPath())) {
       InputStream opened = new FileInputStream(file.toFile());

@@ -37,7 +37,10 @@ final class Client {
   final Settings settings;
   final Background background;
 
-  /** The longest TTL plus lock delay, once the store has rejected a longer one. */
+  /**
+   * The store's limit on the TTL plus the lock delay, in nanoseconds. It is known only once the
+   * store has rejected a request that exceeds it.
+   */
   volatile long maxTtl = Clock.NEVER;
 
   /** Guards {@code probe} and the opening of a connection, so that none opens after the close. */
@@ -80,7 +83,10 @@ final class Client {
     }
   }
 
-  /** Ends the connection, because an error may have left a hold without an owner. */
+  /**
+   * Ends the connection, so that the agent frees all its locks. An error such as {@code
+   * OutOfMemoryError} may have left a hold that no code will release.
+   */
   void abort(Error cause) {
     Connection current = connection;
     if (current != null) {
@@ -197,7 +203,8 @@ final class Client {
     Connection last = rejectRequests();
     holds().forEach(hold -> hold.lose(LossReason.CLOSED, CLOSED));
 
-    // A leader stops its work before the agent lets the next one begin.
+    // The loops are the threads of elections. Wait for them first, so that a leader stops its work
+    // before the end of the connection lets the next one begin.
     Threads.await(stopLoops(), CLOSE_TIMEOUT);
     if (last != null) {
       last.end(LossReason.CLOSED, Message.unavailable(CLOSED));
@@ -210,7 +217,10 @@ final class Client {
     background.join(JOIN_TIMEOUT);
   }
 
-  /** Returns whether the client has closed within {@code timeout}. */
+  /**
+   * Ends all waits, and closes after the last release. Returns whether that has happened within
+   * {@code timeout} nanoseconds.
+   */
   boolean closeWhenIdle(long timeout) {
     Connection last = rejectRequests();
     CompletableFuture<?> idle = stopLoops();

@@ -34,7 +34,10 @@ final class Clock {
   /** The total time for which the host was suspended since this class was loaded. */
   private static final AtomicLong SUSPENDED = new AtomicLong();
 
-  /** The wall clock minus the time awake, as last measured. A suspend changes this difference. */
+  /**
+   * The wall clock minus the time awake, as last measured. A suspend changes this difference, but
+   * so does setting the wall clock; the uptime tells the two apart.
+   */
   private static final AtomicLong WALL_OFFSET = new AtomicLong(wallOffset());
 
   private Clock() {}

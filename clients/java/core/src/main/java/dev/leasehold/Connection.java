@@ -55,7 +55,7 @@ final class Connection {
 
   private record Ending(LossReason reason, Message error, boolean isByAgent) {}
 
-  /** The free bytes of heap without which the end of a connection is not reported yet. */
+  /** How many bytes of heap must be free before an abort is reported; see {@code finishAbort}. */
   private static final int MIN_FREE_HEAP = 1 << 20;
 
   private static final long RETRY_INTERVAL = 250 * Clock.MILLISECOND;
@@ -80,7 +80,9 @@ final class Connection {
   /** The cause of an abort. Storing it needs no memory; {@code ending} is built from it later. */
   private volatile @Nullable Throwable failure;
 
+  /** The id of the request that waits until the agent wants fresh credentials. */
   private volatile long longPollId;
+
   private volatile Message greeting = new Message(Map.of());
 
   /** Only the reader thread uses it. */
@@ -138,7 +140,10 @@ final class Connection {
     send(Protocol.release(id), onResponse);
   }
 
-  /** The agent never responds to a watch that is cancelled before its first response. */
+  /**
+   * Cancels a watch. Its call is dropped here, since the agent never responds to a watch that is
+   * cancelled before its first response.
+   */
   void cancelWatch(long id) {
     watches.remove(id);
     calls.remove(id);
@@ -240,7 +245,10 @@ final class Connection {
     }
   }
 
-  /** May be repeated, and then completes what an error has cut short. */
+  /**
+   * Loses all holds, and fails all calls and watches. If an error interrupts this, calling it again
+   * does the rest.
+   */
   private void reportEnd() {
     Ending end = ending();
     if (end != null) {
@@ -268,7 +276,10 @@ final class Connection {
     }
   }
 
-  /** Closing a pipe allocates, but killing the agent does not. Its locks then expire. */
+  /**
+   * Kills the agent, so that its locks expire. Closing the pipe would also stop the renewals, but
+   * that needs memory, and the heap may be full.
+   */
   private void stopRenewals() {
     try {
       kill();
@@ -326,7 +337,8 @@ final class Connection {
   /** Reads until the stream ends, and returns why it did. */
   private String serve() {
     try {
-      // A thread that the JDK starts for the process would inherit the loader, and pin it.
+      // The JDK may start a thread to wait for the agent's process. That thread would inherit the
+      // application's class loader, and keep it from being unloaded.
       Thread.currentThread().setContextClassLoader(null);
       Transport opened = settings.open(idRange);
       transport = opened;
@@ -348,7 +360,10 @@ final class Connection {
     }
   }
 
-  /** Also closes the stream, since that may block behind a write. */
+  /**
+   * The body of the writer thread. It also closes the stream, since closing may block behind a
+   * write, which no other thread can afford.
+   */
   private void runWriter(Transport opened) {
     try {
       outbox.run(opened);

@@ -72,7 +72,7 @@ public final class FenceTable {
       write(connection, dialect, fences);
     } catch (SQLException e) {
       if (isMissingTable(e)) {
-        // The drivers of MySQL report its database as either of the two.
+        // The drivers of MySQL report the database either as the schema or as the catalog.
         String schema = connection.getSchema();
         throw missingTable(dialect, schema == null ? connection.getCatalog() : schema, e);
       }

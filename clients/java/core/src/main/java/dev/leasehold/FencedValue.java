@@ -20,7 +20,9 @@ public final class FencedValue {
     @Nullable Object eval(String script, List<String> keys, List<String> args);
   }
 
-  // A test compares these scripts with those of the Rust library.
+  // KEYS[1] is the value, and KEYS[2] has "TOKEN CLAIM" of its newest holder. ARGV has the caller's
+  // token, its claim, and for a write the new value. A test compares these scripts with those of
+  // the Rust library.
   private static final String CHECK =
       """
       local token, newest, claim = ARGV[1], string.match(redis.call('GET', KEYS[2]) or '', '^(%d+) (%x+)$')

@@ -91,7 +91,7 @@ public interface Hold extends AutoCloseable {
   void onLost(Consumer<? super LockLostException> callback);
 
   /**
-   * Replaces the lease: the hold now expires this long from now.
+   * Replaces the lease, the limit on the whole hold: it now expires this long from now.
    *
    * @throws LockLostException if the hold was lost or released
    */

@@ -21,7 +21,9 @@ package dev.leasehold;
  * volatile field each. All other methods need the lock of the {@link AgentHold}.
  */
 final class Lease {
-  /** A deadline this close to the end counts as the end. */
+  /**
+   * An expiry this close to the end is attributed to the user's limit, and gets no grace period.
+   */
   static final long END_TOLERANCE = 250 * Clock.MILLISECOND;
 
   /** How long the one check after a pause may take (rule 4). */
@@ -99,7 +101,10 @@ final class Lease {
     nextCheck = now + Math.max((deadline - now) / 3, MIN_CHECK_INTERVAL);
   }
 
-  /** Moves the end. An earlier one counts at once, since the agent may act before it responds. */
+  /**
+   * Moves the end. An earlier end cuts the deadline at once, since the agent may end the hold
+   * before its response arrives.
+   */
   void limit(long maxHold, long now) {
     generation++;
     end = Clock.after(now, maxHold);
@@ -131,7 +136,10 @@ final class Lease {
     return state == State.HELD && isSupervised;
   }
 
-  /** Is true a little early, so that the checks of many holds share a sweep of the watchdog. */
+  /**
+   * Returns whether to send a check. That is true early by an eighth of the time from the planned
+   * check to the deadline, so that one sweep of the watchdog serves many holds.
+   */
   boolean isCheckDue(long now) {
     return checksInFlight == 0 && now >= nextCheck - (deadline - nextCheck) / 8;
   }

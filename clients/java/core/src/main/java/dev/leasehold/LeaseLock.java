@@ -11,9 +11,10 @@ import java.util.concurrent.locks.Lock;
  * A re-entrant, fair, distributed lock that belongs to the thread that locked it. Its methods have
  * the names of Redisson's {@code RLock}.
  *
- * <p>Without a lease, the lock is renewed until it is unlocked. With a lease, it expires. A lease
- * of zero or less means none. Re-entering never shortens a hold, and may extend it. When the last
- * entry without a lease is unlocked, the longest lease of the other entries starts again.
+ * <p>As in Redisson, a <em>lease</em> is a limit on the whole hold. Without a lease, the lock is
+ * renewed until it is unlocked. With a lease, it expires. A lease of zero or less means none.
+ * Re-entering never shortens a hold, and may extend it. When the last entry without a lease is
+ * unlocked, the longest lease of the other entries starts again.
  *
  * <p>Each method that locks throws {@link UnavailableException} if the store is down until its
  * timeout; {@code false} always means that another owner has the lock. Conditions are not

@@ -144,6 +144,10 @@ public final class LeaseSemaphore {
     return new Acquisition(client, name, options.permits(permits, capacity()).timeout(timeout));
   }
 
+  /**
+   * Records the permits of a grant. After an error such as {@code OutOfMemoryError}, no code could
+   * release them, so the connection is aborted, which frees its locks.
+   */
   private boolean keep(Optional<AgentHold> hold, int permits) {
     try {
       hold.ifPresent(granted -> client.permits.add(granted, permits));

@@ -260,6 +260,8 @@ public final class Leasehold implements AutoCloseable {
       throws E, InterruptedException {
     try (AgentHold hold = resume(ticket, options);
         Report.Scope scope = hold.enter()) {
+      // With keepOnFailure, only a release that says "the job is done" frees the lock. After a
+      // failure it must not say so, which keeps the ticket valid.
       hold.setFinishesJob(options.keepsOnFailure);
 
       try {
@@ -426,8 +428,8 @@ public final class Leasehold implements AutoCloseable {
       boolean isChosen = agent != null || program != null;
       Path socket = isChosen ? agent : path("LEASEHOLD_AGENT");
       String store = url != null ? url : variable("LEASEHOLD_URL");
-      // A memory store exists only inside its agent, so its clients in this JVM must share one.
-      // They find it by a hello without their own label and credentials.
+      // A memory store exists only inside its agent, so its clients in this JVM must share one. The
+      // key of that agent is the `hello` request, without the client's own label and credentials.
       Matcher memory = MEMORY.matcher(store == null || socket != null ? "" : store);
       boolean isMemory = memory.matches();
 

@@ -26,7 +26,10 @@ public final class LockAttempt {
     return names;
   }
 
-  /** Returns {@code mutex}, {@code semaphore}, {@code read} or {@code write}, like the names. */
+  /**
+   * Returns {@code mutex}, {@code semaphore}, {@code read} or {@code write}. For {@code resume}, it
+   * is empty until the grant.
+   */
   public String kind() {
     return kind;
   }

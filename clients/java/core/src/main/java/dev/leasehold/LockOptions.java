@@ -32,7 +32,7 @@ public final class LockOptions {
     SEMAPHORE
   }
 
-  /** Never changed once a {@code LockOptions} has it. */
+  /** The spans are in nanoseconds. An instance never changes once a {@code LockOptions} has it. */
   private static final class Values implements Cloneable {
     long timeout = Clock.NEVER;
     long lease = Clock.NEVER;
@@ -102,7 +102,10 @@ public final class LockOptions {
     return with(copy -> copy.timeout = timeout.isNegative() ? 0 : Clock.nanos(timeout));
   }
 
-  /** Lets the hold expire this long after the grant. Default: it is renewed until its release. */
+  /**
+   * Limits the whole hold: it expires this long after the grant, whatever the renewals. Default: it
+   * is renewed until its release.
+   */
   public LockOptions lease(Duration lease) {
     return with(copy -> copy.lease = positive("lease", lease));
   }
@@ -327,7 +330,10 @@ public final class LockOptions {
     return lease == Clock.NEVER ? this : with(copy -> copy.impliedTtl = ttlOf(lease));
   }
 
-  /** Returns the TTL that follows from the lease, so that it outlasts an outage, or 0. */
+  /**
+   * Returns the TTL to request if the user has set none, or 0 for the default. With a TTL as long
+   * as the lease, the hold survives an outage of the store until its own limit.
+   */
   long impliedTtl() {
     if (values.ttl > 0) {
       return 0;

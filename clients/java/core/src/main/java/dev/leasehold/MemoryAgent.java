@@ -39,7 +39,8 @@ final class MemoryAgent {
   private final String key;
 
   /**
-   * The receivers of messages, by the high bits of their ids. One stays here during its cleanup.
+   * The clients, by the high bits of their ids. A closed one stays here until the agent has
+   * responded to the requests that free its locks.
    */
   private final Map<Long, MemoryTransport> clients = new ConcurrentHashMap<>();
 
@@ -62,7 +63,7 @@ final class MemoryAgent {
     return range + (1L << ID_BITS) - 1;
   }
 
-  /** Joins the agent for this greeting, which has no label, and starts it if there is none. */
+  /** Joins the agent that has the same binary and {@code hello}, or starts one. */
   static Transport connect(@Nullable Path program, String hello, long range) throws IOException {
     String key = program + hello;
     synchronized (RUNNING) {

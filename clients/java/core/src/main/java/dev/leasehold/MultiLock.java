@@ -10,7 +10,11 @@ import java.util.function.Consumer;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 
-/** Several locks as one. They are acquired in the order of their names, so that none deadlock. */
+/**
+ * Several locks as one. They are acquired in the order of their names, so that none deadlock.
+ *
+ * <p>A <em>lease</em> here is the user's limit on the whole hold, not the TTL.
+ */
 final class MultiLock extends AbstractLeaseLock {
   /** How often all locks are acquired before the call fails, if one is lost each time. */
   private static final int MAX_ROUNDS = 10;
@@ -119,7 +123,8 @@ final class MultiLock extends AbstractLeaseLock {
   public int getHoldCount() {
     int count = locks.stream().mapToInt(SingleLock::getHoldCount).min().orElseThrow();
     if (count == 0 && locks.stream().allMatch(lock -> lock.currentHold().isPresent())) {
-      // The caller may now skip the unlock, so the other locks must not be renewed for ever.
+      // One lock is lost. A caller that unlocks only if it holds the lock will now skip the unlock,
+      // so mark the other locks as lost too, or they would be renewed forever.
       locks.stream()
           .flatMap(lock -> lock.lostHold().stream())
           .findFirst()

@@ -45,7 +45,8 @@ final class NamedPipeTransport implements Transport {
       } catch (AccessDeniedException e) {
         throw new IOException("this user may not use the agent at " + path, e);
       } catch (FileSystemException e) {
-        // The pipe is busy while the agent accepts another client. That error has no class.
+        // The pipe is busy while the agent accepts another client. That error has no exception
+        // class of its own, so retry any other failure, for about a second.
         if (attempt == 200) {
           throw new IOException("no agent at " + path + ": " + e.getReason(), e);
         }

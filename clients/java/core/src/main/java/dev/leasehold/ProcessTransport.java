@@ -48,7 +48,10 @@ record ProcessTransport(Process agent, @Nullable UnpackedBinary binary) implemen
     deleteBinary();
   }
 
-  /** The agent runs on without its file, so even kill -9 leaves nothing behind. */
+  /**
+   * Deletes the unpacked binary. The agent runs on without it, and no file is left behind even if
+   * this JVM is killed.
+   */
   void deleteBinary() {
     if (binary != null) {
       binary.delete();

@@ -12,7 +12,7 @@ import org.jspecify.annotations.Nullable;
 
 /** Reports one attempt to the listeners that a client had when it began. */
 final class Report {
-  /** The work of a scoped call, as the listeners see it. */
+  /** The work inside a call such as {@code withLock}. Closing it reports the end of that work. */
   interface Scope extends AutoCloseable {
     @Override
     void close();

@@ -163,7 +163,7 @@ final class Resumption {
 
     AgentHold hold =
         new AgentHold(client, connection, id, response.text("name", ""), optionsOf(response));
-    // This thread reads the next message, so the hold is there before its loss.
+    // Register the hold on the reader thread, so that a loss in the next message finds it.
     connection.holds().put(id, hold);
     if (result.isDone()) {
       hold.forget();

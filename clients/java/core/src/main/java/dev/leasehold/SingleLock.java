@@ -12,8 +12,12 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>The object itself never changes. The client's {@code ThreadHolds} has an <em>entry</em> for
  * each thread and lock, with the hold and one <em>level</em> for each call that is not yet
- * unlocked. A <em>lease</em> here is the user's limit on a hold, in nanoseconds: {@code
- * Clock.NEVER} is no limit, and outside of {@code Terms}, 0 means that a multi-lock sets it later.
+ * unlocked. An entry counts its levels in {@code shared} for the read side, and in {@code
+ * exclusive} otherwise.
+ *
+ * <p>A <em>lease</em> here is the user's limit on the whole hold, in nanoseconds, and {@code
+ * Clock.NEVER} is no limit. A lease of 0 means that a multi-lock sets it later, except in {@code
+ * Terms}, where it stands for the lease in the options.
  */
 final class SingleLock extends AbstractLeaseLock {
   /** The permits of a writer in the store. */
@@ -134,7 +138,10 @@ final class SingleLock extends AbstractLeaseLock {
     return true;
   }
 
-  /** As in Redisson, each entry of a reader has its own lease, which ends with its unlock. */
+  /**
+   * Restores the end that a reader's lease had before the level that is being unlocked. As in
+   * Redisson, each level of a reader has its own lease, which ends with its unlock.
+   */
   private static void restoreLease(ThreadHold entry) {
     Long end = entry.leaseEnds.poll();
     if (end != null && end < entry.hold.leaseEnd()) {
@@ -153,8 +160,9 @@ final class SingleLock extends AbstractLeaseLock {
   private LockOptions optionsFor(Terms terms, long lease) {
     LockOptions chosen =
         options.timeoutNanos(terms.timeout()).leaseNanos(lease > 0 ? lease : Clock.NEVER);
-    // If the host crashes, a short lease should not block others for the whole default TTL. But a
-    // multi-lock may wait for much longer than its lease.
+    // The TTL follows the lease, so that after a crash a short lease does not block others for the
+    // whole default TTL. A lock of a multi-lock (a lease of 0) may be held for much longer than its
+    // lease while the others are awaited, so its TTL follows only a long lease.
     return lease > 0 || lease(terms) > LockOptions.DEFAULT_TTL
         ? chosen.withTtlOfLease(lease(terms))
         : chosen;
@@ -242,7 +250,8 @@ final class SingleLock extends AbstractLeaseLock {
 
   @Override
   public boolean isLocked() {
-    // An exception from the store would make `if (isLocked() && …) unlock()` skip the release.
+    // Ask the store last. In an outage it throws, and `if (isLocked() && …) unlock()` would then
+    // skip the release.
     return isHeldByCurrentThread()
         || (side == Side.MUTEX ? client.isHolding(name) : holders().findAny().isPresent())
         || !claims().isEmpty();
@@ -262,7 +271,8 @@ final class SingleLock extends AbstractLeaseLock {
   @Override
   public int getHoldCount() {
     ThreadHold entry = entry();
-    // Not isHeld(): after a pause, `if (isHeldByCurrentThread()) unlock()` would leak a live lock.
+    // After a pause, isHeld() can be false although the agent has renewed the lock. A caller that
+    // unlocks only if it holds the lock would then never release it. confirm() asks the agent.
     return entry != null && entry.hold.confirm() ? count(entry) : 0;
   }
 

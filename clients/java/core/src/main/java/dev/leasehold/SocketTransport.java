@@ -85,7 +85,7 @@ final class SocketTransport implements Transport {
 
   @Override
   public void kill() {
-    close(); // this needs no memory
+    close(); // first, since it ends the connection even if the heap is full
     try {
       channel.close();
       readable.close();

@@ -10,7 +10,13 @@ import java.sql.SQLException;
 import java.util.Locale;
 import java.util.Objects;
 
-/** The databases that can fence. A test compares their statements with the Rust library's. */
+/**
+ * The databases that can fence. A test compares their statements with the Rust library's.
+ *
+ * <p>A holder may write if its token is larger than the stored one, or if the row has its own token
+ * and claim. For any other holder, each statement stores the token 0, which violates the table's
+ * {@code CHECK} constraint.
+ */
 enum SqlDialect {
   POSTGRESQL(
       """

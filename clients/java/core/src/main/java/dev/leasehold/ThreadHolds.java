@@ -14,6 +14,8 @@ import org.jspecify.annotations.Nullable;
 /**
  * Records which thread has locked which lock, and how often, so that locks are re-entrant. All lock
  * objects of a client share it, so two objects with the same name are the same lock.
+ *
+ * <p>A <em>lease</em> here is the user's limit on the whole hold, in nanoseconds.
  */
 final class ThreadHolds {
   /**

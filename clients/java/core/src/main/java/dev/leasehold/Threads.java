@@ -6,7 +6,7 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 
-/** Ways to run and to wait, and the log. No thread keeps the JVM from exiting. */
+/** Starts threads, runs user code and waits for futures. All threads are daemons. */
 final class Threads {
   private Threads() {}
 
@@ -30,8 +30,9 @@ final class Threads {
   }
 
   /**
-   * Waits regardless of interrupts, and returns whether the future is done. {@code orTimeout} would
-   * start a thread of the JDK that pins this class loader for ever.
+   * Waits at most {@code timeout} nanoseconds regardless of interrupts, and returns whether the
+   * future is done. {@code orTimeout} would start a thread of the JDK that pins this class loader
+   * for ever.
    */
   static boolean await(CompletableFuture<?> future, long timeout) {
     long began = System.nanoTime();

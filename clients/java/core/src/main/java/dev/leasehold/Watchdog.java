@@ -86,16 +86,19 @@ final class Watchdog {
   private void sweepUntilEnd() {
     for (long before = Clock.now(); !connection.hasEnded(); ) {
       long now = Clock.now();
-      // Before the sweep, so that a hold that the sweep misses compares with this value.
+      // Set this before the sweep. A hold that is added meanwhile may be missed, and wakeBy() must
+      // then compare with a future instant, or it would not wake this thread.
       wakesAt = now + MAX_SWEEP_INTERVAL;
       isWoken = false;
 
       long next = now + MAX_SWEEP_INTERVAL;
       for (AgentHold hold : connection.holds().values()) {
-        // Not `now`: after a pause within the sweep, a hold would miss its one late check.
+        // A hold whose deadline has passed in a pause of this process gets one late check. So read
+        // the clock again: with the old `now`, a pause within this sweep would cost it that check.
         next = Math.min(next, hold.supervise(Clock.now()));
       }
-      // A pause of this process is not the agent's silence.
+      // Cap the elapsed time, so that a pause of this process does not count as the agent's
+      // silence.
       superviseAgent(now, Math.min(now - before, 2 * MAX_SWEEP_INTERVAL));
       before = now;
 

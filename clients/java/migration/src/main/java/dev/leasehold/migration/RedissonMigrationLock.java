@@ -12,8 +12,9 @@ import org.redisson.api.RLock;
 /**
  * A {@link MigrationLock} whose old lock is Redisson's, with the methods that take a lease.
  *
- * <p>Redisson's lease is longer than Leasehold's by the wait time. It begins earlier, and must not
- * end while this thread still counts as the holder.
+ * <p>A <em>lease</em> here is a limit on the whole hold. Redisson's lock is acquired first, so its
+ * lease already runs during the wait for Leasehold's. It must not end while this thread still
+ * counts as the holder, so it is made longer by the wait time and a margin.
  */
 public final class RedissonMigrationLock extends MigrationLock {
   /** How long one attempt of an unlimited wait lasts, and so how much Redisson's lease grows. */
@@ -77,7 +78,7 @@ public final class RedissonMigrationLock extends MigrationLock {
    * a second, Leasehold's alone decides, so that a guarded {@code unlock()} runs in an outage too.
    */
   public boolean isHeldByCurrentThread() {
-    // Leasehold's lock may be lost during the wait for Redis.
+    // Ask about Leasehold's lock twice, since it may be lost during the wait for Redis.
     return newLock.isHeldByCurrentThread() && !isOldLockGone() && newLock.isHeldByCurrentThread();
   }
 

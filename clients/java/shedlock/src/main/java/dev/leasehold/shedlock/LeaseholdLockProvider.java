@@ -20,16 +20,27 @@ import net.javacrumbs.shedlock.support.LockException;
 /**
  * Keeps ShedLock's locks in any store of Leasehold.
  *
- * <p>{@code lockAtMostFor} is the lease of a hold and {@code lockAtLeastFor} its minimum hold. Both
- * count from the grant, or from {@code extend}, and do not depend on the hosts' wall clocks.
+ * <p>{@code lockAtMostFor} becomes the option {@code lease}, which in this client is a limit on the
+ * whole hold that no renewal extends. {@code lockAtLeastFor} becomes {@code minHold}, which keeps a
+ * released lock in cooldown. Both count from the grant, or from {@code extend}, and do not depend
+ * on the hosts' wall clocks.
  */
 public final class LeaseholdLockProvider implements ExtensibleLockProvider {
   private static final System.Logger LOG = System.getLogger("dev.leasehold.shedlock");
 
-  /** A shorter lease could be over before its grant is read, so it is set after the grant. */
+  /**
+   * The shortest lease that is requested together with the lock. A shorter one could be over before
+   * this process has read the grant, so {@code begin} applies such a lease after the grant.
+   */
   private static final Duration MIN_INITIAL_LEASE = Duration.ofSeconds(1);
 
+  /** ShedLock allows a {@code lockAtMostFor} of zero, but a lease must be positive. */
   private static final Duration MIN_LEASE = Duration.ofMillis(1);
+
+  /**
+   * {@code lockAtMostFor} may be below the 400 ms that a TTL needs at least. This is the same lower
+   * bound that the client applies when it derives a TTL from a lease.
+   */
   private static final Duration MIN_TTL = Duration.ofSeconds(3);
 
   /** The longest TTL that every store accepts by default; the limit is Redlock's. */
@@ -74,7 +85,10 @@ public final class LeaseholdLockProvider implements ExtensibleLockProvider {
 
   private LockOptions options(LockConfiguration configuration) {
     Duration atMost = configuration.getLockAtMostFor();
-    // A job of ShedLock runs on after a loss, so its lock should outlast an outage of the store.
+    // The lease limits the whole hold. The TTL is how long the lock survives without a renewal, as
+    // during an outage of the store. ShedLock does not stop a job whose lock is lost, so the TTL
+    // follows lockAtMostFor too: with the default of 30 s, a short outage would let a second host
+    // start the job.
     Duration ttl = atMost.compareTo(MAX_TTL) > 0 ? MAX_TTL : longer(atMost, MIN_TTL);
     return customizer.apply(
         LockOptions.defaults()
@@ -87,9 +101,11 @@ public final class LeaseholdLockProvider implements ExtensibleLockProvider {
     hold.onLost(loss -> LOG.log(WARNING, loss.getMessage() + "; its job may still be running"));
     if (configuration.getLockAtMostFor().compareTo(MIN_INITIAL_LEASE) < 0) {
       try {
+        // Despite its name, `extend` replaces the lease, and here shortens it.
         hold.extend(longer(configuration.getLockAtMostFor(), MIN_LEASE));
       } catch (LockLostException expired) {
-        // ShedLock grants a lock however soon it expires. The callback logs the loss.
+        // ShedLock's providers return a lock however soon it expires, so this one does too. The
+        // callback above logs the loss.
       }
     }
     return new HeldLock(hold, configuration);
@@ -111,8 +127,9 @@ public final class LeaseholdLockProvider implements ExtensibleLockProvider {
     protected void doUnlock() {
       try {
         hold.release();
-      } catch (LockLostException logged) {
-        // ShedLock unlocks in a `finally`, where an exception would mask the job's own.
+      } catch (LockLostException lost) {
+        // The callback from `begin` logs the loss. It is not thrown, since ShedLock unlocks in a
+        // `finally`, where an exception would mask the job's own.
       }
     }
 
@@ -122,8 +139,9 @@ public final class LeaseholdLockProvider implements ExtensibleLockProvider {
         hold.extend(longer(next.getLockAtMostFor(), MIN_LEASE));
         hold.setMinHold(next.getLockAtLeastFor());
         return Optional.of(new HeldLock(hold, next));
-      } catch (LockLostException logged) {
-        // ShedLock forbids an unlock after `extend`, whatever its result.
+      } catch (LockLostException lost) {
+        // After `extend`, ShedLock forbids an unlock of this object, and the caller gets no new
+        // one. So the lost hold must be released here.
         doUnlock();
         return Optional.empty();
       } catch (LeaseholdException e) {

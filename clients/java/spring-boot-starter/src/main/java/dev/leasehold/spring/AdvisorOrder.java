@@ -106,8 +106,10 @@ final class AdvisorOrder implements SmartInstantiationAwareBeanPostProcessor, Or
   }
 
   /**
-   * Puts an early fence right inside the transaction, and moves the fence itself to the innermost
-   * place. The application's aspects in the transaction end up between the two.
+   * Moves the fence to the innermost place, and adds an early fence right inside the transaction.
+   * The application's aspects in the transaction end up between the two. The early fence also
+   * protects what those aspects read. If they may still choose the database, it leaves the work to
+   * the inner one.
    */
   private static void fenceAroundAspects(Advised proxy, FenceAdvisor fence) {
     List<Advisor> advisors = List.of(proxy.getAdvisors());

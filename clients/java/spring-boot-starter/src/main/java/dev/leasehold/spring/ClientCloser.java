@@ -17,8 +17,12 @@ import org.springframework.context.aot.AbstractAotProcessor;
 import org.springframework.core.SpringProperties;
 
 /**
- * Closes the {@link Leasehold} beans after all others, which may need locks until their end without
- * declaring it. Spring creates a factory post-processor before them, so it destroys it after them.
+ * Closes the {@link Leasehold} beans after all other beans, which may use locks during their own
+ * shutdown without declaring a dependency on the client.
+ *
+ * <p>It removes the destroy method from each client's bean definition, and calls that method from
+ * its own {@code destroy}. Spring creates a factory post-processor before the ordinary beans, and
+ * so destroys it after them.
  */
 final class ClientCloser implements BeanFactoryPostProcessor, DisposableBean {
   /** How long the shutdown waits for leaders to step down, and for the last release. */
@@ -29,12 +33,14 @@ final class ClientCloser implements BeanFactoryPostProcessor, DisposableBean {
 
   @Override
   public void postProcessBeanFactory(ConfigurableListableBeanFactory beans) {
-    // The generated code must keep the destroy methods, since this runs again on it.
+    // Ahead-of-time processing must keep the destroy methods in the code that it generates, since
+    // this method runs again at start-up and looks for them.
     if (SpringProperties.getFlag(AbstractAotProcessor.AOT_PROCESSING)) {
       return;
     }
 
-    // Not as a bean, which would miss a client that another post-processor needs.
+    // Register the post-processor directly. As a bean of its own, it would miss a client that
+    // Spring creates early for another post-processor.
     beans.addBeanPostProcessor(
         new BeanPostProcessor() {
           @Override

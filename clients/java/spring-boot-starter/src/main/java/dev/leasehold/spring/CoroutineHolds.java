@@ -27,6 +27,8 @@ final class CoroutineHolds extends AbstractCoroutineContextElement
   private static final CoroutineContext.Key<CoroutineHolds> KEY = new CoroutineContext.Key<>() {};
 
   private final List<Hold> holds;
+
+  /** By lock name: where parallel calls that re-enter the lock take turns. See {@code Turn}. */
   private final Map<String, Gate> gates;
 
   /** Null until the coroutine has started. One that is cancelled before then never runs. */

@@ -56,7 +56,9 @@ final class EntityReload {
       return;
     }
 
-    // This transaction has locked the row, or will verify the version that it has read.
+    // A locked entity needs no reload: this transaction has locked the row, or will verify the
+    // version that it has read. An entity without a table comes from a native query, and cannot be
+    // loaded.
     boolean isLocked = entity.entry.getLockMode().greaterThan(LockMode.READ);
     if (isLocked || !EntityTable.exists(session, persister)) {
       return;
@@ -65,7 +67,10 @@ final class EntityReload {
     hasRow = isRowUnchanged() || loadRow();
   }
 
-  /** Is called after all rows were read, since the hash codes of a set's elements can change. */
+  /**
+   * Reads the loaded collections again. Call it only after the rows of all entities were read,
+   * since that can change the hash codes of a set's elements.
+   */
   void reloadCollections() {
     if (!hasRow) {
       return;
@@ -84,7 +89,7 @@ final class EntityReload {
     }
   }
 
-  /** Returns false if in doubt. */
+  /** Returns whether the row certainly still equals the entity, apart from its collections. */
   private boolean isRowUnchanged() {
     Object[] stored = persister.getDatabaseSnapshot(entity.entry.getId(), session);
     if (stored == null) {
@@ -123,7 +128,10 @@ final class EntityReload {
     return current != null && current != entity.instance;
   }
 
-  /** Hibernate's eviction would go by the ID, and so hit the other instance. */
+  /**
+   * Removes the entity from the session by hand. Hibernate's eviction goes by the ID, and so would
+   * remove the other instance.
+   */
   private void detach() {
     context.removeEntry(entity.instance);
 
@@ -161,7 +169,8 @@ final class EntityReload {
     Object[] earlier = persister.getValues(instance);
     boolean wasReadOnly = entity.entry.isReadOnly();
 
-    // Hibernate fills in only an entity that the session does not have.
+    // Hibernate loads into an instance only if the session does not have that entity, so remove it
+    // first.
     Object proxy = context.removeProxy(key);
     context.removeEntity(key);
     EntityEntry entry = context.removeEntry(instance);
@@ -185,8 +194,9 @@ final class EntityReload {
   }
 
   /**
-   * Restores the version that the session tracked before the reload. The caller may have compared
-   * that with the version in its user's form, so a write must still fail if the row has another.
+   * Restores the optimistic-locking version that the session tracked before the reload. The caller
+   * may have checked that version against the one that its user saw, so a write must still fail if
+   * the row has changed since.
    */
   private void keepVersion(EntityEntry earlier) {
     EntityEntry loaded = context.getEntry(entity.instance);
@@ -232,7 +242,8 @@ final class EntityReload {
   private void keepDeleted(EntityEntry entry) {
     track(entry, entry.getVersion());
 
-    // If a restriction merely hides the row, Hibernate's update would still find it.
+    // The row may only be hidden by a restriction, as with a soft delete. Hibernate's update would
+    // then succeed, so reject the flush explicitly.
     rejectFlushIf(entity::isModified, "its deleted row");
   }
 
@@ -281,8 +292,9 @@ final class EntityReload {
   }
 
   /**
-   * Returns whether the session now has another collection in place of this one. Updating it in
-   * place would break a caller that iterates over it.
+   * Reads a collection again, and returns whether its content has changed. The session then has a
+   * new collection in its place, since updating the old one would break a caller that iterates over
+   * it.
    */
   private boolean replaceIfChanged(CollectionProperty property) {
     PersistentCollection<?> earlier = Objects.requireNonNull(entity.wrapperOf(property));
@@ -324,7 +336,7 @@ final class EntityReload {
 
           @Override
           public void flushStart() {
-            // A rollback clears the session.
+            // After a rollback has cleared the session, the entity no longer matters.
             if (context.getEntry(entity.instance) != null && isModified.getAsBoolean()) {
               throw new StaleStateException(message);
             }

@@ -52,7 +52,10 @@ final class EntityTable {
     return "SELECT " + columns + " FROM " + table + " probe WHERE 1 = 0";
   }
 
-  /** This bypasses Hibernate, which does not commit after a failed statement on PostgreSQL. */
+  /**
+   * Runs the query in a savepoint, since on PostgreSQL an error aborts the transaction. It uses
+   * plain JDBC, since Hibernate would not commit after one of its own statements has failed.
+   */
   private static boolean succeeds(Connection connection, String query) throws SQLException {
     Savepoint savepoint = connection.setSavepoint();
 

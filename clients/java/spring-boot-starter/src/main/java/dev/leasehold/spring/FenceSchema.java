@@ -64,7 +64,8 @@ final class FenceSchema implements SmartInitializingSingleton {
     private static final String JDBC_OPERATIONS = "org.springframework.jdbc.core.JdbcOperations";
 
     static void create(BeanFactory beans, Mode mode) {
-      // Spring Boot runs the migrations before it creates such a bean, even if all beans are lazy.
+      // Force the migrations to run first. Spring Boot runs them before it creates a JdbcOperations
+      // bean, even if all beans are lazy.
       if (ClassUtils.isPresent(JDBC_OPERATIONS, Table.class.getClassLoader())) {
         var unused = beans.getBeanProvider(JdbcOperations.class).stream().toList();
       }

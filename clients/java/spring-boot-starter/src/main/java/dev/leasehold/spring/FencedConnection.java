@@ -62,14 +62,17 @@ final class FencedConnection implements TransactionSynchronization {
     return watched;
   }
 
-  /** Notes that Spring begins the commit. JPA's flush can then still fail before it is sent. */
+  /**
+   * Notes that Spring begins the commit. If JPA still has to flush, that can fail before the commit
+   * is sent, so the callback from {@code watch} sets the flag instead.
+   */
   void noteCommit() {
     if (!flushesInCommit) {
       mayHaveCommitted = true;
     }
   }
 
-  /** Notes the method's exception, which that of a failed rollback would replace. */
+  /** Remembers the method's exception, since a failed rollback would replace it with its own. */
   void noteFailure(Throwable failure) {
     this.failure = failure;
   }
@@ -80,7 +83,8 @@ final class FencedConnection implements TransactionSynchronization {
       return;
     }
 
-    // A rollback does not always fail on a broken connection. An ordinary exception needs no ping.
+    // A rollback can succeed on a broken connection, so ping the database to find out. Skip that if
+    // the rollback has succeeded after an exception that is not a disconnect.
     hasRollbackFailed = status == STATUS_UNKNOWN;
     boolean isSuspect = hasRollbackFailed || failure == null || isDisconnect(failure);
     isBroken = isSuspect && !responds();

@@ -85,7 +85,7 @@ final class HibernateSession implements JpaSession {
       return;
     }
 
-    // With open-in-view, the session outlives the transaction.
+    // Restore the mode afterwards: with open-in-view, the session outlives the transaction.
     CacheMode earlier = session.getCacheMode();
     TransactionSynchronizationManager.registerSynchronization(
         new TransactionSynchronization() {

@@ -13,7 +13,10 @@ import org.springframework.util.ClassUtils;
 interface JpaSession {
   JpaSession NONE = new JpaSession() {};
 
-  /** The class of Hibernate is the newest one that the starter uses. */
+  /**
+   * {@code TableDetails} is the newest class of Hibernate that the starter uses, so a version
+   * without it counts as absent.
+   */
   boolean HAS_HIBERNATE =
       isPresent("org.springframework.orm.jpa.EntityManagerHolder")
           && isPresent("org.hibernate.metamodel.mapping.TableDetails");

@@ -51,7 +51,7 @@ public final class LeaseholdAutoConfiguration {
 
   LeaseholdAutoConfiguration() {}
 
-  /** A job may outlive the context's shutdown, so its lock must too. */
+  /** A job may outlive the context's shutdown, so the client closes only after its last release. */
   @Bean(destroyMethod = "closeWhenIdle")
   @ConditionalOnMissingBean
   Leasehold leasehold(

@@ -44,7 +44,10 @@ public final class LeaseholdMetrics implements MeterBinder {
   private final WeakReference<Leasehold> client;
   private final Set<Leasehold> observed = Collections.newSetFromMap(new WeakHashMap<>());
 
-  /** Has all meters, since the application's registry is known only in {@code bindTo}. */
+  /**
+   * The meters are registered here, since the application's registry is known only in {@code
+   * bindTo}.
+   */
   private final CompositeMeterRegistry meters = new CompositeMeterRegistry();
 
   private final Map<List<String>, LongAdder> counters = new ConcurrentHashMap<>();

@@ -92,7 +92,8 @@ public @interface Locked {
   String ttl() default "";
 
   /**
-   * How long after the grant the lock is lost, even if the method is still running.
+   * The limit on the whole hold: how long after the grant the lock is lost, even if the method is
+   * still running.
    *
    * @return a duration; by default there is no limit
    */

@@ -32,11 +32,17 @@ import org.springframework.util.ReflectionUtils;
  * <p>It acquires only the locks that no outer method holds, and calls the method. It releases them
  * when the method returns or its future completes, but not before a surrounding transaction has
  * completed.
+ *
+ * <p>A <em>fenced</em> method is one with {@code fence = true}: the database rejects its
+ * transaction if a newer holder has written.
  */
 final class LockedCall {
   private static final Log LOG = LogFactory.getLog(Locked.class);
 
-  /** How long a call waits for a future that its method has not declared. */
+  /**
+   * How long a call waits for a returned future, if the method's return type is neither {@code
+   * CompletableFuture} nor {@code CompletionStage}.
+   */
   private static final Duration FUTURE_TIMEOUT = Duration.ofSeconds(30);
 
   private static final int MAX_NAMES_IN_MESSAGE = 10;
@@ -96,16 +102,19 @@ final class LockedCall {
     List<String> missing = HoldGroup.missing(names, outer);
     List<String> reentered = HoldGroup.held(names, outer);
     if (!reentered.isEmpty()) {
-      // Acquiring again after a loss would hide the gap from this method.
+      // Fail if an outer method's lock is lost. Acquiring it again would hide that another process
+      // may have held it meanwhile.
       HoldGroup.of(reentered, outer).check();
     }
 
     List<LeaseLock> members =
         missing.stream().map(name -> locks.getLock(name, method.options)).toList();
+    // Report a caller's transaction whose snapshot may be older than the lock.
     if (!method.isFenced && !members.stream().allMatch(LeaseLock::isHeldByCurrentThread)) {
       joined.check(call, findings);
     }
 
+    // A future outlives this thread's call, so it needs a hold of its own, which is not re-entrant.
     if (method.kind == ResultKind.FUTURE) {
       if (!reentered.isEmpty() || members.stream().anyMatch(LeaseLock::isHeldByCurrentThread)) {
         throw new IllegalStateException(
@@ -115,8 +124,9 @@ final class LockedCall {
       return holdUntilComplete();
     }
 
-    // Only the locks of an outer @Locked method are used without locking again. A lock that the
-    // caller took with lock() is re-entered, since it may unlock before the transaction completes.
+    // The locks of an outer @Locked method are used as they are. A lock that the caller took with
+    // lock() counts as missing, and is entered once more, since the caller may unlock it before the
+    // transaction completes.
     return missing.isEmpty() ? proceed(HoldGroup.of(names, outer)) : holdUntilReturn(members);
   }
 

@@ -104,7 +104,8 @@ final class LockedMethod {
       LockName.checkCount(all.size());
     }
 
-    // Even for empty collections, the method can rely on a hold. Its name is like "item:[]".
+    // If all collections are empty, lock one name such as "item:[]", so that the method can always
+    // rely on having a hold.
     return all.isEmpty()
         ? List.of(names.get(0).evaluate(bean, call.getArguments()))
         : List.copyOf(all);
@@ -151,7 +152,8 @@ final class LockedMethod {
     Optional<Duration> lease = text.duration("lease", locked.lease());
     LockOptions options = lease.map(renewed::lease).orElse(renewed);
 
-    // Without a TTL, the client derives one from a long lease.
+    // The lease is the limit on the whole hold. If it is longer than the default TTL and the
+    // application has set no TTL, pass none: the client then derives a longer one from the lease.
     boolean isTtlSet = !text.resolve(locked.ttl()).isBlank() || text.isSet("leasehold.ttl");
     if (isTtlSet || lease.filter(limit -> limit.compareTo(ttl) > 0).isEmpty()) {
       options = options.ttl(ttl);

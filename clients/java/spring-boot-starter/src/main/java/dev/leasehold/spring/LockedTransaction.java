@@ -25,6 +25,9 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
  * <p>{@code TransactionGuard} creates one for each such transaction, and {@code FenceAdvisor} calls
  * {@code fence} for each fenced method. A thread's transactions form a stack through {@code outer},
  * as with REQUIRES_NEW. Only that thread uses them.
+ *
+ * <p>A <em>fence</em> writes a lock's token to that lock's row in {@code leasehold_fence}, and
+ * fails if a newer holder has written. The row then stays locked until the transaction ends.
  */
 final class LockedTransaction implements TransactionSynchronization {
   /** The innermost of this thread's transactions that has not completed. */
@@ -42,7 +45,10 @@ final class LockedTransaction implements TransactionSynchronization {
   /** The locks whose fence is certainly in force. */
   private final Set<String> fenced = new HashSet<>();
 
-  /** The locks whose row may be locked. MySQL keeps it locked after a rollback to a savepoint. */
+  /**
+   * The locks whose row this transaction may have locked. Unlike {@code fenced}, it survives a
+   * rollback to a savepoint, after which MySQL keeps the row locked.
+   */
   private final Set<String> rows = new HashSet<>();
 
   private @Nullable String databaseId;
@@ -149,6 +155,7 @@ final class LockedTransaction implements TransactionSynchronization {
     return name == null ? "its caller" : "its caller " + name;
   }
 
+  /** Returns whether the method that is being fenced can be running in this transaction. */
   private boolean isInUse() {
     return !isSuspended && DeclaredTransaction.mayBe(this);
   }
@@ -162,7 +169,8 @@ final class LockedTransaction implements TransactionSynchronization {
     JpaSession session = JpaSession.of(manager);
     reportEarlierReads(method, session, findings);
 
-    // Only the first fence can choose the database.
+    // The first fence sets the transaction up. With a lazy routing data source, its statement also
+    // chooses the database, so RoutingGuard checks that the method's statements go to the same one.
     TransactionDatabase database = requireDatabase(method);
     Optional<Routing> routing = Optional.empty();
     if (connection == null) {
@@ -224,7 +232,10 @@ final class LockedTransaction implements TransactionSynchronization {
     }
   }
 
-  /** After a failure, some entities are old and one is no longer managed, so nothing may commit. */
+  /**
+   * Reads JPA's entities again, since those from before the fence may lack the previous holder's
+   * writes. After a failure, some are old and one is no longer managed, so nothing may commit.
+   */
   private void reload(JpaSession session) {
     try {
       session.reloadEntities();
@@ -311,7 +322,10 @@ final class LockedTransaction implements TransactionSynchronization {
     forgetFences();
   }
 
-  /** On MySQL, a caller that has caught the rejection could otherwise commit. */
+  /**
+   * Throws the fence's failure again. On MySQL, a failed statement does not abort the transaction,
+   * so a caller that has caught the exception could otherwise commit.
+   */
   @Override
   public void beforeCommit(boolean readOnly) {
     if (rejection != null) {
@@ -337,9 +351,15 @@ final class LockedTransaction implements TransactionSynchronization {
     }
   }
 
-  /** The transaction of the innermost transactional method, which only subclasses can see. */
+  /**
+   * Reads the transaction of the innermost transactional method. It is a subclass only because
+   * Spring's accessor is protected.
+   */
   private abstract static class DeclaredTransaction extends TransactionAspectSupport {
-    /** With two transaction managers, a method can join a transaction that is not the innermost. */
+    /**
+     * Returns false if that method certainly uses another transaction. With two transaction
+     * managers, a method can join a transaction that is not the innermost.
+     */
     @SuppressWarnings("ReferenceEquality")
     static boolean mayBe(LockedTransaction transaction) {
       TransactionInfo declared = currentTransactionInfo();

@@ -22,7 +22,10 @@ final class ObservedConnection implements InvocationHandler {
     this.callback = callback;
   }
 
-  /** Replaces the connection in its holder, since the transaction manager keeps that holder. */
+  /**
+   * Replaces the connection inside its holder, through a protected setter. A new holder would not
+   * do, since the transaction manager keeps a reference to this one.
+   */
   static void install(ConnectionHolder holder, Runnable callback) {
     Object proxy =
         Proxy.newProxyInstance(

@@ -64,7 +64,7 @@ final class ReactiveCall {
               return backlog.buffer(whileLocked(section, backlog.watch(guarded)));
             });
 
-    // A Mono has its value only after the release, which may still find the lock lost.
+    // A Mono emits its value only after the release, since that may still reveal a loss.
     return kind == ResultKind.FLUX ? values : values.singleOrEmpty();
   }
 
@@ -89,7 +89,10 @@ final class ReactiveCall {
     return method.skipsIfBusy ? Mono.empty() : Mono.error(busy);
   }
 
-  /** A cancellation cannot stop the code that runs within this call, so the lock outlasts it. */
+  /**
+   * Starts the work. A cancellation cannot stop code that is running within this call, so the
+   * section is retained, and keeps its locks, until the call returns.
+   */
   private static void subscribe(ReactiveSection section, Work work, Subscriber<Object> subscriber) {
     if (!section.retain()) {
       // The subscriber has cancelled between the grant and now.

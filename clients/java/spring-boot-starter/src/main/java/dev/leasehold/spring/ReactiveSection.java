@@ -31,14 +31,21 @@ import reactor.util.context.Context;
 import reactor.util.context.ContextView;
 
 /**
- * The locks of one subscription to a reactive {@link Locked} method.
+ * The locks of one subscription to a reactive {@link Locked} method. Sections nest through the
+ * Reactor context.
  *
- * <p>They are released when the last user has left: the subscriber, code that is running, a nested
- * method that re-enters them, or a transaction.
+ * <p>The locks are released when the last user has left: the subscriber, code that is running, a
+ * nested method that re-enters them, or a transaction. {@code workers} counts the users until the
+ * work has ended, and {@code lockUsers} until the release.
  *
- * <p>A nested section borrows each lock from the innermost section that has it, and takes turns
- * with the others that do so. Like the lock, a turn lasts until the caller's transaction completes.
- * The sections of one transaction share both, so among them a turn lasts only as long as the work.
+ * <p>A nested section does not acquire a lock that an outer one has. It <em>borrows</em> the lock
+ * from its <em>parent</em>, the innermost section that has it. Parallel branches may borrow the
+ * same lock, and the store cannot tell them apart. So each lock has a {@code Gate} in this process,
+ * which one {@code Turn} occupies at a time.
+ *
+ * <p>A caller's transaction keeps both the lock and the turn of a section until it completes. That
+ * section is the lock's <em>keeper</em>. Later sections of the same transaction borrow from the
+ * keeper, and exclude each other by a second turn, which lasts only as long as their work.
  */
 @SuppressWarnings("FutureReturnValueIgnored") // each dependent stage reports through a sink
 final class ReactiveSection {
@@ -170,6 +177,11 @@ final class ReactiveSection {
         .publishOn(Schedulers.boundedElastic()); // not on the stack of all earlier turns
   }
 
+  /**
+   * Returns the gates that exclude the other sections of this transaction. If the parent is in the
+   * same transaction, it already occupies the transaction's gate, so this section uses the
+   * parent's.
+   */
   private List<Gate> gatesInTransaction() {
     List<Gate> needed = new ArrayList<>();
     if (transaction != null) {
@@ -259,7 +271,10 @@ final class ReactiveSection {
     return first;
   }
 
-  /** Precedes the work, whose locks the caller's transaction then keeps until it completes. */
+  /**
+   * Is called before the work. It checks the locks, and makes the caller's transaction keep them
+   * until it completes.
+   */
   void begin() {
     check();
     if (transaction != null && retainLocks()) {
@@ -296,7 +311,7 @@ final class ReactiveSection {
     holds().forEach(Hold::check);
   }
 
-  /** Keeps the locks and the turn, unless the work has ended. */
+  /** Adds a worker, which keeps the locks and the turns. Returns false if the work has ended. */
   boolean retain() {
     return workers.retain();
   }
@@ -329,7 +344,7 @@ final class ReactiveSection {
     lastUserLeft.complete(true);
   }
 
-  /** The subscriber is gone, so a wait leaves the queue. */
+  /** Removes the subscriber as a worker, and cancels the wait for the locks if there is one. */
   void leave() {
     releaseSubscriber();
     released.cancel(false);
@@ -364,7 +379,8 @@ final class ReactiveSection {
     boolean awaitsRelease = hold != null && (transaction == null || transaction.isComplete());
     releaseSubscriber();
     CompletableFuture<?> release = awaitsRelease ? released : workEnded;
-    // The caller's next call must find the turn free.
+    // Wait for the end of the work in any case, so that the caller's next call finds the turn in
+    // the transaction free.
     return Mono.fromFuture(
         workEnded.thenCompose(
             ended -> release.handle((value, error) -> known.or(() -> lossIn(error)))));

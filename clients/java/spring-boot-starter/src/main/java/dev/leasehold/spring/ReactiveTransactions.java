@@ -27,8 +27,10 @@ import reactor.core.publisher.Mono;
 import reactor.util.context.ContextView;
 
 /**
- * Does for reactive transactions what {@link TransactionGuard} does for blocking ones. As an
- * advisor, it runs inside a {@code @Transactional} method.
+ * Ties reactive transactions to locks, as {@link TransactionGuard} does for blocking ones. A {@code
+ * ReactiveSection} has the locks of one subscription to a locked method, and releases them when
+ * their last user has left. This class is an advisor, which runs inside a {@code @Transactional}
+ * method.
  *
  * <p>There are two cases. A transaction around locked methods ({@code Enclosing}) keeps their locks
  * until it completes. A transaction inside locked methods ({@code Commit}) keeps them during its
@@ -121,6 +123,7 @@ final class ReactiveTransactions extends StaticMethodMatcherPointcutAdvisor {
     private final Queue<ReactiveSection> sections = new ConcurrentLinkedQueue<>();
     private final CompletableFuture<Boolean> completed = new CompletableFuture<>();
 
+    /** Returns where this transaction's parallel calls for one lock take turns. */
     Gate gate(String name) {
       return gates.computeIfAbsent(name, key -> new Gate());
     }
@@ -130,7 +133,7 @@ final class ReactiveTransactions extends StaticMethodMatcherPointcutAdvisor {
       return keepers.get(name);
     }
 
-    /** Takes over one user of the section's locks. */
+    /** Keeps the section's locks until this transaction completes. The caller has retained them. */
     void keep(ReactiveSection section, List<String> names) {
       sections.add(section);
       names.forEach(name -> keepers.putIfAbsent(name, section));
@@ -152,7 +155,10 @@ final class ReactiveTransactions extends StaticMethodMatcherPointcutAdvisor {
     }
   }
 
-  /** A transaction inside {@link Locked} methods. No cancellation can stop its commit. */
+  /**
+   * A transaction inside {@link Locked} methods. A cancellation cannot stop its commit, so it keeps
+   * their locks until that is over.
+   */
   private static final class Commit implements TransactionSynchronization {
     private final List<ReactiveSection> sections;
     private final List<ReactiveSection> retained = new ArrayList<>();

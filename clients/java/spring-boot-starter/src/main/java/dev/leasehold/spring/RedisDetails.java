@@ -101,7 +101,7 @@ final class RedisDetails {
             .orElseGet(() -> hasBundle);
   }
 
-  /** Spring Boot 4 has it on the bean, and 3.5 on the topology. */
+  /** Spring Boot 4 has the SSL bundle on the bean, and 3.5 on the topology. */
   private @Nullable SslBundle sslBundle() {
     Object bundle = read(details, "getSslBundle");
     return (SslBundle) (bundle != null ? bundle : read(topology(), "getSslBundle"));

@@ -57,7 +57,8 @@ final class RoutingGuard implements TransactionSynchronization {
   private boolean hasRouteChanged() {
     Object key = routing.currentKey();
 
-    // JPA flushes at the commit, when an aspect has cleared its key.
+    // JPA flushes during the commit. An aspect may have cleared its routing key by then, which is
+    // not a change of route.
     if (Objects.equals(key, fencedKey) || (isCommitting && key == null)) {
       return false;
     }
@@ -72,7 +73,7 @@ final class RoutingGuard implements TransactionSynchronization {
     return new IllegalStateException(Findings.describeMistake(method, problem));
   }
 
-  /** The method may have caught the rejection. */
+  /** Throws the rejection again, since the method may have caught it. */
   @Override
   public void beforeCommit(boolean readOnly) {
     isCommitting = true;
@@ -82,7 +83,9 @@ final class RoutingGuard implements TransactionSynchronization {
     }
   }
 
-  /** With open-in-view, the session and its listeners outlive the transaction. */
+  /**
+   * Disarms the guard: with open-in-view, the session and its listeners outlive the transaction.
+   */
   @Override
   public void afterCompletion(int status) {
     isSettled = true;

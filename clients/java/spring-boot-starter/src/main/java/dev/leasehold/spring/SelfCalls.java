@@ -123,7 +123,8 @@ final class SelfCalls extends ClassVisitor {
       if (type.equals(owner)) {
         callsCallee |= isCallee && opcode == Opcodes.INVOKEVIRTUAL;
       } else {
-        // The bean may have injected its own proxy as one of its interfaces.
+        // A call of the same method on another type may go through the bean's own proxy, injected
+        // as one of its interfaces, and so take the lock.
         mayTakeLock |= isCallee || LOCK_APIS.stream().anyMatch(type::startsWith);
       }
     }

@@ -69,7 +69,10 @@ final class Sequences {
     return Optional.empty();
   }
 
-  /** A named class, such as Spring Data's page, is a value that its caller may cast. */
+  /**
+   * Returns whether an iterable may be replaced by a list. Only a lambda or an anonymous class may:
+   * a named class, such as Spring Data's page, is a value that its caller may cast.
+   */
   private static boolean isLazy(Iterable<?> result, Class<?> declared) {
     Class<?> type = result.getClass();
     boolean isOnlyIterable = List.of(type.getInterfaces()).equals(List.of(Iterable.class));

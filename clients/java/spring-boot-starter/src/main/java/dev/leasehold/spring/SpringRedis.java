@@ -69,7 +69,7 @@ final class SpringRedis {
       return ofProperties.get().url();
     }
 
-    // With a local file or localhost as the default, each host would get its own locks.
+    // There is no default store: with a local file or localhost, each host would get its own locks.
     Store ofBean =
         storeOfBean(environment, beans)
             .orElseThrow(

@@ -76,7 +76,10 @@ final class TransactionDatabase {
     ObservedConnection.install(holder, callback);
   }
 
-  /** Returns the URL without options but the schema, so that two pools of one table have one ID. */
+  /**
+   * Identifies the fence table: the JDBC URL without any option but the schema. Two pools that
+   * reach the same table through that URL then have the same ID.
+   */
   String id() {
     String url = template.execute((Connection connection) -> connection.getMetaData().getURL());
     return OPTIONS.matcher(String.valueOf(url)).replaceAll("").replace('&', '?');

@@ -43,7 +43,8 @@ final class TrustedCertificates {
    */
   static synchronized Optional<Path> export(@Nullable KeyStore trustStore) {
     try {
-      // A file replaces the system's certificates in the agent, and applications rely on those too.
+      // In the agent, a file replaces the system's certificates. Applications rely on those too, so
+      // the JVM's are exported together with them.
       Set<Certificate> certificates = trustStore == null ? ofSystem() : new LinkedHashSet<>();
       if (!certificates.addAll(of(trustStore))) {
         return Optional.empty();

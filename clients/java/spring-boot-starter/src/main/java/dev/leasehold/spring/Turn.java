@@ -38,7 +38,10 @@ final class Turn {
   private List<Gate> gates = List.of();
   private boolean isOver;
 
-  /** Takes the thread of a blocking call, or null. */
+  /**
+   * Takes the thread of a blocking call, or null. Nested blocking calls on that thread skip the
+   * gates that this turn occupies.
+   */
   Turn(@Nullable Thread thread) {
     this.thread = thread;
   }
