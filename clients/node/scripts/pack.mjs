@@ -36,7 +36,8 @@ function stage(folder, fields) {
   return folder;
 }
 
-// The checkout's manifest is private and lacks the binaries, so `npm ci` needs no release.
+// The checkout's manifest is private, and does not list the binary packages, so that `npm ci` works
+// before they are published. The packed manifest adds them.
 function stageClient(place) {
   const binaries = Object.values(PLATFORMS).map((platform) => [
     packageOf(platform),

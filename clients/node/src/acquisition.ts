@@ -2,6 +2,9 @@
 //
 // It sends `acquire` requests, called attempts, until one yields a usable hold, the timeout is
 // over, or an error is final. A grant is stale if it has expired before user code could get it.
+//
+// Times are in milliseconds. The `link` is what clients with equal settings share: the connection,
+// and whether the store has ever responded. A `Report` passes the events to the user's listener.
 
 import { now } from "./clock.js";
 import type { Connection } from "./connection.js";
@@ -37,7 +40,10 @@ const MAX_STALE_GRANTS = 10;
 /** How many agents in a row may fail before they have responded to `hello`. */
 const MAX_FAILED_STARTS = 3;
 
-/** A shared agent gets about a second, since macOS refuses connections to a full backlog. */
+/**
+ * The same limit for a shared agent. With the backoff, it allows for about a second, since macOS
+ * refuses connections while the agent's backlog is full.
+ */
 const MAX_FAILED_CONNECTS = 7;
 
 export class Acquisition {
@@ -169,7 +175,8 @@ export class Acquisition {
       this.#timer = new Timer(() => void this.#probeStore()).start(FIRST_CONTACT_TIMEOUT);
     }
 
-    // Clients of `memory:` share a connection even if their labels differ.
+    // Clients of `memory:` share a connection even if their labels differ. If the connection has
+    // another client's label, and the lock has none, the request must carry this client's.
     const isLabelled =
       connection.label === settings.hello.label || this.#options.label !== undefined;
     const label = isLabelled ? undefined : (settings.hello.label ?? "");
@@ -230,7 +237,8 @@ export class Acquisition {
     this.#failedStarts = mayReturn ? 0 : this.#failedStarts + 1;
     const maxFailedStarts = settings.socket ? MAX_FAILED_CONNECTS : MAX_FAILED_STARTS;
 
-    // The agent may have exited before this call, which even a non-blocking acquire survives.
+    // The agent may have exited before this call began. So its first exit is retried even after the
+    // timeout, or a non-blocking acquire would fail because of it.
     this.#failures++;
     const isFirstExit = this.#failures === 1 && response.error === "exited";
     const hasTime = isFirstExit || left > 0;
@@ -239,7 +247,7 @@ export class Acquisition {
     const shouldRetry = isTransient && hasTime && this.#failedStarts < maxFailedStarts;
     if (!shouldRetry) throw errorOf(response);
 
-    // No connection keeps the process alive during the backoff.
+    // During the backoff, no connection keeps the process alive, so `keepAlive` must.
     const pause = Math.max(Math.min(10 * 2 ** this.#failures, 1000, left), 1);
     const keepAlive = new KeepAlive();
     keepAlive.ref();

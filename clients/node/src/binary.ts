@@ -60,7 +60,8 @@ export function howToInstall(): string {
   if (!/-((linux|darwin)-(x64|arm64)|win32-x64)$/.test(PACKAGE)) {
     return `there is no leasehold binary for ${process.platform} on ${process.arch}`;
   }
-  // It is only named: the working directory may belong to someone else.
+  // The path is only suggested and never executed, since the working directory may belong to
+  // another user.
   const nearby = tracedPaths().find((path) => existsSync(path));
   return (
     `the leasehold binary is missing: it is in the package ${PACKAGE}, which a bundler or ` +

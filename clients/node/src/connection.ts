@@ -29,7 +29,10 @@ const IDLE_AFTER = 60;
 /** The milliseconds between two reads while the thread blocks for a response. */
 const POLL_INTERVAL = 0.2;
 
-/** So many requests leave at once, so that the agent works while this process makes more. */
+/**
+ * A batch of this many requests is written without waiting for the end of the turn, so that the
+ * agent works while this process makes more.
+ */
 const MAX_BATCH_SIZE = 16;
 
 /** A hold or a watch, which gets notifications until it is released. */
@@ -60,7 +63,10 @@ export class Connection implements Receiver {
   /** Why the connection has ended. Every later request gets this as its response. */
   #failure: Message | undefined;
   #lastId = 0;
-  /** The request that waits until the agent wants credentials. It is no sign of use. */
+  /**
+   * The id of the request that waits until the agent wants credentials. It is always pending, so it
+   * does not count as use of the connection.
+   */
   #credentialsId = 0;
   /** Heartbeats since the agent's last message, while one was expected. */
   #silentFor = 0;
@@ -151,7 +157,7 @@ export class Connection implements Receiver {
   /** Sends all requests and handles all messages that have arrived, without the event loop. */
   poll(timeout = 0): void {
     this.flush();
-    this.#dispatchLines(); // a listener that a message has called may be polling
+    this.#dispatchLines(); // a listener may call this in the middle of a dispatch
     if (!this.#failure) this.#transport.poll(timeout);
   }
 
@@ -268,7 +274,7 @@ export class Connection implements Receiver {
 
     this.#failure = failure;
     this.isRetired = true;
-    this.#fail(failure); // first, because closing lets other clients have the locks
+    this.#fail(failure); // the holds must be lost before closing lets the agent free their locks
 
     this.subscribers.clear();
     this.#heartbeat.stop();

@@ -74,7 +74,8 @@ export async function fenceTransaction(transaction: Transaction, fences: Fence[]
   );
 
   try {
-    // Without a probe, the first write must be sent before this function yields.
+    // The probe checks that a transaction is open. Without one, nothing is awaited before the first
+    // write, so that a statement that the caller queues next cannot overtake the fence.
     if (transaction.probe) await transaction.probe();
 
     for (const fence of sorted) {
@@ -82,8 +83,8 @@ export async function fenceTransaction(transaction: Transaction, fences: Fence[]
       await explainRejection(fence.name, transaction.write(statement));
     }
   } catch (cause) {
-    // Our own errors quote the name of a lock, which may contain anything.
-    // The codes are those of PostgreSQL and MySQL for a missing table.
+    // Pass our own errors on unsearched, since they quote a lock's name, which may contain any of
+    // these codes. The codes are those of PostgreSQL and MySQL for a missing table.
     if (cause instanceof LockError || !mentions(cause, /42P01|42S02|Code: `1146`/)) throw cause;
 
     const why = "the table leasehold_fence is missing: create it with a statement of FENCE_TABLE";

@@ -4,6 +4,9 @@
 // loss. User code may block the event loop, so `left` and `check` cannot rely on timers or I/O
 // events. They read the agent's messages themselves (`poll`), and may block briefly for the
 // response to a check.
+//
+// The agent renews the lock, and a check only fetches the new deadline. Times are in milliseconds.
+// The heartbeat is the connection's local timer, which fires once a second.
 
 import { onAbort } from "./abort.js";
 import { now } from "./clock.js";
@@ -30,7 +33,10 @@ export class Hold implements Held, Subscriber {
   claim = "";
   /** Passes the events of this hold to the listener, if the client has one. */
   report: Report | undefined;
-  /** Whether it was resumed with `keepOnFailure`, and its callback has not failed. */
+  /**
+   * Whether it was resumed with `keepOnFailure`, and its callback has not failed. The release then
+   * says that the job is done. Otherwise such a lock stays in the store for another `resume`.
+   */
   finishesJob = false;
 
   readonly #connection: Connection;
@@ -113,12 +119,12 @@ export class Hold implements Held, Subscriber {
     if (maxHold < Infinity) this.#lease.setMaxHold(maxHold, now());
   }
 
-  /** A deadline counts from the request, so after a long wait only a check shows the time left. */
+  /** Whether the grant has too little time left to be used without a check. */
   get needsConfirmation(): boolean {
     return !this.#loss && this.knownLeft < MIN_TIME_LEFT;
   }
 
-  /** Fetches the deadline of a grant that user code has not seen, so that no timer must run. */
+  /** Fetches the deadline of a grant that user code has not seen yet. This starts no timer. */
   confirm(onResponse: (response: Message) => void): void {
     this.#sendCheck(protocol.checkRequest(this.#id), onResponse);
   }
@@ -252,7 +258,8 @@ export class Hold implements Held, Subscriber {
     this.check();
     if (!connection.canDetach) throw cannotDetach();
 
-    // From here on, a loss is only the reason for this call's error.
+    // Replace this hold as the subscriber. From here on, a loss does not abort the signal, and only
+    // supplies the reason for this call's error.
     let reason = "store";
     connection.subscribers.set(this.#id, { notify: (loss) => (reason = loss.reason ?? reason) });
     this.#timer?.stop();
@@ -292,8 +299,8 @@ export class Hold implements Held, Subscriber {
 
   /** Releases the lock, and never rejects. Afterwards, `loss` is final. */
   finish(): Promise<void> {
-    // Find out first whether the agent has exited: once a release is written, the next agent may no
-    // longer free the lock.
+    // Find out first whether the agent has exited. A new agent may free the lock only if no release
+    // was written, since after one the old agent may have passed the claim on to another hold.
     if (!this.#isOver() && this.#lease.isPollDue(now())) this.#connection.poll();
 
     return this.#released ?? this.#endWith(this.#isOrphaned ? this.#free() : this.#sendRelease());
@@ -313,7 +320,8 @@ export class Hold implements Held, Subscriber {
       this.#timer?.stop();
       this.report?.beginEnd();
 
-      // After an expiry, the agent or the store is silent, and no response could undo the loss.
+      // After an expiry, do not wait for the response: the agent or the store is silent, and no
+      // response could undo the loss.
       const waits = this.#loss?.reason !== "expired";
       if (waits) connection.ref();
       else resolve();
@@ -322,6 +330,7 @@ export class Hold implements Held, Subscriber {
         if (waits) connection.unref();
         warnOf(response);
 
+        // `for_ms` is the time that the hold had left at its release.
         const wasGone = response.for_ms === 0;
         if (wasGone && now() < this.#lease.deadline) {
           this.#lose("store", "the store no longer had it at its release");
@@ -389,7 +398,8 @@ export class Hold implements Held, Subscriber {
     const left = this.knownLeft;
     if (left > 0 || this.#isOver()) return left;
 
-    // A pause during this call deserves its one late check too.
+    // The deadline has passed. If this process was paused during this very call, the agent may have
+    // renewed the lock, so start again, which sends one late check.
     if (!sendsCheck && lease.isCheckDue(now())) return this.#currentLeft(needed);
     this.#expire();
     return 0;

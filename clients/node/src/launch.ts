@@ -12,7 +12,10 @@ import { descriptorOf, SocketTransport } from "./socket.js";
 import { Timer } from "./timers.js";
 import { describeExit, ignore, MAX_STDERR, type Receiver, type Transport } from "./transport.js";
 
-/** How long a program that has closed its socket unasked may take to exit and say why. */
+/**
+ * How many milliseconds an agent that closes its socket before its first response gets to exit, so
+ * that the error can include its exit code and output.
+ */
 const EXIT_TIMEOUT = 2000;
 
 /**

@@ -110,7 +110,8 @@ export class Lease {
   }
 
   beginCheck(at: number): void {
-    // If an earlier check is pending, the agent is slow, which earns it no grace period.
+    // A check that is late shows that this process was paused, which starts a grace period. There
+    // is none if an earlier check is still pending, since then it is the agent that is slow.
     const wasPaused = at >= Math.min(this.#deadline, this.#checkAt + GRACE_TIMEOUT);
     if (wasPaused && !this.isChecking) this.#graceUntil = at + GRACE_TIMEOUT;
 
@@ -131,7 +132,7 @@ export class Lease {
     this.#pollAt = Math.min(at + POLL_INTERVAL, this.#checkAt);
   }
 
-  /** Plans from the time left, which may be far less than the TTL. */
+  /** Plans the next check after a third of the time left, which may be far less than the TTL. */
   #planCheck(at: number): void {
     this.#checkAt = at + (this.#deadline - at) / 3;
   }

@@ -148,7 +148,10 @@ export class Report {
     this.#emit("onEnded");
   }
 
-  /** Reports a loss in a microtask, after every abort that is due: the listener may block. */
+  /**
+   * Reports a loss in a microtask. The listener may block, so the signals of all other lost holds
+   * are aborted before it is called.
+   */
   lose(reason: errors.LossReason): void {
     if (this.#attempt.outcome !== "granted") return;
     this.#attempt.reason = reason;

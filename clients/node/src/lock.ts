@@ -78,11 +78,11 @@ export class Lock {
 /** @internal Runs `work`, and releases the lock. */
 export async function perform<T>(work: Work<T>, hold: Hold, connection: Connection): Promise<T> {
   let result: T;
-  connection.ref(); // `work` may wait for nothing but the loss
+  connection.ref(); // keeps the process alive even if `work` waits only for the loss
   try {
     result = await (hold.report ? hold.report.perform(work, hold) : work(hold));
   } catch (error) {
-    hold.finishesJob = false;
+    hold.finishesJob = false; // with `keepOnFailure`, the lock then stays for another `resume`
 
     // Node's own functions wrap the reason of a signal in an `AbortError`.
     const { name, cause } = Object(error) as Partial<Error>;

@@ -44,6 +44,7 @@ export async function resume<T>(
     }
 
     if (cancelled) throw cancelled.reason;
+    // A busy response also has an error, which the agent adds for clients of 0.3.0.
     if (response.error && !response.busy) throw failureOf(response, connection);
 
     session.link.hasSeenStore = true;
@@ -58,7 +59,7 @@ export async function resume<T>(
     // A lost lock is released. Its cooldown stays: the process that detached it may have done work.
     const hasExpiredUnused = hold.token !== 0n && !cancelled;
     if (hold.loss || hasExpiredUnused) hold.abandon(false);
-    else hold.keepDetached();
+    else hold.keepDetached(); // the ticket stays valid
     report?.fail(causeOf(error, signal));
     throw error;
   } finally {

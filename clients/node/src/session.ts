@@ -115,7 +115,8 @@ export class Session {
     this.#isClosed = true;
     for (const cancel of this.#waits.values()) cancel(closed());
 
-    // A second agent would have a second memory, while locks in the first may still be held.
+    // The link of a `memory:` store is kept. A later client would otherwise start a second agent
+    // with an empty store, while locks in the first may still be held.
     if (--this.link.sessions > 0 || this.settings.memory) return;
     allLinks().delete(this.#key);
     this.link.connection?.retire();

@@ -17,9 +17,10 @@ type Report =
   | { code: number | null; signal: string | null; stderr: string }
   | { isClosed: true };
 
-// This is text, since a bundler would leave a file behind and rewrite a function.
-// `detached` keeps Ctrl-C away from the agent, and on Windows keeps Node.js from killing it on exit,
-// before it has released the locks. It still exits when its input closes.
+// The worker's code is a string, since a bundler would omit a separate file, and would rewrite a
+// function. `detached` keeps Ctrl-C away from the agent. On Windows, it also keeps Node.js from
+// killing the agent on exit, before the locks are released. The agent still exits when its input
+// closes.
 const SOURCE = `(async () => {
   const { port, reports, path, program } = (await import("node:worker_threads")).workerData;
   const report = (what) => {

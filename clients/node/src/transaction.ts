@@ -152,8 +152,9 @@ async function isInMysqlTransaction(execute: ExecuteSql): Promise<boolean> {
   } catch (error) {
     if (error instanceof InvalidRequestError) throw error;
 
-    // That proves nothing yet. MySQL cannot prepare these two statements, and a concurrent fence in
-    // this transaction may have released the savepoint.
+    // A failure does not prove that no transaction is open. The driver may prepare its statements,
+    // which MySQL cannot do for these two, or a concurrent fence in this transaction may have
+    // released the savepoint.
     return await confirmMysqlTransaction(execute);
   }
 }
@@ -163,6 +164,7 @@ async function confirmMysqlTransaction(execute: ExecuteSql): Promise<boolean> {
   await execute("DO (SELECT 1 FROM leasehold_fence WHERE FALSE)");
 
   try {
+    // MySQL rejects this inside a transaction, so success means that none is open.
     await execute("SET TRANSACTION READ WRITE");
     return false;
   } catch (error) {

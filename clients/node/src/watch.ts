@@ -13,6 +13,8 @@ export async function* watch(
   for (;;) {
     let hasBegun = false;
     for await (const message of subscribe(session, name, signal)) {
+      // A message without a lock is an error. It ends a watch that has not begun. After that, it
+      // means that the agent is gone or frozen, so subscribe again on a new connection.
       if (message.lock) yield readLock(message.lock);
       else if (hasBegun) break;
       else throw errorOf(message);
