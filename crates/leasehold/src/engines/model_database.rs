@@ -1,4 +1,8 @@
 //! The client of a simulated database, which has a clock and notifications like PostgreSQL.
+//!
+//! Only the simulator (`leasehold-sim`) uses it, and implements the server. Statements travel as
+//! JSON over the simulated network, so that the real record engine and its batching run in virtual
+//! time. `place` is the queue entry that a create appends if the lock is not free.
 
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;

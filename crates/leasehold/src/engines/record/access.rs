@@ -1,4 +1,10 @@
 //! Stores a fallback's access record as one more record, under a name that no lock can have.
+//!
+//! A client with a fallback locks in Redis, or in a database while Redis is down. It may use either
+//! store only while it has an *access lease* for it, and the *access record* in the database has
+//! these leases for all clients. Their compare-and-swaps would conflict constantly, so the record
+//! is a log: a client appends its request as a line that starts with `+`, and each reader replays
+//! those lines.
 
 use super::locks::{Locks, MAX_APPENDED};
 use super::store::{Change, RecordStore, TIME_ZERO, Write};
@@ -8,21 +14,24 @@ use leasehold_core::ResourceName;
 use leasehold_core::access::{AccessOperation, AccessRecord, AccessReply, AccessRequest};
 
 impl<S: RecordStore> Locks<S> {
-    /// Appends the request to the record, which takes one round trip and never conflicts. Each
-    /// reader replays all appended requests.
+    /// Executes a request, and returns the state of the record after it. An append takes one round
+    /// trip and never conflicts. A `Look` request appends nothing.
     pub(super) async fn access(&self, mut request: AccessRequest) -> Result<AccessReply, Error> {
         if matches!(request.operation(), AccessOperation::Join { .. }) {
-            // The store replaces the marker with a value that changes when it fails over.
+            // The store replaces the marker with a value that changes when the database fails over,
+            // so that readers can tell that the record may have lost writes.
             request.history = S::TIMELINE_MARKER.into();
         }
         let request = &request;
 
         let name = ResourceName::reserved("access");
         if let Some(scheduler) = self.store.scheduler() {
-            // Every lock of this client depends on this lease.
+            // Every lock of this client depends on its access lease, so the statements for this
+            // record get the priority of renewals.
             scheduler.set_renewing(&name, true);
         }
 
+        // The same request with an operation (`wish`) that changes nothing.
         let read = AccessRequest {
             wish: AccessOperation::Look,
             history: "".into(),
@@ -31,6 +40,7 @@ impl<S: RecordStore> Locks<S> {
         let stored = if request.operation() == AccessOperation::Look {
             self.store.load(&name).await?
         } else {
+            // `create` stores this new record if there is none. Otherwise it appends the line.
             let mut record = AccessRecord::default();
             let reply = record.apply(TIME_ZERO, request);
             match self
@@ -43,10 +53,12 @@ impl<S: RecordStore> Locks<S> {
             }
         };
 
-        // Parsing replays the appended requests, including this one, so it is not applied again.
+        // Parsing replays the appended requests, including this one. So the reply comes from
+        // `read`, which does not apply the request again.
         let mut record = AccessRecord::read(&stored.text, stored.time_base).map_err(parse_error)?;
         let reply = record.apply(stored.now, &read);
 
+        // Compact a long log by writing back the state that it adds up to.
         let appended = stored
             .text
             .lines()

@@ -1,8 +1,13 @@
 //! Keeps the queue of a lock short enough for its holder to renew.
 //!
-//! A write succeeds only if no other write arrives during its round trip, and each queued waiter
-//! writes once per heartbeat. So the queue admits only as many waiters as the measured round-trip
-//! time allows. The others wait outside the queue: they read once per heartbeat, and are unordered.
+//! A lock's holders and waiters share one record, which clients update by compare-and-swap. A write
+//! succeeds only if no other write arrives during its round trip, and each queued waiter writes
+//! once per heartbeat. So the queue admits only as many waiters as the measured round-trip time
+//! (RTT) allows. The others wait outside the queue: they read once per heartbeat, and are
+//! unordered.
+//!
+//! A record's `places` are its queue entries, and a request's `place_margin` is its heartbeat
+//! interval.
 
 use super::locks::Locks;
 use super::store::{OpenClaim, RecordStore};
@@ -38,12 +43,14 @@ impl QueueLimit {
     /// Returns how many waiters the queue admits with this round-trip time and heartbeat interval.
     fn len_for(self, rtt: Duration, heartbeat: Duration) -> usize {
         let trips_in = |duration: Duration| duration.as_micros() / rtt.as_micros().max(1);
-        // With this many attempts per heartbeat, a holder succeeds even if the queue is busy.
+        // If 400 round trips fit into a heartbeat interval (5 ms each in an interval of 2 s), a
+        // holder has enough attempts to renew even if the queue is busy.
         if trips_in(heartbeat) >= 400 {
             return self.max_len;
         }
 
-        // A few waiters keep their order even with a short TTL.
+        // A short TTL has a short heartbeat interval, which would leave room for no waiter. Admit 2
+        // to 8 anyway, so that a few waiters keep their order.
         let min_len = trips_in(Duration::from_secs(1)).clamp(2, 8);
         (trips_in(heartbeat / self.trips_per_waiter).max(min_len) as usize).min(self.max_len)
     }
@@ -77,8 +84,7 @@ impl RttEstimator {
 }
 
 impl<S: RecordStore> Locks<S> {
-    /// Returns how many waiters the queue admits. A request's `place_margin` is its heartbeat
-    /// interval.
+    /// Returns how many waiters the queue admits.
     fn queue_limit(&self, request: &Request) -> usize {
         if self.store.limits_writes() {
             // The heartbeats of more waiters would leave no writes for the holder.
@@ -87,7 +93,8 @@ impl<S: RecordStore> Locks<S> {
         S::QUEUE_LIMIT.len_for(self.rtt.estimate(), request.terms.place_margin)
     }
 
-    /// True if the queue limit affects this request, and its estimate needs another sample.
+    /// True if the caller should read the record again to measure the RTT: the queue looks too full
+    /// for this waiter, but the limit rests on fewer than three samples.
     pub(crate) fn needs_sample(&self, record: &Record, request: &Request) -> bool {
         let (rtt, samples) = *self.rtt.0.locked();
         let limit = if samples == 0 {
@@ -113,7 +120,8 @@ impl<S: RecordStore> Locks<S> {
         };
 
         if is_in_queue(record, now, request) {
-            // A waiter does not lose its entry just because the estimate has risen a little.
+            // A queued waiter stays until half as many again as the limit are ahead of it, so that
+            // it does not lose its entry just because the RTT estimate has risen a little.
             open.outside_queue = ahead >= (limit + limit / 2).min(S::QUEUE_LIMIT.max_len);
             return !open.outside_queue;
         }
@@ -130,10 +138,10 @@ impl<S: RecordStore> Locks<S> {
                 clients.len() < limit && !clients.contains(&claim.client())
             };
 
-        // Hundreds may wait outside, and all see the same vacancy. The emptier the queue, the more
-        // of them try to join, so it settles at the length at which as many join as leave. The
-        // chance to join is halved up to three times for a slow store, and up to six more times as
-        // the queue fills.
+        // Hundreds may wait outside, and all see the same vacancy. So such a waiter joins only with
+        // a chance of 1 in 2^`halvings`. The chance falls as the queue fills (up to six halvings),
+        // so the queue settles at the length at which as many join as leave. A slow store adds one,
+        // two or three halvings, from an RTT of 1/192, 1/96 or 1/48 of the heartbeat interval.
         let heartbeat = request.terms.place_margin.as_micros().max(1);
         let slowness = self.rtt.estimate().as_micros() * 384 / heartbeat;
         let halvings = slowness.clamp(1, 8).ilog2() as usize + 6 * ahead.min(limit) / limit;
@@ -149,8 +157,9 @@ impl<S: RecordStore> Locks<S> {
         self.runtime.now() + self.rtt.estimate() * 6 > request.deadline
     }
 
-    /// True if requests pause after a conflict. Renewals, releases and the claims that `record` has
-    /// granted go first, and so do requests that a renewal of this client is queued behind.
+    /// True if these requests should pause after a conflict, so that the holders can write. Only
+    /// claims that `record` has not granted pause. They do not if time is short, or if a renewal of
+    /// this client for the same lock is waiting behind them.
     pub(crate) fn should_back_off(&self, requests: &[Request], record: &Record) -> bool {
         let holds = |request: &Request| record.holds.iter().any(|hold| hold.claim == request.claim);
         let is_claim = |request: &Request| matches!(request.operation, Operation::Claim(_));
@@ -174,6 +183,8 @@ impl<S: RecordStore> Locks<S> {
 
     /// Returns a random delay after a conflict, during which the holders can write.
     pub(crate) fn backoff(&self, attempt: usize, request: &Request) -> Duration {
+        // The upper limit starts at two round trips less 10 ms, but at least 0.5 ms, and doubles
+        // with each of the first five retries.
         let base = (self.rtt.estimate() * 2).saturating_sub(Duration::from_millis(10));
         let max_delay = base.max(Duration::from_micros(500)) * (1 << attempt.min(5));
 

@@ -1,9 +1,15 @@
 //! Applies the pending requests for a lock to its record by the core's rules, in a single write.
 //!
 //! This is the general path of the record engine: read the record, apply the rules, write it back
-//! by compare-and-swap, and start again after a conflict. A *blocker* is a holder that has no
-//! record, such as a plain Redis mutex; its engine's queue is the *foreign queue*. Tokens count
-//! from the version that the store assigns to a write, so they are known only after that write.
+//! by compare-and-swap, and start again after a conflict.
+//!
+//! - Tokens count from the version that the store assigns to a write, so they are known only after
+//!   that write. One write can issue 16 tokens (`Tokens::PER_WRITE`); further grants need another
+//!   write.
+//! - A cached record saves the read, but the store's time is then an estimate. Its *slack* is how
+//!   far the store's clock may be ahead of that estimate. The slack is zero after a read.
+//! - The lock may have a holder that keeps no record, such as a plain Redis mutex. The store then
+//!   returns that holder as the `blocker`. The queue behind such a mutex is the *foreign queue*.
 
 use super::admission::{is_in_queue, is_waiting_claim};
 use super::cached_record::CachedRecord;
@@ -37,11 +43,13 @@ impl<S: RecordStore> Locks<S> {
         let mut has_conflicted = false;
         for attempt in 0..max_attempts {
             if let Some(blocker) = cached.stored.blocker {
+                // If the blocker is this claim itself, it has three attempts for the step below.
                 if blocker.by != Some(requests[0].claim) || attempt > 2 {
                     return self.blocked_replies(requests, blocker).await;
                 }
-                // It is this claim's turn in the foreign queue. Its record replaces the hold that
-                // the other engine has granted, unless an operator has revoked that hold first.
+                // The claim's turn in the foreign queue has come, so it holds the lock as a plain
+                // mutex. Continue as if the lock were free: the new record replaces that mutex,
+                // unless an operator has force-released it first.
                 let now = cached.stored.now;
                 cached.stored = Stored {
                     now,
@@ -87,8 +95,9 @@ impl<S: RecordStore> Locks<S> {
                 Write::Done(version) => {
                     self.rtt.add_sample(self.runtime.now().since(sent_at));
 
-                    // The times of a created record count from its write, and the client does not
-                    // know the store's time of that write.
+                    // Version 0 means that this write created the record. That one cannot be
+                    // cached: its times count from the write, and the client does not know the
+                    // store's time of that write.
                     if cached.stored.version != 0 {
                         self.cache_record(name, &update.record, cached.after_write(version, text));
                     }
@@ -130,8 +139,10 @@ impl<S: RecordStore> Locks<S> {
         });
 
         if may_overtake_claim {
-            // The claim may still be in flight on a lost connection. A write is ordered after it,
-            // whereas a read would miss it.
+            // An earlier request of this claim got no reply, and may still be in flight on a lost
+            // connection. A read could miss it, and the release would then find nothing to remove.
+            // A `create` with an empty text acquires nothing, but is ordered after all writes that
+            // the store has received, and returns the record.
             let stored = match self.store.create(name, "", "").await? {
                 Write::Done(_) => Stored::absent(),
                 Write::Appended(stored) | Write::Conflict(stored) => stored,
@@ -302,8 +313,9 @@ impl<S: RecordStore> Locks<S> {
         }
 
         // Times count from the read, so that the delay until the write extends no lease. A new
-        // lease is still long enough: its request was sent before the read, or it was padded with
-        // the cached record's slack.
+        // lease still lasts at least as long as its holder assumes. The holder counts from when it
+        // made the request, which was before the read. With a cached record there was no read, and
+        // `pad_request` has added the slack instead.
         let version = stored.version;
         let time_base = Some(stored.now);
         let valid_for = Change::NO_LIMIT;
@@ -331,7 +343,8 @@ struct Update {
     /// The grants to other claims.
     grants: Vec<Grant>,
     revoked: Vec<ClaimId>,
-    /// The waiters that must repeat their request: see [`Record::waiter_to_notify`].
+    /// The waiters that must repeat their request to learn when a new cooldown ends: see
+    /// [`Record::waiter_to_notify`].
     to_retry: Vec<ClaimId>,
     /// Claims that expect a different number of permits, each with the number in use.
     wrong_capacity: Vec<(ClaimId, u32)>,
@@ -418,8 +431,9 @@ impl Update {
     }
 }
 
-/// The store's clock may be ahead of the cached time by up to `slack`, so the lease, the queue
-/// entry and the cooldown are extended by that much.
+/// The store's clock may be ahead of the cached time by up to `slack`. So that nothing expires
+/// early, the lease (`ttl`), the queue entry (`place_life`) and the cooldown (`keep`) are extended
+/// by that much.
 fn pad_request(request: &Request, cached: &CachedRecord) -> RecordRequest {
     let Request {
         claim,
@@ -446,7 +460,8 @@ fn pad_request(request: &Request, cached: &CachedRecord) -> RecordRequest {
     }
 }
 
-/// Replies to a waiting claim without changing the record. `None` if the claim need not wait.
+/// Replies to a waiting claim that may not join the queue or refresh its entry, by trying its
+/// request on a copy of the record. `None` if the claim need not wait.
 fn reply_without_write(
     record: &Record,
     now: Instant,
@@ -460,7 +475,8 @@ fn reply_without_write(
         return None;
     };
 
-    // A queued claim must not get `Busy`, or it would not withdraw when it is cancelled.
+    // `Busy` tells a claim that it has no queue entry. A claim that still has one must get
+    // `Queued`, or it would not remove that entry when it is cancelled.
     let is_queued = is_in_queue(record, now, request);
     Some(if is_queued {
         ClaimReply::Queued(blocker)

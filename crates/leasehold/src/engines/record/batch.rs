@@ -1,8 +1,10 @@
 //! Group commit: the statements that arrive while a connection is busy share its next commit.
 //!
-//! There is no timer, so the statement of a single task is sent at once. A batch skips rows that
-//! other transactions have locked. A skipped statement is retried alone, on a connection that
-//! carries no renewals, and waits for its row there.
+//! A *statement* reads or writes the row of one lock. There is no timer, so the statement of a
+//! single task is sent at once. A batch skips rows that other transactions have locked. One skipped
+//! statement at a time, the *solo* statement, is retried alone and waits for its row; the others
+//! join later batches. A waiting statement blocks its connection, so it never uses one that carries
+//! the renewals of other locks.
 //!
 //! A client has up to three connections, identified by their index. Connection 0 carries the
 //! renewals, unless it is down and connection 1 is open. Connection 1 is opened once the client
@@ -65,7 +67,8 @@ pub(crate) trait BatchDatabase: Opener {
         link.session()
     }
 
-    /// Executes one statement, which waits for its row. A load returns [`Write::Conflict`].
+    /// Executes one statement, which waits for its row. A load returns [`Write::Conflict`]. That
+    /// variant carries the current record.
     fn execute(
         &self,
         link: &Link<Self::Session>,
@@ -96,7 +99,8 @@ impl From<Error> for BatchError {
     }
 }
 
-/// The part of a [`Batcher`] that the engine controls.
+/// The part of a [`Batcher`] that the engine controls: it gives renewals priority, and reports
+/// timeouts.
 #[derive(Debug)]
 pub(crate) struct Scheduler {
     queue: Mutex<Queue>,
@@ -209,7 +213,9 @@ impl<D: BatchDatabase> Batcher<D> {
             });
 
             // The row of a contended lock is nearly always locked. A statement that only retried
-            // would starve behind those that wait in the server's lock queue.
+            // would starve behind those that wait in the server's lock queue, so a skipped one
+            // tries to become the solo statement. If there is one already, `push_solo` returns this
+            // one, and it joins a batch after a delay.
             if first_skipped.is_some() && self.can_wait() {
                 pending =
                     pending.and_then(|pending| self.scheduler.queue.locked().push_solo(pending));
@@ -254,7 +260,9 @@ impl<D: BatchDatabase> Batcher<D> {
         self.roles().iter().any(|role| role.may_wait)
     }
 
-    /// Returns each connection's current role. Opens the second one once there are several locks.
+    /// Returns each connection's current role: which classes of statements it sends, and whether a
+    /// statement may wait for its row there. `Blocking` is the class of creates that can block.
+    /// Opens connection 1 once the client uses several locks.
     fn roles(&self) -> [Role; MAX_CONNECTIONS] {
         use Class::{Blocking, Ordinary, Renewal};
 
@@ -339,7 +347,8 @@ impl<D: BatchDatabase> Batcher<D> {
             };
             self.finish(connection, batch, results);
         } else if role == reserved_role {
-            // The remaining statements wait for a write in flight, and are dispatched when it ends.
+            // Any remaining statements wait for a write of the same lock that is in flight, and are
+            // dispatched when it ends. Dispatching now would only start this task again.
             return;
         }
 
@@ -380,7 +389,9 @@ impl<D: BatchDatabase> Batcher<D> {
             }
         };
 
-        // A timeout alone proves nothing: that request may have had too little time.
+        // When any request of this client times out, this connection may be dead, or that request
+        // may just have had too little time. So the connection gets `RESPONSE_TIMEOUT` more before
+        // it is replaced.
         let watchdog = async {
             self.scheduler.request_timed_out.notified().await;
             self.runtime.sleep(RESPONSE_TIMEOUT).await;

@@ -4,6 +4,8 @@
 //! here, reserves an idle connection, takes a batch for it, and reports when that batch has ended.
 //! A batch *skips* a statement whose row is locked. One skipped statement at a time, the *solo*
 //! statement, is then sent alone and waits for its row.
+//!
+//! A *statement* reads or writes the database row of one lock, and its `name` is that lock's.
 
 use super::batch_statement::{Statement, StatementKind};
 use super::link::MAX_CONNECTIONS;
@@ -50,7 +52,7 @@ pub(super) enum Class {
     Blocking,
 }
 
-/// What a connection executes.
+/// Which statements a connection may send.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Role {
     pub(super) classes: &'static [Class],
@@ -74,6 +76,8 @@ pub(super) struct Queue {
     by_class: [VecDeque<Pending>; 3],
     /// A skipped statement that runs alone next, and waits for its row.
     solo: Option<Pending>,
+    /// The locks with a pending renewal. All their statements are in the class `Renewal`, since the
+    /// renewal cannot be sent before the lock's earlier requests have completed.
     renewing: FxHashSet<ResourceName>,
     /// The connection of each write in flight. The next write for that name waits, so that the
     /// writes of one lock keep their order across connections.
@@ -83,7 +87,8 @@ pub(super) struct Queue {
     max_bytes: Option<usize>,
     /// How many batches have ended.
     finished: u64,
-    /// How many statements were recently queued or in flight at once.
+    /// How many statements were recently queued or in flight at once. The next batch is expected to
+    /// reach this size, so a smaller one may wait for more statements.
     expected_size: usize,
     /// For each class, the value of `finished` when an idle connection first postponed it.
     postponed_since: [Option<u64>; 3],
@@ -97,9 +102,9 @@ impl Queue {
         }
     }
 
-    /// With a backlog, the newest statement goes first. Otherwise, once the backlog is as long as
-    /// the request timeout, each would be sent just before it times out, and all would fail.
-    /// Renewals keep their order, since they count even if they are late.
+    /// Queues a statement. With a backlog, the newest statement goes first. In arrival order, once
+    /// the backlog is as long as the request timeout, each would be sent just before it times out,
+    /// and all would fail. Renewals keep their order, since a late renewal still extends its lease.
     pub(super) fn push(&mut self, pending: Pending) {
         // A backlog is more than one batch, which has room for few statements if they are large.
         let max_bytes = self.max_bytes.unwrap_or(MAX_BATCH_BYTES);
@@ -114,7 +119,8 @@ impl Queue {
         }
     }
 
-    /// Makes a statement the one that waits for its row. Returns it if another one already does.
+    /// Makes a statement the solo statement. Returns it to the caller if another solo statement is
+    /// queued or running.
     pub(super) fn push_solo(&mut self, pending: Pending) -> Option<Pending> {
         if self.solo.is_some() || self.connections.contains(&Activity::Waiting) {
             return Some(pending);
@@ -122,7 +128,7 @@ impl Queue {
         self.solo.replace(pending)
     }
 
-    /// Removes the statement that is to wait for its row, for when no connection can run it.
+    /// Removes the solo statement, for when no connection may run it.
     pub(super) fn take_solo(&mut self) -> Option<Pending> {
         self.solo.take()
     }
@@ -194,6 +200,9 @@ impl Queue {
     fn is_due(&mut self, class: Class) -> bool {
         let queued = self.by_class[class as usize].len();
         let finished = self.finished;
+
+        // The last condition records when the class is first postponed, and becomes true once a
+        // batch has ended since then.
         queued > 0
             && (class == Class::Renewal
                 || queued >= self.expected_size

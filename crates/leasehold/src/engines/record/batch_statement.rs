@@ -1,4 +1,8 @@
 //! One read or write of one record.
+//!
+//! A record is the state of one lock as text. A *load* reads it. A *create* writes the record of a
+//! free lock, and a *swap* replaces the version that was read. The SQL stores queue these
+//! statements, so that many can share one commit.
 
 use super::store::{Change, Notification};
 use leasehold_core::{Instant, ResourceName};
@@ -11,9 +15,9 @@ pub(crate) struct Statement {
     pub(crate) kind: StatementKind,
     /// The version that a swap replaces, otherwise 0.
     pub(crate) version: u64,
-    /// See [`Change::time_base`].
+    /// The store's time that the times in `text` count from. `None` means the time of this write.
     pub(crate) time_base: Option<Instant>,
-    /// See [`Change::valid_for`].
+    /// A swap fails once this much time has passed since the record's old time base.
     pub(crate) valid_for: Duration,
     pub(crate) text: String,
     /// The queue entry that a create appends if the lock is not free.

@@ -14,12 +14,14 @@ const MAX_CACHE_AGE: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub(super) struct CachedRecord {
     pub(super) stored: Stored,
-    /// How far the store's clock may be ahead of `stored.now`. Zero if the store has just reported
-    /// its time: a lease counts from when its request was sent, which was earlier.
+    /// How far the store's clock may be ahead of `stored.now`. New leases are extended by this
+    /// much, so that they do not expire early. It is zero for a record that was just read: a holder
+    /// counts its lease from when it made its request, which was before that read.
     pub(super) slack: Duration,
     /// The last time that the store reported.
     reported_time: Instant,
-    /// By the client's clock: that request was sent no earlier, and its reply arrived no later.
+    /// When the request that reported that time was sent, and when its reply arrived, by the
+    /// client's clock. The window may be wider than the true one.
     request_window: (Instant, Instant),
 }
 
@@ -33,7 +35,8 @@ impl CachedRecord {
         }
     }
 
-    /// Returns the record that this client has written to replace this one.
+    /// Returns the record that this client has written to replace this one. Its tokens count from
+    /// the new version, and its times from the `now` that the rules were applied at.
     pub(super) fn after_write(self, version: u64, text: String) -> CachedRecord {
         let token_base = version;
         let time_base = self.stored.now;
@@ -54,8 +57,9 @@ impl CachedRecord {
         now.since(self.request_window.1) < MAX_CACHE_AGE
     }
 
-    /// Returns the record at a later time. `stored.now` is never later than the store's time, so
-    /// that no other client's lease expires early.
+    /// Returns the record as of `now` on the client's clock, or `None` if it is too old.
+    /// `stored.now` is never later than the store's time, so that no other client's lease expires
+    /// early.
     pub(super) fn extrapolate(mut self, now: Instant) -> Option<CachedRecord> {
         if !self.is_fresh(now) {
             return None;

@@ -1,9 +1,17 @@
 //! Lease expiry in stores without a clock: each client measures leases with its own clock.
 //!
-//! A client counts a lease's remaining time from when it first saw that lease, or from a time by
-//! which the lease had certainly been written. So no lease expires early. The client remembers the
-//! expiry, even if other clients write to the record later. [Stamps](stamps) pass it on to clients
-//! that have not seen the lease before.
+//! A lock's record has a lease for each holder and for each waiter's queue entry. Their ends are
+//! stored as offsets from the record's last write, and a reader does not know when that write was.
+//! So it counts the offsets from a time by which the write had certainly happened: its own read, or
+//! the store's timestamp of the write. That can only delay an expiry. The client remembers the
+//! earliest end that it has computed for a lease, even if other clients write to the record later.
+//!
+//! A *stamp* passes such an end on to clients that have not seen the lease before. It is an extra
+//! line in the record, with an upper bound on the lease's expiry by the store's own clock: see
+//! [`stamps`].
+//!
+//! In a `Stored` record, `time_base` is the instant that the offsets count from, and `now` is the
+//! time of the read. A `LeaseId` changes with each renewal, and has a token only for a holder.
 
 use super::stamps::{self, Stamp};
 use super::store::{Stored, TIME_ZERO};
@@ -46,10 +54,13 @@ pub(crate) struct StoreTimes {
 }
 
 impl StoreTimes {
-    /// True if a lease that ends at `stamp` probably expires soon, and well before `remaining` has
-    /// passed. A live holder's lease does not, so contenders need not read the store's clock.
+    /// True if reading the store's clock is worth its cost, because it would probably show that a
+    /// lease expires sooner than this client has measured. `stamp` is the lease's end by the
+    /// store's clock, and `remaining` is what is left of it by this client's measurement. A live
+    /// holder renews long before its lease ends, so its contenders need not read the clock.
     pub(crate) fn is_overdue(&self, stamp: Instant, remaining: Duration) -> bool {
-        // A waiter polls again within the maximum heartbeat interval.
+        // A waiter looks at the record again within 10 s, the longest heartbeat interval. A later
+        // expiry can wait until then.
         let soon = Duration::from_secs(11);
         let min_gain = Duration::from_secs(3);
 
@@ -67,7 +78,8 @@ pub(crate) enum Retention {
     Exactly(Duration),
 }
 
-/// The client's time in whole microseconds, offset so that it exceeds the age of any record.
+/// The client's time in whole microseconds. It starts at `TIME_ZERO`, which is decades after the
+/// clock's origin, so that the age of any record can be subtracted from it.
 pub(crate) fn now(runtime: &Runtime) -> Instant {
     TIME_ZERO + Duration::from_micros(runtime.now().as_nanos().div_ceil(1000))
 }
@@ -135,7 +147,8 @@ impl LeaseTracker {
         let now = stored.now;
         // Moving the time base back by the record's estimated age shows for how long its claims
         // have held and waited. An estimate must not expire a lease, so the age is added to each
-        // end again.
+        // end again. The cap of about 50 days keeps a wrong timestamp from moving the time base
+        // past the clock's origin.
         let age = times
             .written
             .map_or(Duration::ZERO, |written| times.likely_now.since(written));
@@ -176,7 +189,8 @@ impl LeaseTracker {
                 return false;
             };
 
-            // The `lock_delay` of an expired lease counts from when it expired.
+            // The second condition is for a lease that probably expired more than 2 s earlier than
+            // measured. That matters because its `lock_delay` counts from the expiry.
             let expired_for = times.likely_now.since(expiry);
             times.is_overdue(expiry, lease.end.since(now))
                 || now.since(lease.end) + Duration::from_secs(2) < expired_for
@@ -217,6 +231,8 @@ impl LeaseTracker {
             .filter(|seen| seen.values().any(|lease| lease.stamp.is_some()));
         let Some(seen) = seen else { return stamped };
 
+        // The write has no version yet, so 1 stands in for it. That affects only the tokens that
+        // this write issues, whose leases are new and have no stamp.
         for (id, ..) in Record::read(text, TIME_ZERO, 1)
             .unwrap_or_default()
             .leases()
@@ -282,7 +298,8 @@ impl LeaseTracker {
             .iter()
             .all(|holder| holder.state() == HoldState::Cooldown)
         {
-            // A non-blocking acquire succeeds only once the record is gone. Waiters keep their
+            // Only cooldowns are left. A client that tries once cannot measure them, and succeeds
+            // only once the record is gone, so the record should go on time. But waiters keep their
             // order only while it exists.
             return Some(if view.waiters.is_empty() {
                 Retention::Exactly(duration)
@@ -291,7 +308,8 @@ impl LeaseTracker {
             });
         }
 
-        // A hold that this client has not measured yet is granted or renewed by this write.
+        // A hold that this client has not measured yet is granted or renewed by this write. Without
+        // such a hold, return `None`.
         record
             .leases()
             .find(|(id, ..)| id.token.is_some() && !self.has_measured(name, id))?;

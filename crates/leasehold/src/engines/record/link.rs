@@ -72,7 +72,8 @@ enum State<S> {
 }
 
 impl<S: Send + Sync + 'static> Link<S> {
-    /// Starts to connect. `claims` is notified after each reconnect.
+    /// Starts to connect. After each reconnect, the client's open `claims` repeat their requests,
+    /// since they may have missed notifications.
     pub(crate) fn new(
         opener: Arc<impl Opener<Session = S>>,
         runtime: &Runtime,
@@ -232,8 +233,8 @@ impl<O: Opener> Reconnector<O> {
                 Ok((session, io_task)) => {
                     self.state.send_replace(State::Up(Arc::new(session)));
 
-                    // The requests pending on the old connection failed when it ended, long before
-                    // this one was open.
+                    // Make the claims repeat their requests. None is still pending on the old
+                    // connection: those failed when it ended.
                     if !is_first {
                         self.claims.on_reconnect();
                     }
@@ -245,7 +246,9 @@ impl<O: Opener> Reconnector<O> {
                     self.state.send_replace(State::Opening);
 
                     let uptime = self.runtime.now().since(opened_at);
-                    // Servers limit connections, so after an outage, lock holders reconnect first.
+                    // The end of an established connection may be an outage, after which all
+                    // clients reconnect at once. Servers limit connections, so a client without a
+                    // lock lets the holders go first.
                     if uptime > RETRY_DELAYS[1] && !self.claims.holds_any_lock() {
                         self.sleep_jittered(MAX_HOLDER_DELAY * 2).await;
                     }
@@ -261,7 +264,8 @@ impl<O: Opener> Reconnector<O> {
                     } else {
                         RETRY_DELAYS[1]
                     };
-                    // After a timeout, a pause would only prolong the outage.
+                    // An attempt that timed out has waited already, so a longer pause would only
+                    // prolong the outage.
                     self.sleep_jittered(if has_timed_out {
                         RETRY_DELAYS[0]
                     } else {

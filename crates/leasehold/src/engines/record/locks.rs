@@ -5,6 +5,10 @@
 //! Two kinds of write are cheaper than reading and swapping a record. A *create* writes the record
 //! of a free lock. If the lock is not free, a store may instead *append* the waiter's request to
 //! the record as a line that starts with `+`, which readers replay and the next rewrite absorbs.
+//!
+//! A mutex's holder caches the record that it created, and renews or releases with one *swap* (a
+//! compare-and-swap) while no other client has written. On Redis, a claim for permits that finds a
+//! plain mutex waits in that mutex's queue, the *foreign queue*, and not in a record.
 
 use super::admission::RttEstimator;
 use super::apply::to_reply;
@@ -51,6 +55,8 @@ impl<S: RecordStore> Locks<S> {
             .position(|request| self.is_in_foreign_queue(request))
         {
             Some(0) => {
+                // `None` means that the foreign queue has no reply to this request, which then
+                // continues to the record.
                 match self.send_foreign(&requests[0]).await {
                     Ok(None) => {}
                     result => {
@@ -149,17 +155,17 @@ impl<S: RecordStore> Locks<S> {
 
         let now = self.runtime.now();
 
-        // When this claim sent its previous request. A waiter outside the queue has no entry to
-        // refresh, so it never counts as idle below.
+        // `last` is when this claim sent its previous request. A waiter that found the queue full
+        // is *outside the queue*: it has no entry to refresh, so it never counts as idle below.
         let last = self.claims.open().get_mut(&claim).and_then(|open| {
             let last = open.requested_at.replace(now);
             if open.outside_queue { None } else { last }
         });
 
-        // A first request tries to create the record. So does an idle waiter, whose previous
-        // request is more than half a heartbeat interval old: that appends its heartbeat in one
-        // round trip. A waiter that polls for its grant must not, since each appended request
-        // delays the writes of other clients.
+        // A claim's first request goes to `create`. So does the heartbeat of an idle waiter, whose
+        // previous request is more than half a heartbeat interval (`place_margin`) old: the store
+        // appends it in one round trip. A waiter that polls for its grant must not append, since
+        // each append makes the swaps of other clients conflict.
         let is_idle = last.is_some_and(|last| now.since(last) * 2 > terms.place_margin);
         let may_append = terms.ttl <= S::MAX_APPEND_TTL && !self.must_store_place(request, now);
         let appends =
@@ -174,7 +180,8 @@ impl<S: RecordStore> Locks<S> {
                 return Ok(vec![to_reply(RecordReply::Claim(reply), request, version)?]);
             }
             Write::Conflict(stored) => {
-                // An estimate from a slower time would keep this waiter out of the queue.
+                // The round-trip time limits the length of the queue. Lower its estimate first, or
+                // one from a slower period could keep this waiter out.
                 self.rtt.add_upper_bound(self.runtime.now().since(now));
                 return self.apply_one(request, Some((stored, now))).await;
             }
@@ -182,8 +189,9 @@ impl<S: RecordStore> Locks<S> {
         };
         self.rtt.add_sample(self.runtime.now().since(now));
 
-        // Remember the first append for `must_store_place`, until the record is rewritten. A
-        // rewrite changes `token_base`, and stores the waiter's position for good.
+        // In this store, appended requests expire, and the waiter's position with its first one. So
+        // remember when that one was sent, for `must_store_place`. Forget it once `token_base` has
+        // changed: the record was then rewritten, which stores the position for good.
         if S::APPENDS_EXPIRE
             && let Some(open) = self.claims.open().get_mut(&claim)
         {
@@ -205,8 +213,8 @@ impl<S: RecordStore> Locks<S> {
     }
 
     /// True if a waiter must rewrite the record to keep its position in the queue. Until a client
-    /// does, the position depends on the waiter's first appended request, which expires soon.
-    /// Returns true only once for each such request.
+    /// does, the position depends on the waiter's first appended request, which may expire after
+    /// one TTL. So this returns true, once, when two thirds of that TTL have passed.
     fn must_store_place(&self, request: &Request, now: Instant) -> bool {
         let is_old =
             |(_, sent_at): &mut (u64, Instant)| now.since(*sent_at) > request.terms.ttl * 2 / 3;
@@ -217,7 +225,8 @@ impl<S: RecordStore> Locks<S> {
             .is_some()
     }
 
-    /// Acquires a free lock in one round trip.
+    /// Acquires a free lock in one round trip. If the lock is not free, the store may append a
+    /// waiting claim's queue entry instead. The returned reply is valid only with `Write::Done`.
     async fn create(
         &self,
         name: &ResourceName,
@@ -262,7 +271,9 @@ impl<S: RecordStore> Locks<S> {
             .count()
             > MAX_APPENDED;
 
-        // An entry beyond the queue limit is not refreshed, and expires.
+        // A waiter beyond the queue limit does not compact the record. It will not refresh its
+        // entry either, which then expires. `knows_waiter` is false if the appended line is not
+        // enough for other clients to serve this waiter.
         let is_admitted = self.admits(&record, stored.now, request);
         let must_compact = needs_compaction && is_admitted;
         if must_compact || !record.knows_waiter(params.claim, params.want) {
@@ -337,14 +348,15 @@ impl<S: RecordStore> Locks<S> {
             .get_mut(&claim)
             .map(|open| (open.uncontended.take(), open.lost_reply));
 
-        // After a lost reply, the claim may still be in flight. The general path orders the release
-        // after it.
+        // If a request of this claim got no reply, it may still be in flight. `apply` then makes
+        // sure that the release is ordered after it, so the cached record is not used.
         let cached = match open {
             Some((cached, lost_reply)) if !lost_reply => cached,
             _ => None,
         };
 
-        // Only a plain release leaves the record empty. All other modes need the core's rules.
+        // Only a holder's own release without a cooldown (`keep`) leaves the record empty. All
+        // other modes need the core's rules.
         let (
             Some(UncontendedHold { version, .. }),
             ReleaseMode::Own {

@@ -3,6 +3,16 @@
 //! A store keeps each lock's [`Record`](leasehold_core::table::Record) as text. The client applies
 //! the core's rules, and the store only swaps the text. Each store implements [`RecordStore`].
 //! Redis uses this engine too, for locks with several permits.
+//!
+//! This file queues the requests, runs one task per lock that executes them in order, enforces
+//! their deadlines, and sends the replies. `locks` has the reads and writes. Terms:
+//!
+//! - A store has a *backlog* if it has just executed a request, but slowly. An overdue request is
+//!   then probably queued in the store, and not lost on a dead connection.
+//! - Only the SQL stores have a *scheduler*. It batches statements, sends renewals first, and
+//!   checks its own connections.
+//! - A *foreign* holder is one that keeps no record, such as a plain Redis mutex. A claim that it
+//!   blocks may wait in that mutex's queue, the *foreign queue*.
 
 mod access;
 pub(super) mod admission;
@@ -63,7 +73,9 @@ struct Shared<S> {
     queues: Mutex<Queues>,
     /// Wakes [`Engine::close`] when the last request has completed.
     idle: Notify,
+    /// Deletes the records of locks that are no longer used.
     sweeper: Sweeper,
+    /// Polls for the grants of waiters that the store does not notify.
     poller: Poller,
     backlog: Backlog,
     /// True while a probe checks whether the connection still responds.
@@ -270,13 +282,14 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         if !S::CAN_ARBITRATE_FALLBACK {
             return cannot_arbitrate(S::NAME);
         }
-        // The deadline is enforced inside, where a timeout also checks the connection.
+        // `run` gets no deadline, because a timeout must also make the store check its connection.
+        // This client may send no other request that would detect a dead connection for a long
+        // time.
         self.run(Instant::FAR, move |shared| async move {
             let runtime = &shared.locks.runtime;
             let locks = &shared.locks;
             let result = runtime.timeout_at(deadline, locks.access(request)).await;
             result.unwrap_or_else(|| {
-                // No other request may come along to detect a dead connection for a long time.
                 locks.store.on_timeout(&ResourceName::reserved("access"));
                 Err(Error::unanswered())
             })
@@ -377,8 +390,9 @@ impl<S: RecordStore> Shared<S> {
         let mut execution = pin!(self.locks.execute(requests));
         let mut replies = runtime.timeout_at(deadline, execution.as_mut()).await;
         if replies.is_none() && requests.iter().any(is_renewal) {
-            // A late renewal is still awaited while the store works through a backlog. But that
-            // progress may be on other connections while this one is dead, so leave time to retry.
+            // A late renewal is still awaited while the store works through a backlog. But the
+            // store's progress may be on other connections while this one is dead. So the wait ends
+            // after a third of the TTL, which leaves time to retry.
             let give_up_at = now + first.terms.ttl / 3;
             replies = self.await_late_renewal(execution, give_up_at).await;
         }
@@ -394,6 +408,8 @@ impl<S: RecordStore> Shared<S> {
 
         if replies.first().is_some_and(is_success) {
             let finished_at = runtime.now();
+            // `place_margin` is the heartbeat interval. A success that took half of it shows a
+            // backlog.
             let timeout = first.terms.place_margin;
             self.backlog
                 .on_success(finished_at, finished_at.since(now), timeout);
@@ -426,7 +442,9 @@ impl<S: RecordStore> Shared<S> {
         None
     }
 
-    /// True for a new claim while renewals are late. A scheduler puts those first by itself.
+    /// True if a claim is rejected without being sent: it is new, and would add to the backlog in
+    /// which this client's renewals are already late. A store with a scheduler needs no such rule,
+    /// since it sends renewals first.
     fn must_hold_back(&self, request: &Request) -> bool {
         self.backlog.has_late_renewals()
             && self.locks.store.scheduler().is_none()
@@ -449,30 +467,35 @@ impl<S: RecordStore> Shared<S> {
         });
     }
 
+    /// Updates the claim's state from its reply, starts or stops polling for it, and sends the
+    /// reply.
     fn reply(self: &Arc<Self>, request: Request, reply: Reply) {
         let mut is_notified = self.locks.store.notifies();
         if let Some(open) = self.locks.claims.open().get_mut(&request.claim) {
             if matches!(&reply, Reply::Claim(Err(error)) if error.outcome_unknown()) {
-                // Clearing `requested_at` keeps the claim's next request from being appended. On a
-                // store that is too slow to reply, no client would ever compact the record.
+                // The request may still be executed, so the claim's release must be ordered after
+                // it (`lost_reply`). Without `requested_at`, the claim's next request rewrites the
+                // record instead of appending to it. Otherwise, on a store that is too slow to
+                // reply, all clients would keep appending, and none would compact the record.
                 open.lost_reply = true;
                 open.requested_at = None;
             }
             open.is_granted |= is_grant(&reply);
 
-            let is_blocked = std::mem::take(&mut open.blocked_by_foreign);
-            // A claim in the foreign queue is notified only if the holder is a Leasehold mutex. The
-            // release of another library's lock sends no notification.
+            // A claim in the foreign queue is notified only if the holder is a Leasehold mutex,
+            // which the reply shows by naming its claim. The release of another library's lock
+            // sends no notification.
+            let is_from_foreign_queue = std::mem::take(&mut open.blocked_by_foreign);
             let is_behind_claim =
-                matches!(&reply, Reply::Claim(Ok(ClaimReply::Queued(by))) if by.by.is_some());
-            is_notified &= !is_blocked || is_behind_claim;
+                matches!(&reply, Reply::Claim(Ok(ClaimReply::Queued(other))) if other.by.is_some());
+            is_notified &= !is_from_foreign_queue || is_behind_claim;
 
             // A claim that the record has granted or queued is no longer in the foreign queue.
             let is_in_record = matches!(
                 &reply,
                 Reply::Claim(Ok(ClaimReply::Granted(_) | ClaimReply::Queued(_)))
             );
-            open.in_foreign_queue &= is_blocked || !is_in_record;
+            open.in_foreign_queue &= is_from_foreign_queue || !is_in_record;
         }
 
         // Poll for a waiter's grant if no notification will report it.

@@ -1,7 +1,12 @@
 //! Polls the records in which this client waits, in stores that cannot notify it.
 //!
-//! One task serves all waiters of a client. It only reads: when a record shows that a waiter's turn
-//! may have come, it sends `AskAgain`, and the waiter's own request gets the grant.
+//! A record has the holders and the queue of one lock. One task serves all waiters of a client. It
+//! only reads: when a record shows that a waiter's turn may have come, it sends the event
+//! `AskAgain`. The waiter then repeats its request, and gets the grant as the reply.
+//!
+//! Each store sets its intervals in `Polling`: the n-th waiter of a queue polls every n times
+//! `base`, up to `max`. With `backoff`, the interval also doubles while the waiter does not
+//! advance.
 
 use super::locks::Locks;
 use super::store::{Polling, RecordStore, Stored};
@@ -31,7 +36,9 @@ pub(super) struct Poller {
 #[derive(Debug)]
 struct PolledRecord {
     version: u64,
+    /// How many released holds were still in their cooldown.
     cooldowns: usize,
+    /// This client's claims that wait for the lock.
     waiters: Vec<ClaimId>,
     /// The queue position of the first of these waiters.
     position: Option<usize>,
@@ -125,7 +132,8 @@ impl Poller {
 
         for (_, entry) in &mut due {
             entry.due = now + entry.interval;
-            // A client of another engine may hold the lock for a long time.
+            // A holder that keeps no record, such as another library's lock, may stay for a long
+            // time. Polls for it back off in every store.
             if polling.backoff || entry.version == Stored::FOREIGN_VERSION {
                 entry.interval = polling.max.min(entry.interval * 2);
             }
@@ -157,15 +165,16 @@ impl Poller {
         }
     }
 
-    /// Returns the claims that must repeat their request: those that are no longer queued, and the
-    /// one that needs to know when a new cooldown ends.
+    /// Returns the claims that must repeat their request: those that are no longer queued, because
+    /// they were granted or their entry has expired, and the one that needs to know when a new
+    /// cooldown ends.
     fn on_change(&self, name: &ResourceName, stored: &Stored, polling: Polling) -> Vec<ClaimId> {
         let mut records = self.records.locked();
         let Some(entry) = records.get_mut(name) else {
             return Vec::new();
         };
 
-        // A client of another engine holds the lock, so there is no queue to look at.
+        // The holder keeps no record, so there is no queue to look at.
         if stored.blocker.is_some() {
             entry.version = stored.version;
             entry.interval = polling.base;
@@ -180,7 +189,8 @@ impl Poller {
 
         let position_of = |claim: &ClaimId| queue.iter().position(|waiter| waiter.claim == *claim);
         let first = entry.waiters.iter().filter_map(position_of).min();
-        // A renewal brings no waiter closer to its turn.
+        // With `backoff`, a change that leaves this client's first waiter in its position, such as
+        // a renewal, does not reset the interval.
         let is_unchanged =
             first.is_some() && first == std::mem::replace(&mut entry.position, first);
         if !(polling.backoff && is_unchanged) {
@@ -189,7 +199,9 @@ impl Poller {
             entry.interval = polling.max.min(polling.base * rank);
         }
 
-        // The n-th cooldown concerns the n-th waiter, so that one waiter retries when each ends.
+        // No write marks the end of a cooldown, so a waiter must learn that time from a reply, and
+        // retry then. The n-th cooldown is assigned to the n-th waiter, so that one waiter retries
+        // when each ends.
         let cooldowns = record.cooldowns();
         let has_new_cooldown = cooldowns > std::mem::replace(&mut entry.cooldowns, cooldowns);
         let next_up = if has_new_cooldown {

@@ -2,6 +2,13 @@
 //!
 //! Besides the trait `RecordStore` and the types of its reads and writes, this file has `Claims`:
 //! the client's open claims, through which a store delivers its notifications.
+//!
+//! A record's text is relative to the write that stored it: its times are offsets from a *time
+//! base*, and the tokens that it issues are offsets from the write's version. So a client can build
+//! the text before the store has assigned either.
+//!
+//! A holder "of another engine", or *foreign* holder, has the lock without a record: a plain Redis
+//! mutex, another library's lock, or another program's Kubernetes Lease.
 
 use crate::engine::changes::NextChange;
 use crate::engine::{Event, EventSender, Reply, Request};
@@ -50,7 +57,8 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     /// the *foreign queue*: see [`RecordStore::send_to_foreign_queue`].
     const HAS_FOREIGN_QUEUE: bool = false;
 
-    /// See [`Capabilities::keeps_free_locks`](crate::engine::Capabilities::keeps_free_locks).
+    /// True if the store never deletes the record of a free lock: see
+    /// [`Capabilities::keeps_free_locks`](crate::engine::Capabilities::keeps_free_locks).
     const KEEPS_FREE_LOCKS: bool = false;
 
     /// See [`crate::engine::Capabilities::max_heartbeat_interval`].
@@ -66,9 +74,11 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     /// The maximum number of records in one poll. The other records that are due are polled next.
     const MAX_POLL_SIZE: usize = usize::MAX;
 
+    /// How many waiters may queue for one lock. Each adds writes that compete with the renewals.
     const QUEUE_LIMIT: QueueLimit = QueueLimit::DATABASE;
 
-    /// Returns the record for `inspect`, if its leases probably expire sooner than is certain.
+    /// Returns the record with the probable ends of its leases, for display. Only a store whose
+    /// clients know just an upper bound on each end needs this.
     fn with_likely_ends(&self, _: &ResourceName, _: &Stored) -> Option<Stored> {
         None
     }
@@ -106,9 +116,13 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     /// True if the store delivers notifications. Otherwise waiters poll for their grants.
     fn notifies(&self) -> bool;
 
-    /// Writes `text` if the lock is free; its times count from this write. Otherwise appends
-    /// `+OFFSET entry` to the record, unless `entry` is empty. An empty `text` leaves a free lock
-    /// free, and is ordered after all writes that the store has already received.
+    /// Writes `text` if the lock is free; its times count from this write. Otherwise appends the
+    /// queue entry `entry` to the record as the line `+OFFSET entry`, where `OFFSET` is the time
+    /// since the record's time base. If `entry` is empty or the store cannot append, that case is a
+    /// conflict.
+    ///
+    /// An empty `text` leaves a free lock free. It serves as a read that is ordered after all
+    /// writes that the store has already received.
     fn create(
         &self,
         name: &ResourceName,
@@ -226,7 +240,8 @@ pub(crate) struct Stored {
     pub(crate) blocker: Option<Blocker>,
 }
 
-/// The time base of a record before the store has assigned one.
+/// The time base of a record before the store has assigned one. It is about 36 years after the
+/// clock's origin, so that earlier instants can be represented too.
 pub(crate) const TIME_ZERO: Instant = Instant::from_nanos(1 << 60);
 
 impl Stored {
@@ -293,7 +308,8 @@ impl<'a> Change<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Notification {
     pub(crate) client: u64,
-    /// The store appends the token to this.
+    /// The message without its last field, the token. That is known only once the write has its
+    /// version, so the store or the receiver appends it.
     pub(crate) message: String,
     /// The token's offset from the version of the write.
     pub(crate) token_offset: u64,
@@ -318,6 +334,8 @@ impl Notification {
         clients
     }
 
+    /// Tells a waiter that it was granted the lock. Its lease counts from the numbered request that
+    /// last refreshed its queue entry. `None` for a grant that did not come from the queue.
     pub(crate) fn granted(grant: &Grant, token_offset: u64) -> Option<Notification> {
         let LeaseSpan::FromClaim(ReqNo(number)) = grant.bound else {
             return None;
@@ -379,6 +397,7 @@ pub(crate) struct Claims {
     locks: Arc<Mutex<OpenLocks>>,
 }
 
+/// What the engine remembers about a claim between its requests.
 #[derive(Debug)]
 pub(crate) struct OpenClaim {
     pub(super) name: ResourceName,
@@ -386,8 +405,9 @@ pub(crate) struct OpenClaim {
     pub(super) uncontended: Option<UncontendedHold>,
     /// When its last claim request started, unless that request's outcome is unknown.
     pub(crate) requested_at: Option<Instant>,
-    /// While its position depends on its first appended request: the [`Stored::token_base`] of the
-    /// record, which changes with each write, and when that request was sent.
+    /// Set while its position in the queue depends on its first appended request, which may expire.
+    /// It has the record's [`Stored::token_base`], which changes when the record is rewritten, and
+    /// the time at which that request was sent.
     pub(crate) first_append: Option<(u64, Instant)>,
     /// True if one of its requests got no reply, and may still be executed.
     pub(crate) lost_reply: bool,

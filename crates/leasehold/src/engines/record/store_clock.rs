@@ -1,8 +1,10 @@
 //! The clock of a store that is reached over HTTP.
 //!
-//! The `Date` header may come from a proxy with a different clock, so it never expires a lease. It
-//! only suggests that a lease may have expired. The client then has the store timestamp a write,
-//! and compares that with the lease's stamp, so that both readings come from the same clock.
+//! A client that sees a lease for the first time needs the store's time to tell whether it has
+//! expired. The `Date` header may come from a proxy with a different clock, so it never expires a
+//! lease. It only suggests that a lease may have expired. The client then takes a *reading*: it has
+//! the store timestamp a write. The lease's expiry was computed from such a timestamp too, so both
+//! times come from the same clock.
 
 use super::leases::StoreTimes;
 use crate::error::{Error, ErrorKind};
@@ -31,6 +33,7 @@ pub(crate) struct StoreClock {
 
 #[derive(Clone, Copy, Debug)]
 struct Reading {
+    /// The store's timestamp of the write.
     stamp: Instant,
     /// When it arrived, by the client's clock.
     seen_at: Instant,
@@ -39,15 +42,19 @@ struct Reading {
 }
 
 impl StoreClock {
-    /// Returns the times for a record that the store has timestamped with `written`.
+    /// For a record that the store has timestamped with `written`, returns an upper bound on the
+    /// time of that write, a lower bound on the store's current time, and an estimate of that time.
+    /// Only the bounds may expire a lease.
     pub(crate) fn times(&self, http: &Http, written: Option<Instant>) -> StoreTimes {
         let now = http.runtime().now();
         let date = http.server_time();
         let last = *self.last_reading.locked();
         let recent = |max_age| last.filter(|reading| now.since(reading.seen_at) < max_age);
 
-        // No lease may expire early because this client's clock runs fast, or because the store's
-        // clock was set back after the reading.
+        // The last reading plus the time since then is a lower bound. Only 99 % of that time
+        // counts, in case this client's clock runs fast. In case the store's clock was set back
+        // after the reading, the bound is capped at `Date`, plus the second that the header
+        // truncates.
         let min_now = recent(MAX_READING_AGE)
             .map(|reading| reading.stamp + now.since(reading.seen_at).mul_f64(0.99));
         let min_now = min_now.map(|min_now| min_now.min(date + Duration::from_secs(1)));

@@ -15,7 +15,8 @@ use std::time::Duration;
 
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a free record is kept. It keeps the tokens of a frequently used lock increasing.
+/// How long the empty record of a free lock is kept. While it exists, a SQL database can make sure
+/// that the next claim's version, and so its token, is larger than that of the last write.
 const FREE_RECORD_TTL: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
@@ -68,6 +69,8 @@ impl Sweeper {
             return;
         };
 
+        // After an error or an empty page, `after` is empty, so the next sweep starts from the
+        // first name.
         let (after, removed_most) = result.unwrap_or_default();
         let mut next = self.next.locked();
         // Continue at once: short-lived names may appear faster than one page per second.

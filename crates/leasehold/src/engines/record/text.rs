@@ -75,7 +75,8 @@ fn read_line(line: &str) -> Option<(u64, &str)> {
     Some((u64::from_str_radix(client, 16).ok()?, json))
 }
 
-/// The holders and waiters of a stored record, with their clients.
+/// The holders and waiters of a stored record, with their clients. A `blocker` is a holder that
+/// keeps no record, such as another library's lock; the text is then the store's name for it.
 pub(crate) fn inspect(resource: ResourceName, stored: &Stored) -> Result<Inspection, Error> {
     if let Some(Blocker { lease_left, .. }) = stored.blocker {
         let foreign = Some(stored.text.clone());
