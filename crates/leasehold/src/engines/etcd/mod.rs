@@ -7,8 +7,16 @@
 //! | `leasehold/i/CLIENT` | the notifications of one client |
 //! | `leasehold/t/ID` | empty; exists while a timer runs |
 //!
-//! etcd has no readable clock, so clients measure the leases: see `LeaseTracker`. For non-blocking
-//! acquires, an etcd lease deletes the record some time after its last holder's lease has expired.
+//! A record is the state of one lock as text. A waiter can append its request as a key of its own,
+//! which the next write of the record absorbs and deletes. Each client watches its *inbox* (`i/`)
+//! for grants. Versions and tokens derive from etcd's revision.
+//!
+//! etcd has no readable clock, so each client measures a holder's lease on its own clock, from when
+//! it first saw it (`LeaseTracker`). A non-blocking acquire does not stay long enough for that. So
+//! each record is also attached to an *etcd lease*, etcd's own expiry for keys, which deletes it
+//! some time after its last holder's lease has expired. How long that etcd lease must last is the
+//! record's *retention*. A *timer* is an etcd lease that times the holders of a shared lock: see
+//! `timers`.
 
 mod messages;
 mod opener;
@@ -153,6 +161,12 @@ const MIN_DELETE_DELAY: Duration = Duration::from_secs(2);
 
 const TOKENS_PER_WRITE: u64 = Tokens::PER_WRITE as u64;
 
+// The operators and the targets of a `Compare`. The default operator is "equal".
+const GREATER: i32 = 1;
+const LESS: i32 = 2;
+const CREATE_REVISION: i32 = 1;
+const MOD_REVISION: i32 = 2;
+
 /// Converts a revision to the write number that tokens count from. The factor leaves room for the
 /// tokens of one write before those of the next revision begin.
 fn write_number(revision: i64) -> u64 {
@@ -174,8 +188,8 @@ fn prefix_range(prefix: &str) -> RangeRequest {
 }
 
 impl Etcd {
-    /// The key is a prefix only of the record's own queue entries: names have no control
-    /// characters.
+    /// Names have no control characters, so the final line feed keeps this key from being a prefix
+    /// of another lock's key. Its prefix range has exactly the record and its appended entries.
     fn record_key(&self, name: &str) -> String {
         format!("{}r/{name}\n", self.prefix)
     }
@@ -275,8 +289,9 @@ impl Etcd {
         reply
     }
 
-    /// Returns a lower bound on the age of a record in cooldown, and zero for all others. Such a
-    /// record has its own etcd lease, which shows the age to clients that have not seen it before.
+    /// Returns a lower bound on the age of a record that has only cooldowns, and zero for all
+    /// others. Such a record gets an etcd lease of exactly its remaining cooldown. What is left of
+    /// that etcd lease shows the age to a client that has not seen the record before.
     async fn cooldown_age(&self, name: &ResourceName, kvs: &[KeyValue]) -> Duration {
         // A record with appended entries has waiters.
         let [record] = kvs else { return Duration::ZERO };
@@ -365,17 +380,22 @@ impl Etcd {
         let token_base = write_number(record.mod_revision);
         let mut text = value_text(record)?.to_owned();
 
-        // Writing the record deletes the appended entries. An older entry has outlived an expired
-        // record, and its waiter could not withdraw it.
+        // Each swap of the record deletes the appended entries. An entry that is older than the
+        // record is left over from an earlier record that expired. It is ignored, since its waiter
+        // could not withdraw it.
         let mut appended: Vec<&KeyValue> = kvs
             .iter()
             .filter(|kv| kv.mod_revision > record.mod_revision)
             .collect();
         appended.sort_by_key(|entry| entry.mod_revision);
         for entry in appended {
+            // The time of the append is unknown. With the offset 0, the entry counts from this
+            // read, which can only delay its expiry.
             text.push_str(&format!("+0 {}", value_text(entry)?));
         }
 
+        // The version is the revision of the read, and not of the record's key, so that `swap` can
+        // check that none of the lock's keys is newer.
         let version = write_number(revision);
         let time_base = now.before(age);
         let stored = Stored {
@@ -407,6 +427,7 @@ fn value_text(kv: &KeyValue) -> Result<&str, Error> {
     std::str::from_utf8(&kv.value).map_err(|_| Error::config("the record of this lock is damaged"))
 }
 
+/// Without a `lease`, the key stays attached to its current etcd lease.
 fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>, lease: Option<i64>) -> RequestOp {
     let ignore_lease = lease.is_none();
     let lease = lease.unwrap_or(0);
@@ -443,7 +464,7 @@ impl RecordStore for Etcd {
 
         // etcd gives a key that does not exist a `create_revision` of 0.
         let absent = Compare {
-            target: 1,
+            target: CREATE_REVISION,
             key: key.clone().into(),
             create_revision: Some(0),
             ..Compare::default()
@@ -453,7 +474,8 @@ impl RecordStore for Etcd {
             let read_op = RequestOp {
                 operate: Some(Operate::Range(prefix_range(&key))),
             };
-            // An appended entry's key ends with its claim ID and its request number.
+            // An appended entry's key ends with its claim ID and its request number, which are the
+            // entry's second and fourth fields. An empty entry has neither, and appends nothing.
             let mut fields = entry.split(' ').skip(1).step_by(2);
             let claim = fields
                 .next()
@@ -500,8 +522,8 @@ impl RecordStore for Etcd {
 
         // The record must still exist, since a deleted one would pass the comparison below.
         let exists = Compare {
-            result: 1,
-            target: 1,
+            result: GREATER,
+            target: CREATE_REVISION,
             key: key.clone().into(),
             create_revision: Some(0),
             ..Compare::default()
@@ -513,14 +535,17 @@ impl RecordStore for Etcd {
         let first = all_keys.key.clone();
         let range_end = all_keys.range_end.clone();
         let unchanged = Compare {
-            result: 2,
-            target: 2,
+            result: LESS,
+            target: MOD_REVISION,
             key: first,
             mod_revision: next_revision,
             range_end,
             ..Compare::default()
         };
 
+        // `retention` is `None` unless this write grants or renews a hold, or leaves only
+        // cooldowns. A new etcd lease hides how old the other holders' leases are. So the text
+        // carries *stamps*, lines that tie those leases to a timer.
         let retention = self.leases.retention(name, change.text);
         let mut text = self.leases.add_stamps(name, change.text);
         let timer = if retention.is_some() {
@@ -561,7 +586,7 @@ impl RecordStore for Etcd {
             }
         };
 
-        // Notifications need only a short retention.
+        // If the record keeps its etcd lease, the inboxes still need one, and the shortest will do.
         let keep = retention
             .or((!change.notifications.is_empty()).then_some(Retention::AtLeast(Duration::ZERO)));
         Ok(match self.write(name, keep, request).await? {
@@ -634,7 +659,8 @@ impl RecordStore for Etcd {
         };
 
         let lease_cache = std::mem::take(&mut *self.lease_cache.lock().await);
-        // A write that is still in flight may carry another client's grant.
+        // A write that is still in flight may attach a record to one of these etcd leases after the
+        // check. Revoking it would then delete that record, perhaps with another client's grant.
         if self.in_flight.load(Ordering::Relaxed) == 0 {
             // A lease that cannot be revoked expires by itself.
             join_all(

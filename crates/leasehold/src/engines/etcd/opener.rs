@@ -198,11 +198,14 @@ impl Service<Uri> for Dialer {
     }
 }
 
-/// Delivers the notifications that were put into an inbox.
+const PUT_EVENT: i32 = 0;
+
+/// Delivers the notifications that were put into an inbox. The token of a grant counts from the
+/// revision of that write.
 fn deliver(claims: &Claims, events: Vec<WatchEvent>) {
     for kv in events
         .into_iter()
-        .filter(|event| event.kind == 0)
+        .filter(|event| event.kind == PUT_EVENT)
         .filter_map(|event| event.kv)
     {
         claims.on_notifications(
@@ -233,8 +236,9 @@ impl Opener for EtcdOpener {
     }
 }
 
-/// Converts an error of the first requests on a connection. If the connection breaks this early,
-/// the port usually belongs to another service: any server accepts before it reads the request.
+/// Converts an error of the first requests on a connection. A status with a source is a transport
+/// error, and not a response of etcd. If the connection breaks this early, the port usually belongs
+/// to another service: any server accepts before it reads the request.
 fn handshake_error(host: &str, status: Status) -> Error {
     if std::error::Error::source(&status).is_none() {
         return to_error(status).with_server(host);

@@ -167,11 +167,13 @@ impl Session {
         Ok(grpc)
     }
 
+    /// Watches a key, and returns its events once the server has confirmed the watch.
     pub(super) async fn watch(&self, key: &str) -> Result<Streaming<WatchResponse>, Status> {
         let create = Some(RangeRequest {
             key: key.into(),
             range_end: Vec::new(),
         });
+        // The stream of requests stays open after its only message, for as long as the watch.
         let mut request = with_token(
             stream::iter([WatchRequest { create }]).chain(stream::pending()),
             &*self.token.lock().await,
@@ -195,7 +197,9 @@ impl Session {
                 canceled: false,
                 ..
             }) => Ok(events),
-            // The server gives no machine-readable reason.
+            // The server gives no machine-readable reason for rejecting a watch. Without a login,
+            // assume that it requires one, and return the status that `to_error` maps to that
+            // message.
             _ if !self.login.is_set() => Err(Status::invalid_argument("user name is empty")),
             _ => Err(Status::permission_denied("the watch was rejected")),
         }
@@ -217,6 +221,8 @@ fn is_token_expired(status: &Status) -> bool {
         .any(|text| status.message().contains(text))
 }
 
+/// Maps a gRPC status to an error. After a status that is not listed, the server may have executed
+/// the request. `Aborted` is what `Session::ready` returns before anything is sent.
 pub(super) fn to_error(status: Status) -> Error {
     let mentions = |text| status.message().contains(text);
     let error = match status.code() {

@@ -4,10 +4,12 @@
 //! before it counts as expired. An *etcd lease* is etcd's own expiry for keys, and etcd does report
 //! its remaining time.
 //!
-//! Each grant and renewal attaches the record to a new etcd lease, so a dead reader's hold would
-//! never expire while other readers come and go. A client that extends the record's life starts a
-//! timer for the other holders, and names it in their [stamps](crate::engines::record::stamps). No
-//! client revokes a timer or keeps it alive.
+//! The lock's record is attached to an etcd lease, which deletes it once all holders are dead. But
+//! each grant and renewal can move the record to a later one, so a dead reader's hold would never
+//! expire while short-lived readers come and go. A client that extends the record's life therefore
+//! starts a timer for the other holders. For each, it adds a
+//! [stamp](crate::engines::record::stamps) to the record: a line that says how long before that
+//! timer the hold expires. No client revokes a timer or keeps it alive.
 
 use super::messages::{LeaseRequest, RangeRequest, RequestOp};
 use super::{Etcd, MIN_DELETE_DELAY, grant_lease, put, time_to_live};
@@ -22,7 +24,9 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Rate limit for timer requests. A long-lived client needs none, since it remembers the leases.
+/// Limits the extra requests that start a timer or query a record's etcd lease. The initial
+/// allowance serves a short-lived client. A long-lived one can do without these requests, since it
+/// remembers the leases that it has measured.
 pub(super) struct TimerBudget {
     started: Instant,
     spent: AtomicU64,
@@ -63,6 +67,8 @@ impl Etcd {
             return Ok(None);
         }
 
+        // The times in `text` are offsets, so any time base will do. The version 1 is a
+        // placeholder.
         let mut record = Record::read(text, TIME_ZERO, 1).unwrap_or_default();
         let delay = record
             .holds
@@ -83,7 +89,9 @@ impl Etcd {
             return Ok(None);
         }
 
-        // Safe: the times in `text` count from before this request, and the timer starts after it.
+        // The times in `text` count from before this request, and the timer starts after it. So a
+        // stamp can only place an expiry later than the true one. The timer outlasts the last of
+        // these holds and its lock delay.
         let ttl =
             Duration::from_secs((last_end.since(TIME_ZERO) + delay + MIN_DELETE_DELAY).as_secs());
         let id = grant_lease(&*self.link.session().await?, ttl.as_secs().cast_signed())
@@ -104,7 +112,9 @@ impl Etcd {
         Ok(Some(put(self.timer_key(id), "", Some(id))))
     }
 
-    /// Measures the leases in a record that is attached to the etcd lease `record_lease`.
+    /// Returns the record with the earliest safe end of each lease: by this client's own
+    /// measurement, by the lease's timer, or by `record_lease`, the etcd lease that the record is
+    /// attached to. Timers are queried only for leases that this client has not seen before.
     pub(super) async fn measure_leases(
         &self,
         name: &ResourceName,
@@ -126,9 +136,10 @@ impl Etcd {
             .into_iter()
             .map(|id| async move { Some((id, self.timer_expiry(id).await?)) });
 
-        // The record's own etcd lease outlasts all its holders. For a mutex it is never replaced
-        // while the holder is dead, so it need not be queried. A mutex's record starts with `1 1`:
-        // format 1, one permit.
+        // The record's own etcd lease outlasts all its holders, so its expiry is an upper bound on
+        // theirs. A dead mutex holder's record is deleted by that etcd lease anyway, since no grant
+        // or renewal replaces it, so only a shared lock needs the query. A mutex's record starts
+        // with `1 1`: format 1, one permit.
         let is_shared = !stored.text.starts_with("1 1\n");
         let should_query =
             is_shared && !self.leases.has_seen(name) && self.timers.try_spend(self.runtime.now());
@@ -170,7 +181,8 @@ impl Etcd {
             return Some(end);
         }
 
-        // A lagging leader may not know a new etcd lease, but a read of its key is never stale.
+        // The server does not know the timer. Either it has expired, or it is new and the leader
+        // lags. A read is never stale, so the timer has expired only if its key is gone too.
         let key = RangeRequest {
             key: self.timer_key(id).into(),
             range_end: Vec::new(),
@@ -183,7 +195,8 @@ impl Etcd {
             .then(|| leases::now(&self.runtime))
     }
 
-    /// Returns the latest time at which an etcd lease expires; `Some(None)` if it does not exist.
+    /// Returns the latest time at which an etcd lease expires: `Some(None)` if it does not exist,
+    /// and `None` if the request fails.
     async fn lease_expiry(&self, id: i64) -> Option<Option<Instant>> {
         let session = self.link.session().await.ok()?;
         let state = time_to_live(&session, LeaseRequest { id, keys: false })
