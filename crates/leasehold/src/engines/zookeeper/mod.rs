@@ -5,8 +5,14 @@
 //! | `leasehold/NAME` | the record |
 //! | `leasehold/.CLIENT` | the last notifications of one client; an ephemeral node |
 //!
-//! No lock depends on a session. Each write returns the leader's time, which gives a record's age,
-//! and clients measure the leases from there: see `LeaseTracker`.
+//! A record is the state of one lock as text. The second node is a client's *inbox*, into which
+//! other clients write its grants. No lock depends on a session. Each write returns the leader's
+//! time, which gives a record's age, and clients measure the leases from there (`LeaseTracker`).
+//!
+//! A node has two counters. Its *write number* derives from the ID of its last transaction, which
+//! increases across all nodes. The engine uses it as the record's version, and tokens count from
+//! it. But ZooKeeper's conditional write compares the *node version*, which counts the writes of
+//! one node. So this store caches the node version that belongs to each write number.
 
 mod messages;
 mod opener;
@@ -136,7 +142,9 @@ struct CachedVersion {
 /// A cache miss costs one more round trip.
 const MAX_CACHED_VERSIONS: usize = 10_000;
 
-/// A node that was free for ten minutes may be deleted, and its version restarts at 0.
+/// A node that was free for ten minutes may be deleted, and its version restarts at 0 when it is
+/// created again. This limit is shorter, so the cached version of a lock in use is never compared
+/// with that of such a new node.
 const MAX_CACHE_AGE: Duration = Duration::from_secs(300);
 
 const PAGE_SIZE: usize = 256;
@@ -199,9 +207,12 @@ impl Zookeeper {
             blocker: None,
         };
 
-        // The server rounds its clock down to milliseconds.
+        // `written_at` is an upper bound on the time of the write, since the server rounds its
+        // clock down to milliseconds. `leader_now` is a lower bound on the leader's current time:
+        // `age` counts from `written_at`, and without an age, only `mtime` is certainly in the
+        // past.
         let written_at = leader_time(stat.mtime.saturating_add(1));
-        let now = if age.is_zero() {
+        let leader_now = if age.is_zero() {
             leader_time(stat.mtime)
         } else {
             written_at + age
@@ -212,8 +223,8 @@ impl Zookeeper {
             stored,
             StoreTimes {
                 written: Some(written_at),
-                now,
-                likely_now: now,
+                now: leader_now,
+                likely_now: leader_now,
             },
         )
     }
@@ -240,8 +251,10 @@ impl Zookeeper {
 
     /// Writes a node if it still has `version`, together with the notifications.
     ///
-    /// The version is odd while the lock is free, and even while it is not. So a late claim of a
-    /// free lock never replaces a holder, even though a recreated node restarts at 0.
+    /// The node version is kept odd while the lock is free, and even while it is in use; a new node
+    /// has version 0 and is in use. A claim of a free lock expects an odd version. So however late
+    /// it arrives, it never replaces a holder, even if the node was deleted and created again
+    /// meanwhile.
     async fn put(
         &self,
         name: &ResourceName,
@@ -315,7 +328,9 @@ impl RecordStore for Zookeeper {
     async fn create(&self, name: &ResourceName, text: &str, _: &str) -> Result<Write, Error> {
         let change = Change::new(0, text);
         if text.is_empty() {
-            // A session starts after the writes of earlier sessions, so a read misses none.
+            // An empty text asks for the record as it is after all of this client's earlier writes.
+            // A read is enough: a session executes its requests in order, and starts after the
+            // writes of earlier sessions.
             return self.load(name).await.map(Write::Conflict);
         }
 
@@ -391,6 +406,8 @@ impl RecordStore for Zookeeper {
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
         let connection = self.link.session().await?;
+        // ZooKeeper returns all children at once. So the names are fetched when a listing starts,
+        // and later pages use that copy.
         let is_first = self.names.locked().is_empty();
         if after.is_empty() || is_first {
             let request = Message::default().bytes(&self.root).flag(false);

@@ -90,8 +90,9 @@ impl Connection {
     }
 }
 
-/// Only a write reveals the leader's clock, so a read-only client uses the host's. This affects
-/// what it displays, but no lease.
+/// Returns a stand-in for a write at the host's current time. Only a write reveals the leader's
+/// clock, so a read-only client uses the host's. This affects what it displays, but no lease. The
+/// maximum transaction ID (`mzxid`) makes every node count as written before this reading.
 fn local_time(runtime: &Runtime) -> Stat {
     Stat {
         mzxid: i64::MAX,
@@ -252,7 +253,9 @@ impl ZookeeperOpener {
         Ok((connection, Box::pin(work)))
     }
 
-    /// Logs in and creates the inbox. Its creation also brings the server up to date.
+    /// Logs in and creates the inbox. That write also makes the server catch up with the leader, so
+    /// that this session reads all earlier writes. A read-only client sends `sync` for that
+    /// instead.
     async fn prepare(&self, session: Session) -> Result<Connection, ZooKeeperError> {
         // An ACL with one entry, whose permission bits (31) allow everything. After a login, the
         // scheme `auth` restricts it to the users of this session.
@@ -280,12 +283,14 @@ impl ZookeeperOpener {
 
         let inbox = inbox_path(&self.root, self.client);
         let stat = loop {
+            // The flag 1 makes the node ephemeral.
             match session.create(&inbox, "", &node_acl, 1).await {
                 Ok(stat) => break stat,
                 Err(ZooKeeperError::Rejected(code::NO_NODE)) => {
                     self.create_root(&session, &node_acl).await?
                 }
-                // Left over from an earlier session.
+                // The inbox is left over from an earlier session, and would vanish with it. The
+                // version -1 deletes it unconditionally.
                 Err(ZooKeeperError::Rejected(code::NODE_EXISTS)) => {
                     let _ = session
                         .send(opcode::DELETE, Message::default().bytes(&inbox).int(-1))
@@ -374,7 +379,8 @@ async fn listen(session: &Session, inbox: &str, changed: &Notify, claims: &Claim
         if stat.version == last_version + 1 {
             claims.on_notifications(&text, write_number(&stat));
         } else if stat.version != last_version {
-            // Some notifications were overwritten before they were read.
+            // Some notifications were overwritten before they were read. As after a reconnect, all
+            // claims repeat their requests.
             claims.on_reconnect();
         }
         last_version = stat.version;

@@ -90,7 +90,7 @@ impl Session {
 
         let reply = read_message(&mut stream).await?;
         let mut reader = Reader(&reply);
-        reader.int();
+        let _protocol_version = reader.int();
         let timeout = Duration::from_millis(u64::try_from(reader.int()).unwrap_or(0).max(1));
 
         let (requests, queue) = mpsc::unbounded_channel();
@@ -110,7 +110,8 @@ impl Session {
                 runtime,
             };
 
-            // The server replies to pings, so a silent server is dead.
+            // An idle session pings after a third of the timeout that the server has granted. So a
+            // server that is silent for two thirds of it is dead.
             let receiving = session_io.receive(&mut input, timeout * 2 / 3);
             select(
                 pin!(receiving),
@@ -154,7 +155,7 @@ impl Session {
         async move {
             let reply = created.await?;
             let mut reader = Reader(&reply);
-            reader.bytes();
+            let _path = reader.bytes();
             Ok(reader.stat())
         }
     }
@@ -301,6 +302,8 @@ impl SessionIo {
                     let _kind = reader.int();
                     let _state = reader.int();
                     let path = reader.text();
+                    // A watch without a subscriber was set by `read`, and its event goes to
+                    // `changed`.
                     if !self.subscribers.notify(&path) {
                         self.changed.notify_one();
                     }
