@@ -135,8 +135,9 @@ impl Address {
 }
 
 impl Cluster {
-    /// Searches like kubectl, but in a pod prefers the service account to `~/.kube/config`, because
-    /// earlier versions keep their locks in the pod's cluster.
+    /// Searches like kubectl, but in a pod prefers the service account to `~/.kube/config`. Earlier
+    /// versions of Leasehold keep their locks in the pod's cluster, and a client that used another
+    /// cluster would not exclude them.
     ///
     /// # Errors
     /// `Config` if no cluster is found or a file is invalid.
@@ -160,6 +161,8 @@ impl Cluster {
 
         let pod = env_var("KUBERNETES_SERVICE_HOST").zip(env_var("KUBERNETES_SERVICE_PORT"));
         let pod = pod.map(|(host, port)| format_address(&host, port.parse().unwrap_or(443)));
+        // Without any kubeconfig, the pod is used even if it has no token, so that the error names
+        // the missing service account.
         let has_account = account_dir.join("token").exists() || files.is_empty();
         let prefers_pod = explicit.is_none() && address.context.is_none() && has_account;
 
@@ -213,8 +216,10 @@ impl Cluster {
         })
     }
 
-    /// Sends `name` in the TLS handshake, since gateways route by it. A proxy would connect to that
-    /// name, so behind a proxy it is only used for verification.
+    /// Sends `name` in the TLS handshake, since gateways route by it. The HTTP client takes that
+    /// name from the URL. So the URL gets `name` as its host, while the connection and the `Host`
+    /// header keep the real server. A proxy would connect to the URL's host, so behind a proxy this
+    /// changes nothing and returns `None`; `name` is then only used for verification.
     fn set_sni(&mut self, name: &str) -> Option<()> {
         let is_set = |name: &&str| env::var_os(name).is_some_and(|value| !value.is_empty());
         let has_proxy = ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]

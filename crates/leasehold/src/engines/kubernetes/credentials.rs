@@ -174,6 +174,9 @@ impl ExecPlugin {
         }
     }
 
+    /// Starts the plugin unless it is already running, and waits for its output. With a valid token
+    /// (`has_token`), the wait counts from the plugin's start, so that a slow plugin delays only
+    /// the first requests.
     async fn run(
         &self,
         state: &mut PluginState,

@@ -17,7 +17,9 @@ use std::time::Duration;
 
 const RECORD_KEY: &str = "leasehold/record";
 
-/// Annotates the holder when the record was written. Other programs change only `holderIdentity`.
+/// The annotation that repeats `holderIdentity` as of the record's write. Another program that
+/// takes the lease changes only `holderIdentity`, so a difference shows that the record is
+/// outdated.
 const HOLDER_KEY: &str = "leasehold/holder";
 
 /// Annotates the lock's name, since the lease's name may be shortened.
@@ -28,6 +30,7 @@ pub(super) const LABEL_KEY: &str = "leasehold/lease";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Lease {
+    /// Derived from `resourceVersion`. The tokens of the last write count from it.
     pub(super) write_number: u64,
     /// Empty if the lease is free.
     pub(super) holder: String,
@@ -113,7 +116,8 @@ pub(super) fn field_manager(lease: &Value) -> String {
     )
 }
 
-/// Converts a `resourceVersion` to a write number, which increases across all objects.
+/// Converts a `resourceVersion` to a write number, which increases across all objects. The factor
+/// leaves room for the tokens of one write before those of the next begin.
 fn parse_version(version: &str) -> Option<u64> {
     Some(
         version
@@ -135,6 +139,8 @@ pub(super) fn with_record(
     previous: Option<&Lease>,
     now: u64,
 ) -> Value {
+    // Only durations and the holder's description are needed, so the time base and the version 1
+    // are placeholders.
     let view = Record::read(record, TIME_ZERO, 1)
         .unwrap_or_default()
         .view(TIME_ZERO);
@@ -178,7 +184,8 @@ pub(super) fn with_record(
         let time = DateTime::<Utc>::from_timestamp_micros(micros.cast_signed()).unwrap_or_default();
         time.to_rfc3339_opts(SecondsFormat::Micros, true)
     };
-    // Each write must change `renewTime`, for other elections and for `field_manager`.
+    // Each write must change `renewTime`: other programs take an unchanged lease for expired, and
+    // `field_manager` needs a new name. So add 1 µs if the time has not moved.
     let now =
         now + u64::from(previous.is_some_and(|lease| lease.renew_time == Some(now.cast_signed())));
     let acquired = now.saturating_sub(u64::try_from(held_for.as_micros()).unwrap_or(0));

@@ -1,11 +1,16 @@
 //! The Kubernetes store: each lock in use is a `Lease` object.
 //!
-//! The record is an annotation of the lease. The standard fields show `kubectl` and other programs
-//! the holder and the duration, and the record is valid only while they agree with it. If another
-//! program holds the lease, the lock is held.
+//! In this file, "lease" means that object. The lock's *record*, its holders and waiters as text,
+//! is an annotation of the lease. The standard fields show `kubectl` and other programs the holder
+//! and the duration, and the record is valid only while they name the holder that it was written
+//! with. If another program holds the lease, the lock is held, and that holder is called *foreign*.
 //!
-//! The server reports when a lease was written, and clients measure the leases from there: see
-//! `LeaseTracker` and `StoreClock`.
+//! A *write number* is the lease's `resourceVersion` times `TOKENS_PER_WRITE`. It serves as the
+//! record's version, and the tokens of a write count from it.
+//!
+//! The server reports when a lease was written, and each client computes from that when a hold
+//! expires (`LeaseTracker`). If a hold seems *overdue*, that is, about to expire sooner than the
+//! client can prove, the client reads the server's clock with a dry run (`StoreClock`).
 
 mod api;
 mod cluster;
@@ -145,7 +150,8 @@ struct Namespace {
     clock: StoreClock,
     /// The cached result of [`timestamps_updates`].
     has_timestamps: OnceLock<bool>,
-    /// The leases that this client has read or written.
+    /// The leases that this client has read or written. A write is conditional on the cached
+    /// version, and creates the lease if none is cached.
     cache: Mutex<HashMap<ResourceName, Lease>>,
     watches: LeaseWatches,
 }
@@ -228,7 +234,7 @@ impl Namespace {
         let server_end = times
             .written
             .zip(lease.duration)
-            .map(|(on_written, duration)| on_written + duration);
+            .map(|(written_at, duration)| written_at + duration);
         let is_same = |known: &&Lease| known.write_number == lease.write_number;
         let cached_end = self
             .cache
@@ -238,7 +244,8 @@ impl Namespace {
             .and_then(|known| known.foreign_expiry);
         let local_end = server_end.map(|end| now + end.since(times.now));
 
-        // Each of these is an upper bound on the expiry, so the earliest is safe.
+        // Each of these is an upper bound on the expiry, so the earliest is safe: an earlier result
+        // for the same version, the full duration from now, and the end by the server's clock.
         lease.foreign_expiry = [
             cached_end,
             lease.duration.map(|duration| now + duration),
@@ -272,6 +279,9 @@ impl Namespace {
         )
     }
 
+    /// Returns what is known about the server's clock. Before Kubernetes 1.25, a lease's timestamp
+    /// may belong to an earlier write, and would expire a hold early. So it counts only on a newer
+    /// server, or if the lease proves that it is that of the last write (`is_stamped`).
     fn store_times(&self, lease: &Lease) -> StoreTimes {
         let times = self.clock.times(&self.api.http, lease.written_at);
         let is_trusted = lease.is_stamped || self.has_timestamps.get() == Some(&true);
@@ -283,8 +293,8 @@ impl Namespace {
 
     /// Like `to_stored`, but fetches the server's version and clock if they affect the result.
     async fn resolve(&self, name: &ResourceName, lease: Lease) -> Result<Stored, Error> {
-        let is_foreign = !lease.is_stamped && !lease.holder.is_empty();
-        if is_foreign
+        let needs_server_version = !lease.is_stamped && !lease.holder.is_empty();
+        if needs_server_version
             && self.has_timestamps.get().is_none()
             && let Ok(supported) = timestamps_updates(&self.api).await
         {
@@ -343,6 +353,8 @@ impl Namespace {
             };
         };
 
+        // An empty record is a free lock, which needs no lease. But a lease that another program
+        // created (an *adopted* one) stays, and only loses its record and its holder.
         if text.is_empty() && !previous.is_adopted {
             let condition = json!({
                 "apiVersion": "v1", "kind": "DeleteOptions",
@@ -357,7 +369,8 @@ impl Namespace {
             }
 
             self.cache.locked().remove(name);
-            // The next lease has a larger version than this write.
+            // The delete grants nothing, so any number after the old one serves as its write
+            // number. A lease that is created later has a larger one.
             return Ok(Some(previous.write_number + TOKENS_PER_WRITE));
         }
 

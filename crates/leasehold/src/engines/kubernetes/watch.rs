@@ -3,6 +3,9 @@
 //! The record engine polls for its waiters, and this file serves those polls without a request. The
 //! first poll starts a task that watches the `Lease` object and keeps its last state, and the task
 //! ends once the polls stop.
+//!
+//! `Namespace::cache` has the newest lease that this client has seen in any response. If its write
+//! number is above the version of the watch's last state, the watch is behind.
 
 use super::Namespace;
 use super::lease::Lease;
@@ -68,6 +71,7 @@ impl Namespace {
         }
     }
 
+    /// Reads the lease and then follows its events. Starts again whenever the stream ends or fails.
     async fn run_watch(self: Arc<Namespace>, name: ResourceName) {
         while self.is_awaited(&name) {
             // Errors are left to the waiter's own requests.
@@ -119,7 +123,7 @@ impl Namespace {
         }
     }
 
-    /// True if this client has written since the last watch event.
+    /// True if this client has written or read a newer version than the watch has reported.
     fn is_behind(&self, name: &ResourceName) -> bool {
         let cached_write = self
             .cache
@@ -131,7 +135,8 @@ impl Namespace {
         last.is_some_and(|last| last.version < cached_write)
     }
 
-    /// Converts a watch event. Waiters need only their queue entries, so leases are not measured.
+    /// Converts a watch event to the lock's state. A poll only checks which waiters are still
+    /// queued, so for this lock's own record, the expiry of its holds is not computed.
     fn on_lease_changed(&self, name: &ResourceName, lease: Lease) -> Option<Stored> {
         let Some((_, text)) = lease
             .record
@@ -160,7 +165,8 @@ impl Namespace {
                 .timeout_at(self.runtime.now() + RETRY_INTERVAL, events.chunk())
                 .await
             {
-                // This client's own write was not reported, so the connection may be dead.
+                // The watch has not reported a version that this client knows of, so its connection
+                // may be dead.
                 None if self.is_behind(name) => return,
                 None => continue,
                 Some(Ok(Some(chunk))) => buffer.extend_from_slice(&chunk),
