@@ -4,6 +4,12 @@
 //! cannot skip rows, so a guard query runs first in the same round trip. If it finds a locked row,
 //! the batch is sent again without the locked rows. New rows are written separately from existing
 //! ones: an insert can wait for a gap lock, and must not keep other holders' rows locked meanwhile.
+//!
+//! Each lock is one row. A *create* writes the record of a free lock, a *swap* replaces the version
+//! that was read, and a *load* reads. A script ends by reading the records back, and the *log*: a
+//! session variable in which the write reports its outcome for each row.
+//!
+//! A record's version is the row's `version` column times `TOKENS_PER_WRITE`.
 
 use super::literals::{fill, literal, literals, name_list};
 use super::outcome::Outcome;
@@ -28,6 +34,7 @@ pub(super) async fn execute_alone(
     let read = read_sql(&writes);
 
     let outcome = match run_unguarded(session, &writes, Texts::Inline, &read).await {
+        // Hex literals double the size of the texts, so send those as parameters instead.
         Err(BatchError::RolledBack(error)) if errors::is_too_large(&error) => {
             let texts = vec![write.text.as_str().into(), write.entry.as_str().into()];
             session.run(put::SET_TEXTS, texts).await?;
@@ -44,7 +51,8 @@ pub(super) async fn execute_alone(
     }
 }
 
-/// See [`BatchDatabase::execute_batch`](crate::engines::record::batch::BatchDatabase::execute_batch).
+/// Returns a result for each statement, or `None` if it was skipped and must be retried: see
+/// [`BatchDatabase::execute_batch`](crate::engines::record::batch::BatchDatabase::execute_batch).
 pub(super) async fn execute(
     session: &Session,
     statements: &[&Statement],
@@ -62,7 +70,8 @@ pub(super) async fn execute(
             .collect());
     }
 
-    // The guard found a row locked or missing, and nothing was written.
+    // The guard found a row locked or missing, and nothing was written. Find out which rows exist
+    // and are unlocked. Those are written first, then the new ones, and the rest are skipped.
     let unlocked = fill(
         include_str!("sql/unlocked.sql"),
         &[("{names}", &name_list(&writes))],
@@ -81,8 +90,8 @@ pub(super) async fn execute(
         writes.iter().partition(|write| is_new(write));
     existing.retain(|write| unlocked.contains(write.name.as_str()));
 
-    // Rows that were unlocked a moment ago are worth waiting for: in a busy table, another client
-    // is always committing some of them.
+    // These writes have no guard, and so may wait briefly. In a busy table, another client is
+    // always committing some of the rows, so a guard could fail every time.
     let updated = run_unguarded(session, &existing, Texts::Inline, &read).await?;
     let inserted = match &new[..] {
         [] => None,
@@ -204,8 +213,9 @@ pub(super) async fn load_changed(
         .map(|(_, version)| (version / TOKENS_PER_WRITE).to_string());
     let numbers = numbers.collect::<Vec<_>>().join(",");
 
-    // No two rows ever have the same version, so two lists suffice. The time to evaluate pairs would
-    // grow quadratically. The sum keeps the server from using the index on versions.
+    // No two rows ever have the same version, so two lists suffice. The time to evaluate pairs of
+    // name and version would grow quadratically. `+ 0` keeps the server from using the index on
+    // versions.
     let sql = select_sql(&format!(
         "name IN ({names}) AND version + 0 NOT IN ({numbers})"
     ));

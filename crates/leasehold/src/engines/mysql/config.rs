@@ -72,6 +72,7 @@ impl Target {
         }
 
         let (user, password) = parsed.login().unwrap_or_default();
+        // The driver parses the options that Leasehold does not know, from a URL with a dummy host.
         let driver_options = Opts::from_url(&format!("mysql://host/?{}", parsed.unknown.join("&")));
         let builder =
             OptsBuilder::from_opts(driver_options.map_err(|error| option_error(url, error))?)
@@ -93,7 +94,9 @@ impl Target {
         };
 
         let plain = Opts::from(builder.clone());
-        // The driver's `require_ssl=true` makes TLS mandatory, and a Unix socket has no TLS.
+        // Preferred TLS encrypts without verification, and falls back to plain text. It does not
+        // apply if TLS is mandatory, as the driver's own `require_ssl=true` also makes it, or on a
+        // Unix socket, which has no TLS.
         let prefers_tls = parsed.prefers_tls
             && !encrypted
             && cfg!(feature = "tls")
@@ -244,7 +247,9 @@ fn with_tls(builder: OptsBuilder, parsed: &StoreUrl) -> Result<OptsBuilder, Erro
             .with_danger_accept_invalid_certs(true)
             .with_disable_built_in_roots(false);
     } else if any_host || parsed.verify == Verify::Chain {
-        // The driver detects a host name mismatch by this word in the error, which quotes the name.
+        // To skip the name check, the driver ignores certificate errors whose text contains
+        // `NotValidForName`. The text of a mismatch quotes the expected name, so using that word as
+        // the name makes the driver recognize it.
         tls = tls
             .with_danger_skip_domain_validation(true)
             .with_danger_tls_hostname_override(Some("NotValidForName"));

@@ -1,4 +1,11 @@
 //! The store for MySQL 8 or newer, and MariaDB 10.6 or newer.
+//!
+//! Each lock is one row of `leasehold_lock`, whose `body` is the lock's record: its holders and
+//! waiters as text. Each write draws a new number from the table's auto-increment counter. That
+//! number times `TOKENS_PER_WRITE` is the record's version, and the write's tokens count from it.
+//!
+//! `Mysql` passes the record engine's reads and writes to a `Batcher`, which groups them into
+//! commits. `MysqlOpener` opens and checks the connections, and executes those batches.
 
 mod batch;
 mod config;
@@ -121,8 +128,9 @@ impl BatchDatabase for MysqlOpener {
         }
     }
 
-    /// The session checks the real size. But a batch that fails there is built again for each
-    /// halving, on the thread that also sends the renewals.
+    /// An estimate is enough, since the session rejects a request that is really too large. It is a
+    /// cautious one, because a rejected batch is built again for each halving, on the thread that
+    /// also sends the renewals.
     fn max_batch_bytes(session: &Session) -> usize {
         // A name occurs up to eight times in the SQL, in hex.
         const MAX_EXPANSION: usize = 16;
@@ -144,7 +152,9 @@ impl BatchDatabase for MysqlOpener {
 
         let session = MysqlOpener::session(link).await?;
         if session.settings.writes_lock_table {
-            // A read waits for the row without blocking the writes of other locks.
+            // With `innodb_autoinc_lock_mode = 0`, a write that waits for its row would keep the
+            // whole table locked. So a locking read does the waiting first, which blocks no other
+            // lock.
             session
                 .run(include_str!("sql/await_row.sql"), name())
                 .await?;
@@ -159,6 +169,8 @@ impl BatchDatabase for MysqlOpener {
     ) -> Result<Vec<Option<Write>>, BatchError> {
         let session = MysqlOpener::session(link).await?;
         match batch::execute(&session, statements, &self.claims).await {
+            // A read-only client creates no table, and without one every lock is free. A load
+            // returns its record as a `Conflict`.
             Err(BatchError::RolledBack(error))
                 if self.read_only && errors::is_missing_table(&error) =>
             {
@@ -436,10 +448,13 @@ impl MysqlOpener {
         conn.query_drop("SET SESSION lock_wait_timeout = 1").await
     }
 
-    /// Makes tokens increase even if the table was lost, by writing a row under a name that no lock
-    /// has. Returns whether the server numbers writes in the way that [`put`] requires.
+    /// Advances the auto-increment counter to the server's clock, so that tokens increase even if
+    /// the table was lost. For that it writes a row under a name that no lock has. It then tests a
+    /// create and a swap on that row, and returns whether the server numbers writes in the way that
+    /// [`put`] requires.
     async fn raise_counter(&self, conn: &mut Conn) -> Result<bool, MyError> {
-        // Connections of one client may do this at the same time.
+        // The name is unique to this call, since connections of one client may do this at the same
+        // time.
         let reserved = ResourceName::reserved(&format!("{:016x}", Runtime::unique_id()));
         let name = reserved.as_str();
         conn.exec_drop(include_str!("sql/floor.sql").replace("{now}", NOW), (name,))
@@ -473,7 +488,8 @@ async fn write_and_verify(conn: &mut Conn, write: &Statement) -> Result<Option<u
 
     let version = number * TOKENS_PER_WRITE;
     let logged = put::parse_log(&log).and_then(|log| log.get(&0).copied());
-    // Another client's sweep may have deleted the empty row, and an insert is not logged.
+    // The statement logs its outcome only for a row that exists. The create inserts a new one if
+    // another client has just deleted the empty row as unused.
     let is_inserted = write.kind == StatementKind::Create && log.is_empty();
     let is_reported = (is_inserted || logged == Some(version)) && text == write.text;
     Ok((is_reported && version > write.version).then_some(version))

@@ -3,6 +3,10 @@
 //! The *log* is a session variable in which the statement of `put.rs` reports on each row that
 //! already existed: its new version, or 0 if its record was not replaced. A row that was inserted
 //! has no log entry.
+//!
+//! A *create* takes a free lock or appends a queue entry (`entry`) to its record, and a *swap*
+//! replaces the version that was read. A record's `token_base` is the version of its last write
+//! other than an append.
 
 use crate::engines::record::batch_statement::{Statement, StatementKind};
 use crate::engines::record::store::{Claims, Stored, TIME_ZERO, Write};
@@ -31,8 +35,9 @@ impl Outcome {
         let stored = record.cloned().unwrap_or_else(Stored::absent);
         let is_swap = statement.kind == StatementKind::Swap;
 
-        // The statement is a load or a skipped write. A skipped swap whose version is outdated
-        // would fail anyway, so it need not wait for its row.
+        // A statement that is not among `writes` is a load or a skipped write. A load returns its
+        // record as a `Conflict`. So does a skipped swap whose version is outdated: it would fail
+        // anyway, and need not wait for its row.
         let Ok(index) = writes.binary_search_by(|write| write.name.cmp(&statement.name)) else {
             let is_outdated = is_swap && stored.version != statement.version;
             return (!statement.is_write() || is_outdated).then_some(Write::Conflict(stored));
@@ -56,7 +61,8 @@ impl Outcome {
     }
 }
 
-/// True if `stored` has each hold that a write with this version grants to one of `claims`.
+/// True if `stored` has each hold that a write with this version grants to one of `claims`, this
+/// client's open claims.
 ///
 /// The log alone must not decide a grant: it says what the statement meant to do, while a trigger
 /// or a cluster may have stored something else.

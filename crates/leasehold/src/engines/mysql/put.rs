@@ -4,6 +4,9 @@
 //! write. A *create* takes a free lock or appends a queue entry, and a *swap* replaces the version
 //! that was read. MySQL returns no result per row, so the statement writes each outcome into a
 //! session variable, the *log*.
+//!
+//! The engine's versions are those of the table times `TOKENS_PER_WRITE`. A `body` is a lock's
+//! record, and is empty while the lock is free.
 
 use super::literals::{fill, literal, name_list};
 use super::{NOW, TOKENS_PER_WRITE, WRITABLE};
@@ -60,6 +63,8 @@ fn put_sql(writes: &[&Statement], texts: Texts) -> String {
     let (appends, others): (Vec<&Statement>, Vec<&Statement>) =
         creates.iter().partition(|create| !create.entry.is_empty());
 
+    // One statement serves all rows, so each condition selects its rows by name. A create may write
+    // if the lock is free, or if it has an entry to append to a record of the same format.
     let may_create = format!(
         "(body = '' OR {} AND {SAME_FORMAT})",
         is_one_of(&appends, &others)
@@ -67,8 +72,9 @@ fn put_sql(writes: &[&Statement], texts: Texts) -> String {
     let may_write = case(&swaps, &may_create, may_swap);
     let is_append = format!("body <> '' AND {}", is_one_of(&creates, &swaps));
 
-    // The inserted row of a swap has an empty body, so a swap's new text needs a case of its own. A
-    // release needs none, since its text is empty too.
+    // A swap's row in `VALUES` has an empty body, so that a deleted record is never inserted again.
+    // Its new text therefore needs a `CASE` branch of its own. A release needs none, since its text
+    // is empty too.
     let mut rewrites = swaps;
     rewrites.retain(|swap| !swap.text.is_empty());
     let body = case(&rewrites, "VALUES(body)", |swap| texts.record(swap));
@@ -98,7 +104,9 @@ fn may_swap(swap: &Statement) -> String {
 
 /// The row that a statement inserts if its name has none.
 fn row_sql(statement: &Statement, texts: Texts) -> String {
-    // While this is NULL, the server assigns the version: see `put_batch.sql`.
+    // `@leasehold_version` starts as NULL, so this is NULL and the server assigns the version.
+    // `put_batch.sql` sets the variable when MariaDB's numbers could collide with those of another
+    // statement, and the remaining rows then count on from it.
     const VERSION: &str = "@leasehold_version:=@leasehold_version+@@auto_increment_increment";
 
     let name = literal(statement.name.as_str());

@@ -96,7 +96,8 @@ impl Session {
         )
     }
 
-    /// True if so many pings were missed that the server may close the connection at any moment.
+    /// True if the session has been idle for nearly `IDLE_TIMEOUT`, so that the server may close it
+    /// at any moment. Pings prevent that, unless this process was suspended.
     pub(super) fn has_expired(&self) -> bool {
         self.runtime.now().since(*self.last_used.locked()) > IDLE_TIMEOUT - PING_INTERVAL / 3
     }
