@@ -39,7 +39,8 @@ pub(super) struct Host {
     /// The host's address, for messages.
     pub(super) endpoint: String,
     pub(super) config: Config,
-    /// Like `config`, but without [`SETTINGS`] and [`KEEPALIVE`].
+    /// Like `config`, but without [`SETTINGS`] and [`KEEPALIVE`]. It is the second attempt, for a
+    /// pooler that rejects those.
     pub(super) minimal: Config,
     /// The environment variables that require TLS or channel binding, as `NAME=VALUE`.
     pub(super) tls_variables: Vec<String>,
@@ -106,11 +107,14 @@ impl Target {
         let env = |name: &str| env(name).filter(|value| !value.is_empty());
         check_values(&parsed)?;
 
+        // This adds libpq's TLS variables, such as `PGSSLMODE`, to the options of `parsed`.
         let libpq = LibpqTls::apply(&mut parsed, env)?;
         let add_env_hint = |error| with_env_hint(error, &libpq.requirements);
         let mode = parsed.get("sslmode");
         let is_requested = wants_tls(mode).ok_or_else(|| parsed.invalid("sslmode", SSL_MODES))?;
         let encrypted = parsed.wants_tls(is_requested)?;
+        // Preferred TLS, as with `sslmode=prefer`, encrypts if the server can and verifies nothing.
+        // It does not apply if TLS is required.
         parsed.prefers_tls &= !encrypted && cfg!(feature = "tls");
         if parsed.prefers_tls {
             parsed.verify = Verify::Nothing;
@@ -176,7 +180,8 @@ impl Target {
         let fresh = self.credentials.current().await;
         let mut host = host.clone();
         let url_user = host.minimal.get_user().unwrap_or(DEFAULT_USER).to_owned();
-        // A different user must not select a different database.
+        // PostgreSQL's default database has the user's name. It is fixed here from the URL, since a
+        // provider's user must not select another database, which would have different locks.
         let database = host.minimal.get_dbname().unwrap_or(&url_user).to_owned();
 
         let (user, password) = fresh
@@ -373,7 +378,8 @@ fn parse_hosts(parsed: &StoreUrl, common: &Config) -> Option<Vec<Host>> {
             .filter(|port| !port.is_empty())
         {
             Some(port) => port.parse().ok()?,
-            // The option `host` does not override the URL's port.
+            // Without the option `port`, use the port beside the name. A name from the option
+            // `host` may have none, and then keeps that of the URL's only or n-th host.
             None => port
                 .or(url_ports
                     .get(if url_ports.len() == 1 { 0 } else { index })

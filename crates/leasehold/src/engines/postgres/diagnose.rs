@@ -118,7 +118,9 @@ fn check_schemas(all: &str, current: &str) -> Finding {
         .remedy(format!("add ?lock_schema={current} to the URL of every client"))
 }
 
-/// Reads the settings that affect locks.
+/// Connects as a client would, and reads the settings that affect locks. It adds what the
+/// connection has found out: the timeline, the schemas with lock tables, and whether notifications
+/// work, which they do without a pooler.
 async fn read_settings(
     target: Target,
     runtime: &Runtime,

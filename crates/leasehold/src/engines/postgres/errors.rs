@@ -60,8 +60,9 @@ pub(super) fn is_cancelled_commit(notice: &DbError) -> bool {
     is_from_wait && notice.parsed_severity() == Some(Severity::Warning)
 }
 
-/// The write is visible, but a failover may undo it. No later read turns it into a grant or a
-/// renewal: each of those needs a write of its own, whose confirmation also covers earlier ones.
+/// The error for a commit that has stopped waiting for its synchronous standby. The write is
+/// visible, but a failover may undo it. No later read turns it into a grant or a renewal: each of
+/// those needs a write of its own, whose confirmation also covers earlier ones.
 pub(super) fn cancelled_commit_error() -> Error {
     Error::unavailable("the wait for the synchronous standby was cancelled").with_unknown_outcome()
 }

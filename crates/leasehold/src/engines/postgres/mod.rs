@@ -1,4 +1,11 @@
 //! The store for PostgreSQL 12 or newer.
+//!
+//! Each lock is one row, which has the lock's record: its holders and waiters as text. `Postgres`
+//! passes the record engine's reads and writes to a `Batcher`, which groups them into commits. Most
+//! of this file is `PgOpener`, which finds the primary, connects, and prepares a session.
+//!
+//! A *pooler* is a proxy such as PgBouncer. A server's *timeline* is a number that increases with
+//! each promotion of a standby.
 
 mod config;
 #[cfg(feature = "diagnose")]
@@ -233,7 +240,9 @@ struct PgOpener {
     /// True if there is no pooler. A pooler may run each transaction on a different connection, and
     /// lose notifications and prepared statements.
     is_direct: Arc<AtomicBool>,
-    /// How often a commit of this client has stopped waiting for its synchronous standby.
+    /// How often a commit of this client has stopped waiting for its synchronous standby. The
+    /// server reports such a commit as a success with a warning, although a failover may undo it.
+    /// So a write during which this count changes has an unknown outcome.
     cancelled_commits: Arc<AtomicU64>,
     /// The schemas that contain lock tables, as the first connection found them.
     schemas: OnceLock<String>,
@@ -306,6 +315,7 @@ impl PgOpener {
                 next.await
             };
 
+            // Keep the best host so far. An error is kept only while no host has accepted.
             connected = match (next, connected) {
                 (None, connected) => return connected.map(|(_, best)| best),
                 (Some(Ok(next)), Ok(best)) if next.0 < best.0 => Ok(best),
@@ -353,6 +363,7 @@ impl PgOpener {
             async move { self.connect_to(&config).await }
         });
 
+        // There are no addresses for a Unix socket, or if the URL sets `hostaddr`.
         match dial::first_success(&self.runtime, attempts).await {
             Some(connected) => connected,
             None => self.connect_to(config).await,
@@ -469,7 +480,8 @@ impl PgOpener {
         self.is_direct
             .store(is_direct == Some(true), Ordering::Release);
 
-        // A statement cannot be prepared while its table does not exist.
+        // Prepare nothing for a read-only client, whose table may not exist, or behind a pooler,
+        // which loses prepared statements and notifications.
         if read_only || !self.is_direct.load(Ordering::Acquire) {
             return Ok(Session {
                 client,

@@ -1,4 +1,9 @@
 //! Executes the reads and writes of records, one at a time or in batches.
+//!
+//! A record is the state of one lock, in one row. A *create* takes a free lock or appends a queue
+//! entry, a *swap* replaces the version that was read, and a *load* reads. All three return a
+//! `Write`, whose variant `Conflict` carries the current record, and so is also the result of a
+//! load. The parameters and columns are described in the files under `sql/`.
 
 use super::{PgOpener, Session, error_codes, errors, sql};
 use crate::engines::record::batch::{BatchDatabase, BatchError};
@@ -15,6 +20,8 @@ use tokio_postgres::types::ToSql;
 type Values<'a> = &'a [&'a (dyn ToSql + Sync)];
 
 impl BatchDatabase for PgOpener {
+    /// A client of a fallback puts a marker into its entry, to be replaced by the server's
+    /// timeline, which changes with each failover. Only a lone create does that replacement.
     fn can_batch(statement: &Statement) -> bool {
         !statement.entry.contains(sql::TIMELINE_MARKER)
     }
@@ -63,7 +70,8 @@ impl BatchDatabase for PgOpener {
         }
 
         if !oversized.is_empty() {
-            // A newer record is just as good: the engine checks whether it has the queue entry.
+            // This read may return a newer record than the batch saw. That does no harm, since the
+            // engine checks in the record itself whether its queue entry is there.
             let loaded = self.query(link, sql::LOAD_MANY, &[&oversized]).await;
             for row in loaded.map_err(Error::with_unknown_outcome)? {
                 if let Some((_, record)) = by_name.get_mut(row_name(&row)?) {
@@ -211,8 +219,10 @@ impl PgOpener {
             }
         };
 
-        // The warning precedes the end of the response, but does not say which of the statements in
-        // flight it is about. So each of them counts as unknown, which is always safe.
+        // The server warns if a commit stops waiting for its synchronous standby, so that a
+        // failover may undo it. The connection's task counts these warnings. One arrives before the
+        // end of its response, but does not say which of the statements in flight it is about. So
+        // the outcome of each counts as unknown, which is always safe.
         if self.cancelled_commits.load(Ordering::Acquire) != cancelled_before {
             return Err(errors::cancelled_commit_error());
         }

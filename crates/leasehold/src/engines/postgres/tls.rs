@@ -45,6 +45,8 @@ impl Tls {
             Some(file) if libpq.adds_system_roots => Roots::FileAndSystem(file),
             file => file.into(),
         };
+        // `verify-ca` skips the host name only with a CA file of its own. With the system's roots,
+        // any site with a public certificate could otherwise pose as the server.
         let any_host = matches!(roots, Roots::File(_)) && mode.eq_ignore_ascii_case("verify-ca");
         let verify = url
             .verify
@@ -101,7 +103,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> TlsConnect<S> for Conne
             } = self;
             let inner = TlsConnector::from(config).connect(host, stream).await?;
 
-            // Nothing has been sent over the connection yet.
+            // Checking after the handshake is early enough, since the login has not been sent yet.
             if requires_tls13
                 && inner.get_ref().1.protocol_version() != Some(ProtocolVersion::TLSv1_3)
             {

@@ -14,17 +14,20 @@ const NOW: &str = "(extract(epoch from clock_timestamp()) * 1000000)::int8";
 /// The columns that [`Stored`](super::Stored) is read from.
 const ROW: &str = "version, time_base, {now}, body, coalesce(token_base, version)";
 
-/// The first parameter of a write behind a pooler, which drops the session's settings. Without a
-/// lock timeout, each retry for a blocked row would leave another backend waiting. Without warnings,
-/// a commit that the standby lacks could pass for a success.
+/// Replaces `{first}`, a write's first parameter, behind a pooler. It yields `$1`, and as a side
+/// effect restores two session settings that the pooler drops. Without a lock timeout, each retry
+/// for a blocked row would leave another backend waiting. Without warnings, a commit that the
+/// standby lacks could pass for a success.
 const FIRST_WITH_SETTINGS: &str = "(SELECT $1 FROM set_config('lock_timeout', '1s', true) AS timeout, \
     set_config('client_min_messages', 'warning', true) AS messages)";
 
-/// A condition that is always true. It waits for the transactions that have checked the lock, and
-/// makes later checks wait for this write. `holds.sql` has the reason, and must use the same key.
+/// A condition that is always true, and takes an exclusive advisory lock. An application's
+/// transaction can check that it holds a lock (`holds.sql`), and takes the same advisory lock in
+/// shared mode. Advisory locks queue fairly, so overlapping checks cannot starve a renewal.
 const AWAIT_TURN: &str =
     "pg_advisory_xact_lock(hashtextextended('{schema} ' || {first}, 0)) IS NOT NULL";
 
+// The indexes into `Sql::statements` and `Sql::unprepared`.
 pub(super) const CREATE: usize = 0;
 pub(super) const SWAP: usize = 1;
 pub(super) const LOAD: usize = 2;
