@@ -1,4 +1,10 @@
 //! Finds the credentials of each cloud where its own tools look for them.
+//!
+//! Each `open_*` method configures a builder of the crate `object_store` from the URL and the
+//! environment. For credentials that expire, it builds the store twice. The first build only
+//! provides that crate's credential provider, which sends its requests through an `IssuerClient`.
+//! The second is the real store: it gets that provider wrapped in a `RenewingProvider`, which keeps
+//! the old credentials while a renewal fails, and sends its requests through the `Transport`.
 
 use super::credentials::{RenewingProvider, SharedProvider};
 use super::issuer::IssuerClient;
@@ -62,7 +68,8 @@ impl BucketOpener<'_> {
         let profile = Profile::find(self.url.get("credentials"), self.url.get("profile"));
         let has = |key| builder.get_config_value(&key).is_some();
         let has_endpoint = has(Key::Endpoint) || has(Key::S3Endpoint);
-        // Only warn: using that endpoint would put the locks elsewhere than earlier versions do.
+        // Earlier versions of Leasehold ignore the profile's endpoint. A client that used it would
+        // lock in another store and not exclude them, so this only warns.
         let ignores_endpoint = !has_endpoint && profile.setting("endpoint_url").is_some();
         let warning = ignores_endpoint.then(|| {
             "the AWS profile has an endpoint_url, but the locks are in Amazon S3: to keep them at that endpoint, add ?endpoint= to the URL of every client".to_owned()
@@ -99,7 +106,9 @@ impl BucketOpener<'_> {
             .get("credentials")
             .or(self.url.get("profile"))
             .is_some();
-        // Exported variables replace a profile that needs a login, as its error message advises.
+        // A profile that the URL names normally wins over the environment. But if it needs a login
+        // (such as SSO) and has no key, its error message advises exporting the credentials, so the
+        // exported ones must then apply.
         let is_exported = profile.needs_login() && profile.credential().is_err();
         if has(Key::AccessKeyId) && (!is_explicit || is_exported) {
             self.transport.has_fixed_credentials = true;
@@ -142,7 +151,8 @@ impl BucketOpener<'_> {
         use GoogleConfigKey as Key;
 
         let explicit = self.url.get("credentials");
-        // CI pipelines also use these names for an account's e-mail address.
+        // CI pipelines also use the service account variables for an account's e-mail address. So
+        // such a variable applies only if it names a key file, and the URL names no credentials.
         let unprefixed = env_var("SERVICE_ACCOUNT").map(|file| (Key::ServiceAccount, file));
         let applies = |(key, value): &(Key, String)| match key {
             Key::ServiceAccount => {
@@ -299,7 +309,8 @@ fn with_aws_role(
         })?;
         token.set_sensitive(true);
 
-        // `object_store` uses the container's URI only together with a token file.
+        // `object_store` uses the container's URI only together with a token file. So it gets an
+        // empty file, and the issuer replaces the header with the real token.
         issuer.authorization = Some(token);
         builder = builder.with_config(
             Key::ContainerAuthorizationTokenFile,

@@ -1,7 +1,11 @@
 //! Renews cloud credentials in the background, and keeps the last ones while renewal fails.
 //!
-//! `object_store` requests new credentials some minutes before the old ones expire, and fails every
-//! request if it gets none.
+//! A *source* is one of the credential providers of `object_store`. It caches its credentials,
+//! requests new ones some minutes before they expire, and fails every request if it gets none.
+//! `RenewingProvider` wraps it, so that a slow or failing issuer costs no lock while the old
+//! credentials still work. Each request starts a *renewal*, which is a call of the source in a
+//! separate task and normally returns at once. The request waits for it for a limited time, and
+//! then uses the last credentials that the source has returned.
 
 use crate::error::Error;
 use crate::net::dial;
@@ -14,7 +18,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A little less than the connect timeout, so that the error names the renewal.
+/// A little less than the timeout for connecting a client, so that the error blames the credentials
+/// and not the store.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How long a renewal delays requests if the last credentials were valid within [`MAX_FRESH_AGE`].
@@ -162,6 +167,8 @@ impl<T: Send + Sync + 'static> Renewer<T> {
             });
         }
 
+        // Without credentials, a request can only wait. It waits briefly if the last ones are
+        // probably still valid, or if the last renewal has failed too.
         let delay = match &state.last {
             None => RENEWAL_TIMEOUT,
             Some((_, at)) if now.since(*at) < MAX_FRESH_AGE || state.failed_at.is_some() => {

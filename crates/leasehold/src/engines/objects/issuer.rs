@@ -12,8 +12,8 @@ use reqwest::header::{AUTHORIZATION, HeaderValue};
 use std::pin::Pin;
 use std::sync::Arc;
 
-/// Sends requests to the service that issues credentials. Its clock and its rate limit are not
-/// those of the store.
+/// Sends requests to the service that issues credentials. It shares the store's connection pool,
+/// but its responses do not update what the client knows of the store's clock and rate limit.
 #[derive(Clone, Debug)]
 pub(super) struct IssuerClient {
     pub(super) http: Arc<Http>,
@@ -88,7 +88,8 @@ impl IssuerClient {
     }
 }
 
-/// The error for a host that provides no credentials. It is transient if the host did before.
+/// The error for a host that provides no credentials. It is transient if the host did before, which
+/// callers infer from the store having responded to this client.
 fn no_credentials(had_credentials: bool) -> Error {
     if had_credentials {
         return Error::unavailable("this host does not renew the credentials for the store");

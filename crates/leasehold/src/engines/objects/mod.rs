@@ -1,12 +1,15 @@
 //! Object storage: S3 and compatible services, Google Cloud Storage, and Azure Blob Storage.
 //!
-//! Each lock has an object in the folder `leasehold`. Its first line holds the write number and a
-//! random number, so that no two writes are equal: some stores derive the ETag from the content.
-//! The lock's name and its record follow while the lock is in use.
+//! Each lock has an object in the folder `leasehold`. Its first line holds the *write number*,
+//! which increases with each write: it is the record's version, and tokens count from it. A random
+//! number follows, so that no two writes are equal, since some stores derive the ETag from the
+//! content. While the lock is in use, the object continues with the lock's name and its *record*:
+//! the holders and waiters as text.
 //!
-//! An object is never deleted, since not every store has a conditional delete. A free one has 34
-//! bytes. `Last-Modified` gives a record's age, and clients measure the leases from there: see
-//! `LeaseTracker` and `StoreClock`.
+//! A release leaves the object with only its first line, since not every store has a conditional
+//! delete. `Last-Modified` gives a record's age, from which each client computes when a lease
+//! expires (`LeaseTracker`). If a lease seems *overdue*, that is, about to expire sooner than the
+//! client can prove, the client reads the store's clock with a write (`StoreClock`).
 
 mod clock;
 mod clouds;
@@ -177,7 +180,8 @@ impl Objects {
     /// Replaces the cached version of the object, or creates it. Returns `None` on a conflict.
     async fn put(&self, name: &ResourceName, text: &str) -> Result<Option<u64>, Error> {
         let cached = self.cached_version(name);
-        // If an object is deleted by hand, the clock keeps the tokens increasing.
+        // The write number advances by enough for the tokens of one write. It is also at least the
+        // server's time in µs, so that tokens keep increasing if the object is deleted by hand.
         let next = cached
             .as_ref()
             .map_or(0, |cached| cached.write + TOKENS_PER_WRITE)
@@ -377,8 +381,9 @@ impl RecordStore for Objects {
                 }
             }
 
-            // An empty text is written too: a claim request without a response may still be in
-            // flight, and its condition names the version that this write replaces.
+            // The engine passes an empty text before it releases a claim whose request got no
+            // response. That request may still be in flight. So the object is rewritten even though
+            // it stays free, which makes the condition of the late request fail.
             let sent_at = leases::now(&self.runtime);
             if let Some(write) = self.put(name, text).await? {
                 self.leases.on_write(name, text, write, sent_at);
@@ -391,7 +396,8 @@ impl RecordStore for Objects {
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
         // Older releases of MinIO ignore `If-Match` for a missing object (minio/minio#21526), so a
-        // renewal would restore a deleted lock. A change with a time base follows a recent read.
+        // renewal would restore a deleted lock. So read first, unless the engine has done so
+        // recently, which it has if the change has a time base.
         let is_blind_renewal = change.time_base.is_none() && !change.text.is_empty();
         if is_blind_renewal && self.bucket.http.is_minio() {
             let stored = self.load(name).await?;
@@ -487,7 +493,9 @@ impl RecordStore for Objects {
         }
     }
 
-    /// Not every service has a conditional delete, so this store has no sweeps.
+    /// Deletes objects whatever their version, since not every service has a conditional delete.
+    /// That is safe because this store has no sweeps: only `Engine::discard` calls this, for a name
+    /// that is never used again.
     async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {
         for (name, _) in records {
             self.bucket

@@ -36,7 +36,8 @@ impl EtagForm {
         PutMode::Update(version)
     }
 
-    /// Earlier versions only check whether the marker exists.
+    /// The content of the marker. Earlier versions only check whether the marker exists, so they
+    /// accept this content too.
     fn marker_content(self) -> &'static str {
         match self {
             EtagForm::Verbatim => "This store has conditional writes.\nIf-Match: verbatim\n",
@@ -80,7 +81,8 @@ impl Probe {
             .0;
 
         match probed {
-            // An earlier version wrote the marker, and this user may only read.
+            // An earlier version wrote the marker, so the store has conditional writes. This user
+            // may not write, and so cannot test the ETag's form: assume the usual one.
             Err(error) if marker.is_some() && error.kind() == ErrorKind::Permission => {
                 Ok(EtagForm::Verbatim)
             }

@@ -20,6 +20,7 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub(super) struct Transport {
     pub(super) http: Arc<Http>,
+    /// The error of the last attempt to renew the credentials, if that failed.
     pub(super) renewal: RenewalFailure,
     /// True if the credentials come from environment variables, and so cannot be renewed.
     pub(super) has_fixed_credentials: bool,
@@ -82,7 +83,8 @@ impl Transport {
             .unwrap_or_default();
         let has_body = request.method() != Method::GET;
 
-        // The request is already signed, so read the state of its credentials before sending.
+        // The request is already signed. Note now whether the renewal of its credentials had
+        // failed, since a renewal that succeeds in the meantime would clear that error.
         let renewal_failure = self.renewal.get();
         let response = self.http.client()?.call(request).await;
         let response = response.map_err(|error| self.http.request_error(&host, &*error))?;
@@ -99,7 +101,9 @@ impl Transport {
             .await
             .map_err(|error| self.http.request_error(&host, &error))?;
 
-        // Some servers close the connection a moment later, since they have not read the request.
+        // A server that rejects a request without reading its body may close the connection a
+        // moment later. Replace the connections, so that the next request does not fail on that
+        // one.
         if has_body {
             self.http.reconnect();
         }
