@@ -1,4 +1,7 @@
 //! The `memory` engine: the lock table behind a mutex, for one process and for tests.
+//!
+//! `Table` from the core has all rules of locking. This file adds the clients, delivers their
+//! events, and injects faults for tests.
 
 use crate::engine::changes::{Subscribers, wait_for_change};
 use crate::engine::{
@@ -45,11 +48,13 @@ struct Shared {
 #[derive(Default)]
 struct State {
     table: Table,
+    /// Decides which store is in use, if this store serves as the database of a fallback.
     access: AccessRecord,
     clients: BTreeMap<u64, StoreClient>,
     failure: Option<Error>,
     /// Requests that arrived while the store was frozen. `None` unless it is frozen.
     deferred: Option<Vec<(EventSender, Request)>>,
+    /// The number of locks in the table after expired ones were last removed.
     len_after_sweep: usize,
     subscribers: Subscribers,
     /// Events that are delivered once the state is unlocked.
@@ -90,6 +95,8 @@ impl MemoryStore {
         } = context;
 
         let mut state = self.state();
+        // Advance the token counter to the clock, so that tokens also increase across processes
+        // that run one after another.
         state.table.raise(runtime.wall_micros());
         state.prune_clients(runtime.now());
         state.clients.insert(
@@ -335,6 +342,7 @@ impl State {
         let outcome = self.table.execute(now, &resource, &request);
         self.subscribers.notify(resource.as_str());
 
+        // Tell a new claim if the lock is in use with another number of permits than it expects.
         if matches!(operation, Operation::Claim(options) if options.first)
             && let Some(capacity) = self.table.other_capacity(&resource, want)
             && let Some(StoreClient {
@@ -345,6 +353,8 @@ impl State {
             events.capacity(claim, capacity);
         }
 
+        // A release with a cooldown grants nothing, so a waiter must repeat its request to learn
+        // when that cooldown ends.
         if let Some(claim) = self.table.waiter_to_notify(&resource, operation) {
             self.notify(claim, Event::AskAgain(claim));
         }
