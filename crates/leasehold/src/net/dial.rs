@@ -25,7 +25,8 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// The total timeout for connecting, even if it makes steady progress.
 pub(crate) const MAX_CONNECT_DURATION: Duration = Duration::from_secs(30);
 
-/// Load balancers silently drop connections that are idle for a few minutes.
+/// How long a connection is idle before the first TCP keepalive probe. Load balancers silently drop
+/// connections that are idle for a few minutes.
 const KEEPALIVE_DELAY: Duration = Duration::from_secs(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_PROBES: u32 = 3;
@@ -40,7 +41,7 @@ pub(crate) const RETRANSMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 /// # Errors
 /// `NotFound` for an unknown host, which distinguishes it from a server that is down.
 pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    // In an empty directory tree, musl would wait for a name server.
+    // Without `/etc/hosts`, as in an empty container image, musl would wait for a name server.
     if host.eq_ignore_ascii_case("localhost") && !Path::new("/etc/hosts").exists() {
         return Ok(vec![
             (Ipv4Addr::LOCALHOST, port).into(),
@@ -66,7 +67,7 @@ pub(crate) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
 /// Keeps an idle connection alive, and closes it soon after the peer is gone.
 fn set_keepalive(socket: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(socket, true)?;
-    // Some systems have fixed timings.
+    // Errors are ignored, since some systems do not let these timings be changed.
     let _ = sockopt::set_tcp_keepidle(socket, KEEPALIVE_DELAY);
     let _ = sockopt::set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL);
     let _ = sockopt::set_tcp_keepcnt(socket, KEEPALIVE_PROBES);

@@ -17,6 +17,7 @@ pub fn open_text(path: &Path, max_mib: u64) -> io::Result<Box<dyn BufRead>> {
     let file = File::open(path)?.take((max_mib << 20) + 1);
     let mut reader = BufReader::new(LimitedReader { file, max_mib });
 
+    // UTF-16 starts with a byte order mark, or else with ASCII characters whose other byte is zero.
     let decode_unit = match reader.fill_buf()? {
         [0xff, 0xfe, ..] | [1..=0x7f, 0, 1..=0x7f, 0, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] | [0, 1..=0x7f, 0, 1..=0x7f, ..] => u16::from_be_bytes,

@@ -216,7 +216,8 @@ fn canonical_scheme(scheme: &str) -> String {
 }
 
 /// Escapes password characters that would end the host, so that `//u:p@s/s@h/1` names the host `h`.
-/// This is unambiguous: a Redis database is a number, and no SQL database name has `@` before `/`.
+/// It does so only where the last `@` cannot be a part of the path: a Redis database is a number,
+/// and no SQL database name has `@` before `/`.
 fn escape_login(scheme: &str, rest: &str) -> String {
     let address = rest.split('?').next().unwrap_or_default();
     let parts = address
@@ -281,7 +282,8 @@ fn strip_foreign_options(
             .iter()
             .any(|known| is_same_option(known, &name(option)))
     };
-    // An option with an `@` may be the rest of a password that contains `?`.
+    // An option with an `@` may be the rest of a password that contains `?`. Removing options could
+    // then change that password, so nothing is removed.
     if options
         .split('&')
         .any(|option| option.contains('@') && !is_login(option))
@@ -294,6 +296,9 @@ fn strip_foreign_options(
         warnings.extend(odd_value_warning(options, option));
     }
 
+    // An *opt-out* is an option, or Redis's fragment `#insecure`, that turns off the verification
+    // of the server's certificate. Some are listed as foreign, but must take effect on a connection
+    // with TLS. The prefix `red` covers the Redis and Redlock schemes.
     let is_insecure = is_redis_with_tls(scheme) && has_insecure_mark(options);
     let may_have_tls = is_redis_with_tls(scheme)
         || !["red", "sqlite", "memory"]
@@ -314,6 +319,7 @@ fn strip_foreign_options(
                 && parse_opt_out(option)
                     .or(parse_verify_demand(option))
                     .is_some();
+        // `readOnly=false` asks for what is the default anyway.
         let is_read_only_off = option.split_once('=').is_some_and(|(name, value)| {
             is_same_option(name, "readOnly") && parse_bool(value) == Some(false)
         });

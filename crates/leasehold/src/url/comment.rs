@@ -55,7 +55,7 @@ pub(super) fn without_harmless_comment(raw: &str) -> &str {
         .iter()
         .chain(&TEXT_OPTIONS)
         .chain(&LOGIN_OPTIONS);
-    // Text before an `@` may be a password.
+    // Text before an `@` may be a password, and the fragment `#insecure` is a TLS setting.
     let may_matter = last.contains('@') || has_insecure_mark(last);
     if !is_known || may_matter || significant_options.any(|known| has_name(name, known)) {
         return raw;
@@ -190,7 +190,9 @@ impl Comment<'_> {
 
     /// False if the mark is in a password, or in an option that selects no locks.
     fn changes_address(&self, url: Url<'_>) -> bool {
-        // An address such as `ops@example.com` in the comment looks like the end of a login.
+        // An address such as `ops@example.com` in the comment looks like the end of a login. The
+        // real host, its path or options, and the mark are then all parsed as that login, and the
+        // URL names another host.
         let separators: &[char] = if self.is_shell_style() {
             &['/', '?']
         } else {
@@ -203,7 +205,9 @@ impl Comment<'_> {
             return true;
         }
 
-        // Redis ignores a fragment, but not the white space between it and a path or an option.
+        // Redis ignores a `#fragment`, so a comment in one is harmless. But white space before the
+        // `#` would stay in the path or the option. So a shell-style comment is ignored only if it
+        // directly follows the host of a single server, where white space is removed.
         let ignores_fragment = match self.is_shell_style() {
             true => url.scheme() == Some(Scheme::Redis) && url.hosts().contains('#'),
             false => url.scheme().is_some_and(Scheme::is_redis),

@@ -84,8 +84,10 @@ impl Url<'_> {
         is_same.then(|| self.credentials())
     }
 
-    /// Returns everything but the credentials, in canonical form.
+    /// Returns everything but the credentials, in canonical form: the store's identity without
+    /// options, and the sorted options.
     fn settings(&self) -> (String, Vec<String>) {
+        // Split the remaining text again. `None` means that it has no login.
         let public = self.without_secrets();
         let url = Url {
             tail: &public,
@@ -139,7 +141,8 @@ pub(crate) type Provider =
 /// How long the first connection waits for the provider.
 const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Short, since leases keep running. If the provider is slower, a later attempt uses its result.
+/// How long a later connection waits for the provider. It is short, since leases keep running
+/// during a reconnect. If the provider is slower, a later attempt uses its result.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Connections that are opened within this time share one call.
@@ -248,7 +251,7 @@ impl ProviderCalls {
     /// Waits up to `timeout` for the provider, and returns the last good credentials.
     async fn refresh(self: &Arc<Self>, timeout: Duration) -> Option<Credentials> {
         if let Some(mut call) = self.start_call() {
-            // The caller's runtime may have no timers.
+            // The wait runs on the client's own runtime, since the caller's may have no timers.
             self.runtime
                 .spawn_with_output(async move { Runtime::timeout(timeout, call.changed()).await })
                 .await;

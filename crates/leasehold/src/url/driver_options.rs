@@ -73,7 +73,8 @@ pub(super) fn is_driver_option(option: &str) -> bool {
         .any(|name| has_name(option, name))
 }
 
-/// Returns the option that replaces the driver's switches, if any.
+/// Returns the option that replaces the driver's switches: verified TLS, unverified TLS, or TLS
+/// only if the server offers it. `None` leaves the decision to the remaining options.
 fn tls_option(options: &[&str], prefers_tls: bool) -> Option<&'static str> {
     const VERIFIED_TLS: &str = "ssl=true";
     let has = |name| options.iter().any(|option| has_name(option, name));
@@ -84,7 +85,8 @@ fn tls_option(options: &[&str], prefers_tls: bool) -> Option<&'static str> {
     let is_on = |name| switches(name).any(|value| value == Some(true));
     let is_off = |name| switches(name).any(|value| value == Some(false));
 
-    // These spellings have always turned on verified TLS, whatever else the string says.
+    // Earlier releases turn on verified TLS for these spellings, whatever else the string says. An
+    // upgrade must not weaken that, so they differ from `useSSL=yes` below.
     let is_true =
         |option: &&str| is_legacy_switch(option) && option.to_ascii_lowercase().ends_with("=true");
     if options.iter().any(is_true) || is_on("ssl") {

@@ -116,7 +116,8 @@ fn from_jdbc(text: &str, warnings: &mut Vec<String>) -> Result<String, Error> {
     };
     let url = format!("{scheme}:{rest}");
 
-    // Only MariaDB's driver leaves TLS off by default.
+    // The drivers of MySQL and PostgreSQL try TLS by default, and MariaDB's does not. For
+    // PostgreSQL, a variable such as `PGSSLMODE` decides instead, if one is set.
     let prefers_tls = scheme == "mysql"
         || scheme == "postgresql" && !has_tls_variable(|name| std::env::var(name).ok());
 
@@ -142,6 +143,7 @@ pub(super) fn reject_split_password(url: &str) -> Result<(), Error> {
             .to_ascii_lowercase();
         let problem = match pair[1].split_once('=') {
             _ if !name.ends_with("password") => continue,
+            // A bare `prefix` is a valid option: it selects the empty prefix.
             None if pair[1] != "prefix" => "an option without a name",
             Some((next, _)) if !is_known_option(next) => "an unknown option after its password",
             _ => continue,
@@ -162,6 +164,7 @@ fn from_go_dsn(text: &str, warnings: &mut Vec<String>) -> Option<String> {
         .strip_prefix("mysql://")
         .map_or((false, text), |dsn| (true, dsn));
 
+    // A URL of another scheme is not converted, even if a part of it looks like Go's address.
     let lower = dsn.to_ascii_lowercase();
     let url = Url::parse(&lower);
     let is_url = url.has_slashes() || (url.scheme().is_some() && url.tail.starts_with('/'));

@@ -1,6 +1,8 @@
 //! Decides whether two URLs name the same store.
 //!
-//! Different releases compare these texts, or their hashes, so they must never change.
+//! The answer is a text that identifies the store. Nested runs, detached holds and the clients of a
+//! fallback compare such texts, or their hashes, and may be of different releases. So the texts
+//! must never change, not even where they are odd.
 //!
 //! There are three such texts. `identity` is the canonical one, `literal_identity` is what the
 //! earliest releases compute, and `fallback_identity` names a Redis store in the database of its
@@ -26,6 +28,7 @@ impl Url<'_> {
             _ => return literal,
         };
 
+        // Split the literal identity again. `None` means that it has no login.
         let url = Url {
             tail: &literal[self.head.len()..],
             ..*self
@@ -45,7 +48,7 @@ impl Url<'_> {
 
         let mut options: Vec<&str> = url.options().collect();
         if self.scheme() == Some(Scheme::Redis) {
-            // The option overrides the path.
+            // The option `db` overrides the database in the path, and the default database is 0.
             if let Some(at) = options.iter().position(|option| option.starts_with("db=")) {
                 path = options.remove(at).replacen("db=", "/", 1);
             } else if path.len() < 2 {
@@ -66,8 +69,8 @@ impl Url<'_> {
         without_tls_options(&format!("{}{}", self.head, url.without_secrets()))
     }
 
-    /// Returns the name of a Redis store in the access record of its fallback. It has no white
-    /// space, which would end it there.
+    /// Returns the name under which a fallback's database knows this Redis store. White space is
+    /// escaped, since it separates the fields of the record in which the name is stored.
     pub(crate) fn fallback_identity(&self) -> String {
         let url = without_tls_options(&format!("{}{}", self.head, self.tail));
         let is_kept = |option: &&str| {

@@ -159,9 +159,12 @@ impl LibpqTls {
         Ok(Some(demand))
     }
 
-    /// As in libpq, `require` verifies the chain if there is a root certificate, and else nothing.
+    /// Chooses the root certificates and the verification if `demand`, and not the URL's own TLS
+    /// option, has turned TLS on. As in libpq, `require` then verifies the chain if there is a root
+    /// certificate, and else nothing.
     fn apply_roots(&mut self, url: &mut StoreUrl, demand: String, env: Env<'_>) {
-        // `sslaccept=strict` is the URL's own demand to verify.
+        // `is_lenient` is true if that rule applies. It does not with `sslaccept=strict`, by which
+        // the URL asks for full verification.
         let is_lenient = url.get("sslmode") == Some("require") && url.get("sslaccept").is_none();
         let named = env("PGSSLROOTCERT");
         let file = match named {
@@ -175,6 +178,7 @@ impl LibpqTls {
             url.set_default("sslrootcert", file);
         }
 
+        // `has_opt_out` is true if the user has turned verification off explicitly.
         let has_opt_out = url.verify == Verify::Nothing;
         match url.ca_file() {
             _ if !is_lenient => {}
@@ -200,8 +204,9 @@ impl LibpqTls {
                 url.set_default("sslrootcert", file);
             }
         } else if let Some(file) = default_file("root.crt", env) {
-            // The file may be meant for another server. But `verify-ca` with a file accepts any
-            // host name, which would let every site with a public certificate pose as this one.
+            // The default file may be meant for another server, so the system's roots are trusted
+            // too. But not with `verify-ca`, which accepts any host name: every site with a public
+            // certificate could then pose as this one.
             let mode = url.get("sslmode").unwrap_or_default();
             self.adds_system_roots = !mode.eq_ignore_ascii_case("verify-ca");
             url.set_default("sslrootcert", file);

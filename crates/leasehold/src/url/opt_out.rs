@@ -3,6 +3,9 @@
 //! Users paste URLs that were written for other clients, so the tables below list their spellings.
 //! An *opt-out* lowers the verification, and a *demand* cancels the opt-outs that would verify less
 //! than it asks for. Of the remaining opt-outs, the one that verifies least applies.
+//!
+//! The levels of `Verify` are ordered: `Nothing`, then `Chain` (the issuer but not the host name),
+//! then `All`.
 
 use super::libpq_tls::LibpqTls;
 use super::parse::{Url, is_same_option};

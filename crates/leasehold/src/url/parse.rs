@@ -162,6 +162,8 @@ fn login_end(tail: &str, known: &[&str]) -> Option<usize> {
     let query = tail.find('?').unwrap_or(tail.len());
     let at = tail[..query].rfind('@').or_else(|| tail.find('@'))?;
 
+    // Finds the option that contains this `@` by looking back to the nearest separator. A login
+    // option is also tried with `&` alone, since its value may contain a `?`.
     let is_value_of = |names: &[&str], separators: &[char]| {
         let option = tail
             .get(query + 1..at)

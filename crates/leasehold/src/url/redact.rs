@@ -64,7 +64,8 @@ impl Url<'_> {
         }
 
         let rest = self.without_secrets();
-        // If the login is absent or has unescaped characters, any later `@` may end a password.
+        // If the login is absent or has unescaped characters, any later `@` may end a password. All
+        // text up to the last one is then hidden.
         let is_unambiguous =
             self.is_local() || self.login.is_some_and(|login| !login.contains(['/', '?']));
         match rest.rsplit_once('@') {

@@ -122,8 +122,9 @@ impl Http {
         self.state.locked().client.clone()
     }
 
-    /// Records that a write was rejected with 429. If that came with `Retry-After`, the limit
-    /// applies to all requests, and the pause already respects it.
+    /// Records that a write was rejected with 429, as by services that allow only one write per
+    /// second to an object. A 429 with `Retry-After` is not recorded: that is a limit on all
+    /// requests, and has already started a pause.
     pub(crate) fn record_write_limit(&self) {
         let now = self.runtime.now();
         let mut state = self.state.locked();
@@ -169,7 +170,7 @@ impl Http {
     /// Replaces all connections, which may be dead.
     pub(crate) fn reconnect(&self) {
         let mut state = self.state.locked();
-        // The same settings worked before.
+        // The same settings worked before, so an error is not expected. It would keep the old pool.
         if let Ok(client) = HttpPool::new(&state.route) {
             state.client = client;
         }

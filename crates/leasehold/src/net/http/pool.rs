@@ -53,7 +53,8 @@ impl HttpPool {
         #[cfg(target_os = "linux")]
         let builder = builder.tcp_user_timeout(dial::RETRANSMISSION_TIMEOUT);
         let client = builder
-            // With HTTP/1, an abandoned request closes its connection, which may be dead.
+            // With HTTP/1, a request that times out closes its connection, so a dead one is not
+            // reused.
             .http1_only()
             .redirect(Policy::none())
             .connect_timeout(CONNECT_TIMEOUT)

@@ -75,7 +75,8 @@ impl<'a> X509<'a> {
 
     /// True if it is an unrestricted CA that may have `count` intermediate CAs below it.
     pub(super) fn allows_path_len(&self, count: usize) -> bool {
-        // These extensions limit it by rules that are not checked here.
+        // Name constraints and unknown critical extensions restrict a CA by rules that this code
+        // does not check, so a CA that has any is rejected.
         let is_limit = |ext: &Extension| {
             ext.extn_id == NameConstraints::OID
                 || (ext.critical && ![BasicConstraints::OID, KeyUsage::OID].contains(&ext.extn_id))

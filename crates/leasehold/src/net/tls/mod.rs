@@ -121,7 +121,8 @@ pub(crate) fn client_config_from_pem(
         .load_private_key(key)
         .map_err(mismatch)?;
 
-    // WebPKI cannot parse a version 1 certificate, so only the server can check it.
+    // WebPKI cannot parse a version 1 certificate, so it cannot be compared with its key here. The
+    // server then rejects a mismatch.
     let is_v1 = X509::parse(&chain[0]).is_some_and(|certificate| certificate.is_v1());
     let certified = CertifiedKey::new(chain, key);
     if !is_v1 {
@@ -149,7 +150,7 @@ pub(crate) fn build_verifier(
     let mut verifier = match roots {
         _ if verify == Verify::Nothing => empty(),
         Roots::System => CertificateVerifier::new(system_root_store()?, verify),
-        // Reading them would take longer than the rest of a simulated scene.
+        // Reading the system's roots would take longer than the rest of a simulator run.
         #[cfg(feature = "_simulation")]
         Roots::SystemIfAny if crate::runtime::hooks::current().is_some() => empty(),
         Roots::SystemIfAny => system_root_store()
@@ -190,7 +191,8 @@ pub(crate) fn handshake_error(
         return Some(rejection_error(&Remedies::IN_URL, address, error));
     }
 
-    // A proxy whose server restarts does the same, so waiting may help.
+    // The connection was closed. The port may not use TLS, but a proxy whose server is restarting
+    // does the same, so this counts as an outage, which is retried.
     Some(Error::unavailable(format!(
         "{address} closed the connection during the TLS handshake: if that port does not use TLS, write {plain_scheme}"
     )))
@@ -265,7 +267,7 @@ pub(crate) fn rejection_error(
     };
 
     let error = Error::config(format!("no TLS with {address}: {reason}"));
-    // For these errors, rustls prints only Rust type names.
+    // The cause is left out for these errors, since rustls prints only Rust type names for them.
     if is_unsupported_cert(cause) {
         error
     } else {

@@ -1,4 +1,7 @@
-//! Verifies certificates as OpenSSL does, so that those made by following a database's manual work.
+//! Verifies server certificates, including some that OpenSSL accepts and WebPKI rejects.
+//!
+//! The commands in a database's manual often produce such certificates. `Verify` says how much is
+//! checked: `Nothing`, the `Chain` up to a trusted certificate, or `All`, which adds the host name.
 
 use super::certificate::X509;
 use crate::error::Error;
@@ -15,6 +18,7 @@ use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureSc
 /// 1 certificate signed by one of the file's CAs, and a host name that is only in the subject.
 #[derive(Debug)]
 pub(super) struct CertificateVerifier {
+    /// The certificates of the CA file. Empty if only the system's roots are used.
     trusted: Vec<CertificateDer<'static>>,
     /// The trusted certificates that may sign others.
     authorities: RootCertStore,
