@@ -137,7 +137,9 @@ class PrivateAgent implements Transport, Receiver {
     this.#child.kill("SIGKILL");
     if (!pid || this.#hasEnded) return;
     try {
-      // A wrapper may have put the agent into a namespace, where its id means another process.
+      // A wrapper may have put the agent into a namespace, where its id means another process, so
+      // check the command line. It never has `--detach`: the agent starts itself again without
+      // that.
       const command = process.platform === "linux" && readFileSync(`/proc/${pid}/cmdline`, "utf8");
       if (command === false || command.endsWith("\0agent\0--quiet\0")) process.kill(pid, "SIGKILL");
     } catch {
