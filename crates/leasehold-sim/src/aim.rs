@@ -3,6 +3,9 @@
 //! An *aimed* fault starts at the n-th request of a kind, such as the second renewal, instead of at
 //! a fixed time. `jobs` arms each one at the start of a run, and the library reports its requests
 //! to `on_request`. The *victim* is the host and the lock that the fault then hits.
+//!
+//! A *host* is one simulated client, a *job* is one of its acquires, and an *attempt* is the
+//! history's record of a job. A *scene* is the description of the whole run.
 
 use crate::executor::{now, with_random};
 use crate::fault::{AimedFault, Effect, Fault, FaultKind, RequestKind};
@@ -29,7 +32,8 @@ struct Triggers {
     store: Option<StoreKind>,
     /// How many requests of each kind have been sent.
     counts: BTreeMap<RequestKind, u32>,
-    /// The faults whose requests have not been sent yet, each with the channel to its waiting task.
+    /// The *armed* faults: those whose requests have not been sent yet. Each has the channel to the
+    /// task that waits to inject it.
     armed: Vec<(AimedFault, oneshot::Sender<Hit>)>,
 }
 
@@ -166,6 +170,7 @@ fn faults_of(aimed: AimedFault, victim: Victim, store: StoreKind) -> Vec<Fault> 
         }
         Effect::CutOffFromDatabase(length) => {
             vec![Fault {
+                // Server 1 is the database of a fallback.
                 server: 1,
                 ..new_fault(FaultKind::Unreachable, length)
             }]

@@ -3,6 +3,8 @@
 //! After the jobs of the fault phase have ended, a new client acquires each lock in the *recovery*
 //! phase, which waits out the leases that were left behind. In the *calm* phase the clients then
 //! compete again, and the checkers excuse nothing that happened before.
+//!
+//! A *scene* is one simulated run, and a *job* is one acquire in it, with its work and release.
 
 use crate::executor::{now, sleep, sleep_until};
 use crate::history::{self, Attempt};
@@ -11,7 +13,7 @@ use crate::scene::{Host, Job, LOCK_NAMES, LockKind, LockOptions, Phase, Scene};
 use crate::{aim, check, redis};
 use std::time::Duration;
 
-/// In a crowd, only the first clients take part.
+/// How many of the scene's clients compete again in the calm phase, at most.
 const MAX_CLIENTS: usize = 6;
 
 /// How often the end of a phase is looked for.
@@ -74,11 +76,15 @@ pub(crate) fn add_jobs(mut scene: Scene) -> Scene {
 pub(crate) async fn run_phases(scene: &Scene, start: impl Fn(Phase)) {
     let speed_up = || history::with(|history| history.fast_since = Some(now()));
 
+    // If requests time out even without a fault, the jobs may never end. So the network becomes
+    // fast after a fixed time at the latest.
     if !check::is_fast_enough(scene) {
         wait_for_jobs(Phase::Faults, end_of_slow_network(scene)).await;
         speed_up();
     }
     wait_for_jobs(Phase::Faults, Duration::MAX).await;
+    // On this network the jobs do end, but write conflicts can make requests time out. The calm
+    // phase would have to excuse that, so it gets a fast network too.
     if check::is_fast_enough(scene) && !check::has_time_for_conflicts(scene) {
         speed_up();
     }

@@ -1,8 +1,12 @@
 //! Negative controls: deliberate bugs that the checkers must catch. Most wrap the real engine.
 //!
-//! They test the checkers: a scene with a `Control` should violate a guarantee. `BuggyEngine`
-//! changes or fakes requests on their way to the store, and `corrupt_reply` changes the replies.
-//! The remaining bugs are in `jobs` and `redis/interruption`.
+//! They test the checkers: a *scene* (one simulated run) with a `Control` should violate a
+//! guarantee. `BuggyEngine` changes or fakes requests on their way to the store, and
+//! `corrupt_reply` changes the replies. The remaining bugs are in `jobs` and `redis/interruption`.
+//!
+//! `EarlyToken` and `SilentRevocation` concern a *batch*: a Redis client takes several free locks
+//! with one `SET` each, and then draws all their tokens with one `INCRBY`. A scene can *interrupt*
+//! a batch: the simulated server then pauses between these steps, and serves other clients.
 
 use crate::executor::now;
 use crate::guarantee::Guarantee;
@@ -23,11 +27,11 @@ use std::time::Duration;
 pub enum Control {
     /// A lease counts from the arrival of the reply, not from the sending of the request.
     DeadlineFromReply,
-    /// A release removes the claim that held the lock last time, whoever owns it.
+    /// A release also removes the holder that last blocked this client, without owning its claim.
     ReleaseWithoutOwnerCheck,
     /// A renewal is never sent.
     ForgottenRenewal,
-    /// A renewal that succeeds after its timeout is discarded, and was sent again by then.
+    /// The reply to a renewal is discarded if it arrives after the request has timed out.
     DiscardedLateRenewal,
     /// A renewal is reported as done without asking the store.
     FakedRenewal,
@@ -63,9 +67,9 @@ pub enum Control {
     UncancelledWork,
     /// A release is reported as done without asking the store.
     FakedRelease,
-    /// An interrupted batch draws its tokens before it sets its keys.
+    /// Redis draws the tokens for a batch of claims, pauses, and only then takes their locks.
     EarlyToken,
-    /// A client is not notified of the force-release that interrupts its batch.
+    /// A client is not notified of a force-release between taking its locks and drawing its tokens.
     SilentRevocation,
 }
 
@@ -105,9 +109,9 @@ impl Control {
 struct BugState {
     /// The send time and TTL of each claim's last request.
     last_requests: BTreeMap<ClaimId, (Duration, Duration)>,
-    /// The holder that the last "queued" reply has named.
+    /// The *blocker*, the claim that held the lock, in this client's latest "queued" reply.
     last_blocker: Option<ClaimId>,
-    /// When each renewal times out.
+    /// When each renewal request times out. Only `DiscardedLateRenewal` adds entries.
     renewal_deadlines: BTreeMap<(ClaimId, ReqNo), Instant>,
 }
 
@@ -144,6 +148,8 @@ fn lock(state: &Mutex<BugState>) -> MutexGuard<'_, BugState> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// True if the event replies to a renewal that has timed out. This needs no check of the bug: with
+/// any bug but `DiscardedLateRenewal`, `renewal_deadlines` is empty.
 fn is_late_renewal(state: &BugState, event: &Event, now: Instant) -> bool {
     let Event::Reply { claim, number, .. } = event else {
         return false;
@@ -151,6 +157,10 @@ fn is_late_renewal(state: &BugState, event: &Event, now: Instant) -> bool {
     let deadline = state.renewal_deadlines.get(&(*claim, *number));
     deadline.is_some_and(|deadline| now >= *deadline)
 }
+
+/// With `WrappingTokens`, the counter of a token cycles from 1 to this number, which is small so
+/// that it wraps within a scene.
+const TOKEN_CYCLE_LEN: u64 = 61;
 
 /// Applies the bug to a reply. Returns an extra event to send after it.
 fn corrupt_reply(bug: Control, state: &mut BugState, event: &mut Event) -> Option<Event> {
@@ -162,11 +172,14 @@ fn corrupt_reply(bug: Control, state: &mut BugState, event: &mut Event) -> Optio
             renewed.others_wait = false;
         }
         (Control::RevivedLease, Reply::Renew(Ok(lost @ RenewReply::Lost))) => {
+            // A lease of length zero extends no holder's deadline. So the only error is the
+            // reported success, which is what the check of `ExpiryIsFinal` looks for.
             *lost = RenewReply::Renewed(Renewed::plain(LeaseSpan::FromSend(Duration::ZERO)));
         }
         _ => {}
     }
-    let (bound, token) = match reply {
+    // A reply's `bound` is its lease span: how long the lease lasts, and from when it counts.
+    let (lease_span, token) = match reply {
         Reply::Claim(Ok(ClaimReply::Granted(grant))) => (&mut grant.bound, Some(&mut grant.token)),
         Reply::Renew(Ok(RenewReply::Renewed(renewed))) => (&mut renewed.bound, None),
         Reply::Claim(Ok(ClaimReply::Queued(blocker_info))) => {
@@ -176,7 +189,7 @@ fn corrupt_reply(bug: Control, state: &mut BugState, event: &mut Event) -> Optio
         _ => return None,
     };
     let (sent, ttl) = *state.last_requests.get(claim)?;
-    match (bug, bound, token) {
+    match (bug, lease_span, token) {
         (Control::DeadlineFromReply, LeaseSpan::FromSend(lease), _) => *lease += now() - sent,
         // The store got a wrong TTL. Hide that from the holder, which keeps the real one.
         (Control::OverlongLease | Control::EarlyExpiry, LeaseSpan::FromSend(lease), _) => {
@@ -184,7 +197,9 @@ fn corrupt_reply(bug: Control, state: &mut BugState, event: &mut Event) -> Optio
         }
         (Control::ShortLease, LeaseSpan::FromSend(lease), _) => *lease /= 5,
         (Control::WrappingTokens, _, Some(token)) => {
-            *token = Token::new(0, token.counter() % 61 + 1)?
+            // With a fixed epoch, only the counter orders tokens. A valid counter is at least 1.
+            let epoch = 0;
+            *token = Token::new(epoch, token.counter() % TOKEN_CYCLE_LEN + 1)?
         }
         _ => {}
     }
@@ -202,6 +217,7 @@ impl Engine for BuggyEngine {
             .last_requests
             .insert(request.claim, (now(), ttl));
         match (self.bug, request.operation) {
+            // `None` promises the reply as a later event, which never comes.
             (Control::ForgottenRenewal, Operation::Renew { .. }) => return None,
             (Control::DiscardedLateRenewal, Operation::Renew { .. }) => {
                 let deadlines = &mut lock(&self.state).renewal_deadlines;
@@ -231,6 +247,7 @@ impl Engine for BuggyEngine {
                 return Some(Reply::Release(Ok(ReleaseReply::Released)));
             }
             (Control::ReleaseWithoutOwnerCheck, Operation::Release(_)) => {
+                // Release the blocker's claim first. The client's own release follows below.
                 let last_blocker = lock(&self.state).last_blocker;
                 if let Some(claim) = last_blocker {
                     let operation = Operation::Release(ReleaseMode::Own {

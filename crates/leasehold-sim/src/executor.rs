@@ -5,6 +5,9 @@
 //! Time stands still while any task is ready, and then jumps to the next timer. A *process* is one
 //! host's client, which can be paused or crash. A *thread* is only a label on tasks, by which the
 //! library stops them together. `VirtualRuntime` gives the library its clock, tasks and network.
+//!
+//! A *scene* is one run of the simulator. Its seed decides the order of tasks, so each run repeats
+//! exactly.
 
 use crate::random::Random;
 use leasehold::Instant;
@@ -44,6 +47,8 @@ impl HostClock {
 
     /// Converts a duration on this clock to true time, rounding up.
     fn true_duration(self, duration: Duration) -> Duration {
+        // This division and that of `reading_at` both round down. The extra 2 ns make up for that,
+        // so a timer never fires before the host's clock shows its deadline.
         let nanos = duration.as_nanos() * 1_000_000 / (1_000_000 + self.drift_ppm) as u128 + 2;
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
@@ -61,6 +66,7 @@ struct Task {
     /// `None` for the network, the stores and the faults.
     process: Option<usize>,
     thread: u64,
+    /// `None` while the task is being polled.
     future: Option<LocalFuture>,
     waker: Waker,
 }
@@ -75,6 +81,7 @@ struct Executor {
     running_process: Option<usize>,
     running_thread: u64,
     tasks: BTreeMap<u64, Task>,
+    /// The wakers by deadline and ID. The ID keeps timers with equal deadlines apart.
     timers: BTreeMap<(Duration, u64), Waker>,
 }
 
@@ -102,6 +109,7 @@ impl Executor {
             .process
             .map_or(Duration::ZERO, |process| self.processes[process].resumes_at);
         if self.now < resumes_at {
+            // Deliver this wake-up again when the process resumes.
             self.timers.insert((resumes_at, id), task.waker.clone());
             return None;
         }
@@ -111,6 +119,7 @@ impl Executor {
     }
 }
 
+/// The functions through which the library's requests reach the simulated stores and the checkers.
 #[derive(Clone, Copy)]
 pub(crate) struct Transport {
     /// Sends a request from a host, on a connection pool.
@@ -194,6 +203,7 @@ fn poll(id: u64) {
 /// Drops all tasks, and those that their destructors spawn.
 pub(crate) fn finish() {
     loop {
+        // The tasks are dropped at the end of each pass, outside of the borrow.
         let tasks = EXECUTOR.with_borrow_mut(|executor| std::mem::take(&mut executor.tasks));
         if tasks.is_empty() {
             return leasehold::simulation::install(None);
@@ -338,6 +348,7 @@ impl Simulator for VirtualRuntime {
     }
 
     fn stop(&self, thread: u64) {
+        // The tasks are dropped outside of the borrow, because their destructors use the executor.
         let _stopped: Vec<_> = EXECUTOR.with_borrow_mut(|executor| {
             let on_thread = executor
                 .tasks

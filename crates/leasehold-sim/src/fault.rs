@@ -1,4 +1,7 @@
 //! The faults of a scene, which start at a time or at a request.
+//!
+//! A *scene* is one simulated run, and a *host* is one of its clients. A grant is *reported* once
+//! the caller has received its guard.
 
 use std::time::Duration;
 
@@ -85,7 +88,8 @@ pub struct AimedFault {
 /// A request at which a fault can be aimed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RequestKind {
-    /// A claim on a free lock, or a release that grants the lock. That hits the first waiter.
+    /// A claim on a free lock, or a release that passes the lock on. For such a release, the fault
+    /// hits the first waiter instead of the sender.
     Grant,
     /// The renewal of a grant that has not been reported yet.
     Confirmation,

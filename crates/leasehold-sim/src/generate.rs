@@ -3,6 +3,10 @@
 //! This is the first step of `Campaign::scene`; `variations`, `swarm` and `calm` follow. A value
 //! that is listed twice in a `pick` is twice as likely. Any change to the order of the random draws
 //! gives each seed another scene.
+//!
+//! A *scene* describes one simulated run. A *job* is one acquire, with its work and release. A
+//! *one-shot* host connects a new client for each job. A *gateway* is an HTTP proxy whose `Date`
+//! header is wrong by its offset.
 
 use crate::executor::HostClock;
 use crate::fault::{Fault, FaultKind};

@@ -3,6 +3,9 @@
 //! The tasks of a run write to one thread-local `History`. It has an `Attempt` for each job of the
 //! scene, and a `HoldRecord` for each lock that a job was granted. All times count from the start
 //! of the scene, on the simulation's own clock.
+//!
+//! A *scene* describes the run, a *host* is one of its clients, and a *job* is one acquire with its
+//! work and release. An *intervention* is an operator's force-release or resize.
 
 use crate::executor::now;
 use crate::fault::Fault;
@@ -31,7 +34,8 @@ pub struct History {
     pub writes: Writes,
     /// The guarantees that were violated.
     pub violations: Vec<Violation>,
-    /// The scene's faults, and the aimed ones that have found their requests.
+    /// The scene's faults, and those that were added during the run, such as the *aimed* ones,
+    /// which start at a certain request.
     pub faults: Vec<Fault>,
     /// How long jobs have waited, and how much of that the checkers have excused.
     pub waiting: WaitingTime,
@@ -167,7 +171,8 @@ impl History {
         let start = std::iter::successors(current.started, earlier_start)
             .last()
             .unwrap_or_default();
-        // A local queue has one claim at a time.
+        // A local queue has one claim at a time, so this claim was made after the last grant of the
+        // previous one.
         let is_previous = |hold: &&HoldRecord| {
             hold.lock == lock && hold.claim != claim && is_sharer(&self.attempts[hold.job])
         };

@@ -3,6 +3,10 @@
 //! A *job* is one acquire, some work under the lock, and its end: a release, a drop, a detach or a
 //! crash. Each step is recorded in `history`, and reported to the checks in `safety`. This file
 //! also starts the faults, and the *interventions*: an operator's force-releases and resizes.
+//!
+//! A *scene* describes one simulated run, and a *host* is one of its clients. A *one-shot* host
+//! connects anew for each job. An *aimed* fault starts at a certain request instead of a fixed
+//! time. A `Control` is a deliberate bug that the checkers must catch.
 
 use crate::aim::{self, Victim};
 use crate::check::safety;
@@ -77,6 +81,7 @@ fn start_jobs(scene: &Rc<Scene>, phase: Phase, clients: &Rc<[OnceCell<Client>]>)
 fn start_aimed(scene: Rc<Scene>, aimed: AimedFault) {
     let trigger = aim::arm(&scene, aimed);
 
+    // A fault runs outside of all clients. A force-release needs a client on the operator's host.
     let Effect::Revoke(host) = aimed.effect else {
         return executor::spawn(None, async {
             if let Ok((_, faults)) = trigger.await {
@@ -201,6 +206,7 @@ async fn connect(scene: &Scene, host: usize) -> Client {
 }
 
 fn crash(host: usize) {
+    // A crash is a pause that never ends. This host has crashed already.
     if executor::resumes_at(host) == Duration::MAX {
         return;
     }
@@ -311,6 +317,7 @@ impl JobTask {
     async fn detach(&self, guard: Guard, delay: Duration) -> Result<(), Error> {
         let detached = guard.detach().await?;
         self.log("has detached");
+        // The caller has recorded a release, but a detached hold goes on until the release below.
         self.record(|attempt| attempt.released = None);
         safety::on_detach(self.index, detached.deadline);
         sleep(delay).await;
@@ -330,7 +337,8 @@ impl JobTask {
         released.map(drop)
     }
 
-    /// Returns no guards if the lock was not granted.
+    /// Acquires the job's locks, and records the outcome. Returns no guards if they were not
+    /// granted.
     async fn acquire_and_record(&self, client: &Client) -> Vec<Guard> {
         let Job {
             host,
@@ -390,6 +398,8 @@ impl JobTask {
     async fn acquire_or_cancel(&self, client: &Client) -> Option<Result<Vec<Guard>, Error>> {
         if self.job.cancels_when_woken {
             let mut acquire = pin!(self.acquire(client, None));
+            // The first poll starts the acquire. At the next wake-up, which may be its grant, the
+            // acquire is dropped without another poll.
             let mut was_polled = false;
 
             return poll_fn(|context| match std::mem::replace(&mut was_polled, true) {
@@ -440,7 +450,8 @@ impl JobTask {
         };
         let lock = self.configure(lock);
 
-        // Some services keep their handles, and so whatever the client has cached for them.
+        // Some applications keep the handle of a lock, and with it whatever the client has cached
+        // for that lock. A task that never ends keeps it here.
         if !self.scene.hosts[self.job.host].is_one_shot && self.scene.keeps_handles {
             let handle = lock.clone();
             executor::spawn(None, async move {

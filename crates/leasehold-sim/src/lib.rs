@@ -2,6 +2,9 @@
 //!
 //! A [`Campaign`] generates a [`Scene`] from a seed, and [`run`] simulates it in virtual time and
 //! checks the guarantees. See `docs/internals/simulator.md`.
+//!
+//! A *scene* is everything that determines one run: the store, the clients, their *jobs* (one
+//! acquire each) and the faults. The *history* is the record of the run.
 
 mod aim;
 mod calm;
@@ -110,6 +113,8 @@ fn on_request(host: usize, name: &str, claim: ClaimId, verb: Verb) {
     check::audit::on_request(host, name, claim, verb);
 }
 
+/// Runs until all jobs have ended. Up to 16 times per TTL, an *audit* compares the clients' holds
+/// and releases with what the store has.
 fn run_with_audits(scene: &Scene) {
     let ttls = scene.jobs.iter().map(|job| job.options.ttl);
     let interval = ttls.min().unwrap_or_default() / 16;

@@ -1,4 +1,8 @@
 //! The command behind `cargo xtask sim`.
+//!
+//! A *scene* is one simulated run, which a `Campaign` generates from a seed. The command searches a
+//! range of seeds, replays one, or measures a crowd of waiters. It fails if a guarantee is
+//! violated.
 
 use clap::{Parser, Subcommand};
 use leasehold_sim::{

@@ -3,6 +3,9 @@
 //! `send` serves every store but Redis, whose connections are in `redis/connection` and use the
 //! latencies and partitions of this file. A *pool* is the number by which a client identifies its
 //! connection to a store. Faults are looked up in the history as each message passes.
+//!
+//! A *host* is one simulated client, and the *scene* describes the run. A *dead* connection drops
+//! everything without being closed. The *HTTP stores* are object storage and Kubernetes.
 
 use crate::executor::{self, START_TIME, now, sleep, sleep_until, with_random};
 use crate::fault::{Fault, FaultKind};
@@ -25,6 +28,7 @@ use tokio::sync::oneshot;
 /// An HTTP connection is closed after this time without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The most that a fault delays one message.
 pub(crate) const MAX_DELAY: Duration = Duration::from_secs(12);
 
 /// How often TCP repeats an attempt to connect.
@@ -148,7 +152,8 @@ async fn hang_if_dead(host: usize, pool: u64) {
         return;
     }
 
-    // A client cannot know of a dead connection before it uses it, so its recovery counts from then.
+    // A client cannot know of a dead connection before it uses it. So record another fault at the
+    // first use, from which the checkers count the client's recovery.
     if with(|network| network.noticed_pools.insert(pool)) {
         let fault = Fault::new(FaultKind::DeadConnections, now(), Duration::ZERO);
         history::with(|history| {
@@ -232,9 +237,11 @@ pub(crate) fn send(
         executor::spawn(None, async move {
             sleep_until(arrival).await;
             hang_if_dead(host, pool).await;
+            // A database or etcd has one lasting TCP connection, whose data may be retransmitted.
             if with(|network| !network.scene.store.is_http()) && is_partitioned(route) {
                 let outlasts = outlasts_partition(route, || sender.is_closed()).await;
-                // Only an attempt to connect succeeds then: later requests may have overtaken this one.
+                // Only a connection's first request, its attempt to connect, survives the
+                // partition. Any other one may have been overtaken by later requests meanwhile.
                 if !(outlasts && is_first) {
                     return drop(sender.send(Err(io::ErrorKind::ConnectionReset.into())));
                 }
@@ -275,8 +282,8 @@ pub(crate) fn send(
     })
 }
 
-/// A partition rejects half of the segments. TCP retries the others until it is over, unless their
-/// sender gives up.
+/// Returns true if a request is still on its way when the partition ends. Half of the requests are
+/// rejected at once. TCP retries the others, unless their sender gives up.
 async fn outlasts_partition(route: Route, is_abandoned: impl Fn() -> bool) -> bool {
     if with_random(|random| random.percent(50)) {
         return false;
@@ -366,6 +373,7 @@ impl Network {
         round_trip * 2 / 5 + with_random(|random| random.up_to(extra))
     }
 
+    /// Returns when a request that is sent now arrives at the store.
     fn schedule_request(&mut self, route: Route, pool: u64) -> Duration {
         let mut arrival = now() + self.latency(route, FaultKind::DelayRequests);
         let last = self.last_arrivals.entry(pool).or_default();

@@ -1,4 +1,7 @@
 //! A scene: everything that determines one run.
+//!
+//! A scene is plain data, which `generate` draws from a seed or a test writes by hand. Its *hosts*
+//! are the clients, its *jobs* are their acquires, and its *interventions* are operators' requests.
 
 use crate::controls::Control;
 use crate::executor::HostClock;
@@ -32,10 +35,11 @@ pub struct Scene {
     pub jobs: Vec<Job>,
     /// The faults to inject.
     pub faults: Vec<Fault>,
-    /// The faults that wait for a request.
+    /// The faults that start at a certain request, such as the second renewal, instead of at a
+    /// time.
     pub aimed_faults: Vec<AimedFault>,
-    /// Stops the first batch of claims for this long between `SET` and `INCRBY`, and
-    /// force-releases one of its locks there.
+    /// Redis gets a batch of claims as one `SET` each and one `INCRBY` for their tokens. This stops
+    /// the first batch for so long before its `INCRBY`, and force-releases one of its locks there.
     pub batch_interruption: Option<Duration>,
     /// The operators' requests.
     pub interventions: Vec<Intervention>,
@@ -350,6 +354,7 @@ impl StoreKind {
         matches!(self, StoreKind::Bucket | StoreKind::BucketWithoutTimes)
     }
 
+    /// True for object storage and Kubernetes.
     pub(crate) fn is_http(self) -> bool {
         !self.has_clock() && self != StoreKind::Etcd
     }
@@ -367,6 +372,7 @@ impl StoreKind {
         matches!(self, StoreKind::Sentinel | StoreKind::Cluster)
     }
 
+    /// The interval at which the library repeats a waiter's request on this store.
     pub(crate) fn heartbeat(self, ttl: Duration) -> Duration {
         (ttl / 4).min(Duration::from_secs(if self.is_http() { 10 } else { 2 }))
     }
@@ -433,6 +439,8 @@ impl LockKind {
         !matches!(self, LockKind::Read | LockKind::Permits(_))
     }
 
+    /// True if these holders may have one lock at once: a single holder, or only readers and
+    /// holders of at most `limit` permits in total.
     pub(crate) fn can_coexist(kinds: impl Iterator<Item = LockKind> + Clone, limit: u32) -> bool {
         let permits = |kind| {
             if let LockKind::Permits(permits) = kind {

@@ -1,4 +1,7 @@
 //! Reduces a failing scene to a small one that violates the same guarantee.
+//!
+//! A *scene* describes one simulated run. Each step makes one simplification, runs the scene again,
+//! and keeps the simplification if the violation remains.
 
 use crate::executor::HostClock;
 use crate::guarantee::Guarantee;
@@ -56,7 +59,9 @@ impl Shrinker {
         let mut smaller = self.scene.clone();
         change(&mut smaller);
 
-        // The calm phase relies on the jobs that wait for leftover leases.
+        // The last (calm) phase excuses no earlier fault, and relies on the recovery jobs to wait
+        // out leftover leases. Removing one of those could cause a violation that is not the
+        // library's.
         let count =
             |scene: &Scene, phase| scene.jobs.iter().filter(|job| job.phase == phase).count();
         let lacks_recovery = count(&smaller, Phase::Calm) > 0

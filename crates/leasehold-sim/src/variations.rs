@@ -2,6 +2,9 @@
 //!
 //! This is the second step of `Campaign::scene`, after `generate`. Each extension applies to a
 //! random share of the scenes. A value that is listed twice in a `pick` is twice as likely.
+//!
+//! A *scene* describes one simulated run, a *host* is one of its clients, and a *job* is one
+//! acquire with its work and release. An *intervention* is an operator's force-release or resize.
 
 use crate::fault::{Fault, FaultKind};
 use crate::random::Random;
@@ -141,6 +144,7 @@ fn fault_during_job(random: &mut Random, scene: &Scene, kind: FaultKind) -> Faul
     };
     let ttl = job.options.ttl;
     let request_time = scene.round_trip * 30;
+    // While the job acquires, while it releases, soon after the hand-off, or at any time.
     let offsets = [
         random.up_to(request_time),
         job.work + random.up_to(request_time),
@@ -228,6 +232,7 @@ fn add_burst(random: &mut Random, scene: &mut Scene) {
 }
 
 fn vary_jobs(random: &mut Random, scene: &mut Scene) {
+    // Cooldowns and detached holds of many jobs would make a scene very long.
     let is_small = scene.jobs.len() < 12;
     let has_min_hold = random.percent(15) && is_small;
     let has_lock_delay = random.percent(30);

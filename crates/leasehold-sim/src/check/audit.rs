@@ -6,6 +6,9 @@
 //! These checks run during a scene: `safety` calls them for each hold, and `check_releases` runs at
 //! regular intervals. A lease that the store lacks is `None`, which compares as earlier than any
 //! deadline.
+//!
+//! A *scene* is one simulated run, and a *job* is one acquire in it. A hold is *erased* if a fault,
+//! such as a flush or a failover, has removed it from the store. That excuses a missing lease.
 
 use super::data_loss::is_excused;
 use super::{Checker, Guarantee, has_time_for_conflicts};
@@ -20,7 +23,7 @@ use leasehold_core::{ClaimId, Instant, Verb};
 use std::cell::RefCell;
 use std::time::Duration;
 
-/// A claim that its client has started to release, and that has no right to a cooldown.
+/// A claim that its client has started to release, and that must leave no cooldown behind.
 struct Release {
     host: usize,
     name: String,
@@ -41,6 +44,8 @@ pub(crate) fn on_request(host: usize, name: &str, claim: ClaimId, verb: Verb) {
     let Verb::Release { keep } = verb else { return };
     let was_used = || history::with(|history| history.holds.iter().any(|hold| hold.claim == claim));
 
+    // `keep` is the cooldown that the release asks for. Only a claim whose guard reached a job may
+    // leave one.
     if keep.is_zero() || !was_used() {
         let release = Release {
             host,
@@ -103,7 +108,8 @@ pub(super) fn check_token_is_counted(scene: &Scene, hold: &HoldRecord) {
     }
 }
 
-/// Checks a hold that has expired, and whose holder may still be working.
+/// Checks that the store keeps an expired hold for its `lock_delay`, since its holder may still be
+/// working. The factor 0.99 leaves room for clocks that drift.
 pub(super) fn check_lock_delay(scene: &Scene, hold: &HoldRecord) {
     let end = hold.deadline + scene.jobs[hold.job].options.lock_delay.mul_f64(0.99);
     let is_erased = |checker: &Checker| checker.may_be_erased(hold, now());
@@ -188,6 +194,8 @@ pub(crate) fn check_releases(scene: &Scene) {
             .iter()
             .any(|attempt| attempt.job.phase == Phase::Calm && attempt.started.is_some())
     };
+    // On a slow network, a release may time out in write conflicts. There, the check waits for the
+    // scene's final *calm* phase, in which the network is fast.
     if releases.is_empty() || !(has_time_for_conflicts(scene) || history::with(is_calm)) {
         return;
     }
@@ -220,6 +228,8 @@ impl Checker<'_> {
         let mut servers = redis::servers_with_claim(claim);
         servers.extend(network::has_claim(&release.name, claim).then_some(0));
 
+        // The release had to reach a server unless a fault was in its way. On Redlock, a fault of
+        // another server is no excuse.
         let is_reachable = |server: &usize| {
             let is_elsewhere = |fault: &Fault| {
                 self.scene.store == StoreKind::Redlock
@@ -248,7 +258,8 @@ impl Checker<'_> {
             && redis::queue_entry_end(claim).is_some_and(|end| end < sent)
             && redis::lease_ends(&release.name, claim).is_empty();
 
-        // In a crowd, a withdrawal can lose all of its write conflicts.
+        // With many clients, a waiter that leaves the queue may lose every write conflict, and so
+        // fail to remove its entry.
         let is_crowd = self.scene.hosts.len() > 12 && self.queue_may_overflow(self.job_count());
 
         self.history.crashes[host].is_none()

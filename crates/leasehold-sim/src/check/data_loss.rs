@@ -3,6 +3,9 @@
 //! A flush, a failover or a deleted record can *erase* a hold from the store. The hold is then
 //! *stale* until its holder notices, and may overlap with another one. The other checks ask this
 //! file before they report a violation.
+//!
+//! A *job* is one acquire of a simulated client, and `attempt` returns its record. `slack` is the
+//! time allowed for the requests of one operation. Factors such as 1.005 allow for clock drift.
 
 use super::{Breach, Checker, SECOND};
 use crate::fault::FaultKind;
@@ -38,7 +41,10 @@ impl Checker<'_> {
             .any(|loss| loss.cause.kind == FaultKind::SplitBrain);
         // A token from before the loss may reach its holder after one that was issued later.
         let is_overtaken = old.token != new.token && self.may_be_erased(new, old.granted);
-        // After its object is deleted, a lock's tokens restart from `Date`, which has whole seconds.
+        // After its object is deleted, a lock's tokens restart from the time in the `Date` header,
+        // which has whole seconds. Each client gets that header from its own HTTP gateway, whose
+        // clock may lag. So a new token can be smaller until the lag, and a margin of 2 s, have
+        // passed.
         let hosts = &self.scene.hosts;
         let own_offset_s = hosts[self.attempt(new).job.host].gateway_offset_s;
         let clock_lag_s = hosts
@@ -110,6 +116,8 @@ impl Checker<'_> {
             .any(|job| job.host == host && job.kind == LockKind::Set);
         let mut faults = self.delivery_faults(host, sent..first.granted);
         let is_timely = !has_set && faults.all(|fault| *fault == loss.cause);
+        // Normally the store's reply is at most `slack` old when the job gets its guard. A lock set
+        // or another fault can delay that, and then only the start of the request is certain.
         if is_timely {
             sent.max(first.requested)
         } else {
@@ -122,6 +130,7 @@ impl Checker<'_> {
         let job = self.attempt(hold).job;
         let expiry = loss.period.end + job.options.ttl.mul_f64(1.005);
         let reconnect_delay = match loss.cause.kind {
+            // The old primary may keep confirming renewals, so only the expiry is certain.
             FaultKind::SplitBrain => return expiry,
             FaultKind::Flush | FaultKind::DeleteRecord => Duration::ZERO,
             _ => SECOND + self.reconnect_time(),

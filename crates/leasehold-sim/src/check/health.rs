@@ -3,6 +3,10 @@
 //! The other checks promise progress only while a client can use the store. This file gives each
 //! fault an `Impact`, and computes how long that lasts after the fault has ended. Most bounds are
 //! those of `docs/reference/timing.md`. A heartbeat interval counts 1.1 times, for its jitter.
+//!
+//! A *scene* is one simulated run, a *host* is one of its clients, and a *job* is one acquire. A
+//! fault *excuses* a failure if the checks must not report that failure. A Redlock server that may
+//! have lost its data is in *quarantine*: it does not vote until its old leases have expired.
 
 use super::{Checker, MAX_TIME, Period, SECOND, overlap};
 use crate::fault::{Fault, FaultKind};
@@ -76,9 +80,11 @@ pub(crate) fn has_time_for_conflicts(scene: &Scene) -> bool {
     heartbeats(scene).all(|heartbeat| scene.round_trip * ROUND_TRIPS_PER_HEARTBEAT <= heartbeat)
 }
 
-/// How long a request may queue behind those of other locks. A store with a finite rate may have one
-/// request of each lock ahead. A database with more locks than fit into a batch may have two.
+/// How long a request may queue behind those of other locks. A server that is busy for
+/// `service_time` with each request may have one request of each lock ahead. A database with more
+/// locks than fit into one batch may have two of each, and needs a commit for every batch.
 pub(super) fn backlog_delay(scene: &Scene) -> Duration {
+    // See "Slow stores" in `docs/reference/timing.md`.
     const RENEWALS_PER_BATCH: usize = 224;
 
     let locks = scene.jobs.iter().map(|job| job.lock + 1).max().unwrap_or(0);
@@ -134,8 +140,8 @@ impl Checker<'_> {
         self.faults_during(host, period).next().is_none()
     }
 
-    /// The extent of all faults that affect a host in this period, if they only keep it from the
-    /// store for a while.
+    /// The period that spans all faults that affect a host in `period`. `None` if there is no such
+    /// fault, or if one does more than keep the host from the store for a while.
     pub(super) fn outage_period(&self, host: usize, period: &Period) -> Option<Period> {
         use FaultKind::{DeadConnections, Duplicate, LoseReplies, Pause, Unavailable};
 
@@ -179,6 +185,7 @@ impl Checker<'_> {
             .iter()
             .filter(|record| job.uses(record.intervention.lock));
         records.any(|record| {
+            // If a fault hit the operator's host, its request may arrive at any later time.
             let is_timely = self.is_undisturbed(record.intervention.host, &record.period);
             let end =
                 record
@@ -245,6 +252,8 @@ impl Checker<'_> {
         });
         let faults_end = end_times.max().unwrap_or_default();
         let heartbeat = self.max_heartbeat.mul_f64(1.1);
+        // `at` is when an acquire has certainly reached the servers. It counts if the acquire still
+        // waits then, or if it started after the faults, was granted, and its host lives.
         let contacts = self.history.attempts.iter().filter_map(|attempt| {
             let wait = self.wait_period(attempt)?;
             let at = wait.start.max(faults_end) + SECOND + heartbeat + self.reconnect_time();
@@ -264,6 +273,7 @@ impl Checker<'_> {
         let is_durable = self.scene.jobs.iter().any(|job| job.options.is_durable);
         let hits_server =
             |other: &Fault| matches!(other.kind, Flush | Restart | RestartEmpty | Unreachable);
+        // The simulated Redlock has three servers, so one of them is a minority.
         let hits_only_one = self
             .history
             .faults
@@ -274,6 +284,7 @@ impl Checker<'_> {
             (_, store) if store.has_fallback() => Impact::StoreSwitch,
             (_, StoreKind::Redlock) if hits_server(fault) && hits_only_one => Impact::MinorityDown,
             (Flush | Restart | RestartEmpty, StoreKind::Redlock) => Impact::Quarantine,
+            // Only durable locks wait for the replicas, and no simulated failover loses one.
             (ReplicationLag, _) if !is_durable => Impact::None,
             (PrimaryKilled | PrimaryVanishes | SplitBrain, _) if is_durable => Impact::Outage,
             (PrimaryKilled | PrimaryVanishes, _) if !self.loses_data(fault) => Impact::Outage,

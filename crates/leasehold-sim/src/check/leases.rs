@@ -3,6 +3,11 @@
 //! Each `check_` method looks at one hold of a finished run. It returns the time and the text of a
 //! violation, or `None` if the check passes or does not apply. Factors close to 1, such as 0.99,
 //! leave room for clocks that drift.
+//!
+//! A *job* is one acquire of a simulated client, and `attempt` returns its record. `slack` is the
+//! time allowed for the requests of one operation. A host is *undisturbed* while no fault can delay
+//! its requests. A hold is *erased* if a data loss removed it from the store, and *stale* until its
+//! holder notices.
 
 use super::{Breach, Checker, Period, SECOND};
 use crate::history::HoldRecord;
@@ -44,10 +49,13 @@ impl Checker<'_> {
         let host = self.attempt(hold).job.host;
         let is_retried = self.history.crashes[host].is_none();
         let is_in_time = |outage: Period| {
+            // A retry takes up to 3 s for the timeout of a request, and 1 s of backoff.
             outage.end.max(released) + SECOND * 4 + self.reconnect_time() < hold.deadline
         };
         let period = released..released + self.slack();
         let has_time = period.end < hold.deadline && super::has_time_for_conflicts(self.scene);
+        // Either the first request gets through, or the client survives an outage that ends early
+        // enough for a retry.
         has_time && self.crash_time(attempt).is_none() && self.is_undisturbed(host, &period)
             || has_time
                 && is_retried
@@ -95,6 +103,7 @@ impl Checker<'_> {
             .iter()
             .chain(held)
             .map(|old| match self.attempt(old).job.kind {
+                // A writer that downgrades may be only a reader by now.
                 LockKind::Downgrade => LockKind::Read,
                 kind => kind,
             });
@@ -130,6 +139,7 @@ impl Checker<'_> {
         let job = self.attempt(hold).job;
         let (at, _) = attempt
             .loss
+            // `Ended` means that the lease expired as planned.
             .filter(|(_, reason)| *reason == LossReason::Ended)?;
         let ttl = job.options.ttl;
         let limit = match job.options.max_hold {
@@ -167,6 +177,7 @@ impl Checker<'_> {
     /// Checks that a healthy store did not reject the renewal of a detached hold before its
     /// deadline.
     pub(super) fn check_detached_hold(&self, hold: &HoldRecord) -> Breach {
+        // The flag says whether the store still had the hold.
         let (renewal, false) = self.attempt(hold).detached_renewal.clone()? else {
             return None;
         };

@@ -3,6 +3,9 @@
 //! Each check returns the time and the text of a violation, or `None` if it passes or does not
 //! apply. An unused semaphore forgets its limit, so both apply only while one holder outlasts the
 //! resize.
+//!
+//! An *attempt* is the record of one acquire, and its *contenders* are the other attempts on its
+//! lock. An *intervention* is an operator's request, such as a resize.
 
 use super::{Breach, Checker, Period, overlap};
 use crate::history::{Attempt, HoldRecord};
@@ -40,6 +43,7 @@ impl Checker<'_> {
             .iter()
             .map(|record| record.period.end)
             .max()?;
+        // The waiter must have its permit one hand-off after the last intervention.
         let at = last_end.checked_add(self.max_hand_off_time())?;
         let (resize, limit) = self.only_resize(attempt.job.lock, at)?;
         let period = resize.start..at;

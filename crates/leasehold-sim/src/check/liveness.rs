@@ -3,6 +3,10 @@
 //! Each `check_` method looks at one *attempt*, the record of one job, and its *contenders*, the
 //! other attempts on its lock. It returns the time and the text of a violation, or `None` if the
 //! check passes or something excuses it. Most numbers come from `docs/reference/timing.md`.
+//!
+//! A *job* is one acquire of a simulated client (a *host*), with its work and release. `slack` is
+//! the time allowed for the requests of one operation. The *HTTP stores* are object storage and
+//! Kubernetes. Factors close to 1 allow for clock drift, and 1.1 for the jitter of heartbeats.
 
 use super::health::max_blocking_time;
 use super::{Breach, Checker, MAX_TIME, SECOND, overlap};
@@ -23,7 +27,8 @@ impl Checker<'_> {
             .then(|| (at, format!("lost its lock: {reason:?}")))
     }
 
-    /// Checks the bound from "Choosing a TTL" in `docs/operations/operating.md`.
+    /// Checks that a holder survived an outage shorter than `0.65 × ttl − 1 s`, the bound from
+    /// "Choosing a TTL" in `docs/operations/operating.md`.
     pub(super) fn check_survives_outage(&self, attempt: &Attempt) -> Breach {
         let (at, reason) = self.unexplained_loss(attempt)?;
         let ttl = attempt.job.options.ttl;
@@ -45,7 +50,9 @@ impl Checker<'_> {
             .loss
             .filter(|(_, reason)| *reason != LossReason::Ended)?;
         let period = at.saturating_sub(attempt.job.options.ttl)..at;
-        // Except over HTTP, a waiter's first request appends to the queue without reading it.
+        // Except over HTTP, a waiter's first request appends to the queue without reading it, so no
+        // limit on the queue holds it back. Waiters that arrive more often than every two round
+        // trips can then make each renewal lose its write conflict.
         let skips_read = !self.scene.store.is_http();
         let arrivals = self
             .contenders(attempt)
@@ -76,8 +83,9 @@ impl Checker<'_> {
         let Some((at, AcquireOutcome::Failed(error))) = &attempt.outcome else {
             return None;
         };
-        // A timeout may expire before the store can reply. A non-blocking acquire times out after
-        // one heartbeat interval, in which it may lose many races.
+        // The manual allows an error if the timeout is below one heartbeat interval, or below eight
+        // round trips for each competing client. A non-blocking acquire has no timeout of its own:
+        // its request times out after one heartbeat interval.
         let retry_time = self.scene.round_trip * 8 * self.job_count() as u32;
         let min_timeout = self.min_heartbeat.max(retry_time);
         let is_too_short = attempt.job.timeout.is_some_and(|timeout| {
@@ -143,8 +151,8 @@ impl Checker<'_> {
                 .started
                 .map(|_| from..self.blocks_until(other, Some(wait.start)))
         });
-        // A polling waiter may be granted the lock and give up before its next poll, which starts a
-        // second hand-off.
+        // A polling waiter may be granted the lock and give up before its next poll. That starts a
+        // second hand-off, so an empty period at that instant restarts the count of idle time.
         let withdrawals = self
             .contenders(attempt)
             .filter_map(|other| match other.outcome {
@@ -159,7 +167,8 @@ impl Checker<'_> {
             .chain(withdrawals)
             .chain(self.recovery_periods(attempt))
             .collect();
-        // Force-releasing such a grant starts one too, once its waiter has noticed.
+        // An operator may force-release a grant that its waiter has not seen yet. That starts
+        // another hand-off too, after the waiter's next poll.
         let poll_delay = if self.scene.store.is_http() {
             SECOND * 2
         } else {
@@ -200,6 +209,7 @@ impl Checker<'_> {
             overlap(&(other.job.start..end), &wait)
         };
         let active: Vec<_> = self.history.attempts.iter().filter(is_active).collect();
+        // Requests are counted per host, so another job of the host would distort the count.
         let is_alone_on_host = active.iter().filter(|other| other.job.host == host).count() == 1;
         let is_disturbed = self
             .disturbed_periods(attempt)
@@ -215,7 +225,8 @@ impl Checker<'_> {
             StoreKind::Bucket | StoreKind::BucketWithoutTimes => seconds / 2.0,
             _ => 0.0,
         };
-        // A waiter may send four requests per heartbeat, and ten for each change of holder.
+        // A waiter may send four requests per heartbeat, and ten for each change of holder. Three
+        // extra changes cover its arrival, with a margin. Redlock has three servers.
         let per_server = 4.0 * seconds / self.min_heartbeat.as_secs_f64()
             + polls
             + 10.0 * (hand_offs + 3) as f64;
@@ -238,6 +249,8 @@ impl Checker<'_> {
     /// When a claim stops blocking a waiter, or a newly arriving client if `wait_start` is `None`.
     pub(super) fn blocks_until(&self, attempt: &Attempt, wait_start: Option<Duration>) -> Duration {
         let options = attempt.job.options;
+        // The claim blocks for `remaining` after `last_active`: for its lease and cooldown after a
+        // crash, and otherwise only for its cooldown.
         let (last_active, remaining) = match (self.crash_time(attempt), attempt.finished) {
             (Some(crash), _) => (crash, max_blocking_time(&attempt.job)),
             (None, Some(at)) if attempt.loss.is_some() => {
@@ -288,7 +301,8 @@ impl Checker<'_> {
         }
     }
 
-    /// How long a lease of this length blocks non-blocking acquires after its last renewal.
+    /// How long a lease of this length blocks non-blocking acquires after its last renewal. See
+    /// "Recovery without a waiter" in the manual. `MAX_TIME` stands for no bound.
     fn recovery_time(&self, lease: Duration) -> Duration {
         match self.scene.store {
             _ if lease.is_zero() => lease,
@@ -299,7 +313,9 @@ impl Checker<'_> {
         }
     }
 
-    /// Waiters outside a full queue poll once per heartbeat, and queued ones at least every 2 s.
+    /// The longest time for which a lock may stay free while a job waits. It grows if waiters may
+    /// be outside a full queue, where they poll once per heartbeat, and on the HTTP stores, where
+    /// even queued waiters may take 2 s to poll.
     pub(super) fn max_hand_off_time(&self) -> Duration {
         let is_full = self.queue_may_overflow(self.job_count());
         let backoff = if is_full {
@@ -322,6 +338,8 @@ impl Checker<'_> {
 
     /// True if the clients' limit on the queue length may leave some of these waiters outside.
     pub(super) fn queue_may_overflow(&self, waiters: usize) -> bool {
+        // Clients admit one waiter for every 4 round trips in a heartbeat interval, or 8 over HTTP.
+        // Counting 16 errs on the side of an overflow.
         self.scene.round_trip * waiters as u32 * 16 > self.min_heartbeat
             || self.scene.store.is_http() && waiters > MAX_HTTP_QUEUE_LEN
     }

@@ -3,6 +3,10 @@
 //! `safety` and `audit` check while the scene runs. The other modules add methods to `Checker`,
 //! which `check_run` applies to the history afterwards: `leases`, `limits`, `liveness` and `order`
 //! have the checks, and `health`, `recovery` and `data_loss` decide what a fault excuses.
+//!
+//! A *scene* describes one simulated run, and the *history* records it. A *job* is one acquire with
+//! its work and release, and an *attempt* is its record. A scene ends with a *calm phase* without
+//! faults. Liveness is checked separately for that phase, so that no earlier fault excuses it.
 
 pub(crate) mod audit;
 mod data_loss;
@@ -44,10 +48,11 @@ struct Checker<'a> {
     history: &'a History,
     min_heartbeat: Duration,
     max_heartbeat: Duration,
-    /// How far the slowest gateway's clock is behind.
+    /// How far the `Date` header of any host's HTTP gateway is behind, at most.
     max_gateway_lag: Duration,
     /// How long a request may wait for the earlier batches of its client.
     backlog_delay: Duration,
+    /// When restarted Redlock servers vote again. Computed on first use.
     end_of_quarantine: OnceCell<Duration>,
 }
 
@@ -182,7 +187,8 @@ impl Checker<'_> {
         violations
     }
 
-    /// The number of jobs that can compete with each other.
+    /// The number of jobs that can compete with each other: those of the busier of the first two
+    /// locks.
     fn job_count(&self) -> usize {
         let jobs = self
             .scene

@@ -3,6 +3,9 @@
 //! Both checks look at one grant, whose job is the *winner*, and search for a waiter that should
 //! have come first. The tasks of one client can *share a claim*: they wait in a local queue behind
 //! one entry in the store. Lock sets are exempt, since they wait for one lock after the other.
+//!
+//! An *attempt* is the record of one job, which is one acquire of a simulated client (a *host*).
+//! `slack` is the time allowed for the requests of one operation.
 
 use super::{Breach, Checker, MAX_TIME, Period, SECOND, overlap};
 use crate::history::{Attempt, HoldRecord};
@@ -31,8 +34,8 @@ impl Checker<'_> {
                 .claim_sharers(winner, at)
                 .filter_map(|sharer| sharer.started);
             let is_first = wait.start + self.queueing_time() < starts.fold(started, Duration::min);
-            // On Redis a new client may find the lock free before the queue does, and mutexes
-            // have a queue of their own.
+            // Redis has two exceptions. A new client may take a lock that has just become free,
+            // before a waiter does. And mutexes have another queue than the other kinds of locks.
             let may_overtake = self.scene.store.is_redis()
                 && (at < started + self.slack() || self.has_two_queues(winner));
             is_first
@@ -54,6 +57,7 @@ impl Checker<'_> {
     pub(super) fn check_overtaking(&self, hold: &HoldRecord) -> Breach {
         let winner = self.attempt(hold);
         let at = hold.granted;
+        // The first hold of this claim is when the client got the lock from the store.
         let first = self
             .history
             .holds
@@ -83,7 +87,8 @@ impl Checker<'_> {
                 return None;
             }
             let wait = self.wait_period(waiter)?;
-            // Holders that share a lock learn of their grants in any order.
+            // Holders that share a lock learn of their grants in any order. So such a waiter counts
+            // as skipped only if it still waits one hand-off later.
             let is_shared = !waiter.job.kind.is_exclusive() && !winner.job.kind.is_exclusive();
             let observed = at
                 + if is_shared {
@@ -116,8 +121,8 @@ impl Checker<'_> {
             .contenders(waiter)
             .filter(is_active)
             .any(|other| self.share_a_claim(other, waiter));
-        // The tasks of a local queue share one queue entry. A job shares a claim with itself
-        // exactly if it uses such a queue.
+        // Count the entries in the store's queue: one for each local queue, and one for each other
+        // job. `share_a_claim(job, job)` is true exactly if the job waits in a local queue.
         let (grouped, single): (Vec<_>, Vec<_>) = self
             .contenders(waiter)
             .filter(is_active)

@@ -3,6 +3,9 @@
 //! The *calm phase* ends a scene, after all faults are over (see `calm`). The liveness checks see
 //! the run as two separate ones, so that no earlier fault excuses anything in that phase. Known
 //! delays that are not faults of the scene are added to the first part as `Unavailable` faults.
+//!
+//! A *scene* describes one simulated run, and a *job* is one acquire in it. `fast_since` is when
+//! the simulator sped up a network that was too slow for the scene's TTLs.
 
 use super::health::{FAILBACK_DELAY, QUARANTINE_DELAY, is_too_slow_for};
 use super::{Checker, SECOND};
@@ -35,6 +38,7 @@ impl PhaseView {
             let Job { host, start, .. } = attempt.job;
             let ends = attempt.finished.into_iter().chain(history.crashes[host]);
 
+            // The outage ends when the job ends, its host crashes, or the network becomes fast.
             if let Some(length) = ends
                 .fold(history.fast_since?, Duration::min)
                 .checked_sub(start)

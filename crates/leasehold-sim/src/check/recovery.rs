@@ -11,6 +11,9 @@
 //! The bounds are those of "Worst-case recovery time" in `docs/reference/timing.md`. Each
 //! special case shortens an excuse where the manual promises more, or lengthens it where the manual
 //! admits a limit.
+//!
+//! A *host* is one simulated client. `slack` is the time allowed for the requests of one operation,
+//! and `MAX_TIME` stands for "never". `Impact` in `health` says how badly a fault affects clients.
 
 use super::health::{Impact, SLOT_REFRESH_INTERVAL, has_time_for_conflicts, max_blocking_time};
 use super::{Checker, MAX_TIME, Period, SECOND, overlap};
@@ -60,6 +63,7 @@ impl Checker<'_> {
         // A client retries once per heartbeat interval, which has up to 10 % of jitter.
         let heartbeat = self.max_heartbeat.mul_f64(1.1);
 
+        // When clients get through again, where that can be before the last delayed message.
         let bypassed_at = match (self.impact(fault), fault.kind) {
             (Impact::MinorityDown, _) => fault.from + self.retry_time(),
             (Impact::StoreSwitch, _) => self.takeover_time(attempt, fault),
@@ -115,7 +119,8 @@ impl Checker<'_> {
         Some(end..self.end_of_leftovers(waiter, end + self.slack(), max_blocking_time(&other.job)))
     }
 
-    /// Returns `None` if the fault has hit no claim on the attempt's lock.
+    /// When a fault and its leftovers no longer block an attempt. Returns `None` if the fault has
+    /// hit no claim on the attempt's lock.
     fn end_of_recovery(&self, attempt: &Attempt, fault: &Fault) -> Option<Duration> {
         if self.is_on_other_shard(attempt, fault) {
             return None;
@@ -193,7 +198,8 @@ impl Checker<'_> {
             return MAX_TIME;
         }
 
-        // An idle client notices the outage only at its next acquire.
+        // An idle client notices the outage only at its next acquire, within 10 s. The other
+        // numbers are also from the manual's row "Redis dies, with a fallback".
         let noticed = attempt.started.unwrap_or_default().max(fault.from) + SECOND * 10;
         let ttl = self
             .scene
@@ -204,7 +210,8 @@ impl Checker<'_> {
             .unwrap_or_default();
         let mut takeover = noticed.max(fault.from + ttl + SECOND * 3) + self.slack();
 
-        // A client that dies before the switch cannot give up its access, which has to expire.
+        // Each client has an *access lease*, its right to use the first store. A client that dies
+        // before the switch cannot give it up, so the switch waits 60 s for it to expire.
         let mut deaths: Vec<Duration> = self.history.crashes.iter().flatten().copied().collect();
         deaths.sort_unstable();
         for death in deaths {
@@ -223,6 +230,7 @@ impl Checker<'_> {
             .finished
             .or(self.crash_time(attempt))
             .unwrap_or(MAX_TIME);
+        // A job that still runs after the fault keeps using its claim, or releases it.
         let outlives_fault = errors_end < end && attempt.loss.is_none();
 
         // A confirmed release is final, unless the store forgets it or an older request follows.
@@ -247,7 +255,8 @@ impl Checker<'_> {
         } else if erases_lock {
             Duration::ZERO
         } else if (outlives_fault || has_cleaned_up) && attempt.job.kind != LockKind::Set {
-            // A grant that never arrived may have expired.
+            // The client has cleaned up, or still runs and will. Only the `lock_delay` remains, of
+            // a grant that expired before it reached the client.
             attempt.job.options.lock_delay
         } else {
             max_blocking_time(&attempt.job)

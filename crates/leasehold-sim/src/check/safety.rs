@@ -2,6 +2,10 @@
 //!
 //! `jobs` calls the `on_` functions as a job acquires, works and releases. This file keeps a clone
 //! of each guard, so it can ask at any instant which holders believe that they hold a lock.
+//!
+//! A *job* is one acquire of a simulated client (a *host*), with its work and release. A *scene* is
+//! the whole run. `now()` is the simulation's *true* time, from which the clock of a host may
+//! drift.
 
 use super::data_loss::is_excused;
 use super::{Guarantee, audit};
@@ -88,6 +92,7 @@ pub(crate) fn on_grant(job: usize, scene: &Scene, guard: &Guard) {
         let capacity = history::with(|history| history.max_permits(scene, now()));
         let same_lock = holds.iter_mut().filter(|hold| hold.record.lock == lock);
         let (mut held, expired): (Vec<_>, Vec<_>) = same_lock.partition(|hold| hold.is_held());
+        // A holder whose lock the store has lost may overlap with others until it can notice that.
         held.retain(|OpenHold { record, .. }| {
             !is_excused(scene, record.job, |checker| {
                 checker.may_be_stale(record, now())
@@ -140,7 +145,8 @@ pub(crate) fn audit_holds(scene: &Scene, job: Option<usize>) {
     });
 }
 
-/// Checks the result of `Guard::run`.
+/// Checks that `Guard::run` completed its work exactly if the job still holds all its locks, and
+/// that it returned at once after a loss, or as soon as a paused process resumed.
 pub(crate) fn on_work_end(job: usize, started: Duration, has_completed: bool) {
     let (host, loss) =
         history::with(|history| (history.attempts[job].job.host, history.attempts[job].loss));

@@ -143,9 +143,11 @@ impl Deployment {
         server.keys.execute(args, wall_clock())
     }
 
-    /// Reports a command that gives a lock to a claim on a Redlock server that must not vote.
+    /// Reports a *vote*, a command that gives a lock to a claim, on a Redlock server that must not
+    /// vote. After a restart or a flush, a server may have forgotten votes that still count.
     fn check_vote(&mut self, id: ServerId, args: &[String]) {
         let is_redlock = self.shards.len() > 1 && self.slots.is_none();
+        // Servers that have all lost their data look like new ones, so clients cannot know to wait.
         let has_lost_everything = self.flushed_shards.len() == self.shards.len();
         let server = self.server_mut(id);
         // A vote creates a lock's key. The library's other keys contain the character U+0001.
@@ -175,6 +177,7 @@ impl Deployment {
 
     /// Publishes on a server, or on the sentinels for `None`. Returns the number of subscribers.
     pub(super) fn publish(&mut self, id: Option<ServerId>, channel: &str, message: &str) -> i64 {
+        // In a Cluster, a primary's message reaches the subscribers of all nodes.
         let is_broadcast =
             self.slots.is_some() && id.is_some_and(|id| id == self.primary(id.shard));
         let subscribers = self.sessions.iter().filter(|(_, session)| {

@@ -3,6 +3,9 @@
 //! Each connection has three tasks. `send_requests` gives the client's bytes an arrival time,
 //! `serve` executes the commands once they have arrived, and `deliver_replies` writes the replies
 //! back after their own delay.
+//!
+//! A `Route` names the client's host and the server, and so decides which faults hit a message. An
+//! `Interruption` pauses one batch of claims midway, if the run asks for that.
 
 use super::interruption::Interruption;
 use super::resp::{Resp, take_command};
@@ -19,7 +22,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
-/// An arrival time and the bytes. An empty segment closes the connection.
+/// An arrival time and the bytes. `close` sends an empty segment as the last one, which delays the
+/// end of the stream until its arrival time.
 type Segment = (Duration, Vec<u8>);
 
 /// The server's end of a connection.
@@ -45,7 +49,8 @@ pub(crate) fn connect(host: usize, name: &str) -> Boxed<io::Result<DuplexStream>
         host,
         server: server.map(|server| server.shard),
     };
-    // A separate task, because the library treats each wake-up as progress.
+    // The library's connect timeout restarts whenever the attempt is woken, which it takes for
+    // progress. So the retries run in a separate task, which wakes the caller only with the result.
     let (sender, connected) = oneshot::channel();
     executor::spawn(None, async move {
         sleep(network::connect_time()).await;
@@ -222,6 +227,8 @@ impl Deployment {
                 continue;
             };
             if network::is_hit_by(*route, FaultKind::LoseReplies) {
+                // TCP loses no bytes in the middle of a stream, so a lost reply ends its
+                // connection.
                 self.close(id, with_random(|random| random.percent(50)));
             } else {
                 let arrival = now() + network::latency(*route, FaultKind::DelayReplies);

@@ -32,6 +32,7 @@ pub(crate) async fn inject(fault: Fault) {
         (
             id,
             is_running,
+            // One replica would be promoted, and another must remain.
             redis.shards[id.shard].replica_count(id.index) > 1,
         )
     });
@@ -131,6 +132,7 @@ impl Deployment {
         self.disconnect(id, state == ServerState::Vanished);
         let server = self.server_mut(id);
         server.state = state;
+        // The count is part of the server's run ID, by which clients notice a restart.
         server.restarts += 1;
         server.scripts.clear();
         server.start_quarantine();
@@ -147,7 +149,8 @@ impl Deployment {
         server.keys = Keyspace::default();
     }
 
-    /// Records a data loss only once all servers were flushed, since Redlock tolerates the rest.
+    /// Deletes a server's keys. That counts as a data loss only once all servers were flushed,
+    /// since Redlock tolerates the loss of the others.
     fn flush_keys(&mut self, id: ServerId, cause: Fault) {
         self.server_mut(id).keys = Keyspace::default();
         self.server_mut(id).start_quarantine();

@@ -88,6 +88,7 @@ impl Interruption {
         let space = Space::new(prefix).expect("the client uses this prefix");
         let mut keys = space.keys(&ResourceName::new(name).expect("the client uses this name"));
         if self.control == Some(Control::SilentRevocation) {
+            // The deliberate bug: without channels, the script cannot notify the holder.
             keys.channels.clear();
         }
 
@@ -99,7 +100,9 @@ impl Interruption {
         ];
         self.execute(&[&head, call.keys(), call.args()].concat());
 
-        // It names one claim, so the checkers must not expect another holder to lose the lock.
+        // Record it as an operator's request, which excuses the loss of this lock. It does not
+        // count as succeeded: that means that all holds were revoked, and this one names a single
+        // claim.
         let intervention = Intervention {
             host: self.host,
             at: now(),
@@ -118,7 +121,8 @@ impl Interruption {
         );
     }
 
-    /// Lets other clients reach the server.
+    /// Lets other clients reach the server. The pause is recorded as a fault, so that the checkers
+    /// excuse this client's delay.
     async fn pause(&self) {
         let delay = Fault::new(FaultKind::DelayRequests, now(), self.length);
         history::with(|history| {

@@ -1,4 +1,7 @@
 //! The keys of one Redis server, and the commands on them that the library and its scripts use.
+//!
+//! Only the forms of commands that Leasehold sends are supported. A key expires lazily, when a
+//! command names it.
 
 use super::resp::{Resp, bulk, error, ok};
 use std::collections::BTreeMap;

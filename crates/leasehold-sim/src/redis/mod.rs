@@ -3,6 +3,9 @@
 //! All four are a `Deployment` of shards, each a primary with its replicas, if any. The real client
 //! connects to them through `connection`. The functions in this file let the checkers look into the
 //! servers' keys without a request.
+//!
+//! A *scene* is one simulated run. On Redlock, each server *votes* for a claim by storing it in the
+//! lock's key, and a *ballot* is the number of a round of votes, which becomes the token.
 
 mod cluster;
 mod commands;
@@ -194,6 +197,7 @@ pub(crate) fn queue_entry_end(claim: ClaimId) -> Option<Duration> {
         let Data::Hash(fields) = &entry.data else {
             return None;
         };
+        // The entry is `<request> <until_us> …`.
         let until_us = fields
             .get(&claim.to_string())?
             .split(' ')
@@ -230,12 +234,15 @@ fn lease_in_entry(entry: &Entry, claim: ClaimId) -> Option<Duration> {
     let Data::Text(value) = &entry.data else {
         return None;
     };
+    // `=<write> <token_base> <base_us>` and a record: a lock with several permits.
     if let Some((header, record)) = value
         .strip_prefix('=')
         .and_then(|rest| rest.split_once('\n'))
     {
         return lease_in_record(record, header.rsplit(' ').next()?.parse().ok()?, claim);
     }
+    // Otherwise `<claim>+<delay_ms>@<ballot>`, after a `!` if it is revoked. The key outlives the
+    // lease by `delay_ms`, and `expires_ms` is the last millisecond in which it exists.
     let without_ballot = value.split('@').next()?;
     let (holder, delay_ms) = without_ballot.trim_start_matches('!').split_once('+')?;
     let end_ms = entry.expires_ms? + 1 - delay_ms.parse().unwrap_or(0);

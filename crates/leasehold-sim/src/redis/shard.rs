@@ -27,7 +27,8 @@ pub(super) struct Server {
     pub(super) restarts: u32,
     /// True once it has voted in Redlock.
     pub(super) has_voted: bool,
-    /// Until then, it may have forgotten a vote that still counts.
+    /// Until this time, a Redlock server must not vote: it may have forgotten a vote that still
+    /// counts.
     pub(super) quarantined_until: Duration,
     pub(super) state: ServerState,
     /// A former primary accepts writes until it learns of the failover.
@@ -94,6 +95,7 @@ impl Shard {
         let entries = keys
             .into_iter()
             .map(|key| (key.clone(), source.0.get(&key).cloned()));
+        // Writes arrive in order.
         let arrival = self
             .in_transit
             .back()

@@ -3,6 +3,9 @@
 //! No SQL is involved: the library's simulated client sends each `Statement` as JSON. A lock is one
 //! row with a text record, which `Create` inserts or appends a waiter to, and `Swap` replaces by
 //! compare-and-swap. There is one database per URL, since a fallback has two.
+//!
+//! The times in a record are relative to the row's `time_base`, in Unix microseconds, and its
+//! tokens to `token_base`. One counter, `version`, numbers the writes of a whole database.
 
 use super::{DATABASE_URL, Store, Subscriber, Writes, lease_in_record, ok, subscription};
 use crate::executor::{START_TIME, now};
@@ -75,6 +78,7 @@ impl Store for Databases {
             }
             single => vec![database.execute(single)],
         };
+        // Each write advances the version. The response to a write waits for its commit.
         self.has_committed = database.version != version;
         rows.iter_mut().for_each(|row| row.now = now_us());
         ok(serde_json::to_vec(&rows).expect("rows serialize to JSON"))
@@ -205,6 +209,7 @@ impl Database {
         self.writes.count(true);
         self.version += TOKENS_PER_WRITE;
         row.version = self.version;
+        // The prefix says how long after the row's time base the waiter arrived.
         row.text += &format!("+{} {entry}", age_us(row));
         RowOutcome::Appended
     }

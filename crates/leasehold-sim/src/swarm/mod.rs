@@ -1,7 +1,10 @@
 //! Swarm testing: gives a scene a random subset of the faults and options, and aims its faults.
 //!
-//! With everything enabled, one fault hides another: a holder that has crashed cannot be fooled by a
-//! late reply. A few kinds that occur several times reach deeper.
+//! With everything enabled, one fault hides another: a holder that has crashed cannot be fooled by
+//! a late reply. A scene in which a few kinds of fault occur several times finds rarer bugs.
+//!
+//! A *scene* describes one simulated run, and a *job* is one acquire in it. An *aimed* fault starts
+//! at the n-th request of a kind, such as the second renewal, instead of at a fixed time.
 
 mod workloads;
 
@@ -14,6 +17,7 @@ use std::time::Duration;
 /// Enables one to four kinds of fault in a scene, and aims them at requests. A quarter of the
 /// scenes stay as they are, so that some have all kinds, and some have no fault.
 pub(crate) fn specialize(mut scene: Scene) -> Scene {
+    // The seed is scrambled, so that these choices are independent of the rest of the scene.
     let random = &mut Random(scene.seed.rotate_left(32) ^ 0x5a5a);
     scene.run_id_suffix = format!("{:x}", scene.seed);
     if random.percent(25) {
@@ -178,6 +182,7 @@ fn add_aimed_fault(random: &mut Random, scene: &mut Scene, kind: FaultKind) {
     use FaultKind::{Flush, ForgetScripts, LoseReplies, Throttle, Unavailable, Unreachable};
 
     let ttl = random.pick(&scene.jobs).options.ttl;
+    // Brief, just under the outage that a holder must survive, or of any length up to two TTLs.
     let lengths = [
         random.up_to(ttl / 10),
         ttl / 2 + random.up_to(ttl / 10),
@@ -196,7 +201,8 @@ fn add_aimed_fault(random: &mut Random, scene: &mut Scene, kind: FaultKind) {
         _ => random.pick(&lengths),
     };
 
-    // A Cluster elects no replica if most of its primaries are dead.
+    // Only a split brain may hit all shards at once. The other failovers kill their primaries, and
+    // a Cluster elects no replica if most of its primaries are dead.
     let is_everywhere = kind == FaultKind::SplitBrain && random.percent(70);
     let on_servers = if is_everywhere {
         Effect::OnAllShards
@@ -219,7 +225,8 @@ fn add_aimed_fault(random: &mut Random, scene: &mut Scene, kind: FaultKind) {
         fault.delay = Duration::ZERO;
     }
 
-    // The failover then loses the request's write, or all writes for a while.
+    // Let the replicas lag from the request until the failover, which then loses the writes
+    // between.
     if kind.is_failover() && random.percent(70) {
         fault.delay = random.pick(&[fault.delay, ttl / 4]);
         let effect = on_servers(FaultKind::ReplicationLag, fault.delay);

@@ -3,6 +3,9 @@
 //! A *habit* is a pattern of use that random jobs rarely produce, such as cancelling an acquire
 //! just as it succeeds. Each one adds or changes jobs, in the percentage of scenes that is listed
 //! beside it. A *model* is an existing job from which the new ones take their host, lock and TTL.
+//!
+//! A *scene* describes one simulated run, a *host* is one of its clients, and a *job* is one
+//! acquire with its work and release. Most jobs use lock 0 or 1, so `1 - lock` is the other lock.
 
 use crate::random::Random;
 use crate::scene::{Host, Job, JobEnd, LockKind, LockOptions, Scene};
@@ -55,7 +58,8 @@ fn choose_options(random: &mut Random, scene: &mut Scene) {
             .for_each(|job| job.options.is_durable = true);
     }
 
-    // The first job usually gets its lock, so its requests are there to be aimed at.
+    // Faults can be *aimed* at a request, such as the first renewal. The first job usually gets its
+    // lock, so let it work long enough to renew, or let it detach.
     let first = first_job(&mut scene.jobs);
     let ttl = first.options.ttl;
     let can_detach =
