@@ -3,10 +3,13 @@
     cargo xtask python    # installs what this needs
     target/python/bin/python crates/leasehold-bench/rivals/freeze.py --write FILE.svg
 
-A holder with Leasehold only works, and the library ends its work. The others ask their library 20
-times a second, and renew their lock with it where the library does not. All have the defaults of
-their libraries. A lease ends one ttl after its last renewal: from then on another process may have
-the lock, for example after a failover.
+The Leasehold holder checks nothing: the library cancels its work. The other holders check their
+lock 20 times a second, and renew it themselves if their library does not. All use their library's
+defaults. A lease expires one TTL after its last renewal. From then on another process may have the
+lock, for example after a failover.
+
+Each holder is a process that prints `held` once it has the lock, and `told` once it knows of the
+loss.
 
 Needs Go, Java and Maven for redsync and Redisson. LEASEHOLD_PROGRAM names the program to measure.
 """
@@ -76,6 +79,7 @@ def measure(library: str, holder: list[str], ttl: float) -> Result:
         if next_word(process, 60) != "held":
             raise RuntimeError(f"{library} got no lock")
         time.sleep(ttl / 2)
+        # The key's name depends on the library. The other name has a negative PTTL.
         lease_ends = max(client.pttl(key) for key in ("job", "leasehold:job")) / 1000
         server.send_signal(signal.SIGSTOP)
         frozen = time.monotonic()

@@ -1,4 +1,7 @@
 //! The benchmark groups: a workload, its contenders, and the baseline for their ratios.
+//!
+//! A *contender* is one lock implementation, and a *cycle* is one acquire and release. The
+//! placement `Same` runs clients and server on one CPU, and `Cross` on two.
 
 use crate::contenders::Kind;
 use crate::placement::Placement::{self, Cross, Same};
@@ -192,7 +195,7 @@ pub struct GroupRuns {
 }
 
 impl GroupRuns {
-    /// Returns the metric of each repetition of `kind`.
+    /// Returns the metric of each repetition of `kind`, without the baseline's extra final run.
     pub fn values(&self, kind: Kind, metric: impl Fn(&Outcome) -> f64) -> Vec<f64> {
         let repeats = if kind == self.group.baseline() {
             self.repeats()
@@ -238,7 +241,8 @@ impl GroupRuns {
         all
     }
 
-    /// Returns how often each contender ran, not counting the baseline's final run.
+    /// Returns how often each contender ran, not counting the baseline's final run. If only the
+    /// baseline ran, returns `usize::MAX`, which sets no limit.
     pub fn repeats(&self) -> usize {
         let others = self
             .outcomes

@@ -1,4 +1,7 @@
 //! Draws the plots: bar charts for ratios, and percentile curves for tail latencies.
+//!
+//! A *contender* (`Kind`) is one lock implementation. A *group* is one workload with its
+//! contenders, of which the first is the baseline for the ratios.
 
 use crate::Error;
 use crate::contenders::Kind;
@@ -187,6 +190,7 @@ fn draw_bars(path: &Path, title: &str, groups: &[&GroupRuns]) -> Result<(), Erro
         [(0.0, 1.0), (groups.len() as f64, 1.0)],
         GREY.stroke_width(1),
     )])?;
+    // Each group has one unit of the x axis. Its bars fill 0.86 of it, between margins of 0.07.
     let width = 0.86 / kinds.len() as f64;
     for (index, runs) in groups.iter().enumerate() {
         for (slot, kind) in kinds.iter().enumerate() {
@@ -225,7 +229,8 @@ fn short_name(name: &str) -> String {
 /// The highest plotted percentile, as a number of nines: 99.99 %.
 const MAX_NINES: f64 = 4.0;
 
-/// Draws each contender's time by percentile, starting at the median.
+/// Draws each contender's time by percentile. The x axis counts nines: 1 is 90 %, 2 is 99 %, and
+/// 0.3, where it starts, is the median. The samples are in nanoseconds, and the y axis in µs.
 fn draw_tails(path: &Path, title: &str, series: &[Series]) -> Result<(), Error> {
     let area = new_plot(path, title)?;
     let (plot_area, legend_area) = area.split_horizontally(PLOT_SIZE.0 - 170);

@@ -196,6 +196,7 @@ fn render_client_cost(results: &Results) -> String {
         let median = |kind: Kind, metric: fn(&crate::run::Outcome) -> f64| {
             spread(&runs.values(kind, metric)).map(|stats| stats.median)
         };
+        // `client_cpu` is in seconds per 10 000 cycles, so 100 times that is µs per cycle.
         let cpu = |kind: Kind| median(kind, |outcome| outcome.client_cpu * 100.0);
         if let (Some(bare), Some(raw), Some(ours)) =
             (cpu(Kind::Bare), cpu(Kind::Raw), cpu(Kind::Ours))

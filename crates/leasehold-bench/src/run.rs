@@ -1,4 +1,8 @@
 //! One run: starts the client processes, measures them together, and checks their records.
+//!
+//! A *contender* is the lock implementation under test, and a *cycle* is one acquire and release.
+//! Each process reports that it is ready, gets a `Plan` with the start and end times, and returns a
+//! `Record` of each hold. All instants are nanoseconds on the host's clock.
 
 use crate::check;
 use crate::clock;
@@ -37,6 +41,8 @@ pub struct Outcome {
     pub cycles: f64,
     /// Grants per second to a task other than the previous holder.
     pub hand_offs: f64,
+    /// Jain's fairness index: 1 if all tasks got the lock equally often, 1/n if one task always
+    /// did.
     pub jain: f64,
     /// The longest time that any task went without the lock, in nanoseconds.
     pub max_starvation: u64,
@@ -128,6 +134,7 @@ pub fn run(
     server.pin(workload.placement)?;
     server.reset()?;
     let mut processes = start_workers(server, kind, workload, options)?;
+    // This contender's lock is free while its list has an element.
     if kind == Kind::Blpop {
         server.query::<()>(&["RPUSH", &key(workload, 0, 0), "token"])?;
     }
@@ -160,6 +167,8 @@ pub fn run(
     let per_10k = |cpu: u64| cpu as f64 / 1e9 / (cycles / 10_000.0);
     outcome.client_cpu = per_10k(client_cpu);
     outcome.server_cpu = per_10k(server_cpu);
+    // The server's counters include the warm-up, so divide them by all holds, not the measured
+    // ones.
     let record_count = records.iter().map(Vec::len).sum::<usize>() as f64;
     outcome.requests = requests as f64 / record_count;
     outcome.reads = reads / record_count;
@@ -305,7 +314,8 @@ fn check_locks(holds: &[ProcessRecord], workload: &Workload) -> Vec<String> {
 
 /// Returns Jain's index over all tasks, and the longest time that any task went without the lock.
 fn fairness(measured: &[ProcessRecord], plan: &Plan, workload: &Workload) -> (f64, u64) {
-    // Tasks that never got the lock count, too.
+    // For each task: its number of holds, the end of its last hold, and its longest gap. Tasks that
+    // never got the lock count, too.
     let mut per_task: BTreeMap<(usize, u64), (u64, u64, u64)> = BTreeMap::new();
     for process in 0..workload.processes {
         let tasks = match workload.rival_tasks {

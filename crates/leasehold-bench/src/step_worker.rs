@@ -1,4 +1,8 @@
 //! A client process that executes its parent's steps: acquire many locks, wait, report, release.
+//!
+//! The parent writes one step per line to stdin: `acquire` takes all keys and holds them, `wait`
+//! starts a waiter for each key, `status` checks the guards, and `release` ends both. Locks other
+//! than Leasehold support only `wait`.
 
 use crate::contenders::{Kind, Locker, blpop, fifo, ours, poll};
 use crate::worker::{Spec, new_runtime};
@@ -11,9 +15,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
+/// How many tasks acquire or release the locks in parallel.
 const CONCURRENCY: usize = 64;
 
-/// A guard that had a third of its lease plus this interval left at every check was never in doubt.
+/// How often each guard's remaining lease is sampled. If every sample has a third of the lease plus
+/// this interval left, the guard was never in doubt between two samples either.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The response to each step.
@@ -65,6 +71,8 @@ fn read_step() -> Result<Option<String>, Error> {
     Ok((len > 0).then(|| line.trim().to_owned()))
 }
 
+/// Prints the status. On input, `status.cpu` is the CPU time of the guard checks, which is
+/// subtracted from that of the process.
 fn send_status(status: Status) -> Result<(), Error> {
     println!(
         "{}",

@@ -1,4 +1,8 @@
 //! Runs the selected groups and sections one after another, and prints the results.
+//!
+//! A *group* runs several *contenders* (lock implementations) on one workload. A *section* is any
+//! other measurement, with its own table. A missed target is only printed, but a safety violation
+//! fails the run.
 
 use crate::contenders::Kind;
 use crate::groups::{self, Group, GroupRuns};
@@ -134,6 +138,8 @@ fn selected_groups(options: &Options) -> Vec<Group> {
 fn measure_group(server: &mut Server, group: Group, options: &Options) -> Result<GroupRuns, Error> {
     let repeats = options.repeats() * group.rounds;
     let mut outcomes: BTreeMap<Kind, Vec<Outcome>> = BTreeMap::new();
+    // The contenders alternate, and the baseline runs first and last. So each run has a run of the
+    // baseline before and after it, and a drift in the machine's speed cancels out.
     let schedule = (0..repeats)
         .flat_map(|_| group.contenders.clone())
         .chain([group.baseline()]);

@@ -1,4 +1,7 @@
 //! The summary on the benchmark page: where Leasehold is faster than a peer, and where slower.
+//!
+//! A *peer* is another lock on the same server. The ratios for Redis come from the measured runs,
+//! and those for other stores are parsed from the text cells of their sections' tables.
 
 use crate::contenders::Kind;
 use crate::stats::spread;
@@ -106,6 +109,7 @@ fn compare_on_other_stores(results: &Results) -> Vec<Comparison> {
         };
         let compare = |setting: &str, ratio: &str| {
             let workload = format!("{store}{setting}: 1 task, no contention");
+            // The cell has the median and its range, as in `0.89 (0.77–1.10)`.
             let ratio = ratio.split(' ').next()?.parse().ok()?;
             Some(Comparison {
                 workload,

@@ -1,4 +1,9 @@
 //! The performance targets of the library, checked against the medians.
+//!
+//! The numbers are the project's own goals. Most are ratios to another lock in the same *group*, a
+//! workload whose name is `WORKLOAD/PLACEMENT/SIZE`. `Ours` is Leasehold, and `OursViaRedis` is
+//! Leasehold without in-memory hand-offs. `Bare` is a plain `SET NX` lock; `Blpop` and `Fifo` are
+//! minimal queues on the server.
 
 use crate::contenders::Kind;
 use crate::groups::{GroupRuns, Metric};
@@ -52,7 +57,7 @@ pub fn check_group(runs: &GroupRuns) -> Vec<Check> {
     let tasks = parts[2].trim_end_matches("-tasks");
     match parts[0] {
         "uncontended" => check_uncontended(runs, tasks),
-        // With many tasks the CPU is saturated, so the 0.75 µs are a larger share of each cycle.
+        // With many tasks the CPU is saturated, so recording metrics costs more of the throughput.
         "observed" => {
             let min = if tasks == "1" { 0.97 } else { 0.9 };
             min_ratio(runs, [Kind::OursWithMetrics, Kind::Ours], min)
@@ -84,7 +89,7 @@ fn min_ratio(runs: &GroupRuns, kinds: [Kind; 2], min: f64) -> Option<Check> {
 }
 
 fn check_uncontended(runs: &GroupRuns, tasks: &str) -> Vec<Check> {
-    // A single task sends no batches, so it pays for its token in full.
+    // Concurrent claims share one command for their tokens. A single task needs one for each claim.
     let (min_speed, max_server_cpu) = match tasks {
         "64" => (1.15, 0.8),
         "16" => (1.0, 1.45),
@@ -171,7 +176,8 @@ fn is_fair(value: f64) -> (&'static str, bool) {
     ("≥ 0.99", value >= 0.99)
 }
 
-/// Prepares the check of a median. The caller supplies the threshold.
+/// Returns a function that completes the check of a median, or `None` if `kind` did not run. Its
+/// argument gets the median, and returns the text of the target and whether it is met.
 fn median_of<J: FnOnce(f64) -> (&'static str, bool)>(
     runs: &GroupRuns,
     kind: Kind,

@@ -1,4 +1,7 @@
 //! A client process of a run: connects, signals readiness, runs the plan, and sends its report.
+//!
+//! The parent sends a `Spec`, which names the lock implementation (the *contender*) and the keys,
+//! and later a `Plan`, the times at which all processes start and stop.
 
 use crate::contenders::{Kind, Locker, bare, blpop, fifo, no_lock, ours, poll, raw};
 use crate::record::{self, Plan, Record, RecordLog, run_task};
@@ -92,6 +95,7 @@ pub fn run(spec: &Spec) -> Result<(), Error> {
 
 #[cfg(feature = "rivals")]
 fn run_rslock(spec: &Spec, runner: &Runner) -> Result<(), Error> {
+    // `rslock` draws each delay below this limit, so it waits 0 or 1 ms.
     let retry = (spec.kind == Kind::Rslock1).then_some(Duration::from_millis(2));
     runner.run(crate::contenders::rslock::connect(
         &spec.url, &spec.keys, retry,
@@ -181,7 +185,7 @@ impl Runner {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) if error == poll::STOPPED_ERROR => {}
                 Ok(Err(error)) => errors.push(error),
-                // The remaining tasks poll too rarely to wait for them.
+                // The remaining tasks may be asleep between two polls. Their holds are in the logs.
                 Err(_) => break,
             }
         }

@@ -31,6 +31,7 @@ class Permits {
                 lock.unlock();
             };
         };
+        // The first run warms up the JVM. The caller reads only the last line of the output.
         run(turn, 2);
         run(turn, Double.parseDouble(arguments[2]));
         System.exit(0);

@@ -65,6 +65,7 @@ pub async fn connect(url: &str, keys: &[String]) -> Result<Vec<Fifo>, Error> {
     let mut connection = client
         .get_multiplexed_async_connection_with_config(&config)
         .await?;
+    // The first 16 characters of an ID name its process. A release publishes on that channel.
     connection.subscribe(&unique_id()[..16]).await?;
     let shared = Arc::new(Shared {
         waiters,

@@ -1,4 +1,7 @@
 //! The lock implementations under test. Each is used as an application would use it.
+//!
+//! A *contender* is one implementation. Those named `Ours` are Leasehold; `Kind::description`
+//! explains each one.
 
 pub mod bare;
 pub mod blpop;
@@ -119,8 +122,9 @@ impl Kind {
         }
     }
 
-    /// Counts the client requests in the server's command statistics: Leasehold's native claims,
-    /// top-level script calls, or plain commands.
+    /// Counts the client requests, given how often the server ran each command. Those statistics
+    /// also include the commands that scripts call, so each request is counted by one command that
+    /// only it runs.
     pub fn count_requests(self, calls: &HashMap<String, u64>, is_contended: bool) -> u64 {
         let sum = |names: &[&str]| {
             names
@@ -129,10 +133,12 @@ impl Kind {
                 .sum::<u64>()
         };
         match self {
-            // A native claim is counted by its `INCR`, which no script calls. Registry writes are
-            // subtracted: each calls `ZADD` once on the set of clients, and no other request does.
+            // A *native* claim is a `SET` and an `INCR` without a script, and no script calls
+            // `INCR`. The scripts that update the registry for `list` are no lock requests, and are
+            // subtracted: each calls `ZADD` once, and no other request does.
             Kind::Ours | Kind::OursViaRedis | Kind::OursWithMetrics => {
-                // A batch has no `INCR`. But without contention, no script calls `SET` either.
+                // Claims that are sent together share one `INCRBY` instead. Without contention no
+                // script calls `SET`, so there `SET` counts the claims exactly.
                 let claims = if is_contended { "incr" } else { "set" };
                 sum(&["evalsha", "eval", "delex", "delifeq", claims]).saturating_sub(sum(&["zadd"]))
             }

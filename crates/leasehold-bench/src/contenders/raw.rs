@@ -17,6 +17,7 @@ pub fn run(url: &str, keys: &[String], plan: &Plan) -> Result<Vec<Record>, Error
     exchange(
         &mut socket,
         &encode(&["SCRIPT", "LOAD", RELEASE]),
+        // The reply is a SHA-1 digest of 40 characters, and a line end.
         "$40\r\n".len() + 42,
     )?;
     clock::sleep_until(plan.start);

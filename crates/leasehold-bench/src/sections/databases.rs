@@ -1,4 +1,6 @@
 //! Throughput on SQL databases with durable commits, compared with the usual database locks.
+//!
+//! A *cycle* is one acquire and release, and a *peer* is the lock that Leasehold is compared with.
 
 use super::{Section, row};
 use crate::server::Server;
@@ -162,7 +164,7 @@ impl Peer {
     }
 }
 
-/// Returns one of the three statements of [`Peer::LockTable`].
+/// Returns a statement of [`Peer::LockTable`]: 0 creates the table, 1 acquires, and 2 releases.
 fn lock_table_sql(index: usize) -> &'static str {
     include_str!("sql/lock_table.sql")
         .split(';')
@@ -179,7 +181,8 @@ struct Matchup {
 }
 
 impl Matchup {
-    /// Returns the matchups with a database's native lock. `min_ratio` applies only to 64 tasks.
+    /// Returns the matchups with a database's native lock. In the first, 64 tasks of Leasehold meet
+    /// 16 of the peer, each of which needs a connection. `min_ratio` applies only to that one.
     fn all(peer: Peer, min_ratio: Option<f64>) -> [Matchup; 3] {
         let equal = |load| Matchup {
             load,
@@ -208,6 +211,7 @@ impl Matchup {
         }
         let peer = format!("{} × {}", peers.len(), self.peer.label());
         let duration = Duration::from_millis(if options.quick { 300 } else { 1_500 });
+        // Warm up.
         measure_rate(&mut ours, duration / 3).await?;
         let mut our_rates = Vec::new();
         let mut peer_rates = Vec::new();

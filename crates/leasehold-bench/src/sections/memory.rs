@@ -1,4 +1,8 @@
 //! The server's memory per held lock and per waiter, and the memory that remains after release.
+//!
+//! The *registry* is the set of keys in which clients describe their claims for `list` and
+//! `inspect`. It is counted apart from the locks. A `StepWorker` is a client process that acquires,
+//! waits or releases on command.
 
 use super::{Section, StepWorker, prepare_server, row};
 use crate::contenders::{Kind, TTL};
@@ -70,6 +74,7 @@ pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Error> {
         ]));
     }
     let ratio = held.lock / bare;
+    // The token counter is the only key that may remain.
     let is_counter = |key: &String| key.ends_with("token");
     let is_clean = |mem: &MemoryUsage| mem.residue < 1.0 && mem.keys_left.iter().all(is_counter);
     let [residue, actual, registry, waiter] = [

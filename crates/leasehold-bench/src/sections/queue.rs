@@ -68,6 +68,7 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
         let values = |outcomes: &[Outcome], metric: fn(&Outcome) -> f64| {
             outcomes.iter().map(metric).collect::<Vec<f64>>()
         };
+        // `server_cpu` is in seconds per 10 000 cycles, so 100 times that is µs per cycle.
         let cost = |outcome: &Outcome| outcome.server_cpu * 100.0;
         let ratio = ratios(&values(&long, cost), &values(&short, cost));
         let costs = [(&short, cost as fn(&Outcome) -> f64), (&long, cost)]

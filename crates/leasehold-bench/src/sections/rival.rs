@@ -25,6 +25,7 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
     };
     let rtt = measure_rtt(server, options)?;
     for hold_ms in [0, 1, 100] {
+        // The rival waits for the other process's tenure, its last hold, and two round trips.
         let bound = MAX_LOCAL_TENURE + Duration::from_millis(hold_ms) + 2 * rtt;
         let waits = measure_waits(server, options, hold_ms, &mut section.violations)?;
         let wait_at = |quantile: f64| percentile(&waits, quantile) as f64;
@@ -61,6 +62,7 @@ fn workload(hold_ms: u64, duration: Duration) -> Workload {
     }
 }
 
+/// Returns the round-trip time: the median time of an uncontended `SET NX`.
 fn measure_rtt(server: &mut Server, options: &Options) -> Result<Duration, Error> {
     let workload = Workload {
         processes: 1,

@@ -155,6 +155,7 @@ fn add_results(section: &mut Section, native: &NativeLock, stats: &Stats) {
     let [store, name] = native.names();
     let median = |values: &[f64]| spread(values).map_or(0.0, |spread| spread.median);
     let cycles = median(&stats.cycles);
+    // An uncontended cycle is two round trips, so `cycles * 2.0` is round trips per second.
     let trips = stats.hand_off.as_secs_f64() * cycles * 2.0;
     let wait_ratio = stats.wait_ratio;
     let hand_off = table::time(stats.hand_off.as_secs_f64() * 1e9);
@@ -168,7 +169,8 @@ fn add_results(section: &mut Section, native: &NativeLock, stats: &Stats) {
         &trips_text,
         &ratio_text,
     ]));
-    // MySQL cannot notify, so a waiter polls every 10 ms.
+    // A hand-off may take 15 round trips. MySQL cannot notify, so it also gets the 10 ms between a
+    // waiter's polls.
     let allowed = 15.0
         + if store == "MariaDB" {
             0.010 * cycles * 2.0
@@ -216,6 +218,7 @@ async fn measure_hand_off(url: &str, duration: Duration) -> Result<Duration, Err
         let next = clients[(latencies.len() + 1) % 2].mutex("passed:on")?;
         let waiting =
             tokio::spawn(async move { next.acquire().await.map(|guard| (guard, Instant::now())) });
+        // Release only once the other client is in the queue.
         while clients[0].inspect("passed:on").await?.waiters.is_empty() {}
         let released = Instant::now();
         guard.release().await?;

@@ -1,4 +1,7 @@
 //! ZooKeeper's lock recipe: each client creates a sequential node, and the lowest holds the lock.
+//!
+//! This is the baseline for an uncontended lock, so it never waits. It speaks ZooKeeper's binary
+//! protocol directly, in which integers are big-endian and strings have a length prefix.
 
 use crate::Error;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,7 +23,8 @@ impl ZookeeperLock {
         let stream = TcpStream::connect(("127.0.0.1", port)).await?;
         stream.set_nodelay(true)?;
         let mut lock = ZookeeperLock { stream };
-        // Open a session with a timeout of 10 s.
+        // Open a session. The fields are the protocol version and last zxid (0), a timeout of 10 s,
+        // the session ID (0), a password of 16 zero bytes, and the read-only flag.
         lock.exchange(
             &[
                 &[0; 12][..],
@@ -41,7 +45,7 @@ impl ZookeeperLock {
     }
 
     pub async fn lock_and_release(&mut self) -> Result<(), Error> {
-        // Create an ephemeral sequential node.
+        // Create a node without data. The flags 3 mean ephemeral and sequential.
         let node = self
             .request(
                 CREATE,
@@ -57,9 +61,11 @@ impl ZookeeperLock {
         let children = self
             .request(GET_CHILDREN, &[&frame("/own")[..], &[0]].concat())
             .await?;
+        // The reply starts with the number of children.
         if children[..4] != 1_i32.to_be_bytes() {
             return Err("another client uses the lock".into());
         }
+        // The version -1 matches any.
         self.request(DELETE, &[&node[..], &(-1_i32).to_be_bytes()].concat())
             .await?;
         Ok(())
