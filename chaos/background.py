@@ -1,4 +1,8 @@
-"""`leasehold verify` as background load: many short holds on many names, beside the workload."""
+"""`leasehold verify` as background load: many short holds on many names, beside the workload.
+
+`verify` checks its own holds. This file turns its findings into anomalies of the run. An anomaly is
+*admitted* if the manual says that it can happen, and is a violation otherwise.
+"""
 
 import json
 import os
@@ -29,7 +33,7 @@ class Verify:
         self.process = network.spawn(HOST, *command, stdout=self.output)
 
     def has_workers(self) -> bool:
-        """Return whether it is past its first requests, at which an outage would end it."""
+        """Return whether `verify` has started workers. Before that, an outage would end it."""
         return len(sh("ip", "netns", "pids", HOST).split()) > 1
 
     def check_running(self) -> None:
@@ -58,7 +62,7 @@ class Result:
     """When its load started, in the time of the history."""
 
     def anomalies(self, faults: list[Fault], promises: Promises) -> Iterator[Anomaly]:
-        """Return the violations that it describes. Too few grants are no fault in a brief run."""
+        """Return the report's findings. An inconclusive run counts, unless it had few grants."""
         reason = self.report["inconclusive_because"]
         if reason and self.report["grants"] >= self.report["min_grants"]:
             yield Anomaly("verify", self.report["prefix"], self.start, self.start, reason)

@@ -1,4 +1,12 @@
-"""Judges a history by the promises of its topology. It shares no code with Leasehold."""
+"""Judges a history by the promises of its topology. It shares no code with Leasehold.
+
+A *history* has the faults of a run, and a `Hold` for each acquire. A *topology* is a deployment of
+a store, and its `Promises` say where the manual promises less than usual. Times are in seconds.
+
+A hold was `asked` for, granted at `start` (infinite if never), and could be relied on until `end`.
+A fault is `healed` when its cause is removed, and `settled` when all servers replicate again. The
+clients that it has `cut_off` cannot use the store until it is healed.
+"""
 
 import bisect
 import itertools
@@ -81,7 +89,11 @@ def token_order(history: History, promises: Promises) -> Iterator[Anomaly]:
 
 
 def fenced_register(history: History, promises: Promises) -> Iterator[Anomaly]:
-    """Find the stale writes to a register that checks tokens. Those that it rejects are fine."""
+    """Find the writes of a holder that come after those of a later holder.
+
+    The writes are replayed against a register that accepts only the largest token so far. A stale
+    write that it rejects is admitted, and one that it accepts is a violation.
+    """
     writers: dict[str, Hold] = {}
     for write in (write for write in history.writes if write.hold.is_exclusive):
         hold = write.hold
@@ -172,14 +184,18 @@ def _is_after_lossy_failover(hold: Hold, history: History, promises: Promises) -
 
 
 def _explains_loss(fault: Fault, hold: Hold, promises: Promises) -> bool:
+    """Return whether a fault justifies a loss: by a lossy failover, or by a long outage."""
     assert hold.lost is not None
     if promises.failover_loses_writes and fault.failover:
         was_replicated = hold.start < fault.start - IN_FLIGHT and not fault.split_brain
+        # The hold began before the fault settled, and was lost at most one TTL after it settled.
         if not was_replicated and hold.start <= fault.settled >= hold.lost - hold.ttl:
             return True
     end = fault.outage_end(hold.client)
     # A client that was paused inside `acquire` reports the grant only after the outage.
     began = hold.start if hold.was_usable else hold.asked
+    # The outage was too long to survive, and ended after the hold began and at most one TTL before
+    # its loss.
     return end - fault.start >= survivable(hold.ttl) and began <= end >= hold.lost - hold.ttl
 
 
@@ -199,11 +215,15 @@ def _waiter_deadline(waiter: Hold, gap: _Gap, history: History, promises: Promis
         if fault.start > deadline + SLACK:
             break
         deadline = max(deadline, fault.outage_end(waiter.client) + resume)
+        # An *orphan* is a lease that no client releases, so a waiter must wait for its expiry. A
+        # probe locks a name that no other client wants, and so meets none.
         if waiter.mode != "probe":
             orphaned = _last_orphan(fault, gap, promises)
             if promises.expires_from_first_sight and orphaned + IN_FLIGHT >= gap.start:
                 orphaned = max(orphaned, waiter.asked, fault.outage_end(waiter.client))
             deadline = max(deadline, orphaned + waiter.ttl + heartbeat(waiter.ttl))
+        # A switch of stores waits for the access lease of a client that is cut off, and otherwise
+        # for the TTL and 3 s.
         if promises.switches_stores and (fault.cut_off or fault.server):
             switch = ACCESS_LEASE if fault.cut_off else DEFAULT_TTL + 3
             deadline = max(deadline, fault.healed + switch)

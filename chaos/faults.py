@@ -1,4 +1,10 @@
-"""The faults, and the code that injects and heals them."""
+"""The faults, and the code that injects and heals them.
+
+`plan` draws the series of faults, and `Nemesis` (Jepsen's name for a fault injector) carries each
+one out. It returns a `Fault` with the times, in seconds, by which the checker judges the clients:
+`available` when the store worked again, `healed` when the cause was removed, and `settled` when all
+servers were healthy.
+"""
 
 import random
 import time
@@ -113,6 +119,7 @@ class Nemesis:
             case "pause-primary":
                 network.send_signal(primary, SIGSTOP)
         fault.failover = True
+        # 0 means that the store stays unavailable until it has recovered: see `inject`.
         fault.available = now() if self.store.fail_over(primary, self.durable) else 0
         sleep_until(max(fault.start + step.duration, now() + 4))
         network.send_signal(primary, SIGCONT)
@@ -176,6 +183,7 @@ class Nemesis:
         fault.healed = now()
 
     def _restart_majority(self, step: Step, fault: Fault) -> None:
+        # Only Redlock has this fault. Its restarted servers do not vote for `MAX_TTL` seconds.
         majority = random.Random(step.seed).sample(self.store.hosts, 3)
         fault.server = ",".join(sorted(majority))
         for host in majority:

@@ -1,4 +1,8 @@
-"""What a run records: its faults, and what each client was told. Times are in seconds."""
+"""What a run records: its faults, and what each client was told. Times are in seconds.
+
+The clients append events to `EVENTS`, and the harness appends to `FAULTS`. `load` joins the events
+of each worker thread into one `Hold` per acquire.
+"""
 
 import json
 import math
@@ -25,6 +29,7 @@ class Fault:
     available: float = 0
     """When the store worked again for the other clients; `start` if it never stopped."""
     healed: float = 0
+    """When the cause of the fault was removed."""
     settled: float = 0
     """When all servers were replicating again."""
     failover: bool = False
@@ -51,6 +56,7 @@ class Hold:
     """One of mutex, permit, read, write, and probe for a mutex that no other client wants."""
     ttl: float
     asked: float
+    """When the acquire began."""
     start: float = math.inf
     """When the acquire returned; infinite if it never did."""
     token: int = 0
@@ -79,7 +85,7 @@ class Hold:
 
 @dataclass
 class Write:
-    """A write that reached the fenced register of its lock."""
+    """A write of a holder, which the checker replays against a register that checks tokens."""
 
     time: float
     hold: Hold

@@ -66,6 +66,8 @@ class Network:
     """Hosts that are connected by a bridge, which has the namespace `switch` to itself."""
 
     def __init__(self, hosts: Iterable[str], logs: Path) -> None:
+        # In a new sandbox, the parent is process 1 and `/run` is empty. Anywhere else, the commands
+        # below would change the machine's own network.
         if os.getppid() != 1 or os.listdir("/run"):
             raise RuntimeError("a network can only be created in a new sandbox")
         self.logs = logs
@@ -142,7 +144,11 @@ class Network:
 
     @contextlib.contextmanager
     def latency(self, hosts: Sequence[str], round_trip: float) -> Iterator[None]:
-        """Put the hosts behind a slow link, made of two taps since not every kernel has netem."""
+        """Put the hosts behind a slow link.
+
+        Not every kernel has netem. So the hosts move to a second bridge, and `chaos.slow_link`
+        delays the frames between two TAP devices, `near` and `far`, which join the bridges.
+        """
         link = self.spawn("switch", sys.executable, "-m", "chaos.slow_link", round_trip / 2)
         wait_for("the slow link", lambda: sh("ip", "-n", "switch", "link", "show", "far"))
         self._ip("switch", "link add br1 up type bridge")

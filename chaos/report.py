@@ -1,4 +1,8 @@
-"""Judges finished runs, and prints their table."""
+"""Judges finished runs, and prints their table.
+
+An *anomaly* is something that a perfect lock would not do. It is *admitted* if the manual says that
+it can happen on this store, and is a *violation* otherwise.
+"""
 
 from collections import Counter
 from dataclasses import dataclass

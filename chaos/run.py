@@ -2,6 +2,9 @@
 
 Arguments: the topology, the output folder, the seconds, the seed, the rate of the background load,
 and optionally kinds of faults.
+
+A *topology* is a deployment of a store. The *background load* is `leasehold verify`. Each client
+has a busy process, which takes many locks, and a quiet one, which only keeps one lock.
 """
 
 import json
@@ -48,6 +51,7 @@ class Run:
         for client in CLIENTS:
             self.start_client(client)
         # A client's first acquire gives up after 10 s, so no fault may come before it.
+        # Each client has a thread `probe-CLIENT`, and this text is in the JSON line of its grants.
         grants = [f'probe-{client}", "event": "grant"' for client in CLIENTS]
         wait_for("the first grants", lambda: all(grant in events.read_text() for grant in grants))
         if self.topology.has_background_load:
@@ -86,6 +90,7 @@ class Run:
             fault = nemesis.inject(step)
             with (self.folder / history.FAULTS).open("a") as faults:
                 print(json.dumps(asdict(fault)), file=faults)
+            # Pause for 1 to 1.5 times `CALM`, as the step's seed decides.
             sleep_until(min(end, now() + CALM * (1 + step.seed % 100 / 200)))
             self.await_redis(end)
         sleep_until(end)

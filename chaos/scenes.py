@@ -2,6 +2,10 @@
 
 A scene runs in a sandbox, and this process is its client. Arguments: the log folder, the scene,
 the store, and the scene's own. `tests/test_scenes.py` lists them.
+
+A *scene* is one such script, and the `Stage` is its store and network. This process runs on the
+host `OBSERVER`, the servers on s1, s2 and so on, and a second client on c1. `terms` are the options
+of a lock, and `held.left` is the seconds for which it is still guaranteed.
 """
 
 import itertools
@@ -81,6 +85,7 @@ def outage_after_wait(stage: Stage) -> None:
     """Check that locks which were waited for survive 15 s of outage from their first moment."""
     modes = ["mutex"] if isinstance(stage.store, Redlock) else ["mutex", "permit", "read", "write"]
     first, second = stage.client(), stage.client()
+    # For each mode that `second` asks for, a lock with which `first` makes it wait.
     blocking = {
         "mutex": first.lock("mutex", **stage.terms),
         "permit": first.semaphore("permit", 2, permits=2, **stage.terms),
@@ -212,6 +217,7 @@ def cluster_failover(stage: Stage, failure: str) -> None:
     store, ttl = stage.store, 12
     assert isinstance(store, Cluster)
     names = (f"job-{number}-" for number in itertools.count())
+    # Each of twelve clients holds one lock on s1, the primary that will fail.
     holds = []
     for _ in range(12):
         locks = stage.client()

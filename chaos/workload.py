@@ -1,6 +1,10 @@
 """A client process: one thread per lock, which logs what Leasehold tells it.
 
 Argument: a `Job` as JSON.
+
+The log is the *history* that the checker judges. A `write` event stands for a write to shared data;
+the checker decides whether its token would have been accepted. A *probe* briefly takes a lock that
+no other client wants, which shows how soon this client can use the store again.
 """
 
 import itertools

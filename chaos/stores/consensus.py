@@ -59,6 +59,7 @@ class Etcd(Ensemble):
 
     def leaders(self, members: Sequence[str]) -> list[str]:
         def leads(host: str) -> bool:
+            # A write raises unless the member has a quorum. Key and value are "o" in Base64.
             self._post(host, "kv/put", {"key": "bw==", "value": "bw=="})
             status = self._post(host, "maintenance/status", {})
             return bool(status["leader"] == status["header"]["member_id"])

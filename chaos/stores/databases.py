@@ -17,7 +17,7 @@ from chaos.stores.redis import Redis
 POSTGRES_BIN = max(glob("/usr/lib/postgresql/*/bin"), default="/usr/lib/postgresql/bin")
 AS_POSTGRES = ("setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups")
 AS_MYSQL = ("setpriv", "--reuid=mysql", "--regid=mysql", "--clear-groups")
-"""A Galera node that joins receives its data through an rsync daemon, which rejects root."""
+"""Runs a Galera node without root: the rsync daemon that copies data to a node rejects root."""
 
 
 class Postgres(Store):
@@ -105,6 +105,7 @@ class PostgresPair(Postgres):
     def fail_over(self, failed: str, durable: bool) -> bool:
         time.sleep(DETECTION_MS / 1000)
         (self.primary,) = self.peers(failed)
+        # The new primary has no standby, so its commits must not wait for one.
         self._require_standbys("")
         self.sql(self.primary, "SELECT pg_promote()")
         return True

@@ -1,4 +1,8 @@
-"""Requests and answers as JSON lines. The suite talks to agents and to drivers this way."""
+"""Requests and answers as JSON lines. The suite talks to agents and to drivers this way.
+
+A *driver* is the program that performs the suite's commands with the client under test. A message
+without an `id` is an event. Once the stream ends, every request gets an error as its answer.
+"""
 
 from __future__ import annotations
 

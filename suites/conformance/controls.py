@@ -1,4 +1,8 @@
-"""The negative controls: for each scene, bugs of `reference.py` that the scene must catch."""
+"""The negative controls: for each scene, bugs of `reference.py` that the scene must catch.
+
+A *scene* is one test of the suite, and `reference.py` is a correct client whose bugs can be
+switched on by name. A scene that passed with its bug would test nothing.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The suite's side of the driver protocol, which README.md describes."""
+"""The suite's side of the driver protocol, which README.md describes.
+
+A *driver* is a program that performs the suite's commands with the client under test, and a *scene*
+is one test. The driver's answers have `left_ms`, for how long the client believes that it holds the
+lock, counted from the time `at`. A client *signals* a loss if it reports it unasked.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +73,7 @@ class Hold:
         self.answer = driver.channel.ask("resume" if "ticket" in fields else "acquire", **fields)
         self.id = driver.channel.last_id
         self.deadline = 0.0
-        """The latest time until which the client has claimed to hold the lock."""
+        """The latest deadline that the client has reported, in Unix time."""
         self._driver, self._signals = driver, fields.get("signal", False)
 
     @property
@@ -85,7 +90,7 @@ class Hold:
         return require(await self.result(limit), "held", "acquire")
 
     async def left(self, block: float = 0.0) -> float:
-        """Return the seconds that the client claims, after blocking it for `block` seconds."""
+        """Block the client for `block` seconds, and return the seconds left on its hold."""
         fields = {"block_ms": int(block * 1000)} if block else {}
         answer = await self._driver.ask("status", LIMIT + block, hold=self.id, **fields)
         return float(self._note(require(answer, "ok", "status"))["left_ms"] / 1000)
@@ -121,7 +126,7 @@ class Hold:
             await asyncio.sleep(POLL)
 
     async def last_deadline(self, successor: asyncio.Future[Message], limit: float) -> float:
-        """Follow the client's claims until `successor` has the lock, and return the latest."""
+        """Poll the client until `successor` has the lock, and return its latest deadline."""
         give_up = time.time() + limit
         while not successor.done() and time.time() < give_up:
             await self.left()
@@ -132,7 +137,7 @@ class Hold:
         return self.deadline
 
     async def expire(self, limit: float) -> None:
-        """Wait until the client claims no more time."""
+        """Wait until the client reports no time left."""
         give_up = time.time() + limit
         while left := await self.left():
             expect(time.time() < give_up, "the hold did not expire")

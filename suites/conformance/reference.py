@@ -1,6 +1,13 @@
 """A small client and its driver, with bugs that can be switched on: `reference.py [BUG …]`.
 
 Without a bug it passes every scene. Each `bug(…)` marks a mistake that a real client could make.
+
+A *scene* is one test of the conformance suite. The `Driver` reads the suite's commands from stdin,
+and performs them with the `Client`. That talks to `leasehold agent`, which renews the locks
+(docs/internals/protocol.md). The agent's `for_ms` says how long a lock is guaranteed, counted from
+when the request was sent. The client learns later deadlines by sending `check`.
+
+To read the correct client, take each `bug(…)` as false.
 """
 
 from __future__ import annotations
@@ -54,6 +61,7 @@ class Connection:
     def __init__(self) -> None:
         self.pid, self.is_open = os.getpid(), True
         self.instance = ""
+        """Identifies the agent's process, so that another agent can check that it has exited."""
         self.holds: dict[int, Hold] = {}
         self._asked: dict[int, Request] = {}
         self._last, self._writing = 0, threading.Lock()
@@ -114,8 +122,10 @@ class Hold:
         self.id, self.token = grant.id, grant.answer.get("token", "0")
         self.reason: str | None = None
         self.claims: Message = {}
+        # A resumed hold has a second claim, `worker`, which keeps other workers off its ticket.
         self.worker = None if bug("frees_without_worker") else grant.answer.get("worker")
         self.cools_until = 0.0
+        """When the `min_hold` of this hold is over."""
         self.mutex = threading.RLock()
         self._client, self._own_connection, self._ttl = client, connection, ttl
         self._on_lost: Callable[[str], None] = lambda _: None
@@ -142,6 +152,7 @@ class Hold:
         return connection.ask(verb, {"hold": self.id, **fields}, on_answer)
 
     def _note(self, check: Request) -> None:
+        """Take the new deadline from the answer to a check."""
         span = check.answer.get("for_ms", 0) / 1000
         if not span:
             return self.lose("the agent no longer holds the lock")
@@ -188,6 +199,7 @@ class Hold:
             if not self.left() and (bug("gives_up_after_pause") or bug("refreshes_by_ttl")):
                 self.lose("the deadline has passed")
             else:
+                # Past the deadline, as after a pause, the agent still gets 0.2 s to answer.
                 self._confirm(None if bug("waits_for_the_answer") else self.left() or 0.2)
             checks += 1
 
@@ -207,6 +219,7 @@ class Hold:
         if self.reason == "detached":
             return
         left, was_held = self.left(), self._end("released")
+        # `done` tells the agent that the job succeeded, so it does not keep the lock for a retry.
         is_done = was_held and not has_failed and not bug("never_done")
         request = self._ask("release", done=is_done or bug("failure_counts_as_done"))
         if was_held and request.done.wait(10):
@@ -222,6 +235,7 @@ class Hold:
         """Release the lock through another agent, which checks that ours has exited."""
         instance = self._own_connection.instance
         if bug("names_a_dead_agent"):
+            # No process has this ID.
             instance = f"{2**30}:{instance.partition(':')[2]}"
         cooldown = 0 if bug("frees_without_cooldown") else max(self.cools_until - now(), 0)
         fields = {"instance": instance, "claims": self.claims, "min_hold_ms": int(cooldown * 1000)}
@@ -294,6 +308,8 @@ class Client:
                     raise
                 time.sleep(0.5)
                 continue
+            # The grant may arrive after its deadline. Ask whether the agent still has the lock, and
+            # otherwise release the hold and queue again.
             if not hold.left() and not bug("uses_stale_grant"):
                 with suppress(Refusal):
                     hold.check()

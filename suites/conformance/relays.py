@@ -1,4 +1,9 @@
-"""Relays that put the order of events under a scene's control."""
+"""Relays that put the order of events under a scene's control.
+
+A *scene* is one test of the conformance suite. `StoreGate` makes the store fail for one client's
+agent, and `Tap` changes what that agent tells the client. In the agent's answers, `for_ms` says how
+long a lock is guaranteed, counted from when the request was sent.
+"""
 
 from __future__ import annotations
 
@@ -153,6 +158,7 @@ class Tap(Relay):
 
         async def requests() -> None:
             await self._requests(reader, agent, asked)
+            # After `cut`, never return: that would close the connection to the agent too.
             if writer not in self._clients:
                 await asyncio.Event().wait()
 
@@ -189,6 +195,7 @@ class Tap(Relay):
             if exchange := asked.get(answer.get("id")):
                 exchange.answer, verb = answer, exchange.request.get("do", "")
                 if self.most_left is not None and "for_ms" in answer:
+                    # `for_ms` counts from the request, so add the time that has passed since.
                     most = time.time() - exchange.seen + self.most_left
                     answer["for_ms"] = min(answer["for_ms"], int(most * 1000))
                     line = _line(answer)

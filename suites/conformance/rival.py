@@ -1,4 +1,8 @@
-"""The suite's own contender for a lock. It uses a separate agent, which no scene disturbs."""
+"""The suite's own contender for a lock. It uses a separate agent, which no scene disturbs.
+
+A *scene* is one test of the suite. The rival shows when the client under test has really lost or
+released a lock: only then can the rival get it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Chooses the variants of each scene, and runs them concurrently."""
+"""Chooses the variants of each scene, and runs them concurrently.
+
+A *scene* is one test. A *variant* gives it a kind of lock, a TTL, and an agent that the client
+starts (`own`) or that the suite starts (`socket`). A scene's `needs` restrict its variants. Its
+*controls* are the deliberate bugs that it must catch.
+"""
 
 from __future__ import annotations
 
@@ -59,6 +64,7 @@ def variants(scene: Scene, *, full: bool = False) -> list[Variant]:
     if full:
         return list(itertools.starmap(Variant, itertools.product(kinds, agents, ttls)))
     shift = list(SCENES).index(scene.name)  # so that neighbouring scenes cover other combinations
+    # One variant has the first TTL, and two have the last, the short one if the scene allows it.
     chosen = (
         Variant(kinds[(shift + n) % len(kinds)], agents[(shift + n) % len(agents)], ttl)
         for n, ttl in enumerate([ttls[0], ttls[-1], ttls[-1]])
@@ -120,6 +126,7 @@ async def _start_shared(store: str | None, stack: AsyncExitStack) -> Shared:
 
 async def _perform(run: Run, shared: Shared, starting: asyncio.Semaphore) -> Outcome:
     try:
+        # `_play` sets the timeout once it is this run's turn to start.
         async with asyncio.timeout(None) as watchdog:
             return await _play(run, shared, starting, watchdog)
     except TimeoutError:

@@ -2,6 +2,19 @@
 
 A verdict follows from the order of events or from timestamps. A pause in a scene only gives a
 broken client time to show its bug: if the machine is slow, a correct client still passes.
+
+A *scene* is one test of a client, and `@scene` gives the number of its rule and what it needs. The
+`Stage` has its parts:
+
+- The *driver* is a program that performs the scene's commands with the client under test.
+- The *rival* competes for the same locks through an agent of its own.
+- The *tap* sits between the client and its agent. It can withhold answers, and `most_left` caps the
+  seconds that they promise.
+- The *gate*, `stage.store`, sits between that agent and the store, and can cut or freeze it.
+
+`passes_on` requires that the client's deadline is over before the rival gets the lock, and
+`unharmed` that a hold still stands. With `signal`, the client refreshes its deadline and reports a
+loss by itself. `LIMIT` is a generous timeout in seconds.
 """
 
 # ruff: noqa: D401 (the docstring of a scene describes a situation)
@@ -274,6 +287,7 @@ async def released_hold_is_not_held(stage: Stage) -> None:
 @scene(5, "tap")
 async def late_answer_after_release(stage: Stage) -> None:
     """The answer to a check arrives during the release, or after it."""
+    # The seconds for which the release may run before the check is answered.
     for patience in (0.05, 2.0):
         hold = await stage.acquire()
         stage.tap.withhold("check")

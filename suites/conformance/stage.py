@@ -1,4 +1,10 @@
-"""What a scene works with: one client, its agent, a rival, and the faults that it can inject."""
+"""What a scene works with: one client, its agent, a rival, and the faults that it can inject.
+
+A *scene* is one test. The client under test runs in a *driver*, a program that performs the suite's
+commands, or in a *holder*, a simpler program that holds one lock. The *rival* competes for the same
+locks through another agent. A scene may also need two relays: the *tap* between the client and its
+agent, and the *gate* between that agent and the store.
+"""
 
 from __future__ import annotations
 
@@ -199,9 +205,10 @@ class Stage:
         await until(waits, "the client did not queue")
 
     async def passes_on(self, hold: Hold | Holder, successor: asyncio.Future[Message]) -> None:
-        """Require that the client's claims end before `successor` is granted the lock."""
+        """Require that the client's last deadline is over before `successor` gets the lock."""
         deadline = await hold.last_deadline(successor, self.ttl + LIMIT)
         expect(successor.done() and "token" in successor.result(), "the lock did not pass on")
+        # `read` is when the suite received the rival's grant.
         overlap = deadline - successor.result()["read"]
         expect(overlap < CLOCK_ERROR, f"two held the lock at once, for {overlap:.3f} s")
 

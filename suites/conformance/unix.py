@@ -76,6 +76,7 @@ def _is_stopped(pid: int) -> bool:
         return True
     for thread in threads:
         with suppress(OSError):  # the thread has exited
+            # The state follows the program's name: stopped (T, t), or exited (Z, X).
             if (thread / "stat").read_text().rpartition(") ")[2][:1] not in "TtZX":
                 return False
     return True

@@ -1,4 +1,9 @@
-"""`leasehold run` and `elect` on Windows."""
+"""`leasehold run` and `elect` on Windows.
+
+Most tests start a `Tree` of processes under a lock, and check that it is gone before a *rival*, a
+separate agent, gets that lock. Each process of the tree keeps a socket to the test open, so the
+test sees its exit at once.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +26,7 @@ TTL = "10s"
 """On a busy machine, Wine takes seconds to start a command, and `run` refuses a late start."""
 
 LOST = 70
+"""The exit code of `run` after it has lost its lock."""
 
 
 class Tree:
@@ -138,6 +144,7 @@ def test_the_tree_is_gone_before_the_lease_in_a_locked_sqlite_file_expires(
 def test_the_tree_is_gone_before_the_lock_of_a_suspended_run_passes_on(
     windows: Windows, redis: str
 ) -> None:
+    # 0x800 is the access right PROCESS_SUSPEND_RESUME.
     suspend = "import _winapi, ctypes; process = _winapi.OpenProcess(0x800, False, int(input())); "
     suspend += "print(ctypes.windll.ntdll.NtSuspendProcess(process))"
     rival, debugger = windows.agent(redis), windows.start(windows.python, "-c", suspend)

@@ -107,6 +107,7 @@ pub fn textbook_redlock(ports: &[u16], number: usize) -> Cycle {
         let started = Instant::now();
         while broadcast(&set) < majority {
             broadcast(&release);
+            // A linear congruential generator, whose high bits are the random ones.
             rng_state = rng_state
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);

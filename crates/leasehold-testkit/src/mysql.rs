@@ -187,7 +187,8 @@ impl MysqlServer {
     }
 }
 
-/// The server runs as root only with `--user=root`.
+/// The server runs as root only with `--user=root`. Other users get an option that is the default
+/// anyway, so that callers always have one argument to pass.
 fn user_option() -> &'static str {
     if rustix::process::geteuid().is_root() {
         "--user=root"

@@ -1,4 +1,7 @@
 //! Server processes and temporary folders that are cleaned up however the test process exits.
+//!
+//! A destructor does not run if the test process is killed. So a shell does each cleanup: it waits
+//! for the end of its stdin, a pipe that closes on drop and also when the test process dies.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::VecDeque;
@@ -13,7 +16,8 @@ use std::sync::Mutex;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// Runs a command, and kills it when the script's stdin closes.
+/// Runs a command, prints its process ID, and kills it when the script's stdin closes. `CONT` wakes
+/// a frozen server, and `QUIT` lets PostgreSQL stop its children before the `KILL`.
 const RUN_SCRIPT: &str = r#"log=$1; shift
 "$@" > "$log" 2>&1 < /dev/null &
 echo $!

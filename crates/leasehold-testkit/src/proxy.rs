@@ -1,4 +1,8 @@
 //! A TCP proxy that can reset connections, and delay or drop their data.
+//!
+//! Each connection has two threads that run `pump`, one per direction. The methods of `Proxy` set
+//! flags, which these threads apply to each chunk that they read. A pattern is found only if it
+//! lies within one chunk.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -231,6 +235,8 @@ impl Shared {
         thread::spawn(move || downstream.pump(from_server, to_client, &state_copy, false));
     }
 
+    /// Copies one direction of a connection, and applies the faults. `is_request` is true for the
+    /// direction from the client to the server.
     fn pump(&self, mut from: TcpStream, mut to: TcpStream, state: &ConnState, is_request: bool) {
         let mut buffer = [0; 65536];
         loop {

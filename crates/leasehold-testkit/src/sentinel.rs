@@ -89,6 +89,7 @@ impl Deployment {
             })
             .collect();
         ports.sort_unstable();
+        // If a majority names one port, that is the median.
         let median = ports.get(ports.len() / 2).copied()?;
         (ports.iter().filter(|port| **port == median).count() > self.sentinels.len() / 2)
             .then_some(median)

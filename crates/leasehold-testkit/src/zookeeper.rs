@@ -37,6 +37,7 @@ impl ZookeeperServer {
     /// Starts several servers that elect a leader.
     pub fn ensemble(members: usize, settings: &str) -> Vec<ZookeeperServer> {
         Tool::Zookeeper.require();
+        // Each member has three ports: for clients, for its peers, and for elections.
         let ports: Vec<u16> = (0..members * 3).map(|_| free_port()).collect();
         let member_line = |n: usize| {
             format!(
@@ -175,7 +176,9 @@ impl ZookeeperServer {
         self.request(2, path, &(-1_i32).to_be_bytes());
     }
 
-    /// Sends one request in a new session. Returns the reply without its header.
+    /// Sends one request of ZooKeeper's binary protocol in a new session. Returns the reply without
+    /// its header. The opcodes are 2 for `delete`, 4 for `getData`, 5 for `setData` and 8 for
+    /// `getChildren`. In a payload, the byte 0 means no watch, and the version -1 matches any.
     fn request(&self, opcode: i32, path: &str, payload: &[u8]) -> Vec<u8> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
         let mut rpc = |message: &[u8]| {
@@ -188,7 +191,8 @@ impl ZookeeperServer {
             stream.read_exact(&mut reply).unwrap();
             reply
         };
-        // Open a session with a timeout of 10 s.
+        // Open a session. The fields are the protocol version and last zxid (0), a timeout of 10 s,
+        // the session ID (0), a password of 16 zero bytes, and the read-only flag.
         rpc(&[
             &[0; 12][..],
             &10_000_i32.to_be_bytes(),
@@ -197,7 +201,7 @@ impl ZookeeperServer {
             &[0; 17],
         ]
         .concat());
-        // Authenticate as the only user that the tests have.
+        // Authenticate (xid -4, opcode 100) as the only user that the tests have.
         let encode = |text: &str| [&(text.len() as i32).to_be_bytes(), text.as_bytes()].concat();
         rpc(&[
             &(-4_i32).to_be_bytes()[..],

@@ -23,6 +23,7 @@ kernel = ctypes.WinDLL("kernel32")
 def device(name: str) -> int:
     """Open a part of the console."""
     access = _winapi.GENERIC_READ | _winapi.GENERIC_WRITE
+    # 3 shares the device for reading and writing.
     return _winapi.CreateFile(name, access, 3, 0, _winapi.OPEN_EXISTING, 0, 0)
 
 
@@ -38,6 +39,8 @@ def screen() -> str:
 def press(key: str) -> None:
     """Type a character."""
     for is_down in (1, 0):
+        # An INPUT_RECORD: KEY_EVENT, down or up, repeat count, key code, scan code, character, and
+        # modifiers.
         record = struct.pack("HiHHHHI", 1, is_down, 1, ord(key.upper()), 0, ord(key), 0)
         kernel.WriteConsoleInputW(device("CONIN$"), record, 1, ctypes.byref(wintypes.DWORD()))
 
@@ -67,6 +70,7 @@ def play(command: list[str]) -> int:
         child.kill()
 
 
+# The program starts itself again, in a new console without a window.
 if sys.argv[1] == "--inside":
     sys.exit(play(sys.argv[2:]))
 again = [sys.executable, __file__, "--inside", *sys.argv[1:]]

@@ -1,4 +1,7 @@
 //! A mock of a proxy or a managed service: real Redis servers behind one restriction.
+//!
+//! The endpoint reads each pipeline of a client. `route` forwards, changes or rejects each command
+//! as the `Restriction` demands, and `State::execute` collects the replies in order.
 
 mod lua54;
 mod resp;
@@ -171,6 +174,7 @@ impl State {
     ) -> io::Result<Vec<u8>> {
         let mut routes = Vec::new();
         for args in &mut pipeline {
+            // Turn `EVALSHA` into `EVAL`, so that the restrictions can see and change the source.
             if let (b"EVALSHA", Some(source)) = (
                 &*args[0],
                 args.get(1).and_then(|hash| self.sources.get(hash)),
@@ -195,11 +199,12 @@ impl State {
             if let Restriction::NamedInHello(field) = restriction
                 && args[0] == b"HELLO"
             {
-                // The map's length is a single digit.
+                // The reply starts with `%` and the map's length, a single digit. Add one field.
                 reply[1] += 1;
                 reply.extend(format!("+{field}\r\n+1.0\r\n").bytes());
             }
 
+            // `SCRIPT LOAD` replies with the script's hash of 40 characters.
             if args[0] == b"SCRIPT" && reply.starts_with(b"$40\r\n") {
                 self.sources.insert(reply[5..45].to_vec(), args[2].clone());
             } else if is_script && !reply.starts_with(b"-") {

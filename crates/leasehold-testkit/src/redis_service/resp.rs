@@ -23,6 +23,8 @@ impl Backend {
         let (sender, replies) = channel();
         thread::spawn(move || {
             while let Ok(value) = read_value(&mut reader) {
+                // `>` starts a push, whose first item follows at offset 4. The confirmation of a
+                // subscription is a push too, but counts as the reply to its command.
                 let is_message = value.starts_with(b">")
                     && !value[4..].starts_with(b"$9\r\nsubscribe")
                     && !value[4..].starts_with(b"$11\r\nunsubscribe");
