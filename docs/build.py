@@ -88,6 +88,7 @@ def sidebar() -> list[object]:
 
 def convert(page: Path) -> str:
     """Return the page in the generator's dialect of Markdown."""
+    # The pattern has a group, so the parts alternate between prose and code blocks.
     parts = CODE_BLOCK.split(page.read_text())
     parts[0::2] = [convert_prose(page, text) for text in parts[0::2]]
     parts[1::2] = [convert_code(block) for block in parts[1::2]]
