@@ -88,6 +88,8 @@ impl RedisEngine {
         let with_name = |error: Error| error.with_engine(NAME);
         let url = &clean_url(url).map_err(with_name)?;
 
+        // The servers pass their events to the locks through this inbox, since the locks are
+        // created after them. `|_| false` below means that no event is intercepted on the way.
         let inbox = NodeEventInbox::default();
         let permits_context = context.clone();
         let (space, servers) = if Url::parse(url).scheme() == Some(Scheme::RedisCluster) {
@@ -118,6 +120,8 @@ impl RedisEngine {
             locks: Locks::new(space, servers, context, &inbox),
         });
         lock::permits::start(&engine.locks, &permits_context);
+        // Count holds for monitors. The registry writer publishes the counts with this client's
+        // claims.
         engine.locks.events.monitoring().usage.enable();
 
         engine.locks.servers.connect().await.map_err(with_name)?;
@@ -129,6 +133,7 @@ impl RedisEngine {
         Ok(engine)
     }
 
+    /// Returns the inner engine for locks with several permits: semaphores and read-write locks.
     fn permits(&self) -> &Arc<dyn Engine> {
         &self
             .locks
@@ -184,6 +189,8 @@ impl Engine for RedisEngine {
 
     fn forget(&self, claim: ClaimId) {
         self.permits().forget(claim);
+        // The claim must also leave the *registry*, the hash that shows this client's claims to
+        // `list`.
         if self.locks.claims().remove(claim) {
             self.locks.registry_wake.notify_one();
         }

@@ -1,4 +1,7 @@
 //! Compares the server's clock with ours, with its earlier readings, and with the token counter.
+//!
+//! The server expires leases by its clock. Clients also raise the token counter to that clock, in
+//! µs, so that fencing tokens keep increasing after the server has lost its data.
 
 use super::replication::replica_addresses;
 use super::server::Server;
@@ -15,8 +18,15 @@ use std::time::Duration;
 /// The largest difference in clock rates that the library tolerates, in parts per million.
 const MAX_DRIFT_PPM: i128 = 10_000;
 
-/// Equal to the safety margin by which a holder with a TTL of 10 s stops before its lease expires.
+/// A replica whose clock is ahead expires leases early once it takes over. This limit is the margin
+/// by which a holder with a TTL of 10 s stops before its lease expires.
 const MAX_REPLICA_SKEW_US: i128 = 100_000;
+
+/// A larger difference between the server's clock and this host's gets a warning.
+const MAX_HOST_SKEW_US: u128 = 1_000_000;
+
+/// If the token counter is further ahead of the server's clock, that clock has gone back.
+const MAX_COUNTER_LEAD_US: i128 = 1_000_000;
 
 /// A reply to `TIME`, with the local times of the request and the reply.
 #[derive(Clone, Copy, Debug)]
@@ -70,8 +80,8 @@ impl ClockReading {
         self.received.since(self.sent)
     }
 
-    /// Returns how far the server is ahead of our wall clock, and the possible error. Half of the
-    /// round trip is subtracted.
+    /// Returns how far the server is ahead of our wall clock, and the possible error, both in µs.
+    /// It assumes that the server read its clock halfway through the round trip.
     fn offset(&self) -> (i128, i128) {
         let half = self.round_trip().as_micros() as i128 / 2;
         (self.server_us - self.wall_us - half, half)
@@ -97,7 +107,7 @@ fn check_offset(reading: &ClockReading) -> Finding {
         format_us(margin.unsigned_abs())
     );
 
-    if min_skew < 1_000_000 {
+    if min_skew < MAX_HOST_SKEW_US {
         return Finding::ok(id, "the server's clock agrees with this host's", detail);
     }
 
@@ -241,7 +251,8 @@ fn deviation(a: &ClockReading, b: &ClockReading) -> i128 {
     }
 }
 
-/// Checks the token counter, which also reveals whether the clock has gone backwards.
+/// Checks the token counter, which also reveals whether the clock has gone backwards. `replies` are
+/// those to `GET` and `PTTL` of its key.
 pub(super) fn check_counter(
     server: &Server,
     replies: &[Reply],
@@ -288,7 +299,7 @@ pub(super) fn check_counter(
         if skew > 0 { "ahead of" } else { "behind" }
     );
 
-    if skew > 1_000_000 {
+    if skew > MAX_COUNTER_LEAD_US {
         return Some(
             Finding::warning(id, "the server's clock went back since it gave tokens", detail)
                 .means("locks stay safe while the server keeps its data; if that is lost before the clock has caught up, tokens are issued twice")

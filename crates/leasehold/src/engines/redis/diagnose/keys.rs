@@ -130,8 +130,9 @@ async fn scan_keys(server: &Server) -> Result<Option<KeyScan>, Error> {
 async fn check_batch(server: &Server, scan: &mut KeyScan, keys: &[Reply]) -> Result<bool, Error> {
     let prefix = server.space().prefix().as_bytes();
 
-    // Our other keys contain U+0001, after this prefix or after the prefix of clients with a
-    // fallback. `leasehold doctor` may run several times at once.
+    // Leasehold's keys other than locks contain U+0001, though not always right after the prefix:
+    // clients with a fallback use a longer one. The test locks of `leasehold doctor` are skipped
+    // too, since another run may be in progress.
     let is_lock = |name: &[u8]| {
         !name.is_empty() && !name.contains(&1) && !name.starts_with(b"leasehold-doctor:")
     };
@@ -190,6 +191,7 @@ fn classify_key(scan: &mut KeyScan, key: &str, replies: &[Reply]) {
     } else {
         &[]
     };
+    // A semaphore or a read-write lock stores a `RecordValue`, and a mutex a `Record`.
     let is_ours = RecordValue::read(value).is_some()
         || !matches!(Record::read(value), Record::Foreign(_) | Record::Free);
     scan.own_locks += usize::from(is_ours);

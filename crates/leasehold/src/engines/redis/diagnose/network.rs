@@ -1,4 +1,6 @@
 //! Checks latency, connection limits, pushed messages, and slow commands.
+//!
+//! A *push* is a message that the server sends to a subscribed client, such as the grant of a lock.
 
 use super::server::{Denial, KEY_TTL_MS, Server, as_list, as_number, as_text, cmd};
 use crate::engines::redis::transport::features::Product;
@@ -18,7 +20,7 @@ use tokio::sync::mpsc;
 const PING_LIMIT: (usize, Duration) = (200, Duration::from_secs(1));
 /// The maximum number of claim-release cycles to measure, and the maximum time to spend on them.
 const CYCLE_LIMIT: (usize, Duration) = (50, Duration::from_millis(500));
-/// A longer round trip is slow, compared with the time between two renewals of a short lease.
+/// The server counts as slow if the 90th percentile of its round trips reaches this.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(250);
 
 /// Checks settings and statistics. `has_pushes` is true if clients can subscribe.
@@ -77,6 +79,7 @@ pub(super) async fn check_latency(server: &Server) -> Result<Finding, Error> {
         return Ok(Finding::ok(id, "the server responds quickly", detail));
     }
 
+    // A holder renews after a third of the TTL, so a TTL of 12 round trips leaves four per renewal.
     Ok(Finding::warning(id, "the server responds slowly", detail)
         .means(format!(
             "locks stay safe; but timely renewals need a TTL of at least {:?}, and every claim and hand-off takes a slow round trip",
@@ -133,6 +136,7 @@ async fn claim_and_release(server: &Server) -> Result<bool, Error> {
         keep: Duration::ZERO,
     };
     let release = release(server.keys(), ClaimId::new(server.client, 1), mode);
+    // Take the key and the value from the release, so that it finds the lock that `SET` writes.
     let lock = &release.keys()[0];
     let value = &release.args()[0];
 
@@ -232,6 +236,7 @@ pub(super) async fn check_push(server: &Server) -> Result<(Finding, [Reply; 2]),
         }
     });
     let (subscriber, hello) = server.open_subscriber(on_push).await?;
+    // `None` if the server has rejected `HELLO 3`, without which there are no pushes.
     let product = hello.map(|hello| Product::detect(|field| hello_field(&hello, field).is_some()));
 
     let channel = server.space().channel(server.client);

@@ -75,6 +75,8 @@ const COMMANDS: [CommandProbe; 35] = [
     ("SCRIPT LOAD", Optional, &["return 1"]),
 ];
 
+/// `SET` is probed by the test write, and `SUBSCRIBE` and `PUBLISH` by the check for pushed
+/// messages.
 const SEPARATE_PROBES: usize = 3;
 
 /// Returns the commands that the Redis user must be allowed to run.
@@ -142,7 +144,7 @@ impl Denials {
         }
     }
 
-    /// Returns true if the library can run scripts at all.
+    /// Returns true if the library can run scripts at all. Either command gets them to the server.
     fn has_scripts(&self) -> bool {
         !(self.commands.contains_key("SCRIPT LOAD") && self.commands.contains_key("EVAL"))
     }
@@ -177,7 +179,8 @@ async fn probe_write(server: &Server, denials: &mut Denials) -> Result<bool, Err
     Ok(has_text)
 }
 
-/// Calls a script that the server does not have, with each kind of key that the library uses.
+/// Calls a script that the server does not have, with each kind of key that the library uses. The
+/// server checks the permission for a key before it looks the script up, so nothing runs.
 async fn probe_keys(server: &Server, denials: &mut Denials) -> Result<(), Error> {
     let keys = server.keys();
     let space = server.space();
@@ -208,6 +211,7 @@ async fn probe_keys(server: &Server, denials: &mut Denials) -> Result<(), Error>
 /// Reports the missing permissions, and the commands that grant them.
 pub(super) fn run_checks(server: &Server, denials: &Denials) -> Vec<Finding> {
     let missing = |wanted: Purpose| {
+        // Each of these two commands is optional, but if both are denied, locks do not work.
         let needs_scripts = !denials.has_scripts();
         let is_wanted = |(name, purpose, _): &CommandProbe| match *name {
             "EVAL" | "SCRIPT LOAD" if needs_scripts => wanted == Locks,

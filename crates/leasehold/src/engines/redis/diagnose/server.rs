@@ -131,6 +131,7 @@ impl Server {
         let replies = server.request_all(requests.collect()).await?;
 
         server.user = as_text(&replies[0]).unwrap_or(server.user);
+        // The reply for the first setting stands for all `CONFIG GET` requests.
         let results = ["INFO", "CONFIG GET"].into_iter().zip(&replies[1..]);
         let errors = results.filter(|(_, reply)| matches!(reply, Reply::Error(..)));
         server.unreadable = errors
@@ -242,7 +243,7 @@ impl Server {
         self.target.in_cluster
     }
 
-    /// Returns the prefix and the names of all our keys.
+    /// Returns the key prefix, from which the names of all keys are built.
     pub(super) fn space(&self) -> &Space {
         &self.target.space
     }
@@ -350,7 +351,7 @@ async fn with_timeout<T>(target: &Target, work: impl Future<Output = T>) -> Resu
         .ok_or_else(|| timeout_error(target))
 }
 
-/// Every user may send `HELLO`, even one that may not send `INFO`.
+/// Fills in missing fields of `INFO` from the reply to `HELLO`, which every user may send.
 fn merge_hello(info: &mut HashMap<String, String>, hello: &HashMap<String, String>) {
     let mut fill = |field: &str, value: Option<&str>| {
         if let Some(value) = value {

@@ -83,11 +83,14 @@ fn check_memory(server: &Server) -> Option<Finding> {
     releases still work, so locks stay safe";
     let remedy = raise_maxmemory(server)?;
 
+    // At least 90 % of the limit is used.
+    let is_nearly_full = used / 9 >= limit / 10;
+
     Some(if used >= limit {
         Finding::danger(id, "the server's memory is used up", detail)
             .means(means)
             .remedy(remedy)
-    } else if used / 9 >= limit / 10 {
+    } else if is_nearly_full {
         Finding::warning(id, "the server's memory is nearly used up", detail)
             .means(means)
             .remedy(remedy)

@@ -105,7 +105,8 @@ pub(super) async fn check_cluster(
 
     for node in nodes {
         let address = format!("{:?}", node.target.address);
-        // The test lock must be in a slot of this node.
+        // The test lock must be in a slot of this node, so try random names until one is. The limit
+        // nearly always suffices even if the node has only one of the 16,384 slots.
         let name = std::iter::repeat_with(unique_name)
             .take(200_000)
             .find(|name| {

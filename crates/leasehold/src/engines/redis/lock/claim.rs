@@ -3,6 +3,10 @@
 //! A first request tries the *native* path: a plain `SET NX` takes the lock, and an increment of
 //! the counter in the same write draws the token. If the lock is held, the claim script follows and
 //! queues the claim. A token that may have been issued before is never used: see `tokens.rs`.
+//!
+//! A *durable* claim's grant is reported only once the replicas or the disk have it. *Spare* tokens
+//! are reserved after a grant's own, for hand-offs between the tasks of this client. The *registry*
+//! is the hash in Redis that shows this client's claims to `list`.
 
 use super::locks::{Locks, Script, SendKind, to_blocker};
 use super::registry;
@@ -43,6 +47,8 @@ impl Locks {
 
         // Record the connection before sending, so that a release can follow the claim on it.
         claims.on_send(&request, &conn, now);
+        // A grant that is pushed later is valid only if its token exceeds all that were seen so
+        // far.
         if options.first {
             claims.set_seen_token(request.claim, self.seen_token(&request.resource));
         }
@@ -52,10 +58,13 @@ impl Locks {
         let contended = claims.is_contended(&request.resource, now);
         drop(claims);
 
+        // The counter is periodically raised to the server's clock, in case a failover has set it
+        // back.
         self.raise_if_due(&conn, now);
 
         // `SET NX` does not extend its owner's lease, so only a first request can use it. On a
-        // contended lock it would probably fail, and cost an extra round trip.
+        // contended lock it would probably fail, and cost an extra round trip. And a server that
+        // reorders a pipeline could draw the token before the `SET`.
         if options.first && !contended && conn.features().keeps_order {
             self.claim_natively(request, conn);
         } else {
@@ -89,6 +98,7 @@ impl Locks {
     }
 
     fn claim_natively(self: &Arc<Locks>, request: Request, conn: Arc<Connection>) {
+        // On a Cluster, this raises the slot's counter before the connection first uses it.
         self.init_slot(&conn, &request.resource);
 
         let locks = Arc::clone(self);
@@ -138,7 +148,8 @@ impl Locks {
 
         match outcome {
             Ok(NativeOutcome::Set(Ok(lowest))) => {
-                // If the counter was too low, no token of the batch can be trusted.
+                // Validate the batch's lowest token, not just this claim's. If the counter was too
+                // low, no token of the batch can be trusted.
                 let range = self.accept_tokens(&request.resource, lowest, token_offset + 1, seen);
                 let token = range.and_then(|lowest| lowest.after(token_offset));
                 self.on_granted(request, conn, token, 0)
@@ -172,6 +183,7 @@ impl Locks {
         conn: Arc<Connection>,
         kind: SendKind,
     ) {
+        // A waiter must know whether the server will notify it, or whether it has to poll.
         if options.wait {
             self.probe_publish(&conn, &request.resource);
         }
@@ -184,7 +196,8 @@ impl Locks {
         );
     }
 
-    /// Handles a grant. It has no valid token if the store has lost writes.
+    /// Handles a grant. `token` is `None` if the store may have issued it before, because it has
+    /// lost writes to its counter.
     fn on_granted(
         self: &Arc<Locks>,
         request: Request,
@@ -223,7 +236,8 @@ impl Locks {
             let waits = matches!(request.operation, Operation::Claim(options) if options.wait);
             let bound = match confirmed {
                 Ok(()) => bound,
-                // A waiter releases a grant whose lease is empty, and retries as a new claim.
+                // A waiter should not give up. So report the grant with a lease that has already
+                // expired: the claim's state machine then releases it, and retries as a new claim.
                 Err(error) if waits && !error.is_permanent() => LeaseSpan::FromSend(Duration::ZERO),
                 Err(error) => return locks.fail_claim(request, conn, error),
             };
@@ -237,7 +251,8 @@ impl Locks {
     }
 
     /// Handles a grant without a valid token: raises the counter to the server's clock and claims
-    /// again. If the counter cannot be raised, releases the hold.
+    /// again. If that fails, or the server has rejected the increment (`incr_error`), releases the
+    /// hold and fails the claim.
     fn recover_token(
         self: &Arc<Locks>,
         request: Request,

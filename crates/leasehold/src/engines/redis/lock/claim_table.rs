@@ -48,12 +48,15 @@ struct OpenClaim {
     /// detached.
     state: Option<HoldState>,
     token: Option<Token>,
-    /// The largest token that the client had seen at a time when the claim was not granted yet.
+    /// The largest token that the client had seen at a time when the claim was not granted yet. A
+    /// grant from the queue with no larger token shows that the server has lost writes.
     seen_token: u64,
     /// How long its lease or queue entry lives without another request.
     lifetime: Duration,
+    /// True once any request of the claim was sent to a server.
     was_sent: bool,
-    /// True once it has requested spare tokens, so that it may pass the lock between tasks.
+    /// True once it has requested *spare* tokens, with which its client passes the lock between
+    /// tasks. Its renewals must then report whether other clients wait, so they are not batched.
     hands_off: bool,
     /// Its latest request, if a grant must be confirmed as durable.
     durable_request: Option<Box<Request>>,
@@ -73,13 +76,15 @@ pub(crate) struct RegistryDelta {
 }
 
 impl ClaimTable {
+    /// Records that a claim request is about to be sent on `conn`.
     pub(crate) fn on_send(&mut self, request: &Request, conn: &Arc<Connection>, now: Instant) {
         let open = self.upsert(request, now);
         open.was_sent = true;
         open.in_flight.push(Arc::clone(conn));
     }
 
-    /// Records a claim request that may be sent later. True if no server knows the claim yet.
+    /// Records a durable claim's request, which the engine would like to hold back while the
+    /// replicas or the disk lag. Returns true if it may, because no server knows the claim yet.
     pub(crate) fn try_defer(&mut self, request: &Request, now: Instant) -> bool {
         !self.upsert(request, now).was_sent
     }
@@ -182,7 +187,7 @@ impl ClaimTable {
         }
     }
 
-    /// True for an open claim that has never requested spare tokens.
+    /// True for an open claim that has never requested spare tokens, so that only one task uses it.
     pub(crate) fn has_single_task(&self, claim: ClaimId) -> bool {
         self.open.get(&claim).is_some_and(|open| !open.hands_off)
     }
@@ -202,6 +207,7 @@ impl ClaimTable {
         Some(*self.open.get(&claim)?.durable_request.clone()?)
     }
 
+    /// Moves a request in flight to the connection to which a Cluster has redirected it.
     pub(crate) fn reroute(&mut self, claim: ClaimId, from: &Arc<Connection>, to: &Arc<Connection>) {
         self.clear_in_flight(claim, from);
         if let Some(open) = self.open.get_mut(&claim) {
@@ -304,8 +310,8 @@ impl ClaimTable {
             .max()
     }
 
-    /// Marks a claim's registry entry as outliving the client, so that the registry writer does not
-    /// overwrite it. Returns the claim's token.
+    /// Leaves a claim's registry entry to the caller, which makes it outlive the client. The
+    /// registry writer then neither overwrites nor removes the entry. Returns the claim's token.
     pub(crate) fn mark_detached(&mut self, claim: ClaimId) -> Option<Token> {
         let open = self.open.get_mut(&claim)?;
         open.state = None;

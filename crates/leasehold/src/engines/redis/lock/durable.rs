@@ -47,7 +47,8 @@ impl Locks {
         request: Request,
         on_done: impl FnOnce(Result<(), Error>) + Send + 'static,
     ) {
-        // `WAIT` needs a preceding write, and raising the counter is a harmless one.
+        // `WAIT` needs a preceding write. Raising the token counter to the server's clock always
+        // writes, and is harmless.
         let raise = raise(&self.keys(&request).counter);
         self.confirm(
             request,
@@ -75,7 +76,8 @@ impl Locks {
         }
     }
 
-    /// A Cluster node without replicas may have been replaced by one of them.
+    /// Makes a failed confirmation reread a Cluster's slots. The node may lack its replicas because
+    /// one of them has taken over from it.
     fn refresh_slots_on_error(&self, on_done: OnConfirmed) -> OnConfirmed {
         let Servers::Cluster(cluster) = &self.servers else {
             return on_done;

@@ -63,10 +63,11 @@ impl Locks {
         let Context {
             world: runtime,
             client,
-            about,
+            about: client_info,
             events,
         } = context;
 
+        // A Cluster has a token counter in each slot.
         let counters = if matches!(servers, Servers::Cluster(_)) {
             SLOTS
         } else {
@@ -78,7 +79,7 @@ impl Locks {
             space,
             runtime,
             client,
-            base_info: serde_json::to_string(&about).expect("client info is serializable"),
+            base_info: serde_json::to_string(&client_info).expect("client info is serializable"),
             events,
             counters: (0..counters).map(|_| CounterBounds::default()).collect(),
             notifications: Notifications::default(),
@@ -104,18 +105,21 @@ impl Locks {
             NodeEvent::Connected(node, handshake) => (node, handshake),
         };
 
+        // The handshake has raised the token counter to this value. It becomes the *floor*: a
+        // smaller token comes from a server that has lost data, and is rejected.
         if let Some(counter) = handshake.counter {
             self.counters[0].floor.fetch_max(counter, Ordering::AcqRel);
         }
         self.notifications.on_connect(handshake.subscribed);
         *self.warnings.locked() = handshake.warnings;
 
-        // The server may have restarted or failed over, and lost this client's registry.
+        // The server may have restarted or failed over, and lost the *registry*, the hash that
+        // shows this client's claims to `list`. So have it rewritten.
         self.registry_stale.store(true, Ordering::Release);
         self.registry_wake.notify_one();
 
-        // Messages may have been missed. Collect the ids first: sending an event may finish a
-        // claim, which locks the claim table.
+        // Messages may have been missed, so each claim on this node repeats its request. Collect
+        // the ids first: sending an event may finish a claim, which locks the claim table.
         let is_on_node =
             |resource: &ResourceName| self.servers.is_owner(&node, self.space.slot_of(resource));
         let claims = self.claims().ids(is_on_node);

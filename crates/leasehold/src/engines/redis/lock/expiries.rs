@@ -124,13 +124,15 @@ async fn remove_ended(locks: &Locks, due: &[(ClaimId, Expiry)]) {
 
     let entries = &mut locks.expiries.locked().entries;
     for (claim, expiry) in ended {
+        // Keep an entry that a later request has replaced during the removal.
         if entries.get(&claim) == Some(expiry) {
             entries.remove(&claim);
         }
     }
 }
 
-/// Returns false if the lock's key still names a detached claim, or cannot be read.
+/// Returns false if the lock's key still names a detached claim, or cannot be read. A cooldown
+/// needs no read, since it has ended once it is due.
 async fn has_ended(locks: &Locks, claim: ClaimId, expiry: &Expiry) -> bool {
     let Some((resource, _)) = &expiry.detached else {
         return true;

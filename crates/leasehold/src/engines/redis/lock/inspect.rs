@@ -25,15 +25,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+/// The most waiters that are read of one lock's queue.
 const MAX_WAITERS: usize = 1000;
 
+/// The most locks that are read at the same time.
 pub(crate) const MAX_CONCURRENCY: usize = 500;
 
+/// How many clients' registries are read in one request.
 const REGISTRY_BATCH_SIZE: usize = 100;
 
 /// Multiplies the timeout for reading registries, since one can be many megabytes.
 const REGISTRY_TIMEOUT_FACTOR: u32 = 5;
 
+/// The registries by client ID.
 pub(crate) type Registries = HashMap<u64, Registry>;
 
 #[derive(Debug, Default)]
@@ -105,6 +109,7 @@ pub(crate) async fn list_locks(
     locks: &Locks,
     deadline: Instant,
 ) -> Result<(Vec<Inspection>, Usage), Error> {
+    // Monitors show how many locks have been read, and how many there are.
     let progress = &locks.events.monitoring().list_progress;
     *progress.locked() = (0, 0);
 
@@ -160,6 +165,7 @@ fn claims_by_lock(registries: &Registries) -> BTreeMap<ResourceName, Vec<ClaimId
     by_lock
 }
 
+/// Collects the counts of holds that the clients publish with their client info.
 fn collect_usage(registries: &Registries) -> Usage {
     let mut usage = Usage::default();
     for (client, registry) in registries {
@@ -198,6 +204,8 @@ fn unreachable_lock(
     lock
 }
 
+/// Reads a lock's holder and waiters. A read-only client whose user may not run the script falls
+/// back to plain commands, for this and all later reads.
 pub(crate) async fn read_lock(
     locks: &Locks,
     conn: &Arc<Connection>,
@@ -300,6 +308,7 @@ pub(crate) async fn read_registries(
     }
     let clients: Vec<(u64, Vec<ClaimId>)> = by_client.into_iter().collect();
 
+    // The field `about` has the client info, and each other field has one claim.
     let commands = clients.iter().map(|(client, claims)| {
         let mut read = cmd("HMGET");
         read.arg(locks.space.client(*client)).arg("about");
@@ -370,6 +379,7 @@ pub(crate) async fn read_all_registries(
     Ok(registries.collect())
 }
 
+/// Sends commands in one write, and follows a Cluster's redirects. Any other rejection is an error.
 async fn pipeline(
     locks: &Locks,
     conn: &Arc<Connection>,
@@ -424,6 +434,8 @@ fn to_inspection(
     registries: &Registries,
 ) -> Inspection {
     let view = &snapshot.view;
+    // `Foreign` is any value that is not a mutex's. It may be the record of a semaphore or a
+    // read-write lock, which has its holders and waiters itself.
     if let Record::Foreign(value) = &view.holder.record
         && let Some(lock) = permits::inspect(&resource, value, view.now_us)
     {

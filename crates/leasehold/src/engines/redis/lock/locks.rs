@@ -3,6 +3,8 @@
 //! [`Locks::send`] sends a request before it returns, and the task that reads the reply handles it.
 //! A request is resent only after a definite rejection, and only while no later request of its
 //! claim has been passed to the engine.
+//!
+//! The *registry* is the hash in Redis that shows a client's claims to `list` and `inspect`.
 
 use super::claim_table::ClaimTable;
 use super::expiries::Expiries;
@@ -30,17 +32,20 @@ use tokio::sync::Notify;
 
 pub(crate) struct Locks {
     pub(crate) servers: Servers,
+    /// Builds the names of keys and channels.
     pub(crate) space: Space,
     pub(crate) runtime: Runtime,
     pub(crate) client: u64,
     pub(crate) events: EventSender,
-    /// One for each slot of a Cluster, and otherwise a single one.
+    /// What this client knows about each token counter, to reject tokens that may be repeated.
+    /// There is one counter for each slot of a Cluster, and otherwise a single one.
     pub(crate) counters: Vec<CounterBounds>,
     /// Wakes the task that writes the registry, which shows this client's claims to others.
     pub(crate) registry_wake: Notify,
     /// True if the registry may have been lost, and must be rewritten in full.
     pub(crate) registry_stale: AtomicBool,
     pub(crate) claims: Mutex<ClaimTable>,
+    /// When to remove cooldowns and detached holds from the registry.
     pub(crate) expiries: Mutex<Expiries>,
     /// The client info as JSON, without labels and usage counts.
     pub(crate) base_info: String,
@@ -49,6 +54,7 @@ pub(crate) struct Locks {
     pub(crate) rejects_tracking: AtomicBool,
     /// True once a server has rejected the script of a read-only client.
     pub(crate) rejects_scripts: AtomicBool,
+    /// True once a server has rejected `INFO`, with which monitors detect a restart or a flush.
     pub(crate) rejects_info: AtomicBool,
     pub(crate) warnings: Mutex<Vec<String>>,
     pub(crate) closing: AtomicBool,
@@ -67,7 +73,8 @@ pub(crate) struct Script {
     pub(crate) redirects: u32,
     /// True if it needs `ASKING`, because its Cluster node does not own the slot yet.
     pub(crate) asking: bool,
-    /// The [`Locks::seen_token`] when the script was last sent.
+    /// The largest token that the client had seen when the script was last sent. A token in its
+    /// reply must be larger.
     pub(crate) seen_token: u64,
 }
 
@@ -159,7 +166,8 @@ impl Locks {
         self.space.keys(&request.resource)
     }
 
-    /// Declares all keys of a call, unless it must work while a Cluster migrates its slot.
+    /// Declares all keys of a call, as some servers require. On a Cluster, some stay undeclared, so
+    /// that the call works while a migrating slot has its keys on two nodes.
     pub(crate) fn declare_keys(&self, call: Call) -> Call {
         match self.servers {
             Servers::One(_) => call.declaring_all_keys(),
@@ -190,6 +198,8 @@ impl Locks {
         if script.asking {
             commands.insert(0, cmd("ASKING"));
         } else {
+            // On a Cluster, this raises the slot's token counter before the connection first uses
+            // it.
             self.init_slot(&script.conn, &script.request.resource);
         }
 
@@ -236,9 +246,11 @@ impl Locks {
         }
     }
 
-    /// Resends a request while holding the mutex that any later request of its claim takes before
-    /// it is sent. If it cannot be resent, the outcome is unknown, because an earlier part of the
-    /// request may have taken effect.
+    /// Resends a request, unless it is overdue or its claim has a later one.
+    ///
+    /// The check and the send happen under the claim table's mutex, which every later request takes
+    /// before it is sent. So a claim is never resent after its own release. If the request cannot
+    /// be resent, its outcome is unknown, because an earlier part of it may have taken effect.
     fn resubmit(
         &self,
         conn: &Arc<Connection>,
@@ -281,7 +293,8 @@ impl Locks {
     ) -> Result<WireReply, CommandError> {
         let name = call.script.name;
 
-        // The originating request may be overdue, and an overdue request closes its connection.
+        // The deadline may be that of an earlier request, and have passed. Sending an overdue
+        // request would close the connection, so allow at least `IO_TIMEOUT`.
         let deadline = deadline.max(self.runtime.now() + IO_TIMEOUT);
 
         let mut conn = Arc::clone(conn);
@@ -305,7 +318,8 @@ impl Locks {
         }
     }
 
-    /// Keeps a detached hold or a cooldown in the registry for `life`, even if its client exits.
+    /// Keeps a detached hold or a cooldown in the registry for the duration `life`, even if its
+    /// client exits.
     pub(crate) async fn register_detached(
         self: &Arc<Locks>,
         request: &Request,
@@ -317,7 +331,8 @@ impl Locks {
             .map_err(|_| CommandError::NotSent)?;
 
         if request.claim.client() == self.client {
-            // The client may exit before the registry writer has stored its info.
+            // Write the client info (`about`) now, since the client may exit before the background
+            // task has stored it.
             let header = ClientRegistry {
                 client: self.client,
                 life,

@@ -14,7 +14,8 @@ impl Locks {
     pub(crate) fn handle_message(self: &Arc<Locks>, payload: &[u8]) {
         match Push::read(payload) {
             Some(Push::Revoked(claim)) => self.events.send(Event::Revoked(claim)),
-            // A claim for permits waited in the mutex queue. Its next request writes the record.
+            // A claim for a semaphore or a read-write lock waited behind a mutex, and now has its
+            // turn. It holds its permits only once its next request has written the lock's record.
             Some(Push::Granted { claim, .. }) if self.has_permits(claim) => {
                 self.events.send(Event::AskAgain(claim))
             }
@@ -29,6 +30,8 @@ impl Locks {
                     return;
                 };
 
+                // `counter` is the grant's token, and `spare` more are reserved after it. They must
+                // exceed the tokens that this client had seen before the grant.
                 let seen = self.claims().seen_token(claim);
                 match self.accept_tokens(&resource, counter, 1 + spare, seen) {
                     Some(token) => {
@@ -42,12 +45,13 @@ impl Locks {
                             bound,
                         });
                     }
-                    // The store has lost writes to its counter, so this grant is invalid. The waiter claims
-                    // again once the counter has been raised.
+                    // The store has lost writes to its counter, so this grant is invalid. The
+                    // waiter claims again once the counter has been raised to the server's clock.
                     None => self.raise_and_retry(claim, resource),
                 }
             }
             Some(Push::AskAgain(claim)) => self.events.send(Event::AskAgain(claim)),
+            // Semaphores and read-write locks have their own message format.
             None => self.handle_record_message(payload),
         }
     }
@@ -68,8 +72,10 @@ impl Locks {
             return self.events.send(Event::Granted(grant));
         };
 
-        // The stored request may be overdue by now. The server grants only a queue entry that has
-        // at least this margin left.
+        // The grant of a durable lock is reported only once the replicas or the disk confirm it.
+        // That needs a new deadline, since the stored request may be overdue. The server grants
+        // only a queue entry that has at least `place_margin` left, so the lease began with that
+        // much.
         request.deadline = now + request.terms.place_margin;
         let events = self.events.clone();
         self.when_durable(request, move |confirmed| {

@@ -68,8 +68,10 @@ impl Locks {
         }
     }
 
-    /// Schedules a poll if the release of `holder` will not notify, as with any other library.
+    /// Schedules a poll if the release of `holder` will not notify the waiter: either notifications
+    /// do not work, or the holder uses another library, which publishes nothing.
     pub(crate) fn poll_unless_notified(self: &Arc<Locks>, request: &Request, holder: &LockState) {
+        // A semaphore's or a read-write lock's record also parses as `Foreign`, but is ours.
         let is_foreign =
             matches!(holder.record, Record::Foreign(_)) && !self.is_record(&holder.record);
         // The waiter retries anyway when the lease expires.

@@ -1,11 +1,15 @@
 //! Locks with several permits: the record engine, with each record in its lock's key.
 //!
+//! A *record* is a text with all holders and waiters of a semaphore or a read-write lock. The
+//! record engine reads it, applies the locking rules, and writes it back by compare-and-swap.
+//!
 //! A mutex keeps its own key format, which is cheaper for the server. A mutex claim that finds a
 //! record joins it, as a claim for all permits. Claims for permits that find a mutex wait in the
 //! mutex queue. The first of them to be granted there writes the record, and the others join it.
 //!
-//! The `Locks` methods here route requests and messages to the record engine. `RedisRecords` is
-//! that engine's store, for which the mutex queue is the *foreign queue*.
+//! The `Locks` methods here route requests and messages to the record engine. They also keep each
+//! claim in the *registry*, the hash through which `list` finds a client's locks. `RedisRecords` is
+//! the record engine's store, for which the mutex queue is the *foreign queue*.
 
 use super::locks::{Locks, reject, to_blocker};
 use crate::engine::{Context, Engine, Event, Inspection, Operation, Reply, Request};
@@ -32,6 +36,7 @@ use std::time::Duration;
 
 pub(crate) struct Permits {
     pub(crate) engine: Arc<dyn Engine>,
+    /// The claims that `engine` serves.
     claims: Claims,
 }
 
@@ -79,7 +84,8 @@ impl Locks {
         };
 
         match Notification::parse(text) {
-            // The claim's next request gets its reply once the grant is durable.
+            // A durable grant must be on the replicas or the disk before it is reported. So the
+            // claim repeats its request, whose reply waits for that.
             Some(Event::Granted(grant)) if self.claims().durable_request(grant.claim).is_some() => {
                 self.events.send(Event::AskAgain(grant.claim))
             }
@@ -94,6 +100,8 @@ impl Locks {
             return;
         };
 
+        // A token that is not above those seen earlier shows that the server has lost writes. The
+        // claim then retries, after the counter has been raised to the server's clock.
         let seen = self.claims().seen_token(grant.claim);
         match self.accept_tokens(&resource, grant.token.counter(), 1, seen) {
             Some(_) => self.events.send(Event::Granted(grant)),
@@ -144,6 +152,8 @@ impl Locks {
                 Some(request.terms.ttl + request.terms.lock_delay)
             }
             Operation::Release(ReleaseMode::Own { keep }) => {
+                // `keep` is the cooldown. Without one, the entry of another client's claim is
+                // removed here, since the registry writer only removes those of this client.
                 if keep.is_zero() && !self.claims().is_open(request.claim) {
                     self.unregister_claim(request.claim);
                 }
@@ -187,7 +197,8 @@ impl Locks {
         self.runtime.spawn(async move {
             let confirmed = confirmed.await.unwrap_or_else(|_| Err(closed_error()));
 
-            // Sent under this lock, so that the claim cannot follow its own release.
+            // Check and send while holding the claim table's mutex, so that the claim is not sent
+            // after its own release.
             let claims = locks.claims();
             let reply = match confirmed {
                 Ok(()) if claims.is_open(request.claim) && claims.is_latest(&request) => {
@@ -233,7 +244,8 @@ impl Locks {
     }
 }
 
-/// An empty record. Given this, the script that creates a record writes nothing, and only reads.
+/// An empty record without a queue entry (`place`). Given this, the script that creates a record
+/// writes nothing, and only reads.
 const READ_ONLY: NewRecord<'static> = NewRecord {
     text: "",
     life: Duration::ZERO,
@@ -271,7 +283,8 @@ impl RedisRecords {
             .map_err(|error| error.into_error(&locks.space))
     }
 
-    /// Calls a script that writes `text` as the lock's record. An empty text grants nothing.
+    /// Calls a script that writes `text` as the lock's record, and checks the tokens that the write
+    /// has drawn. An empty text grants nothing, so it needs no check.
     async fn write(
         &self,
         name: &ResourceName,
@@ -298,8 +311,8 @@ impl RedisRecords {
             return Ok(outcome);
         }
 
-        // The store has issued this write's tokens before. So raise the counter, and return the
-        // current record as a conflict, which makes the record engine repeat the write with new
+        // The store may have issued this write's tokens before. So raise the counter, and return
+        // the current record as a conflict, which makes the record engine repeat the write with new
         // tokens.
         let raised = locks.raise_counter(&conn, name, locks.runtime.now() + IO_TIMEOUT);
         raised.await.map_err(Error::with_unknown_outcome)?;
@@ -318,7 +331,7 @@ impl RedisRecords {
         request: &Request,
         options: ClaimOptions,
     ) -> Result<Option<ClaimReply>, Error> {
-        // The record's token replaces that of the mutex grant.
+        // Reserve no spare tokens here: the record's token replaces that of the mutex grant.
         let options = ClaimOptions {
             spare: 0,
             ..options
@@ -338,8 +351,8 @@ impl RedisRecords {
                     ClaimOutcome::Granted { .. } => None,
                     ClaimOutcome::Busy(_) => {
                         // Note at once that the claim has left the mutex queue, so that a retry
-                        // skips it. On a slow network, this extra round trip could otherwise make
-                        // every retry time out.
+                        // goes straight to the record. On a slow network, visiting the mutex queue
+                        // first could make every retry time out.
                         if let Some(permits) = self.locks()?.permits.get() {
                             permits.claims.on_left_foreign_queue(request.claim);
                         }
@@ -392,7 +405,7 @@ impl RecordStore for RedisRecords {
     }
 
     async fn create(&self, name: &ResourceName, text: &str, entry: &str) -> Result<Write, Error> {
-        // The fifth field of a queue entry is its lifetime.
+        // The fifth field of a queue entry is its lifetime in µs.
         let micros = entry
             .split(' ')
             .nth(4)
@@ -502,8 +515,10 @@ impl RecordStore for RedisRecords {
     fn close(&self) {}
 }
 
-/// The time from a record's base until its last lease or queue entry expires.
+/// Returns the time from a record's base time, from which its times count, until its last lease or
+/// queue entry expires.
 fn record_ttl(text: &str) -> Duration {
+    // Only differences of times matter here, so the base time and the write number are arbitrary.
     const BASE: Instant = Instant::from_nanos(1 << 60);
     let Ok(record) = Record::read(text, BASE, 1) else {
         return Duration::ZERO;

@@ -31,6 +31,7 @@ const MAX_BATCH_SIZE: usize = 500;
 /// reconnect, or if the server has lost entries, rewrites all entries.
 pub(crate) async fn run_writer(locks: Arc<Locks>) {
     let runtime = locks.runtime.clone();
+    // When the registry must be written even without a change, to extend its TTL or to retry.
     let mut refresh_at = Instant::FAR;
     let mut last_write = None;
     let usage = &locks.events.monitoring().usage;
@@ -68,6 +69,8 @@ pub(crate) async fn run_writer(locks: Arc<Locks>) {
         }
 
         last_write = Some(now);
+        // `lifetime` is that of the client's longest lease, or `None` if it has nothing to show.
+        // Like a lease, the registry is refreshed after a third of it.
         refresh_at = delta.lifetime.map_or(Instant::FAR, |life| now + life / 3);
         let max_ttl = delta.lifetime.max(has_counts.then_some(MIN_USAGE_TTL));
 
@@ -110,7 +113,7 @@ async fn write_delta(
     let mut changes = delta.changes.as_slice();
 
     loop {
-        // Write nothing after the registry was removed.
+        // A closing engine removes the registry, and a later write would create it again.
         if locks.is_closing() {
             return Ok(None);
         }
@@ -143,6 +146,7 @@ fn take_batch<'a, T>(rest: &mut &'a [T]) -> &'a [T] {
     batch
 }
 
+/// Writes one entry at once, without waiting for the background task.
 pub(crate) async fn write_entry(locks: &Locks, change: Change, deadline: Instant) {
     let life = registry_ttl(locks.claims().max_lifetime().unwrap_or_default());
     let header = ClientRegistry {
@@ -170,7 +174,7 @@ pub(crate) async fn remove(locks: &Locks, claims: &[ClaimId]) -> bool {
         return false;
     };
 
-    // The script never shortens a registry's TTL.
+    // Any short `life` will do, since the script never shortens a registry's TTL.
     let header = ClientRegistry {
         client: locks.client,
         life: WRITE_INTERVAL,

@@ -38,8 +38,9 @@ impl Locks {
         let mut claims = self.claims();
         let mut conns = claims.on_follow_up(&request);
 
-        // A waiter changes the value (`APPEND` in `claim.lua`) only if it has no lock delay. With
-        // a delay, a plain delete would succeed despite waiters, and skip the hand-off.
+        // A plain release deletes the key only if its value is unchanged, and a waiter changes that
+        // value (`APPEND` in `claim.lua`). But it does not change a value with a lock delay, so a
+        // plain release could then succeed despite waiters, and skip the hand-off.
         let is_plain = conns.is_empty()
             && mode == NO_COOLDOWN
             && request.terms.lock_delay.is_zero()
@@ -123,7 +124,8 @@ impl Locks {
         }
 
         if conns.len() > 1 {
-            // The claim was written, so write its release too, even if the caller's runtime exits.
+            // The claim may already be on the wire. So write its release now, in case the caller's
+            // runtime exits before the connection's task runs again.
             conns.iter().for_each(|conn| conn.flush());
         }
     }
@@ -151,8 +153,8 @@ fn on_released(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, Comm
         // `Again` was handled above.
         Ok(ReleaseOutcome::Released | ReleaseOutcome::Again) => ReleaseReply::Released,
         Ok(ReleaseOutcome::Absent) => ReleaseReply::Absent,
-        // The lock has a record with permits, which may contain the claim. An operator's request
-        // does not say which kind of claim it names.
+        // The key has the record of a semaphore or a read-write lock, which may contain the claim:
+        // an operator's request does not say which kind of claim it names. So retry there.
         Ok(ReleaseOutcome::Taken(state)) if locks.is_record(&state.record) => {
             let reply = locks.send_to_permits(request.clone());
             return reply
@@ -184,7 +186,8 @@ fn finish_release(locks: &Arc<Locks>, request: Request, reply: ReleaseReply) {
             return;
         }
 
-        // The registry writer only removes the entries of this client's open claims.
+        // The claim is another client's, or detached, so no background task would remove it from
+        // the registry that `list` reads.
         (ReleaseReply::Released, ReleaseMode::Own { .. } | ReleaseMode::RevokeNow)
             if !locks.claims().is_open(request.claim) =>
         {

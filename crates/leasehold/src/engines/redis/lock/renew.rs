@@ -24,7 +24,9 @@ impl Locks {
             claims.mark_handing_off(request.claim);
         }
 
-        // A batch does not read the queue, which matters only for hand-offs within this client.
+        // A plain renewal does not report waiters, which only a claim with several tasks needs to
+        // know. It may overtake other requests, so the claim must have none in flight. Detached
+        // holds, lock delays and durable locks all need more than a new expiry.
         let is_plain = claims.has_single_task(request.claim)
             && !has_claim_in_flight
             && matches!(
@@ -86,9 +88,11 @@ impl Locks {
         }
     }
 
-    /// Grants a free lock to the next waiter, by releasing a claim that never existed.
+    /// Grants a free lock to the next waiter. The release script does that whichever claim it is
+    /// given, so this releases one that never existed.
     fn grant_next(self: &Arc<Locks>, mut request: Request, conn: Arc<Connection>) {
-        // The renewal's reply may have been late, and an overdue request closes its connection.
+        // The renewal's deadline may have passed, and sending an overdue request would close the
+        // connection.
         request.deadline = request.deadline.max(self.runtime.now() + IO_TIMEOUT);
 
         let dummy = ClaimId::new(self.client, self.runtime.random());
@@ -154,6 +158,7 @@ fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
         return;
     };
 
+    // The spare tokens, or `None` if none were drawn, or if they may have been issued before.
     let block = locks.accept_block(&request.resource, last_token, token_count, seen_token);
     let renewed = Renewed {
         bound: LeaseSpan::FromSend(request.terms.ttl),

@@ -86,7 +86,8 @@ impl Locks {
             return;
         }
 
-        // That replica also lacks the cached scripts. If this fails, so does the claim.
+        // Send the script's source, since such a replica may not have it cached. The reply is not
+        // needed: if this request fails, so does the claim that follows it.
         let raise = eval_cmd(&raise(self.space.counter()), true);
         let _ = conn.send(&[raise], now + IO_TIMEOUT, Box::new(drop));
     }

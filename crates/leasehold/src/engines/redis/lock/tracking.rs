@@ -25,8 +25,8 @@ pub(crate) async fn watch(
         holder.foreign.is_none() && (holder.client_info().is_none() || holder.token.is_none())
     };
     if previous.holders.iter().any(is_incomplete) {
-        // A holder writes its client info and token to its registry, so tracking the lock's key
-        // would not report them.
+        // A holder writes its client info and token to its registry, a separate key, so tracking
+        // the lock's key would not report them. This error makes the caller poll instead.
         return Err(Error::unsupported(
             "a holder's client and token arrive without a notification",
         ));

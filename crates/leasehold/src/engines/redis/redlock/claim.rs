@@ -29,6 +29,8 @@ impl Quorum {
             may_hold_until: now,
             gate: Gate::default(),
         };
+
+        // True if servers may still have votes from an earlier request of this claim.
         let may_hold = {
             let mut claims = self.claims();
             let open = claims.entry(request.claim).or_insert(open);
@@ -41,7 +43,9 @@ impl Quorum {
             .locks
             .claims()
             .is_contended(&request.resource, now);
-        // A claim whose last reply was lost may hold the lock, and must not wait behind itself.
+        // A waiting claim goes through the gate, unless this is its first try at an uncontended
+        // lock. A claim whose last reply was lost also skips it: that claim may hold the lock, and
+        // would otherwise queue behind the claims that wait for it.
         if options.wait && !may_hold && (!options.first || contended) {
             let quorum = Arc::clone(self);
             return self.runtime.spawn(async move {
@@ -56,6 +60,8 @@ impl Quorum {
         };
 
         let quorum = Arc::clone(self);
+        // The common case, a grant in the first round, is handled on the caller's runtime if a task
+        // there awaits it. That saves a thread switch.
         self.spawn_handler(request.awaited, async move {
             let outcome = votes.outcome(&quorum, &request).await;
             if let Ok(RoundOutcome::Granted) = outcome {
@@ -102,7 +108,8 @@ impl Quorum {
     ) {
         let holder = match self.acquire_gate(&request, options).await {
             Err(error) => return self.fail_claim(&request, error),
-            // Only the claim that holds the gate needs to know when the lock becomes free.
+            // The claim waits for the gate. It need not retry when the holder's lease expires,
+            // since only the gate's holder requests votes, so that time is left out.
             Ok(false) => Blocker {
                 lease_left: None,
                 ..holder
@@ -124,7 +131,7 @@ impl Quorum {
     }
 
     /// Repeats rounds while one may succeed right away. Either replies to the request and returns
-    /// `None`, or returns the claim that holds the lock.
+    /// `None`, or withdraws the claim's votes and returns the claim that blocks it.
     async fn run_rounds(
         &self,
         request: &Request,
@@ -139,6 +146,7 @@ impl Quorum {
                     self.on_granted(request, &votes);
                     return None;
                 }
+                // Too few servers replied.
                 Ok(RoundOutcome::Missing) => {
                     self.fail_claim(request, votes.error(self));
                     return None;
@@ -153,7 +161,8 @@ impl Quorum {
                     return None;
                 }
 
-                // The replies have raised this client's ballot, so the next round needs no delay.
+                // Servers rejected the ballot as too low. Their replies have raised this client's
+                // next ballot, so another round follows without a delay.
                 Ok(RoundOutcome::TooLow) => None,
 
                 // Of the claims that split the votes, one retries while the others withdraw theirs.
@@ -173,6 +182,7 @@ impl Quorum {
                     return Some(holder);
                 }
 
+                // Back off for 1 to 16 ms, while the other claim's votes are being removed.
                 self.runtime
                     .sleep(Duration::from_millis(1 << round.min(4)))
                     .await;

@@ -13,7 +13,8 @@ pub(super) struct Config {
     pub(super) targets: Vec<Target>,
     /// Each server's own `redis://` URL.
     pub(super) urls: Vec<String>,
-    /// The longest allowed lease, and so the longest that a server can forget by losing its data.
+    /// The longest allowed lease. A server that has lost its data does not vote for about this
+    /// long, so that every lease that it has forgotten expires first.
     pub(super) max_ttl: Duration,
 }
 

@@ -10,9 +10,10 @@ use crate::finding::Finding;
 use crate::runtime::Runtime;
 use futures_util::future::join_all;
 
-/// Single-server checks that do not apply to a quorum. A server that lost its data, or was replaced
-/// by a replica, does not vote until all old leases have expired. The quorum's locks look like
-/// those of a foreign client.
+/// Single-server checks that do not apply to a quorum. Persistence and replication do not matter,
+/// since a server that lost its data, or was replaced by a replica, does not vote until all old
+/// leases have expired. And the scan of lock names would take the quorum's locks for those of a
+/// foreign client.
 const SKIPPED_CHECKS: [&str; 7] = [
     "redis.persistence",
     "redis.fsync",
@@ -60,7 +61,7 @@ pub(crate) async fn diagnose(
         }));
     }
 
-    // Otherwise, the check of the votes has already reported these servers.
+    // Report the servers that could not be checked, unless `check_votes` has already done so.
     if read_only {
         let has_majority = failures.len() <= (urls.len() - 1) / 2;
         for (addr, error) in &failures {

@@ -30,6 +30,8 @@ pub(super) struct Gate {
 impl Quorum {
     /// Sees a server's events before its `Locks` do. Returns true to hide the event from them.
     pub(super) fn handle_event(&self, event: &NodeEvent) -> bool {
+        // `Granted` means that the claim has got the gate, and `AskAgain` that the lock was
+        // released.
         let (claim, is_grant) = match event {
             NodeEvent::Connected(..) => {
                 self.members_changed.notify_one();
@@ -57,12 +59,14 @@ impl Quorum {
         true
     }
 
-    /// Picks the reachable server that hosts a lock's gate. All clients rank the servers alike.
+    /// Picks the reachable server that hosts a lock's gate: the one with the smallest hash of its
+    /// run ID and the lock's name. All clients rank the servers alike.
     pub(super) fn gate_server(&self, resource: &ResourceName) -> Option<usize> {
         let rank = |i: &usize| {
             let conn = self.members[*i].node.driver_conn().ok();
 
-            // The run ID is the same for all clients, whichever address they use for the server.
+            // The run ID, which Redis draws at each start, is the same for all clients, whichever
+            // address they use for the server. `slot` only serves as a hash function.
             let run_id = conn
                 .and_then(|conn| conn.run_id().map(str::to_owned))
                 .unwrap_or_default();
@@ -95,7 +99,8 @@ impl Quorum {
                 return Err(superseded());
             };
 
-            // A gate that was granted or refreshed recently needs no further round trip.
+            // A gate that was granted or refreshed within the last heartbeat interval
+            // (`place_margin`) needs no further round trip.
             let now = self.runtime.now();
             let is_fresh = |held_at: Instant| now.since(held_at) < request.terms.place_margin;
             if open.gate.server == Some(server) && open.gate.held_at.is_some_and(is_fresh) {
@@ -128,7 +133,8 @@ impl Quorum {
         let is_granted = match reply.map_err(|error| error.into_error(&self.space)) {
             Ok(reply) => matches!(reply, ClaimOutcome::Granted { .. }),
             // The server cannot write, for example because its memory is full, so it orders no
-            // claims. The other servers can still grant the lock.
+            // claims. The other servers can still grant the lock, so continue as if the claim held
+            // the gate.
             Err(error) if !error.outcome_unknown() && !error.is_permanent() => true,
             Err(error) => return Err(member.with_addr(error)),
         };

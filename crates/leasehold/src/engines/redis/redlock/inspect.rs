@@ -56,6 +56,8 @@ impl View {
     }
 }
 
+/// Reads a server's vote. The parser for a single server does not know that format, and reports it
+/// as `Foreign`.
 fn parse_vote(state: &LockState) -> Option<VotedFor> {
     if let Record::Foreign(value) = &state.record {
         VotedFor::read(value)
@@ -184,8 +186,8 @@ where
     }
 }
 
-/// Merges the registries of all servers. A detached claim is marked as such on a majority, so a
-/// mark on any server counts.
+/// Merges the registries of all servers. Detaching a claim may have reached only a majority of
+/// them, so a claim counts as detached if any server says so.
 fn merge_registries(registries: Vec<Registries>) -> Registries {
     let mut merged = Registries::new();
     for (client, registry) in registries.into_iter().flatten() {
@@ -224,6 +226,8 @@ fn merge_views(
         }) {
             Some(vote) => {
                 let info = describe(vote.claim, left);
+                // The key outlives the lease by the lock delay, during which the lock is in
+                // cooldown.
                 let expired = left.is_some_and(|left| left <= vote.lock_delay);
                 let state = match vote.state {
                     VoteState::Revoked => ClaimState::Revoked,
@@ -232,8 +236,9 @@ fn merge_views(
                     VoteState::Live => info.state,
                 };
 
-                // A vote's ballot starts out as the token. The token is unknown once returning
-                // servers have voted again, or until the client has registered a new token.
+                // A vote has the *ballot*, the number of its voting round, which becomes the token.
+                // But when a server returns and votes again, the votes get a new ballot while the
+                // token stays. So show the ballot only if the registry has no other token.
                 let ballot = Token::new(0, vote.ballot);
                 let token = ballot.filter(|ballot| info.token.is_none_or(|known| known == *ballot));
                 ClaimInfo {
@@ -308,7 +313,8 @@ fn find_holder<'a>(quorum: &Quorum, views: &'a [View]) -> Option<(&'a Record, Op
     // The lease lasts until fewer than a majority of the servers have it.
     let last = states[(quorum.majority() - 1).min(states.len() - 1)];
 
-    // A revocation may not have reached all servers yet, and the token is the last round's.
+    // Prefer a vote that is revoked or in cooldown, since that change may not have reached all
+    // servers yet. Then prefer the largest ballot, which is the latest round's.
     let record = states.iter().max_by_key(|state| {
         parse_vote(state).map(|vote| (vote.state != VoteState::Live, vote.ballot))
     })?;

@@ -1,4 +1,8 @@
 //! One server of a quorum.
+//!
+//! A server that has restarted may have forgotten its votes, and must not vote for a while. Its
+//! *membership record* says whether it votes, and names the *run id*, which Redis draws anew at
+//! each start, for which that was decided.
 
 use crate::engines::redis::lock::locks::Locks;
 use crate::engines::redis::transport::config::Target;
@@ -19,6 +23,7 @@ pub(super) struct Member {
     pub(super) locks: Arc<Locks>,
     /// Host and port, for errors and the quorum's list of names.
     pub(super) addr: String,
+    /// The record under which the server votes, or why it does not vote.
     membership: Mutex<Result<Arc<Membership>, Error>>,
 }
 
@@ -50,8 +55,8 @@ impl Member {
             .map_err(|error| self.with_addr(error))?;
         let membership = self.membership.locked().clone()?;
 
-        // No connection survives a restart, but the record may. So the record is valid only for the
-        // run id for which it was written.
+        // The cached record may be from before a restart. The connection cannot be, so its run id
+        // is the current one.
         if conn.run_id() != Some(&membership.run) {
             return Err(Error::unavailable(format!("{} has restarted", self.addr)));
         }
@@ -92,8 +97,9 @@ pub(super) fn eval_on(
 
     async move {
         match single_reply(first.await, call.script.name) {
-            // The script was not cached, so the server did nothing. If the resent vote request is
-            // too late, the server rejects it by its ballot.
+            // The script was not cached, so the server did nothing. A resent vote request may
+            // arrive after its claim's release, but the release has made the server reject that
+            // request's ballot (round number).
             Err(error) if error.has_code("NOSCRIPT") => {
                 member.locks.eval(&conn, &call, deadline).await
             }

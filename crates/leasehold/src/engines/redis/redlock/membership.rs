@@ -65,7 +65,8 @@ pub(super) fn connect_all(
         .map(|member| async move {
             let connected = member.node.keep_connected().await;
             connected.map_err(|error| {
-                // A connection error already names the server.
+                // The replica error advises naming the primary, which is wrong for Redlock, so it
+                // is replaced. Its leading "the server" has become an address by now.
                 if error
                     .to_string()
                     .contains(REPLICA_ERROR.trim_start_matches("the server"))
@@ -90,6 +91,8 @@ pub(super) fn connect_all(
     }
 }
 
+/// Checks the servers again each time that a connection attempt ends. Succeeds once all vote, or
+/// once a majority votes and the others have failed or had some extra time.
 async fn wait_until_ready<F>(
     quorum: &Arc<Quorum>,
     mut connecting: FuturesUnordered<F>,
@@ -121,6 +124,7 @@ where
                 .collect()
         };
 
+        // True if the extra time has run out, or all connection attempts have ended.
         let is_last = connected.is_none() || connecting.is_empty();
         // Which server is misconfigured only shows once all have been compared.
         if is_last
@@ -141,7 +145,8 @@ where
 
         if has_majority {
             // If all servers are known members, a silent one may be frozen. So it gets only as much
-            // more time as the majority took.
+            // more time as the majority took. Otherwise the URL may name a wrong server, which is
+            // worth the full wait to detect.
             let elapsed = quorum.runtime.now().since(start);
             let is_known = quorum.all_known.load(Ordering::Relaxed);
             let grace = if is_known {
@@ -157,7 +162,8 @@ where
 /// Reads all membership records, and writes those that must change. Once a majority has replied,
 /// the other servers have `grace` left. Returns the delay until the next refresh.
 pub(super) async fn refresh(quorum: &Arc<Quorum>, grace: Duration) -> Duration {
-    // Each pass writes at most one record per server, and creating a quorum takes two.
+    // Each pass writes at most one record per server, and the passes repeat until nothing is left
+    // to write. Creating a quorum takes two such passes; the limit only keeps the loop finite.
     for _ in 0..8 {
         let statuses = read_all(quorum, grace).await;
         let actions = plan(quorum, &statuses);
@@ -190,6 +196,7 @@ pub(super) async fn refresh(quorum: &Arc<Quorum>, grace: Duration) -> Duration {
     RETRY_INTERVAL
 }
 
+/// Tells each member whether it votes, or why not. Returns the delay until the next refresh.
 fn update_members(
     quorum: &Quorum,
     actions: Vec<Action>,
@@ -200,6 +207,8 @@ fn update_members(
         let addr = &member.addr;
         let membership = match action {
             Action::Votes(record) => {
+                // The server may have forgotten *ballots* (round numbers, which become tokens) up
+                // to `floor`. So this client's ballots must exceed it before the server counts.
                 if let MemberState::Votes(floor) = record.state {
                     quorum.ballots.locked().observe(quorum.runtime.now(), floor);
                 }
@@ -209,6 +218,7 @@ fn update_members(
                 next = next.min(RETRY_INTERVAL);
                 Err(Error::config(reason))
             }
+            // Refresh just after the quarantine ends.
             Action::Wait(left) => {
                 next = next.min(left + Duration::from_millis(10));
                 let left = Duration::from_secs(left.as_secs() + 1);
@@ -273,9 +283,10 @@ async fn record_names(
             continue;
         };
 
-        // The URL names the quorum only if all of its servers vote. Until then, the names are
-        // copied from the other members: a server that was flushed between the writes of its names
-        // and its record would otherwise keep the others out once they lose their data too.
+        // The URL's names are trusted only if all of its servers vote. Until then, the names are
+        // copied from the other members. A server needs that if it was flushed between the writes
+        // of its names and its record: were the others to lose their data too, no server would know
+        // their names, and they could not rejoin.
         let names = if all_vote {
             member_addrs(quorum)
         } else {
@@ -357,6 +368,7 @@ async fn read_all(quorum: &Arc<Quorum>, grace: Duration) -> Vec<Option<Result<St
 
     let mut statuses: Vec<Option<Result<Status, Error>>> = (0..count).map(|_| None).collect();
     while let Some(Some((i, status))) = runtime.timeout_at(deadline, pending.next()).await {
+        // Ballots follow the fastest server's clock.
         if let Ok(status) = &status {
             quorum
                 .ballots

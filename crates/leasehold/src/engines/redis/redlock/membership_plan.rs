@@ -4,6 +4,9 @@
 //! here. A record is valid only for the *run id*, which Redis changes at each start, that it was
 //! written for. A server that has restarted or lost its record may have forgotten its votes, so it
 //! is *quarantined*: it does not vote until the longest possible lease has expired.
+//!
+//! A *ballot* is the number of a voting round, and becomes the fencing token. Clients draw ballots
+//! from the servers' clocks, in µs.
 
 use leasehold_core::quorum::majority;
 use leasehold_wire::quorum::{MemberState, Membership};
@@ -61,15 +64,18 @@ pub(super) fn plan_all(
         records.filter(|record| record.state != MemberState::New)
     };
 
-    // Follow the most common quorum: one server of another quorum does not make the rest wrong.
+    // Follow the quorum that most servers belong to, so that a stray server of another quorum is
+    // the one that gets rejected.
     let active = in_use().max_by_key(|record| {
         in_use()
             .filter(|other| other.quorum == record.quorum)
             .count()
     });
 
-    // After its quarantine, a server accepts only ballots above this. The clocks count too: ballots
-    // are drawn from them, so they have passed any ballot that was forgotten a whole lease ago.
+    // A server that leaves its quarantine stores this number in its record, and clients then use
+    // only larger ballots. It includes the clocks, because a forgotten ballot may be on none of the
+    // servers that replied. That ballot was drawn from a clock before the quarantine, so the clocks
+    // have passed it.
     let max_token = statuses
         .iter()
         .flatten()
@@ -103,7 +109,8 @@ pub(super) fn plan_all(
             ));
         }
 
-        // A server that replaced another could be part of a second majority.
+        // A server without a record of the active quorum may only join under one of its stored
+        // names. Otherwise clients with different lists of servers could each find a majority.
         if let Some(active) = active
             && status.record.as_ref().is_none_or(|record| {
                 record.state == MemberState::New && record.quorum != active.quorum
@@ -143,6 +150,8 @@ pub(super) fn plan_all(
     actions.collect()
 }
 
+/// Decides for one server while no quorum is active. It first gets a `New` record. Once all servers
+/// have one, each gets a record under which it votes.
 fn plan_creation(statuses: &[Option<Status>], max_ttl: Duration, status: &Status) -> Action {
     let runs: BTreeSet<&str> = statuses
         .iter()
@@ -224,7 +233,8 @@ impl ActiveQuorum<'_> {
             ..active.clone()
         };
 
-        // One lease, the drift between two clocks, and the rounding of a server's clock.
+        // The longest lease, plus 1 % for the drift between two clocks, plus a second for the
+        // rounding of a server's clock.
         let quarantine = max_ttl + max_ttl / 100 + Duration::from_secs(1);
         // A server's clock is often set just after it starts. With these ranks, a minority of wrong
         // clocks can neither start a quarantine too early nor end it too early. A majority of the
@@ -233,7 +243,8 @@ impl ActiveQuorum<'_> {
         let now_us = || clocks[clocks.len() - majority(nodes)];
 
         match &status.record {
-            // It has never voted. Under another run id it may have, and returned with older data.
+            // The server has never voted, so it may start at once. If the run id differs, it may
+            // have voted and then restarted from older data, so this arm does not apply.
             Some(Membership {
                 state: MemberState::New,
                 run,
@@ -247,6 +258,7 @@ impl ActiveQuorum<'_> {
             {
                 Action::Votes(record.clone())
             }
+            // Starting or ending a quarantine needs the clocks of a majority.
             _ if clocks.len() < majority(nodes) => Action::Wait(quarantine),
             Some(Membership {
                 state: MemberState::Quarantined(until_us),

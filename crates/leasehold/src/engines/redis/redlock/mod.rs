@@ -48,6 +48,7 @@ use tokio::sync::Notify;
 
 const NAME: &str = "redlock";
 
+/// How long closing waits for pending releases, and for the removal of this client's registries.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A client of several independent Redis servers.
@@ -56,22 +57,29 @@ pub struct RedlockEngine {
 }
 
 /// The servers, and this client's open claims on them.
+///
+/// A claim holds a lock if a majority of the servers *votes* for it in one round. The round's
+/// number, its *ballot*, becomes the fencing token. Waiters queue at the *gate*, an ordinary lock
+/// on one server, so that they do not split the votes. Each server also has this client's
+/// *registry*, the hash that shows its claims to `list`.
 struct Quorum {
     members: Vec<Arc<Member>>,
     space: Space,
     runtime: Runtime,
     events: EventSender,
     max_ttl: Duration,
+    /// Generates this client's ballots, which never repeat.
     ballots: Mutex<Ballots>,
     claims: Mutex<FxHashMap<ClaimId, QuorumClaim>>,
     /// Lock names that a `redis://` client uses on a server, with that server's index. These
-    /// conflicts were discovered only after a grant.
+    /// conflicts were discovered only after a grant, so the next claim for the name reports them.
     name_conflicts: Mutex<FxHashMap<ResourceName, usize>>,
-    /// Each release holds a read guard until all servers have replied.
+    /// Each release holds a read guard until all servers have replied. Closing takes the write
+    /// guard, and so waits for them.
     pending_releases: Arc<tokio::sync::RwLock<()>>,
     /// Notified when a server may have gained or lost its vote.
     members_changed: Arc<Notify>,
-    /// True once the stored names include every server in the URL, so each belongs to the quorum.
+    /// True once the list of members that the servers store includes every server in the URL.
     all_known: AtomicBool,
     closed: AtomicBool,
 }
@@ -261,6 +269,7 @@ impl Quorum {
             Operation::Release(_) => return Ok(()),
             Operation::Renew { .. } => {}
             Operation::Claim(_) => {
+                // New claims must not add to the load that already delays this client's renewals.
                 if self.is_backlogged() && !self.claims().contains_key(&request.claim) {
                     return Err(overloaded_error());
                 }
@@ -278,6 +287,8 @@ impl Quorum {
             ));
         }
 
+        // A server that has lost its data stays out of the votes for `max_ttl`. A longer lease
+        // could outlast that, and the server could then help to grant the lock a second time.
         let lease = request.terms.ttl + request.terms.lock_delay;
         if lease > self.max_ttl {
             let max_ttl = self.max_ttl;
@@ -291,8 +302,8 @@ impl Quorum {
         Ok(())
     }
 
-    /// Returns the deadline for follow-up work. The request itself may already be overdue, and an
-    /// overdue request closes its connection.
+    /// Returns the deadline for follow-up work. The request's own deadline may have passed, and
+    /// sending an overdue request would close the connection.
     fn cleanup_deadline(&self, request: &Request) -> Instant {
         request.deadline.max(self.runtime.now() + IO_TIMEOUT)
     }
@@ -329,6 +340,7 @@ impl Quorum {
         self.events.send(request.reply_event(reply));
     }
 
+    /// Tells observers that the server with index `i` has failed this request.
     fn report_failure(&self, request: &Request, i: usize) {
         self.events.send(Event::ServerFailed(
             request.claim,
@@ -450,7 +462,8 @@ impl Quorum {
         }
     }
 
-    /// Records contention, so that this client's claims queue at the gate for a while.
+    /// Records contention, so that this client's claims queue at the gate for a while. The first
+    /// member's claim table keeps this for the whole quorum.
     fn mark_contended(&self, resource: &ResourceName) {
         self.members[0]
             .locks

@@ -24,6 +24,8 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(100);
 impl Quorum {
     pub(super) fn release(self: &Arc<Quorum>, request: Request, mode: ReleaseMode) {
         let keys = QuorumKeys::new(&self.space, &request.resource);
+        // `is_own` is false for another client's claim, or a detached one. Its ballot is unknown,
+        // so all of its votes are withdrawn.
         let (replies, is_own) = {
             // This mutex ensures that no vote request of the claim is sent after the release.
             let mut claims = self.claims();
@@ -40,6 +42,8 @@ impl Quorum {
         let mut tally = Tally::new(self, request.resource.clone(), replies);
         self.spawn_handler(request.awaited, async move {
             let reply = tally.outcome(&quorum, false).await;
+            // The common case needs nothing more: this client's own hold, released without a
+            // cooldown (`keep`).
             let is_plain = matches!(mode, ReleaseMode::Own { keep } if keep.is_zero());
             if is_own && is_plain && matches!(reply, Some(Ok(ReleaseReply::Released))) {
                 quorum.reply(&request, Reply::Release(Ok(ReleaseReply::Released)));
@@ -72,6 +76,7 @@ impl Quorum {
         });
     }
 
+    /// Updates the *registries*, from which `list` learns of a client's claims, after a release.
     async fn update_registries(&self, request: &Request, mode: ReleaseMode, is_own: bool) {
         match mode {
             // Lets `list` find the `min_hold` cooldown. A failure here does not fail the release.
@@ -151,7 +156,10 @@ impl Tally {
         }
     }
 
-    /// One released vote suffices, since any majority includes a server that granted the lock.
+    /// Returns the outcome, if the replies of a majority determine it.
+    ///
+    /// One server that has released a vote suffices for `Released`. The claim's votes were on a
+    /// majority too, but the two majorities may share only one server.
     fn agreed_reply(&self, majority: usize) -> Option<ReleaseReply> {
         let is_common = |holder: &&Blocker| {
             self.holders
@@ -181,13 +189,16 @@ impl Tally {
         }
     }
 
-    /// Awaits the remaining servers. One that has lost the script gets the release only then.
+    /// Awaits the remaining servers. This is not optional: if a server has not cached the script,
+    /// the release is only resent when its reply is polled.
     async fn drain(&mut self, quorum: &Quorum) {
         while let Some((_, reply)) = self.replies.next().await {
             self.detect_waiters(quorum, &reply);
         }
     }
 
+    /// Briefly waits for the remaining servers after a majority has disagreed. None of that
+    /// majority had a vote for the claim, so after the timeout the reply is `Taken` or `Absent`.
     async fn await_stragglers(&mut self, quorum: &Quorum) -> Result<ReleaseReply, Error> {
         let outcome = quorum
             .runtime

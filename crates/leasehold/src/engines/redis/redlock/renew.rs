@@ -108,8 +108,8 @@ impl Quorum {
         Some(errors)
     }
 
-    /// Requests the missing votes after the other servers have renewed the lease. A server that was
-    /// down or has restarted then counts again before the next one fails.
+    /// Requests the missing votes after the other servers have renewed the lease. The hold then has
+    /// the vote of a server that was down or has restarted, and can survive the failure of another.
     async fn regain_votes(&self, request: &Request, mut replies: Replies, missing: Vec<usize>) {
         for i in missing {
             self.regain_vote(request, i).await;
@@ -139,7 +139,8 @@ impl Quorum {
         let gate = self.gate_server(&request.resource);
         let mut gate_is_free = false;
         let mut others_wait = false;
-        // A late renewal counts, and a server whose connection is dead fails at the request's deadline.
+        // A renewal that succeeds after its deadline still counts, so wait up to a TTL longer. A
+        // dead server does not use up that time: its connection fails at the request's deadline.
         let mut deadline = request.deadline + request.terms.ttl;
 
         while let Some(Some((i, reply))) = self.runtime.timeout_at(deadline, replies.next()).await {
@@ -173,7 +174,8 @@ impl Quorum {
             return Err(self.no_majority(&errors).with_unknown_outcome());
         }
 
-        // Unless the gate's server has reported otherwise, assume that other claims wait.
+        // Unless the gate's server has reported otherwise, assume that other claims wait. The
+        // client then does not keep passing the lock between its own tasks indefinitely.
         let others_wait = others_wait || !gate_is_free;
         if others_wait {
             self.mark_contended(&request.resource);
@@ -192,7 +194,8 @@ impl Quorum {
         request: &Request,
         life: Duration,
     ) -> Result<(), Error> {
-        // Mark it first, so that the registry writers do not overwrite it with an ordinary entry.
+        // Mark the claim as detached first, so that the tasks that write the client's registries
+        // (its claims, for `list`) do not overwrite it with an ordinary entry.
         let tokens = self
             .members
             .iter()

@@ -24,7 +24,7 @@ type PendingVote = Pin<Box<dyn Future<Output = (usize, Result<VoteReply, Error>)
 
 pub(super) struct VoteRound {
     pub(super) ballot: u64,
-    /// How many spare tokens follow the ballot.
+    /// How many further tokens are reserved after the ballot, for hand-offs within this client.
     pub(super) spare: u32,
     round: Round,
     replies: FuturesUnordered<PendingVote>,
@@ -37,6 +37,7 @@ pub(super) struct VoteRound {
 pub(super) enum RoundError {
     /// The claim was already released or revoked.
     Stale,
+    /// A `redis://` client uses this lock name on one of the servers.
     NameConflict(Error),
 }
 
@@ -52,7 +53,9 @@ impl Quorum {
             .filter(|open| open.latest == request.number)?;
         let now = self.runtime.now();
 
-        // Read the memberships first, since the ballot must be larger than those in their records.
+        // Each server's membership record, which says whether it votes, has a minimum for ballots.
+        // The generator learns that minimum before the record is used, so a ballot that is drawn
+        // after reading the records exceeds it.
         let voters: Vec<_> = self
             .members
             .iter()
@@ -99,9 +102,11 @@ impl Quorum {
         })
     }
 
-    /// Requests one server's vote for a claim that a majority of the others has just renewed. This
-    /// is safe: the vote counts only from the next renewal on. It has a new ballot, so the release,
-    /// which names the largest ballot, withdraws it even while it is still in flight.
+    /// Requests one server's vote for a claim that a majority of the others has just renewed.
+    ///
+    /// This is safe, since the vote only counts from the next renewal on. Its new ballot is
+    /// recorded as the claim's largest, which a release names. So the release also cancels this
+    /// vote request if it is still in flight.
     pub(super) async fn regain_vote(&self, request: &Request, i: usize) {
         let member = &self.members[i];
         let Ok((conn, membership)) = member.voter(false) else {
@@ -113,7 +118,7 @@ impl Quorum {
             let ballot = self.ballots.locked().draw(self.runtime.now(), 1);
             match claims.get_mut(&request.claim) {
                 Some(open) if open.latest == request.number => open.ballot = Some(ballot),
-                // A detached hold is renewed by other clients.
+                // This client renews a detached hold of another client, so it has no entry for it.
                 None if request.claim.client() != member.locks.client => {}
                 _ => return,
             }
@@ -228,7 +233,8 @@ impl VoteRound {
 
         let keys = QuorumKeys::new(&quorum.space, &request.resource);
 
-        // While another claim holds the lock, this frees nothing, so no waiter is notified.
+        // While another claim holds the lock, withdrawing frees nothing, so no waiter is notified.
+        // After a split vote the lock is free, and an ordinary release notifies the first waiter.
         let call = if let Some(RoundOutcome::Held(_)) = self.round.outcome() {
             quorum_withdraw(&keys, request.claim, self.ballot)
         } else {

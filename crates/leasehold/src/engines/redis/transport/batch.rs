@@ -1,6 +1,8 @@
 //! Combines the native claims, plain renewals and plain releases that leave in one write.
 //!
-//! A batch is encoded in this order, on which the safety argument of [`NativeClaim`] depends:
+//! A *native* claim takes a free lock without a script: `SET NX` acquires it, and an increment of
+//! the token counter draws its fencing token. A *plain* renewal or release only extends or deletes
+//! the lock's key, and ignores its queue. A batch is encoded in this order:
 //!
 //! ```text
 //! EVALSHA renew_batch …       all renewals
@@ -9,6 +11,10 @@
 //! INCRBY counter claims       one token for each claim
 //! GET lock                    for each claim, unless the connection is subscribed
 //! ```
+//!
+//! The order keeps tokens increasing: a claim's token is only valid if its key exists from its
+//! `SET` until the increment. So no release is sent between the two, and the `GET` afterwards shows
+//! that no operator has force-released the lock meanwhile. [`NativeClaim`] has the whole argument.
 
 use super::connection::{OnReply, Values};
 use super::features::{DeleteIfEqual, ServerFeatures};
@@ -29,8 +35,9 @@ pub(crate) struct FirstClaim {
     pub(crate) on_reply: OnClaimReply,
 }
 
-/// Receives the replies as if the claim had been sent alone, but with the lowest token of its batch.
-/// The second argument is what the claim adds to that token.
+/// Receives the replies as if the claim had been sent alone, but with the lowest token of its
+/// batch. The second argument is the claim's position in the batch: the sum of the two is its
+/// token.
 pub(crate) type OnClaimReply = Box<dyn FnOnce(Values, u32) + Send>;
 
 /// The release of a hold without a lock delay or a cooldown.
@@ -102,7 +109,9 @@ pub(super) struct Batch {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ScriptState {
     Cached,
+    /// The server has not cached the script, so the next batch sends its source.
     Missing,
+    /// The server or a proxy rejects the script, so each request is sent on its own.
     Rejected,
 }
 
@@ -123,6 +132,7 @@ impl Batch {
         self.claims.len() + self.renewals.len() + self.releases.len()
     }
 
+    /// True if the batch must be encoded now. Where batching is off, each batch has one request.
     pub(super) fn is_full(&self) -> bool {
         !self.features.may_batch || self.len() >= MAX_BATCH_SIZE
     }
@@ -180,6 +190,7 @@ impl Batch {
     fn encode_releases(&mut self, output: &mut Vec<u8>, mut expect: impl FnMut(usize, Recipients)) {
         let releases = std::mem::take(&mut self.releases);
         let state = self.scripts[BatchScript::Release as usize];
+        // The server's own compare-and-delete command is preferred to any script.
         let uses_script = self.features.delete_command.is_none() && state != ScriptState::Rejected;
 
         if releases.len() == 1 || !uses_script {
@@ -274,10 +285,10 @@ impl Batch {
         claims.len() * 2 + 1
     }
 
-    /// Keeps later batches from failing in the same way, which costs each request a round trip.
+    /// Records whether the server ran a batch script, so that later batches do not fail in the same
+    /// way. A failed batch costs each of its requests another round trip.
     ///
-    /// There is no retry with the source: after `NOSCRIPT`, each request falls back to its ordinary
-    /// script, and the next batch sends the source.
+    /// The failed batch is not sent again: each of its requests falls back to its ordinary script.
     pub(super) fn on_script_reply(&mut self, script: BatchScript, reply: &Value) {
         let state = &mut self.scripts[script as usize];
         *state = match reply {
@@ -291,6 +302,7 @@ impl Batch {
     }
 }
 
+/// Clears the reused `command`, and begins a new one with this name and key.
 fn restart<'a>(command: &'a mut Cmd, name: &str, key: &str) -> &'a mut Cmd {
     command.clear();
     command.arg(name).arg(key)
@@ -332,6 +344,8 @@ fn part_of(values: &Values, select: impl FnOnce(&[Value]) -> Vec<Value>) -> Valu
     values.as_deref().map(select).map_err(|error| *error)
 }
 
+/// Builds the reply to a plain renewal or release: 1 if it is done, or `Nil` if it needs the
+/// ordinary script.
 fn plain_reply(is_done: bool) -> Vec<Value> {
     vec![if is_done { Value::Int(1) } else { Value::Nil }]
 }

@@ -1,6 +1,11 @@
 //! Redis Cluster: which node owns which slot, and how to follow a redirect.
 //!
-//! Each node has its own connections, so an unhealthy node does not delay locks on the others.
+//! A Cluster divides its keys into *slots*, and each slot belongs to one node. A node rejects a
+//! request for another node's slot with `MOVED`. While a slot migrates, its old node replies `ASK`
+//! if the keys have already left, and `TRYAGAIN` if only some have.
+//!
+//! Each node has its own connections, so an unhealthy node does not delay locks on the others. A
+//! background task rereads the slots periodically, and whenever `topology_stale` is notified.
 
 use super::config::{Address, Hosts, RedisOptions, Target};
 use super::connection::{Connection, DeadlineWatch};
@@ -24,7 +29,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-/// How often the slots are reread while the Cluster is degraded.
+/// How often the slots are reread while a node is unreachable, or a slot has no owner.
 const DEGRADED_REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -40,7 +45,8 @@ pub(crate) struct Cluster {
     /// The nodes that the URL names.
     seeds: Vec<Target>,
     client: ClientContext,
-    /// The slot of the keys that all locks share.
+    /// The slot of the keys that belong to no single lock: the clients' registries, which `list`
+    /// reads.
     main_slot: u16,
     map: Mutex<SlotMap>,
     closed: AtomicBool,
@@ -61,12 +67,14 @@ pub(crate) enum Redirect {
     Migrating(String),
 }
 
+/// A request that a node has redirected.
 pub(crate) struct Redirected<'a> {
     pub(crate) conn: &'a Arc<Connection>,
     /// How many times it was redirected before.
     pub(crate) redirects: u32,
-    /// True for a renewal, the only request that follows a migrating slot. Any other could create
-    /// keys there that still exist on the old node: a second queue, and a second token counter.
+    /// True for a renewal, the only request that is sent to the new node of a migrating slot. Any
+    /// other request could create keys on that node which still exist on the old one: a second
+    /// queue, or a second token counter.
     pub(crate) follows_ask: bool,
     pub(crate) deadline: Instant,
 }
@@ -286,7 +294,7 @@ impl Cluster {
         // A newly discovered node is not connected yet.
         while runtime.now() < deadline {
             let node = match redirect {
-                // The slots are being read again.
+                // The redirect has no address, so use the slot map, which is being reread.
                 Redirect::Moved(slot, _) if addr.is_empty() => self.owner(Some(*slot)).ok()?,
                 _ => self.node(addr)?,
             };
@@ -372,7 +380,8 @@ impl Cluster {
         added
     }
 
-    /// Queries all nodes concurrently. The first that is not cut off from the others wins.
+    /// Queries all known nodes concurrently, and uses the first reply from a node that considers
+    /// the Cluster up. A node that considers it down may be cut off, and have an outdated map.
     async fn read_slots(&self) -> Result<Vec<SlotRange>, Error> {
         let nodes: Vec<Arc<Node>> = self.map.locked().nodes.values().cloned().collect();
         let known = nodes
@@ -400,6 +409,7 @@ impl Cluster {
 
     async fn query_seed(&self, seed: &Target) -> Result<SlotReport, Error> {
         let runtime = &self.client.runtime;
+        // This bounds the whole attempt. It fails sooner if any step stalls for `IO_TIMEOUT`.
         let deadline = runtime.now() + dial::MAX_CONNECT_DURATION;
 
         let query = async {
@@ -531,7 +541,7 @@ async fn refresh_slots(weak: Weak<Cluster>) {
         };
 
         let runtime = cluster.client.runtime.clone();
-        // Dropping the engine closes the cluster, which ends this wait.
+        // This wait keeps the cluster alive, but dropping the engine calls `close`, which ends it.
         runtime
             .timeout_at(
                 runtime.now() + interval,

@@ -29,7 +29,8 @@ pub struct RedisOptions {
     tls: Option<Arc<rustls::ClientConfig>>,
     connector: Option<Connector>,
     credentials: CredentialSource,
-    /// The options that a URL with several hosts has besides those of a server, for messages.
+    /// The options that the caller has already taken from the URL, such as Redlock's `max_ttl`. The
+    /// error for an unknown option lists them among the valid ones.
     outer_options: &'static [&'static str],
 }
 
@@ -161,9 +162,11 @@ pub(crate) struct Target {
     /// Overrides `user` and `password` for each new connection.
     pub(crate) credentials: CredentialSource,
     pub(crate) db: u32,
+    /// The key prefix, from which all names of keys and channels are built.
     pub(crate) space: Space,
     pub(crate) in_cluster: bool,
-    /// False for the nodes of a Cluster and the servers of Redlock.
+    /// True if requests for different locks may share a command. False for the nodes of a Cluster
+    /// and the servers of Redlock.
     pub(crate) may_batch: bool,
     pub(crate) read_only: bool,
     /// The user's URL without its login, for messages. `None` if it names other servers too.
@@ -179,6 +182,8 @@ const UNIX_OPTIONS: &[&str] = &["db", "user", "password", "prefix"];
 impl Target {
     /// Parses `url`. Errors never contain it, since it may have a password.
     pub(crate) fn parse(url: &str, options: &RedisOptions) -> Result<Target, Error> {
+        // Two parsers read the URL. The library's own never fails, and knows the lists of hosts and
+        // the TLS opt-outs. That of the `url` crate, below, handles a single server.
         let parts = crate::url::Url::parse(url);
         if parts.scheme() == Some(Scheme::RedisSentinel) {
             return Sentinels::parse_url(url, options);
@@ -236,6 +241,7 @@ impl Target {
             ));
         }
 
+        // An opt-out, such as `skip_verify=true`, relaxes the verification of the TLS certificate.
         let verify = parts.opt_out().map_or(Verify::All, |(verify, _)| verify);
         let prefix = query.get("prefix").or_else(|| options.prefix.clone());
         let space = Space::new(prefix.as_deref().unwrap_or(Space::DEFAULT_PREFIX));
@@ -254,7 +260,8 @@ impl Target {
         })
     }
 
-    /// Returns the target with the credentials for a new connection.
+    /// Returns the target with the credentials for a new connection, which the user's provider may
+    /// have rotated. `is_sentinel` selects the provider's separate login for sentinels.
     pub(crate) async fn with_current_login(&self, is_sentinel: bool) -> Target {
         let fresh = self.credentials.current().await;
         let fresh = if is_sentinel {
@@ -288,7 +295,8 @@ pub(crate) struct Hosts<'a> {
 }
 
 impl<'a> Hosts<'a> {
-    /// Splits a URL. Fails if an unescaped character seems to split a password in two.
+    /// Splits a URL. `tls_scheme` is the scheme that selects TLS, such as `rediss+cluster`. Fails
+    /// if an unescaped character seems to split a password in two.
     pub(crate) fn parse(url: &'a str, tls_scheme: &str) -> Result<Hosts<'a>, Error> {
         let url = Some(crate::url::Url::parse(url)).filter(|url| url.has_slashes());
         let url = url.unwrap_or_default();
@@ -312,13 +320,16 @@ impl<'a> Hosts<'a> {
             .map(|option| option.split_once('=').unwrap_or((option, "")));
         let mut options: Vec<_> = options.collect();
 
-        // `#insecure` is not part of a primary's name. In a Redlock path, it ends the URL.
+        // The fragment `#insecure` turns certificate verification off. It is cut from the path, or
+        // it would become part of the name of a Sentinel primary. Redlock keeps it, so it ends each
+        // server's URL, and any options after it are ignored.
         let is_insecure = has_insecure_mark(path) && tls_scheme != "redlocks";
         let path = match path.split_once('#') {
             Some((path, _)) if is_insecure => path,
             _ => path,
         };
 
+        // `server_url` may not repeat the opt-out as it was written, so pass it on as an option.
         if url
             .opt_out()
             .is_some_and(|(verify, _)| verify == Verify::Nothing)
@@ -501,6 +512,7 @@ impl Query {
                         .or(parse_verify_demand(&option))
                         .is_some()
             };
+            // `Target::parse` reads the settings for certificate verification by itself.
             if is_verify_setting(&value) {
                 continue;
             }
@@ -518,6 +530,7 @@ impl Query {
             }
 
             if !known.contains(&name) {
+                // The name is that of a boolean verification setting, so only its value is wrong.
                 if is_verify_setting("true") && is_verify_setting("false") {
                     return Err(invalid_option(url.as_str(), name, &value, "true or false"));
                 }

@@ -1,11 +1,14 @@
 //! Confirms with `WAIT` or `WAITAOF` that a write is on the replicas or on the server's disk.
 //!
-//! `WAIT` blocks its connection, and only waits for that connection's last write. So it has a
-//! dedicated connection, and a write precedes each wait.
+//! A *durable* lock counts as granted or renewed only after this confirmation.
 //!
-//! That connection may lead to a different server than the one that granted the lock, for example
-//! after a failover. So the caller also sends a script whose reply proves that this server has the
-//! grant.
+//! `WAIT` blocks its connection, so it has a dedicated one. It only waits for that connection's
+//! last write, so a write precedes each wait. Redis replicates and persists writes in order, so
+//! once that write is durable, so is the earlier grant.
+//!
+//! The dedicated connection may lead to a different server than the one that granted the lock, for
+//! example after a failover. So the caller also sends a script whose reply proves that this server
+//! has the grant.
 
 use super::cluster::Redirect;
 use super::connection::{Connection, Values};
@@ -27,7 +30,8 @@ use tokio::sync::Notify;
 /// How late the server's reply may arrive after its wait has timed out.
 const MAX_REPLY_DELAY: Duration = Duration::from_secs(1);
 
-/// The most time that is reserved for a reply to travel back.
+/// The server's wait ends at most this long before the caller's deadline, so that its reply arrives
+/// in time.
 const MAX_REPLY_LATENCY: Duration = Duration::from_millis(200);
 
 /// The minimum TTL with `appendfsync everysec`. Each renewal waits for the fsync, which takes up to
@@ -43,12 +47,15 @@ const MAX_REPLICA_LAG: Duration = Duration::from_millis(500);
 pub(crate) struct Confirmations {
     waiting: Mutex<Vec<(Unconfirmed, OnConfirmed)>>,
     changed: Notify,
+    /// True once the confirmation task has been spawned.
     started: AtomicBool,
-    /// True if the last wait failed.
+    /// True if the last confirmation failed. New durable claims are then held back until one
+    /// succeeds.
     pub(crate) is_lagging: AtomicBool,
 }
 
-/// A claim that a server has granted, or one that is deferred until the replicas catch up.
+/// A request that awaits confirmation: a grant, a renewal, or a new claim that is held back until
+/// the replicas or the disk catch up.
 struct Unconfirmed {
     request: Request,
     /// The scripts to run before the wait. The last one writes.
@@ -114,7 +121,8 @@ impl Node {
     async fn confirm_batch(self: &Arc<Node>, batch: Vec<Unconfirmed>, callbacks: Vec<OnConfirmed>) {
         let now = self.runtime.now();
         let deadlines = batch.iter().map(|item| item.request.deadline);
-        // Each claim needs its reply before its caller times out.
+        // The batch must end by its earliest deadline. Deadlines that have passed do not count, or
+        // one overdue claim would leave no time for the others.
         let deadline = deadlines
             .filter(|deadline| *deadline > now)
             .min()
@@ -157,6 +165,7 @@ impl Node {
         let timeout = timeout - (timeout / 4).min(MAX_REPLY_LATENCY);
 
         match batch[0].request.durability {
+            // Such a lock needs no confirmation.
             Durability::Server => Ok(batch.iter().map(|_| Ok(Reply::Nil)).collect()),
             Durability::Replicas(required) => {
                 self.wait_for_replicas(conn, batch, required, timeout.min(MAX_REPLICA_LAG))
@@ -179,7 +188,9 @@ impl Node {
         let wait = wait_cmd("WAIT", &[required.into()], timeout);
         commands.push(cmd("INFO").arg("replication").clone());
 
-        // Both are sent immediately, in this order.
+        // Both requests are sent immediately, in this order. They are separate so that the reply to
+        // `INFO` can be read while `WAIT` still blocks: with too few replicas, waiting is
+        // pointless.
         let written = conn.request(&commands, deadline);
         let wait_reply = conn.request(&[wait], deadline);
         let (written, [info]) = self.split_replies(conn, batch, written.await)?;
@@ -213,10 +224,12 @@ impl Node {
     ) -> Result<BatchResults, Error> {
         let space = &self.target.space;
         let deadline = self.runtime.now() + timeout + MAX_REPLY_DELAY;
+        // The counts ask for the server's own disk, and for no replica.
         let wait = |timeout| wait_cmd("WAITAOF", &[1, 0], timeout);
 
         let mut commands = write_commands(batch);
-        // A server that cannot wait rejects this immediately.
+        // This first wait is as short as possible. It shows whether the server supports `WAITAOF`,
+        // and does not hold up the check of `appendfsync`.
         commands.push(wait(Duration::ZERO));
         commands.push(cmd("CONFIG").arg("GET").arg("appendfsync").clone());
 

@@ -2,6 +2,11 @@
 //!
 //! `send` adds a request to a buffer and returns. The connection's task writes all buffered
 //! requests at once, reads replies, and gives each reply to the oldest request that has none.
+//!
+//! A request's deadline is not a timer. Instead, a task in `node.rs` periodically calls
+//! `is_stalled`, and closes a connection that has an overdue request and receives no data. That
+//! fails all of its pending requests. On a connection that is only slow, replies are delivered
+//! late.
 
 use super::batch::{Batch, Delivery, FirstClaim, PlainRelease, PlainRenewal};
 use super::features::ServerFeatures;
@@ -42,6 +47,7 @@ pub(crate) type Values = Result<Vec<Value>, NoReply>;
 /// Receives the reply to a request, exactly once.
 pub(crate) type OnReply = Box<dyn FnOnce(Values) + Send>;
 
+/// Receives what the server sends without a request, such as a message that announces a grant.
 pub(crate) type OnPush = Arc<dyn Fn(PushInfo) + Send + Sync>;
 
 /// Wakes the task that checks request deadlines.
@@ -87,15 +93,19 @@ struct Shared {
     shared_socket: bool,
     /// How late a reply may be before the connection counts as stalled.
     tolerance_us: AtomicU64,
+    /// True if the server sent data that is not valid RESP.
     garbled: AtomicBool,
     run_id: OnceLock<String>,
     features: OnceLock<ServerFeatures>,
     close_reason: OnceLock<&'static str>,
-    /// The Cluster slots for which a request was sent on this connection.
+    /// The Cluster slots for which a request was sent on this connection. The first request in a
+    /// slot raises that slot's token counter.
     used_slots: Mutex<FxHashSet<Option<u16>>>,
-    /// When the token counter was last raised on this connection, first by its handshake.
+    /// When this connection last *raised* the token counter, which means to set it to at least the
+    /// server's clock, so that tokens increase even after data loss. The handshake does so first.
     raised_at: Mutex<Instant>,
-    /// Watchers, by the key whose invalidation they await.
+    /// The tasks that wait for a key to change, by key. The server reports a change with an
+    /// *invalidation* message (client tracking).
     trackers: Subscribers,
 }
 
@@ -216,7 +226,8 @@ impl Connection {
         push(&mut queue, request, Timing { deadline, reads });
 
         // A lone request is written at once, on this thread. If others are pending, the
-        // connection's task is woken instead, and combines the requests into one write.
+        // connection's task is woken instead, and combines the requests into one write. Taking the
+        // waker keeps the following requests from waking the task again.
         let write_now = queue.has_lone_request() && self.0.shared_socket;
         let waker = if write_now {
             queue.waker.clone()
@@ -250,7 +261,8 @@ impl Connection {
         )
     }
 
-    /// Writes buffered requests from any thread: the connection's task may never run again.
+    /// Writes the buffered requests on the calling thread, for when the runtime of the connection's
+    /// task may shut down before that task runs again.
     pub(crate) fn flush(&self) {
         if self.0.shared_socket {
             // If the socket is full, the connection's task has been woken and continues.
@@ -271,6 +283,8 @@ impl Connection {
             Box::new(|reply| drop(sender.send(reply))),
         );
 
+        // A rejected callback is returned in `sent`. Dropping it drops `sender`, which ends the
+        // wait below with `error`.
         let error = if sent.is_ok() {
             NoReply::Unknown
         } else {
@@ -305,7 +319,8 @@ impl Connection {
 
         let queue = self.0.queue.locked();
         queue.timings().any(|pending| {
-            pending.deadline + tolerance <= now && (is_idle || pending.reads == reads)
+            let is_overdue = pending.deadline + tolerance <= now;
+            is_overdue && (is_idle || pending.reads == reads)
         })
     }
 
@@ -320,6 +335,7 @@ impl Connection {
         Duration::from_micros(self.0.tolerance_us.load(Ordering::Relaxed))
     }
 
+    /// Sets the tolerance to four times `round_trip`, for which the handshake times its login.
     pub(crate) fn set_round_trip(&self, round_trip: Duration) {
         self.0.tolerance_us.store(
             4 * u64::try_from(round_trip.as_micros()).unwrap_or(0),
@@ -342,7 +358,8 @@ impl Connection {
         self.0.trackers.subscribe(key)
     }
 
-    /// Returns true on the first call for a slot.
+    /// Returns true on the first call for a slot. The caller must then raise the slot's token
+    /// counter.
     pub(crate) fn mark_slot_used(&self, slot: Option<u16>) -> bool {
         self.0.used_slots.locked().insert(slot)
     }
@@ -455,6 +472,8 @@ impl Io {
             if self.outgoing.is_empty() {
                 let now = || shared.watch.runtime.now();
                 let mut queue = shared.queue.locked();
+                // `take_unsent` fails the connection if a request has missed its deadline unsent.
+                // Requests that only waited for a full socket are exempt from that.
                 if std::mem::take(&mut self.is_congested) {
                     queue.excuse_unsent();
                 }
@@ -524,7 +543,8 @@ impl Read for Reader<'_, '_> {
     }
 }
 
-/// Woken tasks often send their next request at once. Waking fewer would make those batches small.
+/// The fewest replies that are delivered before the next write, if that many are ready. The woken
+/// tasks often send their next request at once, so a lower number would make batches small.
 const MIN_DELIVERIES_PER_WRITE: usize = 8;
 
 /// Writes requests and delivers replies until the connection closes.
@@ -554,9 +574,9 @@ impl ConnectionTask {
                 poll_fn(|cx| poll_yield(&mut self.yielded, cx)).await;
             }
 
-            // Waking many tasks at once makes tokio start an idle worker for each. So wake one task
-            // and yield. Then wake half of the rest and write: the server works while the others
-            // run.
+            // Waking many tasks at once makes Tokio start an idle worker for each. So wake one task
+            // and yield. Then wake half of the rest, and write their next requests in the loop's
+            // next pass, so that the server has work while the other half runs.
             self.deliver(1);
             if self.completed.len() > 1 {
                 poll_fn(|cx| poll_yield(&mut self.yielded, cx)).await;
@@ -635,6 +655,8 @@ fn poll_yield(yielded: &mut bool, cx: &mut Context<'_>) -> Poll<()> {
     Poll::Pending
 }
 
+/// True for the pushes with which RESP3 answers `SUBSCRIBE` and its relatives. Each completes a
+/// request, like an ordinary reply.
 fn is_reply(kind: &PushKind) -> bool {
     use PushKind::{PSubscribe, PUnsubscribe, SSubscribe, SUnsubscribe, Subscribe, Unsubscribe};
     matches!(

@@ -55,10 +55,12 @@ impl From<NoReply> for CommandError {
 }
 
 impl CommandError {
+    /// Converts the server's error reply to the command or script `name`.
     pub(crate) fn rejected(reply: Reply, name: &'static str) -> CommandError {
         match reply {
             Reply::Error(code, detail) => CommandError::Rejected { code, detail, name },
-            // Any other reply is malformed. A list is never a counter, so this builds that error.
+            // Any other reply is malformed. `Malformed` has no public constructor, so it is taken
+            // from the parser `counter`, which always rejects a list.
             other => leasehold_wire::counter(Reply::List(vec![other]))
                 .err()
                 .map_or(CommandError::Unknown, CommandError::Malformed),
@@ -69,7 +71,9 @@ impl CommandError {
         matches!(self, CommandError::Rejected { code, .. } if code == wanted)
     }
 
-    /// Converts an error that occurs after the engine has connected.
+    /// Converts an error that occurs after the engine has connected. An unexpected reply then
+    /// counts as temporary, since the server has worked before. `space` has the key prefix, for
+    /// messages.
     pub(crate) fn into_error(self, space: &Space) -> Error {
         self.translate(space).after_connect()
     }
@@ -180,6 +184,7 @@ fn rejection_error(code: &str, detail: &str, name: &'static str, space: &Space) 
         "MOVED" | "ASK" | "TRYAGAIN" => {
             Error::unsupported("the server is a node of a cluster: write redis+cluster://")
         }
+        // This code comes from Leasehold's own release scripts.
         "NOPUBLISH" => no_publish_error(detail),
         "CROSSSLOT" => shards::to_error(Some(&error_text(code, detail)), space, None),
         "WRONGTYPE" => Error::config(
@@ -202,7 +207,8 @@ fn rejection_error(code: &str, detail: &str, name: &'static str, space: &Space) 
         "ERR" if detail.starts_with("max number of clients") => {
             unavailable("the server has too many clients")
         }
-        // The script may already have written something.
+        // A Cluster aborted the script at a key on another node. The script may already have
+        // written something by then.
         "ERR" if detail.contains("non local key") => {
             unavailable("a key of the lock was on another node").with_unknown_outcome()
         }
@@ -282,6 +288,7 @@ fn permission_error(code: &str, detail: &str, name: &'static str, space: &Space)
         // Before Redis 7.2, the server does not name the command.
         "a command in a script, which `leasehold doctor` or the server's ACL LOG names".to_owned()
     } else {
+        // The server names the command in single quotes.
         let denied = text.split('\'').nth(1).unwrap_or(wire_command(name));
         format!("the command {}", denied.to_ascii_uppercase())
     };

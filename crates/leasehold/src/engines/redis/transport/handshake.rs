@@ -1,4 +1,8 @@
 //! The handshake of a connection: login, protocol, scripts, token counter and subscription.
+//!
+//! To *raise* the token counter is to set it to at least the server's time in microseconds. Doing
+//! so on connecting keeps fencing tokens increasing after the server has lost data. The
+//! subscription is to this client's own channel, on which it is notified of grants.
 
 use super::config::{Address, Target};
 use super::connection::{Connection, DeadlineWatch, OnPush};
@@ -18,7 +22,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 pub(crate) struct Handshake {
-    /// The token counter, raised to the server's clock. A Cluster has one in each slot instead.
+    /// The token counter, raised to the server's clock. `None` for a read-only client, and on a
+    /// Cluster, which has a counter in each slot.
     pub(crate) counter: Option<u64>,
     /// True if grants can be pushed.
     pub(crate) subscribed: bool,
@@ -71,6 +76,7 @@ pub(crate) async fn open(
         resolve(target).await?.into_iter().map(attempt).collect(),
     )
     .await;
+    // While credentials are being rotated, this turns a rejected login into a temporary error.
     target.credentials.on_login(opened)
 }
 
@@ -236,7 +242,8 @@ impl Handshaker<'_> {
         let product = Product::detect(|field| in_hello(field).or(in_info(field)).is_some());
         let is_cluster_node = in_hello("mode").is_some_and(|mode| mode == "cluster");
 
-        // This also rejects a proxy that spreads the keys over shards, so no batch crosses them.
+        // Raising the counter also detects a proxy that spreads the keys over shards. That fails
+        // the handshake, so a batch never has keys on several shards.
         let should_raise = !self.target.in_cluster && !self.target.read_only;
         let counter = if should_raise {
             Some(self.raise_counter().await?)
@@ -292,7 +299,8 @@ impl Handshaker<'_> {
 
         let mut rest = vec![command(&["CLIENT", "SETNAME", "leasehold"])];
         match reply {
-            // A proxy such as Envoy replies NOAUTH to all but AUTH, even to HELLO with a password.
+            // These errors are final. NOAUTH is final only without a password: a proxy such as
+            // Envoy replies NOAUTH to everything but AUTH, even to HELLO with a password.
             Reply::Error(code, detail)
                 if FATAL_HELLO_ERRORS.contains(&code.as_str())
                     || code == "NOAUTH" && password.is_none()
@@ -304,7 +312,8 @@ impl Handshaker<'_> {
                     name: "HELLO",
                 })
             }
-            // A proxy that does not know HELLO may still support locks.
+            // A proxy that does not know HELLO may still support locks, so log in with AUTH, and
+            // stay on RESP2.
             Reply::Error(..) => {
                 let args = ["AUTH"]
                     .into_iter()
@@ -366,7 +375,7 @@ impl Handshaker<'_> {
         }
 
         // A replica may lack the latest locks. Other clients detect one on their first write, but a
-        // read-only client never writes.
+        // read-only client never writes, so it gets the error that a write would get.
         let role = hello.and_then(|hello| hello_field(hello, "role"));
         if self.target.read_only && role.as_deref() == Some("replica") {
             let code = "READONLY".to_owned();
@@ -378,8 +387,10 @@ impl Handshaker<'_> {
             });
         }
 
+        // The URL names a single server. A Cluster node is usable as one only if a hash tag in the
+        // prefix puts all keys into one slot. Otherwise `MOVED` selects the error message that
+        // recommends `redis+cluster://`.
         let space = &self.target.space;
-        // A prefix with a hash tag puts all keys into one slot.
         let one_slot = slot(space.counter()) == slot(&space.clients());
         if !one_slot && mode.as_deref() == Some("cluster") {
             return Err(CommandError::Rejected {
@@ -393,6 +404,9 @@ impl Handshaker<'_> {
     }
 
     /// Raises the token counter, and checks in the same round trip that all keys are on its server.
+    ///
+    /// Each *probe* is a script that reads the counter back, with a different first key. A proxy
+    /// with several shards routes some of them to a shard that lacks the raised value.
     async fn raise_counter(&self) -> Result<u64, CommandError> {
         let space = &self.target.space;
         let calls: Vec<Call> = [raise(space.counter())]

@@ -36,11 +36,13 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) enum NodeEvent {
     /// The driver's connection is up, for the first time or after a reconnect.
     Connected(Arc<Node>, Handshake),
+    /// A message on this client's channel, such as a grant.
     Message(Vec<u8>),
 }
 
 pub(crate) type Listener = Arc<dyn Fn(NodeEvent) + Send + Sync>;
 
+/// The channel on which this client is notified, and the function that receives a node's events.
 #[derive(Clone)]
 pub(crate) struct Subscriber {
     pub(crate) channel: String,
@@ -56,7 +58,8 @@ pub(crate) struct ClientContext {
     pub(crate) caller_runtime: Option<CallerRuntime>,
     /// True once any server has accepted this client.
     pub(crate) has_connected: Arc<AtomicBool>,
-    /// Notified when a server may have been replaced, for example after a disconnect.
+    /// Notified when a server may have been replaced, for example after a disconnect. A Cluster
+    /// then rereads its slots.
     pub(crate) topology_stale: Arc<Notify>,
 }
 
@@ -71,7 +74,9 @@ pub(crate) struct Node {
     /// Held while a connection is opened on demand.
     opening: tokio::sync::Mutex<()>,
     closed: CancellationToken,
+    /// The durable locks that wait for the replicas or the disk.
     pub(crate) confirmations: Arc<Confirmations>,
+    /// Notified when the sentinels name a new primary.
     primary_moved: Arc<Notify>,
     is_backlogged: AtomicBool,
     watch: Arc<DeadlineWatch>,
@@ -113,7 +118,8 @@ pub(crate) enum ConnKind {
     Driver,
     /// For `WAIT`, which blocks the connection. Opened only for durable locks.
     Durability,
-    /// For `list` and client tracking, since servers limit a subscriber's output buffer.
+    /// For `list` and client tracking. The main connections subscribe, and a server disconnects a
+    /// subscriber whose replies exceed its output buffer limit.
     Read,
 }
 
@@ -209,7 +215,8 @@ impl Node {
         }
     }
 
-    /// Returns the caller's connection if a task there awaits the reply, otherwise the driver's.
+    /// Returns the caller's connection if a task on the caller's runtime awaits the reply
+    /// (`awaited`), and otherwise the driver's.
     pub(crate) fn connection(&self, awaited: bool) -> Result<Arc<Connection>, Error> {
         if awaited && self.is_on_caller_runtime() {
             let links = self.links.locked();
@@ -325,7 +332,8 @@ impl Node {
             .flatten()
             .filter(|link| link.server != primary)
         {
-            // The link stays until it is replaced. The next poll must not restart that attempt.
+            // The closed link stays until a new connection replaces it. Give it the new address, or
+            // the next poll of the sentinels would restart that connection's handshake.
             link.server.clone_from(&primary);
             old.push(Arc::clone(&link.connection));
         }
@@ -337,9 +345,11 @@ impl Node {
         }
     }
 
-    /// Aborts all connections once one has stalled, except those that are certainly alive. Whatever
-    /// stalled one has most likely stalled the others, and the next request would only find out
-    /// after its own deadline. Returns when to check again.
+    /// Aborts all connections once one has stalled, except those that have just received data.
+    /// Whatever stalled one has most likely stalled the others, and their next request would only
+    /// find out after its own deadline.
+    ///
+    /// Returns when to check again, or `None` if no request is pending.
     fn close_stalled(&self, now: Instant) -> Option<Instant> {
         // Clear the flag before checking, so that a request sent afterwards starts the next check.
         self.watch.is_active.store(false, Ordering::Release);
@@ -397,7 +407,8 @@ impl Node {
         };
 
         opened.await.map_err(|failure| match failure {
-            // The URL has worked before, so only a permission error is permanent.
+            // The URL has worked before, so report these two kinds as temporary. Only a permission
+            // error stays permanent.
             ConnectFailure::Error(error)
                 if self.has_connected.load(Ordering::Relaxed)
                     && matches!(error.kind(), ErrorKind::Config | ErrorKind::Unsupported) =>
@@ -414,6 +425,7 @@ impl Node {
         target: Target,
     ) -> Result<(Arc<Connection>, Handshake), ConnectFailure> {
         let started = self.runtime.now();
+        // This only bounds the handshake as a whole. The timeouts below usually end it much sooner.
         let deadline = started + dial::MAX_CONNECT_DURATION;
         let timed_out = timeout_error(&target);
         let watch = Arc::clone(&self.watch);
@@ -423,6 +435,7 @@ impl Node {
         let opening =
             async move { handshake::open(&target, &watch, subscriber.as_ref(), deadline).await };
 
+        // Every connection but the caller's is opened here, on the driver thread.
         let (ConnKind::Caller, Some(caller)) = (kind, &self.caller_runtime) else {
             let opened = dial::with_stall_timeout(&self.runtime, IO_TIMEOUT, opening).await;
             let opened = opened
@@ -432,7 +445,9 @@ impl Node {
             return Ok(opened);
         };
 
-        // The caller's runtime may be blocked or have no timers, so the timeout runs here.
+        // The caller's connection is opened on the caller's runtime. That may be blocked or have no
+        // timers, so the timeout runs here. It cannot see the handshake's progress, so it allows
+        // `IO_TIMEOUT` more than the last handshake on the driver thread took.
         let deadline = started + IO_TIMEOUT + self.links.locked().handshake_duration;
         let (opening, handle) = abortable(opening);
         let mut task = caller.spawn_with_output(opening);
@@ -442,7 +457,8 @@ impl Node {
             Some(_) => Err(ConnectFailure::RuntimeEnded),
             None => {
                 handle.abort();
-                // If nothing polls that runtime, another attempt would only wait there too.
+                // Wait until the aborted task has ended. While that runtime is blocked, further
+                // attempts would only pile up there.
                 select(task, pin!(self.closed.cancelled())).await;
                 Err(ConnectFailure::Error(timed_out))
             }

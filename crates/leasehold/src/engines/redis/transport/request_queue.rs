@@ -1,4 +1,8 @@
 //! The requests of one connection, from when they are sent until their replies are complete.
+//!
+//! A request passes three stages. If it can be combined with others, it first waits in `batch`.
+//! Encoding puts its bytes into `unsent`, and its callback into `pending`. A write then takes the
+//! bytes, and the callback stays until each of its commands has a reply.
 
 use super::batch::{Batch, Delivery, PlainRenewal, Recipients};
 use super::connection::{NoReply, OnReply};
@@ -17,7 +21,8 @@ pub(super) struct RequestQueue {
     pub(super) waker: Option<Waker>,
     /// The newest requests. `None` until the handshake is complete.
     pub(super) batch: Option<Batch>,
-    /// `None` while the batch is empty.
+    /// The timing of the batch's request with the earliest deadline; `None` while the batch is
+    /// empty.
     batch_timing: Option<Timing>,
     is_closed: bool,
     /// Encoded requests that no write has taken yet.
@@ -28,7 +33,7 @@ pub(super) struct RequestQueue {
     pending: VecDeque<PendingRequest>,
 }
 
-/// What the stall check needs to know about a request.
+/// What the connection needs to know about a request to detect that the server has stalled.
 #[derive(Clone, Copy)]
 pub(super) struct Timing {
     pub(super) deadline: Instant,
@@ -99,7 +104,8 @@ impl RequestQueue {
         }
     }
 
-    /// Puts a renewal into the batch, or into a new one if it would overtake a release.
+    /// Puts a renewal into the batch. A batch sends its renewals first, so if it has a release, the
+    /// renewal starts a new batch instead of overtaking that release.
     pub(super) fn push_renewal(&mut self, timing: Timing, renewal: PlainRenewal) {
         let has_releases = |batch: &Batch| !batch.releases.is_empty();
         if self.batch.as_ref().is_some_and(has_releases) {
@@ -131,14 +137,15 @@ impl RequestQueue {
         }
     }
 
-    /// Moves all unsent requests into the empty buffer `outgoing`.
+    /// Moves all unsent requests into the empty buffer `outgoing`. Fails if one of them has missed
+    /// its deadline, which closes the connection.
     pub(super) fn take_unsent(
         &mut self,
         outgoing: &mut Vec<u8>,
         now: impl FnOnce() -> Instant,
     ) -> io::Result<()> {
-        // The runtime was blocked past a deadline. A claim sent now could arrive after its own
-        // release on another connection.
+        // The runtime was blocked past a deadline, so a claim may already have been released on
+        // another connection. Sent now, it would take a lock that no task is waiting for.
         if self
             .unsent_deadline
             .is_some_and(|deadline| deadline <= now())

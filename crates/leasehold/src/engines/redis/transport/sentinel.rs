@@ -26,6 +26,7 @@ pub(crate) struct Sentinels {
     /// The primary's name in the sentinels' configuration.
     name: String,
     sentinels: Vec<Sentinel>,
+    /// Notified when a sentinel announces a failover (`+switch-master`).
     announced: Arc<Notify>,
 }
 
@@ -145,7 +146,8 @@ impl Sentinels {
             .collect()
     }
 
-    /// Queries one sentinel in its own task, so a slow one still connects after the others decided.
+    /// Queries one sentinel in its own task. A slow sentinel thus finishes connecting even after
+    /// the others have formed a majority, and is ready for the next query.
     fn spawn_query(
         self: &Arc<Sentinels>,
         index: usize,
@@ -163,6 +165,7 @@ impl Sentinels {
                 ))
             };
 
+            // This bounds the whole query. It fails sooner if any step stalls for `IO_TIMEOUT`.
             let deadline = watch.runtime.now() + dial::MAX_CONNECT_DURATION;
             let query = sentinel.query(&sentinels, &watch, deadline);
             let reply = dial::with_stall_timeout(&watch.runtime, IO_TIMEOUT, query).await;
@@ -207,7 +210,8 @@ impl Sentinels {
         );
 
         match replies.iter().find_map(|(_, reply)| reply.as_ref().err()) {
-            // A wrong password does not fix itself.
+            // If all sentinels failed, keep the error's kind, so that a permanent one such as a
+            // wrong password is not retried.
             Some(error) if replies.iter().all(|(_, reply)| reply.is_err()) => {
                 Error::new(error.kind(), text)
             }
@@ -217,7 +221,8 @@ impl Sentinels {
 }
 
 impl Sentinel {
-    /// Points to `sentinel_password`, since the URL's own password is the primary's.
+    /// Makes a rejected login point to the option `sentinel_password`, since the password in the
+    /// URL is only the primary's.
     fn with_password_hint(&self, error: Error) -> Error {
         // Protected mode needs a password to be set on the server, not in the URL.
         if error.kind() != ErrorKind::Permission || error.to_string().contains("protected mode") {

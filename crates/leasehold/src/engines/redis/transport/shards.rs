@@ -2,6 +2,10 @@
 //!
 //! A script uses a lock's key and the token counter together. A proxy either rejects that, or sends
 //! the script to the shard of its first key, where it would count with another counter.
+//!
+//! To detect that, the handshake raises the counter, and reads it back with *probes*: scripts with
+//! different first keys. The remedy is a *hash tag*, a part of the key prefix in braces. Only that
+//! part is hashed, so all keys go to one shard.
 
 use super::errors::{CommandError, error_text};
 use crate::error::Error;
@@ -19,8 +23,10 @@ const ESCAPED_IN_PREFIX: &AsciiSet = &CONTROLS
     .add(b'@');
 
 /// Fails if the probes' replies show a sharded endpoint, or a rejection other than for permissions.
-/// `min_counter` is the counter before the probes, which never decreases on one server. Older
-/// clients may have left a smaller counter on another shard.
+///
+/// `min_counter` is the counter before the probes. It never decreases on one server, so a smaller
+/// reply comes from another shard. That reply need not be zero, since older clients may have left a
+/// counter there.
 pub(super) fn check_probes(probes: Vec<Reply>, min_counter: u64) -> Result<(), CommandError> {
     probes.into_iter().try_for_each(|reply| match reply {
         Reply::Int(counter) if counter.unsigned_abs() >= min_counter => Ok(()),
