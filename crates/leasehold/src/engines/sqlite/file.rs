@@ -95,8 +95,8 @@ impl Files {
     }
 
     /// Creates the database file if it is missing, and removes a stale WAL and index.
-    // Closing any descriptor of a file drops all POSIX locks that the process has on it. Here that
-    // is safe: the file is new, so no process has it open.
+    // An existing database must not be opened here: closing any descriptor of a file drops all
+    // POSIX locks that the process has on it, including SQLite's. A new file has no such locks yet.
     pub(super) fn create_if_missing(&self, _lock: &OpenLock) -> Result<(), Error> {
         match fs::metadata(&self.db) {
             Ok(meta) if !meta.is_file() => Err(Error::config(format!(
@@ -111,7 +111,8 @@ impl Files {
                     self.db.display()
                 )))
             }
-            // SQLite removes the index before the WAL, so a lone index belongs to a deleted WAL.
+            // SQLite removes the index before the WAL. So an index without a WAL is left from a WAL
+            // that something else deleted, and must not be used for the next one.
             Ok(_) if !self.has_sidecar("-wal") => self.remove_sidecar("-shm"),
             Ok(_) => Ok(()),
             Err(error) if error.kind() == IoKind::NotFound => {
@@ -146,9 +147,11 @@ impl Files {
         }
     }
 
-    /// Returns `None` if a file is missing or unreadable, or if the database is empty.
+    /// Identifies the files at the three paths, so that the caller can detect that one was
+    /// replaced. Returns `None` if a file is missing or unreadable, or if the database is empty.
     pub(super) fn file_ids(&self) -> Option<FileIds> {
-        // Where an open file cannot be moved, a sidecar cannot be replaced, so it gets a fixed ID.
+        // Windows cannot move an open file, so a sidecar cannot be replaced there, and gets a fixed
+        // ID.
         let id = |suffix| match files::OPEN_FILES_CANNOT_MOVE {
             true => Some((0, 0)),
             false => files::file_info(&with_suffix(&self.db, suffix))
@@ -156,7 +159,8 @@ impl Files {
                 .map(|meta| meta.id),
         };
 
-        // A database that was truncated to zero bytes counts as replaced.
+        // This uses the path from the URL, so that a link with a new target counts as a replaced
+        // database. So does a database that was truncated to zero bytes.
         let db = files::file_info(&self.configured)
             .ok()
             .filter(|meta| meta.bytes > 0)?;

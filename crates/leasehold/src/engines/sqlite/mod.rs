@@ -1,4 +1,4 @@
-//! The embedded engine.
+//! The engine for a SQLite file, which the processes of one host share.
 #![doc = include_str!("docs.md")]
 
 mod config;
@@ -40,6 +40,7 @@ pub(crate) fn destination(url: &str) -> Result<String, Error> {
 
 /// One client's engine on a lock database.
 pub struct SqliteEngine {
+    /// SQLite blocks, so each call is sent to the database's own thread.
     jobs: Sender<Job>,
 }
 

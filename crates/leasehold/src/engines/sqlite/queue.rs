@@ -4,6 +4,9 @@
 //! Queued requests share a transaction, grouped by lock. Renewals go before the jobs that arrive
 //! with them. And the heartbeats of waiters are admitted a few at a time, so that no number of them
 //! delays a renewal or a release.
+//!
+//! A *heartbeat* is a claim's repeated request, which keeps its place in a lock's queue. It waits
+//! outside the order of jobs until it is *admitted* to it.
 
 use super::worker::{Job, timeout_error};
 use crate::engine::{EventSender, Operation, Request};
@@ -18,6 +21,7 @@ use std::time::Duration;
 /// How many jobs are searched for requests that can share a transaction.
 const MAX_BATCH_SIZE: usize = 128;
 
+/// How many heartbeats are admitted at a time.
 const HEARTBEAT_BATCH_SIZE: usize = 32;
 
 #[derive(Debug)]
@@ -68,7 +72,7 @@ impl JobQueue {
     }
 
     /// Returns `first` and the requests that share its transaction, grouped by lock. None of them
-    /// overtakes a read or a close.
+    /// overtakes a read, a resize or a close.
     pub(super) fn take_batch(&mut self, first: Request) -> Vec<Vec<Request>> {
         let now = self.runtime.now();
         let mut locks = vec![vec![first]];
@@ -117,9 +121,10 @@ impl JobQueue {
         self.admitted
     }
 
-    /// Sleeps briefly while another process has the database, and rejects expired jobs meanwhile.
-    // The pause is short and random, so that no client waits for long or is always just too late.
-    // After eight tries the pauses get shorter, which favours the clients that have waited longest.
+    /// Sleeps briefly while another process has the database locked, and rejects expired jobs
+    /// meanwhile. Fails once `deadline` has passed.
+    // The pause of 50 to 500 µs is random, so that no client is always just too late. After eight
+    // tries it is at most 150 µs, which favours the clients that have waited longest.
     pub(super) fn back_off(&mut self, deadline: Instant, tries: &mut u64) -> Result<(), Error> {
         let now = self.runtime.now();
         if now >= deadline {

@@ -26,6 +26,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct ReadOnlyEngine {
     path: PathBuf,
     runtime: Runtime,
+    /// Identifies this boot of the host, since the times in a row are on the clock of its own boot.
     boot: String,
 }
 
@@ -77,8 +78,9 @@ impl ReadOnlyEngine {
                 path => path.map_err(|error| io_error(error, &self.path))?,
             };
 
-            // Without a WAL, no process has the database open. SQLite would create the WAL and its
-            // index unless the file is opened as immutable, an assumption that is verified below.
+            // Without a write-ahead log (WAL), no process has the database open. SQLite would then
+            // create the WAL and its index, unless the file is opened as immutable. An immutable
+            // read takes no lock, so it is repeated if the file has changed or got a WAL meanwhile.
             let mtime_if_unused = || {
                 let mtime = fs::metadata(&path).and_then(|file| file.modified()).ok();
                 let is_open = with_suffix(&path, "-wal").exists();
@@ -113,6 +115,8 @@ impl ReadOnlyEngine {
             ))));
         }
 
+        // Only a URI can have the option `immutable`. Escaping every byte makes any path valid
+        // there.
         let encoded: String = path
             .as_os_str()
             .as_encoded_bytes()

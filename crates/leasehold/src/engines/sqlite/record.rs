@@ -148,7 +148,7 @@ impl Transaction<'_> {
         }
 
         // The capacity is the lock's total number of permits. It comes from the holders, or else
-        // from the first waiter, and is 0 for a free lock.
+        // from the first waiter, and is 0 for a free lock. The record's `places` are its waiters.
         let waiter_capacity = waiters.rows.first().map(|row| row.capacity);
         let capacity = holders
             .first()
@@ -215,8 +215,8 @@ impl Transaction<'_> {
                 waiter_row.and_then(|row| PermitRequest::new(row.permits, row.capacity));
             let requested = requested.unwrap_or_else(|| requested_permits(new.claim, requests));
 
-            // A mutex is stored as one permit of one, whatever the capacity: a version that knows
-            // only mutexes would otherwise renew one permit of several.
+            // A mutex is stored as one permit of one, whatever the capacity. A version that knows
+            // only mutexes renews one permit, and would otherwise be left with one of several.
             let is_mutex = requested == PermitRequest::MUTEX;
             let (permits, capacity) = if is_mutex {
                 (1, 1)
@@ -287,8 +287,9 @@ impl Transaction<'_> {
         let mut paired = 0;
 
         // A waiter's *note* is its original request for permits, which it keeps while another kind
-        // of lock uses the name. Earlier versions would misread some notes, so those are stored
-        // hidden.
+        // of lock uses the name. Given some notes, earlier versions would let a semaphore share a
+        // read-write lock's permits. Those are stored *hidden*: in a form that such a version reads
+        // as a request for all permits.
         let hides_note = record.hides_note();
         for (row, old) in lock.waiters.rows.iter().zip(&lock.record.places) {
             let is_same = |new: &&QueueEntry| (new.claim, new.since) == (old.claim, old.since);
@@ -298,6 +299,7 @@ impl Transaction<'_> {
             };
             paired += 1;
 
+            // A repeated request has changed the entry's request number (`no`), expiry or terms.
             let is_refreshed = (new.no, new.end) != (old.no, old.end)
                 || (new.margin, new.lock_delay) != (old.margin, old.lock_delay);
             if is_refreshed {

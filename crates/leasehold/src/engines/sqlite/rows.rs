@@ -92,16 +92,19 @@ const STATES: [HoldState; 4] = [
 #[derive(Clone, Debug)]
 pub(super) struct HolderRow {
     pub(super) resource: String,
-    /// The token of the first grant, by which holders are ordered.
+    /// The token of the claim's first grant. It orders a lock's holders, and is part of the row's
+    /// key.
     pub(super) rank: Token,
     pub(super) token: Token,
     pub(super) claim: ClaimId,
     pub(super) permits: u32,
+    /// The lock's total number of permits.
     pub(super) capacity: u32,
     pub(super) state: HoldState,
     pub(super) since: Nanos,
     /// When the lease expires. The row expires `lock_delay` later.
     pub(super) expires_at: Nanos,
+    /// The time from the row's last write to `expires_at`. Another boot can only use this.
     pub(super) ttl: Nanos,
     pub(super) lock_delay: Nanos,
     pub(super) origin: RowOrigin,
@@ -150,11 +153,13 @@ impl HolderRow {
 #[derive(Clone, Debug)]
 pub(super) struct WaiterRow {
     pub(super) resource: String,
+    /// Orders a lock's queue, and is part of the row's key.
     pub(super) arrival: i64,
     pub(super) claim: ClaimId,
     pub(super) permits: u32,
     pub(super) capacity: u32,
-    /// True if earlier versions must take this for a claim for all permits: see
+    /// True if the row is stored so that earlier versions read it as a claim for all permits. They
+    /// would otherwise let a semaphore share a read-write lock's permits: see
     /// [`Record::hides_note`](leasehold_core::table::Record::hides_note).
     pub(super) is_hidden: bool,
     pub(super) request_no: ReqNo,
@@ -221,6 +226,8 @@ impl Rows<'_> {
             .collect()
     }
 
+    /// Reads the next page of all locks' holders. `after` is the resource and rank of the last row
+    /// read.
     pub(super) fn holders_after(self, after: (&str, i64), limit: u32) -> Result<Vec<HolderRow>> {
         let mut statement = self.prepare(include_str!("sql/holders_after.sql"))?;
         statement
@@ -258,6 +265,7 @@ impl Rows<'_> {
             .prepare(include_str!("sql/last_token.sql"))?
             .query_row([floor], |row| row.get(0))?;
 
+        // A counter that leaves no room for further tokens counts as corrupt.
         let is_valid = |last: &u64| *last < Token::MAX_COUNTER - u64::from(u32::MAX);
         let last = u64::try_from(last).ok().filter(is_valid);
         last.ok_or_else(|| corrupt_column(0, Type::Integer))
@@ -366,6 +374,7 @@ impl Rows<'_> {
         )
     }
 
+    /// Notes in a row from another boot that this boot has seen it now, which starts its countdown.
     pub(super) fn mark_holder_seen(self, row: &HolderRow, local: LocalClient<'_>) -> Result<()> {
         let values = params![
             row.resource,

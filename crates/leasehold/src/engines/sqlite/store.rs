@@ -3,6 +3,9 @@
 //! The database may be deleted or replaced while it is open, and other clients would then use a
 //! different file. So each transaction checks that the path still names the open file, and
 //! otherwise opens the new one and starts again.
+//!
+//! The database uses a write-ahead log (WAL), which SQLite keeps in two more files beside it. Lease
+//! times are on a clock that restarts with each *boot* of the host, so each row names its boot.
 
 use super::config::Config;
 use super::file::{FileIds, Files, io_error};
@@ -27,7 +30,7 @@ pub const APPLICATION_ID: i32 = 0x4C73_6864;
 /// The only schema version so far.
 pub const SCHEMA: i32 = 1;
 
-/// How often a transaction restarts on a file that has just been replaced.
+/// How many times a transaction restarts because the file has been replaced.
 const MAX_REOPENS: u32 = 3;
 
 /// How long opening waits for other processes' transactions.
@@ -44,6 +47,7 @@ pub(super) struct Store {
     boot: String,
     client_info: String,
     labels: Labels,
+    /// Removes expired rows of all locks, as part of this client's write transactions.
     sweep: Sweep,
     database: Option<OpenDatabase>,
     replaced: bool,
@@ -119,6 +123,7 @@ impl Store {
         // the clock is far in the future.
         let wall = self.runtime.wall_micros().min(Token::MAX_COUNTER / 2);
         let wall_micros = i64::try_from(wall).expect("half of 2^53 is a positive i64");
+        // `transact` borrows all of `self`, so what its closure needs is moved or copied out first.
         let sweep = &mut std::mem::take(&mut self.sweep);
         let client_info = self.client_info.clone();
         let labels = self.labels.clone();
@@ -189,7 +194,8 @@ impl Store {
     /// Drops the connection to a file that the path no longer names.
     fn discard_connection(&mut self) {
         if let Some(database) = self.database.take() {
-            // The last connection deletes the WAL by name, which may be the new database's by now.
+            // On closing, the last connection would checkpoint and delete the WAL by name. That
+            // name may belong to the new database by now, so turn this off.
             database
                 .db
                 .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)
@@ -247,7 +253,7 @@ impl OpenDatabase {
             return Err(AttemptError::Replaced);
         }
 
-        // The clock is read only now, so that the time spent waiting for the database counts.
+        // Read the clock only now, after the wait for the database, so that the time is not stale.
         match body(Rows(&self.db), local()) {
             Ok(value) => self.commit().map(|()| value),
             Err(error) => {
@@ -316,8 +322,8 @@ fn connect(path: &Path) -> Result<Connection, OpenError> {
     // SQLite's busy handler backs off up to 100 ms and starves clients that have waited long.
     db.busy_timeout(Duration::ZERO)?;
     db.set_prepared_statement_cache_capacity(64);
-    // No query plan depends on a bound value. Without QPSG, SQLite prepares a statement again
-    // whenever a value changes.
+    // No query plan depends on a bound value. Without the query planner stability guarantee (QPSG),
+    // SQLite prepares a statement again whenever a value changes.
     db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
 
     if db.is_readonly("main")? {
@@ -329,8 +335,8 @@ fn connect(path: &Path) -> Result<Connection, OpenError> {
 
     let is_new = is_new(&db, path)?;
     db.pragma_update_and_check(None, "journal_mode", "wal", |_| Ok(()))?;
-    // A commit survives a process crash. A power loss means a new boot, in which no lease of this
-    // boot is valid.
+    // With `normal`, a commit survives a process crash, but a power loss may undo the last ones.
+    // That is acceptable, since it also stops every holder on this host.
     db.pragma_update(None, "synchronous", "normal")?;
 
     if is_new {
@@ -440,6 +446,7 @@ fn is_disk_full(code: ErrorCode, path: &Path) -> bool {
         && files::free_space(path).is_ok_and(|free| free.has_size && free.bytes < MIN_FREE_BYTES)
 }
 
+/// False if this user is denied access to the file or to its directory.
 fn is_accessible(path: &Path) -> bool {
     let is_denied = |error: io::Error| error.kind() == io::ErrorKind::PermissionDenied;
     path.ancestors()

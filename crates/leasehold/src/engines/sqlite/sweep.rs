@@ -1,9 +1,13 @@
 //! Periodically removes the expired rows of resources that no client uses any more.
+//!
+//! Each sweep reads the next page of both tables, and starts again after the last. A row from
+//! before a reboot has times of another clock, so it is `Unseen` at first: the sweep marks it, and
+//! it expires a whole TTL later.
 
 use super::rows::{LocalClient, Nanos, Remaining, Rows};
 use rusqlite::Result;
 
-/// Applies to each table.
+/// The page size, for the holders and for the waiters.
 const ROWS_PER_SWEEP: u32 = 256;
 
 const SWEEP_INTERVAL_NS: Nanos = 1_000_000_000;

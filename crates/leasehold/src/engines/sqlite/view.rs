@@ -104,6 +104,7 @@ fn holder_info(row: &HolderRow, local: LocalClient<'_>) -> Option<ClaimInfo> {
     let state = match row.state {
         HoldState::Cooldown => ClaimState::Cooldown,
         HoldState::Revoked => ClaimState::Revoked,
+        // The row outlives its lease by the lock delay.
         _ if row.lease_remaining(local).is_expired() => ClaimState::Cooldown,
         HoldState::Live => ClaimState::Live,
         HoldState::Detached => ClaimState::Detached,
@@ -113,6 +114,7 @@ fn holder_info(row: &HolderRow, local: LocalClient<'_>) -> Option<ClaimInfo> {
         claim: Some(row.claim),
         permits: Some(row.permits),
         token: Some(row.token),
+        // The age of a row from before a reboot is unknown, since its times are of another clock.
         since: row
             .origin
             .is_from(local)

@@ -28,6 +28,7 @@ pub(super) struct WakeDir {
 pub(super) struct WakeSocket {
     path: PathBuf,
     _name: SocketName,
+    /// Dropping this stops the task that receives the messages.
     _stop: oneshot::Sender<()>,
 }
 
@@ -48,7 +49,8 @@ impl WakeDir {
         })
     }
 
-    /// Sends a message to a client of another process. A lost message costs its waiter one heartbeat.
+    /// Sends a message to another client. If it is lost, the waiter finds its grant with its next
+    /// heartbeat.
     pub(super) fn send(&self, push: Push) {
         self.sockets
             .send(&file_name(push.claim().client()), encode(push).as_bytes());
@@ -123,6 +125,8 @@ fn encode(push: Push) -> String {
         }) => {
             format!("1 granted {claim} {request_no} {token}")
         }
+        // The receiver computes its deadline from the request number, so `decode` ignores a grant
+        // without one.
         Push::Granted(Grant { claim, token, .. }) => format!("1 granted {claim} - {token}"),
         Push::Revoked(claim) => format!("1 revoked {claim}"),
         Push::AskAgain(claim) => format!("1 again {claim}"),

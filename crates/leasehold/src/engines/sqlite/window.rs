@@ -67,10 +67,13 @@ impl QueueWindow {
             return true;
         };
 
+        // A requester does not count: this transaction may have refreshed its entry, after an
+        // earlier request had skipped it as not eligible.
         let is_eligible = |entry: &&QueueEntry| {
             entry.end.since(now) >= entry.margin && !requesters.contains(&entry.claim)
         };
-        // The release of the n-th cooldown notifies the n-th waiter, which must be known too.
+        // A release that starts the n-th cooldown tells the n-th waiter to retry, so the window
+        // must include those waiters too. `places` is the queue.
         let blocker = record
             .places
             .iter()

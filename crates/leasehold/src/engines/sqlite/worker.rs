@@ -20,6 +20,7 @@ use tokio::sync::oneshot;
 /// The engine's name in errors and capabilities.
 pub(super) const NAME: &str = "sqlite";
 
+/// How often a client checks that its socket for wake-ups has not been deleted.
 const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 type ReplyTo<T> = oneshot::Sender<Result<T, Error>>;
@@ -91,7 +92,9 @@ struct Notifier {
     events: EventSender,
     /// This client's open claims.
     claims: BTreeSet<ClaimId>,
-    /// `None` while it is being replaced, or if that failed. Then waiters poll once per heartbeat.
+    /// The directory through which clients wake each other, and this client's own socket if its
+    /// path allows one. `None` while they are being replaced, or if that failed. Waiters then find
+    /// their grants with their heartbeats.
     sockets: Option<(WakeDir, Option<WakeSocket>)>,
     next_check: Instant,
 }
@@ -146,6 +149,7 @@ impl Worker {
         }
     }
 
+    /// Drops the database and the socket, and returns the jobs that were not executed.
     fn close(self) -> VecDeque<Job> {
         self.queue.into_remaining()
     }
@@ -238,7 +242,8 @@ impl Worker {
                     .for_each(|lock| self.execute_requests(vec![lock]));
             }
             Err(error) => {
-                // A request that was not executed and has time left gets another transaction.
+                // The transaction had the earliest deadline of its requests. If it certainly
+                // changed nothing, those with a later deadline get another transaction.
                 let has_time =
                     |request: &Request| !error.outcome_unknown() && request.deadline > deadline;
                 let (retried, failed): (Vec<_>, Vec<_>) =
@@ -254,6 +259,8 @@ impl Worker {
     }
 }
 
+/// True if a transaction changed nothing, and may have failed on a damaged row. The store reports
+/// such damage as a `Config` error.
 fn is_corruption(error: &Error) -> bool {
     error.kind() == ErrorKind::Config && !error.outcome_unknown()
 }
@@ -288,7 +295,8 @@ impl Notifier {
             self.claims.insert(request.claim);
         }
 
-        // Queue entries or wake-ups may have been lost, so all claims repeat their requests.
+        // A replaced database file may lack the queue entries, and a deleted socket misses
+        // wake-ups. So open a new socket, and have all claims repeat their requests.
         if store.take_replaced() || self.is_socket_gone() {
             // If this fails, waiters rely on their heartbeats.
             self.connect(store).ok();

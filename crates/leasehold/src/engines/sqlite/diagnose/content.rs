@@ -1,4 +1,7 @@
 //! Checks the content of a lock database: its type, its WAL, its integrity, and transactions.
+//!
+//! While a database is in use, SQLite keeps a write-ahead log (WAL, `-wal`) and its index (`-shm`)
+//! beside it. A *checkpoint* copies the WAL into the main file.
 
 use crate::engines::sqlite::file::with_suffix;
 use crate::engines::sqlite::store::{APPLICATION_ID, SCHEMA};
@@ -72,7 +75,8 @@ fn check_schema(path: &Path) -> (Finding, bool) {
     let mut version = int_at(60).unwrap_or(0);
     let is_sqlite = header.starts_with(b"SQLite format 3\0");
 
-    // Until its first checkpoint, which a reader can delay, a new database has them only in its WAL.
+    // Until its first checkpoint, which a reader can delay, a new database has these two values
+    // only in its WAL. So ask SQLite if the header lacks them.
     if is_sqlite
         && application == 0
         && let Ok(schema) = read_schema(path)
@@ -273,7 +277,8 @@ fn open(path: &Path, is_unused: bool) -> rusqlite::Result<Connection> {
     Ok(db)
 }
 
-/// Begins a transaction, and rolls it back. Skipped where no other process can delay it.
+/// Begins a write transaction, and rolls it back, to see whether another process blocks the
+/// database. Skipped without a WAL, since no process has the database open then.
 fn check_transaction(path: &Path, runtime: &Runtime) -> Option<Finding> {
     let id = "sqlite.transaction";
     if !with_suffix(path, "-wal").exists() {

@@ -11,7 +11,8 @@ use std::fs::{self, Metadata};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// A larger WAL is never checkpointed, because the database is always being read.
+/// A write-ahead log (WAL) only grows beyond this if a long-running reader keeps SQLite from
+/// clearing it.
 const MAX_WAL_SIZE: u64 = 64 << 20;
 /// No lock workload explains a larger database.
 const MAX_DB_SIZE: u64 = 1 << 30;
@@ -37,7 +38,8 @@ pub(super) fn check_all(config: &Config, url: &str) -> Result<Vec<Finding>, Erro
     };
 
     let directory = nearest_existing_dir(&config.path);
-    // A client creates missing directories for this user only.
+    // If the parent is missing, `directory` is a more distant ancestor, and the database will not
+    // be directly in it.
     let parent_exists = config.path.parent().is_some_and(Path::is_dir);
     // Windows has access control lists instead, which are not checked.
     let ids = files::user_and_group();
@@ -276,6 +278,8 @@ fn rate_space(free: u64, no_inodes: bool, observed: String) -> Finding {
     Finding::ok(id, "there is space for the lock database", observed)
 }
 
+/// Returns those that exist of the database, its WAL, the WAL's index, and the directory of the
+/// sockets by which clients wake each other.
 fn database_files(path: &Path) -> Vec<(PathBuf, Metadata)> {
     let path = resolve_links(path);
     let paths = ["", "-wal", "-shm", "-wake"]

@@ -1,6 +1,7 @@
 //! A temporary lock database for the test lock, if the real one does not exist yet.
 //!
-//! The real one would belong to the user who runs the checks, and its path may be mistyped.
+//! `doctor` must not create the real one: it would belong to the user who runs the checks, and its
+//! path may be mistyped.
 
 use super::files::nearest_existing_dir;
 use crate::engines::sqlite::config::Config;
