@@ -1,9 +1,15 @@
 //! Acquires and renews this process's access lease while the process uses locks.
 //!
-//! A process may use a store only while it has an *access lease* for it. The second store, a
-//! database, grants these for one store at a time, and each change of store starts a new *epoch*.
-//! One task runs a loop: `next_step` decides whether to join (acquire the lease), renew, leave or
-//! sleep, and `send_access` applies the reply.
+//! The *first* store is Redis, and the *second* is a database. A process may use a store only while
+//! it has an *access lease* for it. The database grants these for one store at a time, so a lock is
+//! never held in both, and each change of store starts a new *epoch*.
+//!
+//! One task runs a loop: `next_step` decides whether to *join* (acquire the lease), renew, *leave*
+//! (give it up) or sleep, and `send_access` applies the reply. Joining and leaving both end the
+//! previous access lease, so the process does either only while it holds no lock.
+//!
+//! A *failback* is a short window in which all processes pause their new claims at the same time.
+//! Under load, they would otherwise never all be without locks, and could not return to Redis.
 
 use super::{Route, Shared, State};
 use crate::engine::{DeferEvents, Engine, Reply};
@@ -16,7 +22,8 @@ use std::time::Duration;
 
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A client id that belongs to no process: see [`Shared::linger_request`].
+/// A client id that belongs to no process. Its access lease keeps the database in use after a
+/// process has left: see [`Shared::linger_request`].
 const DUMMY_CLIENT: u64 = 0;
 
 enum Next {
@@ -57,6 +64,7 @@ impl Shared {
         }
 
         let no_holds = self.holds_no_lock(state, now);
+        // These claims wait for an access lease, not in a lock's queue.
         let has_waiters = !state.waiting.is_empty();
 
         // Without an access lease, join for the waiting claims, or else make sure to have left.
@@ -82,8 +90,9 @@ impl Shared {
             return Next::SleepUntil(wake);
         };
 
-        // The store cannot change while this process has an access lease for it. But the lease must
-        // outlast all holds, or another process could get the same lock in the other store.
+        // The store cannot change while this process has an access lease for it, so give up the
+        // lease for a store that is down. But the lease must outlast all holds, or another process
+        // could get the same lock in the other store.
         let must_leave = access.store == WhichStore::First && state.health.is_down();
         if must_leave && no_holds {
             let op = if has_waiters {
@@ -94,8 +103,10 @@ impl Shared {
             return self.start_request(state, now, op);
         }
 
+        // An unused access lease is kept for a while, so that the next claim needs no join.
         if no_holds && !has_waiters && !self.is_lease_needed(state, now) {
-            // Do not wait until the first store counts as down: this process may exit before that.
+            // If the first store is failing, leave at once. This process may exit before that store
+            // counts as down, and its lease would then delay the switch for all others.
             let is_failing = access.store == WhichStore::First && state.health.is_failing();
             let is_idle = now.since(state.last_use) >= self.params.timeouts.renew_interval();
             if is_failing || (is_idle && now >= due) {
@@ -114,6 +125,8 @@ impl Shared {
         }
 
         self.flush_waiting(state);
+        // Sleep until the next renewal. Wake earlier for the next failback, or, if the process must
+        // leave, when its last hold expires.
         let wake = if must_leave {
             due.min(self.holds_end(state))
         } else {
@@ -133,7 +146,8 @@ impl Shared {
         let has_waiters = !state.waiting.is_empty();
         let has_left = state.lease.access(now).is_none();
 
-        // A join also ends the previous access lease. It is repeated while claims wait.
+        // A join for the first store also ends the previous access lease. It is refused while other
+        // processes still use the database, so it is repeated while claims wait.
         if no_holds && (!has_left || (has_waiters && now >= due)) {
             let op = AccessOperation::Join {
                 store: WhichStore::First,
@@ -162,13 +176,16 @@ impl Shared {
         if let Ok(Some(last)) = &state.last_reply
             && last.is_final()
         {
-            // No process will use the first store again, so its name does not matter.
+            // The epochs are used up, so locks stay in the database for good, and the first store
+            // no longer matters. Adopt the stored name, so that a different one is not rejected.
             request.first = last.first.as_str().into();
         }
 
         Next::Send(request)
     }
 
+    /// Builds a request to the database. `wish` is the operation, and `span` the duration of the
+    /// lease. The database's engine fills in `history`, with which it detects its own failover.
     fn access_request(&self, number: u64, op: AccessOperation) -> AccessRequest {
         let first = Arc::clone(&self.params.first_name);
         let span = self.params.timeouts.access_lease;
@@ -232,6 +249,7 @@ impl Shared {
         self.holds_end(state) <= now
     }
 
+    /// Returns the instant by which all holds of this process have ended, unless they are renewed.
     fn holds_end(&self, state: &State) -> Instant {
         state
             .claims
@@ -252,6 +270,7 @@ impl Shared {
         let now = self.runtime().now();
         let timeouts = self.params.timeouts;
 
+        // Unless the reply says otherwise, try again soon.
         let mut due = now + timeouts.probe_interval();
         if let Ok(reply) = &reply {
             state.lease.on_reply(
@@ -261,6 +280,7 @@ impl Shared {
                 timeouts.access_lease,
             );
             self.schedule_failback(&mut state, reply);
+            // After any reply but a grant, the database has no access lease of this process.
             match request.operation() {
                 _ if reply.granted => due = now + timeouts.renew_interval(),
                 AccessOperation::Leave => {
@@ -276,7 +296,8 @@ impl Shared {
             due = due.min(self.failback_end(&state));
         }
 
-        // Claims that arrived while the access lease was being given up need a new one first.
+        // After a successful leave, the next request is due at once. The claims that arrived
+        // meanwhile keep waiting for that join, instead of failing now.
         if due > now {
             self.flush_waiting(&mut state);
         }
@@ -325,10 +346,12 @@ impl Shared {
             .unwrap_or_else(|| Err(Error::unanswered()))
     }
 
-    /// Returns a request that keeps the database in use for a while after this process leaves, if
-    /// it cannot reach the first store. Otherwise the store would change with each command if short
-    /// commands alternate between this host and one that reaches the first store.
-    // Safe: the request can neither change the store nor end the access lease of any process.
+    /// Returns a request that keeps the database in use for one more access lease after this
+    /// process leaves, if it cannot reach the first store. Otherwise, if short commands alternate
+    /// between this host and one that reaches the first store, each would change the store and use
+    /// up an epoch.
+    // This is safe: it only renews the dummy client's lease in the current epoch, which can neither
+    // change the store nor end the access lease of any process.
     fn linger_request(&self) -> Option<AccessRequest> {
         let state = self.state();
         let last = state.last_reply.as_ref().ok()?.as_ref()?;
@@ -336,7 +359,8 @@ impl Shared {
             return None;
         }
 
-        // The database's clock provides an increasing request number.
+        // All processes share the dummy client, so its request numbers come from the database's
+        // clock, which makes them increase.
         let number = last.now.as_nanos();
         let op = AccessOperation::Renew { epoch: last.epoch };
         Some(AccessRequest {
@@ -430,12 +454,14 @@ impl Shared {
     /// Reads which store is in use. Fails if other clients use a different first store.
     pub(super) async fn check_other_clients(&self) -> Result<(), Error> {
         let deadline = self.runtime().now() + DATABASE_TIMEOUT;
+        // `Look` only reads, so it needs no request number.
         let read = self.access_request(0, AccessOperation::Look);
         let database = self.second.get().expect("the database is opened first");
         let mut reply = database.access(read, deadline).await?;
 
         if self.has_store_mismatch(&reply) && !self.context.events.is_read_only() {
-            // Those clients may have exited, and left only the lease of a linger request behind.
+            // Those clients may have exited, and left only the dummy client's lease behind. So end
+            // that lease, with a request number above all of its earlier ones, and check again.
             let leave = self.access_request(u64::MAX, AccessOperation::Leave);
             reply = database
                 .access(
@@ -465,6 +491,7 @@ impl Shared {
         &self,
         deadline: Instant,
     ) -> Result<(Arc<dyn Engine>, u16), Error> {
+        // With in-memory locks as the fallback, there is no database to ask.
         let (which, epoch) = if self.params.local_unsafe {
             (
                 if self.state().health.is_down() {

@@ -43,20 +43,24 @@ impl std::fmt::Debug for Fallback {
 
 /// The URLs of the two stores, and the settings derived from them.
 pub(crate) struct Config {
+    /// The URL of Redis. `second` is that of the fallback.
     pub(crate) first: String,
-    /// The first URL without secrets.
+    /// The first URL without secrets. The database compares it between clients, which must all use
+    /// the same first store.
     pub(crate) first_name: Arc<str>,
     pub(crate) second: String,
     pub(crate) timeouts: Timeouts,
+    /// Which processes can share the locks of the first store.
     pub(crate) reach: Reach,
     pub(crate) local_unsafe: bool,
 }
 
-/// Locks with a fallback have their own keys. They therefore never exclude a client without a
-/// fallback, so that this misconfiguration is noticed early.
+/// Locks with a fallback have their own keys. With shared keys, a client that lacks the fallback
+/// would be excluded only until the first outage. This way it is never excluded, so the
+/// misconfiguration is noticed early.
 const KEY_PREFIX: &str = "fallback:";
 
-/// For tests only: shortens the access lease.
+/// For tests only: shortens the *access lease*, a process's permission to use one of the stores.
 const LEASE_OPTION: &str = "access_lease_ms";
 
 /// For tests only: names the first store, which tests reach at several addresses.

@@ -3,6 +3,10 @@
 //! A failed request makes it `Failing`, and it is `Down` once probes have kept failing for the
 //! failure timeout. After a successful probe it is `Recovering`, and it is `Up` again only after a
 //! whole recovery period without a failure.
+//!
+//! The *first store* is Redis. A process may use it only while it has an *access lease* from the
+//! fallback database. Each change of health wakes the task for that lease (`lease_wakeup`), which
+//! decides whether to switch stores.
 
 use super::{Shared, State};
 use crate::engine::{Operation, Reply, Request};
@@ -127,6 +131,7 @@ impl Shared {
         let Some(store) = self.first.get() else {
             return;
         };
+        // Any name will do, since only the success of the read matters.
         let Ok(name) = ResourceName::new("leasehold-look") else {
             return;
         };
@@ -145,7 +150,8 @@ impl Shared {
         }
     }
 
-    /// Acquires and releases a lock in the first store, which may respond but reject writes.
+    /// Acquires and releases a lock in the first store. A read would not do, since a server may
+    /// respond but reject writes.
     async fn probe(self: &Arc<Shared>) -> Result<(), Error> {
         let Some(store) = self.first.get() else {
             return self.open_first().await;
@@ -162,6 +168,7 @@ impl Shared {
         }
 
         let claim = ClaimId::new(client, self.runtime().random());
+        // The claim never queues, so the two durations of a queue entry (`place_…`) do not matter.
         let terms = LeaseTerms {
             ttl: PROBE_TIMEOUT,
             lock_delay: Duration::ZERO,
@@ -190,8 +197,9 @@ impl Shared {
             }
         }
 
+        // Replies arrive as events, and `update_health` stores their result in `last_outcome`. Any
+        // result since the probe started will do: a reply to another claim proves just as much.
         let outcome = loop {
-            // A reply to any other claim proves just as much.
             if let Some((_, outcome)) = self
                 .state()
                 .last_outcome
@@ -215,6 +223,8 @@ impl Shared {
         outcome
     }
 
+    /// Records a reply of the first store. A failure changes the health at once, but only `monitor`
+    /// declares the store healthy again.
     pub(super) fn update_health(&self, state: &mut State, reply: &Reply) {
         let outcome = match reply {
             Reply::Claim(reply) => reply.as_ref().map(drop),

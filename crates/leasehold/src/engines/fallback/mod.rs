@@ -1,8 +1,14 @@
 //! An engine with two stores: a fast one, and a fallback that serves locks while it is down.
 //!
-//! `leasehold_core::access` defines the protocol. This engine maintains the process's access lease,
-//! sends each claim to the store in use, and makes each hold expire no later than the access lease.
-//! A *failback* is an attempt to move the locks back to the first store.
+//! The *first* store is Redis, and the *second* is a database. A process may use a store only while
+//! it has an *access lease* for it, and the database grants these for one store at a time. Each
+//! change of store starts a new *epoch*. `leasehold_core::access` defines the protocol.
+//!
+//! This engine maintains the process's access lease, sends each claim to the store in use, and
+//! makes each hold expire no later than the access lease. So no lock is held in both stores at
+//! once. A *failback* is an attempt to move the locks back to the first store.
+//!
+//! With `local_unsafe`, the second store is this process's memory, and there is no access lease.
 
 mod access;
 mod config;
@@ -36,6 +42,7 @@ pub(crate) struct FallbackEngine {
 struct Shared {
     params: FallbackParams,
     context: Context,
+    /// Empty until the first store has been reached once.
     first: OnceLock<Arc<dyn Engine>>,
     second: OnceLock<Arc<dyn Engine>>,
     state: Mutex<State>,
@@ -47,12 +54,14 @@ struct Shared {
 
 struct State {
     lease: AccessLease,
+    /// The health of the first store.
     health: Health,
     /// The time and result of the first store's last reply. Recorded only while it is not up.
     last_outcome: Option<(Instant, Result<(), Error>)>,
     claims: FxHashMap<ClaimId, SentClaim>,
     /// Claims that wait for an access lease.
     waiting: Vec<Request>,
+    /// When a claim was last sent or finished. An idle process gives up its access lease.
     last_use: Instant,
     /// When the next failback starts. This is the same moment in all processes.
     failback_at: Instant,
@@ -197,6 +206,7 @@ impl Engine for FallbackEngine {
             hand_off: first.hand_off && second.hand_off,
             spare_tokens: first.spare_tokens && second.spare_tokens,
             one_token_order: first.one_token_order && second.one_token_order,
+            // A hold depends on the access lease of its process, so it cannot outlive that process.
             detached_holds: false,
             longest_beat: first
                 .max_heartbeat_interval()
@@ -216,6 +226,7 @@ impl Engine for FallbackEngine {
             Operation::Claim(_) => match self.shared.route_claim(&mut state, &request) {
                 Route::Forward(store) => store,
                 Route::Stale => return Some(Reply::Claim(Ok(ClaimReply::Stale))),
+                // Keep the claim's latest request until the access lease's task sends or fails it.
                 Route::NoAccess => {
                     state
                         .waiting
@@ -327,7 +338,7 @@ impl Engine for FallbackEngine {
     }
 
     fn discard(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<()> {
-        // Redis keeps no data for a free lock.
+        // Redis keeps no data for a free lock, so only the database can have any to discard.
         let database = self.shared.store(WhichStore::Second);
         database
             .expect("`connect` opens the second store")
@@ -386,7 +397,7 @@ impl Shared {
     }
 
     fn runtime(&self) -> &Runtime {
-        &self.context.world
+        self.context.runtime()
     }
 
     fn store(&self, which: WhichStore) -> Option<&Arc<dyn Engine>> {
@@ -470,8 +481,9 @@ impl Shared {
             return Route::Stale;
         }
 
-        // A waiter may be granted the lock until its queue entry expires. That lease counts from
-        // this request.
+        // A grant from the queue lasts as long as the queue entry would have: `place_life` from
+        // this request. Such a lease is not shortened afterwards, so the access lease must cover
+        // all of it now.
         let too_short = access.end.since(now) < request.terms.place_life;
         let store_is_down = access.store == WhichStore::First && state.health.is_down();
         if too_short || self.is_failing_back(state, now) || store_is_down {
@@ -525,7 +537,7 @@ impl Shared {
         Some(Ok(store))
     }
 
-    /// Sends a request about another client's claim to the store in use.
+    /// Sends a request about another client's claim, such as a force-release, to the store in use.
     fn send_as_operator(self: &Arc<Shared>, request: Request) -> Option<Reply> {
         let shared = Arc::clone(self);
         self.runtime().spawn(async move {

@@ -1,4 +1,7 @@
 //! The parameters and timeouts of a fallback.
+//!
+//! The *first* store is Redis. A process may use it, or the fallback database, only while it has an
+//! *access lease* from that database. A *failback* is an attempt to move the locks back to Redis.
 
 use crate::engine::{Capabilities, Context, Engine, EngineFuture, Reach};
 use crate::error::Error;
@@ -51,7 +54,8 @@ impl Timeouts {
         Timeouts { access_lease }
     }
 
-    /// Also how long the process keeps its access lease after its last lock.
+    /// How often the access lease is renewed, and how long the process keeps it after its last
+    /// lock.
     pub(super) fn renew_interval(self) -> Duration {
         self.access_lease / 4
     }

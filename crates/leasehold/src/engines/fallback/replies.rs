@@ -45,8 +45,8 @@ impl Shared {
                     Some(sent) if !self.access_left(&state, now, &sent).is_zero() => {
                         Event::Granted(self.limit_grant(&mut state, now, sent, grant))
                     }
-                    // The grant arrived too late. The claim's next request detects that, and the
-                    // claim is released.
+                    // The access lease of the claim's epoch has ended, so the grant must not be
+                    // used. The claim's next request detects that, and the claim is released.
                     Some(_) => Event::AskAgain(grant.claim),
                     None => return,
                 }
@@ -55,6 +55,7 @@ impl Shared {
             | Event::Revoked(claim)
             | Event::ServerFailed(claim, _)
             | Event::Unprotected(claim) => {
+                // Drop an event from the store that does not have this claim.
                 if self
                     .state()
                     .claims
@@ -106,10 +107,13 @@ impl Shared {
     /// earlier epoch gets an expired lease, so the holder's state machine releases it.
     fn limit_grant(&self, state: &mut State, now: Instant, sent: SentClaim, grant: Grant) -> Grant {
         let remaining = self.access_left(state, now, &sent);
+        // `bound` is the length of the lease. It counts from when the request was sent, which is
+        // before `now`, so a lease of `remaining` ends within the access lease.
         let bound = match grant.bound {
             LeaseSpan::FromSend(ttl) => LeaseSpan::FromSend(ttl.min(remaining)),
             _ if remaining.is_zero() => LeaseSpan::FromSend(Duration::ZERO),
-            // A request is only sent if the access lease outlasts its queue entry.
+            // A grant from the queue lasts as long as its queue entry. It needs no limit, because a
+            // claim is only sent if the access lease outlasts that entry.
             bound => bound,
         };
 
