@@ -61,8 +61,9 @@ impl Call {
 ///   request was sent.
 /// - The server loses its data. The counter is then below the *floor*, the smallest token that the
 ///   client accepts.
-/// - An operator revokes the lock immediately. On a shared connection, that message precedes the
-///   reply to `INCR`. Otherwise, `GET` shows that the key is gone.
+/// - An operator force-releases the lock, which publishes a message first. On a subscribed
+///   connection, that message precedes the reply to `INCR`. On any other, `GET` shows that the key
+///   is gone.
 ///
 /// Several claims may share one `INCRBY`. The argument holds for each of them if all `SET` come
 /// before it, all `GET` after it, and no release is sent in between.
@@ -100,9 +101,11 @@ impl NativeClaim<'_> {
     }
 }
 
-/// Returns the value of a lock's key while `claim` holds it and no other claim has waited. It
-/// includes the lock delay, since a release must know whether the lease itself has expired. The `+`
-/// distinguishes it from foreign clients' values, which may also be 32 digits.
+/// Returns the value of a lock's key while `claim` holds it and no other claim has waited.
+///
+/// The key outlives the lease by the lock delay. So the value includes that delay, from which a
+/// script can tell whether the lease itself has expired. The `+` distinguishes the value from those
+/// of foreign clients, which may also be 32 digits.
 pub fn lock_value(claim: ClaimId, lock_delay: Duration) -> String {
     let mut value = String::with_capacity(48);
     value.push_str(str::from_utf8(&claim.digits()).expect("digits are ASCII"));
@@ -166,7 +169,9 @@ pub fn release_batch(holds: impl IntoIterator<Item = (String, ClaimId)>) -> Call
     }
 }
 
-/// Renews a lease, and reserves up to `tokens` spare tokens.
+/// Renews a lease, and reserves up to `tokens` spare tokens for hand-offs within the client.
+///
+/// The queue and the counter are arguments instead of keys: see `Call::declaring_all_keys`.
 pub fn renew(keys: Keys, claim: ClaimId, terms: LeaseTerms, tokens: u32) -> Call {
     let args = vec![
         claim.to_string(),
@@ -202,7 +207,8 @@ pub fn renew_batch(holds: impl IntoIterator<Item = (String, ClaimId, Duration)>)
     }
 }
 
-/// Raises a token counter to the server's clock.
+/// Raises a token counter to the server's clock in µs, so that tokens keep increasing after the
+/// server has lost its data.
 pub fn raise(counter: &str) -> Call {
     Call {
         script: &RAISE,

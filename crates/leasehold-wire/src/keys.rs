@@ -145,7 +145,8 @@ impl Space {
     }
 }
 
-/// For each slot, the smallest number that maps to it when used as a hash tag.
+/// For each slot, the smallest number that maps to it when used as a hash tag. With that tag, a key
+/// lands in the slot of its lock, whose own key need not have a tag.
 static SLOT_TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
     let mut numbers = vec![None; SLOTS];
     let mut missing = SLOTS;
@@ -185,7 +186,8 @@ impl fmt::Display for PrefixError {
 
 impl std::error::Error for PrefixError {}
 
-/// Returns the text between a key's first `{` and the next `}`, unless it is empty.
+/// Returns a key's *hash tag*: the text between its first `{` and the next `}`, unless it is empty.
+/// A Cluster hashes only the tag, so keys with the same tag share a slot.
 fn hash_tag(key: &str) -> Option<&str> {
     let (_, rest) = key.split_once('{')?;
     let (tag, _) = rest.split_once('}')?;

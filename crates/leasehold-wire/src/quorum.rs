@@ -1,7 +1,10 @@
 //! Locks on a quorum of independent servers (nodes): key names, calls, replies and membership.
 //!
-//! This is the wire format of Redlock; `leasehold_core::quorum` explains votes and ballots. Two
-//! more things are stored on the nodes. The *gate* is an ordinary lock on one node, at which
+//! This is the wire format of Redlock. A claim holds a lock if a majority of the nodes *votes* for
+//! it in one round. The round's number, its *ballot*, becomes the fencing token, and a node rejects
+//! a ballot that is not larger than those it has accepted for the lock.
+//!
+//! Two more things are stored on the nodes. The *gate* is an ordinary lock on one node, at which
 //! waiters queue so that one of them at a time requests votes. The *membership* is each node's
 //! record of its quorum, which keeps a node from voting while it may have forgotten earlier votes.
 
@@ -48,7 +51,8 @@ impl QuorumKeys {
         }
     }
 
-    /// The lock's field in the hash of ballots. Locks with the same slot share one.
+    /// The lock's field in the hash of ballots. The Cluster slot only serves as a hash function
+    /// here: locks with the same slot share a field, which bounds the size of the hash.
     fn slot(&self) -> String {
         slot(&self.lock).to_string()
     }
@@ -178,7 +182,8 @@ pub fn quorum_renew(
     }
 }
 
-/// Requests the gate, with the lifetime of a queue entry as its TTL.
+/// Requests the gate. Its TTL is the lifetime of a queue entry (`place_life`), since its holder is
+/// still a waiter, and keeps it with heartbeats.
 pub fn gate_claim(
     keys: &QuorumKeys,
     claim: ClaimId,
@@ -345,7 +350,7 @@ pub enum MemberState {
     /// The node may have lost votes, so it does not vote until this time, in µs since 1970
     /// according to most nodes' clocks.
     Quarantined(u64),
-    /// The node votes, for ballots above this one.
+    /// The node votes. It may have forgotten ballots up to this one, so clients use larger ones.
     Votes(u64),
 }
 

@@ -3,7 +3,8 @@
 //! Semaphores and read-write locks on Redis use it. The client applies the locking rules to the
 //! record's text, and the two scripts only store it: `create` for a free lock, and `swap` to
 //! replace a record by compare-and-swap. Each write gets a *write number* from the token counter,
-//! which is both the record's version and the first token that the write may issue.
+//! which is both the record's version and the first token that the write may issue. The times in
+//! the text are offsets from its *base time*, an instant on the server's clock.
 
 use crate::call::{Call, ceil_micros, ceil_millis};
 use crate::keys::Keys;

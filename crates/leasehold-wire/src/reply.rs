@@ -75,7 +75,7 @@ pub enum Record {
     Cooldown(ClaimId),
     /// An operator revoked the hold.
     Revoked(ClaimId),
-    /// A foreign client's value.
+    /// Any other value: a foreign client's, a Redlock vote, or the record of a lock with permits.
     Foreign(Vec<u8>),
 }
 
@@ -130,7 +130,8 @@ pub struct LockState {
     pub left: Option<Duration>,
 }
 
-/// The reply to the native claim.
+/// The reply to a *native* claim, which takes a free lock with `SET NX` and draws its token with
+/// `INCR`, without a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NativeOutcome {
     /// The key was set. Contains the counter, or the reply that prevented reading it.
@@ -224,7 +225,8 @@ pub enum ReleaseOutcome {
     Absent,
     /// The claim is not known, and another claim holds the lock.
     Taken(LockState),
-    /// The claim still holds: make the same call again.
+    /// The script has reached its limit of expired queue entries to remove, and the claim still
+    /// holds: make the same call again.
     Again,
 }
 
@@ -449,7 +451,7 @@ impl Push {
     }
 }
 
-/// An entry of a client's registry.
+/// An entry of a client's *registry*, the hash that shows its claims to `list`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegistryEntry {
     /// When the claim entered its state, in ms since 1970 by the server's clock.

@@ -92,7 +92,8 @@ pub fn scripts() -> impl Iterator<Item = &'static Script> {
     ALL.into_iter().chain([&RELEASE_BATCH, &RENEW_BATCH])
 }
 
-/// The scripts of version 0.3.0. The length is part of this type, so only [`scripts`] has newer ones.
+/// The scripts of version 0.3.0. The length is part of this public type and cannot change, so newer
+/// scripts are only in [`scripts`].
 pub static ALL: [&Script; 16] = [
     &CLAIM,
     &RELEASE,
