@@ -80,11 +80,12 @@ pub enum Protocol {
     Leasehold,
     /// SETNX, then DEL: no expiry
     Setnx,
-    /// SETNX, then PEXPIRE; DEL by each client that believes to hold
+    /// SETNX, then PEXPIRE; released by DEL, even if another client holds the lock by then
     SetnxExpire,
-    /// SET NX PX; deleted only by its owner; no token
+    /// SET NX PX; a release deletes only the client's own key; no token
     SetNxEx,
-    /// The same on a majority of several servers, as published; no token, no quarantine
+    /// SET NX PX on a majority of several servers, as published; no token, and a server that has
+    /// lost its data votes again at once
     Redlock,
 }
 
@@ -101,8 +102,8 @@ Without --verify, three measurements, each with its own names: uncontended (cycl
 Jain's fairness index: 1 if every task got the lock equally often), and the hand-off latency between two clients \
 (from one's release to the other's grant).
 
-With --verify, N processes of M buyers each sell a stock of K items under one lock: a buyer acquires, \
-reads the stock, thinks for 2 ms, and sells the last item. Some processes are killed while one of \
+With --verify, N processes of M buyers each sell a stock of K items under one lock: a buyer acquires the lock, \
+reads the number of items left, waits 2 ms, sells the item with that number, and writes back that number minus one. Some processes are killed while one of \
 their buyers holds the lock; one is paused between its last check of the lock and its sale, until the lock has expired and others have sold. With Leasehold the stock compares the lock's \
 fencing token in the same step as the sale and refuses an older one (\"fenced\"); a second run without that check is shown for comparison, and does not affect the exit code. The other protocols have no token; they need a \
 redis:// URL, and redlock a redlock:// URL. A run ends at the first item that is sold twice.

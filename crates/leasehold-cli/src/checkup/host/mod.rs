@@ -102,7 +102,9 @@ fn check_sync() -> Finding {
         return Finding::ok(id, "the time of day is synchronised", observed);
     }
 
-    // Only a lock file's lowest token depends on this clock. VMs are often synchronised externally.
+    // No lease depends on this host's time of day. Only the tokens of a `sqlite:` store do: they
+    // never fall below it, so that they keep increasing if the file is lost. Also, a virtual
+    // machine is often synchronised from outside, unknown to its kernel. So this is only a note.
     let observed = "the kernel's clock is marked unsynchronised";
     Finding::note(id, "the clock is not synchronised", observed)
         .means(
@@ -111,6 +113,8 @@ fn check_sync() -> Finding {
         .remedy("timedatectl set-ntp true")
 }
 
+/// Returns the finding for a check that could not run. It is `ok` because a forbidden `adjtimex` is
+/// normal in containers, and no sign of a bad clock. Its title says that nothing was read.
 fn not_visible(id: &'static str) -> Finding {
     let observed = "adjtimex is not allowed, as in some containers";
     Finding::ok(
@@ -122,6 +126,7 @@ fn not_visible(id: &'static str) -> Finding {
 
 fn check_namespace() -> Finding {
     let id = "host.time_namespace";
+    // Each line is `CLOCK SECONDS NANOSECONDS`, the offset of one clock from that of the host.
     let offsets = std::fs::read_to_string("/proc/self/timens_offsets").unwrap_or_default();
     let shifted: Vec<String> = offsets
         .lines()
@@ -135,7 +140,7 @@ fn check_namespace() -> Finding {
     }
 
     Finding::note(id, "this is a time namespace of its own", shifted.join(", "))
-        .means("locks stay safe; of a sqlite: store that is shared with others, a dead holder's lock is free only one TTL and 1 % after it was first seen")
+        .means("locks stay safe; but if a sqlite: store is shared with another time namespace, the lock of a holder that dies there is free only after it was seen unchanged for one TTL plus 1 %")
 }
 
 /// Checks that `leasehold run` can terminate every process that its command started.
@@ -149,6 +154,7 @@ fn check_processes() -> Finding {
     // This was only a test, so undo it.
     let _ = set_child_subreaper(None);
 
+    // Setting the signal to its current value tests the call, and changes nothing.
     let death_signal = parent_process_death_signal().and_then(set_parent_process_death_signal);
     if death_signal.is_err() {
         missing.push("no parent-death signal");
