@@ -65,6 +65,7 @@ fn main() -> ExitCode {
                 None => drop(error.print()),
             }
 
+            // Scripts pass the output of `acquire` to `eval`, which would succeed if it were empty.
             if argv.get(1).is_some_and(|arg| arg == "acquire")
                 && !argv.iter().any(|arg| arg == "--json")
             {

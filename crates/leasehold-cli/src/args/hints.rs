@@ -7,7 +7,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser};
 use std::ffi::OsString;
 
-/// Options of `flock` and other lock tools, the equivalent option here, and the hint.
+/// Options of `flock` and other lock tools, an option of ours, and a hint. The hint is given only
+/// if the subcommand has that option of ours.
 const FOREIGN_OPTIONS: [(&[&str], &str, &str); 9] = [
     (
         &[
@@ -141,7 +142,7 @@ fn foreign_option_hint(argv: &[OsString], error: &clap::Error) -> Option<String>
     Some(format!("there is no {given}: {hint}"))
 }
 
-/// Also suggests a missing `run`.
+/// Handles a subcommand of another tool, and a lock name with no `run` before it.
 fn foreign_command_hint(argv: &[OsString], error: &clap::Error) -> Option<String> {
     let is_mistyped = error.get(ContextKind::SuggestedSubcommand).is_some();
     if error.kind() != ErrorKind::InvalidSubcommand || is_mistyped {

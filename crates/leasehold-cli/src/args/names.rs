@@ -22,7 +22,8 @@ const QUOTES: [char; 8] = ['“', '”', '„', '‘', '’', '‚', '«', '»']
 /// Returns a warning with the likely intent for each suspicious name. `command` is `argv`, parsed.
 pub fn name_warnings(command: &Command, argv: &[OsString]) -> Vec<String> {
     let names = names_to_check(command);
-    // The usual command line should not pay for building the table of options again.
+    // A single ASCII name has none of these mistakes, so the usual command line does not pay for
+    // building clap's table of options again.
     if names.len() < 2 && names.iter().all(|name| name.is_ascii()) {
         return Vec::new();
     }
@@ -93,7 +94,7 @@ impl CommandLine<'_> {
             .with_plain_dashes(at)
             .or_else(|| self.with_plain_quotes(at))
             .or_else(|| self.without_invisible(at));
-        // A command needs a name, so its only one is no stray word.
+        // A command needs a name, so if it has only one, that is not a misplaced part of an option.
         if typographic.is_some() || names.len() < 2 {
             return typographic;
         }
@@ -157,7 +158,7 @@ impl CommandLine<'_> {
         };
         self.option(option).filter(|option| takes_time(option))?;
 
-        // In `--ttl 1m 5m 1h`, the names may be those of intervals.
+        // If every name is a time, as in `--ttl 1m 5m 1h`, the locks may really be named so.
         if names
             .iter()
             .all(|&name| parse_duration(&self.words[name]).is_ok())
@@ -169,7 +170,8 @@ impl CommandLine<'_> {
             .take_while(|next| names.contains(next))
             .take(names.len() - 1);
         let times = adjacent.map(|end| format!("{value} {}", self.words[at..=end].join(" ")));
-        // A time has few parts, and a run may have thousands of names.
+        // Take the longest that parses. A time has few parts, and a run may have thousands of
+        // names, so only eight are tried.
         let time = times
             .take(8)
             .filter(|time| parse_duration(time).is_ok())

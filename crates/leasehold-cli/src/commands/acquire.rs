@@ -90,7 +90,8 @@ pub fn fail_eval(code: Code) -> Result<(), Fault> {
         return Ok(());
     }
 
-    // With `--busy-exit 0` the script itself must exit, successfully.
+    // `(exit N)` only makes `eval` fail. With `--busy-exit 0`, `eval` would then succeed, so the
+    // script itself must exit instead.
     print(&if code == exit::OK {
         "exit 0\n".into()
     } else {
@@ -125,6 +126,7 @@ async fn acquire_and_detach(args: &Acquire, store: &Store) -> Result<Detached, F
     let request = LockRequest {
         lock,
         waiting: args.waiting.to_options(),
+        // A store does not record the TTL, so `renew` and `run --claim` read it from this name.
         program: format!(
             "{PROGRAM_PREFIX}{}--ttl {}",
             lock.share,

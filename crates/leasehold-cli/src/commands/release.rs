@@ -104,8 +104,8 @@ fn force_release(args: &Release) -> Result<Code, Fault> {
     Ok(exit::OK)
 }
 
-/// Returns the longest remaining lease of the lock's detached holds, which no process may be
-/// watching. It only adds a hint, so an error is ignored.
+/// Returns the longest remaining lease of the lock's detached holds. Such a hold may have no
+/// process that releases it after a revocation. This only adds a hint, so an error is ignored.
 async fn detached_lease(client: &Client, name: &str) -> Option<Duration> {
     let lock = client.inspect(name).await.ok()?;
     lock.holders

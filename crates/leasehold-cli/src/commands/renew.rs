@@ -59,7 +59,7 @@ async fn extend(client: &Client, args: &Renew, claim: ClaimId) -> Result<Option<
 
     let renewed = client.detached_hold(&args.name, claim)?.renew(ttl).await?;
 
-    // The store never shortens a lease.
+    // The store never shortens a lease, so the time left is the larger of the old one and the TTL.
     let remaining = holder
         .and_then(|holder| holder.lease_left)
         .unwrap_or_default();

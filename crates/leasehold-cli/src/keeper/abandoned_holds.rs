@@ -1,8 +1,8 @@
 //! Releases the locks of a `leasehold` process that was killed.
 //!
-//! The keeper calls this once the command's processes are gone, and the standby if the run died
-//! before its command started. Neither has the guards, so they connect anew and release by claim
-//! ID.
+//! Two helper processes of `leasehold run` call this: the keeper, once the command's processes are
+//! gone, and the *standby*, if the run died before its command started. Neither has the guards, so
+//! they connect anew and release by claim ID.
 
 use super::messages::HeldLock;
 use crate::os::{new_runtime, now};
@@ -32,6 +32,8 @@ pub fn release(holds: &[HeldLock], is_done: bool, deadline: Instant) {
 
     let cooldown_end = Instant::from_nanos(if is_done { first.cooldown_end_ns } else { 0 });
     let starts_cooldown = now() < cooldown_end;
+    // After a failed release the lease just expires, which loses nothing but a cooldown. So only a
+    // release with a `--min-hold` cooldown is worth waiting through an outage.
     let retry_until = if starts_cooldown { deadline } else { now() };
 
     let are_released = runtime.block_on(async {
@@ -40,6 +42,8 @@ pub fn release(holds: &[HeldLock], is_done: bool, deadline: Instant) {
         };
 
         let are_released = release_all(&client, holds, cooldown_end, retry_until).await;
+        // Tell monitors that the holder of an unfinished job crashed, unless the store is down.
+        // They would otherwise see an ordinary release.
         if let (false, Some(_)) = (is_done, are_released) {
             let claims = holds.iter().filter_map(|hold| hold.claim.parse().ok());
             notices::post(&client, claims.map(Notice::Abandoned).collect()).await;
@@ -75,6 +79,7 @@ async fn release_all(
     let mut timeouts = 0;
 
     for hold in holds {
+        // The holder did not release the lock itself, so `--lock-delay` applies too.
         let cooldown = cooldown_end
             .since(now())
             .max(Duration::from_millis(hold.delay_ms));

@@ -4,6 +4,9 @@
 //! process that renews the lease. The keeper passes in events and the time, and performs the
 //! returned `TreeAction`. Without a renewal, SIGKILL comes `reserve` before the deadline, and
 //! SIGTERM `grace` before that.
+//!
+//! *Leftovers* are the processes of the tree that outlive the command. A *hang-up* is the closing
+//! of the connection to `leasehold`, which means that it has died.
 
 use leasehold::Instant;
 use std::time::Duration;
@@ -29,8 +32,9 @@ impl KillTimes {
         }
     }
 
-    /// Returns the maximum grace period. A longer one would terminate healthy runs between
-    /// renewals.
+    /// Returns the maximum grace period. A holder renews when two thirds of its TTL are left, and
+    /// SIGTERM is due when `grace + reserve` is left. So a much longer one would terminate healthy
+    /// runs between renewals.
     pub fn max_grace(ttl: Duration) -> Duration {
         ttl / 3
     }
@@ -58,8 +62,10 @@ pub struct TreeRules {
     timeout_at: Instant,
     is_timed_out: bool,
     stage: TreeStage,
+    /// True once the command itself has exited.
     has_exited: bool,
     is_hung_up: bool,
+    /// True once `leasehold` has reported a loss, even if the tree is not terminated for it.
     reported_lost: bool,
     /// True while the keeper may release the lock if `leasehold` dies.
     is_releasable: bool,
@@ -69,6 +75,7 @@ pub struct TreeRules {
     awaits_leftovers: bool,
 }
 
+/// How far the termination has come. `lost` is true if the lease caused it, which fails the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TreeStage {
     /// No signal has been sent.
@@ -131,7 +138,8 @@ impl TreeRules {
             TreeStage::Watching => {
                 self.terminate(now, now + self.times.grace, !self.awaits_leftovers)
             }
-            // Already terminating. `lost` is kept: a command that exited in time lost nothing.
+            // Already terminating, perhaps for a timeout or for leftovers. `lost` keeps its value,
+            // so that a later loss does not turn such a run into a lost one.
             TreeStage::Terminating { kill_by, lost } => {
                 self.stage = TreeStage::Terminating {
                     kill_by: kill_by.min(now + self.times.grace),
@@ -146,6 +154,7 @@ impl TreeRules {
     /// Handles the death of `leasehold`, after which no renewal will be reported.
     pub fn on_hangup(&mut self, now: Instant) -> Option<TreeAction> {
         self.is_hung_up = true;
+        // The keeper does not release a lease that it had already given up as lost.
         self.is_releasable &= !self.was_lost();
         self.handle_loss(now)
     }

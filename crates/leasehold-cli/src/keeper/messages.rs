@@ -1,6 +1,7 @@
 //! The messages between `leasehold` and its keeper: first the setup, then requests and events.
 //!
-//! The JSON names are fixed, because the binary may be replaced while `run` is running.
+//! The binary may be replaced while `run` is running, so the keeper may be of another version. The
+//! JSON names are therefore fixed, and `rename` keeps those of earlier versions.
 
 use super::kill_rules::KillTimes;
 use crate::store::Store;
@@ -73,7 +74,8 @@ pub enum KeeperRequest {
 /// An event that the keeper reports to `leasehold`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeeperEvent {
-    /// The command started in this process group, which is killed too if the keeper dies.
+    /// The command started in this process group. Sent only where the process tree is not visible,
+    /// so that `leasehold` can kill the group if the keeper dies.
     Started(i32),
     /// The command could not be started, with this OS error code.
     NotStarted(i32),

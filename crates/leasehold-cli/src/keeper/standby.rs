@@ -58,7 +58,8 @@ pub fn main(args: &[OsString]) -> ExitCode {
         }
     };
 
-    // No command has run, so neither `--min-hold` nor `--lock-delay` applies.
+    // No command has run, so neither `--min-hold` nor `--lock-delay` applies. The arguments of
+    // `release` below say that the job is not done, and that an outage is not waited for.
     let holds = std::iter::from_fn(|| json_lines::decode_next::<HeldLock>(&mut received));
     let holds: Vec<_> = holds
         .map(|hold| HeldLock {

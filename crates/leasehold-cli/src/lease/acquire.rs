@@ -1,7 +1,9 @@
 //! Acquires a lock for a command: connects, waits, reports the holder, and aborts on a signal.
 //!
 //! `run`, `elect` and `acquire` use it. While a wait lasts, it also publishes *notices* in the
-//! store, from which `leasehold serve` tells a blocked waiter from a standby, and finds deadlocks.
+//! store, from which `leasehold serve` finds deadlocks. They tell a *blocked* waiter, which does
+//! nothing else meanwhile, from a *standby* such as a candidate of `elect`, for which a long wait
+//! is normal. An *outer run* is a `leasehold run` whose command started this process.
 
 use super::lock::{CapacityWarning, build_lock};
 use super::nested;
@@ -80,6 +82,7 @@ pub struct LockClient<'a> {
     /// The deadline of the latest acquire.
     deadline: Instant,
     observer: Arc<FailureObserver>,
+    /// The failed requests that must end the wait, which the library would otherwise retry.
     fatal: UnboundedReceiver<Error>,
 }
 
@@ -134,6 +137,8 @@ impl<'a> LockClient<'a> {
         } else {
             self.time_left()
         };
+        // The library ends the wait at `--wait` itself. This later deadline only stops a request
+        // that an unresponsive store never answers.
         self.deadline = time_left.map_or(Instant::FAR, |left| now() + left + MAX_OVERRUN);
 
         let with_timeout = async {
@@ -147,6 +152,7 @@ impl<'a> LockClient<'a> {
 
     async fn connect_and_wait(&mut self, name: &str) -> Result<Guard, Fault> {
         let request = self.request;
+        // A run may have several locks. The client connects for the first one.
         let is_first = self.client.is_none();
         let client = self.connect(name).await?;
         let lock = build_lock(&client, name, &request.lock)?.full_ttl(true);
@@ -258,7 +264,8 @@ impl<'a> LockClient<'a> {
             }
 
             sleep(backoff.min(time_left)).await;
-            // The last attempt may start at the timeout, and finishes within the overrun.
+            // The next attempt gets the rest of the wait and half of `MAX_OVERRUN`. So even one
+            // that starts at the timeout has some time, and ends before the deadline in `acquire`.
             attempt_timeout = time_left
                 .saturating_sub(backoff)
                 .saturating_add(MAX_OVERRUN / 2);
@@ -330,7 +337,8 @@ impl<'a> LockClient<'a> {
 
     /// Disconnects after a failed acquire, within its timeout.
     pub async fn abort(self) {
-        // The withdrawal was sent. Its reply changes nothing.
+        // The claim's withdrawal from the queue was sent, and its reply changes nothing. So wait
+        // for it only until the deadline of the acquire, or for about 70 ms if that has passed.
         let _ = timeout(
             self.deadline.since(now()).max(MAX_OVERRUN / 9),
             self.disconnect(),
@@ -436,7 +444,8 @@ async fn post_nesting(client: &Client) -> Infallible {
     let mut posted = Vec::new();
     while !nested::outer_locks().is_empty() {
         let runs = nested::blocked_runs();
-        // One check is not enough: a script may be between two of its commands.
+        // Publish only once two checks in a row agree. A script that is between two of its commands
+        // may look for a moment as if it only waited for this process.
         if runs != previous_runs {
             // The posted notices are out of date, and they last as long as their guards.
             posted.clear();
@@ -459,6 +468,7 @@ fn wait_reason(request: &LockRequest, lock: &Inspection) -> String {
     let this_process = ClientInfo::this_process(None);
     let is_own =
         |client: &ClientInfo| client.pid == this_process.pid && client.host == this_process.host;
+    // If no other process holds the lock, the wait can only be for the grant to become durable.
     let is_free = lock
         .holders
         .iter()
@@ -471,8 +481,8 @@ fn wait_reason(request: &LockRequest, lock: &Inspection) -> String {
     }
 }
 
-/// Warns after one heartbeat interval if an outer run holds the lock, and so waits for this
-/// process. Its URL may name the same store in another way.
+/// Warns of a deadlock if, after one heartbeat interval, an outer run holds the lock. A nested run
+/// normally joins such a lock, but cannot if the two URLs name the same store in different ways.
 async fn warn_of_deadlock(request: &LockRequest, name: &str, client: &Client) {
     let outer_locks = nested::outer_locks();
     if outer_locks.is_empty() {

@@ -1,4 +1,7 @@
 //! Resumes a detached hold from `leasehold acquire` while a command runs, then leaves it held.
+//!
+//! A store does not record a hold's TTL. So `acquire` writes its options into the program name of
+//! its client, and the `recorded_` functions read them back.
 
 use super::nested::{self, OuterRun};
 use super::set::{Lease, LeaseSource};
@@ -22,7 +25,8 @@ pub struct Resumption<'a> {
     pub claim: ClaimId,
     /// The TTL of each renewal; `None` for the TTL of the `acquire`.
     pub ttl: Option<Duration>,
-    /// The outer run that holds the lock, if it is not a detached hold.
+    /// Set if the lock is not detached, but held by an outer run with `--on-lost warn`. That run
+    /// terminates nothing, so this one must watch the lease itself.
     pub outer: Option<OuterRun>,
 }
 
@@ -43,8 +47,9 @@ impl Resumption<'_> {
         let inspection = client.inspect(name).await?;
         let holder = latest_hold(&inspection, claim);
 
-        // Another run uses this claim. Unless it waits for us, it could release the lock while our
-        // command still runs.
+        // A live hold with a known client belongs to another `leasehold run`. That run could
+        // release the lock while our command still runs, unless it is an outer run, which waits for
+        // us.
         let is_running = |holder: &ClaimInfo| {
             holder.state == ClaimState::Live
                 && holder.client_info().is_some()

@@ -47,8 +47,9 @@ impl OuterLock {
             .map(|(_, permits)| permits.parse().unwrap_or(1))
     }
 
-    /// Returns a second entry for an inner run of version `f572e2c`, if it would miss this one.
-    /// That version compares URLs literally, and supports only exclusive holds.
+    /// Returns a second entry for an inner run of the earliest release (commit `f572e2c`), if it
+    /// would miss this one. That release hashes the URL as written, and supports only exclusive
+    /// holds.
     pub fn legacy_entry(self, store: &Store) -> Option<OuterLock> {
         let store = store.literal_fingerprint();
         (self.partial_permits().is_none() && self.store != store)
@@ -143,10 +144,13 @@ impl OuterRun {
         Some(OuterRun { held, keeper })
     }
 
-    /// Counts the runs that have joined this outer run, apart from that of `own_keeper`.
+    /// Counts the other runs that have joined this outer run, by their keepers. `own_keeper` is
+    /// left out.
     pub fn parallel_runs(&self, own_keeper: Pid) -> usize {
         let is_keeper = |pid: &Pid| tree::is_keeper_of(*pid, &self.held.claim);
-        // Skip runs nested in one of those, and commands that a keeper has only just forked.
+        // A keeper has joined directly if the nearest keeper above it is the outer one. That leaves
+        // out more deeply nested runs, and a keeper's child between fork and exec, which still
+        // looks like a keeper.
         let has_joined =
             |pid: &Pid| tree::ancestors(*pid).into_iter().find(is_keeper) == Some(self.keeper);
 
@@ -200,7 +204,8 @@ pub fn blocked_runs() -> Vec<ClaimId> {
 
 /// Waits until no inner run below `keeper` uses one of `claims`. Cancel safe.
 pub async fn wait_for_inner_runs(keeper: Pid, claims: &[String]) {
-    // A run can be missed once, while it is being re-parented.
+    // A walk of the tree can miss a run that is just being re-parented, so two walks in a row must
+    // find none.
     let mut misses = 0;
     while misses < 2 {
         let uses_claim = |pid| claims.iter().any(|claim| tree::is_keeper_of(pid, claim));

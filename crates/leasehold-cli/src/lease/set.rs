@@ -33,8 +33,8 @@ pub struct Lease {
 pub enum LeaseSource {
     /// This run, which also releases it.
     Own(Guard),
-    /// An earlier command, or this outer run, whose keeper terminates nothing. This run renews the
-    /// lock, and leaves it held.
+    /// Either `leasehold acquire`, or the given outer run, which has `--on-lost warn` and so would
+    /// not terminate this process. This run renews the lock, and leaves it held.
     Resumed(Guard, Option<OuterRun>),
     /// An outer run, whose keeper also terminates this process in time.
     Outer(OuterRun),

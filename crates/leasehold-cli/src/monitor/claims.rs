@@ -28,6 +28,7 @@ pub struct TrackedClaim {
     pub(super) last_seen: Duration,
     /// The longest remaining lease that any poll showed: an estimate of the TTL.
     max_lease: Duration,
+    /// True once a poll has shown a later end of its lease.
     was_renewed: bool,
 }
 
@@ -57,7 +58,8 @@ pub struct EndedClaim {
 }
 
 impl TrackedClaim {
-    /// Returns true if a holder that renewed its lease before has stopped doing so.
+    /// Returns true if a holder that renewed its lease before has stopped doing so. It should renew
+    /// when two thirds of its TTL are left, and now has less than one third.
     pub fn has_stopped_renewing(&self) -> bool {
         let is_overdue = self
             .info
@@ -66,7 +68,9 @@ impl TrackedClaim {
         self.info.state == ClaimState::Live && self.was_renewed && is_overdue
     }
 
-    /// Returns true if a renewal was overdue. A holder renews when two thirds of its TTL are left.
+    /// Returns true if a renewal was overdue at the last poll. A holder renews when two thirds of
+    /// its TTL are left. One that was seen to renew is overdue below half of its TTL, and any other
+    /// below a third.
     pub(super) fn has_missed_renewal(&self) -> bool {
         let threshold = self.max_lease / if self.was_renewed { 2 } else { 3 };
         self.info.lease_left.is_some_and(|left| left < threshold)
@@ -99,7 +103,8 @@ impl TrackedClaim {
             };
         };
 
-        // Some stores report a token and a client a moment after the hold, so known ones are kept.
+        // Some stores report the token and the client's description (`about`) a moment after the
+        // grant, so a poll without them does not erase the known ones.
         claim.info.token = info.token.or(claim.info.token);
         if claim.info.client_info().is_none() {
             claim.info.about.clone_from(&info.about);
@@ -115,6 +120,7 @@ impl TrackedClaim {
             claim.began = began;
         }
         if !is_near(claim.lease_end, lease_end) {
+            // Only a renewal puts the earliest possible new end after the latest possible old one.
             claim.was_renewed |= valid_until > claim.lease_end;
             claim.lease_end = lease_end;
         }
@@ -133,7 +139,8 @@ impl TrackedClaim {
         self.info.token.is_none() || holder.token.is_none() || self.info.token == holder.token
     }
 
-    /// Marks this hold as the successor of an earlier hold of the same claim.
+    /// Marks this hold as the successor of an earlier hold of the same claim, as after a hand-off
+    /// inside one client. It cannot have begun before the earlier one was last seen.
     pub(super) fn continue_from(&mut self, earlier: &TrackedClaim) {
         self.max_lease = self.max_lease.max(earlier.max_lease);
         self.began = self.began.max(earlier.last_seen).min(self.last_seen);
@@ -145,8 +152,9 @@ impl TrackedClaim {
             .lease_left
             .map(|left| interval.time.received + left);
 
-        // On Redis, a lease includes its lock delay, so an expiry does not move the reported end.
-        // Nor does a release with a `min_hold` that is as long as the TTL.
+        // On Redis, a lease includes its lock delay. So a cooldown that ends when the lease would
+        // have ended suggests an expiry. A release with a `min_hold` as long as the TTL looks the
+        // same, unless a renewal had moved the end of the lease.
         let has_same_end = self.info.state != ClaimState::Cooldown && is_near(self.lease_end, end);
         match has_same_end {
             true if self.was_renewed => ClaimEnd::Lost.due_to(EndCause::Expired),

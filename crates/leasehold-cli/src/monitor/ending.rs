@@ -9,7 +9,8 @@ use leasehold::{ClaimState, Notice};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// In a busy store, a younger hold was probably released right after it was seen.
+/// In a busy store, a hold that was younger than this at its last poll was probably released right
+/// afterwards. So an outage or a data loss makes its ending unknown, instead of lost.
 const MAX_YOUNG_AGE: Duration = Duration::from_secs(1);
 
 /// For this long after an outage, a holder may still be releasing a lock that it has lost.
@@ -106,7 +107,8 @@ impl Ending {
     /// Returns the ending of a hold that disappeared during `window`.
     pub(super) fn determine(hold: &TrackedClaim, window: PollWindow) -> Ending {
         let inferred = Ending::infer(hold, window);
-        // A holder's report does not say why it lost the lock.
+        // `hold.ending` is already known from a notice or from the hold's state, and usually wins.
+        // But a holder's own report of a loss does not say why, so an inferred loss replaces it.
         let is_more_specific = |known: &Ending| {
             known.cause != Some(EndCause::Reported) || inferred.end != ClaimEnd::Lost
         };
@@ -124,10 +126,13 @@ impl Ending {
         let may_have_expired = hold
             .valid_until
             .is_some_and(|end| end <= window.time.received);
+        // An outage explains the ending only if the hold began before the recovery, and was no
+        // longer seen once `MAX_RELEASE_DELAY` had passed after it.
         let outage = window
             .recovered_at
             .filter(|&at| hold.began < at && hold.last_seen < at + MAX_RELEASE_DELAY);
 
+        // The first arm that fits wins, so a proven fault comes before a suspected one.
         match (hold.info.state, window.data_loss) {
             (ClaimState::Cooldown, _) => ClaimEnd::Released.into(),
             (ClaimState::Unreachable, _) => ClaimEnd::Unknown.due_to(EndCause::Outage),

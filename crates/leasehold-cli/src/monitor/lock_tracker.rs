@@ -13,7 +13,7 @@ use std::time::Duration;
 /// Tracks one lock across polls.
 #[derive(Debug, Default)]
 pub struct LockTracker {
-    /// The holders in the last poll.
+    /// The holders in the last poll. A store lists a cooldown as a holder too.
     pub holds: Vec<TrackedClaim>,
     /// The waiters in the last poll, in queue order.
     pub waits: Vec<TrackedClaim>,
@@ -29,7 +29,9 @@ pub struct LockTracker {
     pub(super) recent_holds: f64,
     /// How often the holder or its token was seen to change.
     polled_holds: u64,
+    /// How many of its holds were lost or revoked.
     pub losses: u32,
+    /// The time and the number of new holders, for each poll in the rate period that saw any.
     pub(super) changes: VecDeque<(Duration, u32)>,
     /// The last poll of all locks that showed this one.
     pub(super) last_seen: Duration,
@@ -51,12 +53,13 @@ impl LockTracker {
             .count()
     }
 
-    /// Returns true if it is in use, even if only between polls.
+    /// Returns true if it is in use. A lock that was free at the last poll counts too, if clients
+    /// have reported recent holds and it has at least one hold per second.
     pub fn is_shown(&self) -> bool {
         !self.is_free() || (self.recent_holds > 0.0 && self.rate >= 1.0)
     }
 
-    /// Returns a lower bound of its holds.
+    /// Returns a lower bound of the number of its holds so far.
     pub fn hand_offs(&self) -> u64 {
         self.polled_holds.max(self.reported.holds)
     }
@@ -110,7 +113,8 @@ impl LockTracker {
             hold.ending = hold.ending.or(ending);
 
             if let Some(wait) = self.waits.iter().find(|wait| wait.same_claim(holder)) {
-                // Some stores first report the start of the wait, and correct it a moment later.
+                // Some stores first report the start of the wait as that of the hold. The hold
+                // cannot have begun before the claim was last seen waiting.
                 hold.began = hold.began.max(wait.last_seen);
             }
 
@@ -129,6 +133,7 @@ impl LockTracker {
             let ending = Ending::determine(&hold, window);
             self.losses += u32::from(ending.end.is_loss());
 
+            // A lost hold ended at the latest when its lease did, even if the poll came later.
             let expiry = if ending.end == ClaimEnd::Lost {
                 hold.lease_end
             } else {

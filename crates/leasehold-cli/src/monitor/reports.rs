@@ -11,6 +11,7 @@ use std::time::Duration;
 /// A busy client reports within this time. After it, the client counts as idle.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1500);
 
+/// The last report of one client, and the differences between its recent reports.
 #[derive(Debug, Default)]
 pub(super) struct ClientReports {
     last: ClientUsage,
@@ -40,7 +41,8 @@ impl ClientReports {
         }
     }
 
-    /// Adds the holds that were reported between two `polls` to `locks`, and returns their number.
+    /// Adds the holds that are new in `report` to `locks`, and returns their number. `polls` has
+    /// the times of the previous poll and of this one.
     pub fn update(&mut self, report: &ClientUsage, polls: [Duration; 2], locks: &mut Locks) -> u64 {
         let [before, now] = polls;
         if report.at_ms <= self.last.at_ms {
@@ -50,6 +52,8 @@ impl ClientReports {
         let mut per_lock = Vec::new();
         let zero = LockUsage::default();
         for new in &report.locks {
+            // A lock's counts began at `since_ms`. If that has changed, they have restarted from
+            // zero.
             let is_same = |old: &&LockUsage| (&old.name, old.since_ms) == (&new.name, new.since_ms);
             let old = self.last.locks.iter().find(is_same).unwrap_or(&zero);
             let holds = new.holds.saturating_sub(old.holds);
@@ -66,12 +70,15 @@ impl ClientReports {
             per_lock.push((resource, holds));
         }
 
+        // A report lists only the client's busiest locks, so its total may be larger than their
+        // sum. The total is zero if `serve` hides locks by a pattern.
         let lock_sum = per_lock
             .iter()
             .fold(0_u64, |sum, (_, holds)| sum.saturating_add(*holds));
         let holds = report.holds.saturating_sub(self.last.holds).max(lock_sum);
 
-        // The earlier poll would have shown older holds, so the client was idle until then.
+        // After a long pause between two reports, the holds must not be spread over all of it. The
+        // previous poll would have shown any hold from more than `IDLE_TIMEOUT` before it.
         let active_ms = (now.saturating_sub(before) + IDLE_TIMEOUT).as_millis() as u64;
         let from_ms = self.last.at_ms.max(report.at_ms.saturating_sub(active_ms));
         self.deltas.push_back(ReportDelta {

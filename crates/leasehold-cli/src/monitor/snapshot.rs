@@ -1,4 +1,7 @@
 //! One poll of a store: a snapshot of all its locks, and how long the store took.
+//!
+//! `top` and `serve` poll with this. Each poll starts with a *probe*, a small request that measures
+//! the round trip and detects an outage. The time of the listing then limits how often they poll.
 
 use leasehold::{ClaimInfo, Client, Error, ErrorKind, Inspection, Notice, StoreSnapshot, Usage};
 use std::pin::pin;
@@ -8,10 +11,12 @@ use tokio::time::{sleep, timeout};
 /// The name that is inspected to measure the round trip. No data is written.
 const PROBE_NAME: &str = "leasehold:top";
 
-/// The round trips for a listing of any length. Reading the generation takes two more.
+/// How many round trips a listing takes, whatever its length. Reading `Snapshot::generation` takes
+/// two more.
 const LIST_ROUND_TRIPS: u32 = 3;
 
-/// The delay after a poll, as a multiple of the time that the store spent on it.
+/// The delay after a poll, as a multiple of the time that the store spent on it. With 9, polls take
+/// a tenth of the store's time.
 const DELAY_FACTOR: u32 = 9;
 
 /// Limits that delay, since a listing may also have been slow because this process was stopped.
@@ -23,7 +28,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A poll of an unresponsive store fails sooner than this.
+/// A listing on an unresponsive store fails sooner than this, so a later failure may only be due to
+/// its length.
 const SLOW_LISTING_DELAY: Duration = Duration::from_secs(5);
 
 /// How many locks a slow listing has read, and their total. Both are zero if unknown.
@@ -110,7 +116,8 @@ pub async fn poll_store(
             received: clock(),
         };
 
-        // A long listing may time out on a healthy store, so the next probe decides.
+        // A long listing may time out on a healthy store, which is no outage. So start again: if
+        // the store is really down, the probe at the top of the loop returns the error.
         let is_slow = time.received - requested > SLOW_LISTING_DELAY;
         let should_retry = result
             .as_ref()

@@ -30,19 +30,24 @@ const MIN_DATA_LOSS_CLIENTS: usize = 3;
 /// Tracks all locks across polls.
 #[derive(Debug, Default)]
 pub struct Tracker {
+    /// The *rate period*, over which rates are averaged.
     period: Duration,
     first_poll: Option<Duration>,
     locks: HashMap<ResourceName, LockTracker>,
+    /// The time and the number of new holders of all locks, for each poll in the rate period.
     changes: VecDeque<(Duration, u32)>,
+    /// By client ID. Redis clients report their own counts of holds, since polls miss short ones.
     reports: HashMap<u64, ClientReports>,
     /// The number of holds that polls have seen, and the number that clients have reported.
     hold_counts: [u64; 2],
     /// A lower bound of the holds per second: polls and reports both miss short-lived clients.
     pub rate: f64,
+    /// How many holds were lost or revoked.
     pub losses: u64,
     last_poll: Duration,
     generation: Option<String>,
     is_down: bool,
+    /// What happened to the store between the last two polls.
     window: PollWindow,
 }
 
@@ -55,7 +60,8 @@ impl Tracker {
         }
     }
 
-    /// Applies a snapshot and returns the claims that have ended. The first one counts no changes.
+    /// Applies a snapshot and returns the claims that have ended. The holders in the first snapshot
+    /// do not count as changes, since they may be of any age.
     pub fn update(&mut self, snapshot: &Snapshot) -> Vec<EndedClaim> {
         let time = snapshot.time;
         let listed = &snapshot.locks;
@@ -89,7 +95,7 @@ impl Tracker {
             }
         }
 
-        // A listing omits free locks, so a lock that is missing from it has lost all its claims.
+        // A listing omits free locks, so all claims of a lock that is missing from it have ended.
         for (resource, state) in &mut self.locks {
             if state.last_seen != time.received && !state.is_free() && !state.is_newer_than(time) {
                 state.update(window, &Inspection::free(resource.clone()), &mut ended);
@@ -199,6 +205,7 @@ impl Tracker {
             .count() as u64;
     }
 
+    /// Describes the time up to a successful poll, and records the end of any outage.
     fn window_until(&mut self, time: PollTime) -> PollWindow {
         if std::mem::take(&mut self.is_down) {
             self.window.recovered_at = Some(time.received);
@@ -213,6 +220,8 @@ impl Tracker {
         }
     }
 
+    /// Records the endings that notices report in the tracked holds. A force-release replaces any
+    /// known ending, and other notices replace only one that is not a loss.
     fn apply_notices(&mut self, snapshot: &Snapshot) {
         let found = snapshot
             .notices
@@ -230,8 +239,8 @@ impl Tracker {
         }
     }
 
-    /// Returns how the holds ended if the store has, or may have, lost its data since the last
-    /// poll.
+    /// Returns `Lost` if the store has lost its data since the last poll, `Unknown` if it may have,
+    /// and `None` if nothing suggests it.
     fn find_data_loss(&self, snapshot: &Snapshot) -> Option<ClaimEnd> {
         let generations = self.generation.as_ref().zip(snapshot.generation.as_ref());
         if generations.is_some_and(|(before, now)| before == now) {
@@ -278,7 +287,9 @@ impl Tracker {
         let locks = &mut self.locks;
 
         for (client, report) in &usage.clients {
-            // A client's first report counts as recent only if all its holds fit into the period.
+            // Counts are cumulative, and `at_ms` is the time since the client's first hold. If a
+            // new client's holds may be older than the period, its first report is only the
+            // baseline for the next. Otherwise the baseline is zero, and all its holds count.
             let is_old = is_first || Duration::from_millis(report.at_ms) > period;
             let start = || {
                 ClientReports::since(
@@ -322,9 +333,12 @@ impl Tracker {
     }
 }
 
-/// Returns true if a changed generation proves a data loss. On Redis, a generation has a digit that
-/// says whether the token counter exists, the `run_id`, and the counts of flushes. Any change under
-/// the same `run_id` counts. After a restart or a failover, only a lost counter does.
+/// Returns true if a changed generation proves a data loss.
+///
+/// On Redis, a generation is `1` or `0` for whether the token counter exists, then the server's
+/// `run_id`, then its counts of flushes. Under the same `run_id`, any change is a flush or a
+/// vanished counter. Another `run_id` means a restart or a failover, which may have kept the data,
+/// so only a vanished counter proves a loss.
 fn is_data_loss(before: &str, now: &str) -> bool {
     let [old_run, new_run] =
         [before, now].map(|info| info.split_once("run_id:")?.1.split("cmdstat_").next());

@@ -79,6 +79,7 @@ pub fn millis(duration: Duration) -> u64 {
 /// Returns one line about the holder, for a command that waits.
 pub fn holder_text(lock: &Inspection) -> String {
     let waiters = match lock.waiters.len() {
+        // A single waiter is usually the command itself.
         0 | 1 => String::new(),
         _ => format!(", {} waiting", waiter_count(lock)),
     };

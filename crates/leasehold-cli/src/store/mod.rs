@@ -1,4 +1,7 @@
 //! Chooses a store, protects the secrets in its URL, and connects to it.
+//!
+//! A `Store` is a URL with its options, not a connection. Its *fingerprint* is a hash of the URL,
+//! by which a nested run or a ticket recognizes the store without carrying its password.
 
 pub mod client;
 mod default_file;
@@ -31,7 +34,7 @@ pub struct Store {
     fallback: Option<String>,
     /// The file that holds the URL with its current credentials.
     url_file: Option<PathBuf>,
-    /// About the URLs as the user wrote them.
+    /// The warnings about the URLs as the user wrote them.
     #[serde(skip)]
     warnings: Vec<String>,
 }
@@ -104,11 +107,13 @@ impl Store {
             _ => Store::from_user_url(url, options.quiet)?,
         };
 
-        // Also when quiet: otherwise two holders would go unnoticed.
+        // If this user's processes may use two default files, they do not exclude each other. So
+        // this warning is printed even with `--quiet`.
         if is_default_file && let Some(warning) = default_file::second_file_warning() {
             store.warn_once(&warning);
         }
 
+        // Remember `--url-file` only if a rotated password could be read from it later.
         let has_password = store.scheme().is_some_and(Scheme::has_password);
         let file = if options.url.is_none() && has_password {
             options.url_file.as_deref()
@@ -270,7 +275,7 @@ impl Store {
             .join(" or ")
     }
 
-    /// Returns true if other programs may have locks in this store.
+    /// Returns true for Redis other than Redlock, where other programs may have locks too.
     pub fn is_redis(&self) -> bool {
         self.scheme()
             .is_some_and(|scheme| scheme.is_redis() && scheme != Scheme::Redlock)
@@ -327,12 +332,14 @@ impl Store {
         stable_hash(&Url::parse(&canonical_url(&self.url)).identity())
     }
 
-    /// Returns the fingerprint as version `f572e2c` computes it, from the URL as written.
+    /// Returns the fingerprint as the earliest release (commit `f572e2c`) computes it, from the URL
+    /// as written. A nested run needs it to recognize an outer run of that release.
     pub fn literal_fingerprint(&self) -> String {
         stable_hash(&Url::parse(&canonical_url(&self.url)).literal_identity())
     }
 
-    /// Hashes the user and the environment variables that make one URL name different stores.
+    /// Hashes what the fingerprint omits although it selects the store: the user, if that names the
+    /// database, and environment variables such as `KUBECONFIG`.
     pub fn context_hash(&self) -> String {
         let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let user = Url::parse(&self.url)

@@ -67,9 +67,11 @@ pub fn for_loss<'g>(guards: impl IntoIterator<Item = &'g Guard>) -> Vec<Notice> 
     loss_notices(&states.collect::<Vec<_>>())
 }
 
-/// Returns the notices for a set of locks, given the loss of each. If the store lost some or an
-/// operator revoked them, the others are released as usual and get none. Otherwise all count as
-/// expired. A revoked lock gets none either, since the revocation posts its own.
+/// Returns the notices for a set of locks, given the reason for the loss of each, if it is lost.
+///
+/// A lost lock gets a notice, unless it was revoked: the revocation posts its own. A lock that is
+/// still held gets none if the store lost or revoked another of the set, since it is then released
+/// as usual. Otherwise the leases of the set are running out, so it counts as lost too.
 fn loss_notices(states: &[(ClaimId, Option<LossReason>)]) -> Vec<Notice> {
     let were_taken = states
         .iter()
@@ -83,6 +85,7 @@ fn loss_notices(states: &[(ClaimId, Option<LossReason>)]) -> Vec<Notice> {
 /// Posts the notices. Errors are ignored, since no lock depends on a notice.
 pub async fn post(client: &Client, notices: Vec<Notice>) {
     let posts = notices.into_iter().take(MAX_NOTICES).map(async |notice| {
+        // A notice stays visible for at least 30 s, even if its guard is released at once.
         if let Ok(Some(guard)) = client.publish_notice(notice).await {
             let _ = guard.release().await;
         }

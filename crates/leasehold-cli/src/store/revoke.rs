@@ -29,6 +29,8 @@ pub async fn revoke(
 ) -> Result<RevokeOutcome, Error> {
     let holds = revoke_holds(client, name, immediately).await?;
 
+    // A revocation skips the key of another program, so find out whether that is why it did
+    // nothing.
     let is_foreign = holds == 0
         && client
             .inspect(name)
@@ -36,6 +38,8 @@ pub async fn revoke(
             .holders
             .iter()
             .any(|holder| holder.foreign.is_some());
+    // A `--min-hold` cooldown counts as a hold, but has no holder that could release it. So cancel
+    // it. `reopen` changes nothing in any other state.
     let was_in_cooldown = !immediately && holds > 0 && client.reopen(name).await?;
 
     Ok(RevokeOutcome {
@@ -45,8 +49,8 @@ pub async fn revoke(
     })
 }
 
-/// Calls [`Client::revoke`], and posts a notice: the holder may release before any monitor has seen
-/// the revocation.
+/// Calls [`Client::revoke`], and posts a notice for each revoked hold. Without it, a holder that
+/// releases before a monitor's next poll would look like an ordinary release.
 ///
 /// # Errors
 /// Errors of [`Client::revoke`].

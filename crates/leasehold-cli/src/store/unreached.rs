@@ -13,7 +13,8 @@ use tokio::time::sleep;
 
 const WARNING_DELAY: Duration = Duration::from_secs(10);
 
-/// `elect` connects again for each term, and a later failure is an ordinary outage.
+/// True once this process has reached its store. `elect` connects again for each term, and a later
+/// failure is an ordinary outage, not a wrong URL.
 static HAS_CONNECTED: AtomicBool = AtomicBool::new(false);
 
 /// The warning for one series of attempts to connect. `--quiet` does not hide it.

@@ -14,7 +14,9 @@ static STATE: Mutex<UrlFileState> = Mutex::new(UrlFileState {
 });
 
 struct UrlFileState {
+    /// The text that the first read returned. A pipe cannot be read a second time.
     first: Option<String>,
+    /// The latest URL that differed from the first only in its credentials.
     last_good: Option<String>,
     /// The problem reported last, so that reconnect attempts do not repeat it.
     problem: Option<String>,
@@ -49,7 +51,7 @@ pub fn reusable_path(file: &Path) -> Option<PathBuf> {
     let path = std::path::absolute(file)
         .ok()
         .filter(|file| file.is_file() && !is_descriptor);
-    // The keeper gets the path as JSON.
+    // The keeper gets the path as JSON, so it must be valid UTF-8.
     path.filter(|path| path.to_str().is_some())
 }
 
@@ -118,7 +120,7 @@ fn parse_url(text: &str) -> Result<String, String> {
     Ok(url)
 }
 
-/// True for `KEYWORD=`, with which no URL begins.
+/// True if the line starts like a libpq string, such as `host=db`. No URL does.
 fn starts_with_keyword(line: &str) -> bool {
     let Some((keyword, _)) = line.split_once('=') else {
         return false;

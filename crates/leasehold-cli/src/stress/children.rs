@@ -75,7 +75,8 @@ impl<M: DeserializeOwned + 'static> ChildProcesses<M> {
             .expect("this group keeps a sender")
     }
 
-    /// Sends a message to a process, which must have sent one before.
+    /// Sends a message to a process, which must have sent one before: the write does not wait, and
+    /// a new socket is not writable until the runtime has polled it.
     pub fn send(&self, index: usize, message: &impl Serialize) {
         self.processes[index].send(message);
     }

@@ -1,7 +1,8 @@
 //! The holds, waits and watches of one connection, with the holds indexed by their `max_hold_ms`.
 //!
-//! The session finds each of them by the id of the request that started it. The second index lets
-//! its supervisor find the next hold that reaches `max_hold_ms` without a scan.
+//! Here a *claim* is any of these three, not only a request in the store. The *session*, which
+//! serves the connection, finds each by the id of the request that started it. The second index
+//! lets it find the next hold that reaches its limit `max_hold_ms` without a scan.
 
 use super::hold::{AgentHold, HoldLoss};
 use leasehold::Instant;
@@ -63,6 +64,7 @@ impl SessionClaims {
 
     /// Removes the claim `id` only if it is a hold.
     pub fn remove_hold(&mut self, id: u64) -> Option<Box<AgentHold>> {
+        // Check first, so that a wait or a watch stays in place.
         self.with_hold(id, |_| ())?;
         let Some(SessionClaim::Holding(hold)) = self.remove(id) else {
             return None;

@@ -16,8 +16,8 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-/// How long a client stays connected after its last session. A short-lived process soon has a
-/// successor with the same id, as in a worker pool.
+/// How long a client stays connected to the store after its last session, so that another session
+/// with the same key need not connect again.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct PooledClient {

@@ -1,4 +1,8 @@
 //! The store credentials that a client supplies, and the agent's requests for fresh ones.
+//!
+//! A client keeps one `credentials` request pending, as a long poll. When the library opens a
+//! connection to the store, `current` makes the agent respond to that request, and waits for the
+//! client's next one, which brings a fresh password or token.
 
 use leasehold::Credentials;
 use std::error::Error as StdError;
@@ -6,7 +10,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// How long the agent waits for credentials: slightly less than the library waits for the agent.
+/// How long `current` waits for the client: slightly less than the library waits for `current`.
 const SUPPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Credentials up to this age are used without a refresh.

@@ -7,11 +7,13 @@ use leasehold::{Client, DetachedHold, Error, ErrorKind, Guard, HoldPolicy, Insta
 /// The locks of a hold that is or was detached, by their claim ids.
 pub struct DetachedLocks {
     claims: Vec<DetachedHold>,
+    /// A release before this instant leaves the locks in cooldown until then.
     min_hold_end: Instant,
 }
 
 impl DetachedLocks {
-    /// Also forbids handing the claim ids off to another hold, which a late release would harm.
+    /// Also forbids hand-offs of these guards. A hand-off would give a claim id to another hold of
+    /// this process, and a late release by that id would then end the wrong hold.
     pub fn new(client: &Client, guards: &[Guard], min_hold_end: Instant) -> DetachedLocks {
         guards.iter().for_each(Guard::forbid_hand_off);
 
@@ -21,7 +23,7 @@ impl DetachedLocks {
         DetachedLocks::from_claims(claims.collect(), min_hold_end)
     }
 
-    /// Creates the locks of another agent.
+    /// Creates the locks from their claims, such as those that a dead agent held.
     pub fn from_claims(claims: Vec<DetachedHold>, min_hold_end: Instant) -> DetachedLocks {
         DetachedLocks {
             claims,

@@ -1,8 +1,12 @@
 //! The locks that the agent holds for one `acquire` of a client, and the ways to lose them.
 //!
 //! The agent renews the leases, and the client asks it how long they are guaranteed. A hold ends by
-//! a release, by a detach, or is *abandoned* if its client is gone or overdue. A hold from `resume`
-//! also has a *worker* (see `worker`), and its locks are called the *reservation*.
+//! a release, by a detach, or is *abandoned*: released by the agent, because its client is gone or
+//! overdue.
+//!
+//! A detach leaves the locks in the store, and returns a *ticket*. A hold from `resume` has taken
+//! over such locks, which are called the *reservation*. It also has a *worker*, which holds a mutex
+//! so that only one client at a time uses the ticket (see `worker`).
 
 use super::detached::DetachedLocks;
 use super::requests::AcquireRequest;
@@ -129,7 +133,8 @@ impl AgentHold {
         &self.request
     }
 
-    /// Records a downgrade for the ticket, so that the process that resumes it does not fence.
+    /// Records a downgrade in the request, from which a ticket is built. The process that resumes
+    /// the ticket then knows that it shares the lock, and does not fence as a sole holder would.
     pub fn mark_downgraded(&mut self) {
         self.request.shared = self.request.shared.map(|_| true);
         self.request.permits = self.request.permits.map(|(_, capacity)| (1, capacity));
@@ -140,7 +145,8 @@ impl AgentHold {
         self.guards.guards()
     }
 
-    /// Returns when the agent may enforce `max_hold_ms`, or [`Instant::FAR`] if there is none.
+    /// Returns when the agent may enforce `max_hold_ms`, or [`Instant::FAR`] if there is none. If
+    /// the limit was shortened, the client may still rely on a later deadline that it was given.
     pub fn max_hold_deadline(&self) -> Instant {
         self.max_hold_end.max(self.client_deadline)
     }
@@ -224,6 +230,7 @@ impl AgentHold {
         let name = self.guards()[0].resource().clone();
         let is_kept = self.keeps_reservation(ending);
         let starts_cooldown = self.starts_cooldown() && !is_kept;
+        // For the warning below: the word for what must expire if the release fails.
         let lease = if self.worker.is_some() && !is_kept {
             "ticket"
         } else {
@@ -273,7 +280,8 @@ impl AgentHold {
         let remaining = self.remaining();
         let worker = self.worker.take()?;
 
-        // No retry can resume a reservation of which the store has lost or revoked a part.
+        // If the store has lost or revoked one of the locks, no retry can resume the reservation.
+        // So the rest is released, even with `keep_on_failure`.
         let is_void = self.guards().iter().any(|guard| {
             matches!(
                 guard.lost().now_or_never(),
@@ -285,6 +293,7 @@ impl AgentHold {
             return worker.leave(delay).await.ok();
         }
 
+        // A lost hold gets no `min_hold_ms` cooldown.
         let min_hold_end = if remaining.is_zero() {
             now()
         } else {
@@ -294,7 +303,8 @@ impl AgentHold {
         let reservation = DetachedLocks::new(client, self.guards(), cooldown_end);
         drop(self);
 
-        // As for any hold, only a release with a cooldown waits through an outage.
+        // The last argument is how long to retry during an outage before responding. As for any
+        // hold, only a release with a cooldown waits, and at most until its lease ends.
         worker
             .finish(reservation, ending, cooldown_end.min(now() + remaining))
             .await
@@ -341,6 +351,7 @@ impl AgentHold {
         )?;
 
         let detach = async |(guard, hold): (Guard, &DetachedHold)| {
+            // This leaves the hold's own TTL in force, and the renewal extends it to `ttl`.
             guard.detach().await?;
             hold.renew(ttl)
                 .await?
@@ -374,7 +385,8 @@ impl AgentHold {
 
     /// Releases the locks with `lock_delay`, because the client may have left work behind.
     async fn abandon(self, client: &Client) {
-        // The client may still `free` these claim ids, so no later hold may reuse them.
+        // If this agent dies, the client may ask another one to `free` these claim ids. So no later
+        // hold may get them by a hand-off.
         self.guards().iter().for_each(Guard::forbid_hand_off);
         let lock_delay = Duration::from_millis(self.request.lock_delay_ms);
 

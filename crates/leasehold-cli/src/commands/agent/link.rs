@@ -40,7 +40,7 @@ pub struct ClientKey {
 pub struct ConnectedClient {
     /// The client.
     pub client: Client,
-    /// The capacity mismatches that the client has seen.
+    /// The locks that were in use with another number of permits than this process requested.
     pub mismatches: MismatchQueue,
     /// The tickets whose mutex this process is releasing.
     pub exits: Rc<RecentExits>,
@@ -138,6 +138,7 @@ impl StoreLink {
     /// The error of that attempt.
     pub async fn try_connect(self: &Rc<StoreLink>) -> Result<&ConnectedClient, Error> {
         if self.connected().is_none() {
+            // Subscribe before the attempt starts, so that its end cannot be missed.
             let done = self.attempt_done.notified();
             if !self.is_connecting.replace(true) {
                 spawn_local(Rc::clone(self).run_attempt());
@@ -154,7 +155,8 @@ impl StoreLink {
     pub async fn connect(self: &Rc<StoreLink>, limit: Duration) -> Result<&ConnectedClient, Error> {
         let started = Instant::now();
 
-        // Even a healthy store may take longer for its first reply than a short wait allows.
+        // Even a healthy store may take longer to connect than a short wait allows. So until an
+        // attempt has failed, the wait is extended to the time for one reply.
         let is_first = self.last_error.borrow().is_none();
         let first_limit = if is_first {
             limit.max(self.reply_timeout())

@@ -1,4 +1,8 @@
 //! `leasehold agent`: holds locks for programs in any language (`docs/internals/protocol.md`).
+//!
+//! An agent runs in one of three ways. A *shared* agent serves a `--socket` until it gets a signal.
+//! A *private* agent serves the socket of the client that started it, until its last connection
+//! closes. Without a socket, it serves its parent on stdin and stdout.
 
 mod capacities;
 mod claims;
@@ -45,6 +49,7 @@ pub fn agent(args: Agent) -> Result<Code, Fault> {
         ));
     }
 
+    // On Unix, this starts a copy of the agent in the background, and this process exits.
     if args.detach && listener::detach().map_err(os_fault)? {
         return Ok(exit::OK);
     }
@@ -65,8 +70,9 @@ pub fn agent(args: Agent) -> Result<Code, Fault> {
     block_on(serve(args))
 }
 
-/// Sets the name that `ps` shows. Go's embedded binary would have that of its file descriptor. The
-/// Python client reaps orphans by their name, so only an agent without a parent has the long one.
+/// Sets the name that `ps` shows. Go's embedded binary would otherwise be named after its file
+/// descriptor. The Python client reaps zombies named `leasehold-agent`, so only an agent that has
+/// left its parent gets that name: no other code waits for its exit.
 fn name_process() {
     let is_daemon = std::env::var_os(DAEMON_VARIABLE).is_some();
     let name = if is_daemon {

@@ -105,7 +105,8 @@ pub struct AcquireRequest {
     pub fsync: bool,
     /// Shown by `leasehold list` instead of the client's label.
     pub label: Option<String>,
-    /// The option of a `resume`, if this request was built from its ticket.
+    /// Copied from the `resume`, if this request was built from its ticket. No `acquire` can set
+    /// it.
     #[serde(skip)]
     pub keep_on_failure: bool,
 }
@@ -167,7 +168,7 @@ pub struct CheckRequest {
     pub min_hold_ms: Option<u64>,
 }
 
-/// Version 1 ignores `min_hold_ms`, like any other unknown field.
+/// A `check` of protocol version 1, which ignores `min_hold_ms` like any other unknown field.
 #[derive(Deserialize)]
 struct CheckRequestV1 {
     hold: u64,
@@ -251,8 +252,9 @@ pub struct ParseError {
 
 /// Parses a line according to protocol `version`. Returns the id and the request.
 ///
-/// The line is parsed twice, first only for its field names: a tagged enum would copy it into a
-/// tree, which takes several times as long.
+/// The line is parsed twice: first for `id`, `do` and the names of the other fields, then into the
+/// request's type. A serde enum tagged by `do` would copy the line into a tree, which takes several
+/// times as long.
 ///
 /// # Errors
 /// Invalid JSON, an unknown request, or a field that is missing, unknown or of the wrong type.
@@ -490,7 +492,8 @@ impl AcquireRequest {
     }
 
     fn lock(&self, client: &Client, name: &str) -> Result<Lock, Error> {
-        // After a loss, `lock_delay` must also apply to this client's own tasks.
+        // A hand-off in the local queue bypasses the store, and so its cooldown. After a loss,
+        // `lock_delay` must also apply to this client's own waiters, so it disables that queue.
         let lock = build_lock(client, name, &self.options())?.local_queue(self.lock_delay_ms == 0);
         Ok(match &self.label {
             Some(label) => lock.label(label),

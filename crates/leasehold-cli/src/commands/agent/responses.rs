@@ -132,7 +132,8 @@ impl BusyResponse {
 
 /// The response to a `resume` while another worker has the ticket.
 ///
-/// A client of 0.3.0 expects no `busy` here. It reads the error, after which it may try again.
+/// Newer clients read `busy`. One of version 0.3.0 does not expect that field here, so the response
+/// also has the error `unavailable`, after which it may try again.
 #[derive(Debug, Serialize)]
 pub struct TicketBusyResponse {
     busy: bool,

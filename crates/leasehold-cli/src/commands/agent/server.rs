@@ -65,11 +65,13 @@ impl AgentServer {
         server.sessions.set(server.sessions.get() + 1);
 
         spawn_local(async move {
+            // `user` is the agent's own, and is set if the client runs as another one.
             if let Some(user) = client.foreign_to_uid
                 && same_user_only
             {
                 let error = Error::permission(format!("this agent serves user {user} only"));
                 let (outbox, write) = Outbox::new(client.output);
+                // No request is read, so this assumes that the client's `hello` has the id 1.
                 outbox.fail(1, error);
 
                 // `write` completes only once the outbox is dropped.

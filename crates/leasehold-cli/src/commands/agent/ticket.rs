@@ -21,7 +21,8 @@ const HASH_DIGITS: usize = 8;
 /// Detached locks, and the options with which they are resumed.
 #[derive(Debug, PartialEq)]
 pub struct Ticket {
-    /// Never empty. The first lock of the `acquire` comes first.
+    /// Each lock's name, with its token and claim id. Never empty. The first lock of the `acquire`
+    /// comes first.
     locks: Vec<(String, Fence)>,
     options: TicketOptions,
 }
@@ -75,7 +76,7 @@ impl Ticket {
             return Err(Error::config(msg));
         }
 
-        // `Guard::fence` would warn about a reader.
+        // This is what `Guard::fence` returns, but that would also warn if the guard is a reader's.
         let identify = |guard: &Guard| Fence {
             token: guard.token(),
             claim: guard.claim(),
@@ -144,6 +145,7 @@ impl Ticket {
 
         let max_locks = if options.is_set { MAX_LOCKS } else { 1 };
         let parse_lock = |(name, claim, token): (String, String, u64)| {
+            // A token has its counter in the low 53 bits, and the fallback's epoch above them.
             let epoch = u16::try_from(token >> Token::MAX_COUNTER.count_ones()).ok()?;
             let token = Token::new(epoch, token & Token::MAX_COUNTER)?;
             Some((

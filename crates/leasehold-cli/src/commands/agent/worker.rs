@@ -1,10 +1,12 @@
 //! One worker per ticket: a ticket is a reservation, and its worker holds a mutex on it.
 //!
-//! The guards of a resumed reservation never release it. Only this module does, under that mutex.
-//!
 //! `detach` leaves locks in the store, the *reservation*, and returns a *ticket* for them. The
 //! client that resumes the ticket is its *worker*. A job queue may deliver a ticket twice, and the
 //! mutex keeps the second worker out.
+//!
+//! Two workers of one ticket would have the same claims, so one could release the locks under the
+//! other. Therefore the guards of a resumed reservation never release it. Only this module does,
+//! while it holds the mutex.
 
 use super::detached::DetachedLocks;
 use super::requests::AcquireRequest;
@@ -46,9 +48,11 @@ pub struct TicketWorker {
     lock: Lock,
     /// `None` if the store's permissions deny the mutex.
     mutex: Option<Guard>,
+    /// True if the reservation stays for a retry, unless the client says that its job is done.
     keep_on_failure: bool,
     exits: Rc<RecentExits>,
-    /// False while the store may have a claim of this worker.
+    /// False while the store may have a claim of this worker on the mutex. A drop then releases it
+    /// in the background, and records that in `exits`.
     has_left: bool,
 }
 
@@ -88,9 +92,11 @@ impl TicketWorker {
     /// # Errors
     /// Those of [`Lock::acquire_timeout`], except for a missing permission.
     pub async fn enter(&mut self, wait: Duration) -> Result<bool, Error> {
+        // This process may still be releasing the mutex itself, which must not count as busy.
         let wait = wait.max(self.exits.grace(self.ticket));
         let mut result = self.lock.acquire_timeout(wait).await;
 
+        // A short wait may have timed out before a healthy store responded, so try once more.
         if result.as_ref().is_err_and(is_outage) && !wait.is_zero() && wait < SHORT_WAIT_LIMIT {
             result = self.lock.try_acquire().await;
         }
@@ -168,7 +174,8 @@ impl TicketWorker {
         let mut result = self.release_reservation(&reservation).await;
         while result.as_ref().is_err_and(is_outage) && now() < deadline {
             sleep(RETRY_DELAY).await;
-            // An earlier attempt may have been executed.
+            // An earlier attempt may have been executed, so a reservation that is gone now counts
+            // as released.
             result = self
                 .release_reservation(&reservation)
                 .await
@@ -218,8 +225,9 @@ impl TicketWorker {
         reservation: &DetachedLocks,
     ) -> Result<Option<bool>, Error> {
         if let Some(guard) = &self.mutex {
-            // A failover may have lost the young mutex and kept the older reservation. Another
-            // worker may then use that, and the guard would learn of it only at its next renewal.
+            // A failover may have lost the recent mutex, and kept the older reservation. Another
+            // worker may then use the reservation, while our guard learns of the loss only at its
+            // next renewal. So ask the store, and check the guard again after that delay.
             let is_held = || !guard.remaining().is_zero();
             if !(is_held() && is_live(&self.hold_of(guard)).await? && is_held()) {
                 return Ok(None);
@@ -256,7 +264,8 @@ async fn is_live(hold: &DetachedHold) -> Result<bool, Error> {
 
 /// The tickets whose mutex one process is releasing.
 ///
-/// A client does not wait for a cancelled `resume`, and its next one must not find itself busy.
+/// A client that cancels a `resume` does not wait until the mutex is released. Its next `resume` of
+/// that ticket must wait for the release, instead of reporting another worker.
 #[derive(Default)]
 pub struct RecentExits(RefCell<BTreeMap<ClaimId, Instant>>);
 

@@ -3,6 +3,9 @@
 //! When a container's init process exits, the kernel kills all others, and their locks stay until
 //! the TTL expires. So `leasehold entrypoint` first kills the ordinary processes, and gives agents
 //! and keepers time to notice that and to release.
+//!
+//! An agent releases the locks of its clients once they have exited. A keeper releases those of its
+//! `leasehold run`, if that was killed.
 
 use crate::keeper::{self, standby, tree};
 use crate::os::{self, init};
@@ -23,7 +26,8 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(20);
 pub fn clean_up(command: Pid) {
     let deadline = os::now() + RELEASE_TIMEOUT;
 
-    // Without /proc, only the command's process group can be found. Private agents have left it.
+    // Without /proc, only the command's process group can be found. Killing it spares the agents
+    // that clients have started, since those leave the group.
     if !tree::is_visible() {
         let _ = kill_process_group(command, Signal::KILL);
     }
@@ -32,7 +36,7 @@ pub fn clean_up(command: Pid) {
         let descendants = find_descendants();
         let pending = descendants.iter().filter(|found| found.signal()).count();
 
-        // Another user's processes will not exit, so waiting for them would only cost time.
+        // If all that are left belong to another user, they cannot be killed, so do not wait.
         if pending == 0 && !descendants.is_empty() {
             return;
         }
@@ -62,7 +66,8 @@ fn reap_exited() -> bool {
 /// children of agents, such as a credential plugin, which a release may need.
 fn find_descendants() -> Vec<Descendant> {
     let mut roots = tree::children_of(os::own_pid());
-    // The kernel would kill those of `docker exec` too, and their agents wait for them.
+    // Processes from `docker exec` are not our descendants. The kernel kills them too when we exit,
+    // so kill them now, while their agents can still release their locks.
     if os::own_pid().is_init() {
         roots.extend(tree::started_from_outside());
     }
@@ -75,7 +80,8 @@ fn find_descendants() -> Vec<Descendant> {
         let kind = DescendantKind::of(pid);
         let spares_children = match kind {
             DescendantKind::Agent => true,
-            // A keeper releases only if its `run` has exited before its command.
+            // A keeper releases only if its `run` dies before its command. So the command is spared
+            // until the `run` is gone, which makes the keeper an orphan.
             DescendantKind::Keeper => !is_orphan,
             DescendantKind::Other => false,
         };

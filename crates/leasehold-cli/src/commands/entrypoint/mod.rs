@@ -1,4 +1,8 @@
 //! `leasehold entrypoint`: a container's init process, which lets agents release their locks.
+//!
+//! When process 1 of a container exits, the kernel kills all others, so an agent could not release
+//! its locks. This init forwards signals to the command like any other, but afterwards waits for
+//! the agents (`leftovers`).
 
 mod leftovers;
 mod terminal;
@@ -17,6 +21,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use terminal::ContainerTerminal;
 
+/// Names the binary that the language clients start as their agent.
 const PROGRAM_VARIABLE: &str = "LEASEHOLD_PROGRAM";
 
 /// Runs the command, and returns its exit code once its agents have exited too.
@@ -39,8 +44,8 @@ pub fn entrypoint(args: Entrypoint) -> Result<Code, Fault> {
     Ok(code)
 }
 
-/// Starts the command as the leader of a new process group. A signal to our group then reaches it
-/// only once.
+/// Starts the command as the leader of a new process group. In our group it would get a signal to
+/// that group twice: directly, and forwarded by us.
 fn start(argv: &[OsString], mask: SigSet, terminal: &ContainerTerminal) -> Result<Pid, Fault> {
     let program = &argv[0];
     let mut command = Command::new(program);
@@ -120,7 +125,8 @@ fn on_stopped(command: Pid, signal: i32, terminal: &ContainerTerminal) {
         return;
     }
 
-    // The kernel does not stop process 1. Others get SIGCONT from the shell's `fg` or `bg`.
+    // The kernel does not stop process 1. Any other process stops itself here, and continues at the
+    // shell's `fg` or `bg`.
     if !os::own_pid().is_init() {
         terminal.reclaim();
         signals::suspend(true);

@@ -1,4 +1,8 @@
 //! Decides which requests may read the dashboard's data, and which may force-release locks.
+//!
+//! Without `--token-file`, only clients on this host may read. With it, each request for data needs
+//! the token, and a force-release always does. The checks of `Host` and `Origin` keep other
+//! websites from using the browser of such a client. `/metrics` and `/healthz` are not checked.
 
 use super::listener::Peer;
 use crate::args::Serve;
@@ -128,7 +132,8 @@ impl AuthPolicy {
             None => "the dashboard needs its token, in the header X-Leasehold-Token",
         };
 
-        // A 401 makes a browser forget its basic-auth password for a proxy.
+        // A 401 would make a browser forget its basic-auth password for a proxy in front of this
+        // server. So the dashboard's script, which always sends `TOKEN_HEADER`, gets a 403.
         let is_browser = headers.contains_key(TOKEN_HEADER);
         Err((
             if is_browser {

@@ -15,15 +15,17 @@ pub struct ClaimBar {
     /// When it ended or, if it is ongoing, when its lease expires unless renewed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<u64>,
-    /// How it ended. [`ClaimEnd::Unknown`] is stored as [`ClaimEnd::Gone`], for version 0.1.
+    /// How it ended. Version 0.1 cannot read [`ClaimEnd::Unknown`] from a history file, so that is
+    /// stored as [`ClaimEnd::Gone`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end: Option<ClaimEnd>,
-    /// How a hold ended.
+    /// How a hold ended: like `end`, but it can be `Unknown`. `None` for a wait.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outcome: Option<ClaimEnd>,
     /// Why a hold was lost, or why its ending is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<EndCause>,
+    /// True for an ongoing hold whose holder has stopped renewing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_overdue: bool,
     state: ClaimState,
@@ -42,6 +44,7 @@ pub struct ClaimBar {
     program: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     label: Option<String>,
+    /// The stored value, if another program's key holds the lock.
     #[serde(skip_serializing_if = "Option::is_none")]
     foreign: Option<String>,
 }

@@ -1,7 +1,12 @@
 //! Finds likely deadlocks: cycles of processes that each wait for a lock that the next one holds.
 //!
-//! A store tracks clients, not threads, and a service may lead one election while it is a standby
-//! in another. So a wait counts only if its client has published a notice that it is blocked.
+//! A store tracks clients, not threads. A service may lead one election while it is a *standby* in
+//! another, where it waits without holding up its work. So a wait counts only if its client has
+//! published `Notice::Blocked`. A nested `leasehold run` also publishes `Notice::Inside` for each
+//! *outer run* that waits for it, and so cannot release its own locks.
+//!
+//! The search first assumes that every such long wait is *stuck*, and clears each one that no stuck
+//! holder prevents. It then follows the remaining waits from holder to holder.
 
 use crate::monitor::{LockTracker, Snapshot, TrackedClaim, Tracker};
 use leasehold::{ClaimInfo, ClaimState, Notice, ResourceName};
@@ -61,7 +66,8 @@ impl DeadlockDetector {
         let mut blocked: HashMap<_, _> = posters.map(|(_, id)| (id, vec![id])).collect();
 
         for (notice, id) in notices {
-            // Earlier versions post this alone, also for a run in the background.
+            // `Inside` counts only together with `Blocked`. Earlier versions post it alone, even
+            // for a run in the background, which blocks no outer run.
             if let (Notice::Inside(outer), Some(clients)) = (notice, blocked.get_mut(&id)) {
                 clients.push(outer.client());
             }
@@ -129,6 +135,8 @@ impl<'h> WaitGraph<'h> {
     fn blocker(&self, index: usize) -> Option<(&'h TrackedClaim, usize)> {
         let LongWait { lock, waiter, .. } = self.waits[index];
 
+        // A holder is stuck if its lease will not just expire, and its client is blocked by a stuck
+        // wait that began after this hold. A holder in the waiter's own client does not count.
         let if_stuck = |holder: &'h TrackedClaim| {
             let is_alive = matches!(holder.info.state, ClaimState::Live | ClaimState::Detached)
                 && !holder.has_stopped_renewing();

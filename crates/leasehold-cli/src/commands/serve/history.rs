@@ -20,6 +20,7 @@ const MAX_BARS: usize = 40_000;
 /// The minimum and the maximum number of bars that one lock may have.
 const QUOTA: [usize; 2] = [4, 400];
 
+/// A hold of at least this length is *long*, and is kept in preference to shorter ones.
 const LONG_HOLD_MS: u64 = 10_000;
 
 const MAX_LOCKS: usize = 10_000;
@@ -57,7 +58,8 @@ impl History {
             self.push(claim.resource.to_string(), ClaimBar::from_ended(claim));
         }
 
-        // A service may use each name only once, so the number of names is unbounded.
+        // A service may use each name only once, so the number of names is unbounded. An eviction
+        // sorts all locks, so it waits until the limit is exceeded by a quarter.
         if self.locks.len() > MAX_LOCKS + MAX_LOCKS / 4 {
             self.evict_locks();
         }
@@ -71,8 +73,9 @@ impl History {
         trim(bars, quota, &mut self.complete_since);
     }
 
-    /// Corrects the ending of holds that did not count as losses, at most the newest one per claim.
-    /// Returns the corrected bars with their lock names.
+    /// Gives holds the new ending that `ending` returns for them, unless they already count as
+    /// losses. A claim may have had several holds, of which only the newest that `ending` selects
+    /// is changed. Returns the changed bars with their lock names.
     pub fn amend(
         &mut self,
         ending: &dyn Fn(&ClaimBar) -> Option<Ending>,
@@ -174,7 +177,8 @@ impl History {
     }
 }
 
-/// Zero for a wait or a short hold, higher for longer holds, and highest for a loss.
+/// Returns how much a bar is worth keeping: zero for a wait or a short hold, 1 for a long hold,
+/// about one more for each doubling of its length, and the maximum for a loss.
 fn priority(bar: &ClaimBar) -> u64 {
     match bar.role {
         ClaimRole::Holds if bar.is_loss() => u64::MAX,
@@ -195,7 +199,8 @@ fn trim(bars: &mut VecDeque<ClaimBar>, quota: usize, complete_since: &mut [u64; 
     }
 }
 
-/// Records that `bar` was dropped. Only a long hold or a loss also moves the second time.
+/// Records in `History::complete_since` that `bar` was dropped. Any bar moves the first time, and
+/// only a long hold or a loss moves the second.
 fn record_gap(bar: &ClaimBar, complete_since: &mut [u64; 2]) {
     for since in complete_since
         .iter_mut()

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Further incidents of a kind are only counted.
+/// How many incidents of one kind are kept. Further ones are only counted, in `Incident::more`.
 const MAX_PER_KIND: usize = 200;
 
 /// An incident that recurs within this time counts as the same one.
@@ -104,8 +104,9 @@ pub struct IncidentGroup<'t> {
     from: u64,
     /// The number of ended holds, or of affected locks.
     count: u32,
-    /// The latest incidents, at most [`MAX_LISTED`].
+    /// The latest incidents, at most [`MAX_LISTED`]. The dashboard's scripts call them *troubles*.
     troubles: Vec<&'t Incident>,
+    /// The end of the incident that was added last, from which the gap to the next is measured.
     #[serde(skip)]
     earliest_end: u64,
 }
@@ -142,6 +143,7 @@ impl Incidents {
         let at = millis(now);
         let oldest = millis(now.saturating_sub(MAX_AGE));
         self.entries.retain(|_, entry| {
+            // `record` has just set `to` for each incident that this poll shows.
             let has_ended = entry.is_now && entry.to != at;
             entry.is_now &= !has_ended;
 
@@ -180,6 +182,7 @@ impl Incidents {
                 more: 0,
             });
 
+        // After a long gap, the entry starts again as a new incident.
         if !entry.is_now && at.saturating_sub(entry.to) > millis(MAX_GAP) {
             entry.from = from;
             entry.times = 0;
@@ -191,7 +194,8 @@ impl Incidents {
         entry.text = text;
         entry.is_now = !kind.is_instant();
         if entry.is_now {
-            // `evict_excess` counts the locks that are still affected again.
+            // Each poll shows the evicted ongoing incidents again, and `evict_excess` then counts
+            // them again. Without this reset, they would be counted once per poll.
             entry.more = 0;
         }
     }
@@ -217,7 +221,9 @@ impl Incidents {
             .map(|(_, item)| [item.from, item.to])
     }
 
-    /// Keeps [`MAX_PER_KIND`] of each kind. The last one kept counts evicted ones of similar age.
+    /// Keeps the first [`MAX_PER_KIND`] of each kind, in the order of `sorted`. Evicted incidents
+    /// that ended close to the last kept one are added to its `more`, so that its group has the
+    /// full count.
     fn evict_excess(&mut self) {
         if self.entries.len() <= MAX_PER_KIND {
             return;
@@ -254,7 +260,8 @@ impl Incidents {
     }
 }
 
-/// Each outage is a separate incident, so that it has its own start and duration.
+/// Returns the key of an incident: its kind and its lock. An outage has its start in place of a
+/// lock, so that each outage is a separate incident with its own duration.
 fn map_key(kind: IncidentKind, name: &str, from: u64) -> (IncidentKind, String) {
     (
         kind,
@@ -275,6 +282,7 @@ impl Incident {
         self.text.split_once(';').map(|(cause, _)| cause)
     }
 
+    /// Returns how many ended holds or affected locks this incident stands for.
     fn count(&self) -> u32 {
         self.more
             + if self.kind.is_instant() {

@@ -91,7 +91,8 @@ impl StoreMonitor {
         }
     }
 
-    /// Lists the locks in use. If that `is_slow` or times out, only checks that the store is up.
+    /// Lists the locks in use. If listing is known to be slow (`is_slow`), or times out, only
+    /// checks that the store is up. The caller then uses the locks of its last poll.
     pub async fn scrape(&self, is_slow: bool) -> Scrape {
         let start = Instant::now();
         let locks = async {
@@ -190,8 +191,8 @@ async fn connect(
         let fatal = error.kind() != ErrorKind::Unavailable;
         let fault = Fault::from(error);
         if let Some(first_attempt) = first_attempt.take() {
-            // The send fails once startup has stopped waiting. From then on, all errors are
-            // retried.
+            // A permanent error ends the attempts only if `start` still waits, and so reports it.
+            // Once the server is running, the send fails, and all errors are retried.
             if first_attempt.send(fatal.then(|| fault.clone())).is_ok() && fatal {
                 return;
             }

@@ -3,6 +3,11 @@
 //! `watcher` feeds each poll into `Records`, and the dashboard and the metrics read from it. The
 //! `Tracker` finds the holds and waits that have ended. This file keeps them as the timeline's
 //! *bars*, corrects them when a client's notice arrives late, and derives the incidents.
+//!
+//! A *standby* is a waiter for which a long wait is normal, such as a candidate of an election. A
+//! store cannot tell it from a waiter that is held up. So a waiter counts as *blocked* only if its
+//! client has published a `Notice::Blocked`, or if the lock is usually held too briefly to be an
+//! election.
 
 use super::bars::ClaimBar;
 use super::deadlocks::{DeadlockDetector, WaitEdge};
@@ -19,6 +24,7 @@ use serde::Serialize;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+/// A queue with this many waiters is an incident, unless they may be standbys.
 const MIN_LONG_QUEUE: usize = 10;
 
 /// A longer hand-off or listing is slow. Waiters send a heartbeat within this time.
@@ -30,12 +36,14 @@ const MIN_LONG_HOLD_TIME: Duration = Duration::from_secs(30);
 /// A hold is too long if it exceeds the lock's 99th percentile by this factor.
 const LONG_HOLD_FACTOR: u32 = 3;
 
-const MIN_SAMPLES: u64 = 5;
+/// With fewer earlier holds, a lock has no usual hold time, so no hold is reported as too long.
+const MIN_EARLIER_HOLDS: u64 = 5;
 
 /// A lock with this many holds, nearly all shorter than [`MIN_LONG_HOLD_TIME`], is not an election.
 const MIN_BRIEF_HOLDS: u64 = 20;
 
-/// A lease with less time left may expire between two polls at the idle interval.
+/// While no dashboard is open, `watcher` polls only every 2 s. A lease with less time left than
+/// this may expire between two such polls.
 const MIN_SAFE_LEASE_LEFT: Duration = Duration::from_secs(3);
 
 /// The state that is restored from a history file.
@@ -74,8 +82,10 @@ pub struct Records {
     pub down: Option<(Duration, String)>,
     /// The progress of a slow listing.
     pub progress: Option<Progress>,
-    /// Knows which waiters are blocked.
+    /// Knows which clients had published a `Notice::Blocked` at the last poll.
     detector: DeadlockDetector,
+    /// The notices of the last poll. A notice stays in the store for many polls, and must correct
+    /// the history only once.
     notices: HashSet<Notice>,
     /// [`SavedState::open_holds`], until the first successful poll.
     saved_holds: Vec<(String, ClaimBar)>,
@@ -83,7 +93,8 @@ pub struct Records {
     saved_outage: Option<[Duration; 2]>,
 }
 
-/// A lock in the cycle of a deadlock. Its holder is blocked by the waiter of the next step.
+/// A lock in the cycle of a deadlock. Its holder cannot finish until the waiter of the next step
+/// gets its lock.
 #[derive(Debug, Serialize)]
 pub struct DeadlockStep {
     /// The lock.
@@ -114,10 +125,11 @@ impl Records {
         if let Some((previous, _)) = self.last_poll
             && self.tracker.has_lost_data()
         {
-            // An inspection of one lock may have seen the data loss first.
-            let is_new = |bar: &ClaimBar| bar.to > Some(millis(previous.received));
+            // Only a full poll can detect a data loss. If `update_lock` has seen holds vanish since
+            // the previous poll, it may have recorded them as released, so correct them.
+            let ended_since_poll = |bar: &ClaimBar| bar.to > Some(millis(previous.received));
             self.amend(now, &|bar| {
-                is_new(bar).then(|| ClaimEnd::Lost.due_to(EndCause::DataLoss))
+                ended_since_poll(bar).then(|| ClaimEnd::Lost.due_to(EndCause::DataLoss))
             });
         }
 
@@ -125,6 +137,9 @@ impl Records {
         self.add_ended(now, &ended);
         self.apply_late_notices(snapshot);
 
+        // The dashboard shows since when its history is complete. After a start or an outage, holds
+        // until now may have been missed. Otherwise the history reaches back `MAX_AGE` at most, a
+        // limit that moves forward with each poll.
         let has_gap = self.last_poll.is_none() || self.down.is_some();
         self.history.mark_incomplete(if has_gap {
             now
@@ -143,6 +158,7 @@ impl Records {
         self.incidents.update(now, observed);
 
         let (held, waiting) = self.tracker.totals();
+        // `held` includes the locks that are only in cooldown.
         let active = held - self.tracker.locks_in_cooldown();
         let sample = self.samples.current(now);
         sample.held = sample.held.max(held);
@@ -207,7 +223,8 @@ impl Records {
         self.progress.is_some() || elapsed.is_some_and(|elapsed| elapsed > MAX_NORMAL_DELAY)
     }
 
-    /// Counts the waiters that are not standbys: all, if the lock is usually held briefly.
+    /// Counts the waiters that are known not to be standbys: all of them if the lock is usually
+    /// held briefly, and otherwise those whose client has published a `Notice::Blocked`.
     pub fn count_blocked<'w>(
         &self,
         name: &str,
@@ -306,6 +323,7 @@ impl Records {
         let notices = snapshot.notices.iter().map(|(notice, _)| *notice).collect();
         let previous = std::mem::replace(&mut self.notices, notices);
 
+        // The tracker applies the notices about holds that the store still lists.
         let is_late = |notice: &Notice| {
             let mut holders = snapshot.locks.iter().flat_map(|lock| &lock.holders);
             Ending::from_notice(*notice)
@@ -323,15 +341,17 @@ impl Records {
     /// Corrects holds in the history that turn out to be losses, and counts them.
     fn amend(&mut self, now: Duration, ending: &dyn Fn(&ClaimBar) -> Option<Ending>) {
         for (name, bar) in self.history.amend(ending) {
-            ResourceName::new(&name)
-                .iter()
-                .for_each(|resource| self.tracker.count_loss(resource));
+            if let Ok(resource) = ResourceName::new(&name) {
+                self.tracker.count_loss(&resource);
+            }
             self.record_ending(now, name, &bar);
         }
     }
 
     /// Counts a hold that was not certainly released, and records its incident.
     fn record_ending(&mut self, now: Duration, name: String, bar: &ClaimBar) {
+        // An `Ending` says how a hold ended (`end`) and why (`cause`). A bar has the former in
+        // `outcome`: its own `end` is for older history files, and cannot say "unknown".
         let ending = Ending {
             end: bar.outcome.unwrap_or(ClaimEnd::Unknown),
             cause: bar.cause,
@@ -372,9 +392,12 @@ impl Records {
                 })
             };
 
-            // The candidates of an election wait for as long as its leader is healthy.
+            let is_mutex = lock.permits.is_none();
+            // The candidates of an election wait for as long as its leader is healthy. So if a
+            // mutex has waiters and none is blocked, neither a long queue nor a long hold is an
+            // incident.
             let may_stand_by = !lock.waits.is_empty()
-                && lock.permits.is_none()
+                && is_mutex
                 && self.count_blocked(name, lock.waits.iter().map(|wait| &wait.info)) == 0;
             if lock.waits.len() >= MIN_LONG_QUEUE && !may_stand_by {
                 add(
@@ -403,7 +426,7 @@ impl Records {
                 .filter(|hold| hold.info.state != ClaimState::Cooldown);
             if let Some(hold) = active.min_by_key(|hold| hold.began)
                 && hold.began + MIN_LONG_HOLD_TIME <= now
-                && let Some(usual) = self.p99_hold_time(name, MIN_SAMPLES)
+                && let Some(usual) = self.p99_hold_time(name, MIN_EARLIER_HOLDS)
                 && now - hold.began > usual * LONG_HOLD_FACTOR
                 && !may_stand_by
             {
@@ -418,8 +441,12 @@ impl Records {
         found
     }
 
-    /// Returns the 99th percentile of the holds that were not lost, given at least `min_count`.
-    /// Polls see every long hold, and the reported mean stands in for the others.
+    /// Estimates the 99th percentile of a lock's hold times; `None` with fewer than `min_count`
+    /// holds.
+    ///
+    /// There are two sources. The history has the time of each hold that a poll saw: the long ones,
+    /// but few of the short ones. Redis clients also *report* the number and the total time of
+    /// their holds. Lost holds in the history are left out.
     fn p99_hold_time(&self, name: &str, min_count: u64) -> Option<Duration> {
         let reported = &self.tracker.lock(&ResourceName::new(name).ok()?)?.reported;
         let holds = self
@@ -429,11 +456,15 @@ impl Records {
         let mut times: Vec<u64> = holds.map(ClaimBar::duration_ms).collect();
         times.sort_unstable();
 
+        // The longest 1 % of all holds are assumed to be among the polled ones. So skip that many
+        // from the top, and take the next.
         let count = reported.holds.max(times.len() as u64);
         let polled = times
             .into_iter()
             .nth_back((count / 100) as usize)
             .unwrap_or(0);
+        // If the holds are so short that polls saw fewer than that, `polled` is zero, and the mean
+        // of the reported holds is the only estimate.
         let mean = Duration::from_micros(reported.held_us / reported.holds.max(1));
         (count >= min_count).then(|| mean.max(Duration::from_millis(polled)))
     }

@@ -53,6 +53,8 @@ pub fn to_text(scrape: Scrape, records: &Records, max: usize, now: Duration) -> 
         );
         record_endings(records);
 
+        // `Ok(None)` means that the store is up, but too slow to list. Without any listing, the
+        // metrics of the locks are left out.
         let (mut locks, age) = match (scrape.locks, records.last_poll) {
             (Ok(Some(locks)), _) => (locks, Duration::ZERO),
             (Ok(None), Some((time, _))) => (last_listing(records), now - time.requested.min(now)),
@@ -74,7 +76,8 @@ pub fn to_text(scrape: Scrape, records: &Records, max: usize, now: Duration) -> 
         locks.sort_by_key(|lock| Reverse(lock.waiters.len()));
         locks.truncate(max);
 
-        // A busy lock may be free at this moment.
+        // A busy lock may be free at this moment, and so missing from the listing. Add it, so that
+        // its series do not come and go.
         let is_busy = |entry: &(_, &LockTracker)| entry.1.rate >= 1.0;
         for (resource, _) in records.tracker.locks().filter(is_busy) {
             if locks.len() < max && locks.iter().all(|lock| lock.resource != *resource) {
@@ -150,6 +153,8 @@ fn record_deadlocks(records: &Records, max: usize) {
     }
 }
 
+/// Records what only the polls know about a lock. A waiter is *blocked* if it is known not to be a
+/// *standby*, such as a candidate of an election, for which a long wait is normal.
 fn record_lock_history(lock: &Inspection, labels: &[Label], records: &Records) {
     let blocked = records.count_blocked(lock.resource.as_str(), lock.waiters.iter());
     let help = "Waiters that are known to be blocked; the others may be standbys";

@@ -21,6 +21,7 @@ const MAX_ROW_CLAIMS: usize = 3;
 
 const MAX_INCIDENTS: usize = 30;
 
+/// How long a lock's row keeps its badge after a hold was lost, revoked or ended in an unknown way.
 const LOSS_BADGE_TTL: Duration = Duration::from_secs(600);
 
 /// The number of holders and of waiters that the page of a lock shows.
@@ -47,6 +48,7 @@ pub struct Overview<'r> {
     waiting: usize,
     #[serde(serialize_with = "lower_bound")]
     hand_offs: f64,
+    /// The lock with the most holds per second.
     hottest: Option<&'r str>,
     lost: u64,
     troubles: Vec<&'r Incident>,
@@ -92,6 +94,7 @@ pub struct LockPage<'r> {
     waits: Option<DurationStats>,
     /// The sums of the holds that clients have reported.
     reported: LockUsage,
+    /// Since when `past` lacks no bar, and since when it lacks no long hold or loss.
     complete_since: [u64; 2],
     troubles: Vec<&'r Incident>,
     deadlocks: Vec<&'r [DeadlockStep]>,
@@ -270,9 +273,11 @@ pub struct StoreView<'r> {
     /// When the last successful poll finished, and how long it took.
     seen: Option<u64>,
     took: Option<u64>,
+    /// In milliseconds, rounded to a tenth.
     round_trip: Option<f64>,
     progress: Option<Progress>,
     down_since: Option<u64>,
+    /// The last error of the current outage.
     why: Option<&'r str>,
     /// The start and the end of the latest past outages.
     outages: Vec<[u64; 2]>,

@@ -76,6 +76,7 @@ impl Watcher {
         pattern: Option<String>,
         file: Option<&Path>,
     ) -> Result<(Arc<Watcher>, Option<HistoryFile>), Fault> {
+        // The tracker gets the longer interval, which applies while no dashboard is open.
         let (file, state) = file.map(HistoryFile::open).transpose()?.unzip();
         let records = Records::new(POLL_INTERVAL * IDLE_FACTOR, state.unwrap_or_default());
 
@@ -208,7 +209,8 @@ impl Watcher {
             .retain(|lock| self.is_shown(lock.resource.as_str()));
         if let (Some(usage), Some(_)) = (&mut snapshot.usage, &self.pattern) {
             for (_, report) in &mut usage.clients {
-                // The client's total also counts the locks that the pattern hides.
+                // The client's total also counts the locks that the pattern hides. With a total of
+                // zero, the tracker uses the sum of the remaining locks.
                 report.holds = 0;
                 report.locks.retain(|lock| self.is_shown(&lock.name));
             }
@@ -221,11 +223,12 @@ impl Watcher {
         self.updates.send_if_modified(|is_ending| !*is_ending);
     }
 
-    /// Waits for `delay` or an outage, or longer if no dashboard is open and nothing is urgent.
+    /// Waits for `delay`, or until a probe finds the store down. If no dashboard is open and
+    /// nothing is urgent, then waits for the rest of the longer interval, or until one opens.
     async fn wait_for_poll(&self, delay: Duration) {
         wait_for_next_poll(self.monitor.client().ok().as_ref(), delay).await;
 
-        // One receiver belongs to `run`.
+        // One receiver belongs to `run`, and each other one to an open dashboard.
         if self.updates.receiver_count() <= 1 && !self.records().is_urgent() {
             let extra = (POLL_INTERVAL * IDLE_FACTOR).saturating_sub(delay);
             let _ = timeout(extra, self.page_opened.notified()).await;

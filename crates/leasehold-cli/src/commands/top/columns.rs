@@ -86,7 +86,7 @@ const FIXED_COLUMNS: [Column; 8] = [
 
 const MIN_NAME_WIDTH: u16 = 14;
 
-/// On a narrow screen, and on a wide one.
+/// The minimum width of the holder's column on a narrow screen, and on a wide one.
 const MIN_HOLDER_WIDTH: [u16; 2] = [18, 30];
 
 const WIDE_SCREEN_WIDTH: u16 = 80;
@@ -165,6 +165,7 @@ impl Cells {
 
 /// Chooses the columns that fit: always the name, then the holder, then the others by importance.
 pub fn fit_columns(width: u16, cells: &[Cells]) -> Vec<Column> {
+    // Each column after the name also takes one cell as a separator.
     let mut spare = width.saturating_sub(MIN_NAME_WIDTH);
     let min_holder = MIN_HOLDER_WIDTH[usize::from(width >= WIDE_SCREEN_WIDTH)];
     let has_holder = spare > min_holder;
@@ -220,7 +221,8 @@ pub fn fit_columns(width: u16, cells: &[Cells]) -> Vec<Column> {
     columns
 }
 
-/// Returns the first digits of a claim id, which identify its client, and the last ones.
+/// Shortens a claim id of 32 digits to the first four, which belong to its client, and the last
+/// four.
 fn short_claim(claim: &str) -> String {
     format!("{}…{}", &claim[..4], &claim[claim.len() - 4..])
 }

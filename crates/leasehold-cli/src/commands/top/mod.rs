@@ -134,6 +134,8 @@ impl App {
         loop {
             self.draw(&mut screen).map_err(terminal_gone)?;
 
+            // Without events, redraw at each full second since the start, so that the clock ticks
+            // evenly.
             let since_tick = Duration::from_nanos(self.start.elapsed().subsec_nanos().into());
             let Ok(first) = events.recv_timeout(REDRAW_INTERVAL.saturating_sub(since_tick)) else {
                 continue;
@@ -237,7 +239,8 @@ fn read_signals(sender: Sender<Event>) -> io::Result<()> {
                 let _ = sender.send(Event::Signal(received));
 
                 if received.is_terminating() {
-                    // A terminal that accepts no output would block the exit forever.
+                    // The main loop normally exits during this sleep. If it is stuck writing to a
+                    // terminal that accepts no output, exit from here.
                     thread::sleep(TERMINAL_TIMEOUT + DISCONNECT_TIMEOUT);
                     screen::restore_modes();
                     std::process::exit(128 + received.signal);

@@ -132,7 +132,8 @@ impl Model {
                 .unwrap_or_else(|| Inspection::free(shown.resource.clone()));
         }
 
-        // A busy lock may be free at the moment of a poll, and would otherwise come and go.
+        // A busy lock may be free at the moment of a poll, and its row would come and go. The
+        // tracker lists a free lock only if it is that busy, so add a row for each of those.
         let busy = self.tracker.locks().filter(|(_, lock)| lock.is_free());
         snapshot
             .locks
@@ -344,6 +345,7 @@ impl Model {
         self.cursor = position.min(self.filtered.len().saturating_sub(1));
     }
 
+    /// Scrolls as little as needed to show the cursor, and returns the visible positions.
     fn scroll_to_cursor(&mut self, height: usize) -> Range<usize> {
         self.page_size = height;
         let max = self.filtered.len().saturating_sub(height);

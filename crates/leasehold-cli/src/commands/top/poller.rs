@@ -124,6 +124,7 @@ async fn poll_forever(
 
         let event = match result {
             Ok(snapshot) => Event::Polled(snapshot),
+            // Before the first success, such an error suggests a wrong URL or password.
             Err(error) if error.kind() != ErrorKind::Unavailable && !has_succeeded => {
                 Event::Fatal(error.into())
             }
@@ -140,6 +141,8 @@ async fn poll_forever(
             disconnect(client).await;
         }
 
+        // Wait for the rest of the interval, or longer if polls would take too much of the store's
+        // time.
         let delay = interval
             .saturating_sub(config.start.elapsed() - requested)
             .max(delay);

@@ -76,7 +76,8 @@ impl Screen {
     /// # Errors
     /// Errors of the operating system.
     pub fn reenter(&mut self) -> io::Result<()> {
-        // Other programs may have changed the modes while crossterm still assumes raw mode.
+        // Another program may have changed the terminal's modes. crossterm enables raw mode only if
+        // it believes it to be off, so disable it first.
         restore_modes();
         self.shown = Buffer::default();
         enter()

@@ -159,6 +159,7 @@ fn summary_line(model: &Model) -> String {
         return "no data yet".into();
     };
 
+    // `taken` includes the locks that are only in cooldown.
     let (taken, waiting) = model.tracker.totals();
     let in_cooldown = model.tracker.locks_in_cooldown();
     let held = view::held_text(taken - in_cooldown, in_cooldown, " · ");
@@ -223,6 +224,7 @@ fn sort_line(model: &Model) -> String {
 
 fn footer(model: &Model, area: Rect) -> Vec<String> {
     if model.is_typing {
+        // 28 cells are reserved for the text around the filter.
         let width = usize::from(area.width).saturating_sub(28).max(4);
         return vec![format!(
             "/{}▏ Enter apply · Esc clear",
@@ -378,6 +380,7 @@ fn draw_pane(buffer: &mut Buffer, area: Rect, text: &str, scroll: &mut usize) {
         .lines()
         .map(|line| Span::raw(line).width().div_ceil(width).max(1))
         .sum();
+    // Scrolling stops while the last three lines are still visible.
     *scroll = (*scroll).min(lines.saturating_sub(usize::from(area.height.min(3))));
 
     Clear.render(area, buffer);

@@ -22,11 +22,17 @@ pub struct Promises {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Property {
+    /// The holders of a lock never have more permits than it has.
     Exclusion,
+    /// Each lock's tokens are unique, and increase.
     TokensPerLock,
+    /// No two locks share a token.
     UniqueTokens,
+    /// A request gets a larger token than every hold that had started before it, on any lock.
     TokensAcrossLocks,
+    /// No hold is lost, unless a disturbance excuses it.
     NoLoss,
+    /// Every lock is free after the load.
     FreeAtEnd,
 }
 
@@ -119,6 +125,8 @@ impl Judgement {
         let mut largest: Option<&Hold> = None;
         let mut largest_exclusive: Option<&Hold> = None;
         for hold in holds {
+            // An exclusive hold must have a larger token than all earlier holds. A shared one need
+            // only exceed the exclusive ones, since it may overlap with the others.
             let rival = if hold.is_exclusive() {
                 largest
             } else {
@@ -136,7 +144,8 @@ impl Judgement {
             }
         }
 
-        // Holders that share a lock may see their grants in any order, unless one came first.
+        // Holders that share a lock may see their grants in any order. Their tokens must increase
+        // only if one hold had started before the other was requested.
         let mut shared = holds.to_vec();
         shared.retain(|hold| !hold.is_exclusive());
         for pair in decreasing_tokens(&shared) {
@@ -169,6 +178,8 @@ impl Judgement {
             HoldEnding::Dropped => "the store lost a lock before its lease expired",
         };
 
+        // A disturbance can keep a holder from renewing. It does not excuse a store that drops a
+        // lock before its deadline, since that allows two holders.
         let is_excusable = hold.ending == HoldEnding::Expired || promises.may_drop_locks_in_outage;
         match excuse(hold, disturbances, promises.ttl_ns) {
             Some(Cause::Pause) if is_excusable => self.excused_losses.paused += 1,
@@ -206,6 +217,7 @@ fn decreasing_tokens<'a>(holds: &[&'a Hold]) -> Vec<[&'a Hold; 2]> {
     }
 
     let mut pairs = Vec::new();
+    // After a hand-off inside a client, the token may have been reserved before the request.
     for &hold in holds.iter().filter(|hold| !hold.may_be_handed_off) {
         let earlier_count = holds.partition_point(|other| other.from_ns < hold.requested_ns);
         if let Some(&earlier) = largest_so_far[..earlier_count].last()

@@ -14,7 +14,8 @@ use std::time::Duration;
 pub enum Role {
     /// Makes attempts of every kind, and holds briefly.
     Contender,
-    /// Tries once and holds briefly, which fills a client's batches with grants.
+    /// Tries once and holds briefly. Many of these at once make a client send its requests for
+    /// different locks in batches, which the run is meant to test.
     Sprinter,
     /// Holds each lock for longer than its TTL, so it depends on renewals.
     LongHolder,
@@ -30,6 +31,7 @@ pub struct Attempt {
     pub kind: HoldKind,
     pub permits: u32,
     pub capacity: u32,
+    /// True if the lock may be handed off between tasks of one client, without the store.
     pub uses_local_queue: bool,
     pub patience: Patience,
     pub hold_for: Duration,
@@ -87,6 +89,8 @@ impl Choices {
     fn share(&mut self, kind: NameKind) -> (HoldKind, u32, u32) {
         const ALL: u32 = RW_LOCK_PERMITS as u32;
 
+        // One in four holds takes two permits of a semaphore, or is the writer of a read-write
+        // lock.
         match (kind, self.within(0..4)) {
             (NameKind::Mutex, _) => (HoldKind::Mutex, 1, 1),
             (NameKind::Semaphore, 0) => (HoldKind::Semaphore, 2, SEMAPHORE_PERMITS),
@@ -96,6 +100,8 @@ impl Choices {
         }
     }
 
+    /// Turns a plain attempt into a random one, which may wait, be cancelled, campaign or take a
+    /// set.
     fn vary(&mut self, attempt: &mut Attempt, plan: &Plan, pool: Range<u64>) {
         attempt.uses_local_queue = self.within(0..3) == 0;
         attempt.hold_for = Duration::from_millis(self.within(0..20));

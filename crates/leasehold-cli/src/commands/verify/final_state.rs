@@ -48,7 +48,8 @@ async fn find_holder(plan: &Plan, client: &Client, number: u64) -> Result<Option
         return Ok(None);
     }
 
-    // Some stores expire a lease only while a client waits. An outage may use up the first wait.
+    // The claims may be those of a killed worker, which some stores expire only while a client
+    // waits. So wait for the lock, and do so twice, since an outage may use up the first wait.
     let lock = plan.exclusive_lock(client, number)?;
     for _ in 0..2 {
         if let Some(guard) = lock.acquire_timeout(recovery_timeout(plan)).await? {

@@ -17,7 +17,8 @@ use std::time::Duration;
 /// The permits of each semaphore.
 pub const SEMAPHORE_PERMITS: u32 = 3;
 
-/// A holder is only promised to keep its lock if twelve round trips fit into a quarter of the TTL.
+/// The TTL must be at least this many round trips: a holder is only promised to keep its lock if
+/// twelve of them fit into a quarter of the TTL.
 const ROUND_TRIPS_PER_TTL: u32 = 48;
 
 const MAX_TTL: Duration = Duration::from_secs(30);
@@ -91,7 +92,8 @@ impl Load {
         };
         load.processes = args.processes.unwrap_or(load.processes);
 
-        // At a low rate, attempts would rarely meet in a large pool, and few would be waiting ones.
+        // Scale the tasks and the pool with the rate. At a low rate, attempts would rarely meet in
+        // a large pool, and most of many tasks only try once, so few attempts would wait.
         if let Some(rate) = args.rate {
             load.rate = rate;
             load.tasks = (rate / 40).max(MIN_TASKS).min(load.tasks);
@@ -132,6 +134,7 @@ impl Plan {
     /// # Errors
     /// The store grants no lock.
     pub async fn adapt_to(&mut self, client: &Client) -> Result<(), Error> {
+        // An acquire and its release count as two round trips. The fastest of three is used.
         let mut round_trip = MAX_TTL;
         for number in 0..3 {
             let lock = self.exclusive_lock(client, number)?;

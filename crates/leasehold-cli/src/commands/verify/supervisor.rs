@@ -130,7 +130,7 @@ impl Supervisor<'_> {
         Ok(())
     }
 
-    /// A worker that takes too long joins the load later.
+    /// Waits until all workers are connected. One that takes too long joins the load later.
     async fn wait_for_connections(&mut self) {
         let is_pending = |worker: &WorkerState| !worker.is_connected && !worker.is_finished;
         let all_connected = async {
@@ -147,6 +147,7 @@ impl Supervisor<'_> {
         self.enter(Stage::Run { started_ns });
 
         let mut schedule = FaultSchedule::new(self.plan.duration, self.plan.may_pause());
+        // No task of a worker has this sequence number.
         let mut choices = Choices::new(self.plan.seed, u64::MAX);
         let mut ticks = interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -237,7 +238,8 @@ impl Supervisor<'_> {
         worker.is_finished = true;
         let long_hold = worker.long_hold.take();
 
-        // A worker that failed by itself may have released its lock on the way out.
+        // `is_dead` means that we killed it, so its long hold lasted until its last deadline. A
+        // worker that failed by itself may have released that lock on the way out.
         if self.children.is_dead(index) {
             self.record.history.holds.extend(long_hold);
         } else {
@@ -253,6 +255,7 @@ impl Supervisor<'_> {
     /// Hits only a worker with a long hold, and none while another is paused.
     fn inject_faults(&mut self, schedule: &mut FaultSchedule, choices: &mut Choices) {
         if let Some(pause) = self.pause {
+            // A pause outlasts the TTL, so that the worker's leases expire.
             if os::now().since(pause.since) > self.plan.load.ttl * 5 / 4 {
                 self.resume();
             }

@@ -19,7 +19,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// All processes start their attempts at multiples of this, so that their batches overlap.
+/// All processes start their attempts at multiples of this. Each client then sends many requests as
+/// one batch, and the batches of different clients meet in the store.
 const BURST_INTERVAL: Duration = Duration::from_millis(25);
 
 /// How often a holder looks at its guard.
@@ -145,8 +146,9 @@ impl Tasks {
         let requested = os::now();
         let result = self.acquire(attempt).await;
 
-        // Only these attempts wait for nothing but the store. A short timeout can end in an error
-        // on a healthy one.
+        // Only a non-blocking attempt on one lock waits for nothing but the store, so only its
+        // delay or error shows a disturbance. A short timeout can end in an error on a healthy
+        // store.
         let is_probe = attempt.patience == Patience::TryOnce && attempt.kind != HoldKind::Set;
         let is_slow = os::now().since(requested) > self.plan.delay_limit();
         if is_probe && (is_slow || result.is_err()) {
@@ -285,6 +287,7 @@ impl Tasks {
                 break;
             }
 
+            // Report each new deadline: if this process is killed, the hold counts until the last.
             if role == Role::LongHolder && reported_deadline != Some(deadline) {
                 reported_deadline = Some(deadline);
                 self.reporter.send(&WorkerMessage::Holding(Hold {
@@ -309,7 +312,8 @@ impl Tasks {
         }
     }
 
-    /// A set fails with `Lost` if its process is paused while it waits for another of its locks.
+    /// Reports any error but an outage or a loss. A loss is expected too: a set fails with `Lost`
+    /// if its process is paused while it waits for another of its locks.
     fn report_if_unexpected(&self, error: &Error) {
         if !matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Lost) {
             let message = WorkerMessage::Failed(format!("{error:?}"));

@@ -1,4 +1,8 @@
 //! A worker process: connects to the store, runs its tasks, and watches for stalls of the host.
+//!
+//! The *supervisor*, the parent process of `leasehold verify`, sends it the setup and then each
+//! `Stage`: connect, run, stop. The worker reports its holds, and each *disturbance*, a delay that
+//! may excuse a lost lock.
 
 use super::LABEL;
 use super::choices::{Choices, Role};
@@ -66,6 +70,7 @@ fn serve(socket: ProcessLink) -> io::Result<()> {
 async fn work(setup: WorkerSetup, mut stage: watch::Receiver<Stage>, reporter: Rc<Reporter>) {
     let client = tokio::select! {
         Some(client) = connect(&setup.plan, &reporter) => client,
+        // Before `Connected`, the supervisor sends no stage, so this means that it is gone.
         _ = stage.changed() => return,
     };
     reporter.send(&WorkerMessage::Connected);
@@ -94,7 +99,7 @@ async fn work(setup: WorkerSetup, mut stage: watch::Receiver<Stage>, reporter: R
     disconnect(client).await;
 }
 
-/// Retries during an outage, in which a killed worker may be replaced.
+/// Connects, and retries during an outage: the replacement of a killed worker may start in one.
 async fn connect(plan: &Plan, reporter: &Reporter) -> Option<Client> {
     loop {
         let started = os::now();

@@ -24,7 +24,7 @@ pub struct KeeperHandle {
     unsent: Vec<u8>,
     /// Children that this process had before the keeper. They are never signalled.
     spared: HashSet<Pid>,
-    /// The processes to kill in addition to the tree.
+    /// The command's process group, which is killed too where the process tree is not visible.
     target: SignalTarget,
 }
 
@@ -75,8 +75,9 @@ impl KeeperHandle {
         tree::descendant_names(self.pid())
     }
 
-    /// Sends a request. [`KeeperHandle::next_event`] sends whatever cannot be written at once. A
-    /// new socket is not writable until the runtime has polled it.
+    /// Sends a request without blocking. What cannot be written at once stays in `unsent` until
+    /// [`KeeperHandle::next_event`] writes it. That also happens on a new socket, which Tokio
+    /// treats as not writable until it has polled it.
     pub fn send(&mut self, request: KeeperRequest) {
         self.unsent.extend(json_lines::encode(&request));
         self.flush();
@@ -146,6 +147,8 @@ impl KeeperHandle {
                 let _ = waitpid(Some(*child), WaitOptions::NOHANG);
             }
 
+            // Stop once all processes are gone. Also stop if some belong to another user, and the
+            // last round signalled no more processes than there are of those.
             if (tree::children_of(getpid()).is_subset(&self.spared) && self.target.is_gone())
                 || (count.unkillable > 0 && count.signalled == count.unkillable)
             {

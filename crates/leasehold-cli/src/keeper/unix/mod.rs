@@ -12,6 +12,10 @@
 //! empty, releases the lock (`abandoned_holds`). Not covered: a keeper that is itself stopped,
 //! descendants that belong to another user, uninterruptible sleep, a paused host. On systems other
 //! than Linux, a process group stands in for the tree (`signal_target`).
+//!
+//! The *tree* is the command with all its descendants. The *job* is the process group in which the
+//! shell started `leasehold run`. `TreeRules` decides when the tree is signalled, and this file
+//! makes the system calls.
 
 pub mod handle;
 mod service_manager;
@@ -64,18 +68,22 @@ struct Keeper {
     timer: PollTimer,
     terminal: Terminal,
     rules: TreeRules,
-    /// The command, once it runs.
+    /// The command, once it runs. Until then this is the keeper's own ID.
     child: Pid,
-    /// The processes to signal in addition to the tree.
+    /// The command's process group, which is signalled too where the tree is not visible.
     target: SignalTarget,
     /// The niceness that the command starts with.
     niceness: i32,
     has_exited: bool,
     /// True if the command finished its job, so that `--min-hold` applies.
     has_completed_job: bool,
+    /// True while the command is stopped, as by Ctrl-Z.
     is_stopped: bool,
+    /// True if the command had no chance to restore the terminal's modes, since a signal ended it.
     was_killed: bool,
+    /// How many processes the last round of SIGKILL could not signal, as they are another user's.
     unkillable: usize,
+    /// True once this process has renamed itself, so that no nested run joins its lock any more.
     is_marked_lost: bool,
     received: Vec<u8>,
     holds: Vec<HeldLock>,
@@ -149,6 +157,7 @@ impl Keeper {
 
         let mut command = Command::new(&argv[0]);
         command.args(&argv[1..]);
+        // Group 0 makes the command the leader of a new group.
         let group = match job {
             Some(job) if self.terminal.role == TerminalRole::Shared => job.as_raw_nonzero().get(),
             _ => 0,
@@ -305,7 +314,8 @@ impl Keeper {
     }
 
     fn perform(&mut self, action: Option<TreeAction>) {
-        // Set the mark before any process is signalled, since it may react with an inner run.
+        // Show nested runs that the lease is over before any process is signalled. A signal handler
+        // of the command may start a `leasehold run`, which must not join this lock.
         if self.rules.is_lease_over() && !self.is_marked_lost {
             tree::signal_loss_to_nested();
             self.is_marked_lost = true;
@@ -335,7 +345,8 @@ impl Keeper {
         let previous =
             std::mem::replace(&mut self.unkillable, count.unkillable + usize::from(denied));
 
-        // While the lease is renewed, the keeper waits for these processes, however long they run.
+        // Report these processes once. The keeper then waits for them for as long as `leasehold`
+        // renews the lease.
         if previous == 0 && self.unkillable > 0 {
             self.send(KeeperEvent::Unkillable(
                 u32::try_from(self.unkillable).unwrap_or(u32::MAX),
@@ -343,6 +354,7 @@ impl Keeper {
         }
     }
 
+    /// Returns true if the keeper gives up: it cannot kill some processes, and the lease is over.
     fn only_unkillable_remain(&self) -> bool {
         self.unkillable > 0 && self.rules.is_past_deadline(now())
     }
@@ -371,7 +383,7 @@ impl Keeper {
             kill_process(self.child, signal)
         };
 
-        // This happens with `leasehold run NAME -- sudo COMMAND`, for example.
+        // The command may run as another user, as with `leasehold run NAME -- sudo COMMAND`.
         if terminates && signal_target::is_denied(sent, self.child) {
             self.send(KeeperEvent::Unkillable(1));
         }
@@ -436,12 +448,15 @@ impl Keeper {
             .stopping_signal()
             .is_some_and(|stop| self.terminal.lend_foreground(self.child, stop))
         {
+            // The command was stopped for using the terminal, and now has the foreground.
             let _ = kill_process_group(self.child, Signal::CONT);
         } else if status.stopped()
             && self.rules.is_unsignalled()
             && self.terminal.has_job_control()
             && self.terminal.role != TerminalRole::Shared
         {
+            // A stop, as by Ctrl-Z, has reached only the command's own group. `leasehold` now stops
+            // the job too, so that the shell gets the terminal back.
             self.is_stopped = true;
             self.terminal.reclaim(self.child, false);
             self.send(KeeperEvent::Stopped);

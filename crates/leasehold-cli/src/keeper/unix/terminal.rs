@@ -22,7 +22,8 @@ pub enum TerminalRole {
     /// In the job's process group, which shares the terminal with the command.
     Shared,
     /// In a process group of its own, which gets the foreground once it uses the terminal. This
-    /// replaces `Shared` where only a group can reach the command's children.
+    /// replaces `Shared` on systems without `/proc`, where the keeper can kill the command's
+    /// children only through a group of their own.
     OnDemand,
 }
 

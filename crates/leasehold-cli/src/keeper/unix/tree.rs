@@ -72,8 +72,9 @@ pub fn signal_all(root: Pid, signal: Signal, spared: &HashSet<Pid>) -> SignalCou
     count
 }
 
-/// Kills every descendant of `root`. Processes that were forked meanwhile are stopped first, so
-/// that they can neither fork nor vanish from the walk. Then they are killed.
+/// Kills every descendant of `root` in three passes. The first kills all that it finds. The second
+/// stops those that were forked meanwhile, so that they can neither fork nor vanish from the walk,
+/// and the third kills them.
 ///
 /// The caller reaps its children and repeats this until none is left.
 pub fn kill_all(root: Pid, spared: &HashSet<Pid>) -> SignalCount {
@@ -119,8 +120,9 @@ pub fn ancestors(pid: Pid) -> Vec<Pid> {
     }
 }
 
-/// Returns the nearest ancestors that only wait for this process: keepers and sleeping shells
-/// without another child, and the runs of those keepers. Any other program may be at work.
+/// Returns the nearest ancestors that do nothing but wait for this process, from which deadlock
+/// detection learns which outer runs it blocks. Those are keepers and sleeping shells with only one
+/// child, and the `leasehold run` above each keeper. Any other program may be doing other work.
 pub fn waiting_ancestors() -> Vec<Pid> {
     const SHELLS: [&str; 6] = ["sh", "ash", "bash", "dash", "ksh", "zsh"];
 
@@ -165,7 +167,8 @@ const LOST_PROCESS_NAME: &str = "leasehold-lost";
 
 /// Renames this keeper, so that inner runs see that its lease is lost.
 pub fn signal_loss_to_nested() {
-    // Without the mark, an inner run could join for the rest of the grace period.
+    // `is_keeper_of` rejects a keeper with this name. Otherwise an inner run could still join the
+    // lock during the grace period.
     os::set_process_name(LOST_PROCESS_NAME);
 }
 
@@ -180,7 +183,8 @@ pub fn is_keeper_of(pid: Pid, claim: &str) -> bool {
     let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
     let keeper_network = network(&pid.as_raw_nonzero().to_string());
 
-    // `__keeper FD CLAIM…`: the claims of all its locks but the first.
+    // A keeper's command line is `leasehold __keeper FD CLAIM… -- COMMAND`, with the claims of all
+    // its locks but the first. That one is in its environment.
     let command_line = read("cmdline");
     let mut args = command_line
         .split(|byte| *byte == 0)
@@ -248,8 +252,8 @@ fn children(parent: Pid) -> Vec<Pid> {
     for task in tasks.flatten() {
         match fs::read_to_string(task.path().join("children")) {
             Ok(text) => found.extend(text.split_whitespace().filter_map(parse_pid)),
-            // This happens on kernels without CONFIG_PROC_CHILDREN. A task that exited meanwhile
-            // costs only one scan.
+            // A kernel without CONFIG_PROC_CHILDREN has the task's folder, but no `children` in it.
+            // If the task is just exiting instead, the scan is only slower.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound && task.path().exists() => {
                 return scan_children(parent);
             }

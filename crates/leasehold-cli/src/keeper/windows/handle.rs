@@ -41,6 +41,8 @@ impl KeeperHandle {
                     .envs(env.iter().map(|(key, value)| (key, value)));
             })?;
 
+        // The markers are a named job for the keeper and its descendants, and a named object for
+        // each claim. Nested runs find the keeper by them, and `clean_up` kills that job.
         let markers = KeeperMarkers::create(process.id(), claims(setup, env))?;
         markers.job.assign(&process)?;
 
@@ -55,6 +57,7 @@ impl KeeperHandle {
         let lines = [encode(setup)]
             .into_iter()
             .chain(unsent.into_iter().map(|request| encode(&request)));
+        // The braces move `lines` into a temporary, which `try_for_each` can borrow mutably.
         Builder::new().spawn(move || { lines }.try_for_each(|line| output.write_all(&line)))?;
 
         Ok(KeeperHandle {

@@ -9,6 +9,9 @@
 //! The keeper leads a process group on the user's console. So Ctrl-C reaches the command directly,
 //! and the keeper can send Ctrl-Break, which stands for SIGTERM, to the tree alone. Not covered: a
 //! keeper that is itself suspended, and processes that a service starts for the command.
+//!
+//! The *tree* is the command with all its descendants. `TreeRules` decides when it is signalled. A
+//! `leasehold run` inside the command, an *inner run*, finds this keeper by its named `markers`.
 
 pub mod handle;
 pub mod tree;
@@ -85,6 +88,7 @@ fn start(args: &[OsString]) -> io::Result<Keeper> {
         .ok_or(ErrorKind::InvalidInput)?;
 
     signals::block_all()?;
+    // A new process group ignores Ctrl-C, and the command would inherit that from the keeper.
     signals::allow_ctrl_c();
 
     let ProcessLink {
@@ -272,6 +276,7 @@ impl Keeper {
             KeeperRequest::Renewed(nanos) => self.rules.on_renewed(Instant::from_nanos(nanos)),
             KeeperRequest::AwaitLeftovers => self.rules.await_leftovers(),
             KeeperRequest::DetachLeftovers => self.rules.detach(),
+            // Ctrl-Break is the only event that can be sent to one process group.
             KeeperRequest::Signal(_) => send_ctrl_break(),
             KeeperRequest::Continue => {}
         }
@@ -279,7 +284,8 @@ impl Keeper {
     }
 
     fn perform(&mut self, action: Option<TreeAction>) {
-        // Set the mark before any process is signalled, since it may react with an inner run.
+        // Show inner runs that the lease is over before any process is signalled. A handler of the
+        // command may start a `leasehold run`, which must not join this lock.
         if self.rules.is_lease_over() {
             self.markers.signal_loss_to_nested();
         }

@@ -1,4 +1,8 @@
 //! Finds keepers and their processes on Windows, by the names of their jobs and markers.
+//!
+//! Windows does not track a process's ancestors. So each keeper is in a job object that is named
+//! after its process ID, and its descendants are the other members. For each claim it also has a
+//! named *marker*, which is revoked when the lease is lost.
 
 use crate::os::job::{JobObject, NamedMarker, processes};
 use crate::os::{Pid, own_pid};
@@ -35,6 +39,7 @@ impl KeeperMarkers {
 
 /// Returns the keepers whose jobs contain `pid`, the innermost first.
 pub fn ancestors(pid: Pid) -> Vec<Pid> {
+    // Any process may be a keeper. One that is not has no such job, and so no descendants.
     let trees = processes()
         .into_iter()
         .map(|(keeper, _)| (descendants(keeper), keeper));

@@ -41,11 +41,13 @@ pub async fn acquire_all(
     let plan = run.plan;
     let started = now();
 
-    // The `--min-hold` cooldown applies only once the command has finished its job.
+    // The `--min-hold` cooldown applies only once the command has finished its job, which clears
+    // this flag. A release before that skips it.
     report.skips_cooldown = plan.request.lock.min_hold.is_some();
 
-    // Every client acquires locks in the order of their names, so clients cannot deadlock. The
-    // reversal makes a repeated name keep its first position.
+    // Every client acquires locks in the order of their names, so clients cannot deadlock. The map
+    // sorts them, and keeps each name's position on the command line. The last insert wins, so with
+    // `rev` a repeated name keeps its first position.
     let positions: BTreeMap<&String, usize> = plan
         .names
         .iter()
@@ -54,6 +56,8 @@ pub async fn acquire_all(
         .map(|(position, name)| (name, position))
         .collect();
 
+    // A lock goes to the standby only when the wait for the next begins, so a run with one lock
+    // starts none. Returning from this function kills the standby.
     let mut standby = None;
     let mut previous = None;
     for (name, position) in positions {
@@ -95,7 +99,8 @@ async fn acquire_one(
 
     let (claim_text, ttl) = match (&outer, &plan.claim) {
         (Some(outer), _) if outer.held.kill_on_loss => return Ok(joined_lease(outer.clone())),
-        // With `--on-lost warn`, the outer keeper terminates nothing, so watch the lease here.
+        // With `--on-lost warn`, the outer keeper terminates nothing. So resume its claim like a
+        // detached hold, which gives this run a deadline for its own keeper.
         (Some(OuterRun { held, .. }), _) => (&held.claim, Some(Duration::from_millis(held.ttl_ms))),
         (None, Some(claim_text)) => (claim_text, lock.ttl),
         (None, None) => {
@@ -150,6 +155,7 @@ fn joined_lease(outer: OuterRun) -> Lease {
         token: outer.held.token,
         ttl: Duration::from_millis(outer.held.ttl_ms),
         partial_permits: outer.held.partial_permits(),
+        // The outer keeper terminates this run in time, so it needs no deadline of its own.
         deadline: Instant::FAR,
         source: LeaseSource::Outer(outer),
     }

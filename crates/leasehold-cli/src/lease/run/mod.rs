@@ -3,6 +3,9 @@
 //! `run` and `elect` both end up here. A run acquires its `locks`, starts a keeper process that
 //! starts the command, passes renewals and signals on while it is `running`, and then `releases`
 //! the locks. `elect` repeats this after a loss.
+//!
+//! An *outer run* is a `leasehold run` whose command started this one. If it holds the same lock,
+//! this run *joins* its hold, and learns of it from the variables that `command_env` sets.
 
 mod locks;
 mod metrics;
@@ -121,7 +124,8 @@ async fn run_locked(
     let keeper = match started {
         Ok(keeper) => keeper,
         Err(fault) => {
-            // Some of the locks may be held already.
+            // Some of the locks may be held already, so release them. If the store does not reply
+            // to that, waiting for the disconnect would only delay the exit.
             tokio::select! {
                 has_replied = release_leases(leases, &client, report, cooldown_end) => if has_replied {
                     client.abort().await;
@@ -146,7 +150,8 @@ async fn run_locked(
     let RunningCommand { leases, .. } = running;
 
     let releasing = async {
-        // The notices need the guards, which the release consumes.
+        // The notices tell monitors of a loss or a crash. They are built from the guards, which the
+        // release consumes.
         let notices = exit_notices(plan, &leases, report, code);
         if release_leases(leases, &client, report, cooldown_end).await {
             post_notices(&client, notices).await;
@@ -185,6 +190,7 @@ fn warn_of_parallel_runs(plan: &RunPlan, set: &LeaseSet, keeper: Pid) {
             continue;
         };
 
+        // How many runs like this one fit into the permits that the outer run holds.
         let admitted = outer.held.partial_permits().unwrap_or(capacity) / count;
         if outer.parallel_runs(keeper) >= admitted.max(1) as usize {
             print_message(format_args!(
@@ -220,6 +226,7 @@ fn start_keeper(
             .iter()
             .filter_map(|lease| held_lock(plan, store, lease))
             .collect(),
+        // The first claim reaches the keeper in LEASEHOLD_CLAIM.
         more_claims: set.claims().split_off(1),
     };
 
@@ -237,10 +244,12 @@ fn command_env(plan: &RunPlan, store: &Store, set: &LeaseSet) -> Vec<(String, St
         kill_on_loss: plan.kill_on_loss,
     };
 
+    // A joined lock already has its entry among those of the outer runs.
     let is_new = |lease: &&Lease| !matches!(lease.source, LeaseSource::Outer(_));
     let mut held = nested::outer_locks().to_vec();
     held.extend(set.iter().filter(is_new).map(entry));
-    // With several names, the list must keep exactly one entry for each.
+    // The earliest release needs a second entry to recognize this run. It is added only for a
+    // single name: with several, the list must keep exactly one entry for each.
     if plan.names.len() == 1 && is_new(&set.first()) {
         held.extend(entry(set.first()).legacy_entry(store));
     }

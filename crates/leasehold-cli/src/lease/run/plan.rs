@@ -76,7 +76,8 @@ impl RunPlan {
             ));
         }
 
-        // A detached hold's TTL is not known yet. Its grace period is capped at a third later.
+        // With `--claim`, the TTL is known only once the store is read, so `--grace` cannot be
+        // checked here. `KillTimes::for_ttl` then caps it instead.
         let max_grace = KillTimes::max_grace(self.request.lock.ttl());
         if self.claim.is_none()
             && let Some(grace) = self.grace.filter(|grace| *grace > max_grace)
@@ -94,7 +95,8 @@ impl RunPlan {
 pub fn program_name(argv: &[OsString]) -> String {
     let command = argv[0].to_string_lossy();
 
-    // A quoted `PASSWORD=x job` cannot be started, but others would see its name during the wait.
+    // If a user quotes `PASSWORD=x job` as one word, it cannot be started, but other clients would
+    // see it in the queue. So unless it is a file, keep only the part before a space or `=`.
     let is_separator = |c: char| c.is_whitespace() || c == '=';
     let command = match Path::new(&argv[0]).exists() {
         true => &*command,

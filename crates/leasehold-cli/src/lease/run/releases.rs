@@ -104,7 +104,8 @@ pub fn exit_notices(plan: &RunPlan, set: &LeaseSet, report: &RunReport, code: Co
     });
 
     if report.lost.is_some() {
-        // The lost lock may be that of an outer run.
+        // If the run also uses locks that it does not own, the lost one may be among those. Then
+        // only an own lock that has really ended gets a notice.
         let owns_all = set
             .iter()
             .all(|lease| matches!(lease.source, LeaseSource::Own(_)));
@@ -121,6 +122,8 @@ pub fn exit_notices(plan: &RunPlan, set: &LeaseSet, report: &RunReport, code: Co
         _ => false,
     };
 
+    // A kill of the command counts as a crash, and for a leader so does any failure. Neither does
+    // after Ctrl-C or a signal to `leasehold`, which are deliberate.
     let has_crashed =
         (plan.request.is_candidate || was_killed) && has_failed && !report.was_signalled;
     if !has_crashed && !report.timed_out {
@@ -153,7 +156,8 @@ async fn release(
         LeaseSource::Own(guard) => guard,
         LeaseSource::Resumed(guard, _) => {
             if report.lost.is_none() {
-                // The next step gets a full TTL. After a failure, it has the rest of this lease.
+                // Detaching renews the lease, so the user's next step gets a full TTL. If it fails,
+                // that step has the rest of the current lease.
                 let _ = timeout(RELEASE_TIMEOUT, guard.detach()).await;
             }
             return Some(if report.joined { "joined" } else { "kept" });
@@ -173,7 +177,8 @@ async fn release(
         };
     let releasing = async {
         if report.skips_cooldown {
-            // The guard's own release would start the cooldown. After this one, it has no effect.
+            // The guard's own release would start the `--min-hold` cooldown, so release by claim ID
+            // instead. Dropping the guard afterwards has no effect.
             release_without_cooldown(client, &guard, outages).await
         } else {
             release_guard(client, guard, outages).await

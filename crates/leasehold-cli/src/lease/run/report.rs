@@ -76,7 +76,9 @@ impl RunReport {
         }
     }
 
-    /// True if the run exited with `code` because it lost its lock, not by its command or a signal.
+    /// True if `elect` should campaign again: the run exited with `code` because it lost its lock,
+    /// and received no signal. A command may exit with the same code by itself, so the report must
+    /// also show a loss, or that no command ran.
     pub fn should_campaign_again(&self, code: Code) -> bool {
         let is_lost = self.lost.is_some() || self.command.is_none();
         code == exit::LOST && is_lost && !self.was_signalled

@@ -3,6 +3,9 @@
 //! The keeper, a separate process, starts and terminates the command. This loop sends it each new
 //! deadline and signal, records its events in the report, and decides the exit code. *Leftovers*
 //! are processes that outlive the command.
+//!
+//! An *inner run* is a `leasehold run` that the command has started, and that uses one of these
+//! locks. The locks are kept until the inner runs have exited too.
 
 use super::missing_interpreter::{explain_crlf, explain_not_found};
 use super::{Leftovers, RunPlan};
@@ -54,6 +57,7 @@ pub struct RunState {
     interrupted: bool,
     /// The exit code if Ctrl-C terminated the command.
     ctrl_c_code: Option<Code>,
+    /// True once `on_job_end` has decided what happens to the leftovers.
     leftovers_handled: bool,
     /// When the leftover processes are terminated, while they are waited for.
     leftover_deadline: Option<Instant>,
@@ -68,6 +72,8 @@ impl RunningCommand<'_> {
         let claims = self.leases.claims();
 
         loop {
+            // Once the command has ended, its leftovers need a decision. After a timeout the keeper
+            // is already terminating them, and `--wait-tree` lets them run.
             let needs_cleanup = self.report.command.is_some()
                 && !self.state.leftovers_handled
                 && !self.report.timed_out
@@ -110,7 +116,7 @@ impl RunningCommand<'_> {
             return;
         }
 
-        // The keeper reports an empty tree at once, which ends the wait.
+        // This delays nothing if there are no leftovers: the keeper reports the empty tree at once.
         keeper.send(KeeperRequest::AwaitLeftovers);
         self.state.leftover_deadline = Some(os::now() + LEFTOVER_TIMEOUT);
     }
@@ -127,6 +133,8 @@ impl RunningCommand<'_> {
             KeeperEvent::NotStarted(errno) => self.on_not_started(errno),
             KeeperEvent::Shared => self.state.shares_group = true,
             KeeperEvent::Stopped => {
+                // A stop, as by Ctrl-Z, has reached only the command's group. Stop ours too, so
+                // that the shell sees it.
                 signals::suspend(true);
 
                 // We were continued, or were never stopped because no shell could continue us. The
@@ -140,6 +148,9 @@ impl RunningCommand<'_> {
                 in_foreground,
                 borrowed,
             } => {
+                // A SIGINT counts as Ctrl-C if the terminal's keys reached the command, and we did
+                // not forward one from another process. If the command had `borrowed` the terminal,
+                // the script around us has not seen that Ctrl-C, and must get it.
                 let is_interrupt = signal == signals::INTERRUPT;
                 let code = if borrowed {
                     Code::CTRL_C_FOR_JOB

@@ -23,7 +23,8 @@ pub fn open_stream(file: &Path) -> Option<io::Result<File>> {
             .open(file)
     };
 
-    // `/dev/stdout` may be a log file that holds the command's output.
+    // `/dev/stdout` may lead to a regular file that holds the command's output. Replacing that
+    // would lose the output, so write through our own descriptor.
     matching_output(&metadata)
         .map(Ok)
         .or_else(|| (!metadata.is_file()).then(open))

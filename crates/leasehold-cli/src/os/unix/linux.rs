@@ -38,16 +38,19 @@ pub fn create_timer() -> io::Result<OwnedFd> {
 }
 
 /// Arms the timer for this instant; [`Instant::FAR`] disarms it.
+///
+/// An `Instant` is a reading of `CLOCK_BOOTTIME`, the timer's own clock, so it serves as an
+/// absolute time without a conversion.
 pub fn set_timer(timer: &OwnedFd, at: Instant) {
     let timespec = |nanos: u64| Timespec {
         tv_sec: (nanos / 1_000_000_000) as i64,
         tv_nsec: (nanos % 1_000_000_000) as i64,
     };
 
-    // Zero would disarm it.
     let alarm = if at == Instant::FAR {
         timespec(0)
     } else {
+        // A time of zero disarms a timer, so the instant zero becomes 1 ns, which fires at once.
         timespec(at.as_nanos().max(1))
     };
 
@@ -55,6 +58,8 @@ pub fn set_timer(timer: &OwnedFd, at: Instant) {
         it_interval: timespec(0),
         it_value: alarm,
     };
+    // The call fails only for an invalid descriptor, flag or time. The descriptor comes from
+    // `create_timer`, and the nanoseconds are below one second, so there is no error to handle.
     let _ = timerfd_settime(timer, TimerfdTimerFlags::ABSTIME, &value);
 }
 
@@ -88,7 +93,8 @@ pub fn clock_correction() -> io::Result<ClockCorrection> {
         return Err(io::Error::last_os_error());
     }
 
-    // A tick is 10 000 µs by design, and each µs more is 100 ppm; the frequency is in 2^-16 ppm.
+    // The kernel corrects the rate in two ways, which add up. `tick` is nominally 10 000 µs, so
+    // each µs more is 100 ppm. `freq` is in units of 1/65 536 ppm.
     let rate_ppm = (state.tick - 10_000) * 100 + state.freq / 65_536;
     Ok(ClockCorrection {
         unsynchronised: state.status & libc::STA_UNSYNC != 0,

@@ -35,7 +35,8 @@ impl AgentListener {
     /// Errors of the operating system.
     pub fn inherited() -> io::Result<Option<AgentListener>> {
         let socket = StdStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-        // A connected socket has a peer, and a pipe is not a socket.
+        // Only a listening socket gives this error: a connected one has a peer, and a pipe gives
+        // another error, since it is not a socket.
         let is_listening = socket
             .peer_addr()
             .is_err_and(|error| error.kind() == ErrorKind::NotConnected);
@@ -103,6 +104,8 @@ impl AgentListener {
             pid: peer.pid(),
             is_client: true,
         };
+        // Set to the agent's own user if the peer is neither that user nor root. A private agent
+        // rejects such a client.
         let foreign_to_uid = (peer.uid() != user && peer.uid() != 0).then_some(user);
 
         Ok(ClientConnection {

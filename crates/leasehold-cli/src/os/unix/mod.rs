@@ -122,7 +122,8 @@ pub fn before_exec(
 
 /// Sets these variables to the id of this process, for the program that it executes next.
 ///
-/// Must run between fork and exec of a single-threaded process, where no needed lock is held.
+/// Must run between fork and exec of a single-threaded process. It allocates and calls `setenv`,
+/// which could deadlock if another thread had held their locks at the fork.
 pub fn set_to_own_pid(variables: &[&CStr]) {
     if variables.is_empty() {
         return;
@@ -134,7 +135,9 @@ pub fn set_to_own_pid(variables: &[&CStr]) {
         unsafe { libc::setenv(name.as_ptr(), pid.as_ptr(), 1) };
     }
 
-    // This optional variable identifies the same process as LISTEN_PID.
+    // systemd's optional LISTEN_PIDFDID identifies the same process as LISTEN_PID, so it would
+    // still name the old one.
+    //
     // SAFETY: as above.
     unsafe { libc::unsetenv(c"LISTEN_PIDFDID".as_ptr()) };
 }
@@ -150,7 +153,7 @@ pub fn raise_priority(pid: Option<Pid>) -> i32 {
 
 /// Restores the earlier niceness of this process. Safe between fork and exec.
 pub fn restore_priority(niceness: i32) {
-    // A lower priority is always allowed. The higher one was only set where that is allowed, too.
+    // This only undoes `raise_priority`, and any user may lower a priority.
     let _ = setpriority_process(None, niceness);
 }
 
@@ -221,7 +224,8 @@ pub fn signal_file(signals: &SigSet) -> io::Result<File> {
     portable::signal_file(signals)
 }
 
-/// Returns true if a key of the terminal sent this signal. `code` is the third field of its record.
+/// Returns true if a key of the terminal sent this signal. `code` is the `ssi_code` of its record,
+/// which on Linux tells the kernel's terminal driver from a process that called `kill`.
 pub fn is_from_terminal(signal: i32, code: i32) -> bool {
     #[cfg(target_os = "linux")]
     if uses_linux_calls() {

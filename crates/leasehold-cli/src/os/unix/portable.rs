@@ -1,4 +1,8 @@
 //! POSIX equivalents of the Linux-specific calls, for macOS and for tests on Linux.
+//!
+//! Linux reads signals from a `signalfd`. This file imitates one with a signal handler and a pipe:
+//! the handler writes records of the size of `signalfd_siginfo`, with the signal's number in the
+//! first four bytes and zeros in the rest. So `signals` reads both in the same way.
 
 use super::SIGNAL_INFO_LEN;
 use nix::errno::Errno;
@@ -14,7 +18,9 @@ use std::sync::OnceLock;
 /// The signal handler's self-pipe. Both ends stay open until the process exits.
 static SIGNAL_PIPE: OnceLock<(PipeReader, PipeWriter)> = OnceLock::new();
 
-/// Opens a pipe to which a handler writes these signals, and those of earlier calls.
+/// Installs a handler for these signals, and returns the non-blocking pipe to which it writes.
+///
+/// All calls share one pipe, so it also delivers the signals that earlier calls have named.
 ///
 /// # Errors
 /// Errors of the operating system.
@@ -40,7 +46,8 @@ pub fn signal_file(signals: &SigSet) -> io::Result<File> {
         result?;
     }
 
-    // Unblocking delivers the pending signals to the handler.
+    // The caller has blocked these signals, as a `signalfd` requires, but a handler runs only for
+    // unblocked ones. Those that arrived while they were blocked are delivered now.
     signals.thread_unblock()?;
     Ok(File::from(OwnedFd::from(reader.try_clone()?)))
 }
@@ -59,8 +66,8 @@ extern "C" fn record_signal(signal: libc::c_int) {
     Errno::set_raw(errno);
 }
 
-/// Guesses whether the terminal sent this signal, since the system does not report the sender: the
-/// terminal can send it, and our process group is in the foreground.
+/// Guesses whether the terminal sent this signal, since the handler does not record the sender. The
+/// guess is yes if a terminal can send this signal, and our process group is in its foreground.
 pub fn is_from_terminal(signal: i32) -> bool {
     let key_signals = [libc::SIGINT, libc::SIGQUIT, libc::SIGTSTP, libc::SIGWINCH];
     let flags = OFlags::RDWR | OFlags::CLOEXEC | OFlags::NOCTTY;
@@ -77,7 +84,8 @@ mod tests {
 
     #[test]
     fn handler_records_pending_and_later_signals() {
-        // macOS discards a blocked signal that is ignored by default, such as SIGWINCH.
+        // The signal must stay pending while it is blocked, which SIGUSR2 does. SIGWINCH would not
+        // do: macOS discards a blocked signal that is ignored by default.
         let signals = SigSet::from(Signal::SIGUSR2);
         signals.thread_block().unwrap();
         raise(Signal::SIGUSR2).unwrap();

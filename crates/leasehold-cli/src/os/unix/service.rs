@@ -57,7 +57,9 @@ pub fn agent_shutdown_signal() -> io::Result<impl Future<Output = bool>> {
     let shutdown = shutdown_signal()?;
     let mut hang_up = signal(SignalKind::hangup())?;
 
-    // Java's thread dumps, and the reloads of gunicorn, uWSGI and Node. The handlers stay installed.
+    // These signals are meant for the client, but may be sent to the agent too: Java dumps its
+    // threads on SIGQUIT, and gunicorn, uWSGI and Node use them for reloads and the like. Tokio's
+    // handler stays installed when its stream is dropped, so they no longer terminate the agent.
     for ignored in [
         SignalKind::quit(),
         SignalKind::user_defined1(),
@@ -76,7 +78,8 @@ pub fn agent_shutdown_signal() -> io::Result<impl Future<Output = bool>> {
 
 /// The standard input and output, as a connection.
 pub struct StandardStreams {
-    // Dropped first: if both are one terminal, only the input has saved its original flags.
+    // This field must be dropped first. If both streams are one terminal, they share their flags,
+    // and only `input`, which was changed first, has saved the original ones.
     output: NonBlockingFd,
     input: NonBlockingFd,
 }
@@ -153,6 +156,7 @@ pub fn process_state(pid: i32) -> ProcessState {
         .map_or("", |(_, rest)| rest)
         .split(' ');
     let state = fields.next();
+    // The state is field 3 of `/proc/PID/stat`, and the number of threads is field 20.
     let threads = fields.nth(16);
 
     match (state, threads) {

@@ -1,4 +1,7 @@
 //! The signals that reach this process: blocked at first, then read one after the other.
+//!
+//! A blocked signal interrupts nothing, and stays pending until it is read from a file: a
+//! `signalfd` on Linux, and a pipe with records of the same layout elsewhere.
 
 use crate::os::{self, SIGNAL_INFO_LEN};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill, raise};
@@ -95,7 +98,8 @@ impl ReceivedSignal {
 /// # Errors
 /// Errors of the operating system.
 pub fn block(signals: &[i32]) -> io::Result<Vec<i32>> {
-    // An ignored signal stays ignored, as `nohup` requires. Blocked, it would be reported to us.
+    // An ignored signal must stay ignored, as `nohup` requires. If it were blocked too, it would
+    // become pending, and we would read it.
     let wanted = signals
         .iter()
         .copied()

@@ -20,7 +20,8 @@ pub fn build_command(argv: &[OsString]) -> Command {
 
     let mut command = Command::new(found.as_deref().map_or(&*argv[0], Path::as_os_str));
     match argv {
-        // `cmd.exe` has no escaped quotes. It removes the outer ones, and reads the rest as typed.
+        // The standard library would escape the quotes in the line, which `cmd.exe` does not
+        // understand. It removes the outer quotes and reads the rest as typed, so only add those.
         [_, options @ .., line] if is_quoted_line(argv) => command
             .args(options)
             .raw_arg(format!("\"{}\"", line.display())),
@@ -55,6 +56,7 @@ fn is_quoted_line(argv: &[OsString]) -> bool {
 /// `cmd.exe` has the opposite order, which lets a stray file replace a system program.
 fn find_executable(program: &Path, directories: &OsStr, extensions: &str) -> Option<PathBuf> {
     let name = program.to_string_lossy().to_ascii_lowercase();
+    // A name that already has an extension is first tried as it is.
     let as_given = EXECUTABLE_EXTS
         .iter()
         .any(|ext| name.ends_with(ext))

@@ -23,7 +23,7 @@ use windows_sys::Win32::System::Threading::{
 
 const JOB_OBJECT_QUERY: u32 = 4;
 
-/// What a Unix shell reports after SIGKILL.
+/// The exit code of terminated processes: what a Unix shell reports after SIGKILL.
 const KILLED_EXIT_CODE: u32 = 137;
 
 #[link(name = "ntdll")]
@@ -149,6 +149,8 @@ impl JobObject {
 }
 
 /// A name that this user's processes can see, while a handle to it is open and it is not revoked.
+/// It is a named manual-reset event, and setting the event revokes it. A keeper has one for each
+/// claim, by which nested runs find it.
 #[derive(Debug)]
 pub struct NamedMarker(OwnedHandle);
 

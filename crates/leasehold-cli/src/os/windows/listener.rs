@@ -64,13 +64,17 @@ impl AgentListener {
         }
 
         let in_use = || io::Error::other("the pipe is in use by another process");
-        // Wine would create a second first instance.
+        // Windows fails to create the first instance of a pipe that exists, but Wine does not, so
+        // look for the pipe first.
+        //
         // SAFETY: the name is NUL-terminated.
         if unsafe { WaitNamedPipeW(to_wide(path).as_ptr(), 1) } != 0 {
             return Err(in_use());
         }
 
         let user = own_user_sid()?;
+        // The user is the owner (`O:`), and has all access (`GA`) in a list that inherits nothing
+        // (`D:P`).
         let sddl = to_wide(format!("O:{user}D:P(A;;GA;;;{user})"));
         let next = create_instance(path, &sddl, true).map_err(|error| match error.kind() {
             ErrorKind::PermissionDenied => in_use(),
@@ -90,7 +94,8 @@ impl AgentListener {
     /// Errors of the operating system.
     pub async fn accept(&mut self) -> io::Result<AcceptedConnection> {
         let connected = self.next.connect().await;
-        // The name always has an instance, so no other process can take it over.
+        // Each instance of a pipe serves one client. Create the next before giving this one away,
+        // so that the name always has an instance, and no other process can take it over.
         let pipe = std::mem::replace(
             &mut self.next,
             create_instance(&self.path, &self.sddl, false)?,

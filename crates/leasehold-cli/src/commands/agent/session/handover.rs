@@ -2,6 +2,10 @@
 //!
 //! `detach` leaves a hold's locks in the store, and returns a *ticket* with which another process
 //! resumes them. `free` releases the locks of an agent that has died, on behalf of its client.
+//!
+//! A client that has resumed a ticket is its *worker*, and the locks are then its *reservation*. A
+//! worker also holds a mutex for the ticket, so that a job that is delivered twice runs only once
+//! at a time.
 
 use super::Session;
 use crate::commands::agent::detached::DetachedLocks;
@@ -42,6 +46,7 @@ impl Session {
         let ttl = Duration::from_millis(request.ttl_ms);
 
         if let Some(worker) = hold.worker() {
+            // This lets the next `resume` of this process wait for the release of the mutex.
             worker.announce_exit();
             spawn_local(Rc::clone(self).detach_again(id, hold, (!is_lost).then_some(ttl)));
             return;
@@ -88,8 +93,9 @@ impl Session {
         });
     }
 
-    /// Detaches a resumed hold. `ttl` is `None` if it is lost. Copies of its ticket may be in a
-    /// queue, so the reservation stays after a store error, and there is no undo.
+    /// Detaches a resumed hold. `ttl` is `None` if the hold is lost. A job queue may still have
+    /// copies of its ticket, which remain valid. So unlike in a first `detach`, neither a store
+    /// error nor a later `release` releases the locks.
     async fn detach_again(
         self: Rc<Session>,
         id: u64,
@@ -178,7 +184,8 @@ pub(super) async fn free(client: &Client, request: &FreeRequest) -> Result<bool,
         return worker.parse::<WorkerId>()?.free(client, &locks).await;
     }
 
-    // A client of 0.3.0 names no worker, and another worker may be using its reservation by now.
+    // A client of version 0.3.0 names no worker, even for a resumed hold. The store shows such a
+    // hold as detached, and another worker may have resumed it by now, so it is left alone.
     if let Some(first) = locks.claims().first()
         && first
             .inspect()

@@ -22,6 +22,7 @@ pub async fn handshake(
     outbox: &Outbox,
     pid: Option<i32>,
 ) -> Option<(u64, Rc<StoreLink>)> {
+    // No version is agreed yet, so the line is parsed as version 1.
     let (id, request) = input
         .next(1)
         .await?
@@ -67,6 +68,7 @@ async fn connect(
         // The credentials follow in a later request.
         None
     } else if hello.version == 1 {
+        // Version 1 connects in `hello`, which fails while the store is down.
         link.try_connect().await.err()
     } else {
         let error = timeout(URL_CHECK_TIMEOUT, link.try_connect())

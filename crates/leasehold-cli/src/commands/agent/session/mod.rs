@@ -3,6 +3,10 @@
 //! After `hello`, a session reads requests, and starts a task for each one that has to wait. Beside
 //! that, `supervisor` watches the holds and the client's process. A request's `read_at` is when the
 //! agent read it: the time left on a lease is reported from that instant.
+//!
+//! Here a *claim* is a wait, a hold or a watch, known by the id of the request that started it. A
+//! *worker* belongs to a hold that was resumed from a ticket. To *abandon* a hold is to release it
+//! without its client's request.
 
 mod handover;
 mod hello;
@@ -50,6 +54,7 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The state of one connection.
 pub struct Session {
+    /// The protocol version that `hello` agreed on.
     version: u64,
     /// Shared with the other sessions of the same process.
     link: Rc<StoreLink>,
@@ -62,7 +67,7 @@ pub struct Session {
     /// When [`Session::supervise`] runs next, unless it is woken.
     wakes_at: Cell<Instant>,
     wake: Notify,
-    /// The task that publishes the latest notices.
+    /// The task that publishes the latest notices, which tell monitors of lost holds.
     notice_task: Cell<Option<JoinHandle<()>>>,
     /// The task of the pending `credentials` request. A later request replaces it.
     refresh_task: Cell<Option<AbortHandle>>,
@@ -149,6 +154,7 @@ impl Session {
     }
 
     fn handle_request(self: &Rc<Session>, id: u64, request: AgentRequest, read_at: Instant) {
+        // Later requests name a claim by this id, so no other claim may have it.
         let starts_claim = matches!(
             request,
             AgentRequest::Acquire(_) | AgentRequest::Resume(_) | AgentRequest::Watch(_)
@@ -273,6 +279,7 @@ impl Session {
         let ConnectedClient { client, .. } = match self.link.connected() {
             Some(connected) => connected,
             None => {
+                // Connecting uses up part of the wait, and the locks get the rest.
                 let connected = Box::pin(self.link.connect(wait)).await?;
                 wait = wait
                     .saturating_sub(now().since(read_at))
@@ -415,7 +422,8 @@ impl Session {
         let session = Rc::clone(self);
         spawn_local(async move {
             let results = join_all(guards.iter().map(|guard| guard.downgrade())).await;
-            // Drop before responding: a `release` that follows must really release the lock.
+            // A lock is released only with the last clone of its guard. So drop these clones before
+            // responding, since a `release` may follow at once.
             drop(guards);
 
             match results.into_iter().find_map(Result::err) {
@@ -441,6 +449,7 @@ impl Session {
         let hold_id = req.hold;
         let removed = self.claims.borrow_mut().remove(hold_id);
         let Some(SessionClaim::Holding(mut hold)) = removed else {
+            // The hold may have been detached by a client that then stopped waiting for its ticket.
             if removed.is_none() {
                 self.undo_detach(hold_id, read_at);
             }
@@ -450,6 +459,7 @@ impl Session {
 
         let remaining = self.time_left(hold_id, &mut hold, read_at);
         let session = Rc::clone(self);
+        // This lets the next `resume` of this process wait for the release of the ticket's mutex.
         hold.worker().inspect(|worker| worker.announce_exit());
 
         let ending = if remaining.is_zero() {
@@ -473,7 +483,8 @@ impl Session {
                 .outbox
                 .respond(id, LeaseResponse::from(reported).with_warning(warning));
 
-            // Only the release revealed this loss, so monitors do not know of it yet.
+            // The lease looked valid, but the store no longer had the lock, so monitors do not know
+            // of this loss yet. For a set, the result does not say which lock was lost.
             if let Some(claim) = sole_claim
                 && !was_held
                 && !remaining.is_zero()
@@ -525,7 +536,7 @@ impl Session {
                     }
                     previous = lock;
                 }
-                // An operator may grant the missing permission.
+                // Keep trying after any error. Even a missing permission may be granted later.
                 Err(_) => sleep(WATCH_RETRY_DELAY).await,
             }
         }

@@ -100,18 +100,21 @@ impl Session {
             .await?;
 
         match worker.mutex() {
-            // The ticket is still valid, so this must not look like a job that is done.
+            // The mutex was lost while the locks were resumed. The ticket is still valid, so the
+            // error is not `lost`, which would look like a job that is done.
             Some(mutex) if mutex.remaining().is_zero() => {
                 return Err(Error::unavailable("the store responded too late").with_resource(&name));
             }
             Some(_) => {}
+            // The store's permissions deny the mutex, so the worker continues without one.
             None => connected.warn_of_denied_ticket_mutex(),
         }
 
         Ok(Some((guards, worker)))
     }
 
-    /// If only a part of a set is left, releases that part.
+    /// Resumes all locks of the ticket, or fails with `lost`. If only some are left, releases
+    /// those.
     async fn resume_reservation(
         &self,
         client: &Client,
@@ -119,7 +122,8 @@ impl Session {
         locks: &LockSet,
         worker: TicketWorker,
     ) -> Result<(GuardSet, TicketWorker), Error> {
-        // Both wait for the mutex's release, so that the next delivery gets "lost" and not "busy".
+        // Both failing arms wait for the release of the mutex, so that the next delivery of the
+        // ticket gets "lost" and not "busy".
         let _ = match locks.resume(|name| ticket.fence_of(name)).await? {
             Some(all) if all.guards().len() == ticket.lock_count() => return Ok((all, worker)),
             Some(rest) => {

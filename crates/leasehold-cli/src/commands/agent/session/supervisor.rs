@@ -29,6 +29,8 @@ impl Session {
         peer: ClientProcess,
         mut losses: UnboundedReceiver<(u64, LossReason)>,
     ) {
+        // When the client's process was last seen running. A client that stays stopped for longer
+        // than a hold's TTL loses that hold.
         let mut last_running = now();
         let mut next_poll = now();
 
@@ -48,8 +50,8 @@ impl Session {
                     peer.pid.map(process_state)
                 };
                 match state {
-                    // Only a forked child keeps the connection open. A client of version 1 may have
-                    // passed it on deliberately.
+                    // The process that opened the connection has exited, so only a forked child
+                    // keeps it open. A client of version 1 may have passed it on deliberately.
                     Some(ProcessState::Exited) if peer.is_client && self.version > 1 => return,
 
                     // A stopped client does not advance `last_running`, except after an idle
@@ -60,6 +62,7 @@ impl Session {
                 next_poll = now + POLL_INTERVAL;
             }
 
+            // A poll checks every hold. Other wake-ups only look at the `max_hold_ms` index.
             self.abandon_overdue(now, is_due.then_some(last_running));
 
             // An idle connection costs no wake-ups, and a busy one two per second.
@@ -90,7 +93,8 @@ impl Session {
         }
     }
 
-    /// Abandons the holds past their `max_hold_ms`. With `last_running`, checks all reasons.
+    /// Abandons the holds past their `max_hold_ms`. Given `last_running`, also abandons those whose
+    /// client has been stopped or silent for too long.
     fn abandon_overdue(&self, now: Instant, last_running: Option<Instant>) {
         let mut claims = self.claims.borrow_mut();
         let overdue =

@@ -4,20 +4,23 @@ import { clock, count, find, timeTicks, update, zone } from "./show.js";
 
 /** @typedef {{at: number, held: number, active?: number | null, waiting: number, lost: number}} Sample */
 
-/** The time that one sample covers. */
+/** The time that one sample covers. All times are in milliseconds. */
 const STEP = 5000;
 
 /** A large store is polled less often than each step, so only a longer pause is a gap. */
 const GAP = 60_000;
 
-/** The chart grows with its data from the first span to the second. */
+/** The time axis covers the age of the oldest sample, but at least 30 s and at most an hour. */
 const [SHORTEST, LONGEST] = [30_000, 3_600_000];
 
 const MARGIN = { left: 52, right: 28, top: 24, bottom: 24 };
 
 const chart = find("chart", HTMLElement);
 
-/** @type {number | undefined} */
+/**
+ * The pointer's distance from the left edge, in pixels, while it is over the chart.
+ * @type {number | undefined}
+ */
 let pointer;
 let redraw = () => {};
 
@@ -63,7 +66,8 @@ function stretches(samples) {
  */
 export function drawChart(all, outages, now) {
   redraw = () => drawChart(all, outages, now);
-  // The server's `held` includes cooldowns.
+  // The server's `held` includes cooldowns, and `active` does not. Samples from an older history
+  // file lack `active`.
   const samples = all.filter((sample) => sample.at >= now - LONGEST).map((sample) => ({ ...sample, held: sample.active ?? sample.held }));
   const from = Math.min(samples[0]?.at ?? now, now - SHORTEST);
   const { clientWidth: width, clientHeight: height } = chart;
@@ -86,6 +90,8 @@ export function drawChart(all, outages, now) {
   for (const series of /** @type {const} */ (["held", "waiting"])) {
     for (const stretch of stretches(samples)) {
       const start = x(stretch[0]?.at ?? from);
+      // A step curve as an SVG path: vertically to each sample's value, then horizontally to the
+      // next sample.
       const steps = stretch.map((sample, at) => `${at ? "V" : `M${start} `}${y(sample[series])}H${x(stretch[at + 1]?.at ?? sample.at + STEP)}`).join("");
       if (series === "held") svg.append(shape("path", { class: "area held", d: `${steps}V${bottom}H${start}Z` }));
       svg.append(shape("path", { class: `curve ${series}`, d: steps }));

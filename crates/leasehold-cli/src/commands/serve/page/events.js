@@ -1,4 +1,7 @@
 // Events: lost locks, outages and other problems, and the cycles of deadlocks.
+//
+// The server's JSON calls one event a *trouble*, and sends similar ones as a group. `is_now` is
+// true while a problem lasts.
 
 import { badge, clock, count, lockLink, make, printable, process, processText, span, ticking } from "./show.js";
 
@@ -22,7 +25,7 @@ const KINDS = /** @type {const} */ ({
   unknown: ["Unknown", "gray"],
 });
 
-/** More like events than this are folded into one line. */
+/** A group with more events than this is folded into one line. */
 const UNFOLDED = 4;
 
 /** The folded lines that the user has opened. */
@@ -99,7 +102,8 @@ function groupItems(group) {
   const hidden = group.count - group.troubles.reduce((sum, trouble) => sum + trouble.times, 0);
   if (hidden > 0) list.append(make("li", `and ${count(hidden)} more`, "note"));
   const details = make("details");
-  // `update` keeps an equal element, and with it the listener that knows this key.
+  // `update` keeps an old element, with its listener, if the new one has the same attributes. The
+  // key is an attribute so that an element is never kept for another group.
   details.dataset.key = key;
   details.open = opened.has(key);
   summary.addEventListener("click", () => opened[details.open ? "delete" : "add"](key));
@@ -119,6 +123,8 @@ export function deadlockCard(cycle) {
     const next = cycle[(at + 1) % cycle.length] ?? step;
     const node = make("div", "", "node");
     node.append(process(step.holder));
+    // The first 16 digits of a claim ID identify its client. If the waiter is another client than
+    // the holder, it is a `leasehold run` nested in the holder's command.
     const isNested = next.waiter.claim?.slice(0, 16) !== step.holder.claim?.slice(0, 16);
     if (isNested) node.append(make("small", `nested run: ${processText(next.waiter)}`));
     path.append(lockLink(step.name, "node"), make("span", "held by", "edge"), node, make("span", "waits for", "edge"));

@@ -13,12 +13,14 @@ import { badge, cell, count, find, lockKind, make, permits, printable, process, 
  */
 
 /**
- * Shows the reported mean and the polled median, the one of more holds first. Each misses holds that the other has.
+ * Returns the tile for the usual hold time or wait time, which has two sources: the mean that Redis clients report,
+ * and the median of what the server's polls saw. Each misses holds, so both are shown, the larger sample first.
  * @param {"hold" | "wait"} what
  * @param {Usual | null} polled
  * @param {LockPage["reported"]} reported
  */
 function timeTile(what, polled, { holds, held_us: held, waited_us: waited }) {
+  // In microseconds. Without reported holds it is NaN, and is not shown.
   const mean = (what === "hold" ? held : waited) / holds;
   const reported = { kind: "mean", time: mean < 10_000 ? `${count(Math.round(mean))}µs` : span(mean / 1000), source: `of ${count(holds)} reported holds` };
   const seen = polled && { kind: "median", time: `≤ ${span(polled.median)}`, source: `of the last ${count(polled.count)} seen by polls` };
@@ -64,6 +66,7 @@ export function showLock(view) {
   }
   const body = find("claims", HTMLTableElement).tBodies[0];
   if (body) update(body, claims);
+  // `take` is the force-release button, and `shell` shows the command that does the same.
   find("take", HTMLButtonElement).classList.toggle("needless", view.holders.length === 0);
   find("shell", HTMLElement).hidden = view.holders.length === 0;
   update(find("command", HTMLElement), [new Text(view.release)]);

@@ -1,4 +1,7 @@
 //! The dashboard: its static files, its event stream, and the force-release action.
+//!
+//! A browser tab opens `/events`, and gets its view as JSON after each poll of the store. `/doctor`
+//! returns the findings of `leasehold doctor`, and `/release` force-releases a lock.
 
 use super::auth::Rejection;
 use super::listener::Peer;
@@ -100,6 +103,7 @@ async fn route(server: Arc<ServerState>, request: Request) -> Result<Response, R
     match (path, file) {
         ("/events", _) => events(server, &request),
         ("/doctor", _) => findings(&server, &request).await,
+        // `/release` is the only path that is left without a file.
         (_, None) => release(&server, &request).await,
         (_, Some((_, mime, text))) => {
             server.auth.check_host(&request.headers)?;
@@ -121,10 +125,13 @@ enum PageView {
 /// The server-sent events for one browser tab.
 struct PageStream {
     server: Arc<ServerState>,
+    /// Signals a change after each poll of the store. Its value becomes true on shutdown.
     shutdown: watch::Receiver<bool>,
     view: PageView,
-    /// Follows the changes of one lock, as long as the stream is open.
+    /// For the page of one lock, inspects that lock at each change of its holder. It never
+    /// completes, and runs only while `next_event` polls it.
     follower: Pin<Box<dyn Future<Output = Infallible> + Send>>,
+    /// The JSON of the last view that was sent; empty before the first event.
     sent_view: String,
     /// The newest sample that was sent.
     sample: Option<Sample>,
@@ -281,7 +288,8 @@ impl ServerState {
     async fn check_store(&self) -> DoctorReport {
         let store = self.store.clone();
         let (sender, report) = oneshot::channel();
-        // A blocking task of the runtime would delay shutdown.
+        // The checks block. They get a thread of their own, since the runtime's shutdown would wait
+        // for a task of `spawn_blocking`.
         thread::spawn(move || sender.send(checkup::run_checks(&store, true)));
         let (mut findings, error) = match report.await {
             Ok(Ok(findings)) => (findings, None),
@@ -321,6 +329,7 @@ async fn release(server: &ServerState, request: &Parts) -> Result<Response, Reje
     }
 
     // The confirmation dialog may have been open for minutes, so the holder may have changed.
+    // `holders` has the claim IDs that the user saw, of which one must still hold the lock.
     let expected = query("holders");
     let holders = server.holders(&name);
     let mut claims = holders.iter().filter_map(|holder| holder.claim);

@@ -1,4 +1,8 @@
 // The dashboard of `leasehold serve`: follows the server's stream, and shows all locks or one of them.
+//
+// Each event of the stream has the state of the store, and the view if it has changed. A view is
+// the overview, or the page of one lock. Only the latter has the field `release`, so
+// `"release" in view` tells them apart.
 
 import { drawChart } from "./chart.js";
 import { showLock } from "./lock.js";
@@ -30,6 +34,7 @@ const SEVERITIES = /** @type {const} */ ([
 /** Older data is shown with its age, even if the store is up. In milliseconds. */
 const MAX_LIVE_AGE = 5000;
 
+// The sections for the overview and for one lock.
 const all = find("all", HTMLElement);
 const one = find("one", HTMLElement);
 const alarm = find("alarm", HTMLElement);
@@ -45,7 +50,7 @@ let store;
 let view;
 /** @type {Sample[]} */
 let samples = [];
-/** The server's clock against this computer's. */
+/** How far the server's clock is ahead of this computer's, in milliseconds. */
 let ahead = 0;
 /** When the last event came, by this computer's clock. */
 let heard = 0;
@@ -63,7 +68,8 @@ function open() {
   stream?.close();
   const name = chosen();
   const query = name ? `lock=${encodeURIComponent(name)}` : `search=${encodeURIComponent(search.value)}&sort=${sort.value}&rows=${rows}`;
-  // A browser opens six connections to a server at most, so a hidden tab only polls, for its title.
+  // A browser opens at most six connections to a server, and each stream occupies one. So a hidden
+  // tab only fetches one event now and then, to keep its title up to date.
   stream = new Stream(`events?${query}`, receive, fail, document.hidden);
 }
 
@@ -71,6 +77,8 @@ function open() {
 function receive(text) {
   /** @type {{store: Store, view?: Overview | LockPage, samples?: Sample[]}} */
   const event = JSON.parse(text);
+  // `seen` is the time of the server's last successful poll. The gap across an outage is not a poll
+  // interval.
   const isBack = store?.down_since && !event.store.down_since;
   if (store?.seen && event.store.seen && event.store.seen > store.seen && !isBack) interval = event.store.seen - store.seen;
   const isFirst = !store?.seen;
@@ -113,6 +121,9 @@ function fail(problem) {
 function refresh() {
   const now = Date.now() + ahead;
   const silence = heard ? Date.now() - heard : 0;
+  // The server sends an event after each poll, and pauses for nine times a slow poll's duration
+  // (`took`). So it counts as silent only after ten times that, three intervals and 5 s. A hidden
+  // tab gets events too rarely to tell.
   const isOffline = error !== "" || (!document.hidden && Boolean(store?.seen) && silence > 5000 + 3 * interval + 10 * (store?.took ?? 0));
   const shown = store?.seen ? ` Showing the state at ${clock(store.seen)}.` : "";
   let text = "";
@@ -195,7 +206,7 @@ async function check() {
 
 function begin() {
   open();
-  // Its errors are those of the stream.
+  // A failure is ignored here, since the stream fails for the same reason and shows it.
   check().catch(() => {});
 }
 
@@ -219,6 +230,7 @@ addEventListener("hashchange", open);
 addEventListener("resize", refresh);
 addEventListener("online", () => stream?.revive(1000));
 document.addEventListener("visibilitychange", () => {
+  // The time in which the tab was hidden must not count as silence of the server.
   heard &&= Date.now();
   open();
 });

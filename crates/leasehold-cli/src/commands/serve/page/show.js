@@ -1,4 +1,6 @@
-// Texts and elements. Text of users becomes text, never markup.
+// Formatting and DOM elements for all views.
+//
+// Names and labels come from users, so they are inserted as text, never as markup.
 
 /**
  * A hold or a wait. Times are milliseconds since 1970.
@@ -10,7 +12,7 @@
 /** @typedef {{per_second: number, is_least: boolean}} Rate */
 /** @typedef {"blue" | "green" | "amber" | "red" | "violet" | "gray"} Tone */
 
-/** Characters that move a cursor, turn text or hide it. */
+/** Control characters, and invisible ones that change the direction of text or hide in it. */
 const ACTING = /[\p{Cc}\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff]/gu;
 
 /** The permits of a read-write lock. Its writer has all of them. */
@@ -35,7 +37,7 @@ const DAY = new Intl.DateTimeFormat("en", { month: "short", day: "numeric" });
 const ZONE = new Intl.DateTimeFormat("en", { timeZoneName: "short" });
 
 /**
- * Returns text with its acting characters written out.
+ * Replaces control characters and invisible ones with escapes, so that a name cannot pass for another.
  * @param {string} text
  */
 export function printable(text) {
@@ -57,7 +59,8 @@ export function make(tag, text = "", kind = "") {
 }
 
 /**
- * Gives a node these children. Equal ones stay, and so do the keyboard's focus and a selected text.
+ * Gives a node these children. An old child with the same tag and attributes is kept and updated in turn,
+ * so that the keyboard's focus and selected text survive a redraw.
  * @param {Node} parent
  * @param {Node[]} next
  */
@@ -118,6 +121,7 @@ export function zone() {
  * @param {number} width
  */
 export function timeTicks(from, to, width) {
+  // A label needs 72 pixels. The offset below aligns the ticks with local time instead of UTC.
   const least = (to - from) / Math.max(width / 72, 1);
   const step = 1000 * (TICKS.find((seconds) => seconds * 1000 >= least) ?? Math.ceil(least / 86_400_000) * 86_400);
   const offset = new Date(to).getTimezoneOffset() * 60_000;
@@ -239,7 +243,7 @@ export function cell(name, content, kind = "") {
 }
 
 /**
- * Returns a text that shows how long ago `at` is, or how long until then, second by second.
+ * Returns an element that shows how long ago `at` is, or how long until then. `tick` writes its text.
  * @param {"since" | "until"} kind
  * @param {number | undefined} at
  */

@@ -1,6 +1,6 @@
-// The connection to `leasehold serve`: a stream of events that comes back by itself.
+// The connection to `leasehold serve`: a stream of server-sent events that reconnects by itself.
 
-/** No event and no sign of life for this long: the stream is dead. The server sends one each 15 s. */
+/** After this many milliseconds without data, the stream counts as dead. The server sends a keep-alive every 15 s. */
 const SILENCE = 20_000;
 
 /** The pause before another attempt. */
@@ -36,10 +36,13 @@ export function hasToken() {
 export async function request(path, options = {}) {
   const token = sessionStorage.getItem(KEY);
   if (token && /[^ -~]/.test(token)) throw new Refused("wrong token: a token has only ASCII characters");
-  // A proxy may need `Authorization` for its own login, and `fetch` refuses an address with a password.
+  // The token has its own header, since a proxy may need `Authorization` for its login. The URL is
+  // built from the origin and the path, since `fetch` rejects one with a password, which the page's
+  // own address may have.
   const headers = { "x-leasehold-token": token || "none" };
   const answer = await fetch(new URL(path, location.origin + location.pathname), { ...options, headers, cache: "no-store" });
   if (answer.ok) return answer;
+  // `leasehold serve` rejects requests in plain text, so any other body comes from a proxy.
   const isOwn = answer.headers.get("content-type")?.startsWith("text/plain");
   throw new Refused(isOwn ? await answer.text() : `the proxy in front of leasehold serve answered ${answer.status} ${answer.statusText}`.trim());
 }
@@ -72,7 +75,7 @@ export class Stream {
   }
 
   /**
-   * Begins anew if the stream was silent for this long, as after the computer's sleep.
+   * Aborts the request, so that `#run` reconnects, if the stream was silent for this long, as after the computer's sleep.
    * @param {number} silence
    */
   revive(silence) {
@@ -108,6 +111,7 @@ export class Stream {
       this.#heard = Date.now();
       text += value;
       const events = text.split("\n\n");
+      // A blank line ends each event, so the last piece is incomplete.
       text = events.pop() ?? "";
       for (const event of events) {
         if (event.startsWith("data: ")) this.onEvent(event.slice(6));

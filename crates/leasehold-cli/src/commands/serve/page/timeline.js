@@ -7,10 +7,10 @@ import { badge, cell, clock, count, find, make, process, span, stateBadge, timeT
 /** The most rows. */
 const ROWS = 60;
 
-/** The shortest time range. */
+/** The shortest time range, in milliseconds. */
 const SHORTEST = 5000;
 
-/** For this long after a hold, the server may yet learn that it was not released. */
+/** For this many milliseconds after a hold, the server may yet learn that it was lost, so it is only shown as ended. */
 const UNSETTLED = 1000;
 
 /** The label, the color and the explanation of each ending. */
@@ -26,7 +26,7 @@ const ENDS = /** @type {const} */ ({
 const CAUSES = { expired: "expired", outage: "outage", data_loss: "data loss", crashed: "exited or hung", reported: "reported by holder" };
 
 /**
- * Returns the end of a bar; that of a claim under way is now.
+ * Returns when a bar ends. `bar.end` says how it ended, so a bar without one is ongoing, and ends now.
  * @param {Bar} bar
  * @param {number} now
  */
@@ -54,9 +54,10 @@ function byClaim(bars, from, now) {
  * @param {Bar[]} bars Holders, waiters, then ended claims with the latest first.
  * @param {[number, number][]} outages
  * @param {number} now
- * @param {[number, number]} completeSince Of all holds, and of long or lost ones.
+ * @param {[number, number]} completeSince Since when the history has all holds, and since when it has all long or lost ones.
  */
 export function drawTimeline(bars, outages, now, [all, long]) {
+  // In milliseconds. Zero fits the axis to the claims that are shown.
   const range = Number(find("range", HTMLSelectElement).value);
   const claims = byClaim(bars, range ? now - range : 0, now);
   const shown = claims.slice(0, ROWS);
@@ -121,10 +122,13 @@ function outcome(bar, now) {
  * @param {number} now
  */
 function claimRow(own, track, now) {
+  // Polls see an end late, so the total of a claim that has ended is an upper bound.
   const sum = (/** @type {Bar["role"]} */ role) => {
     const times = own.filter((bar) => bar.role === role).map((bar) => end(bar, now) - bar.from);
     return times.length ? (own.every((bar) => bar.end) ? "≤ " : "") + span(times.reduce((sum, time) => sum + time, 0)) : "";
   };
+  // The first bar is the latest and describes the row. If it is a wait that has ended, the claim's
+  // hold does instead.
   const last = own.reduce((last, bar) => (last.end && last.role === "waits" && bar.role === "holds" ? bar : last));
   const ending = cell("", "", "badges");
   ending.append(...outcome(last, now));
