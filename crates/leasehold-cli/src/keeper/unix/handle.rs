@@ -147,8 +147,6 @@ impl KeeperHandle {
                 let _ = waitpid(Some(*child), WaitOptions::NOHANG);
             }
 
-            // Stop once all processes are gone. Also stop if some belong to another user, and the
-            // last round signalled no more processes than there are of those.
             if (tree::children_of(getpid()).is_subset(&self.spared) && self.target.is_gone())
                 || (count.unkillable > 0 && count.signalled == count.unkillable)
             {
