@@ -1,4 +1,8 @@
 //! Claims: their ids, the permits that they request, and their request numbers.
+//!
+//! Every kind of lock is a claim on some of a resource's permits, whose total is its *capacity*. A
+//! mutex takes 1 of 1, a semaphore's holder some of n, a reader 1 of `READERS`, and a writer all of
+//! them. If claims disagree about the capacity, the one that the resource has *in use* applies.
 
 use alloc::string::String;
 use core::fmt;
@@ -121,7 +125,8 @@ impl PermitRequest {
     /// The capacity of every read-write lock, in all versions: the maximum number of readers.
     pub const READERS: u32 = 1 << 16;
 
-    /// In a renewal, keeps all permits that the claim holds.
+    /// In a renewal, keeps all permits that the claim holds. A renewal can only reduce them, so
+    /// this requests the maximum.
     pub const AS_HELD: PermitRequest = PermitRequest {
         permits: u32::MAX,
         capacity: u32::MAX,

@@ -17,8 +17,10 @@ impl ResourceName {
     /// The maximum length of a name, in bytes.
     pub const MAX_BYTES: usize = 512;
 
-    /// The prefix of a notice's name. Earlier versions skip such a name as invalid, and the braces
-    /// keep all notices in one slot of a Redis Cluster.
+    /// The prefix of a notice's name. A *notice* tells monitors a fact about a claim, and is stored
+    /// as an ordinary lock. No user's lock can have this prefix, since it has a control character,
+    /// and earlier versions skip such a name as invalid. The braces keep all notices in one slot of
+    /// a Redis Cluster.
     #[doc(hidden)]
     pub const NOTICE: &str = "\u{1}{notice}:";
 
@@ -97,6 +99,7 @@ impl ResourceName {
             return Err(NameError::NoStripes);
         }
 
+        // The two constants are the prime and the offset basis of FNV-1a.
         let mix =
             |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
         let hash = key.as_ref().iter().fold(0xcbf2_9ce4_8422_2325, mix);

@@ -45,6 +45,7 @@ pub struct HoldPolicy {
     pub lock_delay: Duration,
     /// Where the lock must be stored before it counts as held; default [`Durability::Server`].
     pub durability: Durability,
+    /// The value of `max_heartbeat_interval`, under its earlier name.
     #[doc(hidden)]
     pub longest_beat: Duration,
     /// A holder renews after a third of its lease, and at least this often. Default: no limit.
@@ -101,6 +102,7 @@ impl HoldPolicy {
             return invalid("ttl", self.ttl, Self::MIN_TTL, Self::MAX_TTL);
         }
 
+        // The heartbeat interval of the shortest TTL.
         let min_interval = Self::MIN_TTL / 4;
         if self.longest_beat < min_interval {
             return invalid(

@@ -17,7 +17,8 @@ pub const fn majority(nodes: usize) -> usize {
 }
 
 /// Generates a client's ballots, which never repeat. A ballot is the client's estimate of the
-/// fastest node's clock, in microseconds since 1970.
+/// fastest node's clock, in microseconds since 1970. The *fastest* clock is the one that is
+/// furthest ahead.
 #[derive(Debug, Default)]
 pub struct Ballots {
     /// The time on the fastest node's clock at the origin of the client's clock.
@@ -115,6 +116,7 @@ impl Round {
             return None;
         }
 
+        // This claim can no longer win the round. What remains is to find the reason.
         let (contender, their_votes) = self.top_contender();
         if their_votes >= majority {
             return Some(RoundOutcome::Held(contender));
@@ -159,6 +161,7 @@ impl Round {
         delays.resize(self.nodes, Some(Duration::ZERO));
         // A lease that never expires sorts last.
         delays.sort_by_key(|left| left.unwrap_or(Duration::MAX));
+        // A majority is free once the last of its earliest nodes is.
         let lease_left = delays.get(majority(self.nodes) - 1).copied().flatten();
 
         (Blocker { by, lease_left }, their_votes)

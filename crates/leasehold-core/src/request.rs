@@ -1,4 +1,8 @@
 //! Requests to a store and its replies, which never contain a deadline: the holder computes it.
+//!
+//! A store's clock means nothing to the client. So a reply says how long the lease lasts, and from
+//! which request it counts (`LeaseSpan`). A holder may also *reserve* fencing tokens, with which it
+//! passes the lock to other tasks of its process without a request.
 
 use crate::claim::{ClaimId, ReqNo};
 use crate::token::Token;
@@ -43,6 +47,7 @@ pub struct LeaseTerms {
     /// How long the store keeps a queue entry after each request (three heartbeat intervals).
     pub place_life: Duration,
     /// A waiter is granted only if its entry has at least this long left (one heartbeat interval).
+    /// Such a grant expires when the entry would have, and the waiter needs time to renew it.
     pub place_margin: Duration,
 }
 

@@ -6,7 +6,8 @@ use core::fmt;
 ///
 /// The low 53 bits are the store's counter, and the next 10 bits are an epoch, which is 0 unless a
 /// fallback is used. So a token is never negative as an `i64`, and the counter is exact even in
-/// stores that count in doubles.
+/// stores that count in doubles. Each switch between Redis and its fallback increments the epoch,
+/// so tokens keep increasing although the two stores have separate counters.
 ///
 /// A resource should accept a write if its token is larger than the largest seen so far, or equal
 /// to it and from the same claim id.

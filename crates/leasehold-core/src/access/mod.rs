@@ -44,13 +44,16 @@ pub struct AccessRequest {
     pub client: u64,
     /// Increases with each request of the client.
     pub number: u64,
-    /// The name of the client's first store. Clients with different names form separate groups.
+    /// Identifies the client's first store, by default by its URL without secrets. Clients with
+    /// different first stores would not exclude each other, so they never have access together.
     pub first: Arc<str>,
+    /// The value of `operation`, under its earlier name.
     #[doc(hidden)]
     pub wish: AccessOperation,
     /// How long an access lease lasts.
     pub span: Duration,
-    /// Changes when the database fails over. Empty if the database cannot report that.
+    /// A value that changes when the database fails over, such as PostgreSQL's timeline. Empty if
+    /// the request does not report one.
     pub history: Arc<str>,
 }
 
@@ -94,7 +97,7 @@ pub struct AccessReply {
     pub epoch: u16,
     /// How many other clients have an access lease.
     pub others: usize,
-    /// The name of their first store.
+    /// The name of the first store that the record is for, which those clients use.
     pub first: String,
     /// The database's time.
     pub now: Instant,
@@ -115,7 +118,9 @@ pub struct AccessRecord {
     epoch: u16,
     store: WhichStore,
     first_store: String,
+    /// The last `AccessRequest::history` that was not empty.
     history: String,
+    /// After a failover, no client may join before this time.
     closed_until: Instant,
     clients: Vec<LeaseEntry>,
 }
@@ -180,6 +185,7 @@ impl AccessRecord {
             .iter()
             .find(|entry| entry.client == request.client);
         AccessReply {
+            // Only a request that was granted has put its number into the entry.
             granted: own_entry.is_some_and(|entry| entry.number == request.number),
             store: self.store,
             epoch: self.epoch,
@@ -227,7 +233,8 @@ impl AccessRecord {
         }
 
         // Epochs are limited, because each token contains one. The last possible change must be to
-        // the database, where the locks then stay.
+        // the database, where the locks then stay. So a change to the first store must leave one
+        // epoch for the change back.
         let max_epoch = if store == WhichStore::First {
             Token::MAX_EPOCH - 1
         } else {
@@ -317,7 +324,8 @@ impl AccessLease {
         }
 
         let end = timing.deadline(sent_at, duration);
-        // Only a renewal finds an existing lease, and it is granted only in the same epoch.
+        // Keep the later deadline. Both belong to the same epoch: `send` has cleared `access`
+        // unless this is a renewal, and a renewal is granted only in the epoch of its lease.
         let end = self.access.map_or(end, |access| access.end.max(end));
         self.access = Some(Access {
             store: reply.store,

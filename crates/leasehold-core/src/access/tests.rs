@@ -2,6 +2,11 @@
 //!
 //! Any message may be late, lost, or executed after its sender gave up, and a process may stop at
 //! any point. This covers all pauses, and all partitions: their messages have not arrived yet.
+//!
+//! The protocol under test is that of a fallback: a process may lock in a store only while it has
+//! an *access lease* for it, which the database grants for one store at a time. Each change of
+//! store increments the *epoch*, the high part of every token. The search runs the real
+//! `AccessRecord` and `AccessLease`, and models one lock in each store, with time in whole ticks.
 
 use super::*;
 use std::collections::{HashSet, VecDeque};
@@ -34,11 +39,14 @@ enum Variant {
 /// A claim in flight to a store or, once granted, back from it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Claim {
+    /// The epoch in which it was sent.
     epoch: u16,
+    /// The ticks that remain of its lease, which counts from when it was sent.
     ttl: u8,
     granted: bool,
 }
 
+/// A process's belief that it holds the lock in `store`, for `ttl` more ticks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct StoreHold {
     store: usize,
@@ -145,6 +153,8 @@ impl SearchState {
         next
     }
 
+    /// Adds the states in which process `id` sends an access request, or in which its request or
+    /// the reply is lost or delivered.
     fn access_steps(&self, variant: Variant, id: usize, states: &mut Vec<SearchState>) {
         let process = &self.processes[id];
         let may_leave = process.hold.is_none() || variant == Variant::LeaveWhileHolding;
@@ -239,6 +249,8 @@ impl SearchState {
         reply
     }
 
+    /// Adds the states in which process `id` sends a claim to `store` or releases its lock there,
+    /// or in which its claim is lost, granted, or accepted as a hold.
     fn claim_steps(
         &self,
         variant: Variant,
@@ -269,6 +281,7 @@ impl SearchState {
             }
             return;
         };
+        // The claim or its grant is lost.
         let mut next = self.with(id, |process| process.claims[store] = None);
         states.push(next.clone());
         if !claim.granted {
@@ -283,6 +296,7 @@ impl SearchState {
             }
             return;
         }
+        // The grant arrives. The hold lasts no longer than the access lease of the claim's epoch.
         let any_epoch = access.map_or(Duration::ZERO, |access| access.end.since(NOW));
         let access_left = match variant {
             Variant::NoAccessLeases => Duration::MAX,
@@ -346,7 +360,8 @@ impl SearchState {
         state
     }
 
-    /// Only the order of a process's request numbers matters.
+    /// Replaces each process's request numbers by their ranks. Only their order matters, and
+    /// numbers that kept growing would make the search endless.
     fn normalize(&mut self) {
         self.record.clients.sort_by_key(|entry| entry.client);
         for (id, process) in self.processes.iter_mut().enumerate() {
@@ -394,6 +409,7 @@ fn search(variant: Variant, lock_ttl: u8, late_requests_left: u8) -> (Option<&'s
                 return (Some(broken), seen.len());
             }
             next.normalize();
+            // The two processes are alike, so a state and its mirror image count as one.
             if seen.insert(hasher.hash_one(&next).min(hasher.hash_one(next.mirrored()))) {
                 queue.push_back(next);
             }

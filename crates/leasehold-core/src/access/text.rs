@@ -9,6 +9,14 @@
 //!
 //! Times are microseconds from the time of the write. The last line is a request that was appended
 //! `OFFSET` later, which a reader executes. Readers skip unknown lines and extra fields.
+//!
+//! The access record decides whether clients with a fallback use Redis (1) or the database (2). A
+//! client may use a store only while it has an *access lease*. Clients append their requests,
+//! because a compare-and-swap of this one shared record would conflict constantly.
+//!
+//! `HISTORY` changes when the database fails over. `NUMBER` is the client's request number, and
+//! `SPAN` the length of the lease. `OPERATION` is `leave`, `look`, `rEPOCH` for a renewal, or the
+//! digit of the store to join, followed by `?` if the client accepts the other store too.
 
 use super::{AccessOperation, AccessRecord, AccessRequest, LeaseEntry, NEVER_CLOSED, WhichStore};
 use crate::table::TextError;

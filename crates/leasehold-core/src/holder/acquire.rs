@@ -13,7 +13,8 @@ use crate::request::{Blocker, ClaimOptions, ClaimReply, Grant, LeaseSpan};
 use crate::time::Instant;
 use core::time::Duration;
 
-/// Applies even if the store reports that the holder's lease expires sooner.
+/// The shortest delay between a reply and a waiter's next heartbeat. It applies even if the store
+/// reports that the holder's lease expires sooner.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
@@ -25,6 +26,7 @@ pub(super) struct Acquiring<E> {
     /// True once a claim request got a reply, failed or timed out.
     pub(super) has_result: bool,
     last_error: Option<E>,
+    /// The holder that the last reply named.
     blocker: Blocker,
     /// How many requests in a row have failed, for the backoff.
     failures: u32,
@@ -91,7 +93,8 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
-    /// The lease counts from the claim request that the grant names, even if that got no reply.
+    /// Handles a pushed grant. It names the claim request that last refreshed the queue entry, and
+    /// its lease counts from that request's send time, even if the request got no reply.
     pub(super) fn on_pushed_grant(&mut self, now: Instant, grant: Grant) {
         if grant.claim != self.params.claim {
             return;
@@ -119,6 +122,7 @@ impl<E: RequestError> Holder<E> {
             (Phase::Acquiring(_), Ok(ClaimReply::Granted(grant))) => {
                 self.on_claim_granted(now, call, grant)
             }
+            // The store has marked this id as released or revoked, so only a new claim can succeed.
             (Phase::Acquiring(_), Ok(ClaimReply::Stale)) => self.fail(Failed::GrantTooLate, now),
             (Phase::Acquiring(_), Ok(ClaimReply::Queued(blocker))) => {
                 self.on_queued(now, call, blocker)
@@ -133,8 +137,8 @@ impl<E: RequestError> Holder<E> {
                     self.on_repeated_grant(now, lease);
                 }
             }
-            // A client's threads may overtake each other, so the release may have reached the store
-            // before this request.
+            // Two threads may have sent this request and the release, so the release may have
+            // reached the store first. The claim would then stay there without another release.
             (Phase::Releasing(_), Ok(ClaimReply::Granted(_) | ClaimReply::Queued(_))) => {
                 self.release_again(now)
             }
@@ -144,7 +148,8 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
-    /// A revocation may arrive before the reply to the claim request that was granted.
+    /// A revocation may overtake the reply to the claim request that was granted. So a waiter
+    /// remembers its request in flight, and `on_claim_granted` discards that request's grant.
     pub(super) fn on_revoked(&mut self, now: Instant) {
         match &mut self.phase {
             Phase::Acquiring(state) => {
@@ -169,6 +174,9 @@ impl<E: RequestError> Holder<E> {
     }
 
     /// Converts a `LeaseSpan` to a lease on the local clock. `None` if the send time is unknown.
+    ///
+    /// `sent_at` is the send time of the request whose reply has `bound`; a pushed grant has none.
+    /// A grant from the queue (`FromClaim`) lasts only `place_life`, the lifetime of a queue entry.
     pub(super) fn resolve_lease(
         &self,
         bound: LeaseSpan,
@@ -197,6 +205,7 @@ impl<E: RequestError> Holder<E> {
             return self.fail(Failed::GrantTooLate, now);
         }
 
+        // A grant with a short lease is reported to the task only after its first renewal.
         let hold = self.new_hold(now, grant, lease);
         if hold.is_reported {
             self.events.push_back(Event::Granted(grant.token));
@@ -206,8 +215,9 @@ impl<E: RequestError> Holder<E> {
 
     fn on_queued(&mut self, now: Instant, call: Call, blocker: Blocker) {
         let heartbeat = self.params.policy.heartbeat_interval();
-        // Jitter only upwards, so a waiter sends less than one request per interval. Its queue
-        // entry lives 3 intervals: at least 1.9 are then left, or 0.8 after a lost heartbeat.
+        // The jitter adds up to 10 %, so a waiter sends at most one heartbeat per interval. Its
+        // queue entry lives for 3 intervals. So at least 1.9 are left when the next heartbeat is
+        // sent, or 0.8 if one was lost.
         let delay = self.jitter.lengthen(heartbeat);
         let Phase::Acquiring(state) = &mut self.phase else {
             return;
@@ -219,7 +229,7 @@ impl<E: RequestError> Holder<E> {
         state.failures = 0;
         state.blocker = blocker;
 
-        // Repeat the claim just after the holder's lease would expire, if that is before the next
+        // Repeat the claim 2 ms after the holder's lease would expire, if that is before the next
         // heartbeat. A dead holder's lock is then free, and a live holder has a new expiry.
         let lease_end = blocker
             .lease_left

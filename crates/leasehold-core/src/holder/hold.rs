@@ -6,6 +6,9 @@
 //! In a *hand-off*, the hold passes to another task of this process, which needs a larger token. So
 //! that this takes no request, renewals reserve blocks of *spare* tokens in advance. Their replies
 //! also say whether other claims wait in the store, which limits the number of hand-offs.
+//!
+//! A hold is *in doubt* while less than a third of its lease is left and no renewal has succeeded.
+//! It is *lost* at its deadline, or when the store no longer has it.
 
 use super::parts::{Call, Jitter, SpareTokens};
 use super::release::Releasing;
@@ -27,7 +30,8 @@ const MAX_BLOCK_SIZE: u32 = 128;
 /// How old `others_wait` may get before it is refreshed, so that it is rarely too old to use.
 const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// The longest time whose renewals are sent together. It bounds the size of each burst.
+/// The largest step of the grid in `align`. The renewals within one step are sent together, so this
+/// bounds the size of each burst.
 const MAX_RENEWAL_STEP: Duration = Duration::from_millis(100);
 
 /// A lease as the holder counts it: from the send time of the request that acquired it.
@@ -59,12 +63,15 @@ pub(super) struct Hold {
     pub(super) is_reported: bool,
     /// True if no other claim or task has made this one wait.
     pub(super) is_uncontended: bool,
+    /// True once a detach was requested. The next renewal marks the hold as detached in the store.
     pub(super) detaching: bool,
+    /// When the grant arrived, or when the last hand-off began. `max_hold` counts from here.
     pub(super) granted_at: Instant,
     /// Overrides the policy's `min_hold` for the current task.
     pub(super) cooldown_end: Option<Instant>,
     lease: Lease,
     in_doubt: bool,
+    /// How many renewals in a row have failed.
     failures: u32,
 }
 
@@ -102,7 +109,8 @@ impl Hold {
         }
     }
 
-    /// Cancels a renewal that was planned within `max_hold`, but was not sent in time.
+    /// Stops the renewals once `max_hold`, the limit on a task's hold, has passed. A renewal may
+    /// still be planned then, if it was due within the limit but could not be sent in time.
     pub(super) fn enforce_max_hold(&mut self, params: &Start, now: Instant) {
         if self.is_reported && !self.detaching && self.within_max_hold(params, now).is_none() {
             self.next_renew = None;
@@ -118,7 +126,9 @@ impl Hold {
         }
     }
 
-    /// True if the spare tokens may run out before a reply can arrive, or `others_wait` is stale.
+    /// True if an early renewal should prepare for hand-offs: less than half a block of spare
+    /// tokens is left, or `others_wait` is stale. While other claims wait, only `hand_offs` more
+    /// hand-offs are allowed, so that many tokens are enough.
     pub(super) fn needs_refresh(&self, now: Instant, hand_offs: u32) -> bool {
         let reserve = self.block_size / 2;
         let needed = if self.others_wait {
@@ -147,7 +157,8 @@ impl Hold {
         self.deadline.before(self.lease.duration / 3)
     }
 
-    /// When to renew `lease`: after a third of it at the latest, and never past `max_hold`.
+    /// When to renew `lease`: after 80 to 100 % of the renewal interval, which is at most a third
+    /// of the lease. `None` for a fixed lease, or if that time is past `max_hold`.
     fn plan_renewal(&self, params: &Start, lease: Lease, jitter: &mut Jitter) -> Option<Instant> {
         if params.policy.renew == Renewal::Off {
             return None;
@@ -158,6 +169,7 @@ impl Hold {
         self.within_max_hold(params, align(params, due, earliest, interval))
     }
 
+    /// Returns `at`, unless it is past the end of `max_hold`.
     fn within_max_hold(&self, params: &Start, at: Instant) -> Option<Instant> {
         let latest = params
             .policy
@@ -199,7 +211,8 @@ impl<E: RequestError> Holder<E> {
             token: grant.token,
             needs_token: false,
             spare: SpareTokens::default(),
-            // A claim that was granted from the queue is rarely the last one in it.
+            // A claim that was granted from the queue is rarely the last one in it. So assume that
+            // others wait, instead of spending an early renewal on finding out.
             queue_polled_at: is_from_queue.then_some(now),
             others_wait: true,
             // The first renewal also fetches tokens for the other waiting tasks.
@@ -222,6 +235,7 @@ impl<E: RequestError> Holder<E> {
             hold.next_renew = hold.plan_renewal(&self.params, lease, &mut self.jitter);
         }
 
+        // The spare tokens of a grant directly follow its own token.
         if let Some(first) = grant.token.after(1) {
             hold.spare.add(
                 Block {
@@ -356,7 +370,8 @@ impl<E: RequestError> Holder<E> {
 
         let is_low = hold.needs_token
             || (core::mem::take(&mut hold.wants_refill) && hold.spare.count() < hold.block_size);
-        // If every hand-off needs a renewal anyway, each renewal fetches just one token.
+        // If each task must start with the full TTL, every hand-off needs a renewal anyway. So each
+        // renewal fetches just one token.
         let tokens = if self.params.needs_full_ttl() {
             1
         } else {

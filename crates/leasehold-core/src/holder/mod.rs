@@ -12,6 +12,10 @@
 //! [`Holder::poll_event`] until they return `None`. [`Holder::poll_wake`] returns the time of the
 //! next [`Input::Tick`]. Each call passes the current time, which never goes back.
 //!
+//! A grant is *reported* when `Event::Granted` gives it to a task. It is *pushed* if the store
+//! sends it to a waiter by itself, and not in a reply. A request is *in flight* until its reply or
+//! its timeout, and *overdue* from its timeout until a late reply.
+//!
 //! Invariants, for all inputs in any order:
 //! - at most one request per [`Verb`] is in flight;
 //! - no claim or renewal is sent with the same id after a release was requested, and no claim after
@@ -87,7 +91,7 @@ pub struct Start {
     pub wait: Wait,
     /// True if every grant, even a local hand-off, is reported only once it has the full TTL.
     pub full_ttl: bool,
-    /// How many spare tokens to request with the grant.
+    /// How many spare tokens to request with the grant, for hand-offs to other tasks.
     pub spare: u32,
     /// The delay before the first request.
     pub pause: Duration,
@@ -98,8 +102,8 @@ pub struct Start {
 /// An input to a [`Holder`].
 #[derive(Clone, Debug)]
 pub enum Input<E> {
-    /// The connection is back, or the resource may have changed: repeat a waiter's claim or an
-    /// overdue request now.
+    /// The connection is back, or the resource may have changed: repeat a waiter's claim, a failed
+    /// renewal or a failed release without waiting for its timer.
     AskAgain,
     /// The caller no longer wants the lock.
     Cancel,
@@ -262,7 +266,8 @@ pub struct Holder<E> {
 }
 
 impl Start {
-    /// True if a grant is reported only once it has the full TTL. A fixed lease always needs that.
+    /// True if a grant is reported only once it has the full TTL. A fixed lease always needs that,
+    /// because it is not renewed afterwards.
     fn needs_full_ttl(&self) -> bool {
         self.full_ttl || self.policy.renew == Renewal::Off
     }
@@ -305,7 +310,8 @@ impl<E: RequestError> Holder<E> {
     }
 
     /// Repeats a request that has timed out only after its reply, so that a slow store gets no more
-    /// requests than a fast one. For an engine that fails the requests of a dead connection itself.
+    /// requests than a fast one. Use it only with an engine that replies to every request, with an
+    /// error if the connection is dead.
     pub(crate) fn await_every_reply(&mut self) {
         self.awaits_every_reply = true;
     }
@@ -385,7 +391,8 @@ impl<E: RequestError> Holder<E> {
         matches!(&self.phase, Phase::Held(hold) if hold.is_reported || !hold.is_uncontended)
     }
 
-    /// The lease terms to send to the store.
+    /// The lease terms to send to the store. A *place* is a waiter's queue entry: it lasts
+    /// `place_life` after each request, and is granted only with at least `place_margin` left.
     pub fn terms(&self) -> LeaseTerms {
         let policy = &self.params.policy;
         LeaseTerms {
@@ -522,6 +529,8 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
+    /// Records a request that has timed out, and until when it holds back the next one of its kind.
+    /// Without `awaits_every_reply`, that time has already come.
     fn remember_overdue(&mut self, kind: CallKind, call: Call) {
         let mut blocks_until = call.io_deadline;
         if self.awaits_every_reply {
@@ -621,14 +630,16 @@ impl<E: RequestError> Holder<E> {
             (Phase::Releasing(releasing), Verb::Release { .. }) if releasing.expired => {
                 heartbeat.min(Duration::from_millis(250))
             }
-            // The only attempt may first have to connect to a distant server for confirmations.
+            // A non-blocking claim is not retried, and for a durable lock it may first have to open
+            // the connection on which the grant is confirmed. With a distant server, that is slow.
             (_, Verb::Claim(_))
                 if self.params.wait == Wait::Once
                     && self.params.policy.durability != Durability::Server =>
             {
                 (self.params.policy.ttl / 3).min(Duration::from_secs(5))
             }
-            // A server may sync its disk only once a second, and for other locks first.
+            // The reply waits until the server has synced its disk. The server may do so only once
+            // a second, and the confirmations of other locks may be ahead of this one.
             (_, Verb::Claim(_) | Verb::Renew { .. })
                 if self.params.policy.durability == Durability::Fsync =>
             {

@@ -12,6 +12,7 @@ use core::time::Duration;
 pub(super) struct Call {
     pub(super) no: ReqNo,
     pub(super) sent_at: Instant,
+    /// When the request times out.
     pub(super) io_deadline: Instant,
     /// True for the renewal that marks the hold as detached.
     pub(super) detached: bool,
@@ -26,7 +27,8 @@ impl Call {
     }
 }
 
-/// The send times of the latest claim requests. A pushed grant counts from one of them.
+/// The send times of the latest claim requests. When the store grants the lock to a waiter, it
+/// names the request that last refreshed the queue entry, and the lease counts from its send time.
 // Nearly every claim sends only one request, so `earlier` rarely allocates.
 #[derive(Debug, Default)]
 pub(super) struct SentClaims {
@@ -35,8 +37,8 @@ pub(super) struct SentClaims {
 }
 
 impl SentClaims {
-    /// A queue entry lives for three heartbeat intervals. A waiter sends one request per interval,
-    /// or a few more if the connection breaks often.
+    /// Enough for the lifetime of a queue entry, which is three heartbeat intervals. A waiter sends
+    /// one request per interval, or a few more if the connection breaks often.
     const MAX_ENTRIES: usize = 16;
 
     pub(super) fn push(&mut self, no: ReqNo, sent_at: Instant) {
@@ -56,7 +58,8 @@ impl SentClaims {
     }
 }
 
-/// Tokens that the store has reserved, in ascending order.
+/// Fencing tokens that the store has reserved for hand-offs between the tasks of this process, as
+/// blocks of consecutive tokens in ascending order.
 #[derive(Debug, Default)]
 pub(super) struct SpareTokens(VecDeque<Block>);
 
@@ -96,6 +99,7 @@ pub(super) struct Jitter(u64);
 
 impl Jitter {
     pub(super) fn new(seed: u64) -> Jitter {
+        // Xorshift would stay at zero forever.
         Jitter(seed | 1)
     }
 

@@ -1,8 +1,13 @@
-//! The releasing phase: the release is repeated until the store replies.
+//! The releasing phase: the release is sent, and retried after a transient error.
+//!
+//! The retries end when the store replies, or when the claim must have expired there anyway. A
+//! request is *in flight* until its reply or its timeout. After the timeout it is *overdue*: it
+//! counts as failed with an unknown outcome, but its reply may still arrive.
 //!
 //! This phase also *withdraws* a claim that no task holds, such as a waiter that gave up. A claim
-//! request may still be in flight then, and reach the store after the release. So the claim
-//! finishes only after that request's reply, and repeats the release if it was granted or queued.
+//! request may still be in flight then, and reach the store after the release. So the claim stays
+//! in this phase until that request's reply or timeout. It repeats the release if that request was
+//! granted or queued, or if its outcome is unknown.
 
 use super::overdue::CallKind;
 use super::{Event, Holder, Phase, Released, RequestError, Start};
@@ -12,8 +17,10 @@ use core::time::Duration;
 
 #[derive(Debug)]
 pub(super) struct Releasing {
-    /// When to send the next release, unless one is in flight; `None` if no more are needed.
+    /// When the next release is due. It stays `Some` while that release is in flight, and becomes
+    /// `None` only when a reply or a permanent error shows that no more should be sent.
     pub(super) next_release: Option<Instant>,
+    /// The length of the cooldown that the release starts; zero for none.
     pub(super) cooldown: Duration,
     /// By this time the claim has expired in the store, with or without a release.
     pub(super) give_up_at: Instant,
@@ -21,20 +28,23 @@ pub(super) struct Releasing {
     pub(super) expired: bool,
     /// True if a caller waits for the result of the release.
     pub(super) is_awaited: bool,
-    /// The lease deadline, if the release starts a cooldown. Until then a failed release is retried
-    /// instead of reported, because the cooldown would be lost if the caller exited.
+    /// The lease deadline, if the release starts a cooldown: the store starts none for an expired
+    /// lease. Until then a failed release is retried instead of reported, because the cooldown
+    /// would be lost if the caller exited. This is not the time at which the cooldown ends.
     pub(super) cooldown_due: Option<Instant>,
     pub(super) failures: u32,
-    /// True if a claim was granted while the release was in flight: the store may have executed the
-    /// release first.
+    /// True if the store may have executed a claim request after the release whose reply is
+    /// pending. Another release then follows that reply.
     pub(super) must_repeat: bool,
 }
 
 impl Releasing {
-    /// A withdrawal: it starts no cooldown, and no caller waits for its result.
+    /// Returns the state of a withdrawal, which starts no cooldown, and whose result no caller
+    /// waits for. A normal release starts from this state too, and overrides some fields.
     pub(super) fn new(params: &Start, now: Instant) -> Releasing {
         let policy = &params.policy;
-        // One full lease and its lock delay. The extra 2 % below covers clock drift.
+        // The longest that the store keeps the claim: as a hold or as a queue entry (`place_life`),
+        // and then for its lock delay. The extra 2 % below covers clock drift.
         let lifetime = policy.ttl.max(policy.place_life()) + policy.lock_delay;
         Releasing {
             next_release: Some(now),
@@ -63,6 +73,7 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
+    /// Returns the override of `set_cooldown_end`, if the claim holds the lock and has one.
     pub(crate) fn cooldown_end(&self) -> Option<Instant> {
         let Phase::Held(hold) = &self.phase else {
             return None;
@@ -104,20 +115,27 @@ impl<E: RequestError> Holder<E> {
         });
     }
 
-    /// Called when the store may have recorded the claim after it executed the release. If the
-    /// release already has its reply, it is sent again now. If it is in flight, it is repeated
-    /// after its reply, unless a caller awaits the result: such a hold is released long after its
-    /// last claim request was sent, so the two cannot have changed places.
+    /// Called when the store may have recorded the claim after it executed the release.
+    ///
+    /// The last request that the store executes for a claim should be a release. Otherwise the
+    /// claim blocks other clients until it expires, although it never causes a second holder.
     pub(super) fn release_again(&mut self, now: Instant) {
         let Phase::Releasing(state) = &mut self.phase else {
             return;
         };
 
+        // With `awaits_every_reply`, the late reply to an overdue release still counts, and may end
+        // the retries. Without it, that reply is ignored and a new release is sent anyway.
         let is_overdue = self.overdue.blocked_until(CallKind::Release).is_some();
-        let is_in_flight = self.calls.release.is_some() || is_overdue && self.awaits_every_reply;
+        let awaits_late_reply = is_overdue && self.awaits_every_reply;
+        let is_reply_pending = self.calls.release.is_some() || awaits_late_reply;
+
         match state.next_release {
             None => state.next_release = Some(now),
-            Some(_) => state.must_repeat |= is_in_flight && !state.is_awaited,
+            // A release that is yet to be sent needs no repeat. Nor does one that a task awaits:
+            // a task gets the lock only after the reply to the last claim request or to a later
+            // renewal, so that claim request is at least one round trip ahead of the release.
+            Some(_) => state.must_repeat |= is_reply_pending && !state.is_awaited,
         }
     }
 
@@ -161,7 +179,8 @@ impl<E: RequestError> Holder<E> {
         self.finish_if_idle();
     }
 
-    /// Finishes once the release is settled and no claim request that it could miss is in flight.
+    /// Finishes once no more releases are due, and no claim request or release is in flight. An
+    /// overdue claim request is not waited for, since its timeout counts as its reply.
     pub(super) fn finish_if_idle(&mut self) {
         let is_settled =
             matches!(&self.phase, Phase::Releasing(state) if state.next_release.is_none());
@@ -181,6 +200,7 @@ impl<E: RequestError> Holder<E> {
 
 fn to_released<E>(reply: ReleaseReply, expired: bool) -> Released<E> {
     match reply {
+        // This comes first because `Released::Expired` tells the caller that the lock is free.
         ReleaseReply::Taken(blocker) => Released::Taken(blocker),
         _ if expired => Released::Expired,
         ReleaseReply::Released => Released::Released,

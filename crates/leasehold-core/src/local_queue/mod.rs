@@ -42,7 +42,8 @@ use core::time::Duration;
 pub use waiters::Ticket;
 use waiters::Waiters;
 
-/// Applies once another claim may be waiting in the store. A hold in progress is not cut short.
+/// How long a tenure may last if another claim may be waiting in the store. It is checked at each
+/// release, so a hold in progress is not cut short.
 const TENURE_LIMIT: Duration = Duration::from_millis(50);
 
 /// Hand-offs per tenure, unless the store reported an empty queue within [`TENURE_LIMIT`].
@@ -97,10 +98,11 @@ pub struct LocalQueue<T, E> {
     stage: Stage,
     /// The shared claim, and earlier ones that may still exist in the store.
     claims: Vec<Holder<E>>,
-    /// How many claims in a row were granted too late.
+    /// How many claims in a row got a grant that had expired or was revoked before a task had it.
     late_grants: u32,
     /// True if the previous claim held the lock, and did not lose it to an unresponsive store.
     was_held: bool,
+    /// See `await_every_reply`.
     awaits_every_reply: bool,
     events: VecDeque<QueueEvent<T, E>>,
 }
@@ -109,8 +111,10 @@ pub struct LocalQueue<T, E> {
 enum Stage {
     /// No task waits or holds.
     Idle,
+    /// Tasks wait, and the driver has yet to start their claim.
     NeedsClaim,
-    /// The claim is acquiring the lock, or handing it off. The next grant goes to the first task.
+    /// The claim is acquiring the lock, or handing it off within this tenure. The next grant goes
+    /// to the first task.
     Waiting(ClaimId, Option<Tenure>),
     /// A task holds the lock through this claim.
     Held(ClaimId, Tenure),
@@ -205,7 +209,8 @@ impl<T, E: RequestError> LocalQueue<T, E> {
                 Wait::Once
             },
             full_ttl,
-            // A single task would waste spare tokens.
+            // Each hand-off needs a new fencing token, so the store reserves spare ones with the
+            // grant. A single task would waste them.
             spare: if self.waiters.len() > 1 {
                 MAX_HAND_OFFS
             } else {
@@ -242,7 +247,8 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         self.drain_events(now, index);
     }
 
-    /// Releases the current task's hold. `used` is false if the task never learnt of the grant.
+    /// Releases the current task's hold. `used` is false if the task did no work under the lock, as
+    /// when it never learnt of the grant. The release then starts no `min_hold` cooldown.
     ///
     /// Returns true if the lock went to the next task, so that no reply from the store will follow.
     pub fn release(&mut self, now: Instant, claim: ClaimId, used: bool) -> bool {
@@ -379,6 +385,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
     }
 
     /// The shared claim can no longer be granted or handed off, so waiting tasks need a new one.
+    /// `expired` is true if it lost the lock because no renewal succeeded in time.
     fn on_claim_ended(&mut self, now: Instant, failed: Option<Failed<E>>, expired: bool) {
         self.was_held = matches!(self.stage, Stage::Held(..)) && !expired;
         self.stage = Stage::NeedsClaim;
@@ -484,7 +491,8 @@ impl Tenure {
     }
 }
 
-/// Delays a claim's first request, to avoid a hot loop if all grants arrive too late.
+/// Delays a claim's first request, to avoid a hot loop if all grants arrive too late. From the
+/// second late grant on, the delay doubles from 100 ms to 1.6 s.
 fn initial_delay(late_grants: u32) -> Duration {
     match late_grants {
         0 | 1 => Duration::ZERO,

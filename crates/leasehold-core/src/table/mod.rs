@@ -4,8 +4,9 @@
 //! and nothing happens between operations: the next write to a resource removes its expired leases.
 //!
 //! The table maps names to records, and each `Record` has the rules for one resource. A store that
-//! keeps one record per lock uses `Record` directly. Such a store may learn the number of a write
-//! only afterwards, so `Tokens` can issue *pending* tokens, which are resolved once it is known.
+//! keeps one record per lock uses `Record` directly. Such a store may derive its tokens from the
+//! *number* of a write, a version that the server assigns. The client learns that number only after
+//! the write, so `Tokens` can issue *pending* tokens, which are resolved once it is known.
 
 mod record;
 #[cfg(test)]
@@ -35,9 +36,10 @@ pub use QueueEntry as Place;
 /// The holders and waiters of all resources of one store.
 ///
 /// Every write first *settles* the record: it removes expired leases and queue entries, and grants
-/// to the longest prefix of the queue that fits. An entry with less than its margin left is
-/// skipped: it keeps its position, and the entries behind it can be granted. A record without
-/// holders and waiters is deleted immediately.
+/// to the longest prefix of the queue that fits. A waiter's grant expires when its queue entry
+/// would have. So an entry with less than its margin (`place_margin`) left is skipped: it keeps its
+/// position, and the entries behind it can be granted. A record without holders and waiters is
+/// deleted immediately.
 ///
 /// Claims may disagree about the capacity. While a resource is in use, its current capacity applies
 /// ([`PermitRequest::permits_of`]), and an exclusive claim waits for all of it. A semaphore never shares the
@@ -146,6 +148,7 @@ pub struct Outcome<R> {
 }
 
 /// A claim conflicts with the resource's use. Never returned: claims adapt to the capacity in use.
+/// The type remains because it is a part of the public signature of `Table::claim`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refusal {
@@ -187,6 +190,7 @@ pub struct ClaimView {
     pub since: Duration,
     /// The time until its entry expires.
     pub left: Duration,
+    /// The value of `state`, under its earlier name.
     #[doc(hidden)]
     pub standing: HoldState,
 }
@@ -422,7 +426,8 @@ impl Tokens {
     pub const PER_WRITE: u32 = 16;
 
     /// Counters above this are pending: they are indexes into a write whose number is not known
-    /// yet. A clock in microseconds reaches this value in the year 2112.
+    /// yet. Real counters are smaller, even those that follow a clock in microseconds, which
+    /// reaches this value only in the year 2112.
     pub(super) const PENDING: u64 = 1 << 52;
 
     /// [`Tokens::PER_WRITE`] pending tokens, for a write whose number the store assigns. Convert
@@ -459,7 +464,7 @@ impl Tokens {
         })
     }
 
-    /// True if the next grant must wait for another write.
+    /// True if no token is left. With pending tokens, the next grant then waits for another write.
     pub fn is_used_up(&self) -> bool {
         self.last >= self.limit
     }
@@ -469,6 +474,7 @@ impl Tokens {
         Token::new(0, self.last).expect("floors are capped at 2^52, which leaves 2^52 grants")
     }
 
+    /// Reserves up to `count` consecutive tokens. `None` if `count` is zero, or no token is left.
     fn reserve(&mut self, count: u32) -> Option<Block> {
         let count = count.min(u32::try_from(self.limit - self.last).unwrap_or(u32::MAX));
         let after_first = count.checked_sub(1)?;

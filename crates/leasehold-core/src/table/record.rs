@@ -8,6 +8,10 @@
 //! `PermitRequest::READERS` for a read-write lock, and any other for a semaphore. A waiter of
 //! another kind than the one in use keeps its original request as a *note* (`asked`), so that its
 //! own capacity can apply once no claim holds.
+//!
+//! Each client applies these rules itself, and clients of *earlier versions* may write the same
+//! record. Some of them know only mutexes, and some would let a semaphore's claim hold as a reader.
+//! The special cases for notes keep the lock safe with those clients.
 
 use super::{
     ClaimRequest, ClaimView, HoldState, Outcome, RecordReply, RecordRequest, RenewRequest, Tokens,
@@ -50,9 +54,10 @@ pub struct HoldEntry {
     pub lease_end: Instant,
     /// How long the entry stays after its lease has expired.
     pub lock_delay: Duration,
+    /// The value of `state`, under its earlier name.
     #[doc(hidden)]
     pub standing: HoldState,
-    /// How often `lease_end` has changed: see [`Record::leases`].
+    /// How often the lease was extended or turned into a cooldown: see [`Record::leases`].
     pub changes: u32,
 }
 
@@ -84,7 +89,8 @@ pub struct QueueEntry {
     pub since: Instant,
     /// When the entry expires.
     pub end: Instant,
-    /// The claim is granted only if the entry has at least this long left.
+    /// The claim is granted only if the entry has at least this long left. Its grant expires when
+    /// the entry would have, and the waiter needs time to renew it.
     pub margin: Duration,
     /// The lock delay that its hold will have.
     pub lock_delay: Duration,
@@ -96,8 +102,9 @@ impl Record {
         self.holds.is_empty() && self.places.is_empty()
     }
 
-    /// Returns each lease with its start and expiry. If a store has no clock, its client replaces
-    /// them with its own measurements.
+    /// Returns each hold and queue entry as a lease, with its start and expiry. If a store has no
+    /// clock, its client replaces these times: it measures each lease from when it first saw the
+    /// `LeaseId`.
     pub fn leases(&mut self) -> impl Iterator<Item = (LeaseId, &mut Instant, &mut Instant)> {
         let holds = self.holds.iter_mut().map(|hold| {
             let id = LeaseId {
@@ -216,7 +223,8 @@ impl Record {
     }
 
     /// True if a waiter's [appended line](Record::place_line) contains all that other clients need.
-    /// Otherwise its request needs a full write of the record.
+    /// A waiter normally appends its request to the record's text, but such a line has no note and
+    /// counts only for the capacity in use. Otherwise its request needs a full write of the record.
     pub fn knows_waiter(&self, claim: ClaimId, want: PermitRequest) -> bool {
         let entry = self.places.iter().find(|entry| entry.claim == claim);
         let is_complete = |entry: &QueueEntry| entry.asked.is_some() || !self.is_mixed();
@@ -494,14 +502,16 @@ impl Record {
             return;
         };
 
-        // A mutex waiter without a note may be a client that only knows mutexes. It would renew one
-        // permit out of many.
+        // A mutex waiter without a note may be a client that only knows mutexes. With a larger
+        // capacity, its renewal of one permit would free the others while it believes that it holds
+        // alone. So the capacity stays 1 until no such waiter is left.
         if before == 1 && self.places.iter().any(|entry| entry.asked.is_none()) {
             return;
         }
 
-        // A semaphore waiter may belong to an earlier version, which would continue as a reader. So
-        // readers use the semaphore's permits until no such waiter is left.
+        // A waiter for some of a semaphore's permits may belong to an earlier version, which would
+        // continue as a reader if the lock became a read-write lock. So the semaphore's capacity
+        // stays, and readers use its permits, until no such waiter is left.
         let is_partial = |entry: &QueueEntry| entry.asked.is_none() && entry.permits < before;
         if before != PermitRequest::READERS && self.places.iter().any(is_partial) {
             return;
@@ -609,7 +619,8 @@ impl HoldEntry {
 
     fn extend_lease(&mut self, lease_end: Instant, lock_delay: Duration) {
         self.lease_end = self.lease_end.max(lease_end);
-        // Even if the expiry is unchanged: another client may have measured an earlier one.
+        // Count a change even if the expiry stays the same. On a store without a clock, another
+        // client may have measured an earlier expiry, and only a new `LeaseId` makes it start over.
         self.changes = self.changes.wrapping_add(1);
         self.lock_delay = self.lock_delay.max(lock_delay);
     }
@@ -676,7 +687,8 @@ impl QueueEntry {
         self.end = self.end.max(new.end);
         self.margin = new.margin;
         self.lock_delay = new.lock_delay;
-        // A temporarily smaller capacity may have turned a partial request into an exclusive one.
+        // Restore the requested permits. If the capacity shrank to that count and grew again,
+        // `resize` has taken the entry for an exclusive one, and given it all permits.
         self.permits = new.permits;
         // Keep a mutex waiter's note. Its heartbeat may arrive as an appended line of the record's
         // text, and such a line has no note.

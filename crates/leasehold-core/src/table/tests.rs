@@ -1,4 +1,7 @@
 //! Scenarios for the lock table, whose invariants `tests/integration/table_invariants.rs` checks.
+//!
+//! All times are milliseconds. A claim is named by its `serial`, and `no` numbers its requests.
+//! `keep` is the length of the cooldown that a release starts.
 
 use super::*;
 use crate::claim::ReqNo;
@@ -47,12 +50,14 @@ fn mutex(serial: u64, no: u32) -> ClaimRequest {
     }
 }
 
+/// A mutex claim with a lock delay: the cooldown that follows if its lease expires.
 fn delayed(serial: u64, delay: u64) -> ClaimRequest {
     let mut request = mutex(serial, 1);
     request.terms.lock_delay = ms(delay);
     request
 }
 
+/// A claim for `k` of `n` permits.
 fn permits(serial: u64, k: u32, n: u32) -> ClaimRequest {
     ClaimRequest {
         want: PermitRequest::new(k, n).unwrap(),
@@ -85,6 +90,7 @@ fn claim(table: &mut Table, now: u64, request: &ClaimRequest) -> ClaimReply {
     outcome.reply
 }
 
+/// A grant in the reply to the claim's own request, which lasts the full TTL.
 fn granted(token: u64, claim: u64) -> ClaimReply {
     ClaimReply::Granted(Grant {
         claim: id(claim),
@@ -94,6 +100,8 @@ fn granted(token: u64, claim: u64) -> ClaimReply {
     })
 }
 
+/// A grant to a waiter that another claim's request causes. It lasts as long as the queue entry
+/// that the waiter's request `no` has refreshed.
 fn pushed(token: u64, claim: u64, no: u32) -> Grant {
     Grant {
         claim: id(claim),
@@ -103,6 +111,7 @@ fn pushed(token: u64, claim: u64, no: u32) -> Grant {
     }
 }
 
+/// The holder that blocks a waiter, for `left` more milliseconds.
 fn behind(claim: u64, left: u64) -> Blocker {
     Blocker {
         by: Some(id(claim)),

@@ -14,6 +14,11 @@
 //! Times are microseconds from the time of the write. The last line was appended `OFFSET` later,
 //! and adds or refreshes a waiter. A token that the write itself issued is `+N`, its index in that
 //! write. Readers skip unknown lines and extra fields, so adding some needs no new format.
+//!
+//! `+N` exists because tokens count from the *write number*, a version that the store assigns only
+//! when it executes the write. `DELAY` is the lock delay, `CHANGES` counts the changes of a lease,
+//! and `NUMBER` is that of the waiter's latest request. Its queue entry, or *place*, lasts for
+//! `LIFE`, and is granted only with at least `MARGIN` left.
 
 use super::record::{HoldEntry, QueueEntry, Record};
 use super::{ClaimRequest, HoldState, Tokens};
@@ -304,6 +309,8 @@ impl Fields<'_> {
     }
 }
 
+/// Returns the microseconds from `base` to `instant`, negative if `instant` is earlier. `since`
+/// saturates, so one of the two terms is zero.
 fn offset(instant: Instant, base: Instant) -> i64 {
     let micros = |duration: Duration| i64::try_from(duration.as_micros()).unwrap_or(i64::MAX);
     micros(instant.since(base)) - micros(base.since(instant))
