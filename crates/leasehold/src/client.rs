@@ -1,4 +1,8 @@
 //! The client, which connects to a store and creates lock handles.
+//!
+//! The hidden methods serve the CLI: its agent, and its *monitors* (`top` and the dashboard). A
+//! *notice* tells monitors a fact that no store records, such as that a hold was force-released. It
+//! is an ordinary lock whose *reserved* name has a prefix that users' names cannot have.
 
 use crate::driver::{self, Driver, DriverParts, EventRouter, Observers};
 use crate::engine::{ClaimState, ClientInfo, Context, Engine, Inspection};
@@ -22,10 +26,11 @@ use std::time::Duration;
 /// The timeout of calls that belong to no claim.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The total timeout of a list, while the store keeps replying.
+/// The timeout of a whole list, for an engine that gives each of its steps `CALL_TIMEOUT`.
 const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Longer than the interval between two snapshots of a monitor.
+/// How long a notice stays visible at least. This is longer than the interval between two snapshots
+/// of a monitor, so that the monitor does not miss it.
 const MIN_NOTICE_DURATION: Duration = Duration::from_secs(30);
 
 /// Applies to [`ClientBuilder::label`] and [`ClientBuilder::program`].
@@ -281,9 +286,12 @@ impl Client {
     async fn read_all(&self) -> Result<StoreSnapshot, Error> {
         let driver = self.session.driver();
         let engine = Arc::clone(driver.engine());
-        let io_deadline = driver.runtime().now() + CALL_TIMEOUT;
+
+        // The engine gets the short deadline, so that a silent store fails early. Redis and Redlock
+        // list in steps, and give each step that long. `LIST_TIMEOUT` bounds all steps together.
+        let step_deadline = driver.runtime().now() + CALL_TIMEOUT;
         let (locks, usage) = driver
-            .call(LIST_TIMEOUT, |_| engine.list_with_usage(io_deadline))
+            .call(LIST_TIMEOUT, |_| engine.list_with_usage(step_deadline))
             .await?;
 
         Ok(StoreSnapshot {
@@ -303,6 +311,8 @@ impl Client {
     #[doc(hidden)]
     pub async fn publish_notice(&self, notice: Notice) -> Result<Option<Guard>, Error> {
         let driver = self.session.driver();
+
+        // Object storage never deletes the record of a free lock, and each notice has a new name.
         if driver.engine().capabilities().keeps_free_locks {
             return Ok(None);
         }
@@ -321,20 +331,24 @@ impl Client {
     /// Same as [`Client::mutex`].
     #[doc(hidden)]
     pub fn ticket_mutex(&self, ticket: ClaimId) -> Result<Lock, Error> {
-        // Earlier versions leave a notice of an unknown kind out of their listings, but sweep it.
+        // The mutex is named like a notice of an unknown kind, because earlier versions on the same
+        // store already handle such a name correctly: they leave it out of their listings, and
+        // their sweep deletes its record once it is unused.
         let name = ResourceName::stored(&format!("{}ticket:{ticket}", ResourceName::NOTICE))?;
         Lock::from_resource(&self.session, name, PermitRequest::MUTEX)
     }
 
-    /// Like [`Client::detached_hold`], for a lock whose name may be reserved.
+    /// Like [`Client::detached_hold`], but takes a name that is already validated. So it also works
+    /// for a reserved name, such as that of a ticket's mutex, which `detached_hold` would reject.
     #[doc(hidden)]
     pub fn hold_of(&self, resource: &ResourceName, claim: ClaimId) -> DetachedHold {
         DetachedHold::new(Arc::clone(&self.session), resource.clone(), claim)
     }
 
     /// Returns the risks to locks that the client found when it connected, such as an unsafe server
-    /// setting, several sets of locks, or an unverified certificate. Includes those of a fallback
-    /// database. `leasehold doctor` runs more checks.
+    /// setting, an unverified certificate, or lock tables in several PostgreSQL schemas, whose
+    /// clients do not exclude each other. Includes those of a fallback database. `leasehold doctor`
+    /// runs more checks.
     pub fn warnings(&self) -> Vec<String> {
         self.url_warnings
             .iter()
@@ -352,7 +366,8 @@ impl Client {
             .lock_warning(&ResourceName::new(name.as_ref()).ok()?)
     }
 
-    /// Returns a warning if this client may lose a `min_hold` or `lock_delay` of this length.
+    /// Returns a warning if a `min_hold` or `lock_delay` cooldown of this length may end early.
+    /// That happens with a fallback: after a switch, the other store does not know the cooldown.
     #[doc(hidden)]
     pub fn cooldown_warning(&self, cooldown: Duration) -> Option<&'static str> {
         self.session.cooldown_warning(cooldown)
@@ -361,7 +376,8 @@ impl Client {
     /// Force-releases all holds of `name`, and returns how many there were.
     ///
     /// Each holder is notified of the loss, and the next grant waits until it releases or its lease
-    /// expires. Pass `false` for `now`: with `true`, this is [`Client::revoke_now`].
+    /// expires. Pass `false` for `now`: with `true`, this is [`Client::revoke_now`]. The parameter
+    /// remains for programs that were written before that method existed.
     ///
     /// # Errors
     /// Same as [`Client::inspect`].
@@ -625,6 +641,7 @@ impl ClientBuilder {
         let timing = self.timing;
 
         if let Some(Fallback::Store(database)) = &fallback {
+            // This only rejects an invalid URL early. `open_both` cleans the URL again for its use.
             clean_url(database)?;
             url_warnings.extend(crate::url::url_warnings(database));
         }
@@ -648,6 +665,8 @@ impl ClientBuilder {
                 None => engines::open_with_credentials(url, credentials, context).await,
             };
 
+            // From here on, rejected credentials first count as an outage: see `credentials`. If
+            // `engine` is an error, this is harmless, since no engine is left to use the source.
             source.mark_connected();
             engine
         };
@@ -703,13 +722,16 @@ impl ClientBuilder {
         let mut client_info = ClientInfo::this_process(self.label);
         client_info.program = self.program.unwrap_or(client_info.program);
         client_info.pid = self.pid.unwrap_or(client_info.pid);
+
+        // `Context` is public, so its fields keep their earlier names: `world` is the runtime,
+        // `client` the random id that is half of each claim id, and `about` the client info.
         let context = Context {
             world: runtime.clone(),
             client: Runtime::unique_id(),
             about: client_info,
             events: router.event_sender().with_read_only(self.read_only),
         };
-        let client = context.client;
+        let client_id = context.client;
 
         let mut stop_on_drop = StopOnDrop(Some(runtime.clone()));
         let engine = engine(context).await?;
@@ -721,7 +743,7 @@ impl ClientBuilder {
             DriverParts {
                 engine,
                 runtime,
-                client_id: client,
+                client_id,
                 timing,
                 observers,
             },

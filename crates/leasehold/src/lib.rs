@@ -135,6 +135,7 @@ pub use observers::observer::{EventKind, LockEvent, Observer};
 pub use outcome::{Failure, GuardState, LossReason, Released};
 pub use url::Credentials;
 
+// The earlier names of renamed items, so that released programs keep compiling.
 #[doc(hidden)]
 pub use {
     DetachedHold as Claimed, EventKind as What, LockEvent as Observed, LossReason as LostWhy,

@@ -1,4 +1,9 @@
 //! Sends random commands to the engine and to [`leasehold_core::Table`], and compares the replies.
+//!
+//! The table is the *reference*, and one sequence of commands is a *walk*. An `Attempt` is one
+//! claim, which sends only the requests that the walk tells it to. The walk follows the engine's
+//! capabilities: with `hand_off`, a release itself grants the lock to the next waiter, and with
+//! `push`, that waiter's client receives the grant as an event.
 
 use super::Store;
 use super::test_client::{Attempt, TestClient, assert_clean, states, unique_name};
@@ -139,6 +144,7 @@ impl Harness {
     }
 
     async fn claim(&mut self, idx: usize) {
+        // The reference always grants at a release, so claims queue only if the engine does so too.
         let wait = self.rng.below(4) > 0 && self.clients[0].capabilities().hand_off;
         let reply = self.attempts[idx].attempt.send_claim(wait).await;
         let outcome = self.reference_claim(idx, wait);
@@ -329,9 +335,9 @@ impl Harness {
         }
     }
 
-    /// Lets a claim's client read a notification that no step awaits: one round trip to learn of
-    /// it, and one to fetch it. On ZooKeeper the next one would overwrite it, and the client would
-    /// get [`Event::AskAgain`] for both.
+    /// Gives a claim's client time to read a revocation that no step awaits: one round trip to
+    /// learn of the notification, and one to fetch it. On ZooKeeper, the next notification would
+    /// otherwise overwrite it, and the client would get [`Event::AskAgain`] instead of either.
     async fn let_owner_catch_up(&self, idx: usize) {
         let AttemptState {
             attempt, client, ..
@@ -417,7 +423,7 @@ impl Harness {
         (recent > 0).then(|| self.attempts.len() - 1 - self.rng.below(recent))
     }
 
-    /// The reference's clock advances by only 1 ns per step.
+    /// The reference's clock. It advances by only 1 ns per step, so that nothing expires.
     fn now(&self) -> Instant {
         Instant::from_nanos(1 + u64::from(self.step))
     }

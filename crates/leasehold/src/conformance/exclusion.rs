@@ -1,5 +1,9 @@
 //! Exclusion: one holder at a time, and the other claims are busy or queued.
 
+// An attempt is one claim. Each `expect_` method sends one request and checks its reply.
+// `expect_lost` sends a renewal, to check that a claim does not hold the lock. `store.world()` is
+// the runtime, with the clock and timers.
+
 use super::Store;
 use super::test_client::{TestClient, assert_clean, unique_name};
 use futures_util::future::join_all;

@@ -1,5 +1,10 @@
 //! Inspections: the holders and waiters, their ages and their clients.
 
+// An attempt is one claim. Each `expect_` method sends one request and checks its reply.
+// `renew_as(true)` detaches a hold, and `via` sends a claim's requests through another client.
+// `store.world()` is the runtime, `about` a claim's client info, and `place_life` the lifetime of a
+// queue entry.
+
 use super::Store;
 use super::test_client::{
     TestClient, assert_clean, client_info, eventually, long_terms, name, short_terms, states,

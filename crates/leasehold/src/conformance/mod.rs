@@ -86,6 +86,7 @@ pub trait Store: Send + Sync {
         self.patience()
     }
 
+    /// The earlier name of `timeout`, which older fixtures override.
     #[doc(hidden)]
     fn patience(&self) -> Duration {
         Duration::from_secs(30)

@@ -110,7 +110,8 @@ pub async fn strange_names_are_resources_of_their_own(store: &dyn Store) {
     };
     eventually(store, "unusual names are listed unchanged", is_listed).await;
 
-    // A search for residue can be slow, and the other leases would expire meanwhile.
+    // Release all locks first. `assert_clean` searches the store for leftovers, which can be so
+    // slow that the other leases would expire meanwhile.
     for attempt in &held {
         attempt.expect_released().await;
     }
@@ -123,6 +124,7 @@ pub async fn strange_names_are_resources_of_their_own(store: &dyn Store) {
 pub async fn the_longest_names_are_told_apart(store: &dyn Store) {
     let client = TestClient::new(store).await;
     let run_id = format!("{:016x}", store.world().random());
+    // 16 bytes of the id, 247 characters of two bytes, and a suffix of two make 512 bytes.
     let longest = |suffix: &str| name(&format!("{run_id}{}{suffix}", "é".repeat(247)));
     let one = longest("aa");
     let other = longest("ab");

@@ -3,6 +3,11 @@
 //! A mutex excludes readers, and acts as their writer. If the mutex came first, the engine may
 //! grant them in any order.
 
+// `permits(k, n)` makes a claim request k of n permits: a reader takes one, and a writer all. An
+// attempt without it is a mutex. Each `expect_` method sends one request and checks its reply.
+// `expect_lost` sends a renewal, to check that a claim does not hold the lock. `renew_as(true)`
+// detaches a hold, and `via` sends a claim's requests through another client.
+
 use super::Store;
 use super::test_client::{Attempt, TestClient, assert_clean, permits_and_queue, unique_name};
 use leasehold_core::{PermitRequest, RenewReply, ResourceName};

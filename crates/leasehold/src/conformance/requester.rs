@@ -14,12 +14,14 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 pub struct Requester {
     engine: Arc<dyn Engine>,
     replies: Arc<PendingReplies>,
+    /// The number of permits in use, for each claim that expected another number.
     capacities: Arc<Mutex<HashMap<ClaimId, u32>>>,
 }
 
 impl Requester {
     /// Opens an engine with `open`. Also returns its events, except for replies: each of them goes
-    /// to the task that awaits it.
+    /// to the task that awaits it. `client` is the client's id, and `about` its description for
+    /// `list` and `inspect`.
     ///
     /// # Errors
     /// Those of `open`.

@@ -1,5 +1,10 @@
 //! Revocations by an operator, and their effect on holders and waiters.
 
+// After `Revoke`, the next grant waits until the holder releases or its lease expires. After
+// `RevokeNow`, it does not wait. `via` sends a claim's requests through another client. Each
+// `expect_` method sends one request and checks its reply: `expect_lost` a renewal that must fail,
+// and `expect_taken` a release that must find another holder.
+
 use super::Store;
 use super::test_client::{
     SHORT_TTL, TestClient, assert_clean, assert_elapsed, short_terms, states, unique_name,

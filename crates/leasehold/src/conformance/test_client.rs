@@ -3,6 +3,10 @@
 //! A `TestClient` talks to an engine directly, without the driver, so nothing is renewed or retried
 //! unless a suite does it. An `Attempt` is one claim. Each of its `expect_` methods sends one
 //! request and panics on an unexpected reply.
+//!
+//! `store.world()` is the runtime, with the clock and randomness. A *place* is a waiter's queue
+//! entry: it lasts `place_life` after each request, and is granted only with at least
+//! `place_margin` left. A *pushed* grant arrives as an event, and not in a reply.
 
 use super::Requester;
 use super::Store;
@@ -208,6 +212,7 @@ impl Timer {
     }
 
     async fn run<T>(&self, reply: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        // Wait past the request's own deadline, so that the engine can report its timeout first.
         let limit = self.timeout * 2;
         let reply = self
             .runtime

@@ -1,5 +1,9 @@
 //! Fencing tokens: each is larger than those of all earlier grants, to any client.
 
+// With the capability `one_token_order`, this holds across resources, and otherwise for each one.
+// `expect_granted` sends a claim and returns its token; a holder that repeats it gets a new token.
+// *Spare* tokens are a block that a renewal reserves, for hand-offs between the tasks of a client.
+
 use super::Store;
 use super::test_client::{SHORT_TTL, TestClient, short_terms, unique_name};
 use leasehold_core::Token;

@@ -10,7 +10,8 @@ use crate::error::Error;
 use crate::finding::Finding;
 use std::collections::BTreeSet;
 
-/// After this many switches between the stores, locks stay in the database.
+/// After this many switches between the stores, locks stay in the database. The epoch is then 1022,
+/// and the one epoch that is left would not allow a switch to Redis and back.
 const MAX_SWITCHES: u16 = 1021;
 
 /// Returns the only finding about a first store that cannot be reached.

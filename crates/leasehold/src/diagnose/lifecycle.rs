@@ -22,7 +22,8 @@ use std::time::Duration;
 /// Short enough that everything expires within 30 s if this process is killed.
 const TTL: Duration = Duration::from_secs(12);
 
-/// Longer than [`NOTIFY_TIMEOUT`], so that a heartbeat is not mistaken for a notification.
+/// A waiter that gets no notification finds its grant at its next heartbeat. This is longer than
+/// [`NOTIFY_TIMEOUT`], so that the test does not mistake that heartbeat for a notification.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How long after the release a waiter may learn of its grant.
@@ -172,7 +173,8 @@ impl TestLock<'_> {
         Ok(notified_after)
     }
 
-    /// Returns the lock of a client. Two holders of the semaphore would exceed its permits.
+    /// Returns the lock of a client. Each takes two of the semaphore's three permits, so that the
+    /// second client must wait, as for the mutex.
     fn lock(&self, client: usize) -> Result<Lock, Error> {
         let lock = match self.id {
             MUTEX => self.clients[client].mutex(self.name)?,
@@ -222,6 +224,8 @@ fn lock_kind(id: &str) -> &str {
     id.trim_start_matches("lock.")
 }
 
+/// Returns the finding about a lock that passed all steps. It is a warning if the store should push
+/// a grant to its waiter (`should_notify`), but the waiter learnt of it late.
 fn report_success(
     id: &'static str,
     url: &str,

@@ -61,6 +61,7 @@ async fn run_on_thread(
 ) -> Result<Vec<Finding>, Error> {
     let runtime = Runtime::with_thread("leasehold-doctor")
         .map_err(|error| Error::unavailable("cannot start a thread").caused_by(error))?;
+    // The task below takes the guard, so the thread stops when the checks are done.
     let thread = RuntimeGuard(runtime.clone());
 
     let url = clean_url(url)?;
@@ -93,6 +94,8 @@ async fn check_all(
     Ok(findings)
 }
 
+/// Warns if the connection to a store is not encrypted or not verified, and names the setting that
+/// causes it: one of libpq's (`from_env`), or else the URL's option that turns verification off.
 fn check_tls(url: &str) -> Option<Finding> {
     let url = Url::parse(url);
     let warning = url.tls_warning()?;
@@ -159,6 +162,7 @@ async fn check_store(url: &str, runtime: &Runtime, read_only: bool) -> Result<Ve
         return Ok(findings);
     }
 
+    // If the SQLite file does not exist, test a temporary one instead of creating it.
     #[cfg(feature = "sqlite")]
     let stand_in = crate::engines::sqlite::diagnose::TempDatabase::if_absent(url)?;
     #[cfg(feature = "sqlite")]
@@ -289,7 +293,8 @@ fn forbids_locks(finding: &Finding) -> bool {
             finding.severity != Severity::Ok && finding.title.contains("has no permission")
         }
         "sqlite.file" => !matches!(finding.severity, Severity::Ok | Severity::Note),
-        // It may belong to an application that has not run its first migration yet.
+        // An empty database may belong to an application that has not run its first migration yet,
+        // so the test must not create tables in it.
         "sqlite.schema" if finding.title.contains("has no tables") => true,
         "sqlite.owner" => finding.severity != Severity::Ok,
         id => id.starts_with("sqlite.") && finding.severity == Severity::Danger,
@@ -312,7 +317,8 @@ async fn check_latency(url: &str, id: &'static str) -> Result<Finding, Error> {
         times.push(runtime::boottime().since(start));
     }
 
-    // Without this privilege, a database table would keep every lock name forever.
+    // The clean-up also tests the DELETE privilege, without which a database table would keep every
+    // lock name forever.
     let is_database = id.starts_with("postgres.") || id.starts_with("mysql.");
     if let Err(error) = clean_up(client, &name).await
         && is_database

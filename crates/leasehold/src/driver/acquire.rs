@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// A lock and its options. Tasks of one client with equal specs share one [`LockQueue`].
+/// A lock and its options. Only tasks of one client with equal specs can share a [`LockQueue`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct LockSpec {
     pub(crate) resource: ResourceName,
@@ -29,7 +29,7 @@ pub(crate) struct LockSpec {
     pub(crate) use_local_queue: bool,
     /// Shown instead of the client's label.
     pub(crate) label: Option<Arc<str>>,
-    /// The hold to continue instead of a new claim.
+    /// A hold that another client has acquired, to keep renewing instead of making a new claim.
     pub(crate) resumed: Option<ResumedHold>,
 }
 
@@ -86,8 +86,9 @@ impl fmt::Debug for PreparedLock {
 pub(crate) enum WaitLimit {
     /// Sends one request and does not wait.
     Once,
-    /// Like `Once`, but observers learn of the attempt only if it succeeds. Otherwise the caller
-    /// makes the attempt that counts.
+    /// Like `Once`, but observers learn of the attempt only if it succeeds. A lock set tries many
+    /// locks at once in this way. If a probe fails, the set acquires that lock normally, and
+    /// observers should count only that attempt.
     Probe,
     For(Duration),
     Forever,
@@ -138,7 +139,8 @@ impl Driver {
         })
     }
 
-    /// Releases a hold without waiting for the reply. `used` is false if its task never saw it.
+    /// Releases a hold without waiting for the reply. `used` is false if no work was done under it,
+    /// as when its task never saw the grant. The release then starts no `min_hold` cooldown.
     pub(crate) fn start_release(self: &Arc<Driver>, hold: &Arc<ActiveHold>, used: bool) {
         self.step(&hold.queue, |step| step.release(hold, used));
     }
@@ -150,6 +152,7 @@ impl Driver {
         hold: &Arc<ActiveHold>,
     ) -> Result<Released, Error> {
         let handed_off = self.step(&hold.queue, |step| {
+            // This lets the engine send the release on a connection of the caller's runtime.
             step.awaited = true;
             step.release(hold, true)
         });
@@ -162,6 +165,7 @@ impl Driver {
         };
         match hold.wait_for(poll_result).await {
             Some(result) => to_release_result(result),
+            // The claim has finished without a result, as when its retries outlasted the lease.
             None => Ok(Released::Expired),
         }
     }
@@ -171,7 +175,8 @@ impl Driver {
 struct PendingAcquire<'a> {
     driver: &'a Arc<Driver>,
     queue: Arc<LockQueue>,
-    /// `None` once the task was notified.
+    /// Identifies the task in the queue. `None` once the task was notified, or if it could not join
+    /// because the client was shut down.
     ticket: Option<Ticket>,
     receiver: oneshot::Receiver<AcquireResult>,
 }

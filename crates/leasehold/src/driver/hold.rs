@@ -45,10 +45,11 @@ pub(crate) struct HoldState {
     pub(crate) detached: bool,
     /// False if its claim must not pass to another task of this client.
     pub(crate) may_hand_off: bool,
-    /// True after the last event.
+    /// True once the claim has finished, so that no more events follow.
     pub(crate) done: bool,
+    /// The latest deadline. Unlike `ActiveHold::deadline`, it remains after the hold has ended.
     pub(crate) last_deadline: Instant,
-    /// Incremented by every change.
+    /// Incremented by every change, so that `Guard::changed` can detect one.
     pub(crate) version: u64,
     pub(crate) cancellation: Option<CancellationToken>,
     pub(super) on_lost: Vec<LossCallback>,
@@ -99,7 +100,8 @@ impl ActiveHold {
         &self.queue.spec.resource
     }
 
-    /// True if this client only renews the hold, so that its claim sends no release.
+    /// True for a *resumed* hold, which another client has acquired. The driver only renews such a
+    /// hold, and sends the store no release for it.
     pub(crate) fn is_borrowed(&self) -> bool {
         self.queue.spec.resumed.is_some()
     }
@@ -132,7 +134,7 @@ impl ActiveHold {
         self.changed.notify_waiters();
     }
 
-    /// Applies the current time to the queue of this hold.
+    /// Applies the current time to the queue of this hold, which marks an expired lease as lost.
     pub(crate) fn tick(&self, driver: &Arc<Driver>) {
         driver.tick(&self.queue);
     }

@@ -61,24 +61,28 @@ pub(crate) struct Driver {
     client_id: u64,
     timing: Timing,
     observers: Observers,
+    /// The labels of single claims, which the engine adds to the client info that it stores.
     labels: Labels,
+    /// The counts of holds and the progress of a list, for `top` and the dashboard.
     pub(crate) monitoring: Arc<Monitoring>,
     /// The queue of each unfinished claim.
     live_claims: Mutex<FxHashMap<ClaimId, Arc<LockQueue>>>,
     /// Set and checked under the mutex of `live_claims`, so that no claim starts after a shutdown.
     is_shut_down: AtomicBool,
     on_shutdown: Notify,
-    /// Replies to requests that no claim's state machine sent.
+    /// Replies to requests that no claim's state machine sent, such as an operator's release.
     replies: PendingReplies,
     /// The queues that tasks share.
     queues: Mutex<WeakMap<LockSpec, LockQueue>>,
     timers: Timers<Weak<LockQueue>>,
     timers_changed: Notify,
+    /// Orders the renewals that are repeated after a reconnect, by their deadlines.
     retries: Retries,
     #[cfg(feature = "_simulation")]
     deadline_task: Option<Arc<deadlines::DeadlineTask>>,
-    /// The number of claims whose release is still in flight.
+    /// The number of claims whose release or withdrawal has started, but not finished.
     ending_claims: AtomicUsize,
+    /// Notified whenever a claim finishes, for `wait_idle`.
     idle: Notify,
 }
 
@@ -299,7 +303,8 @@ impl Driver {
         self.idle.notify_waiters();
     }
 
-    /// Runs a call that belongs to none of this client's claims on the driver thread.
+    /// Runs a call that belongs to none of this client's claims, such as an inspection, on the
+    /// driver thread. `call` receives the deadline, which is `timeout` from now.
     pub(crate) async fn call<T, F>(
         &self,
         timeout: Duration,
@@ -341,7 +346,8 @@ impl Driver {
     /// Rejects new claims, releases existing ones even if tasks use them, and awaits the replies.
     pub(crate) async fn release_all(self: &Arc<Driver>) {
         let queues = self.begin_shutdown();
-        // Cancel the waits first. Otherwise releasing one claim would grant the lock to another.
+        // Cancel the waits first. Otherwise a release could grant the lock to another waiter of
+        // this client, which is shutting down.
         for queue in &queues {
             self.step(queue, |step| {
                 step.state
@@ -357,9 +363,11 @@ impl Driver {
         self.wait_idle().await;
     }
 
-    /// How much longer the unfinished releases of a shutdown can still start their cooldowns.
+    /// How much longer the unfinished releases of a shutdown can still start their `min_hold`
+    /// cooldowns. A release can do so only until its lease expires.
     pub(crate) fn cooldown_time_left(self: &Arc<Driver>) -> Duration {
         let due = |queue: &Arc<LockQueue>| self.step(queue, |step| step.cooldown_due());
+        // The shutdown has already begun, so this call only returns the queues.
         let latest = self.begin_shutdown().iter().filter_map(due).max();
         latest.map_or(Duration::ZERO, |due| due.since(self.runtime.now()))
     }

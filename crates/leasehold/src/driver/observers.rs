@@ -1,4 +1,7 @@
 //! Delivers events to a client's observers, either inline or on the callback thread.
+//!
+//! An observer is user code, so it normally runs on the callback thread, where it cannot delay a
+//! lock. An *inline* observer has promised never to block, and runs where the event happens.
 
 use super::callbacks::run_later;
 use crate::observers::observer::{EventKind, LockEvent, Observer};
@@ -97,6 +100,8 @@ impl ReportState {
             (ReportState::Holding, kind @ (EventKind::Detached | EventKind::Released(_))) => {
                 (ReportState::Finished, kind)
             }
+            // The loss has already ended the hold for observers, so the release that follows it is
+            // reported as another kind of event.
             (ReportState::Lost, EventKind::Released(result)) => {
                 (ReportState::Finished, EventKind::LetGo(result))
             }

@@ -4,6 +4,10 @@
 //! but does no I/O. `Driver::step` locks the queue and gives the machine one input. It then sends
 //! the machine's requests to the engine, applies its events to the holds, and sets the timers.
 //! Tasks are woken only after the mutex is unlocked.
+//!
+//! The tasks of a queue share one claim, and hold the lock through it in turn. Each gets an
+//! `ActiveHold` of its own, which its guard reads. A queue can have several claims, because earlier
+//! ones may still be releasing. A *tick* gives the machine the current time and no other input.
 
 use super::acquire::LockSpec;
 use super::hold::{self, ActiveHold, LossCallback};
@@ -35,9 +39,11 @@ pub(crate) struct LockQueue {
 /// How the tasks of a queue acquire their lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum QueueMode {
+    /// The claim queues in the store.
     Wait,
+    /// The claim sends one request, and does not queue.
     Once,
-    /// See [`WaitLimit::Probe`](super::WaitLimit::Probe).
+    /// Like `Once`, but observers learn of the attempt only if it succeeds. For lock sets.
     Probe,
 }
 
@@ -62,7 +68,8 @@ struct ClaimEntry {
     hold: Option<Arc<ActiveHold>>,
     /// When four fifths of that task's `max_hold` have elapsed; `None` once this was reported.
     near_max_hold: Option<Instant>,
-    /// True once it is counted in [`Driver::ending_claims`].
+    /// True once its release or withdrawal has started, and it is counted in
+    /// [`Driver::ending_claims`], which a shutdown waits for.
     is_ending: bool,
 }
 
@@ -78,7 +85,8 @@ pub(super) struct QueueStep<'a> {
     queue: &'a Arc<LockQueue>,
     pub(super) state: MutexGuard<'a, QueueState>,
     pub(super) now: Instant,
-    /// True if a task of the calling thread's runtime awaits the store's reply.
+    /// True if a task of the calling thread's runtime awaits the store's reply. The engine may then
+    /// use a connection of that runtime, which saves a thread switch.
     pub(super) awaited: bool,
     effects: DeferredEffects,
 }
@@ -214,7 +222,8 @@ impl QueueStep<'_> {
         }
     }
 
-    /// Returns true if the lock was handed off locally. `used` is false if the task never saw it.
+    /// Releases a task's hold, and returns true if the lock was handed off to another task. `used`
+    /// is false if no work was done under the hold, as when the task never saw the grant.
     pub(super) fn release(&mut self, hold: &Arc<ActiveHold>, used: bool) -> bool {
         let mut state = hold.lock();
         state.mark_ended(self.now);
@@ -342,8 +351,8 @@ impl QueueStep<'_> {
             ..
         } = &self.queue.spec;
 
-        // For a resumed hold, only renewals reach the store. Its claim and its release are
-        // confirmed locally.
+        // A resumed hold is one that another client has acquired, and that this one only keeps
+        // alive. So only its renewals reach the store. Its claim and release are confirmed here.
         if let Some(reply) = resumed.and_then(|resumed| resumed.local_reply(request.verb, self.now))
         {
             return self
@@ -371,9 +380,10 @@ impl QueueStep<'_> {
             resource: resource.clone(),
             claim,
             number: request.no,
-            // An exclusive hold renews whatever permits it has, since it may have been downgraded
-            // or resized. Any other hold repeats its own count: if the capacity shrinks to that
-            // count and grows again, the store gives it all permits, and this renewal returns the
+            // A renewal keeps at most the permits that it names. An exclusive hold keeps all that
+            // it has, since a downgrade or a resize may have changed their number. Any other hold
+            // names its own count. If the capacity shrinks to that count and grows again, the store
+            // treats the hold as exclusive and gives it all permits. This renewal then returns the
             // extra ones.
             want: if is_renewal && permits.is_exclusive() {
                 self.driver.all_held_permits()
@@ -443,7 +453,7 @@ impl QueueStep<'_> {
         }
     }
 
-    /// Returns the previous hold.
+    /// Sets the hold of the task that uses `claim`, and returns the previous one.
     fn set_hold(
         &mut self,
         claim: ClaimId,
@@ -642,6 +652,7 @@ impl QueueStep<'_> {
             .filter_map(|claim| claim.hold.as_ref()?.deadline())
             .min();
 
+        // The deadline thread reports an expired lease even if the driver thread is blocked.
         // Unlike the driver's timer, this one is moved at each renewal, because a needless wake-up
         // of the deadline thread costs ten times as much. While there are claims but no task has
         // the lock, the old timer stays: an extra tick is harmless.

@@ -10,7 +10,8 @@ use std::time::Duration;
 const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Driver {
-    /// Returns the permit request of a renewal that keeps all permits.
+    /// Returns the permit request of a renewal that keeps all permits. On an engine without
+    /// permits, every hold is a mutex.
     pub(crate) fn all_held_permits(&self) -> PermitRequest {
         if self.engine.capabilities().permits {
             PermitRequest::AS_HELD
@@ -75,6 +76,8 @@ impl Driver {
     }
 }
 
+/// Returns the terms that a request carries. A *place* is a waiter's queue entry: it lasts
+/// `place_life` after each request, and is granted only with at least `place_margin` left.
 pub(crate) fn lease_terms(policy: &HoldPolicy) -> LeaseTerms {
     LeaseTerms {
         ttl: policy.ttl,

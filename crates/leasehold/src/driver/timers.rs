@@ -1,4 +1,8 @@
 //! A timer queue, which schedules the ticks of lock queues.
+//!
+//! A *tick* gives a lock's state machine the current time, so that it can renew, retry or report a
+//! loss. The driver thread waits for its timers with `run`. The deadline thread has its own loop
+//! around `pop_due` and `arm`.
 
 use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
@@ -63,7 +67,8 @@ impl<T> Timers<T> {
     }
 
     /// Removes a timer, if it still exists.
-    // Does not rearm the waiting thread: one spurious wake-up is cheaper than two resets per lock.
+    // The waiting thread may still wake at this timer's time. That is cheaper than resetting its
+    // alarm twice for each lock, at the insert and at the cancel.
     pub(crate) fn cancel(&self, timer: TimerKey) {
         let removed = self.schedule.locked().entries.remove(&timer);
         drop(removed);

@@ -20,10 +20,10 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL_RANGE: (Duration, Duration) =
     (Duration::from_millis(50), Duration::from_secs(1));
 
-/// For stores that charge per request.
+/// The poll interval for stores that charge per request.
 const COSTLY_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Applies while the store is down.
+/// The shortest delay between two reads while the store is down.
 const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// After this time the driver polls, since a notification may be lost.
@@ -41,6 +41,7 @@ impl Driver {
     }
 
     /// Waits until the holders differ from those in `previous`, even while the store is down.
+    /// Without `previous`, returns the first successful read.
     pub(crate) async fn watch(
         &self,
         resource: &ResourceName,
@@ -93,7 +94,8 @@ impl Driver {
                 Err(_) => self.runtime.now() + interval.max(MIN_RETRY_INTERVAL),
             };
 
-            // The caller's runtime may have no timers, so the driver thread sleeps.
+            // The caller's runtime may have no timers, so the driver thread sleeps. The timeout of
+            // this call only has to exceed the longest sleep.
             let runtime = self.runtime.clone();
             self.call(COSTLY_POLL_INTERVAL + READ_TIMEOUT, |_| async move {
                 runtime.sleep_until(next_poll).await;

@@ -35,7 +35,8 @@ pub enum Event {
     Revoked(ClaimId),
     /// One of several servers failed a request of this claim. The others may have served it.
     ServerFailed(ClaimId, Arc<str>),
-    /// The store is down, and the hold only excludes other tasks of this process.
+    /// The store is down, and the hold only excludes other tasks of this process. This happens only
+    /// with the fallback `LocalUnsafe`.
     Unprotected(ClaimId),
 }
 
@@ -58,7 +59,7 @@ pub struct EventSender {
 #[derive(Debug, Default)]
 pub(crate) struct Monitoring {
     pub(crate) usage: UsageCounter,
-    /// How many locks the latest list has read, and the total.
+    /// How many locks the latest `Client::list` has read, and the total.
     pub(crate) list_progress: Mutex<(usize, usize)>,
 }
 
@@ -102,8 +103,9 @@ impl EventSender {
         &self.monitoring
     }
 
-    /// For an engine that wraps another: forwards [`EventSender::capacity`] reports to `outer`, and
-    /// uses the labels of its claims.
+    /// For an engine that wraps another: returns a sender that delivers events as `self` does, and
+    /// takes all else from `outer`. So [`EventSender::capacity`] reports go to `outer`, and the
+    /// inner engine sees the client's labels, its usage counts and whether it is read-only.
     pub fn and_capacity_to(self, outer: &EventSender) -> EventSender {
         EventSender {
             deliver: self.deliver,
@@ -147,6 +149,7 @@ impl EventSender {
             }
         });
 
+        // `event` is `None` if it was deferred. `access` fails once thread-locals are destroyed.
         match (access, event) {
             (_, None) => {}
             (Ok(()), Some(event)) => (self.deliver)(event),

@@ -2,6 +2,7 @@
 //!
 //! A store keeps each client's [`ClientInfo`] as JSON. Labels are one more field of it,
 //! `"labels":{"SERIAL":"text"}`, which older versions ignore: they show the client's label.
+//! `SERIAL` is the second half of the claim id, in hex. The first half identifies the client.
 
 use super::{ClientInfo, ClientUsage};
 use crate::runtime::Unpoisoned;
@@ -79,6 +80,8 @@ impl Labels {
     }
 }
 
+/// Inserts the field `labels` before the last `}` of `client_json`. `None` if no label fits, or
+/// there is none.
 fn append_labels<'a>(
     client_json: &str,
     labels: impl Iterator<Item = (&'a u64, &'a Arc<str>)>,
@@ -124,7 +127,7 @@ pub(crate) struct StoredClient {
     about: ClientInfo,
     #[serde(default)]
     labels: HashMap<String, String>,
-    /// `None` for a client of an earlier version.
+    /// The client's counts of its holds, for monitors. `None` if it reports none.
     #[cfg_attr(
         not(feature = "redis"),
         allow(dead_code, reason = "only Redis has reports")

@@ -43,7 +43,8 @@ pub type Reply = leasehold_core::Reply<Error>;
 ///
 /// **Settle first.** Every request first brings the resource's record up to the store's current
 /// time: it removes expired leases and queue entries, then grants in arrival order to the longest
-/// prefix of claims that fits. It never grants to an entry with less than its `place_margin` left.
+/// prefix of claims that fits. It never grants to an entry with less than its `place_margin` left,
+/// because a waiter's grant expires when its entry would have, unless it is renewed in time.
 /// [`leasehold_core::Table`] is the reference implementation.
 ///
 /// **Permits.** Clients may disagree about how many permits a resource has. While it has claims,
@@ -81,7 +82,8 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// Submits a request. Never blocks and never fails. Returns the reply if it is available
     /// immediately; otherwise the reply arrives as [`Event::Reply`].
     ///
-    /// The claim is locked during this call. Events emitted inside are delivered after the unlock.
+    /// The driver holds the mutex of the claim's queue during this call. Events that the engine
+    /// emits inside it are delivered after that mutex is unlocked.
     fn send(&self, request: Request) -> Option<Reply>;
 
     /// Called when a claim has finished and will send no more requests.
@@ -94,6 +96,9 @@ pub trait Engine: Send + Sync + fmt::Debug {
 
     /// Reads every resource that a Leasehold client holds or waits for, sorted by name. Must not
     /// scan unrelated keys.
+    ///
+    /// An engine that reads in several steps may take `deadline` as that of the first step, and
+    /// give each later step as much time, as Redis does. The client limits the whole call to 60 s.
     fn list(&self, deadline: Instant) -> EngineFuture<Vec<Inspection>>;
 
     /// Like [`Engine::list`], plus the clients' usage reports if this store has them. For monitors.
@@ -161,8 +166,9 @@ pub trait Engine: Send + Sync + fmt::Debug {
     }
 
     /// True if this engine replies to every request: late if its connection is slow, and with an
-    /// error around its deadline if that is dead. A request that has timed out is then repeated only
-    /// after its reply, so that a slow store gets no more requests than a fast one.
+    /// error around the request's deadline if the connection is dead. A request that has timed out
+    /// is then repeated only after its reply, so that a slow store gets no more requests than a
+    /// fast one.
     fn replies_to_every_request(&self) -> bool {
         false
     }
@@ -241,6 +247,7 @@ pub struct Capabilities {
     pub durability: bool,
     /// The record of a lock stays in the store forever, also while the lock is free.
     pub keeps_free_locks: bool,
+    /// The value of `max_heartbeat_interval`, under its earlier name.
     #[doc(hidden)]
     pub longest_beat: Duration,
 }
@@ -405,10 +412,12 @@ impl ClientInfo {
 /// The parameters that the library passes to an engine when it opens it.
 #[derive(Clone, Debug)]
 pub struct Context {
+    /// The value of `runtime`, under its earlier name.
     #[doc(hidden)]
     pub world: Runtime,
     /// The client id, which forms half of each of its claim ids.
     pub client: u64,
+    /// The value of `client_info`, under its earlier name.
     #[doc(hidden)]
     pub about: ClientInfo,
     /// The sender for the engine's events.
@@ -456,7 +465,8 @@ impl Inspection {
     }
 
     /// True if both have the same holders in the same states, and agree on whether each holder's
-    /// client and token are known. For [`Engine::watch`].
+    /// client and token are known. For [`Engine::watch`]. Redis records those two shortly after the
+    /// grant, and a watcher should see that as a change.
     pub fn has_holders_of(&self, other: &Inspection) -> bool {
         fn comparison_key(
             holder: &ClaimInfo,
@@ -488,6 +498,7 @@ pub struct ClaimInfo {
     pub since: Option<Duration>,
     /// The remaining time of its lease or queue entry; `None` if it never expires.
     pub lease_left: Option<Duration>,
+    /// The value of `client_info`, under its earlier name.
     #[doc(hidden)]
     pub about: Option<ClientInfo>,
     /// Its state: live, detached, in cooldown, revoked or unreachable.

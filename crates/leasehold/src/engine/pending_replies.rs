@@ -32,6 +32,9 @@ const FIRST_REQUEST_NUMBER: u32 = 1 << 31;
 
 impl PendingReplies {
     /// Sends a claim immediately. Dropping the returned future does not cancel the request.
+    ///
+    /// Unlike a renewal or a release, a claim keeps the caller's request number, since the store
+    /// records that number in the queue entry.
     pub(crate) fn claim(
         &self,
         engine: &dyn Engine,

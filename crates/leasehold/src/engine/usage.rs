@@ -26,7 +26,8 @@ const MAX_REPORTED_LOCKS: usize = 32;
 /// How many locks are counted by name between two reports.
 const MAX_COUNTED_LOCKS: usize = 1024;
 
-/// From the end of a hold to its report, so a process that exits right after its work writes none.
+/// The delay from the end of a hold to its report. It saves the write for a process that exits
+/// right after its work.
 const REPORT_DELAY: Duration = Duration::from_millis(500);
 
 /// What the clients of a store report about their holds. The counts are lower bounds: a process
@@ -82,7 +83,7 @@ struct CounterState {
     first_hold: Option<Instant>,
     report_due: Option<Instant>,
     holds: u64,
-    /// The counts of each lock, without its name, and how many of its holds were reported.
+    /// The counts of each lock, whose `name` is left empty, and its `holds` at the last report.
     locks: FxHashMap<ResourceName, (LockUsage, u64)>,
     report: ClientUsage,
 }
@@ -100,6 +101,7 @@ impl UsageCounter {
         waited: Duration,
         now: Instant,
     ) {
+        // A notice is an internal lock with a reserved name, so its hold is not the user's work.
         if !self.is_enabled.load(Ordering::Relaxed)
             || name.as_str().starts_with(ResourceName::NOTICE)
         {

@@ -172,6 +172,7 @@ impl Fence {
         }
     }
 
+    /// A holder may write repeatedly, but an equal token of another claim is rejected.
     fn may_write_after(self, newest: Fence) -> bool {
         self.token > newest.token || self == newest
     }
@@ -190,6 +191,7 @@ impl FromStr for Fence {
         let try_parse = || {
             let (token, claim) = text.split_once('-')?;
             let number: u64 = token.parse().ok()?;
+            // The low 53 bits are the store's counter, and those above are a fallback's epoch.
             let epoch = u16::try_from(number >> 53).ok()?;
             let token = Token::new(epoch, number & Token::MAX_COUNTER)?;
             Some(Fence {

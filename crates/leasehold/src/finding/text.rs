@@ -3,6 +3,7 @@
 use crate::url::Url;
 use std::time::Duration;
 
+// The earlier name.
 pub use format_duration as humane;
 
 /// Formats a duration: 340ms, 12s, 3m 5s, 2h 1m.
@@ -24,6 +25,7 @@ pub fn quoted(word: &str) -> String {
         return word.into();
     }
 
+    // `printf` produces the ASCII control characters, so that the command can be shown and pasted.
     if word.chars().any(char::is_control) {
         return format!(
             "\"$(printf '{}')\"",

@@ -32,7 +32,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// A resumed hold only detects a revocation when it renews.
+/// A resumed hold learns of a revocation only when it renews, so it renews at least this often,
+/// however long its TTL is.
 const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl DetachedHold {
@@ -111,7 +112,8 @@ impl DetachedHold {
         Ok(hold.map(Guard::from_hold))
     }
 
-    /// Returns `None` if the claim does not hold the lock.
+    /// Reads the claim and renews it, which takes up to 2 s each. Returns `None` if the claim does
+    /// not hold the lock.
     pub(crate) async fn renew_once(
         &self,
         policy: &HoldPolicy,
@@ -227,11 +229,13 @@ impl DetachedHold {
                 runtime.sleep(delay).await;
                 Ok(())
             };
+            // The timeout of this call only has to exceed the sleep.
             let _ = driver.call(delay + RELEASE_TIMEOUT, sleep).await;
         }
     }
 
-    /// Reads the claim from the store. A claim that is missing there counts as detached.
+    /// Reads the claim from the store. A claim that is missing there counts as detached, so the
+    /// caller sends a plain renewal or release, whose reply says whether the claim holds.
     async fn read_holder(&self) -> Result<ClaimInfo, Error> {
         let missing = ClaimInfo {
             state: ClaimState::Detached,
@@ -262,7 +266,7 @@ impl DetachedHold {
         self.session.check_writable()?;
         let driver = self.session.driver();
 
-        // An operator's release needs no terms.
+        // Every request carries lease terms, but a release does not use them.
         let terms = lease_terms(&HoldPolicy::default());
         let request = Request::new(
             self.resource.clone(),

@@ -206,7 +206,8 @@ impl Guard {
                 .with_resource(self.resource()));
         };
 
-        // The statement identifies this hold by its claim, which a hand-off would pass on.
+        // The statement identifies this hold by its claim id. A hand-off to another task of this
+        // client keeps that id, so the check would still pass after this hold has ended.
         self.forbid_hand_off();
 
         Ok(TransactionCheck {
@@ -322,6 +323,7 @@ impl Guard {
     /// # Errors
     /// [`ErrorKind::Config`](crate::ErrorKind::Config) for more than 24 h.
     pub fn set_min_hold(&self, min_hold: Duration) -> Result<(), Error> {
+        // This policy only serves to validate the duration.
         let mut policy = HoldPolicy::default();
         policy.min_hold = min_hold;
         policy
@@ -373,7 +375,8 @@ impl Guard {
     /// [`ErrorKind::Config`](crate::ErrorKind::Config) if other clones of the guard exist,
     /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if the hold was lost,
     /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) with a fallback, in which case the
-    /// hold is released.
+    /// hold is released. With a fallback, a hold lasts only while its own process renews its
+    /// *access lease*, the permission to use the current store.
     ///
     /// # Cancel safety
     /// Dropping the future releases the hold in the background, unless it was already detached.

@@ -1,7 +1,8 @@
 //! Notices for monitors: facts about a claim that no store records.
 //!
 //! A notice is an ordinary lock with a reserved name, so it needs no format of its own and expires
-//! by itself.
+//! by itself. The name encodes the fact. A *monitor* is `leasehold top` or the dashboard, which
+//! uses notices to tell how a hold ended, and to find deadlocks.
 
 use crate::engine::{ClaimInfo, Inspection, Usage};
 use leasehold_core::{ClaimId, ResourceName};
@@ -18,10 +19,11 @@ pub enum Notice {
     Abandoned(ClaimId),
     /// The holder lost this hold, or released it because its lease was about to expire.
     Lost(ClaimId),
-    /// The publisher is nested in this claim, whose client keeps its locks until the publisher is
-    /// done.
+    /// The publisher is nested in the command of the `leasehold run` that has this claim. That run
+    /// keeps its locks until the publisher is done.
     Inside(ClaimId),
-    /// The publisher does nothing else while it waits, and releases no lock.
+    /// The publisher does nothing else while it waits for a lock, and so releases none. Unlike a
+    /// waiter that is only a standby, it can be a part of a deadlock.
     Blocked,
 }
 

@@ -31,7 +31,8 @@ impl HeldByTask {
             .remove(&(task, active.resource().clone()));
     }
 
-    /// Awaits `acquire`, and warns if the calling task still holds `resource` after `delay`.
+    /// Awaits `acquire`, and warns if the calling task still holds `resource` after `delay`. This
+    /// is no error, since the task may have passed its guard to another task, which releases it.
     pub(crate) async fn warn_on_self_wait<F: Future>(
         &self,
         resource: &ResourceName,
@@ -45,6 +46,7 @@ impl HeldByTask {
             return acquire.await;
         }
 
+        // The caller's runtime may have no timers, so the driver thread sleeps.
         let clock = runtime.clone();
         let timer = pin!(runtime.spawn_with_output(async move { clock.sleep(delay).await }));
         match select(acquire, timer).await {

@@ -76,6 +76,7 @@ impl Drop for AcquireSpan {
     }
 }
 
+/// Records how a hold ended. It also counts as lost if only the reply to its release shows that.
 pub(crate) fn record_hold_outcome(span: &Span, hold: &ActiveHold) {
     let state = hold.lock();
     let loss = match (state.lost, &state.released) {
@@ -90,7 +91,7 @@ pub(crate) fn record_hold_outcome(span: &Span, hold: &ActiveHold) {
     } else {
         "released"
     };
-    // The subscriber is user code.
+    // Unlock before recording, since the subscriber is user code.
     drop(state);
 
     span.record("leasehold.outcome", loss.map_or(outcome, |_| "lost"));
@@ -106,6 +107,7 @@ fn mark_failed(span: &Span, cause: &'static str) {
         .record("error.type", cause);
 }
 
+/// The total number of permits tells the kinds apart: a read-write lock always has `READERS`.
 fn lock_kind(request: PermitRequest) -> &'static str {
     match request.capacity() {
         1 => "mutex",

@@ -13,7 +13,8 @@ use std::time::Duration;
 ///
 /// Each attempt begins with [`EventKind::Attempt`] and ends with one [`EventKind::Granted`] or
 /// [`EventKind::Failed`]. Each grant ends with one [`EventKind::Released`], [`EventKind::Lost`] or
-/// [`EventKind::Detached`]. After a late grant, a waiting attempt continues with a new claim.
+/// [`EventKind::Detached`]. If a grant arrives too late to be used, a waiting attempt continues
+/// with a new claim, so the events of one attempt can have different claim ids.
 pub trait Observer: Send + Sync {
     /// Receives one event.
     fn on_event(&self, event: &LockEvent) {
@@ -39,7 +40,8 @@ pub trait Observer: Send + Sync {
         false
     }
 
-    // Observers that were written for 0.2.0 implement these two instead.
+    // Observers that were written for 0.2.0 implement these two, so the defaults of `on_event` and
+    // `is_inline` call them.
     #[doc(hidden)]
     #[deprecated = "renamed to on_event; a call of saw does not reach an on_event"]
     fn saw(&self, _: &LockEvent) {}
@@ -59,6 +61,7 @@ pub struct LockEvent {
     pub resource: ResourceName,
     /// The claim id.
     pub claim: ClaimId,
+    // The values of `elapsed`, `release_latency` and `kind`, under their earlier names.
     #[doc(hidden)]
     pub after: Duration,
     #[doc(hidden)]

@@ -33,6 +33,7 @@ macro_rules! log_event {
 }
 
 impl Observer for Tracing {
+    // The earlier name of `on_event`. An observer that wraps this one may still call it.
     fn saw(&self, event: &LockEvent) {
         self.on_event(event);
     }
@@ -107,6 +108,7 @@ fn log_failure(event: &LockEvent, cause: &Failure) {
 
 fn log_release(event: &LockEvent, result: &Result<Released, Error>) {
     match (result, event.release_latency()) {
+        // Only a hand-off within the client has no latency, since it sends no request.
         (Ok(Released::Released), None) => log_event!(debug, event, "handed off to the next task"),
         (Ok(Released::Released), Some(latency)) => {
             log_event!(debug, event, "released", took_ms = millis(latency))

@@ -1,4 +1,7 @@
 //! An alarm for systems without a timer that counts suspend.
+//!
+//! The deadline thread sleeps on it until a lease expires. Leases keep running while the machine is
+//! suspended, so the alarm sleeps in short steps, and checks `boottime`, which counts suspend.
 
 use super::boottime;
 use leasehold_core::Instant;

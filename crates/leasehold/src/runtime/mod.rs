@@ -109,7 +109,8 @@ impl Runtime {
         })
     }
 
-    /// Checks that there are enough file descriptors for another tokio runtime, which would panic.
+    /// Checks that there are enough file descriptors for another tokio runtime. Building one
+    /// without them would panic.
     ///
     /// # Errors
     /// Fails if too many files are open.
@@ -165,8 +166,8 @@ impl Runtime {
         boottime()
     }
 
-    /// Returns the Unix time in microseconds. Use it for display and token floors, never for
-    /// leases.
+    /// Returns the Unix time in microseconds. Use it for display, and as the *floor* above which a
+    /// token counter starts, so that tokens increase even after data loss. Never use it for leases.
     pub fn wall_micros(&self) -> u64 {
         #[cfg(feature = "_simulation")]
         if let Some(simulator) = hooks::current() {
@@ -391,7 +392,8 @@ pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
     let waker = Waker::from(Arc::new(ThreadWaker(thread::current())));
     let mut context = Context::from_waker(&waker);
 
-    // Only the scheduler refills a task's coop budget, and it cannot run while this thread parks.
+    // Tokio's channels return `Pending` once a task has used up its cooperative budget. Only the
+    // scheduler refills it, and that cannot run while this thread parks. So turn the budget off.
     let mut future = pin!(tokio::task::unconstrained(future));
     loop {
         if let Poll::Ready(output) = future.as_mut().poll(&mut context) {

@@ -51,7 +51,8 @@ pub struct LeaderChanges {
 
 impl Election {
     pub(crate) fn new(lock: Lock) -> Election {
-        // Each term needs its own claim, so that a change of leader is visible in the store.
+        // With the local queue, candidates of one client would share a claim, and watchers would
+        // not see leadership pass between them. So each term of a leader gets its own claim.
         Election {
             lock: lock.local_queue(false),
             resigned: Arc::default(),
@@ -190,6 +191,7 @@ impl LeaderChanges {
     }
 }
 
+/// True for another leader, and for the same one if its client info or token has become known.
 fn leader_changed(before: Option<&ClaimInfo>, after: Option<&ClaimInfo>) -> bool {
     let (Some(before), Some(after)) = (before, after) else {
         return before.is_some() != after.is_some();

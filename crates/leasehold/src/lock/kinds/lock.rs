@@ -51,7 +51,8 @@ pub struct Lock {
     session: Arc<ClientSession>,
     spec: PreparedLock,
     owner: Option<Owner>,
-    /// An out-of-range argument of [`Lock::permits`], which makes an acquire fail.
+    /// An out-of-range argument of [`Lock::permits`]. That setter cannot return an error, so the
+    /// next acquire does.
     invalid_permits: Option<u32>,
 }
 

@@ -8,6 +8,8 @@ use metrics::{
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+// These lists must have every value that the functions of `outcome_labels` return, or
+// `Labelled::get` panics. All values are registered in advance, so that each series starts at zero.
 const FAILURE_CAUSES: [&str; 9] = [
     "cancelled",
     "config",
@@ -168,6 +170,7 @@ impl Instruments {
             EventKind::InDoubt => self.in_doubt.increment(1),
             EventKind::Recovered => self.recovered.increment(1),
             EventKind::NearMaxHold => self.near_max_hold.increment(1),
+            // `LetGo` is the release of a hold whose end was already counted as a loss.
             EventKind::Capacity { .. }
             | EventKind::LetGo(_)
             | EventKind::RequestFailed(_)

@@ -63,9 +63,9 @@ impl SocketDir {
         let socket = UnixDatagram::bind(&address)?;
         socket.set_nonblocking(true)?;
 
-        // The mode of the directory decides which users can send. So a client that runs as root
-        // gets messages from the owner of the database. If this call fails, waiters poll once per
-        // heartbeat.
+        // Let all users write to the socket, so that a client that runs as root gets messages from
+        // the owner of the database. The directory is private, which keeps other users out. If this
+        // call fails, a waiter that misses a message finds its grant at its next heartbeat.
         fs::set_permissions(&address, Permissions::from_mode(0o666)).ok();
 
         let name = SocketName {

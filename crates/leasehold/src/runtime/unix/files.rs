@@ -1,4 +1,7 @@
 //! The files of a lock database on Unix: their file system, their identity and their owner.
+//!
+//! The lock database is the SQLite engine's file. It excludes processes only if they all share its
+//! file locks and memory maps, so a file system that is not known to be local counts as unsafe.
 
 use crate::runtime::disk::{FileInfo, FileSystem, FreeSpace};
 use rustix::fs::{Access, Gid, Mode, OFlags, Uid, access, fchown, open, statfs, statvfs};
@@ -46,7 +49,7 @@ const UNSAFE_FILE_SYSTEMS: [(i64, &str); 12] = [
 /// Detects the file system of a directory.
 #[cfg(target_os = "linux")]
 pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
-    // 32 bits: on some targets the field is signed and narrower.
+    // Keep the low 32 bits. On some targets the field is an `i32`, whose sign the cast extends.
     #[allow(clippy::unnecessary_cast)]
     Ok(classify_magic(
         (statfs(directory)?.f_type as i64) & 0xFFFF_FFFF,
@@ -61,6 +64,7 @@ pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
     Ok(if is_local {
         FileSystem::Local("a local volume".into())
     } else {
+        // No file system has this number, so the result is an unsafe one of unknown type.
         classify_magic(0)
     })
 }

@@ -7,7 +7,7 @@ use rustix::time::{
 };
 use std::io;
 
-/// Counts suspend.
+/// The clock for leases. It keeps counting while the machine is suspended, as a store's clock does.
 pub(super) const CLOCK: ClockId = ClockId::Boottime;
 
 /// Identifies the clock that all processes of this boot and time namespace share. Needs `/proc`.
@@ -36,7 +36,7 @@ impl Alarm {
 
     /// Sets the alarm, replacing any previous time.
     pub(crate) fn set(&self, at: Instant) {
-        // Zero would disarm it.
+        // A time of zero would disarm the timer, instead of firing it at once.
         let nanos = at.as_nanos().clamp(1, i64::MAX as u64);
         let it_value = Timespec {
             tv_sec: (nanos / 1_000_000_000) as _,

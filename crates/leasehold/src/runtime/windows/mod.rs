@@ -45,7 +45,8 @@ pub(crate) fn boot_id() -> io::Result<String> {
         return Err(io::ErrorKind::Unsupported.into());
     }
 
-    // Setting the wall clock shifts the boot time and its bias by the same amount.
+    // Setting the wall clock shifts the boot time and its bias by the same amount, so their
+    // difference stays the same until the next boot.
     let [boot_time, _, _, _, bias, _] = fields;
     Ok(format!("windows/{}", boot_time.wrapping_sub(bias)))
 }
