@@ -63,7 +63,8 @@ pub fn cargo(root: &Path, subcommand: &str, target: &str) -> io::Result<Command>
     // The toolchain knows the target without the glibc version.
     let target = target.split('.').next().unwrap_or(target);
     if let Some(source) = std_source(root, target)? {
-        // Both the option and the variable are unstable Cargo features.
+        // Build the standard library from `source`. Both `-Z build-std` and the variable that names
+        // the source are unstable Cargo features, which `RUSTC_BOOTSTRAP` allows on stable Rust.
         command
             .args(["-Z", "build-std=std,panic_unwind"])
             .env("RUSTC_BOOTSTRAP", "1");
@@ -98,7 +99,8 @@ fn std_source(root: &Path, target: &str) -> io::Result<Option<PathBuf>> {
     {
         return Ok(Some(dir.join(STD_SRC)));
     }
-    // The other tools also come from conda-forge, so no additional registry is needed.
+    // Try conda-forge before rustup: the other tools come from there too, so it needs access to no
+    // additional registry.
     let mut create = Command::new("micromamba");
     create
         .args(["create", "--yes", "--quiet", "--no-deps", "--prefix"])

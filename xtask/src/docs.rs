@@ -284,6 +284,7 @@ impl Block {
 fn blocks(text: &str) -> Vec<Block> {
     let mut found = Vec::new();
     let mut current: Option<Block> = None;
+    // The last line that was not empty, which may be a marker such as `NO_RUN`.
     let mut previous = "";
     for (i, line) in text.lines().enumerate() {
         match &mut current {
@@ -319,7 +320,8 @@ fn blocks(text: &str) -> Vec<Block> {
     found
 }
 
-/// Runs a block's commands in the environment of a new user.
+/// Runs a block's commands in the environment of a new user: with a temporary home directory, and
+/// without the variables that would select the developer's own store or locks.
 fn run_block(root: &Path, tmp_dir: &Path, document: &str, block: &Block) -> io::Result<Vec<Check>> {
     let home = tmp_dir.join("home");
     std::fs::create_dir_all(&home)?;
@@ -329,6 +331,7 @@ fn run_block(root: &Path, tmp_dir: &Path, document: &str, block: &Block) -> io::
     let mut checks = Vec::new();
     for (i, (line, output)) in block.commands.iter().enumerate() {
         let mut command = Command::new("bash");
+        // A document shows both output streams, so the command runs in a group that merges them.
         command
             .args(["-c", &format!("{{ {line}\n}} 2>&1")])
             .current_dir(root);

@@ -16,7 +16,8 @@ use tempfile::NamedTempFile;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long a process may outlive its test. The tests of this file leak processes on purpose.
+/// How long a process may outlive its test: a little more than the default TTL of 30 s, see
+/// `kill_leaked`. It is short in the tests of this file, which leak processes on purpose.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 35 });
 
 /// The unit of the times in `/proc/PID/stat`.
@@ -87,6 +88,7 @@ pub fn run_watched(
     mut watch: impl FnMut(&[String]) -> ControlFlow<()>,
 ) -> io::Result<(Outcome, Vec<LeakedProcess>)> {
     clear_package_env(command);
+    // Take the controlling terminal away from the command, so that no test can use the developer's.
     let detach = || {
         terminal::detach();
         Ok(())
@@ -189,6 +191,7 @@ pub fn cpu_time() -> Duration {
 
 /// Adds up the fields `utime`, `stime`, `cutime` and `cstime`.
 fn parse_cpu_time(stat: &str) -> Duration {
+    // The process name is in parentheses and may have spaces. `utime` is the 12th field after it.
     let after_name = stat.rsplit(')').next().unwrap_or_default();
     let ticks = after_name.split_whitespace().skip(11).take(4);
     CLOCK_TICK_INTERVAL

@@ -53,6 +53,7 @@ pub fn install(root: &Path, name: &str, packages: &str) -> io::Result<PathBuf> {
             .args(["-m", "venv", "--clear"])
             .arg(&folder),
     )?;
+    // The requirements become the stamp file only after pip has succeeded.
     let pending = folder.join("wanted.txt");
     fs::write(&pending, packages)?;
     let mut pip = Command::new(bin_dir.join("pip"));

@@ -39,6 +39,7 @@ pub fn collect(root: &Path) -> io::Result<String> {
     )?;
     let used: BTreeSet<String> = used.lines().filter_map(source_dir_name).collect();
     let metadata = cargo_stdout(root, &["metadata", "--format-version", "1"])?;
+    // A dependency's sources are in the directory of its `manifest_path`, named NAME-VERSION.
     let manifests = metadata.split("\"manifest_path\":\"").skip(1);
     let mut crates_by_text: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for folder in manifests.filter_map(|rest| Path::new(rest.split('"').next()?).parent()) {

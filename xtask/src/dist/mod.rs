@@ -38,6 +38,7 @@ pub fn run(root: &Path) -> io::Result<bool> {
     let docs_dir = tempfile::tempdir()?;
     write_docs(root, &host_binary, docs_dir.path())?;
 
+    // Pack each Linux binary as an archive and a wheel, and copy it for the container image.
     let image = folder.join("image");
     for (arch, image_arch) in ARCHES {
         let binary = binary_path(root, arch);
@@ -153,7 +154,7 @@ fn pack_windows(root: &Path, folder: &Path) -> io::Result<PathBuf> {
 }
 
 /// Runs the binary in a root directory that contains only the binary and `/proc`, which shows that
-/// it needs no shared library.
+/// it needs no shared library. There it takes the lock `x`, and runs itself as the command.
 fn run_in_chroot(binary: &Path) -> io::Result<()> {
     let temp_dir = tempfile::tempdir()?;
     let proc_folder = temp_dir.path().join("proc");

@@ -1,6 +1,8 @@
 //! `cargo xtask mutants`: breaks the Lua scripts in one place at a time, and expects a test to fail.
 //!
-//! The tests take the mutant from two environment variables, so nothing is rebuilt.
+//! A *mutant* is a script with one deliberate bug. It is *caught* if a test or the simulator fails,
+//! and otherwise it has *survived*, which shows a gap in the tests. They read the original script
+//! and its replacement from two environment variables, so nothing is rebuilt.
 
 mod lua;
 
@@ -26,6 +28,7 @@ pub struct MutantOptions {
 
 /// A command that fails if it catches a mutant.
 struct Detector {
+    /// What the report says about a mutant that this command catches.
     verdict: &'static str,
     program: OsString,
     arguments: &'static [&'static str],
@@ -112,6 +115,8 @@ fn prepare_detectors(root: &Path) -> io::Result<[Detector; 3]> {
         root,
         "build --package leasehold-wire --all-features --test integration",
     )?;
+    // The script tests run in two parts. Their module `scripts`, which sends random requests to
+    // real servers, comes last.
     let timeout = Duration::from_secs(600);
     let mut detectors = [
         Detector {

@@ -57,6 +57,7 @@ pub fn check(sources: &[Source]) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (&from, used) in &graph {
         for (&to, &line) in used {
+            // Files of one directory may use each other, so only a use across directories counts.
             let is_cycle = dir_of(from) != dir_of(to)
                 && reach.get(to).is_some_and(|reached| reached.contains(from));
             let cycle = "this forms a cycle across directories: move the shared part below both";
@@ -87,7 +88,7 @@ fn dir_of(file: &str) -> &str {
 }
 
 /// Returns the file that defines `path`, following at most `max_hops` imports and re-exports.
-/// Returns `None` for a path into another crate.
+/// Returns `None` for a path into another crate. `module` is the one in which `path` is written.
 fn resolve<'a>(
     modules: &BTreeMap<Module<'a>, &'a Source>,
     mut module: Module<'a>,

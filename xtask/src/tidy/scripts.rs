@@ -12,7 +12,8 @@ const LUA_HEADER: [&[&str]; 4] = [&["keys"], &["argv"], &["returns"], &["complex
 /// The heading that the header of a SQL statement with parameters needs besides its purpose.
 const SQL_HEADER: [&[&str]; 1] = [&["params", "parameters", "arguments"]];
 
-/// These words mark a file as a fragment of a script, whose header needs no headings.
+/// These words mark a file as a fragment, which is joined with other files to form a script. Its
+/// header needs no headings.
 const FRAGMENT_MARKERS: [&str; 4] = ["fragment", "half", "put in front", "put behind"];
 
 pub fn check(file: &TextFile) -> Vec<Violation> {

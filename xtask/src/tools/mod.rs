@@ -98,6 +98,7 @@ impl Toolbox {
             }
         }
 
+        // The downloads come first in `PATH`, before the one that `command` has or would inherit.
         let own_path = command.get_envs().find(|(name, _)| *name == "PATH");
         let own_path = own_path.and_then(|(_, value)| value).map(OsString::from);
         folders.extend(search_path(own_path));
