@@ -7,6 +7,7 @@
 use crate::driver::{ActiveHold, Driver, LockSpec, PreparedLock, WaitLimit};
 use crate::error::Error;
 use crate::lock::detached_hold::DetachedHold;
+use crate::lock::probe_budget::ProbeBudget;
 #[cfg(feature = "tracing")]
 use crate::lock::spans::{AcquireSpan, record_hold_outcome};
 use crate::outcome::{GuardState, Released};
@@ -28,6 +29,7 @@ pub(crate) struct ClientSession {
     read_only: bool,
     /// For re-entrant acquires.
     holds_by_owner: Mutex<WeakMap<(Owner, ResourceName), SharedHold>>,
+    pub(super) probe_budget: ProbeBudget,
     #[cfg(feature = "tracing")]
     pub(crate) held_by_task: crate::lock::self_wait::HeldByTask,
     #[cfg(feature = "tracing")]
@@ -74,6 +76,7 @@ impl ClientSession {
             driver,
             read_only,
             holds_by_owner: Mutex::default(),
+            probe_budget: ProbeBudget::new(),
             #[cfg(feature = "tracing")]
             held_by_task: Default::default(),
             #[cfg(feature = "tracing")]
@@ -110,6 +113,7 @@ impl ClientSession {
         }
     }
 
+    /// Returns a warning if the client has a fallback, whose other store does not know a cooldown.
     pub(crate) fn cooldown_warning(&self, cooldown: Duration) -> Option<&'static str> {
         (!cooldown.is_zero() && self.driver.engine().can_switch_stores()).then_some(
             "a minimum hold time or lock delay is lost when the fallback switches stores, so a scheduled job can run twice: if that matters, stop all clients and remove the fallback",
@@ -186,10 +190,10 @@ impl ClientSession {
             return Err(Error::unsupported(message).with_engine(capabilities.name));
         }
 
-        // A grant from the queue lasts as long as a queue entry, counted from the waiter's last
-        // request, and may arrive up to two heartbeats after that request. So more than that must
-        // be left once drift and margin are subtracted. Only the length matters here, so any start
-        // will do.
+        // A grant from the queue lasts as long as a queue entry (`place_life`, three heartbeat
+        // intervals), counted from the waiter's last request. The store may make it up to two
+        // intervals after that request. So more than two must be left once clock drift and the
+        // safety margin are subtracted. Only the length matters here, so any start will do.
         let start = Instant::from_nanos(0);
         let entry_deadline = self.driver.timing().deadline(start, policy.place_life());
         if entry_deadline.since(start) > policy.heartbeat_interval() * 2 {
@@ -322,6 +326,7 @@ impl SharedHold {
         if remaining.is_zero() {
             // Make the expiry final now: no renewal may revive a hold that was reported as expired.
             self.active.tick(self.driver());
+            // Read again, because a renewal may have moved the deadline just before the tick.
             let renewed = self.active.deadline().unwrap_or(Instant::from_nanos(0));
             return renewed.since(self.driver().runtime().now());
         }
@@ -369,7 +374,8 @@ impl SharedHold {
             return released;
         }
 
-        // For a resumed hold, the driver only stopped renewing. The store still needs a release.
+        // A borrowed hold is a detached one that this client has resumed. The driver has only
+        // stopped renewing it, so the store still needs a release.
         let session = Arc::clone(&self.session);
         let resource = self.active.resource().clone();
         DetachedHold::new(session, resource, self.active.claim)

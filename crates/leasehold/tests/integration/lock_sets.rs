@@ -5,6 +5,7 @@ use crate::support::redis::{RedisServer, call_counts, count, residue};
 use leasehold::{Client, HoldPolicy, LockSet};
 use leasehold_testkit::proxy::Proxy;
 use std::time::Duration;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 const MAX_WAIT: Duration = Duration::from_secs(30);
@@ -147,6 +148,40 @@ async fn set_with_many_busy_locks_tries_each_at_most_twice() {
     // Scripts set keys too. Trying the rest again after each wait would take over 500.
     let sets = count(&call_counts(&server), "set");
     assert!(sets <= 300, "{sets}");
+}
+
+#[tokio::test]
+async fn sets_that_retry_behind_busy_locks_send_few_requests() {
+    const SETS: usize = 8;
+    const ROUNDS: usize = 5;
+    let server = RedisServer::start();
+    let client = Client::connect(&server.url()).await.unwrap();
+    let other = Client::connect(&server.url()).await.unwrap();
+    let member = |set, number| format!("{set}:{}", name(number));
+    let second_locks = other.lock_all((0..SETS).map(|set| member(set, 1))).unwrap();
+    let _busy = second_locks.acquire().await.unwrap();
+    server.query::<()>(&["CONFIG", "RESETSTAT"]);
+
+    for _ in 0..ROUNDS {
+        let mut acquires = JoinSet::new();
+        for set in 0..SETS {
+            let names = (0..250).map(|number| member(set, number));
+            let locks = client.lock_all(names).unwrap();
+            acquires.spawn(async move { locks.acquire().await });
+        }
+        for set in 0..SETS {
+            wait_for_waiters(&other, &member(set, 1), 1).await;
+        }
+
+        acquires.shutdown().await;
+        for set in 0..SETS {
+            wait_for_waiters(&other, &member(set, 1), 0).await;
+        }
+    }
+
+    // Trying the later locks in each attempt would take over 5,000.
+    let sets = count(&call_counts(&server), "set");
+    assert!(sets <= 1000, "{sets}");
 }
 
 #[tokio::test]

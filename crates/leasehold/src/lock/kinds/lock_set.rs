@@ -3,6 +3,9 @@
 //! An acquire has three steps. It waits for the first lock. It then *probes* the others, which
 //! means that it tries many of them at once without waiting, and keeps those before the first one
 //! that it does not get. Finally, it waits for each remaining lock in turn.
+//!
+//! The first lock is taken alone, so that it decides between two sets with the same names. If they
+//! probed all locks at once, each could get some, and give them back, at every attempt.
 
 use super::Lock;
 use crate::driver::{ResumedHold, WaitLimit};
@@ -18,9 +21,6 @@ use leasehold_core::{Instant, RequestError, ResourceName};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// How many locks are tried at once. This many fit into one commit of a database.
-const MAX_PROBES: usize = 256;
 
 /// Several locks that are held together, from [`Client::lock_all`](crate::Client::lock_all).
 ///
@@ -155,6 +155,7 @@ impl LockSet {
         fence_for: impl Fn(&ResourceName) -> Fence,
     ) -> Result<Option<GuardSet>, Error> {
         let renew = async |lock: &Lock| {
+            // Use the caller's token: after a hand-off between tasks, the store does not know it.
             let Fence { token, claim } = fence_for(lock.resource());
             let detached =
                 DetachedHold::new(Arc::clone(lock.session()), lock.resource().clone(), claim);
@@ -262,21 +263,26 @@ impl PartialLockSet {
         mut locks: &'a [Lock],
         limit: impl Fn() -> WaitLimit,
     ) -> Result<(&'a [Lock], bool), Error> {
+        // A probe saves no round trip for a single lock, so the caller acquires that one normally.
         while locks.len() > 1 {
             let timeout = match limit() {
                 WaitLimit::Forever => Duration::MAX,
                 WaitLimit::For(timeout) if !timeout.is_zero() => timeout,
-                // Two sets that do not wait could each take a lock of the other, and both give up.
+                // A set that does not wait does not probe. Two such sets could otherwise each take
+                // a lock of the other, and both give up.
                 _ => break,
             };
 
-            let batch = &locks[..locks.len().min(MAX_PROBES)];
+            // It is the turn of the first lock. The client's budget decides how many join it.
+            let session = locks[0].session();
+            let mut early_probes = session.probe_budget.reserve(locks.len() - 1);
+            let batch = &locks[..=early_probes.count()];
             let mut probes: FuturesOrdered<_> = batch.iter().map(probe).collect();
 
             // A probe times out by itself after a heartbeat interval, so a timer is needed only if
             // the caller's timeout is shorter than that.
             let is_timeout_near = timeout < batch[0].spec().policy.heartbeat_interval();
-            let runtime = batch[0].session().driver().runtime();
+            let runtime = session.driver().runtime();
             let mut timer = pin!(async {
                 if is_timeout_near {
                     runtime.sleep_anywhere(timeout).await;
@@ -300,6 +306,7 @@ impl PartialLockSet {
                     // The next attempt for this lock waits for the store, or reports the error.
                     Err(_) => return Ok((locks, false)),
                 }
+                early_probes.on_lock_kept();
                 locks = &locks[1..];
             }
         }
