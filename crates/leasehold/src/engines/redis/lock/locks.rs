@@ -106,6 +106,10 @@ pub(crate) enum SendKind {
     Resend,
 }
 
+/// A failed claim is repeated only on a connection with fewer pending requests than this. Even a
+/// server that executes just 200 commands per second answers them within the default timeout.
+const MAX_PENDING_BEFORE_RETRY: usize = 256;
+
 impl Locks {
     /// Returns the client info for the registry, with claim labels and usage counts.
     pub(crate) fn client_info(&self) -> String {
@@ -148,6 +152,9 @@ impl Locks {
                 {
                     Err(overloaded_error())
                 }
+                Operation::Claim(options) if !options.first => {
+                    self.admit_repeated_claim(&request, node.connection(request.awaited)?)
+                }
                 _ => node.connection(request.awaited),
             });
 
@@ -160,6 +167,23 @@ impl Locks {
         }
 
         None
+    }
+
+    /// Returns `conn`, unless the claim must back off and retry later.
+    ///
+    /// When a connection fails, all of its claims are repeated at once on the driver's connection,
+    /// where renewals would queue behind them. The heartbeats of waiters always pass, since they
+    /// would otherwise lose their places.
+    fn admit_repeated_claim(
+        &self,
+        request: &Request,
+        conn: Arc<Connection>,
+    ) -> Result<Arc<Connection>, Error> {
+        let is_crowded = conn.pending_count() >= MAX_PENDING_BEFORE_RETRY;
+        if is_crowded && !self.claims().is_queued_or_granted(request.claim) {
+            return Err(overloaded_error());
+        }
+        Ok(conn)
     }
 
     pub(crate) fn keys(&self, request: &Request) -> Keys {

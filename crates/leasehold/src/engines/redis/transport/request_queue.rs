@@ -59,7 +59,12 @@ impl RequestQueue {
 
     /// True if the newest request is the only one without a reply.
     pub(super) fn has_lone_request(&self) -> bool {
-        self.pending.len() + self.batch.as_ref().map_or(0, Batch::len) == 1
+        self.pending_count() == 1
+    }
+
+    /// The number of requests without a reply. A batch counts as one once it is encoded.
+    pub(super) fn pending_count(&self) -> usize {
+        self.pending.len() + self.batch.as_ref().map_or(0, Batch::len)
     }
 
     pub(super) fn timings(&self) -> impl Iterator<Item = Timing> {
