@@ -87,7 +87,7 @@ pub(super) fn reject_comment(raw: &str, cleaned: Option<&str>) -> Result<(), Err
     let url = cleaned.map(Url::parse);
     let is_harmful = |comment: &Comment<'_>| match url {
         Some(url) if url.is_local() => !comment.is_in_file_name(),
-        Some(url) => comment.changes_address(url),
+        Some(url) => comment.hides_host() || comment.changes_address(url),
         // Connection strings with other marks have messages of their own.
         None => comment.is_shell_style(),
     };
@@ -188,6 +188,28 @@ impl Comment<'_> {
         continues && !has_extension(self.before)
     }
 
+    /// True for `redis://:pw@cache:6379/0 # ask ops@example.com`. Its last `@` would make the real
+    /// host a part of the password, which the client would then send to `example.com`.
+    fn hides_host(&self) -> bool {
+        let Some((_, address)) = self.before.trim_end().split_once("://") else {
+            return false;
+        };
+        if !self.is_shell_style() || !self.after.contains('@') || address.contains('?') {
+            return false;
+        }
+
+        let is_number = |text: &str| text.parse::<u32>().is_ok();
+        let after_login = address.rsplit('@').next().unwrap_or_default();
+        let (server, database) = after_login.split_once('/').unwrap_or((after_login, ""));
+        let has_port = server
+            .rsplit_once(':')
+            .is_some_and(|(host, port)| !host.is_empty() && is_number(port));
+
+        // A password such as `p@ss #1` may resemble one part of an address, but hardly two.
+        let parts = [address.contains('@'), has_port, is_number(database)];
+        parts.into_iter().filter(|&is_present| is_present).count() >= 2
+    }
+
     /// False if the mark is in a password, or in an option that selects no locks.
     fn changes_address(&self, url: Url<'_>) -> bool {
         // An address such as `ops@example.com` in the comment looks like the end of a login. The
@@ -268,6 +290,26 @@ mod tests {
             }
         }
         assert!(clean_url("etcd://h:2379?prefix=app/ # ask ops@example.com").is_err());
+    }
+
+    #[test]
+    fn mail_address_in_comment_does_not_become_the_host() {
+        for url in [
+            "redis://:hunter2@cache:6379/0",
+            "redis://:hunter2@cache:6379",
+            "redis://:hunter2@cache/0",
+            "redis://cache:6379/0",
+            "redlock://:hunter2@a:1,b:2,c:3",
+            "etcd://u:hunter2@h:2379",
+            "postgres://u:hunter2@h/app",
+        ] {
+            let text = format!("{url} # ask ops@example.com");
+
+            let error = clean_url(&text).expect_err(url).to_string();
+
+            assert!(error.contains("# comment"), "{url}: {error}");
+            assert!(!error.contains("hunter2"), "{error}");
+        }
     }
 
     #[test]
@@ -356,6 +398,10 @@ mod tests {
             "redis://h:6379 # prod",
             "redis://h:6379 # prod; ask first",
             "redis://:pass #word@h/1",
+            "redis://:p@ss #1@h:6379/1",
+            "redis://u:1234 # 5@h:6379/1",
+            "redis://:a/1 #2@h:6379/1",
+            "redis://:pw@h:6379 # prod",
             "etcd://u:pass #word@h",
             "postgres://h/app?password=pass #word",
             "host=h port=1 dbname=app password='pass # word'",
