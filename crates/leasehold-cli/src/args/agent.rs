@@ -24,10 +24,10 @@ pub struct Agent {
 
 const AGENT_HELP: &str = "\
 The agent holds locks for programs in other languages, such as Python. It reads requests and writes \
-answers as lines of JSON; docs/internals/protocol.md describes them. Without --socket it serves
+responses as lines of JSON; docs/internals/protocol.md describes them.
 
-  the socket that is its standard input, if that listens: every client of the same user. It exits when the last connection closes;
-  else one client, on its standard input and output.
+Without --socket, it serves one client on its standard input and output. If its standard input is a listening socket, it serves \
+every client of the same user there instead, and exits when the last connection closes.
 
 If a client exits, its locks are released at once. After SIGTERM, the agent accepts no new clients, and exits \
 once the last lock is released.

@@ -341,7 +341,7 @@ pub struct Inspect {
 }
 
 const INSPECT_HELP: &str = "\
-JSON: {\"name\", \"holders\": [PARTY], \"waiters\": [PARTY]}, first in line first, where PARTY is
+JSON: {\"name\", \"holders\": [PARTY], \"waiters\": [PARTY]}, waiters in queue order, where PARTY is
   {\"claim\", \"foreign\", \"token\", \"since_ms\", \"lease_left_ms\", \"state\",
    \"host\", \"pid\", \"program\", \"label\", \"permits\"}
 with null for what the store does not know; \"lease_left_ms\" is null for a lease that never expires. \

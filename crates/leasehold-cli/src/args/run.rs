@@ -94,7 +94,7 @@ Examples:
       terminates the job after an hour
   leasehold run cron:hourly --url redis://locks.internal \
       --wait 0s --min-hold 5m --busy-exit 0 --quiet -- ./hourly
-      runs on one of many hosts, though their clocks differ; the others print nothing
+      runs on one of many hosts, even if their clocks differ; the others print nothing
   leasehold run account:3 account:7 -- ./transfer.sh
       both locks, or neither
   leasehold run prices --shared -- ./report.sh
