@@ -128,7 +128,7 @@ class _Timeline:
         for each in self.violations:
             yield self.bar(each.start, each.end, _style("violation", 6 * ROW + 3, 10), each)
             for (_, lock), top in self.rows.items():
-                if lock == names[each.lock]:
+                if lock == names.get(each.lock):
                     yield self.bar(each.start, each.end, f'y="{top}" {outline}', each)
 
 

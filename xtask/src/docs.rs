@@ -329,7 +329,8 @@ fn run_block(root: &Path, tmp_dir: &Path, document: &str, block: &Block) -> io::
         .map(|_| RedisServer::start())
         .collect::<Vec<_>>();
     let mut checks = Vec::new();
-    for (i, (line, output)) in block.commands.iter().enumerate() {
+    let mut line_number = block.line;
+    for (line, output) in &block.commands {
         let mut command = Command::new("bash");
         // A document shows both output streams, so the command runs in a group that merges them.
         command
@@ -395,9 +396,10 @@ fn run_block(root: &Path, tmp_dir: &Path, document: &str, block: &Block) -> io::
         };
         let failure = failure.map(|failure| failure + &outcome.tail());
         checks.push(Check {
-            name: format!("{document}:{}: `{line}`", block.line + i),
+            name: format!("{document}:{line_number}: `{line}`"),
             failure,
         });
+        line_number += 1 + output.len();
     }
     Ok(checks)
 }

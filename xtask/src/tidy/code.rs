@@ -101,7 +101,7 @@ pub fn check(source: &Source) -> Vec<Violation> {
             report(
                 *line,
                 &format!("`{path}` outside `runtime`"),
-                "use the `World` that you are given",
+                "use the `Runtime` that you are given",
             );
         }
         if is_pure && is_under(path, if is_core { "std" } else { IMPURE_PATHS }) {
