@@ -25,6 +25,11 @@ import type { Session } from "./session.js";
 import { Timer } from "./timers.js";
 import { transactionOf } from "./transaction.js";
 import type { Database, ExecuteSql, SqlConnection } from "./transaction.js";
+import { watchForAwait } from "./unawaited.js";
+
+const FENCE_NOT_AWAITED =
+  "fence() was not awaited, so a query may have run before the fence, and an update can be lost: " +
+  "write `await lock.fence(...)`";
 
 /** @internal */
 export class Hold implements Held, Subscriber {
@@ -201,7 +206,18 @@ export class Hold implements Held, Subscriber {
     this.check(minLeft);
   }
 
-  async fence(target: SqlConnection | Database, execute?: ExecuteSql): Promise<void> {
+  fence(target: SqlConnection | Database, execute?: ExecuteSql): Promise<void> {
+    const fencing = this.#fence(target, execute);
+
+    // A driver's connection gets the fence before the caller's next query. The general form sends
+    // several statements, which that query could overtake.
+    if (typeof target !== "string") return fencing;
+    return watchForAwait(fencing, () => {
+      protocol.warnOnce(FENCE_NOT_AWAITED);
+    });
+  }
+
+  async #fence(target: SqlConnection | Database, execute?: ExecuteSql): Promise<void> {
     const fences = this.#fences();
     await fenceTransaction(transactionOf(target, execute), fences);
   }

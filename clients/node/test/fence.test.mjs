@@ -91,6 +91,28 @@ test("the general form warns of a function that resolves with nothing", async ()
   assert.match((await warned)[0].message, /resolved with nothing/);
 });
 
+test("the general form warns only if it is not awaited", async () => {
+  const warnings = [];
+  const collect = (warning) => warnings.push(warning.message);
+  process.on("warning", collect);
+  const execute = async () => [];
+
+  await locks.using("awaited", async (lock) => {
+    await lock.fence("postgres", execute);
+    await Promise.all([lock.fence("mysql", execute)]);
+    await (async () => lock.fence("postgres", execute))();
+    await lock.refresh();
+    assert.deepEqual(warnings, []);
+
+    const warned = once(process, "warning");
+    lock.fence("postgres", execute);
+    await warned;
+  });
+
+  process.off("warning", collect);
+  assert.match(warnings.join(), /was not awaited/);
+});
+
 test("the general form passes on other errors, even with a cycle of causes", async () => {
   const failure = new Error("the connection is closed");
   failure.cause = failure;
