@@ -71,7 +71,8 @@ final class Binary {
           "there is no leasehold binary for "
               + platform()
               + " in the class path or the PATH. Add the dependency dev.leasehold:leasehold"
-              + " (Linux, macOS and Windows), or set LEASEHOLD_PROGRAM or LEASEHOLD_AGENT",
+              + " (Linux, macOS and Windows). If you built it yourself without that binary, put"
+              + " leasehold on the PATH, or set LEASEHOLD_PROGRAM or LEASEHOLD_AGENT",
           e);
     }
   }
