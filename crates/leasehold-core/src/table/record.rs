@@ -5,9 +5,21 @@
 //! field `places`.
 //!
 //! Claims may disagree about the kind of lock, which their capacity shows: 1 for a mutex,
-//! `PermitRequest::READERS` for a read-write lock, and any other for a semaphore. A waiter of
-//! another kind than the one in use keeps its original request as a *note* (`asked`), so that its
-//! own capacity can apply once no claim holds.
+//! `PermitRequest::READERS` for a read-write lock, and any other for a semaphore. A waiter's
+//! permits are converted to the capacity in use. Some waiters also keep their original request as a
+//! *note* (`asked`), so that their own capacity can apply once no claim holds:
+//!
+//! | In use | A waiter gets a note if it is |
+//! |---|---|
+//! | a mutex | not a mutex; or a mutex, while some waiter has a note |
+//! | a semaphore | a reader |
+//! | a read-write lock | a claim for only some permits of a semaphore |
+//!
+//! For example, a claim for 1 of 5 permits waits behind a mutex as 1 of 1, with the note "1 of 5".
+//! When the mutex is released, the capacity becomes 5, and the claim takes one permit.
+//!
+//! In some stores, a waiter saves a round trip by *appending* its request to the record's text as
+//! a line, which the next reader applies. Such a line cannot carry a note.
 //!
 //! Each client applies these rules itself, and clients of *earlier versions* may write the same
 //! record. Some of them know only mutexes, and some would let a semaphore's claim hold as a reader.
@@ -54,7 +66,7 @@ pub struct HoldEntry {
     pub lease_end: Instant,
     /// How long the entry stays after its lease has expired.
     pub lock_delay: Duration,
-    /// The value of `state`, under its earlier name.
+    /// The value that the method `state` returns, under its earlier name.
     #[doc(hidden)]
     pub standing: HoldState,
     /// How often the lease was extended or turned into a cooldown: see [`Record::leases`].
@@ -222,9 +234,9 @@ impl Record {
         Some(self.places.get(index)?.claim)
     }
 
-    /// True if a waiter's [appended line](Record::place_line) contains all that other clients need.
-    /// A waiter normally appends its request to the record's text, but such a line has no note and
-    /// counts only for the capacity in use. Otherwise its request needs a full write of the record.
+    /// True if the record has all that other clients need to serve this waiter, after it has
+    /// [appended its line](Record::place_line). That line has no note, and counts only for the
+    /// capacity in use. If it is not enough, the waiter must write the whole record.
     pub fn knows_waiter(&self, claim: ClaimId, want: PermitRequest) -> bool {
         let entry = self.places.iter().find(|entry| entry.claim == claim);
         let is_complete = |entry: &QueueEntry| entry.asked.is_some() || !self.is_mixed();
@@ -233,6 +245,7 @@ impl Record {
 
     /// Returns a predicate for the entries whose [note](QueueEntry::asked) must be hidden from earlier
     /// versions. They would act on it by letting a semaphore share a read-write lock's permits.
+    /// The caller stores such a note in a form that those versions do not read as one.
     pub fn hides_note(&self) -> impl Fn(&QueueEntry) -> bool + use<> {
         let is_rw = |entry: &QueueEntry| {
             entry
@@ -410,6 +423,7 @@ impl Record {
         Outcome::new(Some(before), self.promote(now, tokens, None))
     }
 
+    /// Ends every lease at `now`, as if it had expired.
     pub(super) fn expire_now(&mut self, now: Instant, tokens: &mut Tokens) -> Vec<Grant> {
         for hold in &mut self.holds {
             hold.lease_end = hold.lease_end.min(now);
@@ -680,15 +694,16 @@ impl HoldEntry {
 impl QueueEntry {
     /// Applies a later request of the same claim.
     pub(super) fn refresh(&mut self, new: &QueueEntry) {
-        // Keep the newer number if an older request arrives late, since its sender may have
-        // forgotten the older one. The expiry counts from an arrival, so it is at least
-        // `place_life` after either send time.
+        // A grant names this request number, and the waiter looks up when it sent that request. It
+        // remembers only its latest ones, so keep the newer number if an older request arrives
+        // late. The expiry counts from an arrival, so it is at least `place_life` after either send
+        // time.
         self.no = self.no.max(new.no);
         self.end = self.end.max(new.end);
         self.margin = new.margin;
         self.lock_delay = new.lock_delay;
-        // Restore the requested permits. If the capacity shrank to that count and grew again,
-        // `resize` has taken the entry for an exclusive one, and given it all permits.
+        // Restore the requested permits. If 2 of 5 were resized to 2 of 2, the entry looked
+        // exclusive, and a resize back to 5 has given it all five.
         self.permits = new.permits;
         // Keep a mutex waiter's note. Its heartbeat may arrive as an appended line of the record's
         // text, and such a line has no note.

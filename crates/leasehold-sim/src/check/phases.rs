@@ -1,8 +1,12 @@
 //! Splits a run at its calm phase, and decides when that can start.
 //!
-//! The *calm phase* ends a scene, after all faults are over (see `calm`). The liveness checks see
-//! the run as two separate ones, so that no earlier fault excuses anything in that phase. Known
-//! delays that are not faults of the scene are added to the first part as `Unavailable` faults.
+//! A run has three phases (see `calm`). The first has the faults. In the *recovery* phase, a new
+//! client acquires each lock, and so waits out the leases that were left behind. In the *calm*
+//! phase, the clients compete again without faults.
+//!
+//! The liveness checks see the calm phase as a separate run, so that no earlier fault excuses
+//! anything in it. Known delays that are not faults of the scene are added to the part before it as
+//! `Unavailable` faults.
 //!
 //! A *scene* describes one simulated run, and a *job* is one acquire in it. `fast_since` is when
 //! the simulator sped up a network that was too slow for the scene's TTLs.
@@ -25,7 +29,7 @@ pub(super) struct PhaseView {
 }
 
 impl PhaseView {
-    /// Returns the part before the calm phase, or `None` if the network was too slow until the end.
+    /// Returns the part before the calm phase, or `None` if the network stayed too slow for a job.
     pub(super) fn before_calm(scene: &Scene, history: &History) -> Option<PhaseView> {
         let mut view = PhaseView::new(scene, history, 0..first_calm_job(scene));
 
@@ -36,18 +40,20 @@ impl PhaseView {
             .filter(|attempt| is_too_slow_for(scene, &attempt.job))
         {
             let Job { host, start, .. } = attempt.job;
-            let ends = attempt.finished.into_iter().chain(history.crashes[host]);
+            let fast_since = history.fast_since?;
 
             // The outage ends when the job ends, its host crashes, or the network becomes fast.
-            if let Some(length) = ends
-                .fold(history.fast_since?, Duration::min)
-                .checked_sub(start)
-            {
-                let fault = Fault::new(FaultKind::Unavailable, start, length);
-                view.history.faults.extend(attempt.started.map(|_| Fault {
+            let earlier_ends = [attempt.finished, history.crashes[host]];
+            let end = earlier_ends
+                .into_iter()
+                .flatten()
+                .fold(fast_since, Duration::min);
+
+            if attempt.started.is_some() && start <= end {
+                view.history.faults.push(Fault {
                     host: Some(host),
-                    ..fault
-                }));
+                    ..Fault::new(FaultKind::Unavailable, start, end - start)
+                });
             }
         }
 
@@ -57,7 +63,7 @@ impl PhaseView {
         Some(view)
     }
 
-    /// Returns the calm phase, without the faults, operators and leases that could excuse anything.
+    /// Returns the calm phase, without the faults and operators' requests that could excuse a delay.
     pub(super) fn calm(scene: &Scene, history: &History) -> PhaseView {
         let mut view = PhaseView::new(scene, history, first_calm_job(scene)..scene.jobs.len());
 
@@ -93,7 +99,8 @@ impl PhaseView {
 }
 
 /// Returns a short outage for each attempt of a fallback to move back to its first store. After a
-/// switch, its clients pause at each full minute of the database's clock.
+/// switch, its clients pause their new claims around each full minute of the database's clock,
+/// since the store can change only while none of them holds a lock.
 fn failback_attempts(scene: &Scene, history: &History) -> Vec<Fault> {
     // Epochs start at 1, and each switch begins a new one.
     let has_switched =
@@ -129,7 +136,8 @@ pub(crate) fn end_of_faults(scene: &Scene, history: &History) -> Duration {
         .unwrap_or_default()
 }
 
-/// How long after a successful acquire the faults may still have an effect.
+/// How long after the recovery phase the faults may still have an effect. A restarted Redlock server
+/// may not vote yet, and a fallback may not have moved back.
 pub(crate) fn settling_time(scene: &Scene, history: &History) -> Duration {
     let checker = Checker::new(scene, history);
     let had_faults = checker.faults().next().is_some() || history.fast_since.is_some();

@@ -7,6 +7,12 @@
 //! Each store sets its intervals in `Polling`: the n-th waiter of a queue polls every n times
 //! `base`, up to `max`. With `backoff`, the interval also doubles while the waiter does not
 //! advance.
+//!
+//! Kubernetes has no notification for a waiter either, but its watches report that some record has
+//! changed (`wait_for_push`). They do not say which one, so all records are then due at once.
+//!
+//! A *foreign* holder, such as another library's lock, has the lock without a record. The store
+//! then returns it as the `blocker`, with the version `FOREIGN_VERSION`.
 
 use super::locks::Locks;
 use super::store::{Polling, RecordStore, Stored};
@@ -132,8 +138,7 @@ impl Poller {
 
         for (_, entry) in &mut due {
             entry.due = now + entry.interval;
-            // A holder that keeps no record, such as another library's lock, may stay for a long
-            // time. Polls for it back off in every store.
+            // A foreign holder may stay for a long time, so polls for it back off in every store.
             if polling.backoff || entry.version == Stored::FOREIGN_VERSION {
                 entry.interval = polling.max.min(entry.interval * 2);
             }
@@ -146,18 +151,18 @@ impl Poller {
 
     /// Waits until a poll is due, a waiter is added, or the store reports a change.
     async fn wait_for_next_poll<S: RecordStore>(&self, locks: &Locks<S>) {
-        let due = self.records.locked().values().map(|entry| entry.due).min();
+        let next_due = self.records.locked().values().map(|entry| entry.due).min();
         let earliest = locks.runtime.now() + MIN_POLL_INTERVAL;
-        let due = async {
+        let pause = async {
             // New waiters cannot shorten this pause, which limits the rate of polls.
             locks.runtime.sleep_until(earliest).await;
             locks
                 .runtime
-                .timeout_at(due.unwrap_or(earliest), self.waiter_added.notified())
+                .timeout_at(next_due.unwrap_or(earliest), self.waiter_added.notified())
                 .await;
         };
 
-        if let Either::Left(_) = select(pin!(locks.store.wait_for_push()), pin!(due)).await {
+        if let Either::Left(_) = select(pin!(locks.store.wait_for_push()), pin!(pause)).await {
             self.records
                 .locked()
                 .values_mut()
@@ -174,7 +179,8 @@ impl Poller {
             return Vec::new();
         };
 
-        // The holder keeps no record, so there is no queue to look at.
+        // A foreign holder has just appeared, so there is no queue to look at. The backoff starts
+        // here: later polls see no change, and do not call this function.
         if stored.blocker.is_some() {
             entry.version = stored.version;
             entry.interval = polling.base;
@@ -191,8 +197,10 @@ impl Poller {
         let first = entry.waiters.iter().filter_map(position_of).min();
         // With `backoff`, a change that leaves this client's first waiter in its position, such as
         // a renewal, does not reset the interval.
-        let is_unchanged =
-            first.is_some() && first == std::mem::replace(&mut entry.position, first);
+        let is_unchanged = first.is_some() && first == entry.position;
+        if first.is_some() {
+            entry.position = first;
+        }
         if !(polling.backoff && is_unchanged) {
             // A waiter far back in the queue is not granted soon, so it polls less often.
             let rank = u32::try_from(first.unwrap_or(0) + 1).unwrap_or(u32::MAX);
@@ -203,7 +211,8 @@ impl Poller {
         // retry then. The n-th cooldown is assigned to the n-th waiter, so that one waiter retries
         // when each ends.
         let cooldowns = record.cooldowns();
-        let has_new_cooldown = cooldowns > std::mem::replace(&mut entry.cooldowns, cooldowns);
+        let has_new_cooldown = cooldowns > entry.cooldowns;
+        entry.cooldowns = cooldowns;
         let next_up = if has_new_cooldown {
             cooldowns.checked_sub(1)
         } else {

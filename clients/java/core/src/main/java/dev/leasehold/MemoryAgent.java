@@ -121,6 +121,7 @@ final class MemoryAgent {
   private void runReader() {
     try (BufferedReader lines = process.agent().inputReader(UTF_8)) {
       for (String line; (line = lines.readLine()) != null; ) {
+        // Any line shows that the agent runs, and needs its file no more. Later calls do nothing.
         process.deleteBinary();
         route(line);
       }
