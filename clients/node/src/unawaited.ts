@@ -3,11 +3,11 @@
 import { setImmediate } from "node:timers";
 
 /** `await` calls `then` only if its operand is not a plain promise, so this must be a subclass. */
-class WatchedPromise extends Promise<void> {
+class WatchedPromise<T> extends Promise<T> {
   isAwaited = false;
 
-  override then<Result = void, Recovered = never>(
-    onFulfilled?: (() => Result | PromiseLike<Result>) | null,
+  override then<Result = T, Recovered = never>(
+    onFulfilled?: ((value: T) => Result | PromiseLike<Result>) | null,
     onRejected?: ((reason: unknown) => Recovered | PromiseLike<Recovered>) | null,
   ): Promise<Result | Recovered> {
     this.isAwaited = true;
@@ -17,7 +17,7 @@ class WatchedPromise extends Promise<void> {
 
 /** @internal Settles like `work`, and calls `onUnawaited` if nobody waited when `work` succeeded. */
 export function watchForAwait(work: Promise<void>, onUnawaited: () => void): Promise<void> {
-  const watched: WatchedPromise = new WatchedPromise((resolve, reject) => {
+  const watched: WatchedPromise<void> = new WatchedPromise((resolve, reject) => {
     work.then(() => {
       resolve();
 
