@@ -49,6 +49,10 @@ pub fn run(root: &Path, options: &MutantOptions) -> io::Result<bool> {
     let mut counts = BTreeMap::<&str, usize>::new();
     for file in files {
         let name = file.file_name().to_string_lossy().into_owned();
+        let is_in_file = |place: &String| place.split(':').next() == Some(&name);
+        if !options.places.is_empty() && !options.places.iter().any(is_in_file) {
+            continue;
+        }
         let original = fs::read_to_string(file.path())?;
 
         // The control: replacing a script must not by itself fail a test.

@@ -63,7 +63,7 @@ impl PhaseView {
         Some(view)
     }
 
-    /// Returns the calm phase, without the faults and operators' requests that could excuse a delay.
+    /// Returns the calm phase, without the faults and interventions that could excuse a delay.
     pub(super) fn calm(scene: &Scene, history: &History) -> PhaseView {
         let mut view = PhaseView::new(scene, history, first_calm_job(scene)..scene.jobs.len());
 
@@ -136,8 +136,8 @@ pub(crate) fn end_of_faults(scene: &Scene, history: &History) -> Duration {
         .unwrap_or_default()
 }
 
-/// How long after the recovery phase the faults may still have an effect. A restarted Redlock server
-/// may not vote yet, and a fallback may not have moved back.
+/// How long after the recovery phase the faults may still have an effect. A restarted Redlock
+/// server may not vote yet, and a fallback may not have moved back.
 pub(crate) fn settling_time(scene: &Scene, history: &History) -> Duration {
     let checker = Checker::new(scene, history);
     let had_faults = checker.faults().next().is_some() || history.fast_since.is_some();
