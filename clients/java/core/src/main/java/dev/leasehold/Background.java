@@ -30,6 +30,7 @@ final class Background {
      * a suspend, which is harmless here: no task watches the deadline of a hold.
      */
     final long due;
+
     final Runnable work;
 
     Task(long due, Runnable work) {
