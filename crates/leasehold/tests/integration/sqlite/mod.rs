@@ -279,6 +279,26 @@ async fn assert_single_holder(db: &TestDb, holder: &Client, claim: ClaimId) {
     assert_eq!(db.spawn("try", "a").read_report("reply"), "busy");
 }
 
+/// SQLite deletes the WAL when it closes a database on which no other process has a file lock.
+#[cfg(feature = "diagnose")]
+#[tokio::test]
+async fn diagnosis_keeps_file_locks_of_own_process() {
+    let db = TestDb::new();
+    let holder = db.client();
+    let claim = holder.must_claim("a", long_terms()).await;
+    let url = format!("sqlite:{}", db.path().display());
+
+    leasehold::diagnose::diagnose_read_only(&url, None)
+        .await
+        .unwrap();
+    let mut other = db.spawn("try", "a");
+
+    assert_eq!(other.read_report("reply"), "busy");
+    assert!(other.wait_success());
+    assert!(Path::new(&format!("{}-wal", db.path().display())).exists());
+    assert_single_holder(&db, &holder, claim).await;
+}
+
 #[tokio::test]
 async fn emptied_database_is_reported_as_loss() {
     let db = TestDb::new();

@@ -3,6 +3,7 @@
 //! While a database is in use, SQLite keeps a write-ahead log (WAL, `-wal`) and its index (`-shm`)
 //! beside it. A *checkpoint* copies the WAL into the main file.
 
+use super::header;
 use crate::engines::sqlite::file::with_suffix;
 use crate::engines::sqlite::store::{APPLICATION_ID, SCHEMA};
 use crate::finding::Finding;
@@ -10,8 +11,6 @@ use crate::finding::text;
 use crate::runtime::Runtime;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
@@ -46,14 +45,16 @@ pub(super) fn quoted(path: &Path) -> String {
 /// Checks the file's header. The flag is true if it is a lock database of this version.
 fn check_schema(path: &Path) -> (Finding, bool) {
     let id = "sqlite.schema";
-    let mut header = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(100).read_to_end(&mut header));
-    if let Err(error) = read {
-        let finding = Finding::danger(id, "the lock database cannot be read", error.to_string())
-            .means("locks do not work for this user")
-            .remedy(format!("ls -l {}", quoted(path)));
-        return (finding, false);
-    }
+    let header = match header::read(path) {
+        Ok(header) => header,
+        Err(error) => {
+            let finding =
+                Finding::danger(id, "the lock database cannot be read", error.to_string())
+                    .means("locks do not work for this user")
+                    .remedy(format!("ls -l {}", quoted(path)));
+            return (finding, false);
+        }
+    };
 
     if header.is_empty() {
         return (

@@ -2,6 +2,7 @@
 
 mod content;
 mod files;
+mod header;
 mod temp_database;
 
 pub(crate) use temp_database::TempDatabase;
