@@ -173,7 +173,7 @@ final class Client {
 
   int revoke(String name) {
     List<AgentHold> own =
-        holds().stream().filter(hold -> hold.name().equals(name) && hold.isHeld()).toList();
+        holds().stream().filter(hold -> hold.covers(name) && hold.isHeld()).toList();
     long revoked = call(Protocol.revoke(name)).number("revoked");
     // The agent may notice the revocation only at its next renewal, so this client ends its own
     // holds now.

@@ -130,6 +130,16 @@ class StoresTest extends Fixture {
   }
 
   @Test
+  void forceUnlockEndsTheClientsOwnSetAtOnce() throws Exception {
+    Leasehold locks = client();
+    Hold set = locks.acquireAll(List.of(name + "-a", name + "-b"), DEFAULTS);
+
+    locks.getLock(name + "-b").forceUnlock();
+
+    assertThat(set.isHeld()).isFalse();
+  }
+
+  @Test
   void theFallbackServesWhileRedisIsDown() throws Exception {
     RedisServer redis = closing(RedisServer.start());
     Leasehold locks =
