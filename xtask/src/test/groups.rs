@@ -346,7 +346,8 @@ fn long_groups() -> Vec<Group> {
     ];
     let network = [
         &DEBIAN_STORES[..],
-        &[Tool::Galera, Tool::PythonPackages, Tool::NetworkTools],
+        &[Tool::Galera, Tool::Pgbouncer],
+        &[Tool::PythonPackages, Tool::NetworkTools],
     ]
     .concat();
     let zig = Needs::for_all_tests(&[Tool::Python]);

@@ -67,7 +67,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         "many_locks" => &[&SQL, &[Pgbouncer, Redis]],
         "database_errors" | "database_limits" | "database_settings" => &[&SQL, &[Pgbouncer]],
         "deleted_records" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Pgbouncer]],
-        "migrations" => &[&SQL, &[Python]],
+        "migrations" => &[&SQL, &[Maven, Python]],
         "doctor" => &[&SQL, &[Redis, Lua, Openssl, Sqlite]],
 
         "etcd" => &[&[Etcd]],

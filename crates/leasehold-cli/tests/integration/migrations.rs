@@ -3,6 +3,7 @@
 use crate::support::TestDir;
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;
+use leasehold_testkit::tool::Tool;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
@@ -47,6 +48,7 @@ fn start_instances(dir: &TestDir, url: &str, script: &str) -> String {
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
 fn flyway_on_mysql_needs_separate_lock_database() {
+    Tool::Maven.require();
     let dir = TestDir::new();
     let server = MysqlServer::start();
     server.query("CREATE DATABASE leasehold; CREATE DATABASE app; CREATE DATABASE shared");
@@ -86,6 +88,7 @@ def upgrade():
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
 fn alembic_migrates_postgres_database_with_locks() {
+    Tool::Python.require();
     let dir = TestDir::new();
     let server = PostgresServer::start();
     let url = server.url().replace("postgres://", "postgresql+pg8000://");
