@@ -173,9 +173,6 @@ class ProjectsTest {
               "--new",
               jarIn(Projects.directory("sources/" + module + "/target")),
               "--ignore-missing-classes",
-              // An attribute with a default breaks no user of an annotation.
-              "--exclude",
-              "dev.leasehold.spring.Locked#fence()",
               "--error-on-binary-incompatibility",
               "--error-on-source-incompatibility");
       assertThat(report).contains("dev.leasehold");
