@@ -30,11 +30,13 @@ export function describeExit(code: number | null, signal: string | null, stderr:
 
 export function describeConnectError(path: string, error: string): string {
   if (!error.includes("EACCES")) return `no agent at ${path}: ${error}`;
-  return (
-    `this user may not use the agent at ${path} (${error}): ` +
-    "add this user to the socket's group and start the agent with --mode 660, " +
-    "or use --mode 666; the socket's directory must be accessible too"
-  );
+
+  const remedy =
+    process.platform === "win32"
+      ? "run the agent as this user"
+      : "add this user to the socket's group and start the agent with --mode 660, " +
+        "or use --mode 666; the socket's directory must be accessible too";
+  return `this user may not use the agent at ${path} (${error}): ${remedy}`;
 }
 
 export function ignore(): void {}
