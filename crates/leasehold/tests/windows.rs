@@ -30,7 +30,9 @@ macro_rules! suite_tests {
 for_each_suite!(suite_tests! { memory, memory_store, cfg(windows), });
 for_each_suite!(suite_tests! { sqlite, sqlite_store, cfg(windows), });
 #[cfg(feature = "redis")]
-for_each_suite!(suite_tests! { redis, redis_store, ignore = "the group `windows/library` runs it", });
+for_each_suite!(
+    suite_tests! { redis, redis_store, ignore = "the group `windows/library` runs it", }
+);
 
 #[tokio::main(flavor = "current_thread")]
 async fn run(suite: Suite, store: &dyn Store) {
