@@ -130,7 +130,7 @@ async fn list_may_exceed_pubsub_output_buffer_limit() {
 
 /// With a search through all registries for each lock, this would take many minutes.
 #[tokio::test]
-async fn list_shows_50_000_locks_of_a_dead_shard() {
+async fn list_shows_50_000_locks_of_a_dead_cluster_shard() {
     const LOCKS: usize = 50_000;
     let mut cluster = RedisCluster::start(0);
     // Otherwise the other nodes reject all commands a second after the kill.
