@@ -3,8 +3,9 @@
 use std::thread;
 use std::time::Duration;
 
-/// More concurrent runs would only slow each other down.
-const MAX_CONCURRENT_RUNS: usize = 40;
+/// Each run has its own processes and a short TTL. With many more at once, a slow machine uses up
+/// each lease before the run has reached its fault.
+const MAX_CONCURRENT_RUNS: usize = 14;
 
 /// How often each fault is tested. The default covers each of the seven moments of a lease once.
 pub fn run_count() -> u64 {
