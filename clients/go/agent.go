@@ -38,6 +38,8 @@ type endpoint struct {
 	socket, program string
 }
 
+// findAgent picks the first of: WithAgent, WithProgram, $LEASEHOLD_AGENT, $LEASEHOLD_PROGRAM, the
+// embedded binary, and leasehold in the PATH.
 func findAgent(config clientConfig) (found endpoint, err error) {
 	if config.program == "" {
 		config.socket = cmp.Or(config.socket, os.Getenv("LEASEHOLD_AGENT"))

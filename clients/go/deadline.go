@@ -64,6 +64,7 @@ func (h *Hold) supervise() bool {
 	return true
 }
 
+// sendCheck sets no timeout: without a response, the hold expires at its deadline.
 func (h *Hold) sendCheck(sent time.Duration) {
 	deliver := func(reply *response) { h.onCheck(sent, reply) }
 	h.conn.send(h.conn.nextID(), checkRequest(h.id), call{due: never, deliver: deliver})

@@ -60,7 +60,8 @@ func WithCredentials(provider CredentialProvider) ClientOption {
 type Option func(*acquisition)
 
 // WithTimeout bounds the wait, after which the error is [ErrBusy] or [ErrUnavailable]. Zero or less
-// does not wait. By default, only the context bounds the wait.
+// does not wait. By default, only the context bounds the wait, but [Client.DoResumed] does not
+// wait.
 func WithTimeout(timeout time.Duration) Option {
 	return func(a *acquisition) { a.timeout = min(max(timeout, 0), maxDuration) }
 }
@@ -123,8 +124,8 @@ func WithLabel(label string) Option {
 // WithPermits sets how many permits [Client.Semaphore] takes. The default is one.
 func WithPermits(permits int) Option {
 	return func(a *acquisition) {
-		if both, ok := a.request.Permits.([]int); ok {
-			both[0] = permits
+		if permitsAndCapacity, ok := a.request.Permits.([]int); ok {
+			permitsAndCapacity[0] = permits
 		} else {
 			a.invalid = errorf(ErrInvalid, "WithPermits applies only to a semaphore")
 		}

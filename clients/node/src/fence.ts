@@ -67,15 +67,15 @@ export interface Fence {
   claim: string;
 }
 
-/** @internal Runs one statement per lock, in the order that all languages use. */
+/** @internal Runs one statement per lock. All languages use this order, to avoid deadlocks. */
 export async function fenceTransaction(transaction: Transaction, fences: Fence[]): Promise<void> {
   const sorted = fences.toSorted((a, b) =>
     Buffer.compare(Buffer.from(a.name), Buffer.from(b.name)),
   );
 
   try {
-    // The probe checks that a transaction is open. Without one, nothing is awaited before the first
-    // write, so that a statement that the caller queues next cannot overtake the fence.
+    // The probe checks that a transaction is open. Without a probe, the write checks that itself.
+    // Nothing is then awaited before it, so that the caller's next statement cannot overtake it.
     if (transaction.probe) await transaction.probe();
 
     for (const fence of sorted) {
@@ -84,7 +84,8 @@ export async function fenceTransaction(transaction: Transaction, fences: Fence[]
     }
   } catch (cause) {
     // Pass our own errors on unsearched, since they quote a lock's name, which may contain any of
-    // these codes. The codes are those of PostgreSQL and MySQL for a missing table.
+    // these codes. The codes are those of PostgreSQL and MySQL for a missing table. The last is
+    // MySQL's error number as Prisma words it.
     if (cause instanceof LockError || !mentions(cause, /42P01|42S02|Code: `1146`/)) throw cause;
 
     const why = "the table leasehold_fence is missing: create it with a statement of FENCE_TABLE";

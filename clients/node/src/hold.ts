@@ -362,6 +362,13 @@ export class Hold implements Held, Subscriber {
     });
   }
 
+  /**
+   * Gets a loss from the agent, or the failure of the connection.
+   *
+   * The connection reports a silent agent as "frozen". That loses nothing, since the hold is safe
+   * until its deadline. A closed connection loses the hold. It also orphans it, unless this process
+   * closed the connection itself (`isLocal`).
+   */
   notify(message: Message): void {
     if (message.lost) this.#lose(message.reason ?? "other", message.why ?? "it was lost");
     else if (message.error !== "frozen" && !this.#released) {
@@ -489,6 +496,7 @@ export class Hold implements Held, Subscriber {
     if (this.#isOver()) return;
 
     if (this.#lease.isCheckDue(at)) this.#sendCheck(protocol.checkRequest(this.#id));
+    // A hold expires at its deadline, or at the end of the grace period after a pause.
     if (at < this.#lease.expiresAt) this.#schedule();
     else this.#expire();
   }

@@ -1,4 +1,5 @@
-// A worker thread that owns the streams of an agent, where they have no usable descriptor.
+// A worker thread that owns the streams of an agent, where they have no usable descriptor, as on
+// Windows, Bun and Deno.
 //
 // The main thread must be able to talk to the agent while its event loop is blocked. So the worker
 // does the I/O on its own loop, and posts what it reads to a port, which `poll` reads
@@ -90,6 +91,7 @@ export class ThreadTransport implements Transport {
     this.#channel.port1.postMessage(text);
   }
 
+  /** What arrives during the wait is delivered by the next poll, or by the event loop. */
   poll(timeout: number): void {
     const seen = Atomics.load(this.#reports, 0);
     if (!this.#read() && timeout > 0) Atomics.wait(this.#reports, 0, seen, timeout);

@@ -42,7 +42,8 @@ impl ResourceName {
         Ok(ResourceName(Arc::from(name)))
     }
 
-    /// The name of an internal record. It starts with a control character, so no lock can have it.
+    /// The name of an internal record, such as a fallback's access record. It starts with a control
+    /// character, so no lock can have it.
     #[doc(hidden)]
     pub fn reserved(name: &str) -> ResourceName {
         ResourceName(Arc::from(format!("\u{1}{name}")))

@@ -1,4 +1,4 @@
-//! The slot map of a Cluster.
+//! Parses the entries of the reply to `CLUSTER SLOTS`.
 
 use crate::{Reply, SLOTS};
 

@@ -290,9 +290,11 @@ impl Client {
 
         // The engine gets the short deadline, so that a silent store fails early. Redis and Redlock
         // list in steps, and give each step that long. `LIST_TIMEOUT` bounds all steps together.
-        let step_deadline = driver.runtime().now() + CALL_TIMEOUT;
+        let first_step_deadline = driver.runtime().now() + CALL_TIMEOUT;
         let (locks, usage) = driver
-            .call(LIST_TIMEOUT, |_| engine.list_with_usage(step_deadline))
+            .call(LIST_TIMEOUT, |_| {
+                engine.list_with_usage(first_step_deadline)
+            })
             .await?;
 
         Ok(StoreSnapshot {
@@ -633,9 +635,9 @@ impl ClientBuilder {
         let mut url_warnings = crate::url::url_warnings(url);
         let url = &clean_url(url)?;
 
-        let has_password = Url::parse(url).scheme().is_some_and(Scheme::has_password);
+        let store_takes_password = Url::parse(url).scheme().is_some_and(Scheme::has_password);
         let mut provider = self.credentials.take();
-        if !has_password {
+        if !store_takes_password {
             provider = None;
         }
         let fallback = self.fallback.take();

@@ -90,7 +90,10 @@ _CAUSES = (
     (errors.Lost, "lost"),
     (GeneratorExit | KeyboardInterrupt | SystemExit, "cancelled"),
 )
-"""The cause of a failure, by its error. A cancelled task or greenlet raises `GeneratorExit`."""
+"""The cause of a failure, by its error.
+
+A cancelled task or greenlet closes its flow, a generator, which then sees `GeneratorExit`.
+"""
 
 
 class Report:
@@ -183,6 +186,7 @@ class Report:
             attempt.reason = loss
         else:
             attempt.outcome = "released"
+            # `for_ms` is 0 if the hold was lost. A warning means that the store did not confirm.
             if ending and response.get("for_ms") and not response.get("warnings"):
                 attempt.release_time = when - ending.sent
 
@@ -216,7 +220,7 @@ class Report:
 
     def _describe(self, message: Message) -> None:
         if "ticket" in message:
-            return
+            return  # a resume names no lock, so only its grant describes it
         attempt = self._attempt
         attempt.names = tuple(message.get("names") or (message["name"],))
         if "shared" in message:

@@ -42,7 +42,7 @@ _KINDS: Mapping[str, type[errors.LockError]] = {
 }
 
 _TOO_NEW = ("unknown variant", "unknown field", "several locks at once are mutexes")
-"""How an agent rejects a request of a later version."""
+"""How an agent rejects a request of a later version. The last is for `names` with `shared`."""
 
 _REASONS = {
     "max_hold": "max_hold",
@@ -137,7 +137,7 @@ def log_capacities(response: Message) -> None:
             )
 
 
-@lru_cache
+@lru_cache  # a repeated message hits the cache, and is not logged again
 def warn_once(message: str) -> None:
     """Log a warning about the caller's code, which would otherwise recur with each call."""
     log.warning("%s", message)

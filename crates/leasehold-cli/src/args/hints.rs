@@ -181,6 +181,8 @@ fn claim_or_force_hint(argv: &[OsString], error: &clap::Error) -> Option<String>
 /// Returns a hint for a command that failed to start because it needs an interpreter or a shell.
 pub fn spawn_hint(argv: &[OsString]) -> Option<String> {
     let first = argv.first()?.to_str()?;
+
+    // Only Windows has `INTERPRETERS`: on Unix, a script names its own.
     match INTERPRETERS
         .iter()
         .find(|(extension, _)| first.to_lowercase().ends_with(extension))

@@ -233,6 +233,7 @@ pub fn inspect_table(lock: &Inspection) -> String {
 pub fn client_text(info: &ClaimInfo) -> String {
     let mut text = match (&info.about, &info.foreign) {
         (Some(client), _) => process_text(client, info.state),
+        // This is the raw value of a lock that no Leasehold client wrote.
         (None, Some(foreign)) => format!("a foreign client ({})", foreign.escape_debug()),
         (None, None) => "an unknown client".into(),
     };
@@ -268,6 +269,7 @@ fn process_text(client: &ClientInfo, state: ClaimState) -> String {
 
 /// Describes when a hold expires, if that is known.
 fn lease_text(holder: &ClaimInfo) -> String {
+    // If the lock's server is unreachable, only the client's last registration is known.
     if holder.state == ClaimState::Unreachable {
         return "according to its client".into();
     }

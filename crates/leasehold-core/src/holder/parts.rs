@@ -48,7 +48,8 @@ impl SentClaims {
         }
     }
 
-    /// `None` if the request is too old. A grant that names it then has no deadline.
+    /// `None` if the request is too old. A grant that names it is then not accepted, since the
+    /// start of its lease is unknown.
     pub(super) fn sent_at(&self, no: ReqNo) -> Option<Instant> {
         self.last
             .iter()
@@ -120,9 +121,9 @@ impl Jitter {
         u32::try_from(self.0 >> 40 & 0xff).unwrap_or(0)
     }
 
-    /// The delay before attempt number `failures + 1`. It doubles from 25 ms up to `max`.
-    pub(super) fn backoff(&mut self, failures: u32, max: Duration) -> Duration {
-        let delay = Duration::from_millis(25) * (1 << failures.min(10));
+    /// The delay after a failure. It doubles with each earlier one, from 25 ms up to `max`.
+    pub(super) fn backoff(&mut self, earlier_failures: u32, max: Duration) -> Duration {
+        let delay = Duration::from_millis(25) * (1 << earlier_failures.min(10));
         self.shorten(delay.min(max))
     }
 }

@@ -9,7 +9,8 @@ use leasehold_core::{ClaimId, ResourceName};
 
 const PREFIX: &str = ResourceName::NOTICE;
 
-/// A fact about a claim, from [`Client::publish_notice`](crate::Client::publish_notice).
+/// A fact about a claim, from [`Client::publish_notice`](crate::Client::publish_notice). Its
+/// *publisher* is the client that made that call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Notice {

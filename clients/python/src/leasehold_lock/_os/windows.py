@@ -61,7 +61,8 @@ def close_inherited() -> None:
 def absolute_url_path(path: str) -> str:
     """Return the path of a `sqlite:` URL, made absolute."""
     file, mark, options = path.partition("?")
-    if file.startswith(("//", "\\\\")) or file[:1] + file[2:3] == "/:":
+    has_drive = file[:1] + file[2:3] == "/:"  # as in /C:/locks.db
+    if file.startswith(("//", "\\\\")) or has_drive:
         return path  # a network share, or the form of a file URL
     return quote(os.path.abspath(unquote(file)), safe=":\\") + mark + options
 
@@ -94,7 +95,7 @@ class Socket:
             count, status = writes[0][0].GetOverlappedResult(False)
         except OSError as error:
             if not is_system_error(error):
-                raise
+                raise  # from a signal handler
             writes.clear()
             raise BrokenPipeError from error
 
@@ -126,7 +127,7 @@ class Socket:
                     del reads[0]
         except OSError as error:
             if not is_system_error(error):
-                raise
+                raise  # from a signal handler
             reads.clear()
         else:
             if not self._arrived:
@@ -136,19 +137,24 @@ class Socket:
         return data
 
     def poll(self, seconds: float, is_writing: bool, waker: Waker | None = None) -> None:
-        """Wait until the pipe is ready, or the waker is woken."""
+        """Wait until the pipe is ready, or the waker is woken.
+
+        Only Unix needs `is_writing`: here, the wait always includes a pending write.
+        """
         reads = self._reads[:]  # a copy keeps the events open
         if not reads or self._arrived:
             return  # `recv` has work to do
 
         operations = reads + self._writes
         events = [each.event for each, _ in operations] + ([waker.event] if waker else [])
-        if isinstance(time.sleep, BuiltinFunctionType):
+        has_greenlets = not isinstance(time.sleep, BuiltinFunctionType)  # they patch it
+        if not has_greenlets:
             with suppress(InterruptedError):  # Ctrl-C, whose handler runs next
                 _winapi.WaitForMultipleObjects(events, False, int(seconds * 1000) + 1)
             return
 
         # gevent and eventlet cannot wait for an event, and other greenlets must run meanwhile.
+        # `WaitForSingleObject` returns 0 once an event is set.
         until = now() + seconds
         while all(_winapi.WaitForSingleObject(event, 0) for event in events) and now() < until:
             time.sleep(0.002)
@@ -192,7 +198,11 @@ class Waker:
 class LoopReader:
     """Calls `read` when a pipe is readable. Only the loop keeps `read`, until it is closed.
 
-    A thread does that, since no public function of either event loop can wait for a pipe.
+    A thread does that, since no public function of either event loop can wait for a pipe. So
+    unlike on Unix, `read` does not run on the loop's thread.
+
+    The owner learns that the loop was closed when `read` is collected, so this class must keep no
+    strong reference to it.
     """
 
     def __init__(
@@ -204,7 +214,7 @@ class LoopReader:
         weakref.finalize(self, self._waker.close).atexit = False
         # Only this timer keeps `read` alive. It is due in 30 years, and the loop drops it when it
         # is closed, which ends the thread.
-        self._keeper = weakref.ref(loop.call_later(1e9, read))
+        self._timer = weakref.ref(loop.call_later(1e9, read))
         _thread.start_new_thread(self._serve, ())
 
     def _serve(self) -> None:
@@ -222,8 +232,8 @@ class LoopReader:
 
     def stop(self) -> None:
         """Let go of the pipe, before it is closed."""
-        if keeper := self._keeper():
-            keeper.cancel()
+        if timer := self._timer():
+            timer.cancel()
 
 
 class _Process(subprocess.Popen[bytes]):

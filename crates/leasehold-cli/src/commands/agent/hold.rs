@@ -31,7 +31,8 @@ const DETACH_TIMEOUT: Duration = Duration::from_secs(8);
 pub struct AgentHold {
     guards: GuardSet,
     request: Box<AcquireRequest>,
-    /// Set for a `resume`, whose guards are the reservation.
+    /// Set for a `resume`, whose guards are the reservation. Dropping those guards does not release
+    /// it: only [`TicketWorker::finish`] does.
     worker: Option<Box<TicketWorker>>,
     min_hold_end: Instant,
     max_hold_end: Instant,
@@ -289,6 +290,7 @@ impl AgentHold {
             )
         });
         if self.keeps_reservation(ending) && !is_void {
+            // This stops the renewals. Resumed guards leave the reservation in the store.
             drop(self);
             return worker.leave(delay).await.ok();
         }
@@ -368,6 +370,7 @@ impl AgentHold {
         Ok(ticket)
     }
 
+    /// Only a `resume` can set `keep_on_failure`, so this is false for all other holds.
     fn keeps_reservation(&self, ending: HoldEnd) -> bool {
         self.request.keep_on_failure && ending != HoldEnd::Done
     }
@@ -385,8 +388,8 @@ impl AgentHold {
 
     /// Releases the locks with `lock_delay`, because the client may have left work behind.
     async fn abandon(self, client: &Client) {
-        // If this agent dies, the client may ask another one to `free` these claim ids. So no later
-        // hold may get them by a hand-off.
+        // If this agent dies, the client may send another one a `free` request, which releases
+        // these claim ids. So no later hold may get them by a hand-off.
         self.guards().iter().for_each(Guard::forbid_hand_off);
         let lock_delay = Duration::from_millis(self.request.lock_delay_ms);
 
@@ -422,8 +425,8 @@ impl AgentHold {
 
 /// Abandons the holds that a client did not release, and notifies monitors.
 pub async fn abandon_all(holds: Vec<AgentHold>, client: Client) {
-    // A hold that reached its `max_hold_ms` was already reported as lost. With `keep_on_failure`,
-    // the reservation stays for a retry, so it is not abandoned.
+    // All holds end below, but not all get a notice. Monitors already know of one that reached its
+    // `max_hold_ms`. With `keep_on_failure`, the reservation stays for a retry.
     let unexpired = holds
         .iter()
         .filter(|hold| now() < hold.max_hold_end && !hold.request.keep_on_failure);

@@ -198,11 +198,14 @@ fn constant_time_eq(given: &[u8], token: &str) -> bool {
     given.len() == token.len() && differences == 0
 }
 
+const MAX_TOKEN_FILE_MIB: u64 = 1;
+
 fn read_token(file: &Path) -> Result<String, Fault> {
     let invalid = |msg: &str| Fault::usage(format!("--token-file {}: {msg}", file.display()));
 
     let mut line = String::new();
-    let read = leasehold::open_text(file, 1).and_then(|mut text| text.read_line(&mut line));
+    let read = leasehold::open_text(file, MAX_TOKEN_FILE_MIB)
+        .and_then(|mut text| text.read_line(&mut line));
     read.map_err(|error| invalid(&error.to_string()))?;
 
     let token = line.split('\r').next().unwrap_or_default().trim();

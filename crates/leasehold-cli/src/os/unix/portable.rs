@@ -68,6 +68,7 @@ extern "C" fn record_signal(signal: libc::c_int) {
 
 /// Guesses whether the terminal sent this signal, since the handler does not record the sender. The
 /// guess is yes if a terminal can send this signal, and our process group is in its foreground.
+/// A command in that group then has the signal already, so `run` does not forward it.
 pub fn is_from_terminal(signal: i32) -> bool {
     let key_signals = [libc::SIGINT, libc::SIGQUIT, libc::SIGTSTP, libc::SIGWINCH];
     let flags = OFlags::RDWR | OFlags::CLOEXEC | OFlags::NOCTTY;

@@ -16,7 +16,8 @@ use rustc_hash::FxHashMap;
 
 /// What a script has written and read.
 pub(super) struct Outcome {
-    /// See [`parse_log`](super::put::parse_log).
+    /// For each write whose row existed, by its index in the batch: the new version, or 0 if it
+    /// replaced nothing.
     pub(super) log: FxHashMap<usize, u64>,
     /// The records after the commit.
     pub(super) records: FxHashMap<String, Stored>,
@@ -24,7 +25,7 @@ pub(super) struct Outcome {
 
 impl Outcome {
     /// `writes` are the statements that were sent, sorted by name. Returns `None` for a write that
-    /// was skipped.
+    /// was skipped, usually because its row was locked, and must be retried.
     pub(super) fn result(
         &self,
         statement: &Statement,
@@ -68,11 +69,13 @@ impl Outcome {
 /// or a cluster may have stored something else.
 fn has_grants(stored: &Stored, write: &Statement, version: u64, claims: &Claims) -> bool {
     let is_unchanged = stored.token_base == version && stored.text.starts_with(&write.text);
-    if is_unchanged || write.text.is_empty() {
+    let frees_lock = write.text.is_empty();
+    if is_unchanged || frees_lock {
         return true;
     }
 
-    // Another client may have rewritten the record since, which keeps our holds.
+    // Another client may have rewritten the record since, which keeps our holds. A record's tokens
+    // are offsets from the version of its write. Times are not compared, so any time base will do.
     let written = Record::read(&write.text, TIME_ZERO, version);
     let (Ok(written), Ok(current)) = (written, text::read(stored)) else {
         return false;

@@ -33,7 +33,8 @@ pub(super) struct QueryResult {
     pub(super) rows: Vec<Row>,
 }
 
-/// The statement at which a script failed. The server has executed none after it.
+/// The first statement of a script that has no result. If the server rejected it, it has executed
+/// none after it. If the connection was lost, any of them may have run.
 pub(super) struct ScriptError {
     pub(super) index: usize,
     pub(super) error: Error,
@@ -142,6 +143,7 @@ impl Session {
 
 struct Connection {
     conn: Conn,
+    /// Never executed here: errors quote it as the remedy for a missing table or privilege.
     setup_sql: String,
     /// False once the server or a proxy has rejected several statements in one request.
     multi_statement: bool,
@@ -238,8 +240,8 @@ impl Connection {
             results.push(QueryResult { rows });
         }
 
-        // Past the last result, the driver returns no rows, which would look like missing records.
-        // The final row proves that each statement had a result of its own.
+        // Past the last result, `mysql_async` returns no rows, which would look like missing
+        // records. The final row proves that each statement had a result of its own.
         if sets.next().await.is_ok_and(|row| row.is_some()) && sets.drop_result().await.is_ok() {
             return Ok(());
         }

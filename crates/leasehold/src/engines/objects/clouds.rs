@@ -254,10 +254,12 @@ impl BucketOpener<'_> {
         let standard = source(builder.clone())?;
 
         // Keys and service principals take precedence over `az`, and `az` over the host's identity.
+        // `object_store` itself prefers the former, so the first source runs `az` only without
+        // them. `az` blocks, and so needs a thread of its own.
         let credentials = if is_logged_in_to_azure() {
-            let from_cli = source(builder.clone().with_use_azure_cli(true))?;
+            let key_or_cli = source(builder.clone().with_use_azure_cli(true))?;
             RenewingProvider::on_own_thread(
-                vec![from_cli, standard],
+                vec![key_or_cli, standard],
                 self.transport.renewal.clone(),
             )?
         } else {

@@ -1,6 +1,7 @@
 //! The ZooKeeper messages that locks need. Numbers are big-endian, and lengths come first.
 
 pub(super) mod opcode {
+    /// `create2`, whose reply also has the node's `Stat`.
     pub const CREATE: i32 = 15;
     pub const DELETE: i32 = 2;
     pub const EXISTS: i32 = 3;

@@ -90,6 +90,8 @@ impl Locks {
                     )),
                 });
 
+            // Time has passed, so the claim may have been released. `Resend` sends it only if this
+            // is still its latest request, so that it never follows its own release.
             match may_send {
                 Ok(()) => locks.claim_by_script(request, options, conn, SendKind::Resend),
                 Err(error) => locks.fail_claim(request, conn, error),
@@ -189,11 +191,9 @@ impl Locks {
         }
 
         let call = claim(self.keys(&request), request.claim, request.terms, options);
-        self.run(
-            Script::new(request, conn, call, on_claim_reply),
-            kind,
-            false,
-        );
+        let script = Script::new(request, conn, call, on_claim_reply);
+        let by_source = false;
+        self.run(script, kind, by_source);
     }
 
     /// Handles a grant. `token` is `None` if the store may have issued it before, because it has
@@ -251,8 +251,9 @@ impl Locks {
     }
 
     /// Handles a grant without a valid token: raises the counter to the server's clock and claims
-    /// again. If that fails, or the server has rejected the increment (`incr_error`), releases the
-    /// hold and fails the claim.
+    /// again, since the script gives a new token to a claim that already holds the lock. If that
+    /// fails, or the server has rejected the increment (`incr_error`), releases the hold and fails
+    /// the claim.
     fn recover_token(
         self: &Arc<Locks>,
         request: Request,
@@ -324,11 +325,12 @@ impl Locks {
         };
 
         // This decides whether the next claims and releases of this lock try the fast path.
+        let is_first_request = request.number == ReqNo(1);
         match reply {
             ClaimReply::Queued(_) | ClaimReply::Busy(_) => {
                 claims.set_contended(&request.resource, true, now)
             }
-            ClaimReply::Granted(_) if request.number == ReqNo(1) => {
+            ClaimReply::Granted(_) if is_first_request => {
                 claims.set_contended(&request.resource, false, now)
             }
             _ => {}
@@ -375,6 +377,7 @@ fn on_claim_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
             return locks.join_record(script.request, &script.conn);
         }
         Ok(ClaimOutcome::Queued(holder)) => {
+            // A grant that is pushed later must exceed the tokens seen before this request.
             locks
                 .claims()
                 .set_seen_token(script.request.claim, script.seen_token);

@@ -80,7 +80,7 @@ final class Watchdog {
     } catch (Throwable e) {
       connection.abort(e); // no hold may stay without supervision
     }
-    connection.finishAbort();
+    connection.finishAbort(); // does nothing unless the connection was aborted
   }
 
   private void sweepUntilEnd() {
@@ -127,11 +127,12 @@ final class Watchdog {
     }
 
     silence += elapsed;
+    boolean hasAnsweredHello = connection.version() > 0;
     if (silence >= RESTART_TIMEOUT
         && connection.holds().values().stream().noneMatch(AgentHold::isHeld)) {
       connection.end(LossReason.AGENT, SILENT);
       connection.kill();
-    } else if (silence >= RESPONSE_TIMEOUT && connection.version() > 0) {
+    } else if (silence >= RESPONSE_TIMEOUT && hasAnsweredHello) {
       connection.failOverdue(now, SILENT);
     }
   }

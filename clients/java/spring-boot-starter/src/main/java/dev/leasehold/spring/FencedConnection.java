@@ -45,7 +45,10 @@ final class FencedConnection implements TransactionSynchronization {
   private boolean isBroken;
 
   private boolean hasRollbackFailed;
+
+  /** The fenced method's exception, or null if it threw none. */
   private @Nullable Throwable failure;
+
   private @Nullable LockLostException loss;
 
   private FencedConnection(Connection connection, Hold hold) {

@@ -58,6 +58,12 @@ final class TransactionDatabase {
         : null;
   }
 
+  /**
+   * Returns whether the database may be chosen only at the first statement, because a lazy proxy or
+   * the JPA session delays the connection. The fence must then wait for the application's aspects,
+   * which may set the routing key. Unlike {@link #routing}, this covers any lazy proxy, since one
+   * may hide a router that is not Spring's.
+   */
   boolean mayBeChosenLater(JpaSession session) {
     return Routing.isPossible(source, session);
   }
@@ -71,14 +77,18 @@ final class TransactionDatabase {
     return holder.getConnection();
   }
 
-  /** Adds a callback that runs before each statement of JDBC or MyBatis. */
+  /**
+   * Adds a callback that runs before each statement of JDBC or MyBatis. {@link RoutingGuard} uses
+   * it to reject a change of database after the fence.
+   */
   void beforeStatement(Runnable callback) {
     ObservedConnection.install(holder, callback);
   }
 
   /**
    * Identifies the fence table: the JDBC URL without any option but the schema. Two pools that
-   * reach the same table through that URL then have the same ID.
+   * reach the same table through that URL then have the same ID. {@link LockedTransaction} compares
+   * IDs to detect a fence that would wait for this thread's own suspended transaction.
    */
   String id() {
     String url = template.execute((Connection connection) -> connection.getMetaData().getURL());
