@@ -66,6 +66,11 @@ fn renewal_backlog_loses_no_lock() {
     let figures = CrowdFigures::from_history(&history);
     assert_eq!(history.violations, []);
     assert_eq!((figures.granted, figures.lost), (scene.jobs.len(), 0));
+    // The hand-offs of the contended lock do not wait for the commits of the renewals.
+    assert!(
+        figures.longest_hand_off <= Duration::from_secs(1),
+        "{figures:?}"
+    );
 }
 
 #[test]

@@ -65,6 +65,8 @@ enum Activity {
     #[default]
     Idle,
     Busy,
+    /// Runs a batch that has only renewals.
+    Renewing,
     /// Runs a statement that may be waiting for its row.
     Waiting,
 }
@@ -197,6 +199,9 @@ impl Queue {
     /// While another connection is busy, they wait until there are as many as expected, or until
     /// that batch ends. Otherwise the first task that a batch wakes would use a whole commit for
     /// its next request, and the other tasks would have to wait for the commit after that.
+    ///
+    /// A batch of renewals wakes no task, so nothing waits for it. That wait would separate the
+    /// read of a contended lock from its swap, which other clients would then always overtake.
     fn is_due(&mut self, class: Class) -> bool {
         let queued = self.by_class[class as usize].len();
         let finished = self.finished;
@@ -259,9 +264,11 @@ impl Queue {
             }
         }
 
+        let is_renewal = |pending: &Pending| self.renewing.contains(&pending.statement.name);
         self.connections[connection] = match &batch.members[..] {
             [] => Activity::Idle,
             [only] if role.may_wait && only.statement.is_write() => Activity::Waiting,
+            members if members.iter().all(is_renewal) => Activity::Renewing,
             _ => Activity::Busy,
         };
 
@@ -479,6 +486,26 @@ mod tests {
         fixture.queue.finish(1);
         fixture.queue.connections[1] = Activity::Busy;
         assert!(fixture.queue.reserve(0, ALL_CLASSES));
+    }
+
+    #[test]
+    fn statement_does_not_wait_for_a_batch_of_renewals() {
+        let mut fixture = Fixture::default();
+        for lock in (0..1000).map(|number| number.to_string()) {
+            fixture.queue.set_renewing(&name(&lock), true);
+            fixture.write(&lock, "renewal");
+        }
+        fixture.take_texts(0);
+        fixture.queue.finish(0);
+        fixture.take_texts(0);
+
+        fixture.write("contended", "release");
+
+        let second_role = Role {
+            classes: &[Class::Ordinary],
+            may_wait: true,
+        };
+        assert!(fixture.queue.reserve(1, second_role));
     }
 
     #[test]
