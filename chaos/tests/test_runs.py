@@ -6,12 +6,17 @@ import sys
 from pathlib import Path
 from xml.etree import ElementTree
 
+import pytest
+
 from chaos import report, sandbox
 from chaos.network import wait_for
 from chaos.tests.conftest import require
 from chaos.topologies import TOPOLOGIES
 
 CHAOS = [sys.executable, "-m", "chaos"]
+
+BATCHES = [list(TOPOLOGIES)[first::4] for first in range(4)]
+"""All topologies at once would overload two cores, and their stores would then miss the bounds."""
 
 
 def chaos(*arguments: object) -> subprocess.CompletedProcess[str]:
@@ -24,13 +29,15 @@ def processes_that_mention(text: str) -> list[str]:
     return [line for line in listing.splitlines() if text in line]
 
 
-def test_a_brief_run_keeps_every_promise(tmp_path: Path) -> None:
-    require(program for topology in TOPOLOGIES.values() for program in topology.store.programs)
+@pytest.mark.parametrize("names", BATCHES, ids="+".join)
+def test_a_brief_run_keeps_every_promise(tmp_path: Path, names: list[str]) -> None:
+    require(program for name in names for program in TOPOLOGIES[name].store.programs)
 
-    run = chaos("--seconds", 90, "--out", tmp_path)
+    run = chaos("--seconds", 90, "--out", tmp_path, *(f"--topology={name}" for name in names))
 
     assert run.returncode == 0, run.stdout + run.stderr
-    for name, topology in TOPOLOGIES.items():
+    for name in names:
+        topology = TOPOLOGIES[name]
         verdict = report.judge(tmp_path / name, topology.promises)
         assert verdict.history.faults, name
         assert verdict.history.grants() > 20, name
