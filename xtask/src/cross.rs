@@ -13,7 +13,7 @@ pub const WINDOWS_TARGET: &str = "x86_64-pc-windows-gnu";
 pub const CLI_ARGS: [&str; 3] = ["--package", "leasehold-cli", "--all-features"];
 
 /// Cargo arguments for the crates whose tests compile for Windows. The others need Unix servers.
-pub const TEST_CRATES: [&str; 4] = [
+const TEST_CRATES: [&str; 4] = [
     "-pleasehold-core",
     "-pleasehold",
     "-pleasehold-cli",
@@ -29,8 +29,8 @@ const STD_SRC: &str = "lib/rustlib/src/rust/library";
 /// # Errors
 /// Fails if the tools cannot be installed.
 pub fn check_for_macos(root: &Path) -> io::Result<Command> {
-    let mut check = cargo(root, "check", "aarch64-apple-darwin")?;
-    check.args(TEST_CRATES).args(["-pxtask", "--all-targets"]);
+    let mut check = cargo_for_tests(root, "check", "aarch64-apple-darwin")?;
+    check.args(["-pxtask", "--all-targets"]);
     Ok(check)
 }
 
@@ -39,11 +39,23 @@ pub fn check_for_macos(root: &Path) -> io::Result<Command> {
 /// # Errors
 /// Fails if the tools cannot be installed.
 pub fn clippy_for_windows(root: &Path) -> io::Result<Command> {
-    let mut clippy = cargo(root, "clippy", WINDOWS_TARGET)?;
-    clippy
-        .args(TEST_CRATES)
-        .args(["--all-targets", "--", "-D", "warnings"]);
+    let mut clippy = cargo_for_tests(root, "clippy", WINDOWS_TARGET)?;
+    clippy.args(["--all-targets", "--", "-D", "warnings"]);
     Ok(clippy)
+}
+
+/// Returns a Cargo command for the crates whose tests compile for `target`.
+///
+/// # Errors
+/// Fails if the tools or the standard library cannot be installed.
+pub fn cargo_for_tests(root: &Path, subcommand: &str, target: &str) -> io::Result<Command> {
+    let mut command = cargo(root, subcommand, target)?;
+    command.args(TEST_CRATES);
+
+    // `proc-macro2` is rebuilt whenever `RUSTC_BOOTSTRAP` changes, and with it nearly every crate.
+    // In a shared directory, this build and that of the native tests would invalidate each other.
+    command.env("CARGO_BUILD_BUILD_DIR", tree::target(root).join("cross"));
+    Ok(command)
 }
 
 /// Returns a Cargo command for `target`, which may have a glibc version as a suffix.

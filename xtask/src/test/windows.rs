@@ -29,12 +29,8 @@ impl GroupRun<'_> {
         let root = self.setup.root;
         // With a test among the targets, the dependencies get the same features as in the test
         // build.
-        let mut build = cross::cargo(root, "zigbuild", cross::WINDOWS_TARGET)?;
-        must_run(
-            build
-                .args(cross::TEST_CRATES)
-                .args(["--bins", "--test", "windows"]),
-        )?;
+        let mut build = cross::cargo_for_tests(root, "zigbuild", cross::WINDOWS_TARGET)?;
+        must_run(build.args(["--bins", "--test", "windows"]))?;
         let out_dir = tree::target(root).join(cross::WINDOWS_TARGET).join("debug");
         build_shim(root, &out_dir)?;
 
@@ -60,10 +56,8 @@ impl GroupRun<'_> {
             ("WINEPREFIX", self.temp_dir.join("wine")),
             ("WINEPATH", shim.to_path_buf()),
         ];
-        let mut cargo = cross::cargo(root, "test", cross::WINDOWS_TARGET)?;
-        cargo
-            .args(cross::TEST_CRATES)
-            .args(CARGO_TEST_ARGS.split(' '));
+        let mut cargo = cross::cargo_for_tests(root, "test", cross::WINDOWS_TARGET)?;
+        cargo.args(CARGO_TEST_ARGS.split(' '));
         cargo.envs(wine).env("WINEDEBUG", "-all");
         cargo.env("CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER", "wine");
         cargo.env("RUST_TEST_THREADS", core_count().max(2).to_string());
