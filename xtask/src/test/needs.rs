@@ -50,7 +50,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         | "redis_queue" | "redis_races" | "redis_wire" | "redlock" | "redlock_quarantine"
         | "redlock_speed" | "scripts" | "sentinel" | "serve" | "units" | "url_file" => &[&[Redis]],
         "redis_batches" | "redis_tokens" | "registry" | "script_replies" | "agent_tickets"
-        | "compatibility" | "metrics_file" | "nested" | "run" => &[&[Redis]],
+        | "compatibility" | "metrics_file" | "run" => &[&[Redis]],
         "common_mistakes" | "host_limits" => &[&[Redis, UserNamespaces]],
         "entrypoint" => &[&[UserNamespaces]],
         "redis_services" => &[&[Redis, Lua]],
@@ -60,7 +60,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         "libpq_tls" => &[&[Postgres, Openssl]],
         "mysql" | "mysql_triggers" | "mysql_versions" => &[&[Mariadb]],
         "galera" => &[&[Mariadb, Galera]],
-        "cross_process" => &[&[Redis, Postgres]],
+        "cross_process" | "nested" => &[&[Redis, Postgres]],
         "databases" => &[&SQL],
         "fence" | "lock_sets" => &[&SQL, &[Redis]],
         "group_commit" | "transactions" => &[&SQL, &[Pgbouncer]],

@@ -30,6 +30,9 @@ pub struct OuterLock {
     /// The store's [`Store::context_hash`]. `None` from earlier versions.
     #[serde(rename = "place")]
     pub context_hash: Option<String>,
+    /// The store's [`Store::exact_fingerprint`]. `None` from earlier versions.
+    #[serde(rename = "exact")]
+    pub exact_fingerprint: Option<String>,
     pub claim: String,
     /// The grant's token.
     pub token: u64,
@@ -54,6 +57,19 @@ impl OuterLock {
         let store = store.literal_fingerprint();
         (self.partial_permits().is_none() && self.store != store)
             .then_some(OuterLock { store, ..self })
+    }
+
+    /// Returns true if the lock is in `store`, as far as the outer run's version can tell.
+    fn is_in(&self, store: &Store) -> bool {
+        let fingerprint = self.store.split('/').next().unwrap_or_default();
+        let agrees = |held: &Option<String>, own: String| match held {
+            Some(held) => *held == own,
+            None => true,
+        };
+
+        (fingerprint == store.fingerprint() || fingerprint == store.literal_fingerprint())
+            && agrees(&self.context_hash, store.context_hash())
+            && agrees(&self.exact_fingerprint, store.exact_fingerprint())
     }
 
     /// Returns true if this hold includes the `wanted` permits, where `None` means all.
@@ -121,20 +137,9 @@ pub struct OuterRun {
 impl OuterRun {
     /// Finds the outer run that holds `name` in `store`, if its keeper is our ancestor.
     pub fn find(name: &str, store: &Store) -> Option<OuterRun> {
-        let fingerprints = [store.fingerprint(), store.literal_fingerprint()];
-        let is_in_store = |held: &OuterLock| {
-            fingerprints
-                .iter()
-                .any(|known| held.store.split('/').next() == Some(known))
-                && held
-                    .context_hash
-                    .as_ref()
-                    .is_none_or(|hash| *hash == store.context_hash())
-        };
-
         let held = outer_locks()
             .iter()
-            .rfind(|held| held.name == name && is_in_store(held))?
+            .rfind(|held| held.name == name && held.is_in(store))?
             .clone();
 
         // The entry alone proves nothing. Only a keeper among our ancestors guards this process.
@@ -233,6 +238,7 @@ mod tests {
             name: "a \"b\"".into(),
             store: "s".into(),
             context_hash: None,
+            exact_fingerprint: None,
             claim: "c".into(),
             token: 7,
             ttl_ms: 30_000,
@@ -246,11 +252,31 @@ mod tests {
     }
 
     #[test]
+    fn entry_of_earlier_version_names_its_store() {
+        let store = Store::from_url("postgres://h/app?user=me@corp");
+        let entry = serde_json::json!({
+            "name": "a",
+            "store": store.fingerprint(),
+            "place": store.context_hash(),
+            "claim": "c",
+            "token": 7,
+            "ttl_ms": 30_000,
+            "kills": true,
+        });
+
+        let held: OuterLock = serde_json::from_value(entry).unwrap();
+
+        assert!(held.is_in(&store));
+        assert!(!held.is_in(&Store::from_url("postgres://other/app")));
+    }
+
+    #[test]
     fn inner_run_cannot_take_more_permits_than_outer() {
         let held = |permits| OuterLock {
             name: "a".into(),
             store: encode_store(&Store::from_url("redis://h"), permits),
             context_hash: None,
+            exact_fingerprint: None,
             claim: "c".into(),
             token: 7,
             ttl_ms: 30_000,

@@ -1,6 +1,7 @@
 //! Nested runs: an inner run joins a lock that the outer run holds, and acquires any other lock.
 
 use crate::support::{TestDir, code, err, out, wait_for, wait_for_file};
+use leasehold_testkit::postgres::PostgresServer;
 use std::time::{Duration, Instant};
 
 #[test]
@@ -44,6 +45,33 @@ fn same_name_in_another_store_is_not_joined() {
     assert_eq!(code(&output), 0, "{output:?}");
     let inner: serde_json::Value = serde_json::from_str(&dir.read("inner")).unwrap();
     assert_eq!(inner["joined"], false);
+}
+
+#[test]
+fn at_sign_in_an_option_does_not_make_two_stores_one() {
+    let dir = TestDir::new();
+    let server = PostgresServer::start();
+    server.query("CREATE ROLE \"me@corp\" LOGIN SUPERUSER");
+    server.query("CREATE DATABASE one");
+    server.query("CREATE DATABASE two");
+    let url = |database| {
+        let port = server.port();
+        format!("postgres://127.0.0.1:{port}/{database}?user=me@corp")
+    };
+    let joins_run_on_one = |database| {
+        let inner = "$LEASEHOLD run a --wait 0s --url \"$0\" --report inner -- true";
+        let outer_url = url("one");
+        let inner_url = url(database);
+        let output = dir.output(&[
+            "run", "a", "--url", &outer_url, "--", "sh", "-c", inner, &inner_url,
+        ]);
+        assert_eq!(code(&output), 0, "{output:?}");
+        let report: serde_json::Value = serde_json::from_str(&dir.read("inner")).unwrap();
+        report["joined"] == true
+    };
+
+    assert!(joins_run_on_one("one"));
+    assert!(!joins_run_on_one("two"));
 }
 
 #[test]

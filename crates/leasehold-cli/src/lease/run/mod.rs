@@ -238,6 +238,7 @@ fn command_env(plan: &RunPlan, store: &Store, set: &LeaseSet) -> Vec<(String, St
         name: lease.name.clone(),
         store: nested::encode_store(store, lease.partial_permits),
         context_hash: Some(store.context_hash()),
+        exact_fingerprint: Some(store.exact_fingerprint()),
         claim: lease.claim.clone(),
         token: lease.token,
         ttl_ms: millis(lease.ttl),
