@@ -235,6 +235,8 @@ impl QueueStep<'_> {
         let LockSpec {
             resource, resumed, ..
         } = &self.queue.spec;
+        // A *resumed* hold is one that another client has acquired, and that this one only keeps
+        // alive. It does not count as this client's use of the lock.
         if used && resumed.is_none() {
             self.driver
                 .monitoring
@@ -242,7 +244,9 @@ impl QueueStep<'_> {
                 .record_hold(resource, held, waited, self.now);
         }
 
-        // An input that goes straight to the claim bypasses the hand-off to the next task.
+        // A hand-off gives the next task the same claim id. `Guard::forbid_hand_off` rules that out
+        // once the id must name this hold alone, as in a transaction check or a release by id. An
+        // input that goes straight to the claim bypasses the hand-off.
         if !may_hand_off {
             self.state
                 .machine
@@ -270,7 +274,9 @@ impl QueueStep<'_> {
         }
     }
 
-    /// Returns the latest time at which a pending release can still start its cooldown.
+    /// Returns the latest lease deadline among the pending releases that start a *cooldown*: the
+    /// rest of `min_hold`, during which the lock cannot be acquired. The store starts none for an
+    /// expired lease, so a shutdown gains nothing by waiting longer for these releases.
     pub(super) fn cooldown_due(&self) -> Option<Instant> {
         let QueueState {
             machine, claims, ..
@@ -351,8 +357,8 @@ impl QueueStep<'_> {
             ..
         } = &self.queue.spec;
 
-        // A resumed hold is one that another client has acquired, and that this one only keeps
-        // alive. So only its renewals reach the store. Its claim and release are confirmed here.
+        // Only the renewals of a resumed hold reach the store. Its claim and release are confirmed
+        // here.
         if let Some(reply) = resumed.and_then(|resumed| resumed.local_reply(request.verb, self.now))
         {
             return self
@@ -380,11 +386,13 @@ impl QueueStep<'_> {
             resource: resource.clone(),
             claim,
             number: request.no,
-            // A renewal keeps at most the permits that it names. An exclusive hold keeps all that
-            // it has, since a downgrade or a resize may have changed their number. Any other hold
-            // names its own count. If the capacity shrinks to that count and grows again, the store
-            // treats the hold as exclusive and gives it all permits. This renewal then returns the
-            // extra ones.
+            // A renewal keeps at most the permits that it names. An exclusive hold asks to keep
+            // however many it has now (`all_held_permits`), since a resize or a *downgrade*, which
+            // gives up all permits but one, may have changed their number.
+            //
+            // Any other hold names its own count, which corrects this case: a hold of 2 of 5
+            // permits looks exclusive after a resize to 2, so a resize back to 5 gives it all five.
+            // Its next renewal returns the extra three.
             want: if is_renewal && permits.is_exclusive() {
                 self.driver.all_held_permits()
             } else {
