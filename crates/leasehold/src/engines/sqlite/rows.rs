@@ -158,9 +158,11 @@ pub(super) struct WaiterRow {
     pub(super) claim: ClaimId,
     pub(super) permits: u32,
     pub(super) capacity: u32,
-    /// True if the row is stored so that earlier versions read it as a claim for all permits. They
-    /// would otherwise let a semaphore share a read-write lock's permits: see
-    /// [`Record::hides_note`](leasehold_core::table::Record::hides_note).
+    /// True if the row hides its *note* from clients of version 0.1.0. The note is the waiter's own
+    /// `permits` and `capacity` while another kind of lock uses the name. Those clients would act
+    /// on a semaphore's note by letting the semaphore share a read-write lock's permits, so that it
+    /// loses its limit. Such a note is therefore hidden while a read-write lock is in use or waited
+    /// for: see [`Record::hides_note`](leasehold_core::table::Record::hides_note).
     pub(super) is_hidden: bool,
     pub(super) request_no: ReqNo,
     pub(super) since: Nanos,
@@ -178,8 +180,9 @@ impl WaiterRow {
         self.origin.remaining(self.expires_at, self.ttl, local)
     }
 
-    /// Returns the `permits` column. A hidden row has the capacity added: earlier versions read
-    /// more permits than the capacity as all permits.
+    /// Returns the `permits` column. A hidden row has the capacity added, which `from_row`
+    /// subtracts again. Version 0.1.0 reads more permits than the capacity as a claim for all
+    /// permits, without a note.
     fn stored_permits(&self) -> u32 {
         match self.permits.checked_add(self.capacity) {
             Some(sum) if self.is_hidden => sum,
@@ -355,6 +358,8 @@ impl Rows<'_> {
         self.run(include_str!("sql/update_waiter.sql"), values)
     }
 
+    /// Hides or reveals the note of a queued waiter. That depends on the lock's other claims, so it
+    /// can change as those of a read-write lock come and go.
     pub(super) fn hide_waiter(self, row: &WaiterRow, is_hidden: bool) -> Result<()> {
         let permits = WaiterRow {
             is_hidden,
