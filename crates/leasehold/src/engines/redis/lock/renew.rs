@@ -17,8 +17,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl Locks {
+    /// Sends a renewal. `tokens` is the number of spare tokens that `request` asks for.
     pub(crate) fn renew(self: &Arc<Locks>, request: Request, tokens: u32, conn: Arc<Connection>) {
         let mut claims = self.claims();
+        // `on_follow_up` makes this the claim's latest request, so that no earlier one is resent.
+        // It returns the connections on which a claim request still awaits its reply.
         let has_claim_in_flight = !claims.on_follow_up(&request).is_empty();
         if tokens > 0 {
             claims.mark_handing_off(request.claim);
@@ -43,6 +46,8 @@ impl Locks {
         if is_plain && conn.features().may_batch {
             return self.send_plain_renewal(request, conn);
         }
+        // `false` is `by_source`: Redis gets the script's hash, and its source only after
+        // `NOSCRIPT`.
         self.run(
             self.renew_script(request, tokens, conn),
             SendKind::First,
@@ -81,6 +86,7 @@ impl Locks {
         }
 
         let script = self.renew_script(request, 0, conn);
+        // In both calls, `false` is `by_source`: the full script is tried by its hash first.
         match values.as_deref() {
             // The lock is lost or revoked, or the batch was rejected.
             Ok([Value::Nil]) => self.run(script, SendKind::Resend, false),
@@ -105,6 +111,7 @@ impl Locks {
         );
 
         let handler = |_: &Arc<Locks>, _: Script, _: Result<WireReply, CommandError>| {};
+        // `false` is `by_source`, as in `renew`.
         self.run(
             Script::new(request, conn, call, handler),
             SendKind::First,
@@ -127,8 +134,10 @@ fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
                 tokens,
             }) => (others_wait, tokens),
             Ok(RenewOutcome::Lost) => {
-                // A request for another client's claim does not say which kind of claim it names, so
-                // the claim may still be in a record with permits.
+                // The script knows only mutexes. A semaphore or a read-write lock keeps its holders
+                // in a *record*, which the engine in `permits` serves. This client's own claims in
+                // a record go there directly. But a detached hold of another client is renewed by
+                // its id, which does not show the kind of lock, so that engine must try too.
                 let may_have_permits = locks.permits.get().is_some()
                     && locks.claims().resource(request.claim).is_none();
                 let reply = match may_have_permits {
@@ -136,6 +145,7 @@ fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
                     false => Some(Reply::Renew(Ok(RenewReply::Lost))),
                 };
 
+                // `None` means that the other engine delivers its reply later, as an event.
                 return reply
                     .into_iter()
                     .for_each(|reply| locks.reply(&request, reply));
@@ -150,6 +160,8 @@ fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
             }
         };
 
+    // `wanted` is how many spare tokens were requested. The script drew `token_count`, which may be
+    // fewer.
     let Operation::Renew {
         detached,
         tokens: wanted,

@@ -53,9 +53,10 @@ impl Quorum {
             .filter(|open| open.latest == request.number)?;
         let now = self.runtime.now();
 
-        // Each server's membership record, which says whether it votes, has a minimum for ballots.
-        // The generator learns that minimum before the record is used, so a ballot that is drawn
-        // after reading the records exceeds it.
+        // A server that lost its data has forgotten the ballots that it accepted. So its
+        // *membership record*, which says whether it votes, has a floor that new ballots must
+        // exceed. `membership::update_members` passes the floor to `self.ballots` before `voter`
+        // can return the record, which is why the records are read before the ballot is drawn.
         let voters: Vec<_> = self
             .members
             .iter()
@@ -63,6 +64,8 @@ impl Quorum {
             .collect();
         let ballot = self.ballots.locked().draw(now, 1 + spare);
         open.ballot = Some(ballot);
+        // Until then, `Quorum::claim` lets a retry of this claim skip the waiters' queue: if the
+        // replies get lost, the claim may hold the lock without knowing it.
         open.may_hold_until = now + request.terms.ttl;
 
         let replies = self
@@ -104,9 +107,12 @@ impl Quorum {
 
     /// Requests one server's vote for a claim that a majority of the others has just renewed.
     ///
-    /// This is safe, since the vote only counts from the next renewal on. Its new ballot is
-    /// recorded as the claim's largest, which a release names. So the release also cancels this
-    /// vote request if it is still in flight.
+    /// This is safe because the claim already holds the lock, and a server that votes for another
+    /// claim refuses. The vote changes neither the token nor the holder's deadline: it only counts
+    /// towards the majority of later renewals.
+    ///
+    /// The new ballot is recorded as the claim's largest, which its release names. A server that
+    /// gets the release first treats that ballot as used, and rejects this request as too low.
     pub(super) async fn regain_vote(&self, request: &Request, i: usize) {
         let member = &self.members[i];
         let Ok((conn, membership)) = member.voter(false) else {
@@ -222,7 +228,8 @@ impl VoteRound {
 
     /// Withdraws this round's votes, including those still in flight.
     pub(super) fn withdraw(&self, quorum: &Quorum, request: &Request) {
-        // If a later round has started, its votes stay, and the claim may still hold the lock.
+        // Without votes the claim cannot hold the lock, so `Quorum::claim` queues its next request
+        // as usual. But if a later round has started, that round's votes stay.
         if let Some(open) = quorum
             .claims()
             .get_mut(&request.claim)
