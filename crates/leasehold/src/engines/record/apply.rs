@@ -43,13 +43,17 @@ impl<S: RecordStore> Locks<S> {
         let mut has_conflicted = false;
         for attempt in 0..max_attempts {
             if let Some(blocker) = cached.stored.blocker {
-                // If the blocker is this claim itself, it has three attempts for the step below.
+                // A claim is its own blocker when its turn in the foreign queue has come: it then
+                // holds the lock as a plain mutex. Only the first request can be such a claim,
+                // since `execute` passes each claim of that queue alone.
+                //
+                // If an operator has revoked that mutex, it still names the claim, but no record
+                // can replace it. Each write would conflict, so the claim counts as blocked after
+                // three attempts.
                 if blocker.by != Some(requests[0].claim) || attempt > 2 {
                     return self.blocked_replies(requests, blocker).await;
                 }
-                // The claim's turn in the foreign queue has come, so it holds the lock as a plain
-                // mutex. Continue as if the lock were free: the new record replaces that mutex,
-                // unless an operator has force-released it first.
+                // Continue as if the lock were free: the new record replaces the claim's mutex.
                 let now = cached.stored.now;
                 cached.stored = Stored {
                     now,
@@ -60,7 +64,9 @@ impl<S: RecordStore> Locks<S> {
 
             let before = text::read(&cached.stored)?;
 
-            // Whether this waiter may queue depends on the round-trip time, and a read measures it.
+            // Each waiter's heartbeats compete with the holder's writes, so a slower store admits
+            // fewer waiters (see `admission`). Before turning this one away on too few samples of
+            // the round-trip time, take another with a read.
             if self.needs_sample(&before, &requests[0]) {
                 cached = self.load(name).await?;
                 continue;
@@ -108,6 +114,8 @@ impl<S: RecordStore> Locks<S> {
                     }
                     return Ok(self.make_replies(update, requests, version));
                 }
+                // Only a `create` with a queue entry appends, and this file passes none. So here
+                // and below, `Appended` just carries the current record, like `Conflict`.
                 Write::Appended(stored) | Write::Conflict(stored) => {
                     cached = CachedRecord::from_reply(stored, (sent_at, self.runtime.now()));
                 }
@@ -141,8 +149,8 @@ impl<S: RecordStore> Locks<S> {
         if may_overtake_claim {
             // An earlier request of this claim got no reply, and may still be in flight on a lost
             // connection. A read could miss it, and the release would then find nothing to remove.
-            // A `create` with an empty text acquires nothing, but is ordered after all writes that
-            // the store has received, and returns the record.
+            // A `create` with an empty text and an empty queue entry acquires nothing, but is
+            // ordered after all writes that the store has received, and returns the record.
             let stored = match self.store.create(name, "", "").await? {
                 Write::Done(_) => Stored::absent(),
                 Write::Appended(stored) | Write::Conflict(stored) => stored,
@@ -215,6 +223,8 @@ impl<S: RecordStore> Locks<S> {
             return Ok(reply);
         }
 
+        // The claim may have got its turn in the foreign queue. Without this flag, the engine would
+        // take the `Queued` below for an entry in the record, and clear `in_foreign_queue`.
         if let Some(open) = self.claims.open().get_mut(&request.claim) {
             open.blocked_by_foreign = true;
         }
@@ -309,6 +319,7 @@ impl<S: RecordStore> Locks<S> {
         notifications: &[Notification],
     ) -> Result<Write, Error> {
         if stored.version == 0 {
+            // The empty argument is the queue entry: if the lock is not free, append nothing.
             return self.store.create(name, text, "").await;
         }
 

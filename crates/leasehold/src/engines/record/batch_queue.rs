@@ -52,7 +52,12 @@ pub(super) enum Class {
     Blocking,
 }
 
-/// Which statements a connection may send.
+/// Which statements a connection may send. `Batcher::roles` assigns the roles.
+///
+/// While a client uses one lock, its main connection sends all classes and may wait. With several
+/// locks, that connection keeps the renewals and must not wait. Connection 1 then shares the
+/// ordinary statements, and may wait. If creates can block, connection 1 sends only those, and
+/// statements wait for their rows on connection 2.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Role {
     pub(super) classes: &'static [Class],
@@ -157,6 +162,8 @@ impl Queue {
         &mut self.by_class[class as usize]
     }
 
+    /// Sets whether a lock's next statements are in the class `Renewal`. The engine calls this
+    /// between the lock's requests, so it moves no queued statement.
     pub(super) fn set_renewing(&mut self, name: &ResourceName, is_renewing: bool) {
         if is_renewing {
             self.renewing.insert(name.clone());
@@ -165,7 +172,8 @@ impl Queue {
         }
     }
 
-    /// Gives the statements for a lock priority, including those that are already queued.
+    /// Like `set_renewing`, but also moves the lock's queued statements. For a renewal that arrives
+    /// while an earlier request of its lock is still running.
     pub(super) fn promote(&mut self, name: &ResourceName) {
         if !self.renewing.insert(name.clone()) {
             return;
@@ -196,12 +204,14 @@ impl Queue {
 
     /// True if an idle connection should send the statements of this class now.
     ///
-    /// While another connection is busy, they wait until there are as many as expected, or until
-    /// that batch ends. Otherwise the first task that a batch wakes would use a whole commit for
-    /// its next request, and the other tasks would have to wait for the commit after that.
+    /// Renewals are always due. While another connection is `Busy`, other statements are postponed
+    /// until there are `expected_size` of them, or until a batch ends. Otherwise the first task
+    /// that a batch wakes would use a whole commit for its next request, and the other tasks would
+    /// have to wait for the commit after that.
     ///
-    /// A batch of renewals wakes no task, so nothing waits for it. That wait would separate the
-    /// read of a contended lock from its swap, which other clients would then always overtake.
+    /// A batch of renewals wakes no task, so no statement is postponed for it. Doing so would put a
+    /// whole commit between the read of a contended lock and its compare-and-swap. Other clients
+    /// would change the record in that time, and the swap would keep failing.
     fn is_due(&mut self, class: Class) -> bool {
         let queued = self.by_class[class as usize].len();
         let finished = self.finished;
@@ -215,7 +225,9 @@ impl Queue {
                 || *self.postponed_since[class as usize].get_or_insert(finished) < finished)
     }
 
-    /// The number of queued statements, if more are expected and no renewal is among them.
+    /// The number of queued statements, if the next batch should wait for more: there are fewer
+    /// than `expected_size`, and none is a renewal. `Batcher::gather` yields while this number
+    /// grows.
     pub(super) fn incomplete_size(&self) -> Option<usize> {
         let has_renewals = !self.by_class[Class::Renewal as usize].is_empty();
         Some(self.queued()).filter(|queued| *queued < self.expected_size && !has_renewals)
@@ -267,6 +279,8 @@ impl Queue {
         let is_renewal = |pending: &Pending| self.renewing.contains(&pending.statement.name);
         self.connections[connection] = match &batch.members[..] {
             [] => Activity::Idle,
+            // In this role, `Batcher::send` lets any lone write wait for its row, whether or not it
+            // is the solo statement. A load takes no row lock.
             [only] if role.may_wait && only.statement.is_write() => Activity::Waiting,
             members if members.iter().all(is_renewal) => Activity::Renewing,
             _ => Activity::Busy,

@@ -1,4 +1,7 @@
-//! Lease expiry in stores without a clock: each client measures leases with its own clock.
+//! Lease expiry in stores whose reads do not report a reliable current time.
+//!
+//! Each client measures leases with its own clock. If the store timestamps its writes, as
+//! ZooKeeper, Kubernetes and object storage do, those timestamps can prove an earlier expiry.
 //!
 //! A lock's record has a lease for each holder and for each waiter's queue entry. Their ends are
 //! stored as offsets from the record's last write, and a reader does not know when that write was.
@@ -54,14 +57,16 @@ pub(crate) struct StoreTimes {
 }
 
 impl StoreTimes {
-    /// True if reading the store's clock is worth its cost, because it would probably show that a
-    /// lease expires sooner than this client has measured. `stamp` is the lease's end by the
-    /// store's clock, and `remaining` is what is left of it by this client's measurement. A live
-    /// holder renews long before its lease ends, so its contenders need not read the clock.
+    /// True if reading the store's clock, which costs a write, would probably show that a lease has
+    /// expired, or expires soon and much earlier than this client has measured. `stamp` is the
+    /// lease's end by the store's clock, and `remaining` is what is left of it by this client's
+    /// measurement. A live holder renews long before its lease ends, so its contenders need not
+    /// read the clock.
     pub(crate) fn is_overdue(&self, stamp: Instant, remaining: Duration) -> bool {
         // A waiter looks at the record again within 10 s, the longest heartbeat interval. A later
         // expiry can wait until then.
         let soon = Duration::from_secs(11);
+        // While the lease lasts, a smaller gain is not worth the write.
         let min_gain = Duration::from_secs(3);
 
         match stamp.since(self.likely_now) {
@@ -138,6 +143,9 @@ impl LeaseTracker {
     }
 
     /// Like `measure`, for a store that timestamps writes. `stored.time_base` must be `stored.now`.
+    ///
+    /// `now` and each `end` are on this client's clock. `times`, the stamps and `expiry` are on the
+    /// store's.
     pub(crate) fn measure_with_clock(
         &self,
         name: &ResourceName,
@@ -163,9 +171,9 @@ impl LeaseTracker {
             |_, end, stamp| {
                 let end = end + age;
 
-                // A stamp from an earlier write and the time of the last write both give an upper
-                // bound on the expiry, so the earlier of the two is safe. `carried` is the first of
-                // these bounds, and `fresh` the second.
+                // There are two upper bounds on the expiry, and the earlier one is safe. `carried`
+                // is the time in the lease's stamp (`Stamp::At`; the other kind is only for etcd).
+                // `fresh` is the time of the last write plus the lease's offset in the record.
                 let carried = if let Some(Stamp::At(expiry)) = *stamp {
                     Some(expiry)
                 } else {
@@ -177,20 +185,24 @@ impl LeaseTracker {
                 };
 
                 *stamp = Some(Stamp::At(expiry));
+                // The store's clock shows at least `times.now`, which bounds the time left.
                 end.min(translate(expiry, times.now, now))
             },
         )
     }
 
     /// True if reading the store's clock would probably shorten a lease of the last record seen.
+    /// Applies `StoreTimes::is_overdue` to each lease, and also covers those measured as expired.
     pub(crate) fn is_overdue(&self, name: &ResourceName, now: Instant, times: StoreTimes) -> bool {
         let is_overdue = |lease: &SeenLease| {
             let Some(Stamp::At(expiry)) = lease.stamp else {
                 return false;
             };
 
-            // The second condition is for a lease that probably expired more than 2 s earlier than
-            // measured. That matters because its `lock_delay` counts from the expiry.
+            // The second condition compares how long ago the lease expired: by this client's
+            // measurement on the left, and by the estimate of the store's time on the right. Its
+            // `lock_delay` counts from the expiry, so a reading would end that delay sooner. A gain
+            // of up to 2 s is not worth the write.
             let expired_for = times.likely_now.since(expiry);
             times.is_overdue(expiry, lease.end.since(now))
                 || now.since(lease.end) + Duration::from_secs(2) < expired_for
@@ -298,9 +310,10 @@ impl LeaseTracker {
             .iter()
             .all(|holder| holder.state() == HoldState::Cooldown)
         {
-            // Only cooldowns are left. A client that tries once cannot measure them, and succeeds
-            // only once the record is gone, so the record should go on time. But waiters keep their
-            // order only while it exists.
+            // Only *cooldowns* are left: holds that have ended, but still block the lock for
+            // `min_hold` or `lock_delay`. A non-blocking acquire cannot wait to measure them, so
+            // the store should delete the record when they end. But waiters keep their order only
+            // while it exists.
             return Some(if view.waiters.is_empty() {
                 Retention::Exactly(duration)
             } else {
