@@ -147,6 +147,8 @@ impl BatchDatabase for MysqlOpener {
         if !statement.is_write() {
             let rows = self.query(link, &select_sql("name = ?"), name()).await?;
             let stored = rows.first().map_or(Ok(Stored::absent()), parse_row)?;
+            // Reads share the result type of writes. `Conflict` is the variant for "nothing was
+            // written, and this is the current record".
             return Ok(Write::Conflict(stored));
         }
 
@@ -200,9 +202,15 @@ fn select_sql(condition: &str) -> String {
 
 impl RecordStore for Mysql {
     const NAME: &'static str = "mysql";
+    /// A *fallback* uses this database while Redis is down, and keeps a record here that decides
+    /// which of the two is in use. That needs the server's time with each read, and rows that do
+    /// not expire.
     const CAN_ARBITRATE_FALLBACK: bool = true;
     const MAX_POLL_SIZE: usize = MAX_BATCH_SIZE;
 
+    /// Returns a statement for the user's own transaction. It fails unless the claim holds the
+    /// lock, and locks the row, so that no other client acquires the lock before that transaction
+    /// ends.
     fn transaction_check(&self) -> Option<String> {
         Some(include_str!("sql/holds.sql").replace("{writable}", WRITABLE))
     }
@@ -289,6 +297,8 @@ fn parse_row(row: &Row) -> Result<Stored, Error> {
         column::<u64>(row, index).map(|micros| Instant::from_nanos(micros.saturating_mul(1000)))
     };
     let version = column::<u64>(row, 0)? * TOKENS_PER_WRITE;
+    // The record's tokens count from the write that stored its text. That is older than `version`
+    // if waiters have since appended queue entries, which also draws a new version.
     let token_base = column::<u64>(row, 4)? * TOKENS_PER_WRITE;
 
     Ok(Stored {
@@ -410,6 +420,9 @@ impl MysqlOpener {
         .await
         .map_err(to_error)?;
         if settings.is_galera {
+            // A client's connections may reach different nodes of a Galera cluster, so each
+            // statement must wait until its node has applied the earlier writes. The server must
+            // also not retry a write by itself, which would reuse versions.
             let sql = literals::fill(include_str!("sql/galera.sql"), &[]);
             conn.query_drop(sql).await.map_err(to_error)?;
         }
@@ -487,6 +500,8 @@ async fn write_and_verify(conn: &mut Conn, write: &Statement) -> Result<Option<u
     };
 
     let version = number * TOKENS_PER_WRITE;
+    // MySQL returns no result per row, so `put` reports each write's new version in a session
+    // variable, the *log*. Its key is the write's index in the batch, and this batch has only one.
     let logged = put::parse_log(&log).and_then(|log| log.get(&0).copied());
     // The statement logs its outcome only for a row that exists. The create inserts a new one if
     // another client has just deleted the empty row as unused.
