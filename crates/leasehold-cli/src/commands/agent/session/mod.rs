@@ -4,9 +4,13 @@
 //! that, `supervisor` watches the holds and the client's process. A request's `read_at` is when the
 //! agent read it: the time left on a lease is reported from that instant.
 //!
-//! Here a *claim* is a wait, a hold or a watch, known by the id of the request that started it. A
-//! *worker* belongs to a hold that was resumed from a ticket. To *abandon* a hold is to release it
-//! without its client's request.
+//! Here a *claim* is a wait, a hold or a watch, known by the id of the request that started it. To
+//! *abandon* a hold is to release it without its client's request.
+//!
+//! `detach` leaves a hold's locks in the store, and returns a *ticket*: a string with which another
+//! process can `resume` them. The client that does so is the ticket's *worker*. A job queue may
+//! deliver a ticket twice, so a worker also holds the *ticket's mutex*, a separate lock that keeps
+//! a second worker out.
 
 mod handover;
 mod hello;
@@ -449,7 +453,9 @@ impl Session {
         let hold_id = req.hold;
         let removed = self.claims.borrow_mut().remove(hold_id);
         let Some(SessionClaim::Holding(mut hold)) = removed else {
-            // The hold may have been detached by a client that then stopped waiting for its ticket.
+            // A client that stops waiting for the response to `detach` sends a `release`, whose id
+            // is no longer known here. It will never read the ticket, so release the detached
+            // locks, which would otherwise stay until they expire.
             if removed.is_none() {
                 self.undo_detach(hold_id, read_at);
             }
@@ -459,9 +465,13 @@ impl Session {
 
         let remaining = self.time_left(hold_id, &mut hold, read_at);
         let session = Rc::clone(self);
-        // This lets the next `resume` of this process wait for the release of the ticket's mutex.
+        // The ticket's mutex is released in the task below. If this process resumes the ticket
+        // again before that, it must wait for the release instead of reporting another worker.
         hold.worker().inspect(|worker| worker.announce_exit());
 
+        // `Done` and `Released` differ only for a hold that was resumed with `keep_on_failure`.
+        // `Done` releases its locks, while `Released` frees only the ticket's mutex, so that the
+        // job can be retried.
         let ending = if remaining.is_zero() {
             HoldEnd::Lost
         } else if req.done {
