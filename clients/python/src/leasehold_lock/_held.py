@@ -47,8 +47,9 @@ class BaseHeld:
         grant = hold.grant_message
         self.name = hold.name
         self.token = int(grant["token"])
-        """The fencing token: larger than that of every earlier grant. To protect a write, use
-        `fence`, which also tells two holders with equal tokens apart."""
+        """The fencing token: larger than that of every earlier grant, unless the store has lost
+        writes. To protect a write, use `fence`, which also tells two holders with equal tokens
+        apart."""
         self.tokens: dict[str, int] = {}
         """The token of each lock, if several are held at once."""
         if "tokens" in grant:
@@ -150,10 +151,16 @@ class Held(BaseHeld):
 
     def on_lost(self, callback: Callback) -> Callback:
         """Call back once, in a thread of its own, if the lock is lost or has been."""
-        # The deadline of an unwatched hold may have passed although the agent has renewed the lock.
-        # Update it first, except with `silence`, where only the user's own checks may count.
-        if not self._hold.is_watched and not self._hold.remaining() and self._hold.silence is None:
+        # The first callback makes the client watch the hold's deadline. Until then, only a check
+        # updates the deadline, so it may have passed although the agent has renewed the lock. The
+        # callback would then report a false loss.
+        may_be_outdated = not self._hold.is_watched and not self._hold.remaining()
+
+        # With the option `silence`, the hold ends unless the user checks it regularly. A refresh
+        # would count as such a check.
+        if may_be_outdated and self._hold.silence is None:
             run(self._hold.refresh())
+
         self._hold.on_lost(callback)
         return callback
 
@@ -180,6 +187,7 @@ class Held(BaseHeld):
         """Release this hold, from any thread. Raise `Lost` if it was lost before."""
         release(self._hold)
 
+        # Even this handle can fence an async connection. Raise if such a call was never awaited.
         require_awaited(self._hold)
         if self._hold.state is LOST:
             raise self._hold.error()
@@ -256,20 +264,20 @@ class AsyncHeld(BaseHeld):
 
         require_awaited(self._hold)
         if self._hold.state is LOST:
-            raise self._informing(self._hold.error())
+            self._exempt_task_from_cancellation()
+            raise self._hold.error()
 
     async def _run(self, flow: Flow[R]) -> R:
         try:
             return await run_async(flow)
-        except Lost as error:
-            self._informing(error)
+        except Lost:
+            self._exempt_task_from_cancellation()
             raise
 
-    def _informing(self, error: Lost) -> Lost:
-        """Spare this task the cancellation: it knows of the loss, and may clean up."""
+    def _exempt_task_from_cancellation(self) -> None:
+        """Keep the loss from cancelling this task, which gets `Lost` and may have to clean up."""
         if self._hold.state is LOST:
             self._hold.informed += (id(asyncio.current_task()),)
-        return error
 
 
 def _min_left_seconds(min_left: Duration) -> float:
@@ -293,6 +301,7 @@ def release(hold: Hold) -> None:
         if is_orphaned:
             run(handover.free(hold, hold.pool.for_thread))
 
+        # Wait until the `LockListener`s have seen the events of this hold.
         if hold.report:
             run(hold.report.flush())
     except BaseException:
