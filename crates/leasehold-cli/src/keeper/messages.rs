@@ -127,12 +127,18 @@ impl CommandOutcome {
     pub fn has_completed_job(self, failure_is_done: bool) -> bool {
         match self {
             CommandOutcome::Exited(0) => true,
-            // A shell reports a child that a signal terminated as 128 + the signal.
-            CommandOutcome::Exited(129..=159) => false,
-            // On Windows, these are the codes of a crash and of Ctrl-C.
-            CommandOutcome::Exited(code) if code as u32 >> 16 == 0xC000 => false,
-            CommandOutcome::Exited(_) => failure_is_done,
+            CommandOutcome::Exited(code) => failure_is_done && !is_abnormal_exit(code),
             CommandOutcome::Killed(_) | CommandOutcome::NotStarted(_) => false,
         }
     }
+}
+
+/// Returns true if an exit code says that a process was killed or has crashed.
+pub fn is_abnormal_exit(code: i32) -> bool {
+    // A shell reports a child that a signal terminated as 128 + the signal.
+    let is_signal = (129..=159).contains(&code);
+    // On Windows, these are the codes of a crash and of Ctrl-C.
+    let is_windows_exception = code as u32 >> 16 == 0xC000;
+
+    is_signal || is_windows_exception
 }

@@ -189,6 +189,9 @@ impl App {
 }
 
 /// Suspends the job. Returns when the shell resumes it, or at once if no shell can.
+///
+/// In raw mode, Ctrl-Z arrives as a key and stops no process. `whole_group` then also stops the
+/// job's other processes, as the terminal would have done.
 fn suspend(screen: Option<&mut Screen>, whole_group: bool) -> Option<Result<Code, Fault>> {
     if screen.is_some() {
         screen::restore();

@@ -2,10 +2,13 @@
 //!
 //! Only the run's own locks are released. One from `--claim` stays held, and one of an outer run is
 //! left to that run. Each result becomes a *label* for the field `release` of `--report`.
+//!
+//! With `--min-hold`, a release starts a cooldown, so that no other host repeats the job. A run
+//! whose job is unfinished skips the cooldown, so that another host can do the job.
 
 use super::plan::RunPlan;
 use super::report::RunReport;
-use crate::keeper::messages::CommandOutcome;
+use crate::keeper::messages::{CommandOutcome, is_abnormal_exit};
 use crate::lease::acquire::LockClient;
 use crate::lease::set::{Lease, LeaseSet, LeaseSource};
 use crate::os::now;
@@ -104,8 +107,9 @@ pub fn exit_notices(plan: &RunPlan, set: &LeaseSet, report: &RunReport, code: Co
     });
 
     if report.lost.is_some() {
-        // If the run also uses locks that it does not own, the lost one may be among those. Then
-        // only an own lock that has really ended gets a notice.
+        // `for_loss` assumes that the loss is among the guards that it gets, and may report them
+        // all. If the run also uses locks that it does not own, the loss may be among those
+        // instead. Then only an own lock that has really ended is passed.
         let owns_all = set
             .iter()
             .all(|lease| matches!(lease.source, LeaseSource::Own(_)));
@@ -116,8 +120,8 @@ pub fn exit_notices(plan: &RunPlan, set: &LeaseSet, report: &RunReport, code: Co
     let was_killed = match report.command {
         Some(CommandOutcome::Killed(signal)) => signal != SIGPIPE,
         // A shell exits with 128 plus the signal that killed its command.
-        Some(end @ CommandOutcome::Exited(code)) => {
-            !end.has_completed_job(true) && ![128 + SIGPIPE, 128 + INTERRUPT].contains(&code)
+        Some(CommandOutcome::Exited(code)) => {
+            is_abnormal_exit(code) && ![128 + SIGPIPE, 128 + INTERRUPT].contains(&code)
         }
         _ => false,
     };
@@ -160,6 +164,7 @@ async fn release(
                 // that step has the rest of the current lease.
                 let _ = timeout(RELEASE_TIMEOUT, guard.detach()).await;
             }
+            // The lock is either that of an outer run with `--on-lost warn`, or from `--claim`.
             return Some(if report.joined { "joined" } else { "kept" });
         }
         LeaseSource::Outer(_) => return Some("joined"),
@@ -244,14 +249,16 @@ async fn release_guard(
     }
 }
 
+/// Releases the lock as if on behalf of a dead holder, since that call sets the cooldown itself.
 async fn release_without_cooldown(
     client: &Client,
     guard: &Guard,
     outages: &OutageReporter,
 ) -> Result<Released, Error> {
     let claimed = client.detached_hold(guard.resource(), guard.claim())?;
+    let cooldown = Duration::ZERO;
     claimed
-        .release_abandoned_retrying(Duration::ZERO, |error| is_outage(error, outages))
+        .release_abandoned_retrying(cooldown, |error| is_outage(error, outages))
         .await
 }
 
