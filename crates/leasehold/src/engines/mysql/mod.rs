@@ -72,6 +72,8 @@ pub(crate) async fn connect_with_credentials(
 
     let claims = Claims::new(context.events.clone());
     let opener = Arc::new(MysqlOpener::new(target, context.runtime(), claims.clone()));
+    // The batcher takes one opener for its first connection, and one for the others. On MySQL, all
+    // connections are alike.
     let store = Mysql {
         batcher: Batcher::new(Arc::clone(&opener), opener, context.runtime(), &claims),
     };
@@ -114,7 +116,9 @@ struct Mysql {
 }
 
 impl BatchDatabase for MysqlOpener {
-    /// An insert waits for a gap lock, which no statement can skip.
+    /// A batch skips the rows that other transactions have locked. But an insert may also wait for
+    /// a lock on the gap between two rows, which cannot be skipped. The batcher therefore keeps
+    /// creates apart from renewals.
     const CREATES_CAN_BLOCK: bool = true;
 
     /// If the server may have closed the session while this process was suspended, it is replaced
@@ -297,8 +301,8 @@ fn parse_row(row: &Row) -> Result<Stored, Error> {
         column::<u64>(row, index).map(|micros| Instant::from_nanos(micros.saturating_mul(1000)))
     };
     let version = column::<u64>(row, 0)? * TOKENS_PER_WRITE;
-    // The record's tokens count from the write that stored its text. That is older than `version`
-    // if waiters have since appended queue entries, which also draws a new version.
+    // A waiter can join the queue by appending a line to the record. That draws a new version, but
+    // must not change the holders' tokens. So they count from the last write of the whole text.
     let token_base = column::<u64>(row, 4)? * TOKENS_PER_WRITE;
 
     Ok(Stored {
@@ -409,7 +413,8 @@ impl MysqlOpener {
         let setup_sql = self.setup_sql(settings);
         let to_error = |error| errors::statement_error(error, &setup_sql);
 
-        // A role or the server may have different defaults.
+        // A role or the server may have different defaults. The lock timeouts of one second limit
+        // how long a blocked statement delays the other requests on this connection.
         conn.query_drop("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
             .await
             .map_err(to_error)?;
@@ -462,9 +467,11 @@ impl MysqlOpener {
     }
 
     /// Advances the auto-increment counter to the server's clock, so that tokens increase even if
-    /// the table was lost. For that it writes a row under a name that no lock has. It then tests a
-    /// create and a swap on that row, and returns whether the server numbers writes in the way that
-    /// [`put`] requires.
+    /// the table was lost. For that it writes a row under a name that no lock has.
+    ///
+    /// Returns whether the server is suitable. Tokens increase only if each upsert draws a larger
+    /// auto-increment number, even when it updates an existing row. A create and a swap on the same
+    /// row test this.
     async fn raise_counter(&self, conn: &mut Conn) -> Result<bool, MyError> {
         // The name is unique to this call, since connections of one client may do this at the same
         // time.

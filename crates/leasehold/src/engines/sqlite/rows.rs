@@ -158,10 +158,13 @@ pub(super) struct WaiterRow {
     pub(super) claim: ClaimId,
     pub(super) permits: u32,
     pub(super) capacity: u32,
-    /// True if the row hides its *note* from clients of version 0.1.0. The note is the waiter's own
-    /// `permits` and `capacity` while another kind of lock uses the name. Those clients would act
-    /// on a semaphore's note by letting the semaphore share a read-write lock's permits, so that it
-    /// loses its limit. Such a note is therefore hidden while a read-write lock is in use or waited
+    /// True if the row hides its *note* from clients of version 0.1.0.
+    ///
+    /// A lock has one capacity at a time. A claim for 1 of 5 permits therefore waits behind a mutex
+    /// as 1 of 1. Its note keeps the original "1 of 5", which applies once the mutex is released.
+    ///
+    /// Version 0.1.0 would use a semaphore's note to admit it as a reader of a read-write lock, so
+    /// that the semaphore loses its limit. The note is hidden while such a lock is in use or waited
     /// for: see [`Record::hides_note`](leasehold_core::table::Record::hides_note).
     pub(super) is_hidden: bool,
     pub(super) request_no: ReqNo,
@@ -466,8 +469,11 @@ fn read_origin(row: &Row<'_>, column: usize) -> Result<RowOrigin> {
 
 fn read_token(row: &Row<'_>, column: usize) -> Result<Token> {
     let number: i64 = row.get(column)?;
-    let number = u64::try_from(number).unwrap_or(0);
-    Token::new(0, number).ok_or_else(|| corrupt_column(column, Type::Integer))
+    let corrupt = || corrupt_column(column, Type::Integer);
+
+    // The file stores only a token's counter. Its epoch is always 0.
+    let counter = u64::try_from(number).map_err(|_| corrupt())?;
+    Token::new(0, counter).ok_or_else(corrupt)
 }
 
 fn parse_column<T: FromStr>(row: &Row<'_>, column: usize) -> Result<T> {

@@ -96,6 +96,7 @@ pub(crate) fn client_config_from_pem(
         .map_err(|error| {
             Error::unsupported("this build has no TLS version to offer").caused_by(error)
         })?;
+    // rustls calls every custom verifier dangerous. Ours implements each level of `Verify`.
     let builder = builder
         .dangerous()
         .with_custom_certificate_verifier(verifier);
