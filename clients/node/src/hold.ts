@@ -113,6 +113,7 @@ export class Hold implements Held, Subscriber {
     this.#claims = grant.claims;
     if (grant.tokens) this.tokens = parseTokens(grant.tokens);
 
+    // Only the response to a `resume` names the lock, since its caller has just a ticket.
     const isResumed = grant.name !== undefined;
     if (isResumed) {
       this.#spec = grant;
@@ -346,7 +347,8 @@ export class Hold implements Held, Subscriber {
         if (waits) connection.unref();
         warnOf(response);
 
-        // `for_ms` is the time that the hold had left at its release.
+        // `for_ms` is the time that the hold had left at its release. A lock that is gone before
+        // its deadline cannot have expired, so the store has lost it.
         const wasGone = response.for_ms === 0;
         if (wasGone && now() < this.#lease.deadline) {
           this.#lose("store", "the store no longer had it at its release");
@@ -413,6 +415,7 @@ export class Hold implements Held, Subscriber {
     const sendsCheck = isTooShort || lease.isCheckDue(at);
     if (sendsCheck) this.#sendCheck(protocol.checkRequest(this.#id));
 
+    // Block only while a check is pending, and for at most `GRACE_TIMEOUT` after it was sent.
     const until = lease.responseDeadline;
     const isSettled = (): boolean => !lease.isChecking || lease.isOver;
     if (until > at) this.#connection.blockUntil(isSettled, until - now());
@@ -422,7 +425,7 @@ export class Hold implements Held, Subscriber {
     if (left > 0 || this.#isOver()) return left;
 
     // The deadline has passed. If this process was paused during this very call, the agent may have
-    // renewed the lock, so start again, which sends one late check.
+    // renewed the lock, so start again, which sends one late check and therefore does not recurse.
     if (!sendsCheck && lease.isCheckDue(now())) return this.#currentLeft(needed);
     this.#expire();
     return 0;
@@ -496,7 +499,8 @@ export class Hold implements Held, Subscriber {
     if (this.#isOver()) return;
 
     if (this.#lease.isCheckDue(at)) this.#sendCheck(protocol.checkRequest(this.#id));
-    // A hold expires at its deadline, or at the end of the grace period after a pause.
+    // A hold expires at its deadline. If a pause of this process has delayed the check, its
+    // response gets `GRACE_TIMEOUT` to arrive, even past the deadline.
     if (at < this.#lease.expiresAt) this.#schedule();
     else this.#expire();
   }

@@ -46,7 +46,8 @@ impl Driver {
             return Err(Error::config(message).with_resource(&spec.resource));
         };
 
-        // A downgrade is a renewal for fewer permits than the claim holds.
+        // A downgrade is a renewal for fewer permits than the claim holds. It reserves no tokens
+        // for hand-offs inside the client.
         let renewal = Operation::Renew {
             detached: false,
             tokens: 0,

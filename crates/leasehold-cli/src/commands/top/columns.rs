@@ -195,14 +195,14 @@ pub fn fit_columns(width: u16, cells: &[Cells]) -> Vec<Column> {
     // The name and the holder share the remaining width. The name gets what it needs, up to half of
     // it, or more if the holders are short.
     let shared_width = MIN_NAME_WIDTH.min(width) + spare + if has_holder { min_holder } else { 0 };
-    let name = match has_holder {
-        true => max_width(Field::Name).clamp(
-            MIN_NAME_WIDTH,
-            (shared_width / 2)
-                .max(shared_width.saturating_sub(max_width(Field::Holder)))
-                .clamp(MIN_NAME_WIDTH, shared_width - min_holder),
-        ),
-        false => shared_width,
+    let name = if has_holder {
+        let unused_by_holder = shared_width.saturating_sub(max_width(Field::Holder));
+        let max_name_width = (shared_width / 2)
+            .max(unused_by_holder)
+            .clamp(MIN_NAME_WIDTH, shared_width - min_holder);
+        max_width(Field::Name).clamp(MIN_NAME_WIDTH, max_name_width)
+    } else {
+        shared_width
     };
 
     let mut columns = vec![Column {

@@ -1,4 +1,7 @@
-//! Parses a `mysql:` URL.
+//! The server and the login that a `mysql:` URL names, as options of the driver.
+//!
+//! `StoreUrl` first takes the options that all stores share, including those that relax TLS. This
+//! file reads MySQL's own options, and leaves the rest to the driver.
 
 use super::SCHEMA;
 use crate::engines::record::statements::one_line;
@@ -42,7 +45,7 @@ impl Target {
     /// Parses a URL. Errors never include it, since it may contain a password.
     pub(super) fn parse(url: &str) -> Result<Target, Error> {
         let mut parsed = StoreUrl::parse(url, EXTRA_OPTIONS)?;
-        let encrypted = parsed.wants_tls(wants_tls(&parsed)?)?;
+        let encrypted = parsed.wants_tls(mysql_options_require_tls(&parsed)?)?;
 
         if parsed.hosts.contains(',') {
             return Err(Error::config(
@@ -58,12 +61,13 @@ impl Target {
         };
         let port = port.unwrap_or(3306);
 
-        let decode = |encoded: &str| percent_decode_str(encoded).decode_utf8_lossy().into_owned();
+        let decode_lossy =
+            |encoded: &str| percent_decode_str(encoded).decode_utf8_lossy().into_owned();
         let database = parsed
             .path
             .split('/')
             .nth(1)
-            .map(decode)
+            .map(decode_lossy)
             .filter(|name| !name.is_empty());
         if database.is_none() {
             return Err(Error::config(
@@ -78,9 +82,10 @@ impl Target {
             OptsBuilder::from_opts(driver_options.map_err(|error| option_error(url, error))?)
                 .ip_or_hostname(&*name)
                 .tcp_port(port)
-                .user(Some(decode(user)).filter(|user| !user.is_empty()))
-                .pass(password.map(decode))
+                .user(Some(decode_lossy(user)).filter(|user| !user.is_empty()))
+                .pass(password.map(decode_lossy))
                 .db_name(database)
+                // The driver would otherwise reconnect to a local server through its Unix socket.
                 .prefer_socket(false)
                 .client_found_rows(false)
                 .tcp_nodelay(true)
@@ -196,7 +201,9 @@ fn option_error(url: &str, error: UrlError) -> Error {
     }
 }
 
-fn wants_tls(parsed: &StoreUrl) -> Result<bool, Error> {
+/// Reads `ssl-mode` and `sslaccept`. The values `PREFERRED` and `accept_invalid_certs` are valid
+/// too, but never arrive here, because `StoreUrl` has taken them.
+fn mysql_options_require_tls(parsed: &StoreUrl) -> Result<bool, Error> {
     let ssl_accept = parsed.get("sslaccept").map(str::to_ascii_lowercase);
     let mode = parsed
         .get("ssl-mode")
@@ -238,6 +245,8 @@ fn with_tls(builder: OptsBuilder, parsed: &StoreUrl) -> Result<OptsBuilder, Erro
         .with_root_certs(roots)
         .with_client_identity(identity);
 
+    // `VERIFY_CA` accepts any host name, but only with a CA file. With the system's roots, every
+    // publicly signed certificate would pass.
     let mode = parsed.get("ssl-mode").unwrap_or_default();
     let any_host =
         mode.replace('-', "_").eq_ignore_ascii_case("VERIFY_CA") && parsed.ca_file().is_some();

@@ -191,7 +191,8 @@ impl ServerCertVerifier for CertificateVerifier {
 
         let host = self.name.as_ref().unwrap_or(host);
         if self.verify == Verify::All && self.trusted.is_empty() {
-            // With the system's roots, only subject alternative names count.
+            // Without a CA file, only subject alternative names count. `matches_host` alone would
+            // also accept the subject's common name.
             verify_server_name(&ParsedCertificate::try_from(cert)?, host)?;
         }
         if self.verify == Verify::Chain || matches_host(cert, host) {

@@ -10,7 +10,12 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
 
-/** Reports one attempt to the listeners that a client had when it began. */
+/**
+ * Reports one attempt to the listeners that a client had when it began.
+ *
+ * <p>{@link LockListener} has two sets of methods, so most events call two: a simple one that gets
+ * the lock's name, and a detailed one that gets the {@link LockAttempt}.
+ */
 final class Report {
   /** The work inside a call such as {@code withLock}. Closing it reports the end of that work. */
   interface Scope extends AutoCloseable {
@@ -75,6 +80,7 @@ final class Report {
   }
 
   private void fail(Failure failure, String cause) {
+    // A failed resume never learns its names, so only the detailed method can report it.
     if (endWait(cause) && !attempt.names.isEmpty()) {
       emit(listener -> listener.onFailed(name(), failure, attempt.waitTime));
     }
@@ -94,6 +100,7 @@ final class Report {
       return Failure.UNSUPPORTED;
     }
 
+    // IllegalStateException means a closed client or a cancelled future.
     boolean isCancelled =
         error instanceof IllegalStateException || error instanceof InterruptedException;
     return isCancelled ? Failure.CANCELLED : Failure.OTHER;
@@ -128,7 +135,10 @@ final class Report {
   /** Notes the response to the release or the detach. It calls no listener. */
   void onEndResponse(Message response) {
     isDetached = response.has("ticket");
-    if (response.validity() > 0 && !response.has("warnings")) {
+
+    // Without validity, the lock was already lost. With a warning, the store has not confirmed.
+    boolean isConfirmed = response.validity() > 0 && !response.has("warnings");
+    if (isConfirmed) {
       attempt.releaseTime = Clock.since(endSent);
     }
   }

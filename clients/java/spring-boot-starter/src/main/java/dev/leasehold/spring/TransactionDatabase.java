@@ -92,6 +92,7 @@ final class TransactionDatabase {
    */
   String id() {
     String url = template.execute((Connection connection) -> connection.getMetaData().getURL());
+    // The schema follows `?` or `&`, depending on its position, which must not change the ID.
     return OPTIONS.matcher(String.valueOf(url)).replaceAll("").replace('&', '?');
   }
 
