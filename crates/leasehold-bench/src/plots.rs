@@ -194,11 +194,12 @@ fn draw_bars(path: &Path, title: &str, groups: &[&GroupRuns]) -> Result<(), Erro
     let width = 0.86 / kinds.len() as f64;
     for (index, runs) in groups.iter().enumerate() {
         for (slot, kind) in kinds.iter().enumerate() {
-            let ratios = match *kind == runs.group.baseline() {
-                true => vec![1.0],
-                false => runs.ratios(*kind, runs.group.baseline(), |outcome| {
+            let ratios = if *kind == runs.group.baseline() {
+                vec![1.0]
+            } else {
+                runs.ratios(*kind, runs.group.baseline(), |outcome| {
                     metric.value(outcome)
-                }),
+                })
             };
             let Some(stats) = spread(&ratios) else {
                 continue;

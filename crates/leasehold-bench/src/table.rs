@@ -136,9 +136,10 @@ fn row(runs: &GroupRuns, kind: Kind) -> Vec<String> {
         _ => median(&values),
     };
     let mut row = vec![kind.name().to_owned(), value];
-    row.push(match kind == group.baseline() {
-        true => "1".into(),
-        false => ratio(&runs.ratios(kind, group.baseline(), |outcome| metric.value(outcome))),
+    row.push(if kind == group.baseline() {
+        "1".into()
+    } else {
+        ratio(&runs.ratios(kind, group.baseline(), |outcome| metric.value(outcome)))
     });
     if metric == Metric::Latency {
         row.push(time(

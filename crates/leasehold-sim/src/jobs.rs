@@ -402,9 +402,12 @@ impl JobTask {
             // acquire is dropped without another poll.
             let mut was_polled = false;
 
-            return poll_fn(|context| match std::mem::replace(&mut was_polled, true) {
-                false => acquire.as_mut().poll(context).map(Some),
-                true => Poll::Ready(None),
+            return poll_fn(|context| {
+                if std::mem::replace(&mut was_polled, true) {
+                    Poll::Ready(None)
+                } else {
+                    acquire.as_mut().poll(context).map(Some)
+                }
             })
             .await;
         }

@@ -50,9 +50,10 @@ impl fmt::Display for Timeline<'_> {
             let Ok(lane) = hosts.binary_search(&event.host) else {
                 continue;
             };
-            let indent = match has_lanes {
-                true => format!("{:LANE_WIDTH$}", "|").repeat(lane),
-                false => format!("client {:<4}", event.host),
+            let indent = if has_lanes {
+                format!("{:LANE_WIDTH$}", "|").repeat(lane)
+            } else {
+                format!("client {:<4}", event.host)
             };
             writeln!(f, "{:9.3} {indent}| {}", event.at.as_secs_f64(), event.text)?;
         }

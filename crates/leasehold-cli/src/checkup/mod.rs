@@ -18,9 +18,10 @@ use leasehold::diagnose::{Finding, diagnose, diagnose_read_only};
 pub fn run_checks(store: &Store, read_only: bool) -> Result<Vec<Finding>, Fault> {
     let runtime = new_runtime().map_err(os_fault)?;
     let url = store.current_url();
-    let mut findings = match read_only {
-        true => runtime.block_on(diagnose_read_only(&url, store.fallback()))?,
-        false => runtime.block_on(diagnose(&url, store.fallback()))?,
+    let mut findings = if read_only {
+        runtime.block_on(diagnose_read_only(&url, store.fallback()))?
+    } else {
+        runtime.block_on(diagnose(&url, store.fallback()))?
     };
 
     findings.extend(host::checks());

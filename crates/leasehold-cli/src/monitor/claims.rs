@@ -156,10 +156,14 @@ impl TrackedClaim {
         // have ended suggests an expiry. A release with a `min_hold` as long as the TTL looks the
         // same, unless a renewal had moved the end of the lease.
         let has_same_end = self.info.state != ClaimState::Cooldown && is_near(self.lease_end, end);
-        match has_same_end {
-            true if self.was_renewed => ClaimEnd::Lost.due_to(EndCause::Expired),
-            true => ClaimEnd::Unknown.into(),
-            false => Ending::determine(self, interval),
+        if !has_same_end {
+            return Ending::determine(self, interval);
+        }
+
+        if self.was_renewed {
+            ClaimEnd::Lost.due_to(EndCause::Expired)
+        } else {
+            ClaimEnd::Unknown.into()
         }
     }
 

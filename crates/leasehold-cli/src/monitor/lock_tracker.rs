@@ -147,9 +147,10 @@ impl LockTracker {
 
         // This comes after the holds, which show whether a wait has ended with a grant.
         self.update_waiters(time, lock, ended);
-        self.idle_since = match lock.holders.is_empty() && !lock.waiters.is_empty() {
-            true => self.idle_since.or(Some(time.received)),
-            false => None,
+        self.idle_since = if lock.holders.is_empty() && !lock.waiters.is_empty() {
+            self.idle_since.or(Some(time.received))
+        } else {
+            None
         };
 
         changed

@@ -156,9 +156,10 @@ pub(crate) async fn with_stall_timeout<F: Future>(
             }
 
             // The first poll starts this step. A second one means that the task was woken.
-            match std::mem::replace(&mut is_woken, true) {
-                true => Poll::Ready(ControlFlow::Continue(())),
-                false => Poll::Pending,
+            if std::mem::replace(&mut is_woken, true) {
+                Poll::Ready(ControlFlow::Continue(()))
+            } else {
+                Poll::Pending
             }
         });
 

@@ -230,9 +230,10 @@ impl Comment<'_> {
         // Redis ignores a `#fragment`, so a comment in one is harmless. But white space before the
         // `#` would stay in the path or the option. So a shell-style comment is ignored only if it
         // directly follows the host of a single server, where white space is removed.
-        let ignores_fragment = match self.is_shell_style() {
-            true => url.scheme() == Some(Scheme::Redis) && url.hosts().contains('#'),
-            false => url.scheme().is_some_and(Scheme::is_redis),
+        let ignores_fragment = if self.is_shell_style() {
+            url.scheme() == Some(Scheme::Redis) && url.hosts().contains('#')
+        } else {
+            url.scheme().is_some_and(Scheme::is_redis)
         };
 
         // Remove all parts that may contain any text. A mark in what is left changes the address.

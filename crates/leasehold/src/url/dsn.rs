@@ -195,9 +195,12 @@ fn from_go_dsn(text: &str, warnings: &mut Vec<String>) -> Option<String> {
         return None;
     }
 
-    let encode_part = |text: &str| match is_encoded {
-        true => encode(&percent_decode_str(text).collect::<Vec<u8>>(), LOGIN_SET),
-        false => encode(text.as_bytes(), LOGIN_SET),
+    let encode_part = |text: &str| {
+        if is_encoded {
+            encode(&percent_decode_str(text).collect::<Vec<u8>>(), LOGIN_SET)
+        } else {
+            encode(text.as_bytes(), LOGIN_SET)
+        }
     };
     let login = format_login(&encode_part(user), password.map(encode_part).as_deref());
 

@@ -146,11 +146,14 @@ pub(super) fn odd_value_warning(query: &str, option: &str) -> Option<String> {
         .next()
         .unwrap_or_default()
         .to_ascii_lowercase();
-    let expected = match is_same_option(name, "ssl_cert_reqs") {
+    let expected = if is_same_option(name, "ssl_cert_reqs") {
         // `optional`, or its number 1, is a valid value that leaves verification on.
-        true if value.ends_with("optional") || value == "1" => return None,
-        true => "required, optional or none",
-        false => "true or false",
+        if value.ends_with("optional") || value == "1" {
+            return None;
+        }
+        "required, optional or none"
+    } else {
+        "true or false"
     };
     Some(format!(
         "{}; the option is ignored",

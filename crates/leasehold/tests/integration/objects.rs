@@ -190,9 +190,12 @@ async fn locks_work_on_store_that_rejects_quoted_etags() {
 
     run_lock_cycle(&bucket.url(), "a").await;
 
-    bucket.set_quirk(|contents, request| match request.path.ends_with(".trial") {
-        true => status(400),
-        false => reject_quoted_etags(contents, request),
+    bucket.set_quirk(|contents, request| {
+        if request.path.ends_with(".trial") {
+            status(400)
+        } else {
+            reject_quoted_etags(contents, request)
+        }
     });
     run_lock_cycle(&bucket.url(), "a").await;
 }
@@ -294,12 +297,13 @@ async fn list_fails_if_lock_is_unreadable() {
     assert_eq!(client.list().await.unwrap().len(), 1);
 
     for code in [400, 403, 409, 429, 500, 503] {
-        bucket.set_quirk(
-            move |contents, request| match request.path.ends_with("/a") {
-                true => status(code),
-                false => contents.execute(request),
-            },
-        );
+        bucket.set_quirk(move |contents, request| {
+            if request.path.ends_with("/a") {
+                status(code)
+            } else {
+                contents.execute(request)
+            }
+        });
 
         assert!(client.list().await.is_err(), "{code}");
     }

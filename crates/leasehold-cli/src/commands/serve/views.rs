@@ -258,9 +258,10 @@ impl<'r> LockPage<'r> {
 }
 
 fn release_command(url: &str, name: &str) -> String {
-    let args: &[&str] = match name.starts_with('-') {
-        true => &["--force", "--", name],
-        false => &[name, "--force"],
+    let args: &[&str] = if name.starts_with('-') {
+        &["--force", "--", name]
+    } else {
+        &[name, "--force"]
     };
     text::leasehold(url, "release", args)
 }

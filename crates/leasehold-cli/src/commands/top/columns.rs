@@ -119,9 +119,10 @@ impl Cells {
             held,
             lease_left,
             view::waiter_count(&row.lock),
-            match view::has_permits(&row.lock) {
-                true => view::permits_text(&row.lock, holders),
-                false => String::new(),
+            if view::has_permits(&row.lock) {
+                view::permits_text(&row.lock, holders)
+            } else {
+                String::new()
             },
             if row.hand_offs == 0.0 {
                 "0".into()

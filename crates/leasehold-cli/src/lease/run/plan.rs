@@ -98,13 +98,14 @@ pub fn program_name(argv: &[OsString]) -> String {
     // If a user quotes `PASSWORD=x job` as one word, it cannot be started, but other clients would
     // see it in the queue. So unless it is a file, keep only the part before a space or `=`.
     let is_separator = |c: char| c.is_whitespace() || c == '=';
-    let command = match Path::new(&argv[0]).exists() {
-        true => &*command,
-        false => command
+    let command = if Path::new(&argv[0]).exists() {
+        &*command
+    } else {
+        command
             .trim_start()
             .split(is_separator)
             .next()
-            .unwrap_or_default(),
+            .unwrap_or_default()
     };
 
     let name = Path::new(command).file_name().unwrap_or(command.as_ref());

@@ -86,12 +86,13 @@ pub(super) fn parse_url(url: &str) -> Result<(Address, StoreUrl), Error> {
     };
 
     parsed.reject_unknown("endpoint, region, credentials, profile, account and ca")?;
-    let endpoint = parsed
-        .get("endpoint")
-        .map(|endpoint| match endpoint.contains("://") {
-            true => endpoint.to_owned(),
-            false => format!("https://{endpoint}"),
-        });
+    let endpoint = parsed.get("endpoint").map(|endpoint| {
+        if endpoint.contains("://") {
+            endpoint.to_owned()
+        } else {
+            format!("https://{endpoint}")
+        }
+    });
     let is_http = |url: reqwest::Url| ["http", "https"].contains(&url.scheme());
     if endpoint
         .as_ref()

@@ -475,9 +475,10 @@ mod tests {
                 now: store_now,
                 likely_now: store_now + MS(45_000),
             };
-            let current = match self.has_clock {
-                true => leases.measure_with_clock(&name, current, times),
-                false => leases.measure(&name, current, |_, end, _| end),
+            let current = if self.has_clock {
+                leases.measure_with_clock(&name, current, times)
+            } else {
+                leases.measure(&name, current, |_, end, _| end)
             };
             let before = text::read(&current).unwrap();
             let mut record = before.clone();

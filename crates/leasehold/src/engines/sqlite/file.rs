@@ -152,11 +152,14 @@ impl Files {
     pub(super) fn file_ids(&self) -> Option<FileIds> {
         // Windows cannot move an open file, so a sidecar cannot be replaced there, and gets a fixed
         // ID.
-        let id = |suffix| match files::OPEN_FILES_CANNOT_MOVE {
-            true => Some((0, 0)),
-            false => files::file_info(&with_suffix(&self.db, suffix))
-                .ok()
-                .map(|meta| meta.id),
+        let id = |suffix| {
+            if files::OPEN_FILES_CANNOT_MOVE {
+                Some((0, 0))
+            } else {
+                files::file_info(&with_suffix(&self.db, suffix))
+                    .ok()
+                    .map(|meta| meta.id)
+            }
         };
 
         // This uses the path from the URL, so that a link with a new target counts as a replaced

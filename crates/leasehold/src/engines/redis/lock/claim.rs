@@ -82,13 +82,15 @@ impl Locks {
         let locks = Arc::clone(self);
 
         self.when_caught_up(request.clone(), move |caught_up| {
-            let may_send =
-                caught_up.and_then(|()| match locks.claims().try_resume(&request, &conn) {
-                    true => Ok(()),
-                    false => Err(Error::unavailable(
+            let may_send = caught_up.and_then(|()| {
+                if locks.claims().try_resume(&request, &conn) {
+                    Ok(())
+                } else {
+                    Err(Error::unavailable(
                         "superseded by a later request of the claim",
-                    )),
-                });
+                    ))
+                }
+            });
 
             // Time has passed, so the claim may have been released. `Resend` sends it only if this
             // is still its latest request, so that it never follows its own release.

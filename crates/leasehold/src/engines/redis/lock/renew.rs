@@ -140,9 +140,10 @@ fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
                 // its id, which does not show the kind of lock, so that engine must try too.
                 let may_have_permits = locks.permits.get().is_some()
                     && locks.claims().resource(request.claim).is_none();
-                let reply = match may_have_permits {
-                    true => locks.send_to_permits(request.clone()),
-                    false => Some(Reply::Renew(Ok(RenewReply::Lost))),
+                let reply = if may_have_permits {
+                    locks.send_to_permits(request.clone())
+                } else {
+                    Some(Reply::Renew(Ok(RenewReply::Lost)))
                 };
 
                 // `None` means that the other engine delivers its reply later, as an event.

@@ -267,9 +267,10 @@ fn open(path: &Path, is_unused: bool) -> rusqlite::Result<Connection> {
         .replace('?', "%3f")
         .replace('#', "%23");
     let flags = OpenFlags::SQLITE_OPEN_NO_MUTEX | OpenFlags::SQLITE_OPEN_URI;
-    let (option, access) = match is_unused {
-        true => ("?immutable=1", OpenFlags::SQLITE_OPEN_READ_ONLY),
-        false => ("", OpenFlags::SQLITE_OPEN_READ_WRITE),
+    let (option, access) = if is_unused {
+        ("?immutable=1", OpenFlags::SQLITE_OPEN_READ_ONLY)
+    } else {
+        ("", OpenFlags::SQLITE_OPEN_READ_WRITE)
     };
 
     let db = Connection::open_with_flags(format!("file:{name}{option}"), flags | access)?;
