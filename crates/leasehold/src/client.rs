@@ -580,8 +580,11 @@ impl ClientBuilder {
     /// describes each kind of outage.
     ///
     /// # Guarantees
-    /// Two processes never hold the same lock, whichever store each can reach. Tokens increase
-    /// across both stores and exceed 2^53: store them as a BIGINT, not as a double.
+    /// Mutual exclusion holds whichever store each process can reach, as long as neither store
+    /// loses data and neither clock jumps forward. A Redis that restarts empty loses its locks, as
+    /// it does without a fallback.
+    ///
+    /// Tokens increase across both stores and exceed 2^53: store them as a BIGINT, not as a double.
     ///
     /// # Examples
     /// ```no_run
