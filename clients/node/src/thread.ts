@@ -4,6 +4,8 @@
 // The main thread must be able to talk to the agent while its event loop is blocked. So the worker
 // does the I/O on its own loop, and posts what it reads to a port, which `poll` reads
 // synchronously.
+//
+// Other platforms do without the worker, since it adds two thread switches to each request.
 
 import { MessageChannel, receiveMessageOnPort, Worker } from "node:worker_threads";
 import { describeExit, MAX_STDERR, type Receiver, type Transport } from "./transport.js";

@@ -69,9 +69,11 @@ impl Default for HoldPolicy {
 }
 
 impl HoldPolicy {
-    /// The minimum TTL. Three heartbeat intervals of a waiter must fit in it.
+    /// The minimum TTL. Three heartbeat intervals of a waiter must fit in it, and an interval below
+    /// 100 ms is lost in the jitter of a real network.
     pub const MIN_TTL: Duration = Duration::from_millis(400);
-    /// The maximum TTL, `min_hold` and `lock_delay`.
+    /// The maximum TTL, `min_hold` and `lock_delay`. With more, a crashed holder would in practice
+    /// block all clients until an operator acts.
     pub const MAX_TTL: Duration = Duration::from_secs(24 * 3600);
     /// The default of [`HoldPolicy::max_heartbeat_interval`].
     pub const DEFAULT_MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);

@@ -8,6 +8,10 @@
 //!
 //! A *scene* is one run of the simulator. Its seed decides the order of tasks, so each run repeats
 //! exactly.
+//!
+//! Tokio's paused clock would not do: it is one clock for all tasks, in steps of a millisecond.
+//! Outside of `runtime`, the library uses only Tokio's synchronization primitives, which work on
+//! any executor.
 
 use crate::random::Random;
 use leasehold::Instant;

@@ -33,6 +33,20 @@
 //! entry expires, how much time must be left for a grant, its lock delay, and how many spare tokens
 //! it wants.
 //!
+//! A queue indexed by time, and a special path for the ordinary hand-off, would be slightly faster,
+//! but need much more Lua and more state in each client. So leaving the queue takes linear time.
+//!
+//! An expired entry is never granted, and is removed when a grant passes it, at most 100 per call.
+//! Until then, a new request restores it at its old position, and the keys outlive the entries by
+//! one TTL. So a server pause that the holder survives does not reorder the queue. Requests that
+//! arrive out of order update one entry, which keeps the largest number and the latest expiry.
+//!
+//! On a Cluster, a renewal declares only the lock's key, so it cannot grant. If it finds the lock
+//! free, the engine sends a release, which grants the lock to the next waiter.
+//!
+//! A delayed `SET NX` can win the lock while its claim is already queued. A plain release ignores
+//! the queue, so that entry stays until it expires, like a dead waiter's.
+//!
 //! # Redlock
 //!
 //! The hash of *ballots* maps each slot to the largest token that the node has accepted for it, and

@@ -3,6 +3,9 @@
 `_fence_steps` yields the SQL statements, and this module executes them. The result can always be
 awaited, so that one method serves synchronous and asynchronous drivers. It is an
 `OptionalCoroutine`, which starts its work only when awaited, and causes no warning otherwise.
+
+A forgotten `await` looks like a later one until the hold ends, so it fails only then, after the
+commit. But it fails on every run, so the first test finds it.
 """
 
 from __future__ import annotations

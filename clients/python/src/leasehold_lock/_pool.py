@@ -4,6 +4,9 @@ There are three kinds. A private connection serves one blocking request or hold 
 then idle until the next. The shared one is read by a background thread, and serves any number of
 threads. Each event loop has one for all its tasks. A forked child opens its own, so the methods
 that hand them out first compare the process id.
+
+A thread that reads its own responses saves two thread switches per request. It also needs no
+background thread, which suits a program that forks.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
 //! The lower bound for a hand-off: a list with one token, which waiters pop and holders push back.
+//!
+//! It is not a lock, because the list has no owner. If the holder dies, every waiter blocks
+//! forever, and a second release adds a second token. Each blocking pop also occupies a connection.
 
 use super::Locker;
 use crate::Error;

@@ -24,6 +24,8 @@
 //! Each client applies these rules itself, and clients of *earlier versions* may write the same
 //! record. Some of them know only mutexes, and some would let a semaphore's claim hold as a reader.
 //! The special cases for notes keep the lock safe with those clients.
+//!
+//! Without notes, a single mutex would serialise a steady stream of readers forever.
 
 use super::{
     ClaimRequest, ClaimView, HoldState, Outcome, RecordReply, RecordRequest, RenewRequest, Tokens,

@@ -3,6 +3,9 @@
 //! A store keeps each client's [`ClientInfo`] as JSON. Labels are one more field of it,
 //! `"labels":{"SERIAL":"text"}`, which older versions ignore: they show the client's label.
 //! `SERIAL` is the second half of the claim id, in hex. The first half identifies the client.
+//!
+//! Stores describe clients, not claims, and a client for each label would cost a thread and
+//! connections.
 
 use super::{ClientInfo, ClientUsage};
 use crate::runtime::Unpoisoned;

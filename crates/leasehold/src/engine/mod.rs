@@ -220,7 +220,7 @@ pub(crate) fn cannot_arbitrate(engine: &'static str) -> EngineFuture<AccessReply
     )))
 }
 
-/// The features and limits of an engine. `docs/internals/store-internals.md` lists them by store.
+/// The features and limits of an engine. `docs/internals/stored-formats.md` lists them by store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Capabilities {

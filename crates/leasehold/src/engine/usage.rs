@@ -6,6 +6,9 @@
 //! The driver calls `record_hold` whenever a task releases a lock. The Redis engine calls
 //! `update_report` when a report is due, and adds the result to the client info with
 //! `append_report`.
+//!
+//! Clients count because a poll sees at most one hold of a mutex, and no local hand-off. A separate
+//! field of the registry would break earlier releases, which count the fields of that hash.
 #![cfg_attr(
     not(feature = "redis"),
     allow(dead_code, reason = "only Redis has reports")

@@ -1,4 +1,6 @@
 //! Reports lock events to the `tracing` crate.
+//!
+//! Unlike `Metrics`, this observer does not run inline, because a subscriber may do anything.
 
 use super::outcome_labels::{error_label, failure_label, loss_label, release_label};
 use crate::error::Error;

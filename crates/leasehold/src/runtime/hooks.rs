@@ -2,6 +2,9 @@
 //!
 //! Only builds with the feature `_simulation` have it, and it affects only the threads that
 //! [`install`] a simulator.
+//!
+//! Each hook then costs one read of a thread-local variable. A `cfg` flag instead of a feature
+//! would need a second build of every dependency in CI.
 
 use leasehold_core::{ClaimId, Instant, Verb};
 use std::cell::Cell;

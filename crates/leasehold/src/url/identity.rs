@@ -7,6 +7,9 @@
 //! There are three such texts. `identity` is the canonical one, `literal_identity` is what the
 //! earliest releases compute, and `fallback_identity` names a Redis store in the database of its
 //! fallback. None of them contains the login.
+//!
+//! They drop all text before an `@` in a path or an option, so different stores can share one.
+//! Nested runs therefore also compare an exact fingerprint, if both have one.
 
 use super::opt_out::{UNVERIFIED_TLS, is_prefer_tls, is_redis_verify_option};
 use super::parse::{Url, is_same_option};

@@ -3,6 +3,9 @@
 //! A client keeps one `credentials` request pending, as a long poll. When the library opens a
 //! connection to the store, `current` makes the agent respond to that request, and waits for the
 //! client's next one, which brings a fresh password or token.
+//!
+//! Pushing credentials on a timer would call the provider needlessly, and still be late after a
+//! rotation. A long poll also needs no new kind of message.
 
 use leasehold::Credentials;
 use std::error::Error as StdError;

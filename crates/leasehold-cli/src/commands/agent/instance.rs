@@ -1,4 +1,8 @@
 //! Identifies an agent process, so that its successor can verify that it has exited.
+//!
+//! With this check in the agent, one implementation serves all languages. Safety does not depend on
+//! it: an agent hands a claim on to another hold only after the client's own `release`, so a client
+//! that has sent none can only free its own hold.
 
 use crate::os::peer::ProcessState;
 use crate::os::service::process_state;

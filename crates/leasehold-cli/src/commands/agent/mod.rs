@@ -3,6 +3,10 @@
 //! An agent runs in one of three ways. A *shared* agent serves a `--socket` until it gets a signal.
 //! A *private* agent serves the socket of the client that started it, until its last connection
 //! closes. Without a socket, it serves its parent on stdin and stdout.
+//!
+//! A signal often goes to a whole process group, whose clients then clean up under their locks. So
+//! an agent outlasts a signal while clients need it. It also leaves its client's process group, or
+//! `kill -9` of that group would leave the locks until their TTL expires.
 
 mod capacities;
 mod claims;

@@ -1,6 +1,9 @@
 //! The string that resumes a detached lock: `lh1.`, JSON in base64, and a checksum.
 //!
 //! Tickets stay in queues and databases across an upgrade, so this format must remain readable.
+//!
+//! A claim ID would not be enough: a store knows neither the options of a hold nor, after a local
+//! hand-off, its token. Only the agent parses tickets, so all languages accept the same ones.
 
 use super::requests::AcquireRequest;
 use crate::output::view::millis;

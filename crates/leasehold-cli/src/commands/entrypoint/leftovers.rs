@@ -6,6 +6,9 @@
 //!
 //! An agent releases the locks of its clients once they have exited. A keeper releases those of its
 //! `leasehold run`, if that was killed.
+//!
+//! Both are recognized through `/proc`. A registration would need a writable file, or an inherited
+//! descriptor, which clients close.
 
 use crate::keeper::{self, standby, tree};
 use crate::os::{self, init};

@@ -1,4 +1,6 @@
 //! Draws the model: header, rows, pane, keys. Formats only the text that fits the screen.
+//!
+//! `ratatui`'s `Table` is not used, since it truncates text without marking it.
 
 use super::columns::{Cells, fit_columns, format_rate};
 use super::model::{Model, Pane};

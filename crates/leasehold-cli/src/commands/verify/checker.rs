@@ -3,6 +3,9 @@
 //! The *history* has every hold that the workers of `leasehold verify` saw, and the *disturbances*:
 //! periods in which a process was paused, the host stalled or the store was slow. A disturbance can
 //! excuse a lost lock, but never two holders or a wrong token.
+//!
+//! A fault in a batch rarely gives one lock two holders, but it repeats a token far more often. So
+//! every grant is compared with every other, wherever the store has one token order.
 
 use super::history::{Cause, Disturbance, FinalState, Hold, HoldEnding, RunHistory};
 use serde::Serialize;

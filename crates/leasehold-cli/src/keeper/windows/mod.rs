@@ -12,6 +12,9 @@
 //!
 //! The *tree* is the command with all its descendants. `TreeRules` decides when it is signalled. A
 //! `leasehold run` inside the command, an *inner run*, finds this keeper by its named `markers`.
+//!
+//! A job object alone would not do: it terminates the tree when its owner is killed, but not when
+//! its owner is suspended, and it releases no lock.
 
 pub mod handle;
 pub mod tree;

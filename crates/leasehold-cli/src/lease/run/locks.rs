@@ -3,6 +3,9 @@
 //! A lock that an outer `leasehold run` holds is joined, one from `--claim` is resumed, and any
 //! other is requested from the store. Until the keeper starts, a *standby* process releases the
 //! earlier locks if this one is killed.
+//!
+//! `LockSet` is not used, since hooks for these steps, and for reporting who holds the next lock,
+//! would be longer than the loop here.
 
 use super::report::RunReport;
 use super::{RunPlan, held_lock};

@@ -10,6 +10,9 @@
 //! starts a timer for the other holders. For each, it adds a
 //! [stamp](crate::engines::record::stamps) to the record: a line that says how long before that
 //! timer the hold expires. No client revokes a timer or keeps it alive.
+//!
+//! The record's own etcd lease cannot serve as a timer, since its client revokes it on exit once
+//! the record has moved to another.
 
 use super::messages::{LeaseRequest, RangeRequest, RequestOp};
 use super::{Etcd, MIN_DELETE_DELAY, grant_lease, put, time_to_live};

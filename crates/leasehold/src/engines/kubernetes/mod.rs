@@ -11,6 +11,9 @@
 //! The server reports when a lease was written, and each client computes from that when a hold
 //! expires (`LeaseTracker`). If a hold seems *overdue*, that is, about to expire sooner than the
 //! client can prove, the client reads the server's clock with a dry run (`StoreClock`).
+//!
+//! Kubernetes has conditional deletes, and its counter is cluster-wide, so a release can delete the
+//! lease. One that another controller created stays, since that controller may expect it.
 
 mod api;
 mod cluster;

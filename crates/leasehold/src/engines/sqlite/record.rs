@@ -7,6 +7,9 @@
 //! Times in a row are on the clock of the *boot* (one run of the operating system) that wrote it. A
 //! row from another boot cannot be compared with this clock, so it expires only after this boot has
 //! seen it unchanged for its whole TTL.
+//!
+//! SQLite does not use the record engine: rows are cheap here, they are the format of existing
+//! files, and no other store can use the boot clock.
 
 use super::rows::{
     HolderRow, LocalClient, Remaining, RowOrigin, Rows, WaiterRow, instant_nanos, to_duration,

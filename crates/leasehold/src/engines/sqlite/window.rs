@@ -3,6 +3,9 @@
 //! Grants follow arrival order and never skip an *eligible* waiter: one whose queue entry has
 //! enough time left for a grant. So if one such waiter near the front still waits after the
 //! transaction, the rows behind it had no influence on the result.
+//!
+//! Otherwise the transaction starts again with more rows. If each heartbeat read the whole queue,
+//! thousands of waiters would keep the file busy and starve the holders' renewals.
 
 use super::rows::{Rows, WaiterRow};
 use leasehold_core::table::{QueueEntry, Record};

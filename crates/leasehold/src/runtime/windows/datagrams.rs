@@ -4,6 +4,8 @@
 //! accepts messages that begin with this secret.
 //!
 //! The SQLite engine uses them to wake a waiter in another process.
+//!
+//! Windows has no Unix datagram sockets, and a named pipe would need a connection for each message.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
