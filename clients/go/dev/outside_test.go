@@ -43,7 +43,8 @@ func newProject(t *testing.T, source string, binaries ...string) project {
 	proxy := t.TempDir()
 	run(t, ".", nil, append([]string{"go", "run", "-race", "./pack", "-version", "0.1.0", proxy}, binaries...)...)
 	p := project{t.TempDir(), []string{
-		"GOPROXY=file://" + proxy, "GOSUMDB=off", "GOMODCACHE=" + t.TempDir(), "GOFLAGS=-modcacherw", "GOWORK=off",
+		"GOPROXY=file://" + proxy, "GOSUMDB=off", "GOMODCACHE=" + t.TempDir(), "GOWORK=off",
+		"GOFLAGS=" + os.Getenv("GOFLAGS") + " -modcacherw",
 	}}
 	write(t, p.dir, "main.go", source)
 	run(t, p.dir, p.env, "go", "mod", "init", "example.com/shop")

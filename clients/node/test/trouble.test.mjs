@@ -174,7 +174,7 @@ describe("trouble", { concurrency: true }, () => {
 
     const waiting = locks.using("down", { timeout: 300_000 }, () => "granted");
     await assert.rejects(locks.tryAcquire("down"), { name: "UnavailableError" });
-    assert(store.attempts > 0);
+    await until(() => store.attempts > 0);
     store.isUp = true;
 
     assert.equal(await waiting, "granted");

@@ -15,6 +15,7 @@ from leasehold_lock import (
     Fence,
     InvalidRequest,
     Locks,
+    Lost,
     SqlFence,
 )
 
@@ -90,3 +91,19 @@ def test_a_fenced_read_shuts_out_an_older_holder(locks: Locks, name: str, url: s
 
         with pytest.raises(redis.ResponseError, match="STALE"):
             client.eval(*older.fence().redis(name, 2))
+
+
+@pytest.mark.parametrize("form", ["connection", "function"])
+def test_one_call_fences_a_transaction(locks: Locks, name: str, form: str) -> None:
+    with locks.lock(name) as older:
+        pass
+
+    with locks.lock(name) as newer, closing(sqlite3.connect(":memory:")) as database:
+        target = (database,) if form == "connection" else ("sqlite", database.execute)
+        database.execute(newer.fence().sql(name).create_table)
+        database.execute("BEGIN")
+        newer.fence(*target)
+
+        with pytest.raises(Lost) as rejection:
+            older.fence(*target)
+        assert rejection.value.reason == "stale"

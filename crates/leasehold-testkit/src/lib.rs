@@ -27,3 +27,6 @@ pub mod terminal;
 pub mod tool;
 pub mod web;
 pub mod zookeeper;
+
+#[cfg(feature = "sql-client")]
+pub use sqlx;

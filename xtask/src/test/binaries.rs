@@ -20,13 +20,44 @@ pub struct TestBinary {
     pub tests: Vec<String>,
 }
 
+impl TestBinary {
+    /// Forgets the tests that another build of the same target has.
+    pub fn remove_tests_of(&mut self, others: &[TestBinary]) {
+        for other in others {
+            if other.package_dir == self.package_dir && other.target == self.target {
+                self.tests.retain(|test| !other.tests.contains(test));
+            }
+        }
+    }
+}
+
 /// Builds all tests, the CLI and the examples. Returns `None` if the build fails.
 ///
 /// # Errors
 /// Fails if Cargo or a test binary cannot be started.
 pub fn build(root: &Path) -> io::Result<Option<Vec<TestBinary>>> {
+    build_with(root, &["--workspace", "--all-features"])
+}
+
+/// Returns the binaries of a plain `cargo test`, each with only the tests that this command runs.
+///
+/// # Errors
+/// Fails if they cannot be built or started.
+pub fn of_cargo_test(root: &Path) -> io::Result<Vec<TestBinary>> {
+    let Some(mut binaries) = build_with(root, &[])? else {
+        return Err(io::Error::other("`cargo test` does not build"));
+    };
+
+    for binary in &mut binaries {
+        let ignored = list_tests(&binary.path, Some("--ignored"))?;
+        binary.tests.retain(|test| !ignored.contains(test));
+    }
+    Ok(binaries)
+}
+
+fn build_with(root: &Path, options: &[&str]) -> io::Result<Option<Vec<TestBinary>>> {
     let mut command = Command::new(cargo());
-    command.args(["test", "--workspace", "--all-features", "--no-run"]);
+    command.args(["test", "--no-run"]).args(options);
     command.args(["--message-format", "json-render-diagnostics"]);
     processes::clear_package_env(&mut command);
     let output = command
@@ -40,7 +71,7 @@ pub fn build(root: &Path) -> io::Result<Option<Vec<TestBinary>>> {
     let mut binaries: Vec<TestBinary> = messages.lines().filter_map(parse_cargo_message).collect();
     binaries.sort_by(|a, b| a.package_dir.cmp(&b.package_dir));
     for binary in &mut binaries {
-        binary.tests = list_tests(&binary.path)?;
+        binary.tests = list_tests(&binary.path, None)?;
     }
     Ok(Some(binaries))
 }
@@ -65,8 +96,8 @@ fn parse_cargo_message(line: &str) -> Option<TestBinary> {
     })
 }
 
-fn list_tests(binary: &Path) -> io::Result<Vec<String>> {
-    let output = Command::new(binary).arg("--list").output()?;
+fn list_tests(binary: &Path, flag: Option<&str>) -> io::Result<Vec<String>> {
+    let output = Command::new(binary).arg("--list").args(flag).output()?;
     if !output.status.success() {
         return Err(io::Error::other(format!(
             "{} cannot list its tests",
@@ -79,4 +110,27 @@ fn list_tests(binary: &Path) -> io::Result<Vec<String>> {
         .filter_map(|line| line.strip_suffix(": test"))
         .map(String::from)
         .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn binary(package: &str, tests: &[&str]) -> TestBinary {
+        TestBinary {
+            path: PathBuf::new(),
+            package_dir: package.into(),
+            target: None,
+            tests: tests.iter().map(|test| test.to_string()).collect(),
+        }
+    }
+
+    #[test]
+    fn namesake_in_another_package_is_not_removed() {
+        let mut library = binary("library", &["a", "b"]);
+
+        library.remove_tests_of(&[binary("library", &["a"]), binary("cli", &["b"])]);
+
+        assert_eq!(library.tests, ["b"]);
+    }
 }

@@ -1,5 +1,6 @@
 //! The test groups: their names, and how and when they run.
 
+use super::binaries::TestBinary;
 use super::clients::{CLIENTS, Client, LONG_CLIENTS};
 use super::needs::{self, DEBIAN_STORES, Needs};
 use super::schedule::Job;
@@ -62,6 +63,18 @@ impl Group {
     /// Returns true if the group is `name` or a part of it, as `python/fence` is of `python`.
     pub fn is_in(&self, name: &str) -> bool {
         self.name == name || self.name.split('/').next() == Some(name)
+    }
+
+    /// Returns true if the group selects a Rust test of these binaries.
+    pub fn has_tests_in(&self, binaries: &[TestBinary]) -> bool {
+        let Kind::Rust(selection) = &self.kind else {
+            return false;
+        };
+
+        binaries.iter().any(|binary| {
+            let mut tests = binary.tests.iter();
+            tests.any(|test| selection.selects(binary.target.as_deref(), test))
+        })
     }
 
     pub fn lane(&self, long: bool) -> Lane {
@@ -233,9 +246,10 @@ const CROWDS: &str = "crowds";
 /// A minute of `leasehold verify` on each store, which fills the machine.
 const VERIFY_RESTARTS: &str = "verify_restarts";
 
-const LONG_ONLY: [&str; 5] = [
+const LONG_ONLY: [&str; 6] = [
     CROWDS,
     MIXED_FLEET,
+    "database_settings",
     "many_locks",
     "migrations",
     VERIFY_RESTARTS,

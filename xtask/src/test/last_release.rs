@@ -7,7 +7,9 @@ use std::process::Command;
 use std::{fs, io};
 
 /// The commit of each release that has the CLI. Add new ones here.
-const RELEASES: [&str; 5] = ["f572e2c", "bebb3f0", "b25a8772", "3c8d29ff", "b395537d"];
+const RELEASES: [&str; 6] = [
+    "f572e2c", "bebb3f0", "b25a8772", "3c8d29ff", "b395537d", "91735851",
+];
 
 /// Returns the variable and path of each release's binary, which is built once and then cached.
 ///

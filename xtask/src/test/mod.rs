@@ -19,6 +19,7 @@ mod schedule;
 mod windows;
 
 use crate::tools::Toolbox;
+use binaries::TestBinary;
 use groups::{Group, Lane, MIXED_FLEET};
 use parts::{PARTS, Part};
 use progress::Progress;
@@ -50,6 +51,9 @@ pub struct TestOptions {
     /// the named parts, or all of them, which takes hours.
     #[arg(long, value_name = "PART", num_args = 0.., value_parser = PARTS.map(|part| part.name))]
     long: Option<Vec<String>>,
+    /// Leaves out the tests that a plain `cargo test` runs.
+    #[arg(long, conflicts_with = "long")]
+    after_cargo_test: bool,
     /// Prints the whole output of each group when it finishes.
     #[arg(long)]
     verbose: bool,
@@ -85,7 +89,7 @@ pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
     {
         groups.retain(|group| parts.iter().any(|part| part == Part::of(group).name));
     }
-    let groups = select(groups, &options.only)?;
+    let mut groups = select(groups, &options.only)?;
 
     if options.list {
         print_list(&groups, long);
@@ -104,11 +108,18 @@ pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
     let toolbox = Toolbox::provide(root, &wanted);
 
     let started = Instant::now();
-    let Some(binaries) = binaries::build(root)? else {
+    // This comes first, because each build replaces the CLI that the tests run.
+    let already_run = if options.after_cargo_test {
+        binaries::of_cargo_test(root)?
+    } else {
+        Vec::new()
+    };
+    let Some(mut binaries) = binaries::build(root)? else {
         println!("the build failed, so no test was run\n0 passed, 1 failed");
         return Ok(false);
     };
     combinations::check(&binaries)?;
+    leave_out(&already_run, &mut binaries, &mut groups);
     if groups.iter().any(|group| group.name == MIXED_FLEET) {
         last_release::binaries(root)?;
     }
@@ -119,6 +130,7 @@ pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
     let setup = Setup {
         root,
         long,
+        after_cargo_test: options.after_cargo_test,
         toolbox,
         binaries,
     };
@@ -133,6 +145,14 @@ pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
     };
     println!("\n{report}");
     Ok(report.total().failed == 0)
+}
+
+/// Removes the tests that have already run, and the groups that this leaves empty.
+fn leave_out(already_run: &[TestBinary], binaries: &mut [TestBinary], groups: &mut Vec<Group>) {
+    for binary in &mut *binaries {
+        binary.remove_tests_of(already_run);
+    }
+    groups.retain(|group| group.has_tests_in(binaries) || !group.has_tests_in(already_run));
 }
 
 fn print_list(groups: &[Group], long: bool) {

@@ -25,6 +25,8 @@ const SLOW_COMMAND_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
 pub struct Setup<'a> {
     pub root: &'a Path,
     pub long: bool,
+    /// True if the tests of a plain `cargo test` are left out.
+    pub after_cargo_test: bool,
     pub toolbox: Toolbox,
     pub binaries: Vec<TestBinary>,
 }

@@ -60,6 +60,10 @@ impl GroupRun<'_> {
             "--no-fail-fast",
             "--doc",
         ]);
+        if self.setup.after_cargo_test {
+            // Only the manual's examples remain. `--package` would build with other features.
+            command.args(["--", "leasehold-docs"]);
+        }
         command.env("RUST_TEST_THREADS", self.test_threads().to_string());
         let outcome = self.execute(command.current_dir(self.setup.root))?;
         libtest::failures(&outcome.stdout)

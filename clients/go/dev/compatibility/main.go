@@ -39,6 +39,21 @@ func main() {
 			return leasehold.FencePgx(ctx, hold, tx)
 		})
 	})
+
+	must(mariadb.Exec("DROP TABLE leasehold_fence"))
+	must(postgres.Exec("DROP TABLE leasehold_fence"))
+	check(mariadb, leasehold.MySQLFenceTable, inTransaction(mariadb, throughFunction(leasehold.MySQL)))
+	check(postgres, leasehold.PostgresFenceTable, inTransaction(postgres, throughFunction(leasehold.Postgres)))
+}
+
+func throughFunction(database leasehold.Database) func(*leasehold.Hold, context.Context, leasehold.Tx) error {
+	return func(hold *leasehold.Hold, ctx context.Context, tx leasehold.Tx) error {
+		var exec leasehold.ExecFunc = func(statement string) error {
+			_, err := tx.ExecContext(ctx, statement)
+			return err
+		}
+		return hold.Fence(database, exec)
+	}
 }
 
 func inTransaction(db *sql.DB, fence func(*leasehold.Hold, context.Context, leasehold.Tx) error) func(*leasehold.Hold) error {

@@ -30,6 +30,13 @@ for (const [connection, table] of [
   await assert.rejects(older.fence(connection), { name: "LostError", reason: "stale", lock: "b" });
   await database.query("ROLLBACK");
 
+  const dialect = table === FENCE_TABLE.postgres ? "postgres" : "mysql";
+  const execute = (sql) => database.query(sql);
+  await database.query("BEGIN");
+  await newer.fence(dialect, execute);
+  await assert.rejects(older.fence(dialect, execute), { name: "LostError", reason: "stale" });
+  await database.query("ROLLBACK");
+
   await assert.rejects(newer.fence(connection), { name: "InvalidRequestError" });
   await assert.rejects(newer.fence(pool), { name: "InvalidRequestError" });
 }

@@ -6,7 +6,9 @@ use futures_util::future::join_all;
 use leasehold::diagnose::{Severity, diagnose};
 use leasehold::{Client, Guard, GuardState, Lock, TransactionCheck};
 use leasehold_testkit::mysql::MysqlServer;
-use sqlx::{AssertSqlSafe, Connection, Executor, MySqlConnection, PgConnection};
+use leasehold_testkit::sqlx::{
+    self, AssertSqlSafe, Connection, Executor, MySqlConnection, PgConnection,
+};
 use std::slice::from_ref;
 use std::time::Duration;
 use tokio::task::JoinSet;

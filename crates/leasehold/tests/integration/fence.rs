@@ -11,7 +11,8 @@ use leasehold::fence::{Checker, Fence, SqlFence};
 use leasehold::{ClaimId, Client, ErrorKind, LockSet, Token};
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;
-use sqlx::{MySqlPool, PgPool};
+#[cfg(feature = "_servers")]
+use leasehold_testkit::sqlx::{self, MySqlPool, PgPool};
 use std::time::Duration;
 
 fn fence(token: u64, claim: u64) -> Fence {
@@ -71,14 +72,14 @@ macro_rules! assert_fencing {
 }
 
 #[tokio::test]
-#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+#[cfg(feature = "_servers")]
 async fn postgres_rejects_stale_holder() {
     let server = PostgresServer::start();
     assert_fencing!(PgPool::connect(&server.url()).await.unwrap(), sql);
 }
 
 #[tokio::test]
-#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+#[cfg(feature = "_servers")]
 async fn mysql_rejects_stale_holder() {
     // Without strict mode, the server stores some invalid values instead of rejecting them.
     let server = MysqlServer::start_with(&["--sql-mode="]);

@@ -3,7 +3,7 @@
 use leasehold::Client;
 use leasehold::diagnose::{Finding, Severity, diagnose};
 use leasehold_testkit::galera::GaleraCluster;
-use sqlx::{Connection, Executor, MySqlConnection};
+use leasehold_testkit::sqlx::{Connection, Executor, MySqlConnection};
 use std::sync::LazyLock;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, MutexGuard};

@@ -4,6 +4,7 @@ use crate::support::databases::Database;
 use crate::support::scenarios::{assert_no_locks, until};
 use futures_util::future::join_all;
 use leasehold::{Client, Guard, GuardState, Lock, Token};
+use leasehold_testkit::sqlx::postgres::PgListener;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -277,9 +278,7 @@ async fn postgres_batch_notifies_each_waiter() {
     };
     until("all wait", async || waiters().await.count() == 20).await;
     let client = waiters().await.next().unwrap().claim.unwrap().client();
-    let mut listener = sqlx::postgres::PgListener::connect(&database.url())
-        .await
-        .unwrap();
+    let mut listener = PgListener::connect(&database.url()).await.unwrap();
     listener
         .listen(&format!("leasehold_{client:016x}"))
         .await

@@ -5,7 +5,7 @@ use crate::support::scenarios::{self, acquire, acquire_short, open_error};
 use leasehold::{Client, ErrorKind, Guard, GuardState};
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::proxy::Proxy;
-use sqlx::{Connection, Executor, MySqlConnection};
+use leasehold_testkit::sqlx::{Connection, Executor, MySqlConnection};
 use std::time::Duration;
 
 fn start_server() -> MysqlServer {

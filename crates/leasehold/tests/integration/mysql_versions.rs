@@ -6,7 +6,7 @@ use crate::support::databases::Database;
 use crate::support::scenarios::until;
 use futures_util::future::join_all;
 use leasehold::{Client, Guard, Lock};
-use sqlx::{Connection, Executor, MySqlConnection};
+use leasehold_testkit::sqlx::{Connection, Executor, MySqlConnection};
 use std::time::Duration;
 
 const LONG_TTL: Duration = Duration::from_secs(600);

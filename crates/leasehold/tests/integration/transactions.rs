@@ -5,8 +5,8 @@ use leasehold::{Client, ErrorKind, Guard, TransactionCheck};
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;
 use leasehold_testkit::process::wait_until;
+use leasehold_testkit::sqlx::{self, AssertSqlSafe, MySqlPool, PgPool};
 use rusqlite::Connection;
-use sqlx::{AssertSqlSafe, MySqlPool, PgPool};
 use std::time::Duration;
 
 /// Sells one piece under a lock, with a PostgreSQL or MySQL pool.

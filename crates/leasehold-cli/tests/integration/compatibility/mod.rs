@@ -7,11 +7,14 @@ mod agent;
 #[cfg(all(feature = "kubernetes", feature = "objects"))]
 mod clouds;
 mod commands;
+#[cfg(target_os = "linux")]
+mod entrypoint;
 mod kinds;
 mod run;
 mod serve;
 mod stores;
 mod tickets;
+mod verify;
 
 use crate::support::{TestDir, code};
 use serde_json::Value;

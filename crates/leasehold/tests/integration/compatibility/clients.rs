@@ -27,6 +27,7 @@ async fn client_inspects_lists_and_revokes_locks() {
         .unwrap();
 
     let inspection = other.inspect("a").await.unwrap();
+    assert!(!inspection.has_more_waiters);
     let info = inspection.holders[0].about.as_ref().unwrap();
     assert_eq!(
         (info.program.as_str(), info.label.as_deref()),

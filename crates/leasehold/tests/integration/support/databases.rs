@@ -4,7 +4,9 @@ use leasehold::{Guard, TransactionCheck};
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::{Pooler, PostgresServer};
 use leasehold_testkit::proxy::Proxy;
-use sqlx::{AssertSqlSafe, Connection, Executor, MySqlConnection, PgConnection};
+use leasehold_testkit::sqlx::{
+    self, AssertSqlSafe, Connection, Executor, MySqlConnection, PgConnection,
+};
 use std::any::Any;
 
 pub enum Database {
