@@ -1,4 +1,4 @@
-# Alerts for Leasehold, for Prometheus: load it by `rule_files`. What each metric means is in operating.md, under "Metrics".
+# Alerts for Leasehold, for Prometheus: load it by `rule_files`. What each metric means is in telemetry.md.
 # The thresholds are starting points: adjust them to how long your locks are held.
 groups:
   # Metrics of applications in any language, which telemetry.md defines.

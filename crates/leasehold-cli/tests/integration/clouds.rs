@@ -164,7 +164,8 @@ fn dir_with_stubs(names: &[&str]) -> TestDir {
 #[test]
 fn documented_ci_recipes_work() {
     let server = MinioServer::start();
-    let document = include_str!("../../../../docs/guides/recipes-ci.md");
+    let recipes = include_str!("../../../../docs/guides/recipes.md");
+    let (_, document) = recipes.split_once("## CI locks in object storage").unwrap();
 
     for prefix in ["        run: ", "    - "] {
         let commands = document

@@ -179,12 +179,9 @@ fn keeper_survives_stray_signals() {
 /// GitHub's runner cancels a step by signalling only the step's shell.
 #[test]
 fn cancelled_github_step_signals_command_and_releases_lock() {
-    let recipes = [
-        include_str!("../../../../docs/guides/recipes.md"),
-        include_str!("../../../../docs/guides/recipes-ci.md"),
-    ];
-    let steps = recipes.iter().flat_map(|text| text.lines());
-    let steps: Vec<&str> = steps
+    let recipes = include_str!("../../../../docs/guides/recipes.md");
+    let steps: Vec<&str> = recipes
+        .lines()
         .filter_map(|line| line.strip_prefix("        run: "))
         .collect();
     assert!(
