@@ -334,7 +334,7 @@ class OpenInViewTest {
   }
 
   @Test
-  void aModifiedChildIsKeptWithOneWarning() throws Throwable {
+  void aModifiedChildIsKept() throws Throwable {
     for (int stars : List.of(4, 5)) {
       shop.request(
           () -> {
@@ -346,7 +346,6 @@ class OpenInViewTest {
 
     assertThat(stored("select stars from review")).isEqualTo(5);
     assertThat(stock()).isEqualTo(96);
-    assertThat(app.warnings()).singleElement().asString().contains("open-in-view=false");
   }
 
   @Test

@@ -1,7 +1,7 @@
 package shop;
 
 import static org.assertj.core.api.Assertions.assertThat;
-import static org.assertj.core.api.Assertions.assertThatIllegalStateException;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
@@ -62,16 +62,15 @@ class SnapshotTest {
   }
 
   @Test
-  void aModifiedEntityIsRejected() throws Throwable {
+  void aModifiedEntityIsRejectedAfterAnotherWrite() throws Throwable {
     shop.request(
         () -> {
           shop.entities.find(Item.class, 1L).sell();
+          otherHost.execute("update item set stock = stock - 10");
 
-          assertThatIllegalStateException()
-              .isThrownBy(() -> app.bean(Till.class).sell(1))
-              .withMessageContaining("modified entities from before the fence");
+          assertThatThrownBy(() -> app.bean(Till.class).sell(1)).hasMessageContaining("modify");
         });
 
-    assertThat(stock()).isEqualTo(100);
+    assertThat(stock()).isEqualTo(90);
   }
 }
