@@ -33,5 +33,11 @@
       <artifactId>spring-boot-webmvc</artifactId>
       <scope>test</scope>
     </dependency>
+    <!-- For JSON columns. -->
+    <dependency>
+      <groupId>tools.jackson.core</groupId>
+      <artifactId>jackson-databind</artifactId>
+      <scope>test</scope>
+    </dependency>
   </dependencies>
 </project>

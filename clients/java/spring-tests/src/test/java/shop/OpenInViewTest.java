@@ -346,6 +346,7 @@ class OpenInViewTest {
 
     assertThat(stored("select stars from review")).isEqualTo(5);
     assertThat(stock()).isEqualTo(96);
+    assertThat(app.warnings()).isEmpty();
   }
 
   @Test

@@ -73,6 +73,10 @@ class Scopes {
     return work.get();
   }
 
+  @Locked(name = "a", fence = true)
+  @Transactional
+  public void fencedWith(Object argument) {}
+
   @TransactionalEventListener
   public void afterCommit(Runnable event) {
     event.run();

@@ -8,6 +8,7 @@ import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
+import org.springframework.dao.OptimisticLockingFailureException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import shop.WebShop.Item;
@@ -62,13 +63,26 @@ class SnapshotTest {
   }
 
   @Test
+  void aModifiedEntityIsSavedWithoutAnotherWrite() throws Throwable {
+    shop.request(
+        () -> {
+          shop.entities.find(Item.class, 1L).sell();
+          app.bean(Till.class).sell(1);
+        });
+
+    assertThat(stock()).isEqualTo(98);
+  }
+
+  @Test
   void aModifiedEntityIsRejectedAfterAnotherWrite() throws Throwable {
     shop.request(
         () -> {
           shop.entities.find(Item.class, 1L).sell();
           otherHost.execute("update item set stock = stock - 10");
 
-          assertThatThrownBy(() -> app.bean(Till.class).sell(1)).hasMessageContaining("modify");
+          assertThatThrownBy(() -> app.bean(Till.class).sell(1))
+              .isInstanceOf(OptimisticLockingFailureException.class)
+              .hasMessageContaining("Item.stock");
         });
 
     assertThat(stock()).isEqualTo(90);

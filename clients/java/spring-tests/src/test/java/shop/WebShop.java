@@ -143,10 +143,11 @@ class WebShop {
 
   @Bean
   static PersistenceManagedTypes entityTypes() {
+    Stream<Class<?>> own =
+        Stream.of(Item.class, Review.class, Manual.class, Price.class, Total.class);
+
     return PersistenceManagedTypes.of(
-        Stream.of(Item.class, Review.class, Manual.class, Price.class, Total.class)
-            .map(Class::getName)
-            .toArray(String[]::new));
+        Stream.concat(own, Billing.ENTITIES.stream()).map(Class::getName).toArray(String[]::new));
   }
 
   /** Sends a request that runs this code in the controller, and passes on its failure. */

@@ -35,7 +35,7 @@ final class FenceAdvisor extends StaticMethodMatcherPointcutAdvisor {
   }
 
   void fence(MethodInvocation call) {
-    LockedTransaction.fence(call.getMethod(), CurrentLock.hold(), lock.findings());
+    LockedTransaction.fence(call, CurrentLock.hold(), lock.findings());
 
     // The lock may have been lost during the wait for the row, or before a retry under the lock.
     CurrentLock.hold().check();

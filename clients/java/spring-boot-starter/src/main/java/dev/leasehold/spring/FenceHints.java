@@ -32,6 +32,7 @@ final class FenceHints implements RuntimeHintsRegistrar {
 
     List<TypeReference> connection = List.of(TypeReference.of("java.sql.Connection"));
     hints.proxies().registerJdkProxy(TypeReference.of(DATA_SOURCES + "ConnectionProxy"));
+    hints.proxies().registerJdkProxy(TypeReference.of("java.sql.Statement"));
     hints
         .reflection()
         .registerType(

@@ -4,17 +4,23 @@ import jakarta.persistence.CacheRetrieveMode;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.PersistenceException;
 import jakarta.transaction.Synchronization;
+import java.lang.reflect.Method;
+import java.util.ArrayList;
 import java.util.List;
+import org.aopalliance.intercept.MethodInvocation;
 import org.hibernate.CacheMode;
 import org.hibernate.SessionEventListener;
+import org.hibernate.StaleStateException;
 import org.hibernate.boot.spi.SessionFactoryOptions;
 import org.hibernate.engine.spi.SessionImplementor;
 import org.jspecify.annotations.Nullable;
+import org.springframework.orm.ObjectOptimisticLockingFailureException;
 import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.orm.jpa.JpaSystemException;
 import org.springframework.transaction.CannotCreateTransactionException;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.util.ClassUtils;
 
 /**
  * The {@code JpaSession} for Hibernate 6 or 7. It keeps a fenced transaction from using data that
@@ -24,6 +30,9 @@ final class HibernateSession implements JpaSession {
   /** Hibernate reads both names, and prefers the older one. */
   private static final List<String> RETRIEVE_MODE_PROPERTIES =
       List.of("javax.persistence.cache.retrieveMode", "jakarta.persistence.cache.retrieveMode");
+
+  /** How many entities a request may read again in total before the starter warns. */
+  private static final int MAX_REFRESHED_ENTITIES = 10_000;
 
   private final SessionImplementor session;
 
@@ -106,25 +115,47 @@ final class HibernateSession implements JpaSession {
     session.setCacheMode(mode);
   }
 
-  @Override
-  public boolean hasUnflushedChanges() {
-    return ManagedEntity.listIn(session).stream().anyMatch(ManagedEntity::isModified);
+  SessionHistory history() {
+    return SessionHistory.of(session);
   }
 
   @Override
-  public void reloadEntities() {
-    List<EntityReload> reloads =
-        ManagedEntity.listIn(session).stream()
-            .filter(entity -> !entity.isModified())
-            .map(entity -> new EntityReload(session, entity))
-            .toList();
+  public void refresh(MethodInvocation call, Findings findings) {
+    DetachedArguments arguments = new DetachedArguments(session, call.getArguments());
+    if (arguments.isEmpty()
+        && session.getPersistenceContextInternal().getNumberOfManagedEntities() == 0) {
+      return;
+    }
 
-    try {
-      reloads.forEach(EntityReload::reloadRow);
-      reloads.forEach(EntityReload::reloadCollections);
+    List<String> doubts = new ArrayList<>();
+    try (StoredCopies copies = new StoredCopies(session)) {
+      doubts.addAll(arguments.doubts(copies));
+      doubts.addAll(new SessionRefresh(session, copies).run());
+    } catch (StaleStateException e) {
+      throw new ObjectOptimisticLockingFailureException(String.valueOf(e.getMessage()), e);
     } catch (PersistenceException e) {
       throw new JpaSystemException(e);
     }
+
+    doubts.forEach(doubt -> findings.reportSuspicion(call.getMethod(), doubt));
+    warnIfCostly(call.getMethod(), findings);
+  }
+
+  private void warnIfCostly(Method method, Findings findings) {
+    SessionHistory history = history();
+
+    if (history.refreshes > 1 && history.refreshedEntities > MAX_REFRESHED_ENTITIES) {
+      findings.advise(
+          ("a request that calls %s has read more than %d entities again, since each fenced call"
+                  + " reads the whole JPA session: pass IDs, and clear the EntityManager between"
+                  + " the calls, or set spring.jpa.open-in-view=false")
+              .formatted(ClassUtils.getQualifiedMethodName(method), MAX_REFRESHED_ENTITIES));
+    }
+  }
+
+  @Override
+  public void watchWrites(TransactionDatabase database) {
+    database.beforeStatement(sql -> SessionHistory.noteWrites(new SqlText(sql)));
   }
 
   @Override

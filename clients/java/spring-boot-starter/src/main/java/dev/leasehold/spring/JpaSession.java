@@ -1,5 +1,6 @@
 package dev.leasehold.spring;
 
+import org.aopalliance.intercept.MethodInvocation;
 import org.jspecify.annotations.Nullable;
 import org.springframework.transaction.TransactionManager;
 import org.springframework.transaction.support.ResourceTransactionManager;
@@ -50,12 +51,14 @@ interface JpaSession {
   /** Keeps the transaction from reading the second-level cache and the query cache. */
   default void bypassCaches() {}
 
-  default boolean hasUnflushedChanges() {
-    return false;
-  }
+  /**
+   * Takes over what other writers have changed in the session's entities. Reports what may still be
+   * out of date, which includes the call's detached arguments.
+   */
+  default void refresh(MethodInvocation call, Findings findings) {}
 
-  /** Reads the entities again that have no unflushed changes. They stay managed. */
-  default void reloadEntities() {}
+  /** Keeps a later refresh from taking this transaction's JDBC writes for another writer's. */
+  default void watchWrites(TransactionDatabase database) {}
 
   /** Adds a callback that runs before each statement of the session. */
   default void beforeStatement(Runnable callback) {}

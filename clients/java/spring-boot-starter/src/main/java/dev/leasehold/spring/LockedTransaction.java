@@ -96,7 +96,8 @@ final class LockedTransaction implements TransactionSynchronization {
   }
 
   /** Fences the locks of a method in this thread's transaction, or throws if that is not safe. */
-  static void fence(Method method, Hold hold, Findings findings) {
+  static void fence(MethodInvocation call, Hold hold, Findings findings) {
+    Method method = call.getMethod();
     if (!TransactionGuard.isActive()) {
       throw cannotFence(
           method,
@@ -118,7 +119,7 @@ final class LockedTransaction implements TransactionSynchronization {
       throw rejectJoined(method, transaction);
     }
 
-    transaction.addFences(method, hold, findings);
+    transaction.addFences(call, hold, findings);
   }
 
   private static IllegalStateException rejectReadOnly(
@@ -165,23 +166,28 @@ final class LockedTransaction implements TransactionSynchronization {
     return holds.size() < CurrentLock.holds().size();
   }
 
-  private void addFences(Method method, Hold hold, Findings findings) {
+  private void addFences(MethodInvocation call, Hold hold, Findings findings) {
+    Method method = call.getMethod();
     JpaSession session = JpaSession.of(manager);
-    reportEarlierReads(method, session, findings);
+    reportEarlierReads(method, findings);
 
     // The first fence sets the transaction up. With a lazy routing data source, its statement also
     // chooses the database, so RoutingGuard checks that the method's statements go to the same one.
     TransactionDatabase database = requireDatabase(method);
     Optional<Routing> routing = Optional.empty();
-    if (connection == null) {
+    boolean isFirstFence = connection == null;
+    if (isFirstFence) {
       routing = database.routing(session);
       connection = FencedConnection.watch(database, session, hold);
       session.bypassCaches();
     }
 
     write(method, hold, database);
-    reload(session);
+    refresh(session, call, findings);
 
+    if (isFirstFence) {
+      session.watchWrites(database);
+    }
     if (routing.isPresent()) {
       Routing.warn(findings);
       RoutingGuard.watch(method, routing.get(), database, session);
@@ -192,18 +198,12 @@ final class LockedTransaction implements TransactionSynchronization {
    * Reports reads that may precede the fence. They matter only if the method relies on their data,
    * so by default this only warns.
    */
-  private void reportEarlierReads(Method method, JpaSession session, Findings findings) {
+  private void reportEarlierReads(Method method, Findings findings) {
     if (beganInCaller()) {
       findings.reportSuspicion(
           method,
           "its transaction began in a caller without fence = true, and an earlier read there can"
               + " make this method see old data: fence that caller");
-    } else if (session.hasUnflushedChanges()) {
-      findings.reportSuspicion(
-          method,
-          "JPA has modified entities from before the fence, and would not read them again, so an"
-              + " update can be lost: modify them inside the method, or set"
-              + " spring.jpa.open-in-view=false");
     }
   }
 
@@ -234,11 +234,11 @@ final class LockedTransaction implements TransactionSynchronization {
 
   /**
    * Reads JPA's entities again, since those from before the fence may lack the previous holder's
-   * writes. After a failure, some are old and one is no longer managed, so nothing may commit.
+   * writes. After a failure, some are still old, so nothing may commit.
    */
-  private void reload(JpaSession session) {
+  private void refresh(JpaSession session, MethodInvocation call, Findings findings) {
     try {
-      session.reloadEntities();
+      session.refresh(call, findings);
     } catch (RuntimeException e) {
       rejection = e;
       throw e;

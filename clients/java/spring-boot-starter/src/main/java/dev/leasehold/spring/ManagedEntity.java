@@ -2,160 +2,198 @@ package dev.leasehold.spring;
 
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.LinkedHashSet;
 import java.util.List;
-import org.hibernate.Hibernate;
+import java.util.Set;
+import java.util.function.BooleanSupplier;
+import java.util.stream.Collectors;
+import java.util.stream.IntStream;
+import org.hibernate.SessionEventListener;
+import org.hibernate.StaleStateException;
 import org.hibernate.bytecode.enhance.spi.LazyPropertyInitializer;
 import org.hibernate.collection.spi.PersistentCollection;
 import org.hibernate.engine.spi.CollectionEntry;
+import org.hibernate.engine.spi.CollectionKey;
 import org.hibernate.engine.spi.EntityEntry;
 import org.hibernate.engine.spi.PersistenceContext;
 import org.hibernate.engine.spi.SessionImplementor;
-import org.hibernate.engine.spi.Status;
-import org.hibernate.persister.collection.CollectionPersister;
+import org.hibernate.metamodel.mapping.Restrictable;
 import org.hibernate.persister.entity.EntityPersister;
-import org.hibernate.proxy.HibernateProxy;
-import org.hibernate.type.CollectionType;
+import org.hibernate.property.access.internal.PropertyAccessStrategyBackRefImpl;
 import org.hibernate.type.CompositeType;
 import org.hibernate.type.Type;
 import org.jspecify.annotations.Nullable;
+import org.springframework.core.annotation.MergedAnnotations;
+import org.springframework.util.ClassUtils;
 
-/**
- * An entity in a Hibernate session, and whether it has unflushed changes. Hibernate itself only
- * tells that for a whole session.
- *
- * <p>After a fence, only unmodified entities are read again, since reading a modified one would
- * overwrite the application's changes.
- */
+/** An entity of the application's session, during one {@link SessionRefresh}. */
 final class ManagedEntity {
   final Object instance;
   final EntityEntry entry;
+  final EntityPersister persister;
+  final SessionHistory.Note note;
+
+  /** The values that the session has last read or written. Hibernate's dirty check uses them. */
+  final Object[] loaded;
+
+  /** Warnings about what was left as it is. */
+  final Set<String> doubts = new LinkedHashSet<>();
+
+  /** Whether a change of another writer was taken over. */
+  boolean hasChanged;
 
   private final SessionImplementor session;
   private final PersistenceContext context;
-  private final EntityPersister persister;
 
-  private ManagedEntity(SessionImplementor session, Object instance, EntityEntry entry) {
+  ManagedEntity(SessionImplementor session, Object instance, EntityEntry entry) {
     this.instance = instance;
     this.entry = entry;
     this.session = session;
     this.context = session.getPersistenceContextInternal();
     this.persister = entry.getPersister();
+    this.note = SessionHistory.of(session).noteOf(entry);
+
+    if (note.state == null || entry.getLoadedState() != null) {
+      note.state = loadedState(session, instance, entry);
+    }
+    this.loaded = note.state;
   }
 
-  /** Leaves out the entities that were never read, and those whose removal was flushed. */
-  static List<ManagedEntity> listIn(SessionImplementor session) {
-    return Arrays.stream(session.getPersistenceContextInternal().reentrantSafeEntityEntries())
-        .filter(entry -> Hibernate.isInitialized(entry.getKey()))
-        .filter(entry -> entry.getValue().getStatus() != Status.GONE)
-        .map(entry -> new ManagedEntity(session, entry.getKey(), entry.getValue()))
-        .toList();
-  }
-
-  boolean isModified() {
-    if (entry.getStatus() == Status.DELETED || !entry.isExistsInDatabase()) {
-      return true;
+  /** For a read-only entity, which has no loaded state, copies the current values. */
+  static Object[] loadedState(SessionImplementor session, Object instance, EntityEntry entry) {
+    if (entry.getLoadedState() != null) {
+      return entry.getLoadedState();
     }
 
-    Object[] values = persister.getValues(instance);
-    if (collectionsIn(values).stream().anyMatch(this::isModifiedCollection)) {
-      return true;
-    }
-
-    // A read-only entity has no loaded state, and Hibernate never writes its properties.
-    Object[] loaded = entry.getLoadedState();
-    if (loaded == null) {
-      return false;
-    }
-
-    boolean hasDroppedCollection = collectionsIn(values).size() < collectionsIn(loaded).size();
-    return hasDroppedCollection
-        || hasModifiedReference(values, loaded)
-        || (entry.requiresDirtyCheck(instance)
-            && persister.findDirty(values, loaded, instance, session) != null);
-  }
-
-  /** A property whose value is a collection or an array. */
-  record CollectionProperty(CollectionType type, Object value) {}
-
-  /** Includes those of embedded values, and leaves out those that are null. */
-  List<CollectionProperty> collections() {
-    return collectionsIn(persister.getValues(instance));
-  }
-
-  private List<CollectionProperty> collectionsIn(Object[] values) {
-    return collectionsIn(persister.getPropertyTypes(), values);
-  }
-
-  private List<CollectionProperty> collectionsIn(Type[] types, Object[] values) {
-    List<CollectionProperty> collections = new ArrayList<>();
-
+    Type[] types = entry.getPersister().getPropertyTypes();
+    Object[] values = entry.getPersister().getValues(instance);
     for (int i = 0; i < types.length; i++) {
-      Object value = values[i];
-      if (value == null) {
-        continue;
+      if (isFetched(values[i]) && !isVirtual(types[i])) {
+        values[i] = types[i].deepCopy(values[i], session.getFactory());
       }
+    }
+    return values;
+  }
 
-      if (types[i] instanceof CollectionType type) {
-        collections.add(new CollectionProperty(type, value));
-      } else if (types[i] instanceof CompositeType embedded && isFetched(value)) {
-        Object[] parts = embedded.getPropertyValues(value, session);
-        collections.addAll(collectionsIn(embedded.getSubtypes(), parts));
+  /**
+   * Returns false for Hibernate's markers: of a lazy property before its first use, and of the
+   * hidden reference from a member to the owner of a unidirectional collection.
+   */
+  static boolean isFetched(@Nullable Object value) {
+    return !LazyPropertyInitializer.UNFETCHED_PROPERTY.equals(value)
+        && !PropertyAccessStrategyBackRefImpl.UNKNOWN.equals(value);
+  }
+
+  /** Hibernate groups some properties into a further one, as for an {@code @IdClass}. */
+  private static boolean isVirtual(Type type) {
+    return type instanceof CompositeType group && group.isEmbedded();
+  }
+
+  boolean isLoaded(int property) {
+    return !isVirtual(persister.getPropertyTypes()[property])
+        && isFetched(loaded[property])
+        && isFetched(persister.getValue(instance, property));
+  }
+
+  /** Returns whether the mapping hides some of the table's rows, as for a soft delete. */
+  static boolean isRestricted(EntityPersister persister) {
+    // Hibernate 6.3 does not have this annotation.
+    return mayHaveCondition(persister)
+        || MergedAnnotations.from(
+                persister.getMappedClass(), MergedAnnotations.SearchStrategy.SUPERCLASS)
+            .isPresent("org.hibernate.annotations.SoftDelete");
+  }
+
+  /** Hibernate 6.3 cannot tell whether a mapping has an SQL condition. */
+  static boolean mayHaveCondition(Restrictable mapping) {
+    return !ClassUtils.hasMethod(Restrictable.class, "hasWhereRestrictions")
+        || mapping.hasWhereRestrictions();
+  }
+
+  static Set<String> tablesOf(EntityPersister persister) {
+    return Arrays.stream(persister.getSynchronizedQuerySpaces())
+        .map(SqlText::simpleName)
+        .collect(Collectors.toSet());
+  }
+
+  String nameOf(int property) {
+    return persister.getEntityName() + "." + persister.getPropertyNames()[property];
+  }
+
+  /** Returns whether the application has changed a property, apart from collections. */
+  boolean isModified() {
+    return IntStream.range(0, loaded.length).anyMatch(this::isModified);
+  }
+
+  boolean isModified(int property) {
+    Object value = persister.getValue(instance, property);
+    Type type = persister.getPropertyTypes()[property];
+
+    return isLoaded(property) && !new ColumnValues(session).isSame(type, loaded[property], value);
+  }
+
+  boolean hasModifiedCollection() {
+    return collections().stream().anyMatch(PersistentCollection::isDirty);
+  }
+
+  private List<PersistentCollection<?>> collections() {
+    List<PersistentCollection<?>> collections = new ArrayList<>();
+
+    for (Object value : loaded) {
+      if (value instanceof PersistentCollection<?> collection) {
+        collections.add(collection);
       }
     }
     return collections;
   }
 
-  /** With bytecode enhancement, a lazy property has a marker until its first use. */
-  static boolean isFetched(@Nullable Object value) {
-    return !LazyPropertyInitializer.UNFETCHED_PROPERTY.equals(value);
+  /** Hibernate's own eviction goes by the ID, which another instance may have by now. */
+  void detach() {
+    context.removeEntry(instance);
+    collections().forEach(this::discard);
   }
 
-  private boolean isModifiedCollection(CollectionProperty property) {
-    if (!isFetched(property.value())) {
-      return false;
-    }
-
-    PersistentCollection<?> collection = wrapperOf(property);
-    CollectionEntry known = collection == null ? null : context.getCollectionEntry(collection);
-    CollectionPersister role = known == null ? null : known.getLoadedPersister();
-    if (collection == null || role == null) {
-      // The application has assigned a collection of its own.
-      return true;
-    }
-
-    // The flag misses changes inside of an element, and those that bypass Hibernate's wrapper.
-    Type element = property.type().getElementType(session.getFactory());
-    boolean hasReliableFlag = !collection.isDirectlyAccessible() && !element.isMutable();
-    boolean needsComparison = collection.wasInitialized() && role.isMutable() && !hasReliableFlag;
-    return collection.isDirty() || (needsComparison && !collection.equalsSnapshot(role));
-  }
-
-  /** Returns Hibernate's own object for a collection, if it has one. */
-  @Nullable PersistentCollection<?> wrapperOf(CollectionProperty property) {
-    return property.value() instanceof PersistentCollection<?> collection
-        ? collection
-        : context.getCollectionHolder(property.value());
-  }
-
-  /** The inverse side of a one-to-one is never dirty, but cascades to a new or orphaned entity. */
+  /** Removes a collection from the session. */
   @SuppressWarnings("ReferenceEquality")
-  private boolean hasModifiedReference(Object[] values, Object[] loaded) {
-    Type[] types = persister.getPropertyTypes();
-
-    for (int i = 0; i < types.length; i++) {
-      if (types[i].isEntityType() && values[i] != loaded[i] && !isStored(values[i])) {
-        return true;
-      }
+  void discard(PersistentCollection<?> collection) {
+    CollectionEntry known = context.removeCollectionEntry(collection);
+    collection.unsetSession(session);
+    if (known == null) {
+      return;
     }
-    return false;
+
+    CollectionKey key = new CollectionKey(known.getLoadedPersister(), known.getLoadedKey());
+    if (context.getCollection(key) == collection) {
+      context.removeCollectionByKey(key);
+    }
   }
 
-  private boolean isStored(@Nullable Object reference) {
-    if (reference instanceof HibernateProxy || !isFetched(reference)) {
-      return true;
-    }
+  /**
+   * The caller may still have an object that Hibernate no longer saves. A change to it must fail
+   * rather than vanish, also in a later transaction of the session.
+   */
+  void rejectFlushIf(BooleanSupplier isModified, String subject) {
+    session.addEventListeners(
+        new SessionEventListener() {
+          @Override
+          public void partialFlushStart() {
+            flushStart();
+          }
 
-    EntityEntry target = reference == null ? null : context.getEntry(reference);
-    return target != null && target.isExistsInDatabase();
+          @Override
+          public void flushStart() {
+            // After a rollback has cleared the session, the entity no longer matters.
+            if (context.getEntry(instance) != null && isModified.getAsBoolean()) {
+              throw conflict(subject);
+            }
+          }
+        });
+  }
+
+  static StaleStateException conflict(String subject) {
+    return new StaleStateException(
+        subject
+            + " was changed both by another transaction and by this request: pass the ID, and load"
+            + " and modify the entity inside the fenced method");
   }
 }

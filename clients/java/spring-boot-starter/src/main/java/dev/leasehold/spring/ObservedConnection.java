@@ -7,17 +7,24 @@ import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.Statement;
 import java.util.Objects;
+import java.util.function.Consumer;
+import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.jdbc.datasource.ConnectionProxy;
 import org.springframework.util.ReflectionUtils;
 
-/** Runs a callback before a transaction's connection creates a statement. */
+/** Passes the SQL of each statement of a transaction's connection to a callback. */
 final class ObservedConnection implements InvocationHandler {
-  private final Connection target;
-  private final Runnable callback;
+  /** The methods of a connection or a plain statement whose first argument is SQL. */
+  private static final Pattern TAKES_SQL = Pattern.compile("prepare.*|execute.*|addBatch");
 
-  private ObservedConnection(Connection target, Runnable callback) {
+  /** The connection, or one of its plain statements. */
+  private final Object target;
+
+  private final Consumer<String> callback;
+
+  private ObservedConnection(Object target, Consumer<String> callback) {
     this.target = target;
     this.callback = callback;
   }
@@ -26,18 +33,21 @@ final class ObservedConnection implements InvocationHandler {
    * Replaces the connection inside its holder, through a protected setter. A new holder would not
    * do, since the transaction manager keeps a reference to this one.
    */
-  static void install(ConnectionHolder holder, Runnable callback) {
-    Object proxy =
-        Proxy.newProxyInstance(
-            ConnectionProxy.class.getClassLoader(),
-            new Class<?>[] {ConnectionProxy.class},
-            new ObservedConnection(holder.getConnection(), callback));
+  static void install(ConnectionHolder holder, Consumer<String> callback) {
+    Object proxy = observe(holder.getConnection(), ConnectionProxy.class, callback);
 
     Method setter =
         Objects.requireNonNull(
             ReflectionUtils.findMethod(ConnectionHolder.class, "setConnection", Connection.class));
     ReflectionUtils.makeAccessible(setter);
     ReflectionUtils.invokeMethod(setter, holder, proxy);
+  }
+
+  private static Object observe(Object target, Class<?> type, Consumer<String> callback) {
+    return Proxy.newProxyInstance(
+        ConnectionProxy.class.getClassLoader(),
+        new Class<?>[] {type},
+        new ObservedConnection(target, callback));
   }
 
   @Override
@@ -52,12 +62,17 @@ final class ObservedConnection implements InvocationHandler {
       return proxy == arguments[0] || target.equals(arguments[0]);
     }
 
-    if (Statement.class.isAssignableFrom(method.getReturnType())) {
-      callback.run();
+    if (method.getParameterCount() > 0
+        && arguments[0] instanceof String sql
+        && TAKES_SQL.matcher(method.getName()).matches()) {
+      callback.accept(sql);
     }
 
     try {
-      return method.invoke(target, arguments);
+      Object result = method.invoke(target, arguments);
+      return method.getReturnType() == Statement.class
+          ? observe(result, Statement.class, callback)
+          : result;
     } catch (InvocationTargetException e) {
       throw e.getTargetException();
     }

@@ -39,7 +39,7 @@ final class RoutingGuard implements TransactionSynchronization {
     RoutingGuard guard = new RoutingGuard(method, routing);
 
     TransactionSynchronizationManager.registerSynchronization(guard);
-    database.beforeStatement(guard::checkStatement);
+    database.beforeStatement(sql -> guard.checkStatement());
     session.beforeStatement(guard::checkStatement);
   }
 

@@ -6,6 +6,7 @@ import java.lang.reflect.Method;
 import java.sql.Connection;
 import java.util.List;
 import java.util.Optional;
+import java.util.function.Consumer;
 import java.util.regex.Pattern;
 import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
@@ -77,11 +78,8 @@ final class TransactionDatabase {
     return holder.getConnection();
   }
 
-  /**
-   * Adds a callback that runs before each statement of JDBC or MyBatis. {@link RoutingGuard} uses
-   * it to reject a change of database after the fence.
-   */
-  void beforeStatement(Runnable callback) {
+  /** Adds a callback that gets the SQL of each statement of JDBC or MyBatis, before it runs. */
+  void beforeStatement(Consumer<String> callback) {
     ObservedConnection.install(holder, callback);
   }
 

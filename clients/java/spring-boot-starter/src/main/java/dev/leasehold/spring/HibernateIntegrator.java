@@ -1,0 +1,21 @@
+package dev.leasehold.spring;
+
+import org.hibernate.boot.Metadata;
+import org.hibernate.boot.spi.BootstrapContext;
+import org.hibernate.engine.spi.SessionFactoryImplementor;
+import org.hibernate.integrator.spi.Integrator;
+import org.hibernate.service.spi.SessionFactoryServiceRegistry;
+
+/** Hibernate finds this class by itself. It is public only for that, and is not part of the API. */
+public final class HibernateIntegrator implements Integrator {
+  @Override
+  public void integrate(Metadata model, BootstrapContext boot, SessionFactoryImplementor factory) {
+    if (JpaSession.HAS_HIBERNATE) {
+      HibernateListeners.install(factory);
+    }
+  }
+
+  @Override
+  public void disintegrate(
+      SessionFactoryImplementor factory, SessionFactoryServiceRegistry services) {}
+}

@@ -1,0 +1,125 @@
+package dev.leasehold.spring;
+
+import java.util.ArrayList;
+import java.util.List;
+import org.hibernate.boot.internal.SessionFactoryOptionsBuilder;
+import org.hibernate.engine.spi.SessionFactoryImplementor;
+import org.hibernate.event.service.spi.EventListenerGroup;
+import org.hibernate.event.service.spi.EventListenerRegistry;
+import org.hibernate.event.spi.AbstractCollectionEvent;
+import org.hibernate.event.spi.EventType;
+import org.hibernate.event.spi.PostInsertEvent;
+import org.hibernate.event.spi.PostInsertEventListener;
+import org.hibernate.event.spi.PostLoadEventListener;
+import org.hibernate.event.spi.PostUpdateEvent;
+import org.hibernate.event.spi.PostUpdateEventListener;
+import org.hibernate.event.spi.PreInsertEvent;
+import org.hibernate.event.spi.PreInsertEventListener;
+import org.hibernate.persister.entity.EntityPersister;
+import org.hibernate.resource.jdbc.spi.StatementInspector;
+
+/** Passes Hibernate's statements and events on to each session's {@link SessionHistory}. */
+final class HibernateListeners {
+  private HibernateListeners() {}
+
+  static void install(SessionFactoryImplementor factory) {
+    EventListenerRegistry registry = registryOf(factory);
+
+    watchStatements(factory);
+    watchLoads(registry.getEventListenerGroup(EventType.POST_LOAD));
+    watchWrites(registry);
+    watchCollections(registry);
+  }
+
+  static EventListenerRegistry registryOf(SessionFactoryImplementor factory) {
+    return factory.getServiceRegistry().requireService(EventListenerRegistry.class);
+  }
+
+  /** Hibernate has no event for a query or a bulk update, and only one statement inspector. */
+  private static void watchStatements(SessionFactoryImplementor factory) {
+    if (!(factory.getSessionFactoryOptions() instanceof SessionFactoryOptionsBuilder options)) {
+      return;
+    }
+
+    StatementInspector configured = options.getStatementInspector();
+    options.applyStatementInspector(
+        sql -> {
+          SessionHistory.noteStatement(sql);
+          return configured == null ? sql : configured.inspect(sql);
+        });
+  }
+
+  /** Wraps Hibernate's listeners, so that no {@code @PostLoad} method runs for a copy. */
+  private static void watchLoads(EventListenerGroup<PostLoadEventListener> group) {
+    List<PostLoadEventListener> listeners = new ArrayList<>();
+    group.fireEventOnEachListener(listeners, (listener, list) -> list.add(listener));
+    group.clearListeners();
+
+    group.appendListener(
+        event -> {
+          if (!StoredCopies.owns(event.getSession())) {
+            SessionHistory.of(event.getSession()).noteLoad(event.getEntity());
+            listeners.forEach(listener -> listener.onPostLoad(event));
+          }
+        });
+  }
+
+  private static void watchWrites(EventListenerRegistry registry) {
+    WriteListener listener = new WriteListener();
+
+    registry.appendListeners(EventType.PRE_INSERT, listener);
+    registry.appendListeners(EventType.POST_INSERT, listener);
+    registry.appendListeners(EventType.POST_UPDATE, listener);
+  }
+
+  private static void watchCollections(EventListenerRegistry registry) {
+    registry
+        .getEventListenerGroup(EventType.INIT_COLLECTION)
+        .appendListener(HibernateListeners::noteLazyLoad);
+    registry
+        .getEventListenerGroup(EventType.POST_COLLECTION_UPDATE)
+        .appendListener(HibernateListeners::noteCollectionWrite);
+    registry
+        .getEventListenerGroup(EventType.POST_COLLECTION_RECREATE)
+        .appendListener(HibernateListeners::noteCollectionWrite);
+  }
+
+  private static void noteLazyLoad(AbstractCollectionEvent event) {
+    if (!StoredCopies.owns(event.getSession())) {
+      SessionHistory.of(event.getSession()).noteLazyLoad(event.getCollection());
+    }
+  }
+
+  private static void noteCollectionWrite(AbstractCollectionEvent event) {
+    for (SessionHistory history : SessionHistory.managing(event.getAffectedOwnerOrNull())) {
+      history.noteCollectionWrite(event.getAffectedOwnerOrNull(), event.getCollection());
+    }
+  }
+
+  /** Finds the session by the entity, since these events' getter differs in Hibernate 6 and 7. */
+  private static final class WriteListener
+      implements PreInsertEventListener, PostInsertEventListener, PostUpdateEventListener {
+    @Override
+    public boolean onPreInsert(PreInsertEvent event) {
+      SessionHistory.managing(event.getEntity()).forEach(history -> history.setInserting(true));
+      return false;
+    }
+
+    @Override
+    public void onPostInsert(PostInsertEvent event) {
+      SessionHistory.managing(event.getEntity()).forEach(history -> history.setInserting(false));
+    }
+
+    @Override
+    public void onPostUpdate(PostUpdateEvent event) {
+      for (SessionHistory history : SessionHistory.managing(event.getEntity())) {
+        history.noteUpdate(event.getEntity(), event.getState());
+      }
+    }
+
+    @Override
+    public boolean requiresPostCommitHandling(EntityPersister persister) {
+      return false;
+    }
+  }
+}

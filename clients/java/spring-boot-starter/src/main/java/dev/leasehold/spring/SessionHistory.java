@@ -1,0 +1,282 @@
+package dev.leasehold.spring;
+
+import java.lang.ref.WeakReference;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.HashMap;
+import java.util.HashSet;
+import java.util.Iterator;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.WeakHashMap;
+import org.hibernate.SessionEventListener;
+import org.hibernate.collection.spi.PersistentCollection;
+import org.hibernate.engine.spi.CollectionEntry;
+import org.hibernate.engine.spi.EntityEntry;
+import org.hibernate.engine.spi.PersistenceContext;
+import org.hibernate.engine.spi.SessionImplementor;
+import org.hibernate.resource.jdbc.ResourceRegistry;
+import org.jspecify.annotations.Nullable;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+
+/**
+ * What a request has done that can make its session differ from the database without another
+ * writer: filtered and native queries, and its own writes.
+ *
+ * <p>A <em>direct write</em> bypasses the session's entities: a bulk update, JDBC, or a flush of
+ * another session on the same thread, as with REQUIRES_NEW.
+ */
+@SuppressWarnings("serial") // Hibernate does not serialize a session's listeners
+final class SessionHistory implements SessionEventListener {
+  /** Hibernate enables this filter in every session of an application with {@code @TenantId}. */
+  static final String TENANT_FILTER = "_tenantId";
+
+  /** Only the session keeps its history alive, as one of its listeners. */
+  private static final Map<Object, WeakReference<SessionHistory>> BY_SESSION =
+      Collections.synchronizedMap(new WeakHashMap<>());
+
+  /** Includes the sessions that Spring has suspended. */
+  private static final ThreadLocal<List<WeakReference<SessionHistory>>> BY_THREAD =
+      ThreadLocal.withInitial(ArrayList::new);
+
+  /** What is known about one entity. */
+  static final class Note {
+    /** False if the application has created the entity. */
+    boolean isLoaded;
+
+    boolean isUpdated;
+    boolean isFromNativeQuery;
+    Set<String> computedColumns = Set.of();
+
+    /** The number of the request's writes when the entity was last known to match its row. */
+    long readAt;
+
+    /** The values that were last read or written. Hibernate drops those of a read-only entity. */
+    Object @Nullable [] state;
+
+    boolean isWritten() {
+      return !isLoaded || isUpdated;
+    }
+  }
+
+  private final SessionImplementor session;
+
+  // The keys are weak, so that what the application evicts can be collected.
+  private final Map<EntityEntry, Note> notes = new WeakHashMap<>();
+  private final Set<CollectionEntry> lazilyLoaded = Collections.newSetFromMap(new WeakHashMap<>());
+  private final Set<CollectionEntry> flushed = Collections.newSetFromMap(new WeakHashMap<>());
+
+  private final Set<String> filteredTables = new HashSet<>();
+
+  /** For each kind of direct write, the value of {@code writeCount} after the last one. */
+  private final Map<SqlText.Write, Long> directWrites = new HashMap<>();
+
+  private long writeCount;
+  private boolean isInserting;
+  private boolean isQueryNative;
+  private Set<String> computedByQuery = Set.of();
+
+  /** The thread that has last used the session, or null once the session is closed. */
+  private volatile @Nullable Thread thread;
+
+  int refreshes;
+  long refreshedEntities;
+
+  private SessionHistory(SessionImplementor session) {
+    this.session = session;
+  }
+
+  static SessionHistory of(SessionImplementor session) {
+    for (SessionHistory history : onThisThread()) {
+      if (history.session.equals(session)) {
+        return history;
+      }
+    }
+
+    // An asynchronous request takes its session to another thread.
+    WeakReference<SessionHistory> known = BY_SESSION.get(session);
+    SessionHistory history = known == null ? null : known.get();
+    if (history == null) {
+      history = new SessionHistory(session);
+      session.addEventListeners(history);
+      BY_SESSION.put(session, new WeakReference<>(history));
+    }
+
+    history.thread = Thread.currentThread();
+    BY_THREAD.get().add(new WeakReference<>(history));
+    return history;
+  }
+
+  static List<SessionHistory> managing(@Nullable Object entity) {
+    List<SessionHistory> histories = onThisThread();
+    histories.removeIf(history -> entity == null || !history.context().isEntryFor(entity));
+    return histories;
+  }
+
+  private static List<SessionHistory> onThisThread() {
+    List<SessionHistory> histories = new ArrayList<>();
+
+    Iterator<WeakReference<SessionHistory>> references = BY_THREAD.get().iterator();
+    while (references.hasNext()) {
+      SessionHistory history = references.next().get();
+      if (history != null && Thread.currentThread().equals(history.thread)) {
+        histories.add(history);
+      } else {
+        references.remove();
+      }
+    }
+    return histories;
+  }
+
+  /** Notes a statement that Hibernate is about to run on this thread. */
+  static void noteStatement(String sql) {
+    if (StoredCopies.isReading()) {
+      return;
+    }
+
+    SqlText text = new SqlText(sql);
+    for (Object resource : TransactionSynchronizationManager.getResourceMap().values()) {
+      if (JpaSession.ofResource(resource) instanceof HibernateSession bound) {
+        bound.history().noteQuery(text);
+      }
+    }
+    noteWrites(text);
+  }
+
+  static void noteWrites(SqlText text) {
+    for (SessionHistory history : onThisThread()) {
+      if (history.isSavingEntities()) {
+        history.writeCount++;
+        continue;
+      }
+
+      for (SqlText.Write write : text.writes()) {
+        history.writeCount++;
+        history.directWrites.put(write, history.writeCount);
+      }
+    }
+  }
+
+  private boolean isSavingEntities() {
+    return isInserting || context().isFlushing();
+  }
+
+  private void noteQuery(SqlText text) {
+    if (isSavingEntities()) {
+      return;
+    }
+
+    filteredTables.addAll(hasFilters() ? text.tables() : text.filteredTables());
+
+    // While a query's result is open, further statements load its eager associations.
+    ResourceRegistry open =
+        session.getJdbcCoordinator().getLogicalConnection().getResourceRegistry();
+    if (!open.hasRegisteredResources()) {
+      isQueryNative = text.isNative();
+      computedByQuery = text.computedColumns();
+    }
+  }
+
+  private boolean hasFilters() {
+    Set<String> enabled = session.getLoadQueryInfluencers().getEnabledFilterNames();
+    return enabled.stream().anyMatch(name -> !name.equals(TENANT_FILTER));
+  }
+
+  void noteLoad(Object entity) {
+    EntityEntry entry = context().getEntry(entity);
+
+    // Spring makes a session read-only if it ends with its read-only transaction.
+    boolean isNeverFenced =
+        session.isDefaultReadOnly()
+            && TransactionSynchronizationManager.isCurrentTransactionReadOnly();
+    if (entry == null || isNeverFenced || notes.containsKey(entry)) {
+      return;
+    }
+
+    Note note = noteOf(entry);
+    note.isLoaded = true;
+    note.isFromNativeQuery = isQueryNative;
+    note.computedColumns = computedByQuery;
+    note.readAt = writeCount;
+    note.state = ManagedEntity.loadedState(session, entity, entry);
+  }
+
+  /** An entity whose ID the database generates is inserted outside of a flush. */
+  void setInserting(boolean isInserting) {
+    this.isInserting = isInserting;
+  }
+
+  void noteUpdate(Object entity, Object[] state) {
+    Note note = noteOf(context().getEntry(entity));
+    note.isUpdated = true;
+    note.state = state;
+  }
+
+  void noteLazyLoad(PersistentCollection<?> collection) {
+    CollectionEntry entry = context().getCollectionEntry(collection);
+    if (entry == null || entry.getLoadedPersister() == null) {
+      return;
+    }
+
+    if (!hasFilters() || !entry.getLoadedPersister().isAffectedByEnabledFilters(session)) {
+      lazilyLoaded.add(entry);
+    }
+  }
+
+  void noteCollectionWrite(Object owner, PersistentCollection<?> collection) {
+    noteOf(context().getEntry(owner)).isUpdated = true;
+    flushed.add(context().getCollectionEntry(collection));
+  }
+
+  /** Notes that nothing that the request has done so far has made the entity differ. */
+  void noteMatch(Note note) {
+    note.readAt = writeCount;
+  }
+
+  Note noteOf(EntityEntry entry) {
+    return notes.computeIfAbsent(entry, unused -> new Note());
+  }
+
+  boolean wasFlushed(CollectionEntry collection) {
+    return flushed.contains(collection);
+  }
+
+  boolean mayBeFiltered(CollectionEntry collection, Set<String> tables) {
+    return !lazilyLoaded.contains(collection) && !Collections.disjoint(filteredTables, tables);
+  }
+
+  boolean hasWrittenSince(Note note) {
+    return writeCount > note.readAt;
+  }
+
+  /** Returns the columns of these tables with a direct write since the entity was read. */
+  Set<String> directWritesSince(Note note, Set<String> tables) {
+    Set<String> columns = new HashSet<>();
+
+    directWrites.forEach(
+        (write, count) -> {
+          boolean isAffected = tables.contains(write.table()) || write.table().equals(SqlText.ALL);
+          if (isAffected && count > note.readAt) {
+            columns.add(write.column());
+          }
+        });
+    return columns;
+  }
+
+  private PersistenceContext context() {
+    return session.getPersistenceContextInternal();
+  }
+
+  /** An insert that has failed has no closing event. */
+  @Override
+  public void transactionCompletion(boolean successful) {
+    isInserting = false;
+  }
+
+  @Override
+  public void end() {
+    thread = null;
+    BY_SESSION.remove(session);
+  }
+}

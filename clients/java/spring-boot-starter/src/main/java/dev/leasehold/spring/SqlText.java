@@ -1,0 +1,148 @@
+package dev.leasehold.spring;
+
+import java.util.ArrayList;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Locale;
+import java.util.Set;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+
+/**
+ * Finds the tables and columns in a statement. It is no parser, and errs towards too many, which
+ * leads to a warning. All names are in lower case, without quotes or qualifier.
+ */
+final class SqlText {
+  /** In a {@link Write}, stands for every table or column. */
+  static final String ALL = "*";
+
+  /** In a {@link Write}, stands for the insertion of rows. */
+  static final String INSERT = "+";
+
+  /** In a {@link Write}, stands for the deletion of rows. */
+  static final String DELETE = "-";
+
+  record Write(String table, String column) {}
+
+  private static final String NAME = "(?<name>[\\p{L}\\d_$.\"`]++)";
+  private static final Pattern COMMENT = Pattern.compile("(?s)/\\*.*?\\*/|(?m:^)\\s*--[^\n]*");
+  private static final Pattern CALL = Pattern.compile("[{?=\\s]*(call|do)\\b");
+  private static final Pattern TABLE = Pattern.compile("\\b(from|join)[\\s(]+" + NAME);
+  private static final Pattern INNER_JOIN = Pattern.compile("(?<! left) join ");
+  private static final Pattern FINAL_ORDER = Pattern.compile(" order by [^()]*$");
+
+  private static final Pattern TARGET =
+      Pattern.compile(
+          "\\b(?<verb>insert|update|delete|merge|replace|truncate)\\s+"
+              + "((\\w+\\s+)?(into|from)\\s+|(table|only|ignore)\\s+)?"
+              + NAME);
+
+  private static final Pattern ASSIGNMENT =
+      Pattern.compile("(\\bset\\b|\\bupdate\\b|,)\\s*" + NAME + "\\s*=");
+
+  /** An item of a select list that ends with an alias, with or without {@code as}. */
+  private static final Pattern COLUMN_ALIAS =
+      Pattern.compile("(\\bas|\\bend|\\bnull|[)'\\d])\\s+" + NAME + "\\s*(,|from\\b)");
+
+  /** An item such as {@code i.stock as stock}, which computes nothing. */
+  private static final Pattern PLAIN_COLUMN =
+      Pattern.compile("(?<=select|,)\\s*(\\w+\\.)?(\\w+)\\s+as\\s+\\2\\b");
+
+  /** The table aliases that Hibernate generates, such as {@code c1_0}. */
+  private static final Pattern TABLE_ALIAS = Pattern.compile("\\b(?<name>[a-z]+\\d+)_\\d+\\b");
+
+  private final String text;
+
+  SqlText(String sql) {
+    boolean hasComment = sql.contains("/*") || sql.contains("--");
+    String code = hasComment ? COMMENT.matcher(sql).replaceAll(" ") : sql;
+
+    text = code.strip().toLowerCase(Locale.ROOT);
+  }
+
+  static String simpleName(String name) {
+    String unqualified = name.substring(name.lastIndexOf('.') + 1);
+    return unqualified.replace("\"", "").replace("`", "").toLowerCase(Locale.ROOT);
+  }
+
+  /** Returns whether the application has written the query, and not Hibernate. */
+  boolean isNative() {
+    return !text.contains("1_0.");
+  }
+
+  Set<String> tables() {
+    return names(TABLE, text);
+  }
+
+  /** Returns the columns of a native query's result that need not have the table's values. */
+  Set<String> computedColumns() {
+    return isNative() ? names(COLUMN_ALIAS, PLAIN_COLUMN.matcher(text).replaceAll("")) : Set.of();
+  }
+
+  /** Returns the joined tables, if the query may have left some of their rows out. */
+  Set<String> filteredTables() {
+    if (isNative()) {
+      return text.contains("join") ? tables() : Set.of();
+    }
+
+    int firstJoin = text.indexOf(" join ");
+    if (firstJoin < 0) {
+      return Set.of();
+    }
+
+    String joins = FINAL_ORDER.matcher(text.substring(firstJoin + 1)).replaceFirst("");
+    int where = joins.indexOf(" where ");
+    Set<String> restricted = names(TABLE_ALIAS, where < 0 ? "" : joins.substring(where));
+
+    // A condition on the root table, whose alias precedes the first join, filters no collection.
+    int from = Math.max(0, text.lastIndexOf(" from ", firstJoin));
+    restricted.removeAll(names(TABLE_ALIAS, text.substring(from, firstJoin)));
+
+    // A further inner join drops the rows that have no partner.
+    boolean mayFilter = !restricted.isEmpty() || INNER_JOIN.matcher(joins).find();
+    return mayFilter ? names(TABLE, joins) : Set.of();
+  }
+
+  List<Write> writes() {
+    if (text.startsWith("select")) {
+      return List.of();
+    }
+    if (CALL.matcher(text).lookingAt()) {
+      return List.of(new Write(ALL, ALL));
+    }
+
+    List<Write> writes = new ArrayList<>();
+    Matcher target = TARGET.matcher(text);
+    while (target.find()) {
+      for (String column : columnsWrittenBy(target.group("verb"))) {
+        writes.add(new Write(simpleName(target.group("name")), column));
+      }
+    }
+    return writes;
+  }
+
+  private Set<String> columnsWrittenBy(String verb) {
+    if (verb.equals("delete") || verb.equals("truncate")) {
+      return Set.of(DELETE);
+    }
+
+    // An insert has assignments if it is an upsert.
+    Set<String> columns = names(ASSIGNMENT, text);
+    if (verb.equals("insert")) {
+      columns.add(INSERT);
+    } else if (!verb.equals("update") || columns.isEmpty()) {
+      columns.add(ALL);
+    }
+    return columns;
+  }
+
+  private static Set<String> names(Pattern pattern, String text) {
+    Set<String> names = new HashSet<>();
+
+    Matcher matcher = pattern.matcher(text);
+    while (matcher.find()) {
+      names.add(simpleName(matcher.group("name")));
+    }
+    return names;
+  }
+}
