@@ -145,15 +145,22 @@ fn resumed_lock_keeps_options_and_is_released_on_disconnect() {
 fn ticket_from_local_queue_never_affects_next_holder() {
     let dir = TestDir::new();
     let [mut first, mut second] = two_agents(&dir);
-    let earlier = first.acquire(json!({"name": "a"}));
-    let [next, last] = [(); 2].map(|()| first.send("acquire", json!({"name": "a"})));
-    first.holders("a");
-    first.release(&earlier);
-    let grant = first.response(next);
-    assert_eq!(
-        grant["claim"], earlier["claim"],
-        "the hand-off happened inside the agent"
-    );
+    let (grant, last) = wait_for("a hand-off inside the agent", || {
+        let earlier = first.acquire(json!({"name": "a"}));
+        let [next, last] = [(); 2].map(|()| first.send("acquire", json!({"name": "a"})));
+        first.holders("a");
+        first.release(&earlier);
+        let grant = first.response(next);
+        if grant["claim"] == earlier["claim"] {
+            return Some((grant, last));
+        }
+
+        // The tenure of 50 ms ended before the release, so the lock went through the store.
+        assert!(first.release(&grant));
+        let later = first.response(last);
+        assert!(first.release(&later));
+        None
+    });
 
     let ticket = first.detach(&grant, HOUR_MS);
     let resumed = second.resume(&ticket);
