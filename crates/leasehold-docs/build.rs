@@ -14,7 +14,6 @@ const BEFORE_EXAMPLE: &str = r#"
 use std::time::Duration;
 
 async fn import() {}
-async fn serve_until_sigterm(_: &leasehold::Client) {}
 
 #[tokio::main]
 async fn main() -> Result<(), leasehold::Error> {

@@ -36,9 +36,17 @@ func TestEachSnippetOfTheDocumentsIsCompiled(t *testing.T) {
 
 	// The first block of the page is a whole program, which outside_test.go runs.
 	blocks := append(goBlocks(t, page)[1:], goBlocks(t, "../../../README.md")...)
-	for _, block := range append(blocks, goBlocks(t, "../../../docs/getting-started/quick-start.md")...) {
+	for _, block := range append(blocks, goBlocks(t, "../../../docs/clients/using-locks.md")...) {
 		if !strings.Contains(compiled, squeeze(block)) {
 			t.Errorf("snippets_test.go lacks this block:\n%s", block)
+		}
+	}
+}
+
+func TestQuickStartHasTheProgramOfThePage(t *testing.T) {
+	for _, block := range goBlocks(t, "../../../docs/getting-started/quick-start.md") {
+		if block != goBlocks(t, page)[0] {
+			t.Errorf("no test runs this block:\n%s", block)
 		}
 	}
 }

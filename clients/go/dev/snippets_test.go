@@ -1,6 +1,6 @@
 package dev
 
-// The Go blocks of docs/clients/go.md and README.md. A test compares them with this file, and others run them.
+// The Go blocks of docs/clients and README.md. A test compares them with this file, and others run them.
 
 import (
 	"context"

@@ -41,6 +41,7 @@ const withContext = (code) => `
 
 for (const page of [
   "../../docs/clients/node.md",
+  "../../docs/clients/using-locks.md",
   "../../docs/getting-started/quick-start.md",
   "../../README.md",
   "README.md",

@@ -9,29 +9,22 @@ from __future__ import annotations
 import ast
 import asyncio
 import io
-import queue
 import re
 import time
-from contextlib import redirect_stdout, suppress
+from contextlib import redirect_stdout
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 WORK = (
     "export",
-    "import_batch",
     "pay",
     "read_catalog",
     "rebuild_report",
-    "run_importer",
     "run_scheduler",
     "transfer",
     "update_catalog",
     "withdraw",
 )
-
-
-class StopExample(Exception):
-    """Ends an example that would run forever."""
 
 
 def blocks(page: str, language: str) -> list[str]:
@@ -41,11 +34,7 @@ def blocks(page: str, language: str) -> list[str]:
 def run_page(page: str, namespace: dict[str, Any]) -> list[str]:
     namespace.update({name: Mock() for name in WORK})
     namespace.update(
-        batches=[1, 2],
         import_next_batch=lambda: time.sleep(0.05),
-        queue=queue.SimpleQueue(),
-        route_requests_to=Mock(side_effect=StopExample),
-        send_invoices=lambda: False,
         send_report=AsyncMock(),
     )
 
@@ -65,7 +54,7 @@ def run_page(page: str, namespace: dict[str, Any]) -> list[str]:
 def run_block(block: str, namespace: dict[str, Any]) -> list[str]:
     code = compile(block, "<example>", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
 
-    with redirect_stdout(io.StringIO()) as output, suppress(StopExample):
+    with redirect_stdout(io.StringIO()) as output:
         try:
             if coroutine := eval(code, namespace):
                 asyncio.run(coroutine)

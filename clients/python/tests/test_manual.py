@@ -57,14 +57,21 @@ def test_the_python_page_runs(start: Start, url: str) -> None:
     run(start, url, read("clients/python.md"), before=before, after=after)
 
 
-def test_the_common_page_runs(start: Start, url: str) -> None:
+def test_the_quick_start_runs(start: Start, url: str) -> None:
+    after = "assert printed[-1].startswith('paid, with token'), printed"
+
+    run(start, url, read("getting-started/quick-start.md"), after=after)
+
+
+def test_the_page_on_using_locks_runs(start: Start, url: str) -> None:
+    before = f"import leasehold_lock; locks = leasehold_lock.connect({url!r})"
     after = "assert printed[-1].startswith('import stopped:'), printed"
 
-    run(start, url, read("clients/common.md"), after=after)
+    run(start, url, read("clients/using-locks.md"), before=before, after=after)
 
 
-def test_the_agent_page_runs(start: Start, url: str, agent: str) -> None:
-    run(start, url, read("clients/agent.md").replace("/run/leasehold/agent.sock", agent))
+def test_the_deploying_page_runs(start: Start, url: str, agent: str) -> None:
+    run(start, url, read("guides/deploying.md").replace("/run/leasehold/agent.sock", agent))
 
 
 def test_the_credentials_provider_logs_in(start: Start, tmp_path: Path) -> None:

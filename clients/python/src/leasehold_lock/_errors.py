@@ -29,7 +29,7 @@ class Lost(LockError):
     name: str = ""
     """The name of the lock."""
     reason: str = "other"
-    """One word, such as `expired`, `revoked` or `stale`. `docs/clients/common.md` lists them."""
+    """One word, such as `expired`, `revoked` or `stale`. See `docs/clients/using-locks.md`."""
 
 
 class NotHeld(LockError, RuntimeError):

@@ -196,7 +196,7 @@ impl Guard {
     /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) unless the store is an SQL
     /// database.
     ///
-    /// `docs/guides/transactions.md` has examples for PostgreSQL, MySQL and SQLite.
+    /// `docs/clients/rust.md` has examples for PostgreSQL, MySQL and SQLite.
     pub fn transaction_check(&self) -> Result<TransactionCheck, Error> {
         let engine = self.hold.driver().engine();
         let Some(sql) = engine.transaction_check() else {

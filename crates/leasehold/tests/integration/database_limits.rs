@@ -385,6 +385,6 @@ async fn mariadb_snapshot_isolation_needs_read_committed() {
     let message = "Record has changed since last read";
     assert!(strict.unwrap_err().to_string().contains(message));
     remedied.unwrap();
-    let guide = include_str!("../../../../docs/guides/transactions.md");
+    let guide = include_str!("../../../../docs/clients/rust.md");
     assert!(guide.contains("innodb_snapshot_isolation") && guide.contains(message));
 }

@@ -17,6 +17,8 @@ import org.junit.jupiter.api.io.TempDir;
 /** Runs the example program, and the Java code of the documents. */
 @Order(1)
 class ExamplesTest extends Fixture {
+  private static final Pattern JAVA_BLOCK = Pattern.compile("(?s)```java\n(.*?)```");
+
   private static final String SNIPPET =
       """
       import static java.util.concurrent.TimeUnit.*;
@@ -74,12 +76,22 @@ class ExamplesTest extends Fixture {
   void theCodeOfTheDocumentsRuns() throws Exception {
     List<String> blocks = new ArrayList<>(blocks("docs/clients/java.md"));
     blocks.add(blocks("README.md").get(0));
-    blocks.add(blocks("docs/getting-started/quick-start.md").get(0));
+    blocks.addAll(blocks("docs/clients/using-locks.md"));
     String body = String.join("", blocks.stream().map(block -> "{\n" + block + "}\n").toList());
     Path source = directory.resolve("Snippet.java");
     Files.writeString(source, program(body, closing(RedisServer.start()).url()));
 
     start(Child.java(source.toString())).expect("finished");
+  }
+
+  @Test
+  void theQuickStartIsACompleteProgram() throws Exception {
+    String page = Files.readString(REPOSITORY.resolve("docs/getting-started/quick-start.md"));
+    String code = JAVA_BLOCK.matcher(page).results().findFirst().orElseThrow().group(1);
+    Path source = directory.resolve("Pay.java");
+    Files.writeString(source, code.replace("redis://localhost", "memory:"));
+
+    start(Child.java(source.toString())).expect("paid, with token");
   }
 
   /** Returns a class {@code Snippet} that runs the statements, and then prints "finished". */
@@ -90,7 +102,7 @@ class ExamplesTest extends Fixture {
   static List<String> blocks(String document) throws IOException {
     String text = Files.readString(REPOSITORY.resolve(document));
     List<String> blocks =
-        Pattern.compile("(?s)```java\n(.*?)```")
+        JAVA_BLOCK
             .matcher(text)
             .results()
             .map(block -> block.group(1).replaceAll("(?m)^import .*", ""))

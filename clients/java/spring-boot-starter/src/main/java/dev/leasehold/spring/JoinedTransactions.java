@@ -19,6 +19,10 @@ import org.springframework.util.ClassUtils;
  *
  * <p>At REPEATABLE READ, such a method can read data from before the previous holder's commit, and
  * so lose an update although it holds the lock.
+ *
+ * <p>That is only a warning. The snapshot cannot be renewed without committing the caller's work,
+ * and it is unknown whether the caller has read anything, or the method's writes depend on its
+ * reads.
  */
 final class JoinedTransactions {
   private static final boolean HAS_JDBC =

@@ -18,6 +18,8 @@ import org.springframework.util.ReflectionUtils;
  * <p>The fence is that first statement, so it chooses the database before the method runs. A
  * routing key that the method sets comes too late. This class finds such data sources, and reads
  * their current choice for {@code RoutingGuard}.
+ *
+ * <p>The warning at start-up never fails, since most such applications route correctly.
  */
 final class Routing {
   static final String RULE =

@@ -27,6 +27,11 @@ import org.springframework.util.ClassUtils;
  *
  * <p>It reads the bytecode of the bean's class for {@code LockedVerifier}. The <em>callee</em> is
  * the locked method, and a {@code Body} scans one method that may call it.
+ *
+ * <p>Such a call is correct if the caller holds the same lock, which no scanner can decide. So only
+ * a direct call from a public method that takes no lock is a mistake, and the others get a warning.
+ * A generated subclass would lock self-calls, but not in objects from {@code @Bean} methods, and it
+ * would run inside the transaction.
  */
 final class SelfCalls extends ClassVisitor {
   /**

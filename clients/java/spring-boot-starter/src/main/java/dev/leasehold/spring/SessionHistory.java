@@ -26,6 +26,10 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
  *
  * <p>A <em>direct write</em> bypasses the session's entities: a bulk update, JDBC, or a flush of
  * another session on the same thread, as with REQUIRES_NEW.
+ *
+ * <p>The history comes from the SQL, since Hibernate has no event for a query or a bulk update.
+ * Reading the rows again before each commit would need no history. But it would add queries to
+ * unfenced transactions, and take a concurrent change under another lock for the request's own.
  */
 @SuppressWarnings("serial") // Hibernate does not serialize a session's listeners
 final class SessionHistory implements SessionEventListener {

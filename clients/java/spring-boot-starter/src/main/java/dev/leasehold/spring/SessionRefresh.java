@@ -29,6 +29,14 @@ import org.jspecify.annotations.Nullable;
  * <p>It compares each entity with a copy from the database, and takes over only what another writer
  * has changed. If the {@link SessionHistory} shows that the request may have caused a difference
  * itself, the application's objects stay as they are, and the result is a {@link Doubt}.
+ *
+ * <p>Clearing the session would silently drop changes to an entity that the caller has passed in.
+ * JPA's {@code refresh} cascades to modified entities, detaches collections that the caller still
+ * uses, and dooms the transaction if a row was deleted. So the copies are read into a second
+ * session on the same connection.
+ *
+ * <p>If both sides have changed a property, the call fails: the request's value may derive from the
+ * old one, so no merge is right.
  */
 final class SessionRefresh {
   final SessionImplementor session;

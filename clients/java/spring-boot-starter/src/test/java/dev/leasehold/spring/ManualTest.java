@@ -14,8 +14,6 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
-import java.util.concurrent.CompletableFuture;
-import java.util.logging.Logger;
 import java.util.regex.Pattern;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
@@ -71,8 +69,7 @@ class ManualTest {
   }
 
   private static String springCode() throws IOException {
-    return String.join("", snippets("clients/spring.md", "java"))
-        + String.join("", snippets("reference/spring.md", "java"));
+    return String.join("", snippets("clients/spring.md", "java"));
   }
 
   @Test
@@ -93,7 +90,6 @@ class ManualTest {
         ConfigurableApplicationContext app = start(loader)) {
       checkPayments(app);
       checkOtherBeans(app);
-      checkLossAlert(app);
     }
   }
 
@@ -134,8 +130,7 @@ class ManualTest {
             .filter(
                 line ->
                     !line.startsWith("spring.datasource.") && !line.startsWith("leasehold.url="));
-    Stream<String> overrides =
-        Stream.of("leasehold.url=memory:manual", "logging.level.locks=error");
+    Stream<String> overrides = Stream.of("leasehold.url=memory:manual");
 
     return new SpringApplicationBuilder(
             new DefaultResourceLoader(loader), loader.loadClass("shop.Shop"))
@@ -162,31 +157,15 @@ class ManualTest {
   }
 
   private static void checkOtherBeans(ConfigurableApplicationContext app) throws Exception {
-    call(app, "@searchIndex.rebuild()");
     call(app, "@imports.load({'a.csv'})");
     call(app, "@stock.reserve({1L, 2L})");
-    call(app, "@expressOrders.place(1)");
     call(app, "@shipments.shipAll({1L, 2L})");
     call(app, "@reports.send()");
     call(app, "@jobs.sendInvoices()");
 
     assertThat(call(app, "@exports.export(1).join()")).asString().startsWith("exported");
     assertThat(call(app, "@invoices.send(1).block()")).asString().startsWith("sent");
-    assertThat(((Stream<?>) call(app, "@labels.print({1L, 2L})")).count()).isEqualTo(2);
     Apps.await(() -> app.getBean(LockRegistryLeaderInitiator.class).getContext().isLeader());
-  }
-
-  private static void checkLossAlert(ConfigurableApplicationContext app) throws Exception {
-    CompletableFuture<String> alert = new CompletableFuture<>();
-    Logger logger = Logger.getLogger("locks");
-    logger.setFilter(entry -> alert.complete(entry.getMessage()));
-
-    Leasehold locks = app.getBean(Leasehold.class);
-    locks.acquire("stuck");
-    locks.getLock("stuck").forceUnlock();
-
-    assertThat(alert.get()).isEqualTo("lost the lock stuck: REVOKED");
-    logger.setFilter(null);
   }
 
   /** Calls a bean through SpEL, since its class does not exist when this test is compiled. */
