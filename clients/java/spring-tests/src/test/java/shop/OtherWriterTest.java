@@ -3,6 +3,7 @@ package shop;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import java.lang.ref.WeakReference;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.stream.IntStream;
@@ -227,6 +228,19 @@ class OtherWriterTest extends BillingFixture {
         });
 
     assertThat(app.warnings()).isEmpty();
+  }
+
+  @Test
+  void clearingTheSessionFreesItsValues() throws Throwable {
+    shop.request(
+        () -> {
+          WeakReference<Object> invoices = new WeakReference<>(customer().invoices);
+
+          entities.clear();
+          System.gc();
+
+          assertThat(invoices.refersTo(null)).isTrue();
+        });
   }
 
   private void insertMany(String statement, int count) {

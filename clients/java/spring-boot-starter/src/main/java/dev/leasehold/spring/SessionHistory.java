@@ -14,6 +14,7 @@ import org.hibernate.SessionEventListener;
 import org.hibernate.collection.spi.PersistentCollection;
 import org.hibernate.engine.spi.CollectionEntry;
 import org.hibernate.engine.spi.EntityEntry;
+import org.hibernate.engine.spi.EntityEntryExtraState;
 import org.hibernate.engine.spi.PersistenceContext;
 import org.hibernate.engine.spi.SessionImplementor;
 import org.hibernate.resource.jdbc.ResourceRegistry;
@@ -44,8 +45,11 @@ final class SessionHistory implements SessionEventListener {
   private static final ThreadLocal<List<WeakReference<SessionHistory>>> BY_THREAD =
       ThreadLocal.withInitial(ArrayList::new);
 
-  /** What is known about one entity. */
-  static final class Note {
+  /**
+   * What is known about one entity. Hibernate's entry holds it, since a weak map would keep the
+   * values of evicted entities until its next use.
+   */
+  static final class Note implements EntityEntryExtraState {
     /** False if the application has created the entity. */
     boolean isLoaded;
 
@@ -59,15 +63,34 @@ final class SessionHistory implements SessionEventListener {
     /** The values that were last read or written. Hibernate drops those of a read-only entity. */
     Object @Nullable [] state;
 
+    /** An entry's extra states form a linked list. */
+    private @Nullable EntityEntryExtraState next;
+
     boolean isWritten() {
       return !isLoaded || isUpdated;
+    }
+
+    @Override
+    public void addExtraState(EntityEntryExtraState extra) {
+      if (next == null) {
+        next = extra;
+      } else {
+        next.addExtraState(extra);
+      }
+    }
+
+    @Override
+    public <T extends EntityEntryExtraState> @Nullable T getExtraState(Class<T> type) {
+      if (next == null) {
+        return null;
+      }
+      return type.isInstance(next) ? type.cast(next) : next.getExtraState(type);
     }
   }
 
   private final SessionImplementor session;
 
   // The keys are weak, so that what the application evicts can be collected.
-  private final Map<EntityEntry, Note> notes = new WeakHashMap<>();
   private final Set<CollectionEntry> lazilyLoaded = Collections.newSetFromMap(new WeakHashMap<>());
   private final Set<CollectionEntry> flushed = Collections.newSetFromMap(new WeakHashMap<>());
 
@@ -194,7 +217,7 @@ final class SessionHistory implements SessionEventListener {
     boolean isNeverFenced =
         session.isDefaultReadOnly()
             && TransactionSynchronizationManager.isCurrentTransactionReadOnly();
-    if (entry == null || isNeverFenced || notes.containsKey(entry)) {
+    if (entry == null || isNeverFenced || entry.getExtraState(Note.class) != null) {
       return;
     }
 
@@ -239,7 +262,12 @@ final class SessionHistory implements SessionEventListener {
   }
 
   Note noteOf(EntityEntry entry) {
-    return notes.computeIfAbsent(entry, unused -> new Note());
+    Note note = entry.getExtraState(Note.class);
+    if (note == null) {
+      note = new Note();
+      entry.addExtraState(note);
+    }
+    return note;
   }
 
   boolean wasFlushed(CollectionEntry collection) {
