@@ -102,7 +102,7 @@ final class SessionHistory implements SessionEventListener {
   private long writeCount;
   private boolean isInserting;
   private boolean isQueryNative;
-  private Set<String> computedByQuery = Set.of();
+  private SqlText query = new SqlText("");
 
   /** The thread that has last used the session, or null once the session is closed. */
   private volatile @Nullable Thread thread;
@@ -201,7 +201,7 @@ final class SessionHistory implements SessionEventListener {
         session.getJdbcCoordinator().getLogicalConnection().getResourceRegistry();
     if (!open.hasRegisteredResources()) {
       isQueryNative = text.isNative();
-      computedByQuery = text.computedColumns();
+      query = text;
     }
   }
 
@@ -224,7 +224,7 @@ final class SessionHistory implements SessionEventListener {
     Note note = noteOf(entry);
     note.isLoaded = true;
     note.isFromNativeQuery = isQueryNative;
-    note.computedColumns = computedByQuery;
+    note.computedColumns = query.computedColumns();
     note.readAt = writeCount;
     note.state = ManagedEntity.loadedState(session, entity, entry);
   }

@@ -1,12 +1,11 @@
 package dev.leasehold.spring;
 
-import java.util.ArrayList;
 import java.util.HashSet;
-import java.util.List;
 import java.util.Locale;
 import java.util.Set;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
+import org.jspecify.annotations.Nullable;
 
 /**
  * Finds the tables and columns in a statement. It is no parser, and errs towards too many, which
@@ -52,6 +51,7 @@ final class SqlText {
   private static final Pattern TABLE_ALIAS = Pattern.compile("\\b(?<name>[a-z]+\\d+)_\\d+\\b");
 
   private final String text;
+  private @Nullable Set<String> computedColumns;
 
   SqlText(String sql) {
     boolean hasComment = sql.contains("/*") || sql.contains("--");
@@ -76,7 +76,11 @@ final class SqlText {
 
   /** Returns the columns of a native query's result that need not have the table's values. */
   Set<String> computedColumns() {
-    return isNative() ? names(COLUMN_ALIAS, PLAIN_COLUMN.matcher(text).replaceAll("")) : Set.of();
+    if (computedColumns == null) {
+      computedColumns =
+          isNative() ? names(COLUMN_ALIAS, PLAIN_COLUMN.matcher(text).replaceAll("")) : Set.of();
+    }
+    return computedColumns;
   }
 
   /** Returns the joined tables, if the query may have left some of their rows out. */
@@ -103,31 +107,32 @@ final class SqlText {
     return mayFilter ? names(TABLE, joins) : Set.of();
   }
 
-  List<Write> writes() {
+  Set<Write> writes() {
     if (text.startsWith("select")) {
-      return List.of();
+      return Set.of();
     }
     if (CALL.matcher(text).lookingAt()) {
-      return List.of(new Write(ALL, ALL));
+      return Set.of(new Write(ALL, ALL));
     }
 
-    List<Write> writes = new ArrayList<>();
+    Set<String> assigned = names(ASSIGNMENT, text);
+    Set<Write> writes = new HashSet<>();
     Matcher target = TARGET.matcher(text);
     while (target.find()) {
-      for (String column : columnsWrittenBy(target.group("verb"))) {
+      for (String column : columnsWrittenBy(target.group("verb"), assigned)) {
         writes.add(new Write(simpleName(target.group("name")), column));
       }
     }
     return writes;
   }
 
-  private Set<String> columnsWrittenBy(String verb) {
+  private static Set<String> columnsWrittenBy(String verb, Set<String> assigned) {
     if (verb.equals("delete") || verb.equals("truncate")) {
       return Set.of(DELETE);
     }
 
     // An insert has assignments if it is an upsert.
-    Set<String> columns = names(ASSIGNMENT, text);
+    Set<String> columns = new HashSet<>(assigned);
     if (verb.equals("insert")) {
       columns.add(INSERT);
     } else if (!verb.equals("update") || columns.isEmpty()) {
