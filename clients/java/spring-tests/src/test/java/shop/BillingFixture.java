@@ -10,6 +10,9 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.TestInstance;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.support.TransactionTemplate;
 import shop.Billing.Customer;
 import shop.Billing.Invoice;
 import shop.Billing.Profile;
@@ -131,6 +134,13 @@ abstract class BillingFixture {
 
     collections.forEach(Hibernate::initialize);
     return collections;
+  }
+
+  void inNewTransaction(Runnable work) {
+    TransactionTemplate template =
+        new TransactionTemplate(app.bean(PlatformTransactionManager.class));
+    template.setPropagationBehavior(TransactionDefinition.PROPAGATION_REQUIRES_NEW);
+    template.executeWithoutResult(status -> work.run());
   }
 
   long stored(String query) {

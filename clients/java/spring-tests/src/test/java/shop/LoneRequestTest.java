@@ -18,9 +18,6 @@ import org.hibernate.Session;
 import org.junit.jupiter.api.DynamicTest;
 import org.junit.jupiter.api.TestFactory;
 import org.springframework.jdbc.core.JdbcTemplate;
-import org.springframework.transaction.PlatformTransactionManager;
-import org.springframework.transaction.TransactionDefinition;
-import org.springframework.transaction.support.TransactionTemplate;
 import shop.Billing.Address;
 import shop.Billing.Card;
 import shop.Billing.Club;
@@ -70,6 +67,12 @@ class LoneRequestTest extends BillingFixture {
                     .executeUpdate()),
         compareLoop("prepares JDBC", id -> jdbc.update("delete from invoice where id = ?", id)),
         compareLoop("runs plain JDBC", id -> jdbc.update("update invoice set cents = 1")),
+        compareLoop(
+            "moves in a new transaction",
+            id -> inNewTransaction(() -> invoice(id).customer = entities.find(Customer.class, 2L))),
+        compareLoop(
+            "deletes softly in a new transaction",
+            id -> inNewTransaction(() -> invoice(id).cents = -1)),
         compareLoop("uses a new transaction", id -> inNewTransaction(() -> invoice(id).cents++)));
   }
 
@@ -122,13 +125,6 @@ class LoneRequestTest extends BillingFixture {
 
   private void update(String statement) {
     entities.createQuery(statement).executeUpdate();
-  }
-
-  private void inNewTransaction(Runnable work) {
-    TransactionTemplate template =
-        new TransactionTemplate(app.bean(PlatformTransactionManager.class));
-    template.setPropagationBehavior(TransactionDefinition.PROPAGATION_REQUIRES_NEW);
-    template.executeWithoutResult(status -> work.run());
   }
 
   private List<Long> charge(Customer customer) {

@@ -178,6 +178,32 @@ class OtherWriterTest extends BillingFixture {
   }
 
   @Test
+  void aNewTransactionHidesNoChangeToAnotherRow() throws Throwable {
+    assertNoLostUpdateAfter(() -> invoice(2).cents++);
+
+    assertThat(app.warnings()).isEmpty();
+  }
+
+  @Test
+  void aNewTransactionHidesNoChangeToAnotherColumn() throws Throwable {
+    assertNoLostUpdateAfter(() -> invoice(1).due = true);
+
+    assertThat(app.warnings()).singleElement().asString().contains("Invoice.due");
+  }
+
+  private void assertNoLostUpdateAfter(Runnable ownWrite) throws Throwable {
+    shop.request(
+        () -> {
+          scopes.fenced(() -> invoice(1).cents++);
+          scopes.fenced(() -> inNewTransaction(ownWrite));
+          otherHost.execute("update invoice set cents = cents + 1 where id = 1");
+          scopes.fenced(() -> invoice(1).cents++);
+        });
+
+    assertThat(stored("select cents from invoice where id = 1")).isEqualTo(503);
+  }
+
+  @Test
   void aMemberThatTheRequestHasInsertedHidesNoOther() throws Throwable {
     shop.request(
         () -> {

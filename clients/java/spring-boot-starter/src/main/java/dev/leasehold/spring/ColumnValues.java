@@ -14,8 +14,10 @@ import java.time.temporal.ChronoUnit;
 import java.time.temporal.Temporal;
 import java.util.Arrays;
 import java.util.Date;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Objects;
+import java.util.Set;
 import java.util.function.BiPredicate;
 import java.util.stream.IntStream;
 import org.hibernate.engine.spi.EntityKey;
@@ -59,6 +61,28 @@ final class ColumnValues {
   /** Also allows for differences that another writer could cause just as well. */
   boolean mayBeStoredAs(Type type, @Nullable Object written, @Nullable Object stored) {
     return matches(type, written, stored, ColumnValues::mayBeNormalized);
+  }
+
+  /** Returns the columns that an update has changed. An unknown value counts as changed. */
+  Set<String> changedColumns(EntityPersister type, Object @Nullable [] before, Object[] after) {
+    Set<String> names = new HashSet<>();
+
+    for (int i = 0; i < after.length; i++) {
+      Type property = type.getPropertyTypes()[i];
+      if (ManagedEntity.isVirtual(property) || !ManagedEntity.isFetched(after[i])) {
+        continue;
+      }
+      if (before != null
+          && ManagedEntity.isFetched(before[i])
+          && isSame(property, before[i], after[i])) {
+        continue;
+      }
+
+      type.getAttributeMapping(i)
+          .forEachSelectable(
+              (index, column) -> names.add(SqlText.simpleName(column.getSelectionExpression())));
+    }
+    return names;
   }
 
   /** Returns false for a LOB, or if a converter encrypts a value that has no {@code equals}. */

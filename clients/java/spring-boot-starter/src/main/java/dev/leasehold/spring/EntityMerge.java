@@ -119,6 +119,8 @@ final class EntityMerge {
 
     SessionHistory history = refresh.history;
     Set<String> written = history.directWritesSince(entity.note, ManagedEntity.tablesOf(persister));
+    written.addAll(entity.note.savedElsewhere);
+
     List<SelectableMapping> selectables = new ArrayList<>();
     persister
         .getAttributeMapping(property)

@@ -15,6 +15,8 @@ import org.hibernate.event.spi.PostUpdateEvent;
 import org.hibernate.event.spi.PostUpdateEventListener;
 import org.hibernate.event.spi.PreInsertEvent;
 import org.hibernate.event.spi.PreInsertEventListener;
+import org.hibernate.event.spi.PreUpdateEvent;
+import org.hibernate.event.spi.PreUpdateEventListener;
 import org.hibernate.persister.entity.EntityPersister;
 import org.hibernate.resource.jdbc.spi.StatementInspector;
 
@@ -69,6 +71,7 @@ final class HibernateListeners {
 
     registry.appendListeners(EventType.PRE_INSERT, listener);
     registry.appendListeners(EventType.POST_INSERT, listener);
+    registry.appendListeners(EventType.PRE_UPDATE, listener);
     registry.appendListeners(EventType.POST_UPDATE, listener);
   }
 
@@ -98,7 +101,10 @@ final class HibernateListeners {
 
   /** Finds the session by the entity, since these events' getter differs in Hibernate 6 and 7. */
   private static final class WriteListener
-      implements PreInsertEventListener, PostInsertEventListener, PostUpdateEventListener {
+      implements PreInsertEventListener,
+          PostInsertEventListener,
+          PreUpdateEventListener,
+          PostUpdateEventListener {
     @Override
     public boolean onPreInsert(PreInsertEvent event) {
       SessionHistory.managing(event.getEntity()).forEach(history -> history.setInserting(true));
@@ -111,9 +117,15 @@ final class HibernateListeners {
     }
 
     @Override
+    public boolean onPreUpdate(PreUpdateEvent event) {
+      SessionHistory.managing(event.getEntity()).forEach(SessionHistory::beginUpdate);
+      return false;
+    }
+
+    @Override
     public void onPostUpdate(PostUpdateEvent event) {
       for (SessionHistory history : SessionHistory.managing(event.getEntity())) {
-        history.noteUpdate(event.getEntity(), event.getState());
+        history.noteUpdate(event.getEntity(), event.getOldState(), event.getState());
       }
     }
 

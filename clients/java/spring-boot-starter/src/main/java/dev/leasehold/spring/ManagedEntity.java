@@ -85,7 +85,7 @@ final class ManagedEntity {
   }
 
   /** Hibernate groups some properties into a further one, as for an {@code @IdClass}. */
-  private static boolean isVirtual(Type type) {
+  static boolean isVirtual(Type type) {
     return type instanceof CompositeType group && group.isEmbedded();
   }
 

@@ -15,6 +15,7 @@ import org.hibernate.collection.spi.PersistentCollection;
 import org.hibernate.engine.spi.CollectionEntry;
 import org.hibernate.engine.spi.EntityEntry;
 import org.hibernate.engine.spi.EntityEntryExtraState;
+import org.hibernate.engine.spi.EntityKey;
 import org.hibernate.engine.spi.PersistenceContext;
 import org.hibernate.engine.spi.SessionImplementor;
 import org.hibernate.resource.jdbc.ResourceRegistry;
@@ -37,6 +38,9 @@ final class SessionHistory implements SessionEventListener {
   /** Hibernate enables this filter in every session of an application with {@code @TenantId}. */
   static final String TENANT_FILTER = "_tenantId";
 
+  /** In a direct write, stands for the columns in each entity's {@code Note.savedElsewhere}. */
+  private static final String ENTITY_UPDATE = "=";
+
   /** Only the session keeps its history alive, as one of its listeners. */
   private static final Map<Object, WeakReference<SessionHistory>> BY_SESSION =
       Collections.synchronizedMap(new WeakHashMap<>());
@@ -56,6 +60,9 @@ final class SessionHistory implements SessionEventListener {
     boolean isUpdated;
     boolean isFromNativeQuery;
     Set<String> computedColumns = Set.of();
+
+    /** The columns of this row that another session of the request has changed. */
+    Set<String> savedElsewhere = Set.of();
 
     /** The number of the request's writes when the entity was last known to match its row. */
     long readAt;
@@ -101,6 +108,7 @@ final class SessionHistory implements SessionEventListener {
 
   private long writeCount;
   private boolean isInserting;
+  private boolean isUpdating;
   private boolean isQueryNative;
   private SqlText query = new SqlText("");
 
@@ -172,15 +180,21 @@ final class SessionHistory implements SessionEventListener {
   }
 
   static void noteWrites(SqlText text) {
-    for (SessionHistory history : onThisThread()) {
+    List<SessionHistory> histories = onThisThread();
+
+    // An entity's update assigns every column and shows no ID, but its event has the details.
+    boolean isEntityUpdate = histories.stream().anyMatch(history -> history.isUpdating);
+
+    for (SessionHistory history : histories) {
       if (history.isSavingEntities()) {
         history.writeCount++;
         continue;
       }
 
       for (SqlText.Write write : text.writes()) {
+        String column = isEntityUpdate ? ENTITY_UPDATE : write.column();
         history.writeCount++;
-        history.directWrites.put(write, history.writeCount);
+        history.directWrites.put(new SqlText.Write(write.table(), column), history.writeCount);
       }
     }
   }
@@ -234,10 +248,36 @@ final class SessionHistory implements SessionEventListener {
     this.isInserting = isInserting;
   }
 
-  void noteUpdate(Object entity, Object[] state) {
-    Note note = noteOf(context().getEntry(entity));
+  void beginUpdate() {
+    isUpdating = true;
+  }
+
+  void noteUpdate(Object entity, Object @Nullable [] oldState, Object[] state) {
+    isUpdating = false;
+
+    EntityEntry entry = context().getEntry(entity);
+    Note note = noteOf(entry);
     note.isUpdated = true;
     note.state = state;
+
+    for (SessionHistory other : onThisThread()) {
+      if (!other.equals(this)) {
+        other.noteUpdateElsewhere(entry.getEntityKey(), oldState, state);
+      }
+    }
+  }
+
+  private void noteUpdateElsewhere(EntityKey key, Object @Nullable [] oldState, Object[] state) {
+    Object entity = context().getEntity(key);
+    EntityEntry entry = entity == null ? null : context().getEntry(entity);
+    if (entry == null) {
+      return;
+    }
+
+    Note note = noteOf(entry);
+    Set<String> columns = new HashSet<>(note.savedElsewhere);
+    columns.addAll(new ColumnValues(session).changedColumns(key.getPersister(), oldState, state));
+    note.savedElsewhere = columns;
   }
 
   void noteLazyLoad(PersistentCollection<?> collection) {
@@ -259,6 +299,7 @@ final class SessionHistory implements SessionEventListener {
   /** Notes that nothing that the request has done so far has made the entity differ. */
   void noteMatch(Note note) {
     note.readAt = writeCount;
+    note.savedElsewhere = Set.of();
   }
 
   Note noteOf(EntityEntry entry) {
@@ -300,10 +341,11 @@ final class SessionHistory implements SessionEventListener {
     return session.getPersistenceContextInternal();
   }
 
-  /** An insert that has failed has no closing event. */
+  /** An insert or update that has failed has no closing event. */
   @Override
   public void transactionCompletion(boolean successful) {
     isInserting = false;
+    isUpdating = false;
   }
 
   @Override
