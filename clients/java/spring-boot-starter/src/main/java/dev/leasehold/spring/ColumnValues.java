@@ -42,6 +42,9 @@ final class ColumnValues {
   /** The code that {@code SqlTypes} has since Hibernate 7. */
   private static final int JSON_ARRAY = 3018;
 
+  /** The scale of the decimal columns that Hibernate creates. */
+  private static final int DEFAULT_SCALE = 2;
+
   private final SessionImplementor session;
 
   ColumnValues(SessionImplementor session) {
@@ -55,7 +58,7 @@ final class ColumnValues {
 
   /** Returns whether the database, which rounds and pads, would store one value as the other. */
   boolean isStoredAs(Type type, @Nullable Object written, @Nullable Object stored) {
-    return matches(type, written, stored, ColumnValues::isRounded);
+    return matches(type, written, stored, ColumnValues::isRoundedByColumn);
   }
 
   /** Also allows for differences that another writer could cause just as well. */
@@ -168,6 +171,16 @@ final class ColumnValues {
 
     FormatMapper json = session.getFactory().getSessionFactoryOptions().getJsonFormatMapper();
     return json.toString(converted, (JavaType<Object>) column.getJdbcJavaType(), session);
+  }
+
+  /** In a column without a fixed scale, another writer may well have replaced 0.40 with 0. */
+  private static boolean isRoundedByColumn(Object written, Object stored) {
+    if (written instanceof BigDecimal exact
+        && stored instanceof BigDecimal rounded
+        && rounded.scale() < DEFAULT_SCALE) {
+      return exact.compareTo(rounded) == 0;
+    }
+    return isRounded(written, stored);
   }
 
   private static boolean isRounded(Object written, Object stored) {
