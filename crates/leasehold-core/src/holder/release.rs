@@ -8,6 +8,11 @@
 //! request may still be in flight then, and reach the store after the release. So the claim stays
 //! in this phase until that request's reply or timeout. It repeats the release if that request was
 //! granted or queued, or if its outcome is unknown.
+//!
+//! Only the release stores the cooldown of `min_hold`, since storing it with the grant would keep a
+//! crashed job from running again on another host. So such a release reports a failure only at the
+//! lease's deadline, when another client may have the lock anyway. A dropped guard still returns at
+//! once, since it may be on a thread of an async runtime.
 
 use super::overdue::CallKind;
 use super::{Event, Holder, Phase, Released, RequestError, Start};

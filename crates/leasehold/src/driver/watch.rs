@@ -3,6 +3,10 @@
 //! A watch repeats two steps. It waits for a notification from the engine, and reads the lock
 //! itself if none arrives. On a store without notifications the first step fails at once, so the
 //! watch polls.
+//!
+//! Only a store that reports a change without the writer's help can notify, so that locks without
+//! followers pay nothing, and writers may be of any version. PostgreSQL's `NOTIFY` would have to be
+//! sent with every grant and release, and it serialises the commits that use it.
 
 use super::{Driver, shutdown_error};
 use crate::engine::Inspection;

@@ -7,6 +7,12 @@
 //!
 //! The engine's versions are those of the table times `TOKENS_PER_WRITE`. A `body` is a lock's
 //! record, and is empty while the lock is free.
+//!
+//! A lone write uses this statement too, since each statement that decides a grant is a chance for
+//! two holders. A shorter one would have to report its outcome through the insert ID, which a
+//! trigger changes. MySQL deprecates assigning variables inside a statement, but has no other way
+//! to report on each row. On MariaDB, a batch that meets a newer version counts on instead of
+//! aborting, or one busy lock could starve the renewals that share its batches.
 
 use super::literals::{fill, literal, name_list};
 use super::{NOW, TOKENS_PER_WRITE, WRITABLE};

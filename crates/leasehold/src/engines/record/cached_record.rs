@@ -2,6 +2,11 @@
 //!
 //! While no other client writes, the next write needs no read. The rules also need the store's
 //! time, which the client then extrapolates from the last reply with its own clock.
+//!
+//! The store's current time is then known only within a lower and an upper bound. Other claims'
+//! leases are checked against the lower one, and the client's own start at the upper one, so no
+//! lease expires early. A mutex does not use this cache, since its holder renews and releases in
+//! one round trip anyway.
 
 use super::store::Stored;
 use leasehold_core::Instant;

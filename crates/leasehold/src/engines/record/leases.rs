@@ -15,6 +15,9 @@
 //!
 //! In a `Stored` record, `time_base` is the instant that the offsets count from, and `now` is the
 //! time of the read. A `LeaseId` changes with each renewal, and has a token only for a holder.
+//!
+//! Each renewal counts as a new lease and is always written, because a waiter may have measured an
+//! earlier expiry than the holder.
 
 use super::stamps::{self, Stamp};
 use super::store::{Stored, TIME_ZERO};

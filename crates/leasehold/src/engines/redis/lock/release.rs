@@ -4,6 +4,12 @@
 //! overtook its claim would find nothing, and the claim would then hold the lock without an owner.
 //! A *plain* release is the fast path: it only deletes the key, if no claim has waited for the
 //! lock.
+//!
+//! A plain release deletes only a key for which no claim has waited. Any other lock gets the
+//! ordinary script a round trip later, so if the client exits before a stalled server has replied,
+//! the waiter waits for the lease to expire. A server that was paused also still executes the
+//! requests in the socket of a closed connection, possibly after the release. Such a claim blocks
+//! the lock for one TTL, but never causes a second holder, because no claim ID is used twice.
 
 use super::claim_table::Connections;
 use super::locks::{Locks, Script, SendKind, reject, to_blocker};

@@ -15,6 +15,11 @@
 //! The order keeps tokens increasing: a claim's token is only valid if its key exists from its
 //! `SET` until the increment. So no release is sent between the two, and the `GET` afterwards shows
 //! that no operator has force-released the lock meanwhile. [`NativeClaim`] has the whole argument.
+//!
+//! Calling a script costs the server far more than the commands inside it. There is no timer, so a
+//! lone request never waits. Any other request ends the batch, and so does the release of a claim
+//! that still has a request in flight, which keeps the requests of one claim in order. A Cluster
+//! has no batches, since each slot has its own counter, and Redlock has none either.
 
 use super::connection::{OnReply, Values};
 use super::features::{DeleteIfEqual, ServerFeatures};

@@ -6,6 +6,9 @@
 //! To detect that, the handshake raises the counter, and reads it back with *probes*: scripts with
 //! different first keys. The remedy is a *hash tag*, a part of the key prefix in braces. Only that
 //! part is hashed, so all keys go to one shard.
+//!
+//! A proxy's hash function is unknown, and it may forward `INFO`, so only probes can tell. The
+//! client adds no hash tag by itself, since that would select other locks than older clients use.
 
 use super::errors::{CommandError, error_text};
 use crate::error::Error;
