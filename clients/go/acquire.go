@@ -188,10 +188,10 @@ func (a *acquisition) prepareRetry(ctx context.Context, conn *connection, sent t
 
 	// A timeout shorter than a round trip to the store looks like an outage to the agent. So try
 	// once more. With the timeout over, that attempt is non-blocking, and the agent then waits for
-	// the store's response.
+	// the store's response. In an overloaded client, it would wait far beyond the timeout.
 	hasShortTimeout := !a.endsWithContext && a.until-a.began < time.Second
 	timedOutInFlight := sent < a.until && now() >= a.until
-	if reply.Error == "unavailable" && hasShortTimeout && timedOutInFlight {
+	if reply.Error == "unavailable" && hasShortTimeout && timedOutInFlight && !reply.Overloaded {
 		return nil
 	}
 

@@ -182,6 +182,7 @@ type response struct {
 	Claim      string                 `json:"claim"`
 	Claims     map[string]string      `json:"claims"`
 	Busy       bool                   `json:"busy"`
+	Overloaded bool                   `json:"overloaded"`
 	Warnings   []string               `json:"warnings"`
 	Capacities []struct {
 		Name   string `json:"name"`

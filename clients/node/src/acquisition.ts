@@ -206,13 +206,14 @@ export class Acquisition {
 
   /**
    * A timeout shorter than a round trip to the store looks like an outage to the agent. One
-   * non-blocking attempt follows, which gets the store's response.
+   * non-blocking attempt follows, which gets the store's response. In an overloaded client, that
+   * attempt would wait far beyond the timeout.
    */
   #mayBeTooShort(response: Message, connection: Connection): boolean {
     const { timeout = Infinity } = this.#options;
     const isOutage = response.error === "unavailable" && connection.version > 0;
     const hasShortTimeout = timeout > 0 && timeout < SHORT_TIMEOUT;
-    return isOutage && hasShortTimeout && !this.#isNonBlocking;
+    return isOutage && hasShortTimeout && !response.overloaded && !this.#isNonBlocking;
   }
 
   #countStale(hold: Hold): void {

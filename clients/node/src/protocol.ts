@@ -26,6 +26,7 @@ export interface Message {
   ticket?: string;
   worker?: string;
   busy?: boolean;
+  overloaded?: boolean;
   name?: string;
   names?: string[];
   permits?: [number, number];

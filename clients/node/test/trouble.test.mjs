@@ -208,6 +208,18 @@ describe("trouble", { concurrency: true }, () => {
     assert.equal(await locks.using("short-free", { timeout: 5 }, () => "granted"), "granted");
   });
 
+  test("a short timeout also holds in an overloaded client", async () => {
+    const overloaded = { error: "unavailable", message: "overloaded", overloaded: true };
+    const agent = await fakeAgent((request) => {
+      if (request.do === "hello") return { version: 2 };
+      return request.wait_ms > 0 ? overloaded : { token: "1", for_ms: 600_000 };
+    });
+
+    const acquiring = connect(url, { agent }).acquire("a", { timeout: 500 });
+
+    await assert.rejects(acquiring, { name: "UnavailableError", message: /overloaded/ });
+  });
+
   test("a grant that is cancelled before it is read starts no cooldown", () =>
     runAlone(async ({ connect }, url) => {
       const { execFileSync } = await import("node:child_process");

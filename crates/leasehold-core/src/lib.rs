@@ -29,6 +29,7 @@ mod request;
 pub mod table;
 mod time;
 mod token;
+pub mod window;
 
 pub use claim::{ClaimId, ParseClaimIdError, PermitRequest, ReqNo};
 pub use holder::{

@@ -10,6 +10,7 @@
 
 use crate::executor::now;
 use crate::guarantee::Guarantee;
+use crate::scene::lock_index;
 use leasehold::engine::{
     Capabilities, Context, Engine, EngineFuture, Event, EventSender, Inspection, Operation, Reply,
     Request,
@@ -71,6 +72,8 @@ pub enum Control {
     EarlyToken,
     /// A client is not notified of a force-release between taking its locks and drawing its tokens.
     SilentRevocation,
+    /// A client sends the claims for all its locks at once.
+    NoWindow,
 }
 
 impl Control {
@@ -100,6 +103,8 @@ impl Control {
             }
             Control::EarlyExpiry => &[Guarantee::StoreKeepsLease],
             Control::FakedRelease => &[Guarantee::NothingLeftBehind],
+            // No checker judges throughput, so the tests of floods catch this one.
+            Control::NoWindow => &[],
             Control::UncancelledWork => &[Guarantee::WorkIsCancelled],
         }
     }
@@ -263,6 +268,18 @@ impl Engine for BuggyEngine {
             _ => {}
         }
         self.engine.send(request)
+    }
+
+    fn shard_of(&self, resource: &ResourceName) -> u64 {
+        if self.bug == Control::NoWindow {
+            return lock_index(resource.as_str()) as u64;
+        }
+        self.engine.shard_of(resource)
+    }
+
+    fn replies_to_every_request(&self) -> bool {
+        // Other bugs swallow replies.
+        self.bug == Control::NoWindow && self.engine.replies_to_every_request()
     }
 
     fn forget(&self, claim: ClaimId) {

@@ -58,12 +58,27 @@ use std::time::Duration;
 
 /// Simulates a scene and checks the guarantees.
 pub fn run(scene: &Scene) -> History {
-    simulate(scene, false)
+    check(scene, simulate(scene, false))
 }
 
 /// Like [`run`], but also records each request as an event in the history.
 pub fn run_traced(scene: &Scene) -> History {
-    simulate(scene, true)
+    check(scene, simulate(scene, true))
+}
+
+/// Like [`run`], but only with the checks that are made during the run, such as exclusion. The
+/// others assume a store that can serve every acquire.
+pub fn run_overloaded(scene: &Scene) -> History {
+    simulate(scene, false)
+}
+
+fn check(scene: &Scene, mut history: History) -> History {
+    let is_panic = |violation: &Violation| violation.guarantee == Guarantee::NoPanic;
+    if !history.violations.iter().any(is_panic) {
+        check::check_run(scene, &mut history);
+    }
+    history.violations.sort_by_key(|violation| violation.at);
+    history
 }
 
 fn simulate(scene: &Scene, is_traced: bool) -> History {
@@ -92,19 +107,13 @@ fn simulate(scene: &Scene, is_traced: bool) -> History {
     executor::finish();
     redis::finish();
     history.writes = network::finish();
-    match result {
-        Ok(()) => check::check_run(scene, &mut history),
-        Err(_) => {
-            let at = history.end;
-            let details = "see the panic message".to_owned();
-            history.violations.push(Violation {
-                guarantee: Guarantee::NoPanic,
-                at,
-                details,
-            });
-        }
+    if result.is_err() {
+        history.violations.push(Violation {
+            guarantee: Guarantee::NoPanic,
+            at: history.end,
+            details: "see the panic message".to_owned(),
+        });
     }
-    history.violations.sort_by_key(|violation| violation.at);
     history
 }
 

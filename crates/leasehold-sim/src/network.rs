@@ -176,13 +176,22 @@ pub(crate) fn connect_time() -> Duration {
 
 /// Queues a request at its server, and returns when it has been served. `None` if that takes no time.
 pub(crate) fn reserve_service(route: Route) -> Option<Duration> {
+    reserve_service_for(route, |_| 1)
+}
+
+fn reserve_service_for(route: Route, cost: impl FnOnce(&dyn Store) -> u32) -> Option<Duration> {
     with(|network| {
         if network.scene.service_time.is_zero() {
             return None;
         }
 
+        let units = if network.scene.serves_statements_singly {
+            cost(&*network.store)
+        } else {
+            1
+        };
         let busy_until = network.busy_until.entry(route.server).or_default();
-        *busy_until = now().max(*busy_until) + network.scene.service_time;
+        *busy_until = now().max(*busy_until) + network.scene.service_time * units;
         Some(*busy_until)
     })
 }
@@ -247,7 +256,7 @@ pub(crate) fn send(
                 }
             }
             if !is_partitioned(route)
-                && let Some(served_at) = reserve_service(route)
+                && let Some(served_at) = reserve_service_for(route, |store| store.cost(&request))
             {
                 sleep_until(served_at).await;
             }

@@ -21,6 +21,8 @@ pub struct Scene {
     pub commit_latency: Duration,
     /// How long a server is busy with each request for locks. It serves one at a time.
     pub service_time: Duration,
+    /// True if a database needs that time for each statement of a batch.
+    pub serves_statements_singly: bool,
     /// How many round trips a new connection costs.
     pub handshake_rtts: u32,
     /// How many permits the semaphores have.
@@ -230,6 +232,7 @@ impl Scene {
             round_trip,
             commit_latency: Duration::ZERO,
             service_time: Duration::ZERO,
+            serves_statements_singly: false,
             handshake_rtts,
             permits,
             hosts,

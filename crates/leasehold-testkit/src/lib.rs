@@ -24,6 +24,7 @@ pub mod rounds;
 pub mod sentinel;
 pub mod skip;
 pub mod terminal;
+pub mod throttle;
 pub mod tool;
 pub mod web;
 pub mod zookeeper;

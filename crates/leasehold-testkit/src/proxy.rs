@@ -4,6 +4,7 @@
 //! flags, which these threads apply to each chunk that they read. A pattern is found only if it
 //! lies within one chunk.
 
+use crate::throttle::Throttle;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -26,6 +27,7 @@ struct Shared {
     drop_replies: AtomicBool,
     rejecting: AtomicBool,
     delay_ms: AtomicU64,
+    throttle: Throttle,
     /// The bytes that identify the request whose reply is to be lost.
     lose_reply_to: Mutex<Option<Vec<u8>>>,
     /// The bytes that identify a request, and the reply that each of its commands gets.
@@ -59,6 +61,7 @@ impl Proxy {
             drop_replies: AtomicBool::new(false),
             rejecting: AtomicBool::new(false),
             delay_ms: AtomicU64::new(0),
+            throttle: Throttle::default(),
             lose_reply_to: Mutex::default(),
             fake_reply: Mutex::default(),
             split_before: Mutex::default(),
@@ -72,6 +75,11 @@ impl Proxy {
         let acceptor = shared.clone();
         thread::spawn(move || acceptor.accept(&listener));
         Proxy { port, shared }
+    }
+
+    /// The limit on the bytes that the server receives.
+    pub fn throttle(&self) -> &Throttle {
+        &self.shared.throttle
     }
 
     /// The port for clients.
@@ -277,7 +285,12 @@ impl Shared {
                     thread::sleep(POLL_INTERVAL);
                 }
             }
-            if to.write_all(rest).is_err() {
+            let written = if is_request {
+                self.throttle.write(&mut to, rest)
+            } else {
+                to.write_all(rest)
+            };
+            if written.is_err() {
                 break;
             }
         }

@@ -117,6 +117,12 @@ impl Error {
         Error::new(ErrorKind::Lost, message)
     }
 
+    /// True if an acquire ended before the client could send it. For the agent.
+    #[doc(hidden)]
+    pub fn is_overloaded(&self) -> bool {
+        self.inner.message == OVERLOADED
+    }
+
     /// Adds the engine's name.
     pub fn with_engine(mut self, engine: &'static str) -> Error {
         Arc::make_mut(&mut self.inner).engine = Some(engine);
@@ -251,7 +257,14 @@ impl RequestError for Error {
     fn unanswered() -> Error {
         Error::unavailable("the store did not answer in time").with_unknown_outcome()
     }
+
+    fn overloaded() -> Error {
+        Error::unavailable(OVERLOADED)
+    }
 }
+
+const OVERLOADED: &str = "the client is overloaded: this acquire was not sent, because the store \
+    has not answered the earlier ones yet";
 
 impl From<NameError> for Error {
     fn from(error: NameError) -> Error {

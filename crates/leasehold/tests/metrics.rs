@@ -450,6 +450,32 @@ fn renewals_and_failures_are_counted_by_cause() {
 }
 
 #[test]
+fn gauge_counts_acquires_that_wait_for_a_slot() {
+    const SLOTS: usize = 64;
+
+    block_on(async {
+        let (metrics, handle) = prometheus_metrics();
+        let store = MemoryStore::new();
+        let client = new_client(&store, &[metrics]).await;
+        let start = |number: usize| {
+            let lock = client.mutex(number.to_string()).unwrap();
+            tokio::spawn(async move { drop(lock.acquire().await) })
+        };
+        let gauge = "leasehold_waiting_for_slot";
+        store.freeze();
+
+        // Two tasks share each claim.
+        let tasks: Vec<_> = (0..2 * (SLOTS + 10)).map(|task| start(task / 2)).collect();
+        poll(&handle, |stats| stats.count(gauge, &[]) == 20).await;
+
+        tasks.last().unwrap().abort();
+        store.thaw();
+        let stats = poll(&handle, |stats| stats.count("leasehold_waiting", &[]) == 0).await;
+        assert_eq!(stats.count(gauge, &[]), 0);
+    });
+}
+
+#[test]
 fn gauges_track_holders_and_waiters() {
     block_on(async {
         let (metrics, handle) = prometheus_metrics();

@@ -246,10 +246,11 @@ const CROWDS: &str = "crowds";
 /// A minute of `leasehold verify` on each store, which fills the machine.
 const VERIFY_RESTARTS: &str = "verify_restarts";
 
-const LONG_ONLY: [&str; 6] = [
+const LONG_ONLY: [&str; 7] = [
     CROWDS,
     MIXED_FLEET,
     "database_settings",
+    "floods",
     "many_locks",
     "migrations",
     VERIFY_RESTARTS,

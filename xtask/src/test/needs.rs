@@ -76,7 +76,9 @@ pub fn of_rust_group(name: &str) -> Needs {
         "kubernetes" | "kubernetes_config" => &[&[Kubernetes]],
         "clouds" => &[&CLOUD_STORES, &[Faketime]],
 
-        "credentials" | "fallback" | "records" | "rivals" | "top" | "urls" => &[&DEBIAN_STORES],
+        "credentials" | "fallback" | "floods" | "records" | "rivals" | "top" | "urls" => {
+            &[&DEBIAN_STORES]
+        }
         "tls" => &[&DEBIAN_STORES, &[Openssl]],
         "conformance" | "kinds" | "mixed_fleet" | "network" | "read_only" | "stores" | "verify" => {
             &[&DEBIAN_STORES, &CLOUD_STORES]

@@ -35,8 +35,8 @@ pub const PARTS: [Part; 29] = [
     },
     Part {
         name: "contention",
-        description: "processes and kinds of locks that contend for one name for a minute",
-        groups: &["cross_process", "kinds"],
+        description: "processes and kinds of locks that contend for one name, and floods of acquires",
+        groups: &["cross_process", "floods", "kinds"],
     },
     Part {
         name: "verify",

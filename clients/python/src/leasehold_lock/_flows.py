@@ -135,6 +135,8 @@ class Acquisition:
                 yield call
             else:
                 yield from self._wait_in_stages(call)
+            if not call.is_done and connection.version and self._request.get("wait_ms") == 0:
+                yield from self._wait_while_agent_responds(call)
 
             if (response := call.response) is None:
                 yield from self._recover(hold, call)
@@ -210,6 +212,18 @@ class Acquisition:
 
         call.until = until
         yield call
+
+    def _wait_while_agent_responds(self, call: Call) -> Flow[None]:
+        """Keep waiting for a non-blocking acquire, which may be queued behind a flood of others."""
+        while not call.is_done:
+            # No hold has the ID of this request, so the agent responds without the store.
+            ping = Call(call.connection, protocol.RESPONSE_TIMEOUT / 5)
+            yield call.connection.send(ping, "check", f',"hold":{ping.id}')
+            if not ping.is_done:
+                return
+
+            call.until = now() + protocol.RESPONSE_TIMEOUT
+            yield call
 
     def _probe_store(self, call: Call) -> Flow[None]:
         """Raise `Unavailable` if the wait is for the store. The request stays queued."""

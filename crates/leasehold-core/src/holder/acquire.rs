@@ -25,6 +25,8 @@ pub(super) struct Acquiring<E> {
     must_withdraw: bool,
     /// True once a claim request got a reply, failed or timed out.
     pub(super) has_result: bool,
+    /// True once the store has told the claim to wait. Its later requests are heartbeats.
+    pub(super) is_waiter: bool,
     last_error: Option<E>,
     /// The holder that the last reply named.
     blocker: Blocker,
@@ -44,6 +46,7 @@ impl<E: RequestError> Acquiring<E> {
             next_send,
             must_withdraw: false,
             has_result: false,
+            is_waiter: false,
             last_error: None,
             blocker: Blocker::default(),
             failures: 0,
@@ -225,6 +228,7 @@ impl<E: RequestError> Holder<E> {
 
         state.must_withdraw = true;
         state.has_result = true;
+        state.is_waiter = true;
         state.last_error = None;
         state.failures = 0;
         state.blocker = blocker;
@@ -325,7 +329,10 @@ impl<E: RequestError> Holder<E> {
         // A claim that the store may have recorded, or may still record, would block other clients
         // until it expires.
         if state.must_withdraw || self.calls.claim.is_some() {
-            self.phase = Phase::Releasing(Releasing::new(&self.params, now));
+            self.phase = Phase::Releasing(Releasing {
+                is_withdrawal: true,
+                ..Releasing::new(&self.params, now)
+            });
         } else {
             self.finish();
         }

@@ -32,6 +32,7 @@ mod hold;
 mod overdue;
 mod parts;
 mod release;
+mod slot;
 #[cfg(test)]
 mod tests;
 
@@ -65,6 +66,10 @@ pub trait RequestError: Clone {
     fn outcome_unknown(&self) -> bool;
     /// The error for a request that timed out.
     fn unanswered() -> Self;
+    /// The error for an acquire that ended while its claim waited for a slot in the window.
+    fn overloaded() -> Self {
+        Self::unanswered()
+    }
 }
 
 /// How long a claim waits.
@@ -259,6 +264,8 @@ pub struct Holder<E> {
     overdue: OverdueCalls,
     /// See [`Holder::await_every_reply`].
     awaits_every_reply: bool,
+    /// True if the window had no slot for the request that is due.
+    was_denied_slot: bool,
     sent_claims: SentClaims,
     jitter: Jitter,
     events: VecDeque<Event<E>>,
@@ -302,6 +309,7 @@ impl<E: RequestError> Holder<E> {
             calls: PendingCalls::default(),
             overdue: OverdueCalls::default(),
             awaits_every_reply: false,
+            was_denied_slot: false,
             sent_claims: SentClaims::default(),
             jitter: Jitter::new(params.seed),
             events: VecDeque::new(),
@@ -379,6 +387,7 @@ impl<E: RequestError> Holder<E> {
     pub(crate) fn failure_reason(&self) -> Option<Failed<E>> {
         match &self.phase {
             Phase::Acquiring(acquiring) if acquiring.has_result => Some(acquiring.failure_reason()),
+            Phase::Acquiring(_) if self.was_denied_slot => Some(Failed::Error(E::overloaded())),
             Phase::Held(hold) => hold.failure_reason(),
             _ => None,
         }
@@ -460,10 +469,14 @@ impl<E: RequestError> Holder<E> {
             (Phase::Acquiring(_) | Phase::Lost { .. } | Phase::Done, _) => None,
         };
 
-        [io, timer, self.next_request_at()]
-            .into_iter()
-            .flatten()
-            .min()
+        // A request that waits for a slot needs no timer: the driver polls again when it has one.
+        let request = if self.awaited_slot().is_some() {
+            None
+        } else {
+            self.next_request_at()
+        };
+
+        [io, timer, request].into_iter().flatten().min()
     }
 
     /// When the next request is due. `None` if there is none, or one of its kind is in flight.

@@ -31,6 +31,8 @@ pub(super) struct Releasing {
     pub(super) give_up_at: Instant,
     /// True if the lease had expired by the local clock when the release was requested.
     pub(super) expired: bool,
+    /// True if the claim gave up before it had accepted a grant.
+    pub(super) is_withdrawal: bool,
     /// True if a caller waits for the result of the release.
     pub(super) is_awaited: bool,
     /// The lease deadline, if the release starts a cooldown: the store starts none for an expired
@@ -44,8 +46,8 @@ pub(super) struct Releasing {
 }
 
 impl Releasing {
-    /// Returns the state of a withdrawal, which starts no cooldown, and whose result no caller
-    /// waits for. A normal release starts from this state too, and overrides some fields.
+    /// Returns the state of a release that starts no cooldown, and whose result no caller waits
+    /// for. A task's release and a withdrawal override some fields.
     pub(super) fn new(params: &Start, now: Instant) -> Releasing {
         let policy = &params.policy;
         // The longest that the store keeps the claim: as a hold or as a queue entry (`place_life`),
@@ -56,6 +58,7 @@ impl Releasing {
             cooldown: Duration::ZERO,
             give_up_at: now + lifetime + lifetime / 50,
             expired: false,
+            is_withdrawal: false,
             is_awaited: false,
             cooldown_due: None,
             failures: 0,

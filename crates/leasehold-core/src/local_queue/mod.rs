@@ -36,6 +36,7 @@ use crate::policy::HoldPolicy;
 use crate::request::Blocker;
 use crate::time::Instant;
 use crate::token::Token;
+use crate::window::SlotRequest;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -303,9 +304,41 @@ impl<T, E: RequestError> LocalQueue<T, E> {
 
     /// The next request to send now, and the claim that sends it.
     pub fn poll_request(&mut self, now: Instant) -> Option<(ClaimId, Request)> {
-        self.claims
-            .iter_mut()
-            .find_map(|holder| Some((holder.claim(), holder.poll_request(now)?)))
+        self.poll_request_with_slot(now, |_, _| true)
+    }
+
+    /// Like [`LocalQueue::poll_request`], but holds back the requests for which `take_slot` gets no
+    /// slot in the [window](crate::window). Poll again when one of them has its slot.
+    pub fn poll_request_with_slot(
+        &mut self,
+        now: Instant,
+        mut take_slot: impl FnMut(ClaimId, SlotRequest) -> bool,
+    ) -> Option<(ClaimId, Request)> {
+        self.claims.iter_mut().find_map(|holder| {
+            let claim = holder.claim();
+            let request = holder.poll_request_with_slot(now, |kind| take_slot(claim, kind))?;
+            Some((claim, request))
+        })
+    }
+
+    /// How many tasks wait because their claim has no slot.
+    pub fn tasks_without_slot(&self) -> usize {
+        // Only the newest claim can still request the lock.
+        if self.claims.last().and_then(Holder::awaited_slot) == Some(SlotRequest::Claim) {
+            self.waiters.len()
+        } else {
+            0
+        }
+    }
+
+    /// The task that has waited longest.
+    pub fn first_task(&self) -> Option<&T> {
+        self.waiters.first()
+    }
+
+    /// When the last waiting task times out.
+    pub fn last_deadline(&self) -> Instant {
+        self.waiters.last_deadline()
     }
 
     /// The next event, if any.

@@ -55,6 +55,18 @@ impl<T> Waiters<T> {
         self.remove(ticket)
     }
 
+    pub(super) fn first(&self) -> Option<&T> {
+        self.tasks.values().next().map(|(task, _)| task)
+    }
+
+    /// [`Instant::FAR`] unless every task has a timeout.
+    pub(super) fn last_deadline(&self) -> Instant {
+        match self.deadlines.last() {
+            Some((at, _)) if self.deadlines.len() == self.tasks.len() => *at,
+            _ => Instant::FAR,
+        }
+    }
+
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.deadlines.first().map(|(at, _)| *at)
     }

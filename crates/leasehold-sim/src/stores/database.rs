@@ -49,6 +49,13 @@ impl Databases {
 }
 
 impl Store for Databases {
+    fn cost(&self, request: &NetworkRequest) -> u32 {
+        match serde_json::from_slice(&request.body) {
+            Ok(Statement::Batch(statements)) => statements.len() as u32,
+            _ => 1,
+        }
+    }
+
     fn execute(&mut self, request: &NetworkRequest) -> NetworkResponse {
         let database = self.by_url.entry(request.target.clone()).or_default();
         let version = database.version;

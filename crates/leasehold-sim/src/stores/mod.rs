@@ -28,6 +28,11 @@ pub(crate) const MAX_TTL: Duration = Duration::from_secs(90);
 pub(crate) trait Store {
     fn execute(&mut self, request: &NetworkRequest) -> NetworkResponse;
 
+    /// For how many locks a request occupies the server.
+    fn cost(&self, _: &NetworkRequest) -> u32 {
+        1
+    }
+
     fn writes(&self) -> Writes;
 
     /// Deletes a lock behind its clients' backs.

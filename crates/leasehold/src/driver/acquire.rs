@@ -88,8 +88,8 @@ pub(crate) enum WaitLimit {
     Once,
     /// Like `Once`, but observers learn of the attempt only if it succeeds. A lock set tries many
     /// locks at once in this way. If a probe fails, the set acquires that lock normally, and
-    /// observers should count only that attempt.
-    Probe,
+    /// observers should count only that attempt. The duration is the rest of the set's timeout.
+    Probe(Duration),
     For(Duration),
     Forever,
 }
@@ -97,15 +97,18 @@ pub(crate) enum WaitLimit {
 impl Driver {
     /// Acquires a lock. Returns `None` if other claims held it for the whole wait. Dropping the
     /// future leaves the queue.
+    ///
+    /// The locks of a set pass `set_began_at`, so that the set waits for its turn in the window once.
     pub(crate) async fn acquire(
         self: &Arc<Driver>,
         lock: &PreparedLock,
         limit: WaitLimit,
+        set_began_at: Option<Instant>,
     ) -> Result<Option<Arc<ActiveHold>>, Error> {
         // A single attempt needs no deadline, since its one request has a timeout of its own.
         let (mode, deadline) = match limit {
             WaitLimit::Once | WaitLimit::For(Duration::ZERO) => (QueueMode::Once, Instant::FAR),
-            WaitLimit::Probe => (QueueMode::Probe, Instant::FAR),
+            WaitLimit::Probe(timeout) => (QueueMode::Probe, self.runtime.now() + timeout),
             WaitLimit::For(timeout) => (QueueMode::Wait, self.runtime.now() + timeout),
             WaitLimit::Forever => (QueueMode::Wait, Instant::FAR),
         };
@@ -118,7 +121,13 @@ impl Driver {
             LockQueue::new(lock.spec.clone(), mode, self)
         };
 
-        match PendingAcquire::join(self, queue, deadline).wait().await {
+        let pending = PendingAcquire::join(self, queue, deadline, set_began_at);
+        // A set whose timeout is over still tries its remaining locks, but waits for no slot.
+        if set_began_at.is_some() && matches!(limit, WaitLimit::For(Duration::ZERO)) {
+            self.step(&pending.queue, |step| step.fail_if_without_slot());
+        }
+
+        match pending.wait().await {
             Ok(hold) => Ok(Some(hold)),
             Err(Failed::Held(_)) => Ok(None),
             Err(Failed::Error(error)) => Err(error.with_resource(&lock.resource)),
@@ -182,9 +191,14 @@ struct PendingAcquire<'a> {
 }
 
 impl PendingAcquire<'_> {
-    fn join(driver: &Arc<Driver>, queue: Arc<LockQueue>, deadline: Instant) -> PendingAcquire<'_> {
+    fn join(
+        driver: &Arc<Driver>,
+        queue: Arc<LockQueue>,
+        deadline: Instant,
+        set_began_at: Option<Instant>,
+    ) -> PendingAcquire<'_> {
         let (sender, receiver) = oneshot::channel();
-        let ticket = driver.step(&queue, |step| step.join(sender, deadline));
+        let ticket = driver.step(&queue, |step| step.join(sender, deadline, set_began_at));
         PendingAcquire {
             driver,
             queue,

@@ -6,9 +6,10 @@
 //! the requests of one claim reach the store in order.
 //!
 //! This file has the state of one client's driver, the routing of engine events to the queue of
-//! their claim, and the shutdown. Each change of a queue goes through `Driver::step` in `queue.rs`.
+//! their claim, and the shutdown. Each change of a queue goes through `Driver::step` in `queue`.
 
 mod acquire;
+mod admission;
 mod callbacks;
 mod deadlines;
 mod hold;
@@ -27,11 +28,12 @@ pub(crate) use renew::lease_terms;
 pub(crate) use resume::ResumedHold;
 
 use crate::engine::labels::Labels;
-use crate::engine::{Engine, Event, EventSender, Monitoring, PendingReplies, map_error};
+use crate::engine::{Engine, Event, EventSender, Monitoring, PendingReplies};
 use crate::error::Error;
 use crate::observers::observer::{EventKind, LockEvent};
 use crate::runtime::{Runtime, Unpoisoned};
 use crate::weak_map::WeakMap;
+use admission::Windows;
 use leasehold_core::{ClaimId, Failed, Input, Instant, RequestError, Timing};
 use queue::LockQueue;
 use retries::Retries;
@@ -78,6 +80,8 @@ pub(crate) struct Driver {
     timers_changed: Notify,
     /// Orders the renewals that are repeated after a reconnect, by their deadlines.
     retries: Retries,
+    /// Limits the unanswered claims and withdrawals.
+    windows: Windows,
     #[cfg(feature = "_simulation")]
     deadline_task: Option<Arc<deadlines::DeadlineTask>>,
     /// The number of claims whose release or withdrawal has started, but not finished.
@@ -107,6 +111,7 @@ impl EventRouter {
     pub(crate) fn event_sender(&self) -> EventSender {
         let router = self.clone();
         let capacity_router = self.clone();
+        let park_router = self.clone();
         let events = EventSender::new(move |event| {
             if let Some(driver) = router.driver() {
                 driver.deliver(event);
@@ -116,6 +121,11 @@ impl EventRouter {
         let events = events.with_monitoring(Arc::clone(&self.monitoring));
         events
             .with_labels(self.labels.clone())
+            .with_park_handler(move |claim, reason| {
+                if let Some(driver) = park_router.driver() {
+                    driver.park(claim, reason);
+                }
+            })
             .with_capacity_handler(move |claim, in_use| {
                 if let Some(driver) = capacity_router.driver() {
                     driver.report_capacity(claim, in_use);
@@ -149,6 +159,7 @@ impl Driver {
             timers: Timers::new(),
             timers_changed: Notify::new(),
             retries: Retries::default(),
+            windows: Windows::default(),
             ending_claims: AtomicUsize::new(0),
             idle: Notify::new(),
         });
@@ -190,7 +201,10 @@ impl Driver {
 
     /// Applies the current time to a queue.
     pub(crate) fn tick(self: &Arc<Driver>, queue: &Arc<LockQueue>) {
-        self.step(queue, |step| step.state.machine.tick(step.now));
+        self.step(queue, |step| {
+            step.state.machine.tick(step.now);
+            step.fail_if_store_is_silent();
+        });
     }
 
     /// Leaves a hold in the store for other processes.
@@ -239,11 +253,7 @@ impl Driver {
                     return;
                 };
 
-                let reply = map_error(reply, |error| error.with_resource(&queue.spec.resource));
-                let input = Input::Reply(number, reply);
-                self.step(&queue, |step| {
-                    step.state.machine.handle(step.now, claim, input)
-                });
+                self.step(&queue, |step| step.handle_reply(claim, number, reply));
             }
             Event::Granted(grant) => self.handle_input(grant.claim, Input::Granted(grant)),
             Event::AskAgain(claim) => self.retry(claim),

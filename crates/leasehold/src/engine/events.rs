@@ -50,9 +50,19 @@ pub struct EventSender {
     deliver: Arc<dyn Fn(Event) + Send + Sync>,
     /// Receives [`EventSender::capacity`] reports; `None` if they cannot reach an observer.
     on_capacity: Option<Arc<dyn Fn(ClaimId, u32) + Send + Sync>>,
+    on_parked: Option<Arc<dyn Fn(ClaimId, Parked) + Send + Sync>>,
     labels: Labels,
     monitoring: Arc<Monitoring>,
     read_only: bool,
+}
+
+/// Why a reply may take long although the store is not overloaded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Parked {
+    /// The store has executed the request, and its replicas or its disk have yet to confirm it.
+    UntilDurable,
+    /// The request waits for other writers of the same lock's record.
+    BehindWriters,
 }
 
 /// Data for monitors, shared by the driver and the engine of one client.
@@ -74,6 +84,7 @@ impl EventSender {
         EventSender {
             deliver: Arc::new(deliver),
             on_capacity: None,
+            on_parked: None,
             labels: Labels::default(),
             monitoring: Arc::default(),
             read_only: false,
@@ -86,6 +97,16 @@ impl EventSender {
     ) -> EventSender {
         EventSender {
             on_capacity: Some(Arc::new(handler)),
+            ..self
+        }
+    }
+
+    pub(crate) fn with_park_handler(
+        self,
+        handler: impl Fn(ClaimId, Parked) + Send + Sync + 'static,
+    ) -> EventSender {
+        EventSender {
+            on_parked: Some(Arc::new(handler)),
             ..self
         }
     }
@@ -137,6 +158,14 @@ impl EventSender {
     pub fn capacity(&self, claim: ClaimId, in_use: u32) {
         if let Some(handler) = &self.on_capacity {
             handler(claim, in_use);
+        }
+    }
+
+    /// Frees the claim's slot in the client's window before its reply, so that it delays no other
+    /// lock. This may be called while the engine holds its own mutexes.
+    pub(crate) fn park(&self, claim: ClaimId, reason: Parked) {
+        if let Some(handler) = &self.on_parked {
+            handler(claim, reason);
         }
     }
 

@@ -6,7 +6,7 @@ pub(crate) mod labels;
 mod pending_replies;
 pub(crate) mod usage;
 
-pub(crate) use events::{DeferEvents, Monitoring};
+pub(crate) use events::{DeferEvents, Monitoring, Parked};
 pub use events::{Event, EventSender};
 pub(crate) use pending_replies::PendingReplies;
 pub use usage::{ClientUsage, LockUsage, Usage};
@@ -173,6 +173,13 @@ pub trait Engine: Send + Sync + fmt::Debug {
         false
     }
 
+    /// Identifies the server of a resource, in a store whose servers can be slow or fail
+    /// independently. The client limits its unanswered claims for each shard separately.
+    fn shard_of(&self, resource: &ResourceName) -> u64 {
+        let _ = resource;
+        0
+    }
+
     /// True if locks can move to another store, which does not know their cooldowns.
     #[doc(hidden)]
     fn can_switch_stores(&self) -> bool {
@@ -206,10 +213,11 @@ fn unsupported<T: Send + 'static>(engine: &'static str, message: &str) -> Engine
     )))
 }
 
-/// The error for a new claim that is not sent, because the store is late with this client's renewals.
-#[allow(dead_code, reason = "the in-process engines have no backlog")]
-pub(crate) fn overloaded_error() -> Error {
-    Error::unavailable("the store is overloaded, so new claims wait until its renewals are done")
+pub(crate) fn is_success(reply: &Reply) -> bool {
+    matches!(
+        reply,
+        Reply::Claim(Ok(_)) | Reply::Renew(Ok(_)) | Reply::Release(Ok(_))
+    )
 }
 
 /// The result of [`Engine::access`] on a store that cannot arbitrate a fallback.

@@ -107,7 +107,7 @@ impl DetachedHold {
         spec.policy.longest_renewal_interval = MAX_RENEWAL_INTERVAL;
         let hold = self
             .session
-            .acquire(&PreparedLock::new(spec), None, WaitLimit::Once)
+            .acquire(&PreparedLock::new(spec), None, WaitLimit::Once, None)
             .await?;
         Ok(hold.map(Guard::from_hold))
     }

@@ -126,6 +126,7 @@ impl ClientSession {
         lock: &PreparedLock,
         owner: Option<Owner>,
         limit: WaitLimit,
+        set_began_at: Option<Instant>,
     ) -> Result<Option<Arc<SharedHold>>, Error> {
         lock.check_policy(|policy| self.check_policy(policy))?;
 
@@ -142,7 +143,7 @@ impl ClientSession {
             .spans_enabled()
             .then(|| AcquireSpan::start(lock));
 
-        let acquire = self.driver.acquire(lock, limit);
+        let acquire = self.driver.acquire(lock, limit, set_began_at);
         #[cfg(feature = "tracing")]
         let acquire = self.held_by_task.warn_on_self_wait(
             &lock.resource,

@@ -50,7 +50,7 @@ impl AcquireSpan {
     ) -> Option<Span> {
         self.outcome = match (result, limit) {
             (Ok(Some(_)), _) => "granted",
-            (Ok(None), WaitLimit::Once | WaitLimit::Probe | WaitLimit::For(Duration::ZERO)) => {
+            (Ok(None), WaitLimit::Once | WaitLimit::Probe(_) | WaitLimit::For(Duration::ZERO)) => {
                 "held"
             }
             (Ok(None), _) => "timeout",

@@ -130,6 +130,12 @@ pub enum EventKind {
     RequestFailed(Error),
     /// The server with this address failed a request of this claim. Others may have served it.
     ServerFailed(Arc<str>),
+    /// The attempt no longer waits for a slot: its request was sent, or it is about to fail.
+    /// [`LockEvent::elapsed`] is zero.
+    SlotWaitEnded,
+    /// The attempt waits in the client, because the store has yet to answer many earlier ones.
+    /// [`LockEvent::elapsed`] is zero.
+    SlotWaitStarted,
     /// The store is down, and the lock excludes only tasks of this process
     /// ([`Fallback::LocalUnsafe`](crate::Fallback::LocalUnsafe)).
     Unprotected,

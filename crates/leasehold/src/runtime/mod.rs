@@ -6,7 +6,6 @@
 
 #[cfg(any(test, not(target_os = "linux")))]
 mod alarm;
-#[cfg(feature = "redis")]
 mod caller_runtime;
 #[cfg(feature = "sqlite")]
 pub(crate) mod disk;
@@ -23,7 +22,6 @@ pub mod virtual_time;
 // Unit tests use the portable alarm even on Linux; all other tests use the system's.
 #[cfg(any(test, not(target_os = "linux")))]
 pub(crate) use alarm::Alarm;
-#[cfg(feature = "redis")]
 pub(crate) use caller_runtime::CallerRuntime;
 #[cfg(all(target_os = "linux", not(test)))]
 pub(crate) use system::Alarm;

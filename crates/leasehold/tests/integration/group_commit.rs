@@ -33,6 +33,7 @@ on_each_database!(
     each_lock_in_batch_gets_its_own_result,
     overlapping_batches_exclude_each_other,
     blocked_rows_delay_no_other_renewal,
+    blocked_rows_delay_no_other_claim,
     lost_batch_reply_leaves_no_lock_behind,
 );
 
@@ -169,6 +170,25 @@ async fn blocked_rows_delay_no_other_renewal(database: &Database) {
     drop(transaction);
     in_gap.await.unwrap().unwrap().release().await.unwrap();
     acquire_all(&with_ttl("blocked", 6)).await;
+}
+
+async fn blocked_rows_delay_no_other_claim(database: &Database) {
+    let holder = Client::connect(&database.url()).await.unwrap();
+    let client = Client::connect(&database.url()).await.unwrap();
+    // On MySQL, this row exists already, so no claim for it runs into a locked gap.
+    let free = client.mutex("free").unwrap();
+    drop(free.acquire().await.unwrap());
+    let blocked = acquire_all(&mutexes(&holder, "blocked", 300)).await;
+    let _transaction = database.lock_rows(&blocked).await;
+    let waiters = mutexes(&client, "blocked", 300);
+
+    let acquired = tokio::select! {
+        biased;
+        _ = acquire_all(&waiters) => panic!("the locks are held"),
+        acquired = free.acquire_timeout(Duration::from_secs(30)) => acquired,
+    };
+
+    assert!(acquired.unwrap().is_some());
 }
 
 async fn lost_batch_reply_leaves_no_lock_behind(database: &Database) {

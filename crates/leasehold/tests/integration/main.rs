@@ -35,6 +35,8 @@ mod fallback;
 mod faults;
 mod fence;
 #[cfg(feature = "_servers")]
+mod floods;
+#[cfg(feature = "_servers")]
 mod galera;
 #[cfg(feature = "_servers")]
 mod group_commit;
@@ -106,5 +108,6 @@ mod tls;
 mod transactions;
 #[cfg(feature = "_servers")]
 mod urls;
+mod window;
 #[cfg(feature = "_servers")]
 mod zookeeper;

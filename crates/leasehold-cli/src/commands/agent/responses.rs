@@ -207,6 +207,9 @@ pub enum StoreResponse {
 pub struct ErrorResponse {
     error: &'static str,
     message: String,
+    /// True if an acquire was never sent, because too many earlier ones are unanswered.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    overloaded: bool,
 }
 
 impl ErrorResponse {
@@ -215,6 +218,7 @@ impl ErrorResponse {
         ErrorResponse {
             error: "config",
             message,
+            overloaded: false,
         }
     }
 }
@@ -232,6 +236,7 @@ impl From<Error> for ErrorResponse {
         ErrorResponse {
             error: kind,
             message: format!("{error:?}"),
+            overloaded: error.is_overloaded(),
         }
     }
 }

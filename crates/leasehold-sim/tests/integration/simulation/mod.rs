@@ -3,6 +3,7 @@
 mod aimed;
 mod busy;
 mod controls;
+mod floods;
 mod redis;
 
 use crate::support::{

@@ -351,6 +351,11 @@ impl Engine for FallbackEngine {
         stores.all(|store| store.replies_to_every_request())
     }
 
+    fn shard_of(&self, resource: &ResourceName) -> u64 {
+        let first = self.shared.first.get();
+        first.map_or(0, |store| store.shard_of(resource))
+    }
+
     fn can_switch_stores(&self) -> bool {
         true
     }

@@ -3,18 +3,13 @@
 use crate::runtime::Unpoisoned;
 use leasehold_core::Instant;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     /// Until when the last slow success shows that the store is busy.
     busy_until: Mutex<Option<Instant>>,
-    late_renewals: AtomicUsize,
 }
-
-/// A renewal that is still awaited after its deadline. Dropping this ends the wait.
-pub(super) struct LateRenewal<'a>(&'a Backlog);
 
 impl Backlog {
     /// Records a request that the store has executed.
@@ -30,20 +25,5 @@ impl Backlog {
     /// Until when to keep waiting for an overdue request. `None` unless the store has a backlog.
     pub(super) fn wait_until(&self, now: Instant) -> Option<Instant> {
         self.busy_until.locked().filter(|until| now < *until)
-    }
-
-    pub(super) fn add_late_renewal(&self) -> LateRenewal<'_> {
-        self.late_renewals.fetch_add(1, Ordering::Relaxed);
-        LateRenewal(self)
-    }
-
-    pub(super) fn has_late_renewals(&self) -> bool {
-        self.late_renewals.load(Ordering::Relaxed) > 0
-    }
-}
-
-impl Drop for LateRenewal<'_> {
-    fn drop(&mut self) {
-        self.0.late_renewals.fetch_sub(1, Ordering::Relaxed);
     }
 }

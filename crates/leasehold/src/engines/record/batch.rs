@@ -14,6 +14,7 @@ use super::batch_queue::{Class, MAX_BATCH_BYTES, Pending, Queue, Response, Role}
 use super::batch_statement::Statement;
 use super::link::{Link, Links, MAX_CONNECTIONS, Opener};
 use super::store::{Claims, Stored, Write};
+use crate::engine::Parked;
 use crate::error::Error;
 use crate::runtime::{Runtime, Unpoisoned};
 use futures_util::future::{Either, select};
@@ -223,6 +224,7 @@ impl<D: BatchDatabase> Batcher<D> {
 
             if let Some(pending) = pending {
                 if first_skipped.is_some() {
+                    self.park_claims(&pending.statement.name);
                     self.runtime.sleep(delay).await;
                     delay = MAX_RETRY_DELAY.min(delay * 2);
                 }
@@ -241,6 +243,13 @@ impl<D: BatchDatabase> Batcher<D> {
                     "another transaction has locked this lock's row",
                 ));
             }
+        }
+    }
+
+    /// Keeps the claims for a locked row from filling the client's window.
+    fn park_claims(&self, name: &ResourceName) {
+        for claim in self.claims.locks().claims_of(name) {
+            self.claims.events.park(claim, Parked::BehindWriters);
         }
     }
 

@@ -90,8 +90,6 @@ pub(super) struct Queue {
     /// writes of one lock keep their order across connections.
     writing: FxHashMap<ResourceName, usize>,
     connections: [Activity; MAX_CONNECTIONS],
-    /// The limit on the bytes of the last batch, which depends on the server.
-    max_bytes: Option<usize>,
     /// How many batches have ended.
     finished: u64,
     /// How many statements were recently queued or in flight at once. The next batch is expected to
@@ -109,21 +107,8 @@ impl Queue {
         }
     }
 
-    /// Queues a statement. With a backlog, the newest statement goes first. In arrival order, once
-    /// the backlog is as long as the request timeout, each would be sent just before it times out,
-    /// and all would fail. Renewals keep their order, since a late renewal still extends its lease.
     pub(super) fn push(&mut self, pending: Pending) {
-        // A backlog is more than one batch, which has room for few statements if they are large.
-        let max_bytes = self.max_bytes.unwrap_or(MAX_BATCH_BYTES);
-        let per_batch = (max_bytes / pending.statement.size().max(1)).min(MAX_RENEWALS_PER_BATCH);
-
-        let is_renewal = self.renewing.contains(&pending.statement.name);
-        let queue = self.queue_of(&pending.statement);
-        if is_renewal || queue.len() < per_batch {
-            queue.push_back(pending);
-        } else {
-            queue.push_front(pending);
-        }
+        self.queue_of(&pending.statement).push_back(pending);
     }
 
     /// Makes a statement the solo statement. Returns it to the caller if another solo statement is
@@ -247,7 +232,6 @@ impl Queue {
         max_bytes: usize,
     ) -> Vec<Pending> {
         let max_bytes = max_bytes.min(MAX_BATCH_BYTES);
-        self.max_bytes = Some(max_bytes);
         let mut batch = Batch::new(connection, max_bytes);
 
         // A statement that waits for its row blocks the connection, so renewals go first.
@@ -451,25 +435,6 @@ mod tests {
 
         assert_eq!(batch.len(), MAX_BATCH_SIZE);
         assert_eq!(batch[MAX_BATCH_SIZE - 2..], ["promoted", "renewal"]);
-    }
-
-    #[test]
-    fn newest_statement_of_a_backlog_is_in_next_batch_of_any_size() {
-        let text = "x".repeat(500);
-
-        for max_bytes in [256, 4096, 65_536, MAX_BATCH_BYTES] {
-            let mut fixture = Fixture::default();
-            fixture.queue.take_batch(0, ALL_CLASSES, max_bytes);
-            (100..300).for_each(|number| fixture.write(&number.to_string(), &text));
-
-            let batch = fixture.queue.take_batch(0, ALL_CLASSES, max_bytes);
-
-            assert_eq!(
-                batch.last().unwrap().statement.name,
-                name("299"),
-                "{max_bytes}"
-            );
-        }
     }
 
     #[test]

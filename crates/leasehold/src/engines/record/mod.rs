@@ -41,8 +41,8 @@ pub(super) mod text;
 mod uncontended;
 
 use crate::engine::{
-    Capabilities, ClaimInfo, Context, Engine, EngineFuture, Inspection, Operation, Reach, Reply,
-    Request, cannot_arbitrate, overloaded_error,
+    Capabilities, ClaimInfo, Context, Engine, EngineFuture, Inspection, Operation, Parked, Reach,
+    Reply, Request, cannot_arbitrate, is_success,
 };
 use crate::error::Error;
 use crate::runtime::Unpoisoned;
@@ -169,9 +169,6 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         }
 
         if matches!(request.operation, Operation::Claim(_)) {
-            if self.shared.must_hold_back(&request) {
-                return Some(request.refuse(overloaded_error().with_engine(S::NAME)));
-            }
             self.shared
                 .locks
                 .claims
@@ -186,6 +183,13 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
             {
                 scheduler.promote(&request.resource);
             }
+
+            // These claims share one write, which is slow if many clients contend for the record.
+            if is_waiting_claim(&request) && queue.iter().any(is_waiting_claim) {
+                let events = &self.shared.locks.claims.events;
+                events.park(request.claim, Parked::BehindWriters);
+            }
+
             queue.push(request);
             return None;
         }
@@ -425,7 +429,6 @@ impl<S: RecordStore> Shared<S> {
         give_up_at: Instant,
     ) -> Option<Vec<Reply>> {
         let runtime = &self.locks.runtime;
-        let _late = self.backlog.add_late_renewal();
 
         while runtime.now() < give_up_at {
             let until = self.backlog.wait_until(runtime.now())?;
@@ -440,15 +443,6 @@ impl<S: RecordStore> Shared<S> {
         }
 
         None
-    }
-
-    /// True if a claim is rejected without being sent: it is new, and would add to the backlog in
-    /// which this client's renewals are already late. A store with a scheduler needs no such rule,
-    /// since it sends renewals first.
-    fn must_hold_back(&self, request: &Request) -> bool {
-        self.backlog.has_late_renewals()
-            && self.locks.store.scheduler().is_none()
-            && !self.locks.claims.contains(request.claim)
     }
 
     /// Sends a reply, once a grant is as durable as the request requires.
@@ -565,11 +559,8 @@ fn is_renewal(request: &Request) -> bool {
     matches!(request.operation, Operation::Renew { .. })
 }
 
-fn is_success(reply: &Reply) -> bool {
-    matches!(
-        reply,
-        Reply::Claim(Ok(_)) | Reply::Renew(Ok(_)) | Reply::Release(Ok(_))
-    )
+fn is_waiting_claim(request: &Request) -> bool {
+    matches!(request.operation, Operation::Claim(options) if options.wait)
 }
 
 fn is_grant(reply: &Reply) -> bool {

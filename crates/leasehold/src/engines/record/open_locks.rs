@@ -1,7 +1,8 @@
 //! The locks for which this client has claims, and their cached records.
 
 use super::cached_record::CachedRecord;
-use leasehold_core::{Instant, ResourceName};
+use leasehold_core::{ClaimId, Instant, ResourceName};
+use rustc_hash::FxHashSet;
 use std::collections::HashMap;
 
 #[derive(Debug, Default)]
@@ -9,24 +10,29 @@ pub(crate) struct OpenLocks(HashMap<ResourceName, OpenLock>);
 
 #[derive(Debug, Default)]
 struct OpenLock {
-    claim_count: usize,
+    claims: FxHashSet<ClaimId>,
     cached: Option<CachedRecord>,
 }
 
 impl OpenLocks {
-    pub(super) fn add_claim(&mut self, name: &ResourceName) {
-        self.0.entry(name.clone()).or_default().claim_count += 1;
+    pub(super) fn add_claim(&mut self, name: &ResourceName, claim: ClaimId) {
+        self.0.entry(name.clone()).or_default().claims.insert(claim);
     }
 
-    pub(super) fn remove_claim(&mut self, name: &ResourceName) {
+    pub(super) fn remove_claim(&mut self, name: &ResourceName, claim: ClaimId) {
         let Some(lock) = self.0.get_mut(name) else {
             return;
         };
 
-        lock.claim_count -= 1;
-        if lock.claim_count == 0 {
+        lock.claims.remove(&claim);
+        if lock.claims.is_empty() {
             self.0.remove(name);
         }
+    }
+
+    pub(super) fn claims_of(&self, name: &ResourceName) -> impl Iterator<Item = ClaimId> {
+        let lock = self.0.get(name);
+        lock.into_iter().flat_map(|lock| &lock.claims).copied()
     }
 
     /// Caches the record of a lock, if this client has a claim for it.

@@ -434,7 +434,7 @@ impl Claims {
     /// Registers a claim, unless it is already registered.
     pub(crate) fn register(&self, claim: ClaimId, name: &ResourceName) {
         self.open().entry(claim).or_insert_with(|| {
-            self.locks().add_claim(name);
+            self.locks().add_claim(name, claim);
             OpenClaim {
                 name: name.clone(),
                 uncontended: None,
@@ -454,7 +454,7 @@ impl Claims {
     pub(crate) fn remove(&self, claim: ClaimId) -> Option<ResourceName> {
         let mut open = self.open();
         let removed = open.remove(&claim)?;
-        self.locks().remove_claim(&removed.name);
+        self.locks().remove_claim(&removed.name, claim);
         Some(removed.name)
     }
 

@@ -183,6 +183,16 @@ impl Engine for RedisEngine {
         self.locks.send(request)
     }
 
+    fn shard_of(&self, resource: &ResourceName) -> u64 {
+        let Servers::Cluster(cluster) = &self.locks.servers else {
+            return 0;
+        };
+
+        // The address only identifies the node, and determines no order.
+        let owner = cluster.owner(self.locks.slot(resource));
+        owner.map_or(0, |node| Arc::as_ptr(&node).addr() as u64)
+    }
+
     fn replies_to_every_request(&self) -> bool {
         true
     }

@@ -4,7 +4,7 @@ use crate::driver::{LockSpec, PreparedLock, WaitLimit};
 use crate::error::Error;
 use crate::lock::guard::Guard;
 use crate::lock::session::{ClientSession, Owner};
-use leasehold_core::{Durability, HoldPolicy, PermitRequest, Renewal, ResourceName};
+use leasehold_core::{Durability, HoldPolicy, Instant, PermitRequest, Renewal, ResourceName};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -241,12 +241,13 @@ impl Lock {
     /// or a name that is used for something else,
     /// [`ErrorKind::Permission`](crate::ErrorKind::Permission), and
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) without a reply in one heartbeat
-    /// interval (a quarter of the TTL, at most 2 s; 10 s in object storage and Kubernetes).
+    /// interval (a quarter of the TTL, at most 2 s; 10 s in object storage and Kubernetes). In a
+    /// flood of acquires, it first waits until the store has answered the earlier ones.
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the claim and leaves nothing behind.
     pub async fn try_acquire(&self) -> Result<Option<Guard>, Error> {
-        self.acquire_with(WaitLimit::Once).await
+        self.acquire_with(WaitLimit::Once, None).await
     }
 
     /// Acquires the lock. Waits in the queue indefinitely, even while the store is down.
@@ -260,7 +261,7 @@ impl Lock {
     /// # Cancel safety
     /// Dropping the future withdraws the claim from the queue and leaves nothing behind.
     pub async fn acquire(&self) -> Result<Guard, Error> {
-        let guard = self.acquire_with(WaitLimit::Forever).await?;
+        let guard = self.acquire_with(WaitLimit::Forever, None).await?;
         Ok(guard.expect("a wait without a timeout cannot time out"))
     }
 
@@ -281,15 +282,19 @@ impl Lock {
     /// # Errors
     /// The errors of [`Lock::acquire`], and
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store was down at the
-    /// timeout.
+    /// timeout, or the client was too overloaded to send the request.
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the claim from the queue and leaves nothing behind.
     pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Option<Guard>, Error> {
-        self.acquire_with(WaitLimit::For(timeout)).await
+        self.acquire_with(WaitLimit::For(timeout), None).await
     }
 
-    pub(super) async fn acquire_with(&self, limit: WaitLimit) -> Result<Option<Guard>, Error> {
+    pub(super) async fn acquire_with(
+        &self,
+        limit: WaitLimit,
+        set_began_at: Option<Instant>,
+    ) -> Result<Option<Guard>, Error> {
         if let Some(permits) = self.invalid_permits {
             let capacity = self.spec.permits.capacity();
             let message = format!("{permits} permits cannot be acquired: the lock has {capacity}");
@@ -306,7 +311,7 @@ impl Lock {
 
         Ok(self
             .session
-            .acquire(&self.spec, self.owner, limit)
+            .acquire(&self.spec, self.owner, limit, set_began_at)
             .await?
             .map(Guard::from_hold))
     }

@@ -17,7 +17,7 @@ use crate::outcome::Released;
 use futures_util::StreamExt;
 use futures_util::future::{Either, select, try_join_all};
 use futures_util::stream::{FuturesOrdered, FuturesUnordered};
-use leasehold_core::{Instant, RequestError, ResourceName};
+use leasehold_core::{Instant, ResourceName};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -136,8 +136,14 @@ impl LockSet {
     /// Dropping the future releases the locks that were acquired so far.
     pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Option<GuardSet>, Error> {
         let deadline = self.now() + timeout;
-        self.acquire_with(|| WaitLimit::For(deadline.since(self.now())))
-            .await
+        let limit = || {
+            if timeout.is_zero() {
+                WaitLimit::Once
+            } else {
+                WaitLimit::For(deadline.since(self.now()))
+            }
+        };
+        self.acquire_with(limit).await
     }
 
     /// Takes over detached holds of these locks, whose claims and tokens `fence_for` returns.
@@ -182,12 +188,13 @@ impl LockSet {
         };
 
         let (first, others) = self.locks.split_first().expect("a lock set is never empty");
-        let Some(guard) = first.acquire_with(limit()).await? else {
+        let began_at = self.now();
+        let Some(guard) = first.acquire_with(limit(), None).await? else {
             return Ok(None);
         };
         partial.guards.push(guard);
 
-        if !others.is_empty() && !Box::pin(partial.acquire_rest(others, limit)).await? {
+        if !others.is_empty() && !Box::pin(partial.acquire_rest(others, limit, began_at)).await? {
             return Ok(None);
         }
 
@@ -219,8 +226,9 @@ impl PartialLockSet {
         &mut self,
         locks: &[Lock],
         limit: impl Fn() -> WaitLimit,
+        began_at: Instant,
     ) -> Result<bool, Error> {
-        let (locks, mut was_busy_near_timeout) = self.take_free(locks, &limit).await?;
+        let (locks, mut was_busy_near_timeout) = self.take_free(locks, &limit, began_at).await?;
 
         // One future per acquired guard, which completes if that hold ends during a wait.
         let mut hold_ends = FuturesUnordered::new();
@@ -232,7 +240,7 @@ impl PartialLockSet {
                 hold_ends.push(async move { guard.wait_for_end().await });
             }
 
-            let acquire = pin!(lock.acquire_with(limit()));
+            let acquire = pin!(lock.acquire_with(limit(), Some(began_at)));
             let acquired = match select(acquire, hold_ends.select_next_some()).await {
                 Either::Left((acquired, _)) => acquired,
                 Either::Right((error, _)) => return Err(error),
@@ -262,6 +270,7 @@ impl PartialLockSet {
         &mut self,
         mut locks: &'a [Lock],
         limit: impl Fn() -> WaitLimit,
+        began_at: Instant,
     ) -> Result<(&'a [Lock], bool), Error> {
         // A probe saves no round trip for a single lock, so the caller acquires that one normally.
         while locks.len() > 1 {
@@ -277,31 +286,23 @@ impl PartialLockSet {
             let session = locks[0].session();
             let mut early_probes = session.probe_budget.reserve(locks.len() - 1);
             let batch = &locks[..=early_probes.count()];
-            let mut probes: FuturesOrdered<_> = batch.iter().map(probe).collect();
+            let mut probes: FuturesOrdered<_> = batch
+                .iter()
+                .map(|lock| probe(lock, timeout, began_at))
+                .collect();
 
-            // A probe times out by itself after a heartbeat interval, so a timer is needed only if
-            // the caller's timeout is shorter than that.
             let is_timeout_near = timeout < batch[0].spec().policy.heartbeat_interval();
-            let runtime = session.driver().runtime();
-            let mut timer = pin!(async {
-                if is_timeout_near {
-                    runtime.sleep_anywhere(timeout).await;
-                } else {
-                    std::future::pending::<()>().await;
-                }
-            });
 
             // Leaving this loop drops the later probes, which gives their locks back.
-            for lock in batch {
-                let Either::Left((result, _)) = select(probes.next(), timer.as_mut()).await else {
-                    return Err(Error::unanswered().with_resource(lock.resource()));
-                };
-
-                match result.expect("each lock of the batch has a probe") {
+            while let Some(result) = probes.next().await {
+                match result {
                     Ok(Some(mut held)) => self.guards.append(&mut held.guards),
                     Ok(None) => {
                         let was_busy_near_timeout = is_timeout_near;
                         return Ok((locks, was_busy_near_timeout));
+                    }
+                    Err(error) if matches!(limit(), WaitLimit::For(Duration::ZERO)) => {
+                        return Err(error);
                     }
                     // The next attempt for this lock waits for the store, or reports the error.
                     Err(_) => return Ok((locks, false)),
@@ -316,8 +317,14 @@ impl PartialLockSet {
 }
 
 /// Tries a lock once. Its guard is wrapped, so that dropping it starts no cooldown.
-async fn probe(lock: &Lock) -> Result<Option<PartialLockSet>, Error> {
-    let guard = lock.acquire_with(WaitLimit::Probe).await?;
+async fn probe(
+    lock: &Lock,
+    timeout: Duration,
+    began_at: Instant,
+) -> Result<Option<PartialLockSet>, Error> {
+    let guard = lock
+        .acquire_with(WaitLimit::Probe(timeout), Some(began_at))
+        .await?;
     Ok(guard.map(|guard| PartialLockSet {
         guards: vec![guard],
     }))

@@ -43,6 +43,7 @@ pub(super) struct Instruments {
     recovered: Counter,
     near_max_hold: Counter,
     waiting: Gauge,
+    waiting_for_slot: Gauge,
     held: Gauge,
     acquire_granted: Histogram,
     acquire_failed: Labelled<Histogram>,
@@ -99,6 +100,11 @@ impl Instruments {
                 "Holds that passed four fifths of their max_hold",
             ),
             waiting: scope.gauge("leasehold_waiting", Unit::Count, "Attempts now waiting"),
+            waiting_for_slot: scope.gauge(
+                "leasehold_waiting_for_slot",
+                Unit::Count,
+                "Attempts that wait in the client until the store has answered earlier ones",
+            ),
             held: scope.gauge("leasehold_held", Unit::Count, "Current holds"),
             acquire_granted: scope.histogram(
                 "leasehold_acquire_seconds",
@@ -162,6 +168,8 @@ impl Instruments {
                 self.detached.increment(1);
                 self.record_hold_end(event.elapsed());
             }
+            EventKind::SlotWaitStarted => self.waiting_for_slot.increment(1.0),
+            EventKind::SlotWaitEnded => self.waiting_for_slot.decrement(1.0),
             EventKind::Renewed => self.renewals.increment(1),
             EventKind::RenewalFailed(error) => self
                 .renewal_failures

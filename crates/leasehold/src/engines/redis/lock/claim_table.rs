@@ -228,13 +228,6 @@ impl ClaimTable {
         self.open.contains_key(&claim)
     }
 
-    /// True once a reply has shown that the claim waits in the queue or holds the lock.
-    pub(crate) fn is_queued_or_granted(&self, claim: ClaimId) -> bool {
-        self.open
-            .get(&claim)
-            .is_some_and(|open| open.state.is_some())
-    }
-
     pub(crate) fn resource(&self, claim: ClaimId) -> Option<ResourceName> {
         Some(self.open.get(&claim)?.resource.clone())
     }

@@ -5,7 +5,7 @@
 //! the last script always writes.
 
 use super::locks::Locks;
-use crate::engine::Request;
+use crate::engine::{Parked, Request};
 use crate::engines::record::durable::lost_before_durable;
 use crate::engines::redis::transport::confirmations::OnConfirmed;
 use crate::engines::redis::transport::servers::Servers;
@@ -64,6 +64,8 @@ impl Locks {
     }
 
     fn confirm(&self, request: Request, calls: Vec<Call>, on_done: OnConfirmed) {
+        self.events.park(request.claim, Parked::UntilDurable);
+
         match self.servers.node_for(self.slot(&request.resource)) {
             Ok(node) => {
                 let calls = calls

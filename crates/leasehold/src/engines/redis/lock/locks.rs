@@ -12,7 +12,7 @@ use super::notifications::Notifications;
 use super::permits::Permits;
 use super::release::Fanout;
 use super::tokens::CounterBounds;
-use crate::engine::{EventSender, Operation, Reply, Request, map_error, overloaded_error};
+use crate::engine::{EventSender, Operation, Reply, Request, map_error};
 use crate::engines::redis::transport::connection::{Connection, NoReply, OnReply, Values};
 use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::node::IO_TIMEOUT;
@@ -106,10 +106,6 @@ pub(crate) enum SendKind {
     Resend,
 }
 
-/// A failed claim is repeated only on a connection with fewer pending requests than this. Even a
-/// server that executes just 200 commands per second answers them within the default timeout.
-const MAX_PENDING_BEFORE_RETRY: usize = 256;
-
 impl Locks {
     /// Returns the client info for the registry, with claim labels and usage counts.
     pub(crate) fn client_info(&self) -> String {
@@ -146,15 +142,6 @@ impl Locks {
             .node_for(self.slot(&request.resource))
             .and_then(|node| match request.operation {
                 Operation::Renew { .. } => node.driver_conn(),
-                // A server that is late with this client's renewals gets no new claims.
-                Operation::Claim(_)
-                    if node.is_backlogged() && !self.claims().is_open(request.claim) =>
-                {
-                    Err(overloaded_error())
-                }
-                Operation::Claim(options) if !options.first => {
-                    self.admit_repeated_claim(&request, node.connection(request.awaited)?)
-                }
                 _ => node.connection(request.awaited),
             });
 
@@ -167,23 +154,6 @@ impl Locks {
         }
 
         None
-    }
-
-    /// Returns `conn`, unless the claim must back off and retry later.
-    ///
-    /// When a connection fails, all of its claims are repeated at once on the driver's connection,
-    /// where renewals would queue behind them. The heartbeats of waiters always pass, since they
-    /// would otherwise lose their places.
-    fn admit_repeated_claim(
-        &self,
-        request: &Request,
-        conn: Arc<Connection>,
-    ) -> Result<Arc<Connection>, Error> {
-        let is_crowded = conn.pending_count() >= MAX_PENDING_BEFORE_RETRY;
-        if is_crowded && !self.claims().is_queued_or_granted(request.claim) {
-            return Err(overloaded_error());
-        }
-        Ok(conn)
     }
 
     pub(crate) fn keys(&self, request: &Request) -> Keys {

@@ -27,7 +27,7 @@ use super::transport::node::{IO_TIMEOUT, Node, NodeEvent};
 use super::transport::servers::Servers;
 use crate::engine::{
     Capabilities, Context, Engine, EngineFuture, Event, EventSender, Inspection, Operation, Reach,
-    Reply, Request, map_error, overloaded_error,
+    Reply, Request, map_error,
 };
 use crate::error::{Error, ErrorKind};
 use crate::runtime::{CallerRuntime, Runtime, Unpoisoned};
@@ -269,11 +269,6 @@ impl Quorum {
             Operation::Release(_) => return Ok(()),
             Operation::Renew { .. } => {}
             Operation::Claim(_) => {
-                // New claims must not add to the load that already delays this client's renewals.
-                if self.is_backlogged() && !self.claims().contains_key(&request.claim) {
-                    return Err(overloaded_error());
-                }
-
                 // Report a conflict once, then try again: it may have been fixed.
                 let conflict = self.name_conflicts.locked().remove(&request.resource);
                 conflict.map_or(Ok(()), |i| Err(votes::name_conflict(&self.members[i].addr)))?;
@@ -415,13 +410,6 @@ impl Quorum {
 
     fn claims(&self) -> MutexGuard<'_, FxHashMap<ClaimId, QuorumClaim>> {
         self.claims.locked()
-    }
-
-    /// True if so many servers are late with this client's renewals that the others are no
-    /// majority.
-    fn is_backlogged(&self) -> bool {
-        let is_backlogged = |member: &&Arc<Member>| member.node.is_backlogged();
-        self.members.iter().filter(is_backlogged).count() > self.members.len() - self.majority()
     }
 
     fn majority(&self) -> usize {

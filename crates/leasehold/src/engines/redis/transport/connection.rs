@@ -294,11 +294,6 @@ impl Connection {
         async move { receiver.await.unwrap_or(Err(error)) }
     }
 
-    /// The number of requests without a reply.
-    pub(crate) fn pending_count(&self) -> usize {
-        self.0.queue.locked().pending_count()
-    }
-
     /// The earliest time at which the connection counts as stalled; `None` if nothing is pending.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let earliest = self

@@ -78,7 +78,6 @@ pub(crate) struct Node {
     pub(crate) confirmations: Arc<Confirmations>,
     /// Notified when the sentinels name a new primary.
     primary_moved: Arc<Notify>,
-    is_backlogged: AtomicBool,
     watch: Arc<DeadlineWatch>,
 }
 
@@ -152,7 +151,6 @@ impl Node {
             closed: CancellationToken::new(),
             confirmations: Arc::default(),
             primary_moved: Arc::default(),
-            is_backlogged: AtomicBool::new(false),
         })
     }
 
@@ -293,11 +291,6 @@ impl Node {
         }
     }
 
-    /// True while the server responds, but is late on the connection that carries the renewals.
-    pub(crate) fn is_backlogged(&self) -> bool {
-        self.is_backlogged.load(Ordering::Relaxed)
-    }
-
     fn is_on_caller_runtime(&self) -> bool {
         self.caller_runtime
             .as_ref()
@@ -367,14 +360,6 @@ impl Node {
                 })
                 .for_each(|(connection, _)| connection.abort());
         }
-
-        // A stalled connection is closed by now, so an overdue request waits on one that works.
-        let driver_deadline = self
-            .driver_conn()
-            .ok()
-            .and_then(|conn| conn.next_deadline());
-        let is_backlogged = driver_deadline.is_some_and(|deadline| deadline <= now);
-        self.is_backlogged.store(is_backlogged, Ordering::Relaxed);
 
         let next = connections
             .iter()

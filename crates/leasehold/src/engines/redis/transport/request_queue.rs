@@ -63,7 +63,7 @@ impl RequestQueue {
     }
 
     /// The number of requests without a reply. A batch counts as one once it is encoded.
-    pub(super) fn pending_count(&self) -> usize {
+    fn pending_count(&self) -> usize {
         self.pending.len() + self.batch.as_ref().map_or(0, Batch::len)
     }
 

@@ -319,7 +319,7 @@ final class Acquisition {
       retryAfterStaleGrant(hold);
     } else if (response.isError()) {
       hold.abandon(); // a silent agent may still grant it
-      onError(connection, response.toException());
+      onError(connection, response);
     } else if (response.has("token")) {
       onStoreResponse(response);
       hold.onGrant(response, sent);
@@ -375,17 +375,21 @@ final class Acquisition {
     }
   }
 
-  private void onError(Connection connection, LeaseholdException error) {
+  private void onError(Connection connection, Message response) {
+    LeaseholdException error = response.toException();
     long timeout = options.timeoutNanos();
+    boolean isShort = timeout > 0 && timeout < SHORT_TIMEOUT;
+
     if (error instanceof InvalidRequestException && shortenTtl(error)) {
       attempt();
     } else if (!(error instanceof UnavailableException)) {
       result.completeExceptionally(error);
     } else if (connection.hasEnded()) {
       reconnect(connection, error);
-    } else if (timeout > 0 && timeout < SHORT_TIMEOUT && !isNonBlockingRetry) {
+    } else if (isShort && !isNonBlockingRetry && !response.has("overloaded")) {
       // The timeout may have been shorter than a round trip to the store. Try once more with a
-      // non-blocking acquire, for which the agent waits for the store's response.
+      // non-blocking acquire, for which the agent waits for the store's response. In an overloaded
+      // client, it would wait far beyond the timeout.
       isNonBlockingRetry = true;
       attempt();
     } else {

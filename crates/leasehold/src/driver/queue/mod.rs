@@ -9,19 +9,22 @@
 //! `ActiveHold` of its own, which its guard reads. A queue can have several claims, because earlier
 //! ones may still be releasing. A *tick* gives the machine the current time and no other input.
 
+mod slots;
+
 use super::acquire::LockSpec;
 use super::hold::{self, ActiveHold, LossCallback};
 use super::timers::TimerKey;
 use super::{Driver, callbacks, deadlines, shutdown_error};
-use crate::engine::{DeferEvents, Operation, Request, map_error};
+use crate::engine::{DeferEvents, Operation, Reply, Request, map_error};
 use crate::error::Error;
 use crate::observers::observer::{EventKind, LockEvent};
 use crate::outcome::{Failure, Released};
 use crate::runtime::Unpoisoned;
 use leasehold_core::{
     ClaimId, Event, Failed, Holder, Input, Instant, LocalQueue, QueueEvent, QueueOptions,
-    ReleaseMode, Ticket, Verb,
+    ReleaseMode, ReqNo, Ticket, Verb,
 };
+use slots::ClaimSlot;
 use smallvec::SmallVec;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -55,6 +58,8 @@ pub(super) struct QueueState {
     /// The newest claim, even if it has finished. Observers get the events of an attempt under its
     /// id.
     last_claim: Option<ClaimId>,
+    /// How many tasks wait for a slot, as far as the observers know.
+    tasks_without_slot: usize,
     /// The next tick on the driver thread, for all timers of the state machine.
     driver_timer: Option<TimerKey>,
     /// The next tick on the deadline thread, for the expiry of the lease.
@@ -64,6 +69,7 @@ pub(super) struct QueueState {
 struct ClaimEntry {
     id: ClaimId,
     started_at: Instant,
+    slot: ClaimSlot,
     /// The hold of the task that currently uses this claim.
     hold: Option<Arc<ActiveHold>>,
     /// When four fifths of that task's `max_hold` have elapsed; `None` once this was reported.
@@ -76,6 +82,8 @@ struct ClaimEntry {
 pub(super) struct WaitingTask {
     pub(super) sender: oneshot::Sender<AcquireResult>,
     pub(super) joined_at: Instant,
+    /// When its acquire began, which for a later lock of a set is before it joined.
+    began_at: Instant,
 }
 
 pub(super) type AcquireResult = Result<Arc<ActiveHold>, Failed<Error>>;
@@ -100,6 +108,8 @@ struct DeferredEffects {
     tokens_to_cancel: Vec<CancellationToken>,
     /// Callbacks of holds that were not lost.
     callbacks_to_drop: Vec<LossCallback>,
+    /// The shards whose waiting claims this thread has to admit.
+    shards_to_admit: SmallVec<[u64; 1]>,
 }
 
 impl LockQueue {
@@ -120,6 +130,7 @@ impl LockQueue {
             machine,
             claims: Vec::new(),
             last_claim: None,
+            tasks_without_slot: 0,
             driver_timer: None,
             deadline_timer: None,
         };
@@ -172,6 +183,11 @@ impl Driver {
 
 impl DeferredEffects {
     fn apply(self, driver: &Arc<Driver>) {
+        // This comes first, since a panic in user code would otherwise leave the claims waiting.
+        for shard in self.shards_to_admit {
+            driver.admit_claims(shard);
+        }
+
         drop(self.callbacks_to_drop);
         self.tokens_to_cancel
             .iter()
@@ -193,13 +209,16 @@ impl QueueStep<'_> {
         &mut self,
         sender: oneshot::Sender<AcquireResult>,
         deadline: Instant,
+        set_began_at: Option<Instant>,
     ) -> Option<Ticket> {
         let now = self.now;
+        let began_at = set_began_at.unwrap_or(now);
         let ticket = self.state.machine.join(
             now,
             WaitingTask {
                 sender,
                 joined_at: now,
+                began_at,
             },
             deadline,
         );
@@ -296,15 +315,18 @@ impl QueueStep<'_> {
                         .machine
                         .end_waits(self.now, &Failed::Error(shutdown_error()));
                 }
-            } else if let Some((claim, request)) = self.state.machine.poll_request(self.now) {
+            } else if let Some((claim, request)) = self.poll_request() {
                 self.send(claim, request);
             } else if let Some(event) = self.state.machine.poll_event() {
+                // A wait for a slot ends before its attempt does.
+                self.report_slot_waits();
                 self.handle_event(event);
             } else {
                 break;
             }
         }
 
+        self.report_slot_waits();
         self.publish_deadlines();
         self.schedule_timers();
     }
@@ -330,8 +352,11 @@ impl QueueStep<'_> {
                 .insert(&self.queue.spec.resource, id, Arc::clone(label));
         }
 
+        let first_task = self.state.machine.first_task();
+        let slot = ClaimSlot::new(first_task.map_or(now, |task| task.began_at));
         self.state.claims.push(ClaimEntry {
             id,
+            slot,
             started_at: now,
             hold: None,
             near_max_hold: None,
@@ -408,15 +433,19 @@ impl QueueStep<'_> {
         if let Some(reply) = reply {
             // The engine call took time, and the lease may have expired meanwhile.
             self.now = self.driver.runtime.now();
-            self.state.machine.handle(
-                self.now,
-                claim,
-                Input::Reply(
-                    request.no,
-                    map_error(reply, |error| error.with_resource(resource)),
-                ),
-            );
+            self.handle_reply(claim, request.no, reply);
         }
+    }
+
+    pub(super) fn handle_reply(&mut self, claim: ClaimId, number: ReqNo, reply: Reply) {
+        self.record_reply(claim, number, &reply);
+
+        let reply = map_error(reply, |error| {
+            error.with_resource(&self.queue.spec.resource)
+        });
+        self.state
+            .machine
+            .handle(self.now, claim, Input::Reply(number, reply));
     }
 
     fn handle_event(&mut self, event: QueueEvent<WaitingTask, Error>) {
@@ -516,6 +545,7 @@ impl QueueStep<'_> {
     }
 
     fn finish_claim(&mut self, id: ClaimId) {
+        self.leave_window(id);
         let Some(index) = self.state.claims.iter().position(|claim| claim.id == id) else {
             return;
         };
@@ -631,6 +661,7 @@ impl QueueStep<'_> {
             .poll_wake()
             .into_iter()
             .chain(near_max_hold)
+            .chain(state.claims.last().and_then(|claim| claim.slot.wake_at()))
             .min();
 
         // Keep a timer that is too early: one extra tick is cheaper than moving it at every step.

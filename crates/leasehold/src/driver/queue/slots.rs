@@ -1,0 +1,295 @@
+//! How the claims of a queue take, await and free their slots in the client's window.
+//!
+//! A claim has at most one slot, and keeps it until the reply to its latest request. So a request
+//! that has timed out keeps its slot for as long as the engine awaits it, and the withdrawal of an
+//! unanswered claim needs no second one.
+
+use super::{ClaimEntry, QueueMode, QueueState, QueueStep};
+use crate::engine::{Parked, Reply, is_success};
+use crate::error::Error;
+use crate::observers::observer::EventKind;
+use crate::runtime::CallerRuntime;
+use leasehold_core::window::{Position, RequestTimes, SlotRequest, Window};
+use leasehold_core::{ClaimId, Failed, Holder, Instant, ReqNo, Request, RequestError};
+use std::time::Duration;
+
+/// A claim's relation to the window.
+pub(super) struct ClaimSlot {
+    state: SlotState,
+    /// When the acquire began for which the claim was started.
+    began_at: Instant,
+    /// The latest request, until its reply.
+    unanswered: Option<(ReqNo, RequestTimes)>,
+}
+
+enum SlotState {
+    Unneeded,
+    Awaited(SlotWait),
+    Taken { shard: u64 },
+}
+
+struct SlotWait {
+    shard: u64,
+    position: Position,
+    /// The deadline of its tasks, if that was too near when its turn came.
+    deferred_for: Option<Instant>,
+    /// The runtime whose task awaits the reply, and whose connection the request may therefore use.
+    caller: Option<CallerRuntime>,
+    /// When a non-blocking acquire fails, unless the store answers other claims until then.
+    give_up_at: Option<Instant>,
+}
+
+impl ClaimSlot {
+    pub(super) fn new(began_at: Instant) -> ClaimSlot {
+        ClaimSlot {
+            state: SlotState::Unneeded,
+            began_at,
+            unanswered: None,
+        }
+    }
+
+    /// When the queue needs a tick for this slot.
+    pub(super) fn wake_at(&self) -> Option<Instant> {
+        match &self.state {
+            SlotState::Awaited(wait) => wait.give_up_at,
+            _ => None,
+        }
+    }
+}
+
+impl QueueStep<'_> {
+    /// Returns the next request that has a slot or needs none. The others start to wait for one.
+    pub(super) fn poll_request(&mut self) -> Option<(ClaimId, Request)> {
+        let QueueStep {
+            driver,
+            queue,
+            now,
+            awaited,
+            ..
+        } = *self;
+        let QueueState {
+            machine, claims, ..
+        } = &mut *self.state;
+
+        let deadline = machine.last_deadline();
+        let take_slot = |claim, kind| {
+            // The claim of a resumed hold never reaches the store.
+            let (Some(slot), None) = (slot_of(claims, claim), queue.spec.resumed) else {
+                return true;
+            };
+            match &slot.state {
+                SlotState::Unneeded => {}
+                SlotState::Taken { .. } => return true,
+                SlotState::Awaited(wait) => {
+                    // A deferred claim regains its position to withdraw, or for a task with more time.
+                    let is_withdrawal = kind == SlotRequest::Withdrawal;
+                    if !wait
+                        .deferred_for
+                        .is_some_and(|old| is_withdrawal || old < deadline)
+                    {
+                        return false;
+                    }
+                    let windows = &driver.windows;
+                    windows.with(wait.shard, now, |slots| slots.window.cancel(wait.position));
+                }
+            }
+
+            let shard = driver.engine.shard_of(&queue.spec.resource);
+            slot.state = driver.windows.with(shard, now, |slots| {
+                if slots.try_take(now) {
+                    return SlotState::Taken { shard };
+                }
+
+                let is_non_blocking = kind == SlotRequest::Claim && queue.mode != QueueMode::Wait;
+                SlotState::Awaited(SlotWait {
+                    shard,
+                    position: slots.window.enqueue(claim, slot.began_at),
+                    deferred_for: None,
+                    caller: if awaited {
+                        CallerRuntime::current()
+                    } else {
+                        None
+                    },
+                    give_up_at: is_non_blocking
+                        .then(|| now + queue.spec.policy.heartbeat_interval()),
+                })
+            });
+            matches!(slot.state, SlotState::Taken { .. })
+        };
+        let (claim, request) = machine.poll_request_with_slot(now, take_slot)?;
+
+        if let Some(slot) = slot_of(claims, claim) {
+            let times = RequestTimes {
+                sent_at: now,
+                timeout: request.io_deadline.since(now),
+            };
+            slot.unanswered = Some((request.no, times));
+        }
+        Some((claim, request))
+    }
+
+    /// Gives a waiting claim the slot that the window has taken for it. False if it has no use for it.
+    pub(in crate::driver) fn offer_slot(
+        &mut self,
+        claim: ClaimId,
+        min_time_left: Duration,
+    ) -> bool {
+        // A task whose timeout is over must leave first, even if its timer is late.
+        self.state.machine.tick(self.now);
+
+        let QueueState {
+            machine, claims, ..
+        } = &mut *self.state;
+        let Some(slot) = slot_of(claims, claim) else {
+            return false;
+        };
+        let SlotState::Awaited(wait) = &mut slot.state else {
+            return false;
+        };
+        let deadline = machine.last_deadline();
+        let is_short_of_time = wait.deferred_for.is_none() && deadline <= self.now + min_time_left;
+
+        match machine.claim(claim).and_then(Holder::awaited_slot) {
+            // A pushed grant or a late reply has made the request unnecessary.
+            None => slot.state = SlotState::Unneeded,
+            Some(SlotRequest::Claim) if is_short_of_time => {
+                wait.deferred_for = Some(deadline);
+                let windows = &self.driver.windows;
+                windows.with(wait.shard, self.now, |slots| {
+                    slots.window.defer(claim, wait.position)
+                });
+            }
+            Some(_) => {
+                self.awaited = wait.caller.as_ref().is_some_and(CallerRuntime::is_current);
+                slot.state = SlotState::Taken { shard: wait.shard };
+            }
+        }
+        matches!(slot.state, SlotState::Taken { .. })
+    }
+
+    /// Tells the window about a reply, and frees the claim's slot if that was its latest request.
+    pub(super) fn record_reply(&mut self, claim: ClaimId, number: ReqNo, reply: &Reply) {
+        let now = self.now;
+        let Some(slot) = slot_of(&mut self.state.claims, claim) else {
+            return;
+        };
+        let Some((_, times)) = slot.unanswered.take_if(|(latest, _)| *latest == number) else {
+            if let SlotState::Taken { shard } = slot.state
+                && is_success(reply)
+            {
+                let windows = &self.driver.windows;
+                windows.with(shard, now, |slots| slots.window.on_success(now));
+            }
+            return;
+        };
+
+        if matches!(slot.state, SlotState::Taken { .. }) {
+            self.free_slot(claim, |window| {
+                window.on_reply(now, times, is_success(reply))
+            });
+        } else if matches!(reply, Reply::Renew(_)) {
+            let shard = self.driver.engine.shard_of(&self.queue.spec.resource);
+            let windows = &self.driver.windows;
+            windows.with(shard, now, |slots| {
+                slots.window.on_renewal_reply(now, times)
+            });
+        }
+    }
+
+    /// Frees the slot of a claim whose reply now waits for something other than the store's capacity.
+    pub(in crate::driver) fn on_parked(&mut self, claim: ClaimId, reason: Parked) {
+        let now = self.now;
+        let slot = slot_of(&mut self.state.claims, claim);
+        let Some((_, times)) = slot.and_then(|slot| slot.unanswered.take()) else {
+            return;
+        };
+
+        self.free_slot(claim, |window| {
+            if reason == Parked::UntilDurable {
+                window.on_reply(now, times, true);
+            }
+        });
+    }
+
+    /// Removes a finished claim from the window.
+    pub(super) fn leave_window(&mut self, claim: ClaimId) {
+        if let Some(slot) = slot_of(&mut self.state.claims, claim)
+            && let SlotState::Awaited(wait) = &slot.state
+        {
+            let windows = &self.driver.windows;
+            windows.with(wait.shard, self.now, |slots| {
+                slots.window.cancel(wait.position)
+            });
+        }
+        self.free_slot(claim, |_| {});
+    }
+
+    /// Frees the claim's slot, if it has one. `adapt` first gets the window.
+    fn free_slot(&mut self, claim: ClaimId, adapt: impl FnOnce(&mut Window)) {
+        let Some(slot) = slot_of(&mut self.state.claims, claim) else {
+            return;
+        };
+        let SlotState::Taken { shard } = slot.state else {
+            return;
+        };
+        slot.state = SlotState::Unneeded;
+
+        let must_admit = self.driver.windows.with(shard, self.now, |slots| {
+            adapt(&mut slots.window);
+            slots.free()
+        });
+        if must_admit {
+            self.effects.shards_to_admit.push(shard);
+        }
+    }
+
+    /// Fails a non-blocking acquire whose store has answered no claim for a request's timeout. It
+    /// has no timeout of its own, and would wait until all claims ahead of it have timed out.
+    pub(in crate::driver) fn fail_if_store_is_silent(&mut self) {
+        let now = self.now;
+        let Some(entry) = self.state.claims.last_mut() else {
+            return;
+        };
+        let SlotState::Awaited(wait) = &mut entry.slot.state else {
+            return;
+        };
+        if wait.give_up_at.take_if(|at| *at <= now).is_none() {
+            return;
+        }
+
+        let windows = &self.driver.windows;
+        let succeeded_at = windows.with(wait.shard, now, |slots| slots.window.succeeded_at());
+        let give_up_at = succeeded_at + self.queue.spec.policy.heartbeat_interval();
+        if now < give_up_at {
+            wait.give_up_at = Some(give_up_at);
+        } else {
+            self.fail_if_without_slot();
+        }
+    }
+
+    /// Fails the tasks whose claim waits for a slot.
+    pub(in crate::driver) fn fail_if_without_slot(&mut self) {
+        if self.state.machine.tasks_without_slot() > 0 {
+            let overloaded = Failed::Error(Error::overloaded());
+            self.state.machine.end_waits(self.now, &overloaded);
+        }
+    }
+
+    /// Tells the observers of each task that has started or stopped waiting for a slot.
+    pub(super) fn report_slot_waits(&mut self) {
+        let current = self.state.machine.tasks_without_slot();
+        let reported = std::mem::replace(&mut self.state.tasks_without_slot, current);
+
+        for _ in reported..current {
+            self.report_attempt(self.now, EventKind::SlotWaitStarted);
+        }
+        for _ in current..reported {
+            self.report_attempt(self.now, EventKind::SlotWaitEnded);
+        }
+    }
+}
+
+fn slot_of(claims: &mut [ClaimEntry], claim: ClaimId) -> Option<&mut ClaimSlot> {
+    let entry = claims.iter_mut().rfind(|entry| entry.id == claim)?;
+    Some(&mut entry.slot)
+}
