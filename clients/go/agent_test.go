@@ -48,6 +48,26 @@ func TestAgentOfProtocol1LocksButCannotDetach(t *testing.T) {
 	wantError(t, hold.Release(), nil)
 }
 
+func TestShortTimeoutAlsoHoldsInAnOverloadedClient(t *testing.T) {
+	t.Parallel()
+	// The first acquire fails after its timeout. Another attempt would get "busy".
+	agent := withScript(t, `
+		result='"error":"unavailable","message":"overloaded","overloaded":true'
+		while IFS=, read -r id request; do
+			case $request in
+			*'"hello"'*) echo "$id,\"version\":2}" ;;
+			*'"acquire"'*) sleep 1; echo "$id,$result}"; result='"busy":true' ;;
+			*) echo "$id}" ;;
+			esac
+		done`)
+	client := connect(t, "memory:", agent)
+
+	_, err := client.Lock(t.Context(), "a", leasehold.WithTimeout(500*time.Millisecond))
+
+	wantError(t, err, leasehold.ErrUnavailable)
+	wantText(t, err.Error(), "overloaded")
+}
+
 func TestNonExecutableBinaryErrorNamesTheRemedy(t *testing.T) {
 	t.Parallel()
 	program := filepath.Join(t.TempDir(), "leasehold")
