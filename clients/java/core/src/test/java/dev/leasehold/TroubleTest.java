@@ -39,8 +39,13 @@ class TroubleTest extends Fixture {
 
   /** Returns a client whose agent writes its process id to a file. */
   private Leasehold tracedClient() throws Exception {
+    return scriptedClient("echo $$ > \"$0.pid\"\nexec '" + PROGRAM + "' \"$@\"\n");
+  }
+
+  /** Returns a client that starts a shell script in place of the binary. */
+  private Leasehold scriptedClient(String commands) throws Exception {
     Path script = directory.resolve("agent");
-    String text = "#!/bin/sh\necho $$ > \"$0.pid\"\nexec '" + PROGRAM + "' \"$@\"\n";
+    String text = "#!/bin/sh\n" + commands;
 
     // If this JVM wrote the file, a process that another test is starting could inherit it while it
     // is open for writing, and Linux would refuse to execute it.
@@ -198,6 +203,27 @@ class TroubleTest extends Fixture {
 
     result(response);
     assertThat(hold.left() + Clock.now()).isGreaterThanOrEqualTo(earliest);
+  }
+
+  @Test
+  void aShortTimeoutAlsoHoldsInAnOverloadedClient() throws Exception {
+    // The first acquire fails. Another attempt would get "busy".
+    Leasehold locks =
+        scriptedClient(
+            """
+            result='"error":"unavailable","message":"overloaded","overloaded":true'
+            while IFS=, read -r id request; do
+              case $request in
+                *'"hello"'*) echo "$id"',"version":2}' ;;
+                *'"acquire"'*) echo "$id,$result}"; result='"busy":true' ;;
+                *) echo "$id}" ;;
+              esac
+            done
+            """);
+
+    assertThatThrownBy(() -> locks.acquire(name, DEFAULTS.timeout(Duration.ofMillis(500))))
+        .isInstanceOf(UnavailableException.class)
+        .hasMessageContaining("overloaded");
   }
 
   @Test
