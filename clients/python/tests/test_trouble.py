@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import pty
 import shutil
@@ -21,6 +22,7 @@ import redis
 import leasehold_lock
 from conftest import LIMIT, PRELUDE, SHORT_TTL, Start, eventually, has_exited, redis_server
 from leasehold_lock import InvalidRequest, Locks, NoAgent, Unavailable, Unsupported
+from leasehold_lock._connection import Call, Connection
 
 SOON = 10.0
 """Far less than the ttl, which these tests must not wait for."""
@@ -378,6 +380,59 @@ def test_the_loops_of_many_threads_share_the_next_agent(start: Start) -> None:
     os.kill(child.agent(), signal.SIGKILL)
     child.kill(signal.SIGUSR1)
     child.says("1")
+
+
+def serve_flooded_agent(listener: socket.socket, answers_pings: bool) -> None:
+    """Report each lock as busy, but the lock `queued` only at the third ping."""
+    client, _ = listener.accept()
+    queued = pings = 0
+
+    def respond(**response: object) -> None:
+        client.sendall(json.dumps(response).encode() + b"\n")
+
+    with client, client.makefile() as lines:
+        for request in map(json.loads, lines):
+            if request["do"] == "hello":
+                respond(id=request["id"], version=2)
+            elif request.get("name") == "queued":
+                queued = request["id"]
+            elif request["do"] == "acquire":
+                respond(id=request["id"], busy=True)
+            elif request["do"] == "check" and answers_pings:
+                pings += 1
+                if pings == 3:
+                    respond(id=queued, busy=True)
+                respond(id=request["id"], error="lost", message="no such hold")
+
+
+@pytest.mark.parametrize("answers_pings", [True, False])
+def test_a_non_blocking_acquire_waits_while_the_agent_responds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, answers_pings: bool
+) -> None:
+    path = str(tmp_path / "socket")
+    wait = Connection.wait
+
+    def skip_timeouts(connection: Connection, call: Call) -> None:
+        # Only an acquire has a lease.
+        will_be_answered = answers_pings and call.lease is None
+        call.until = call.sent + LIMIT if will_be_answered else call.sent
+        wait(connection, call)
+
+    with (
+        socket.create_server(path, family=socket.AF_UNIX) as listener,
+        leasehold_lock.connect("memory:", agent=path) as locks,
+    ):
+        arguments = (listener, answers_pings)
+        threading.Thread(target=serve_flooded_agent, args=arguments, daemon=True).start()
+        assert not locks.lock("first", timeout=LIMIT).acquire()
+        monkeypatch.setattr(Connection, "wait", skip_timeouts)
+
+        lock = locks.lock("queued", timeout=0)
+        if answers_pings:
+            assert not lock.acquire()
+        else:
+            with pytest.raises(NoAgent):
+                lock.acquire()
 
 
 def test_a_frozen_agent_does_not_hang_its_clients(start: Start) -> None:
