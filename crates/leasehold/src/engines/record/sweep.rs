@@ -15,6 +15,10 @@ use std::time::Duration;
 
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A sweep that finds little to remove is followed by a pause of this many times its duration. A
+/// page can take hundreds of requests, which an overloaded store needs for its locks.
+const PAUSE_FACTOR: u32 = 15;
+
 /// How long the empty record of a free lock is kept. While it exists, a SQL database can make sure
 /// that the next claim's version, and so its token, is larger than that of the last write.
 const FREE_RECORD_TTL: Duration = Duration::from_secs(600);
@@ -61,24 +65,26 @@ impl Sweeper {
         };
 
         let after = after.unwrap_or_else(|| random_prefix(name, locks.runtime.random()).to_owned());
-        let Some(result) = locks
+        let result = locks
             .runtime
             .timeout_at(now + SWEEP_TIMEOUT, sweep(locks, &after))
-            .await
-        else {
+            .await;
+
+        let took = locks.runtime.now().since(now).min(SWEEP_TIMEOUT);
+        let mut next = self.next.locked();
+        next.due = next.due.max(now + took * PAUSE_FACTOR);
+        let Some(result) = result else {
             return;
         };
 
         // After an error or an empty page, `after` is empty, so the next sweep starts from the
         // first name.
         let (after, removed_most) = result.unwrap_or_default();
-        let mut next = self.next.locked();
+        next.after = Some(after);
         // Continue at once: short-lived names may appear faster than one page per second.
-        let due = if removed_most { now } else { next.due };
-        *next = NextSweep {
-            due,
-            after: Some(after),
-        };
+        if removed_most {
+            next.due = now;
+        }
     }
 }
 
