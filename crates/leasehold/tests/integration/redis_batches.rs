@@ -3,14 +3,12 @@
 
 use crate::support::redis::RedisServer;
 use crate::support::redis_client::{Client, eventually};
-use futures_util::FutureExt;
-use futures_util::future::{join, join_all, join3};
+use futures_util::future::{join, join_all};
 use leasehold::engine::Operation;
 use leasehold::{ClaimId, Error, Token};
-use leasehold_core::{ClaimReply, ReleaseMode, ReleaseReply, RenewReply, RequestError};
+use leasehold_core::{ClaimReply, ReleaseMode, ReleaseReply, RequestError};
 use leasehold_testkit::proxy::Proxy;
 use std::collections::BTreeSet;
-use tokio::task::unconstrained;
 
 const COUNTER: &str = "leasehold:\u{1}token";
 
@@ -307,39 +305,4 @@ async fn unsubscribed_client_sees_force_release_inside_batch() {
         matches!(replies[1..], [Ok(Granted(_)), Ok(Busy(_)), Ok(Granted(_))]),
         "{replies:?}"
     );
-}
-
-#[tokio::test]
-async fn repeated_claims_leave_room_for_renewals_and_heartbeats() {
-    let server = RedisServer::start();
-    let proxy = Proxy::for_port(server.port());
-    let client = Client::open(&proxy.url()).await;
-    let (holder, _) = client.hold("busy").await;
-    let (waiter, last_request) = client.enqueue("busy").await;
-    proxy.black_hole(true);
-
-    let mut sent = Vec::new();
-    for lock in 0..1000 {
-        let request = client.claim_req(&lock.to_string(), client.new_id(), 2, true);
-        let mut reply = Box::pin(unconstrained(client.engine.claim(request)));
-        match reply.as_mut().now_or_never() {
-            Some(rejection) => assert!(!rejection.unwrap_err().outcome_unknown()),
-            None => sent.push(reply),
-        }
-    }
-    let (heartbeat, renewal, ()) = join3(
-        client.claim("busy", waiter, last_request.0 + 1, true),
-        client.renew("busy", holder),
-        async { proxy.black_hole(false) },
-    )
-    .await;
-
-    assert!((200..=256).contains(&sent.len()), "{}", sent.len());
-    assert!(matches!(heartbeat, Ok(ClaimReply::Queued(_))));
-    assert!(matches!(renewal, Ok(RenewReply::Renewed(_))));
-    for reply in join_all(sent).await {
-        assert!(matches!(reply, Ok(ClaimReply::Granted(_))));
-    }
-    let retry = client.claim("later", client.new_id(), 2, true).await;
-    assert!(matches!(retry, Ok(ClaimReply::Granted(_))));
 }

@@ -212,6 +212,32 @@ fn non_blocking_acquires_fail_soon_in_an_outage() {
 }
 
 #[test]
+fn repeated_claims_leave_room_for_renewals_and_heartbeats() {
+    let mut scene = flood_scene(StoreKind::Redis, BURST);
+    // The first of these waiters would lose its position to the second without its heartbeats.
+    let waiter = |at| Job {
+        timeout: Some(SECOND * 100),
+        ..Job::new(LockKind::Mutex, at, MS)
+    };
+    let mut first = waiter(SECOND * 2);
+    // With other options, it shares no claim with the holder in its client.
+    first.options.ttl += SECOND;
+    scene.jobs.push(first);
+    scene.add_host(Host::default(), [waiter(SECOND * 3)]);
+    scene
+        .faults
+        .push(Fault::new(FaultKind::Restart, FLOOD_START, SECOND));
+
+    let history = run_overloaded(&scene);
+
+    let attempts = &history.attempts;
+    assert_eq!(count_grants(attempts), attempts.len());
+    assert!(attempts.iter().all(|attempt| attempt.loss.is_none()));
+    let [first, second] = attempts.last_chunk().unwrap();
+    assert!(first.granted() < second.granted());
+}
+
+#[test]
 fn short_pause_fails_no_acquire_of_a_burst() {
     let flood = Flood {
         timeout: SECOND * 4,
