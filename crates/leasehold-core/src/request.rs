@@ -44,11 +44,20 @@ pub struct LeaseTerms {
     pub ttl: Duration,
     /// The cooldown after a lost hold.
     pub lock_delay: Duration,
-    /// How long the store keeps a queue entry after each request (three heartbeat intervals).
+    /// How long the store keeps a queue entry after this request: three heartbeat intervals, or the
+    /// TTL for a waiter that the Redis engine has reported as next in line.
     pub place_life: Duration,
     /// A waiter is granted only if its entry has at least this long left (one heartbeat interval).
     /// Such a grant expires when the entry would have, and the waiter needs time to renew it.
     pub place_margin: Duration,
+}
+
+impl LeaseTerms {
+    /// How long after a queue entry was extended to the full TTL its grant needs no renewal: a
+    /// twentieth of the TTL, and 250 ms at most. A hold can start with that much less than its TTL.
+    pub fn max_extension_age(&self) -> Duration {
+        (self.ttl / 20).min(Duration::from_millis(250))
+    }
 }
 
 /// The store's evidence that a claim holds.

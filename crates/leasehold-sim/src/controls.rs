@@ -28,6 +28,8 @@ use std::time::Duration;
 pub enum Control {
     /// A lease counts from the arrival of the reply, not from the sending of the request.
     DeadlineFromReply,
+    /// A grant from the queue counts from the claim's latest request, not from the one it names.
+    DeadlineFromWrongRequest,
     /// A release also removes the holder that last blocked this client, without owning its claim.
     ReleaseWithoutOwnerCheck,
     /// A renewal is never sent.
@@ -101,7 +103,9 @@ impl Control {
             Control::ShortLease | Control::DiscardedLateRenewal => {
                 &[Guarantee::HolderSurvivesOutage]
             }
-            Control::EarlyExpiry => &[Guarantee::StoreKeepsLease],
+            Control::EarlyExpiry | Control::DeadlineFromWrongRequest => {
+                &[Guarantee::StoreKeepsLease]
+            }
             Control::FakedRelease => &[Guarantee::NothingLeftBehind],
             // No checker judges throughput, so the tests of floods catch this one.
             Control::NoWindow => &[],
@@ -114,6 +118,8 @@ impl Control {
 struct BugState {
     /// The send time and TTL of each claim's last request.
     last_requests: BTreeMap<ClaimId, (Duration, Duration)>,
+    /// The number of each claim's last request. Only `DeadlineFromWrongRequest` adds entries.
+    last_numbers: BTreeMap<ClaimId, ReqNo>,
     /// The *blocker*, the claim that held the lock, in this client's latest "queued" reply.
     last_blocker: Option<ClaimId>,
     /// When each renewal request times out. Only `DiscardedLateRenewal` adds entries.
@@ -145,6 +151,7 @@ pub(crate) async fn open(
         sender.send(event);
         follow_up.into_iter().for_each(|event| sender.send(event));
     });
+    let events = leasehold::simulation::forward_next_in_line(events, context.events.clone());
     let engine = leasehold::simulation::open(url, Context { events, ..context }).await?;
     Ok(Arc::new(BuggyEngine { bug, engine, state }))
 }
@@ -167,8 +174,14 @@ fn is_late_renewal(state: &BugState, event: &Event, now: Instant) -> bool {
 /// that it wraps within a scene.
 const TOKEN_CYCLE_LEN: u64 = 61;
 
-/// Applies the bug to a reply. Returns an extra event to send after it.
+/// Applies the bug to a reply or a pushed grant. Returns an extra event to send after it.
 fn corrupt_reply(bug: Control, state: &mut BugState, event: &mut Event) -> Option<Event> {
+    if let Event::Granted(grant) = event
+        && let Some(number) = state.last_numbers.get(&grant.claim)
+    {
+        grant.bound = LeaseSpan::FromClaim(*number);
+    }
+
     let Event::Reply { claim, reply, .. } = event else {
         return None;
     };
@@ -231,6 +244,10 @@ impl Engine for BuggyEngine {
             (Control::FakedRenewal, Operation::Renew { .. }) => {
                 let renewed = Renewed::plain(LeaseSpan::FromSend(ttl));
                 return Some(Reply::Renew(Ok(RenewReply::Renewed(renewed))));
+            }
+            (Control::DeadlineFromWrongRequest, Operation::Claim(_)) => {
+                let numbers = &mut lock(&self.state).last_numbers;
+                numbers.insert(request.claim, request.number);
             }
             (Control::OverlongLease, _) => request.terms.ttl *= 5,
             (Control::EarlyExpiry, _) => request.terms.ttl = ttl * 9 / 10,

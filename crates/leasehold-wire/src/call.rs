@@ -137,6 +137,22 @@ pub fn claim(keys: Keys, claim: ClaimId, terms: LeaseTerms, options: ClaimOption
     }
 }
 
+/// Like [`raise`] followed by [`claim`], in one call.
+pub fn raise_and_claim(keys: Keys, id: ClaimId, terms: LeaseTerms, options: ClaimOptions) -> Call {
+    let mut call = claim(keys, id, terms, options);
+    call.args.push("raise".to_owned());
+    call
+}
+
+/// Releases a hold without a cooldown, and also notifies the waiter behind the new holder. See
+/// [`next_in_line`](crate::next_in_line).
+pub fn release_hot(keys: Keys, claim: ClaimId) -> Call {
+    let keep = Duration::ZERO;
+    let mut call = release(keys, claim, ReleaseMode::Own { keep });
+    call.args.push("hot".to_owned());
+    call
+}
+
 /// Releases a hold or a queue entry.
 pub fn release(keys: Keys, claim: ClaimId, mode: ReleaseMode) -> Call {
     let mut args = vec![lock_value(claim, Duration::ZERO), keys.channels];

@@ -16,14 +16,14 @@ mod scripts;
 
 pub use call::{
     Call, Change, ClientRegistry, Detach, HoldState, NativeClaim, claim, detach, forget, inspect,
-    lock_value, raise, raise_to, registry, registry_claim, registry_field, release, release_batch,
-    renew, renew_batch,
+    lock_value, raise, raise_and_claim, raise_to, registry, registry_claim, registry_field,
+    release, release_batch, release_hot, renew, renew_batch,
 };
 pub use cluster::SlotRange;
 pub use keys::{Keys, PrefixError, SLOTS, Space, slot};
 pub use reply::{
     ClaimOutcome, LockState, LockView, Malformed, NativeOutcome, Push, Record, RegistryEntry,
-    ReleaseOutcome, RenewOutcome, Reply, WaiterView, counter,
+    ReleaseOutcome, RenewOutcome, Reply, WaiterView, counter, next_in_line,
 };
 pub use scripts::{ALL, Script, scripts};
 

@@ -451,6 +451,13 @@ impl Push {
     }
 }
 
+/// Reads the message that a claim is next in line for a hot lock; `None` for any other message.
+// Not a `Push`: a new variant would break programs that match on all of them.
+pub fn next_in_line(message: &[u8]) -> Option<ClaimId> {
+    let text = std::str::from_utf8(message).ok()?;
+    text.strip_prefix("next ")?.parse().ok()
+}
+
 /// An entry of a client's *registry*, the hash that shows its claims to `list`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegistryEntry {

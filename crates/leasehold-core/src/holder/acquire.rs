@@ -89,7 +89,7 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
-    fn resend_claim(&mut self, now: Instant) {
+    pub(super) fn resend_claim(&mut self, now: Instant) {
         if let Phase::Acquiring(state) = &mut self.phase {
             state.next_send = now;
             state.resend_now = self.calls.claim.is_some();
@@ -104,6 +104,7 @@ impl<E: RequestError> Holder<E> {
         }
 
         match &self.phase {
+            Phase::Acquiring(_) if self.is_superseded_by_extension(grant) => {}
             Phase::Acquiring(_) => match self.resolve_lease(grant.bound, None) {
                 Some(lease) => self.accept_grant(now, grant, lease),
                 // That request's send time is no longer known, so the grant has no deadline. Repeat
@@ -179,7 +180,7 @@ impl<E: RequestError> Holder<E> {
     /// Converts a `LeaseSpan` to a lease on the local clock. `None` if the send time is unknown.
     ///
     /// `sent_at` is the send time of the request whose reply has `bound`; a pushed grant has none.
-    /// A grant from the queue (`FromClaim`) lasts only `place_life`, the lifetime of a queue entry.
+    /// A grant from the queue (`FromClaim`) lasts for the `place_life` of the request it names.
     pub(super) fn resolve_lease(
         &self,
         bound: LeaseSpan,
@@ -194,7 +195,7 @@ impl<E: RequestError> Holder<E> {
                 let sent_at = self.sent_claims.sent_at(no)?;
                 Some(Lease {
                     sent_at,
-                    duration: self.params.policy.place_life(),
+                    duration: self.terms_of(no).place_life,
                 })
             }
         }

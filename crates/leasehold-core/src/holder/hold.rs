@@ -201,9 +201,10 @@ fn align(params: &Start, due: Instant, earliest: Instant, interval: Duration) ->
 
 impl<E: RequestError> Holder<E> {
     /// A grant from the queue lasts only as long as the waiter's queue entry would have, so it is
-    /// reported only after a renewal has extended it to the full TTL.
+    /// reported only after a renewal, unless the entry was recently extended to the full TTL.
     pub(super) fn new_hold(&mut self, now: Instant, grant: Grant, lease: Lease) -> Hold {
         let is_from_queue = matches!(grant.bound, LeaseSpan::FromClaim(_));
+        let needs_renewal = is_from_queue && !self.is_recently_extended(now, lease);
         let is_short = self.params.needs_full_ttl() && lease.duration < self.params.policy.ttl;
         let has_waited = matches!(self.failure_reason(), Some(Failed::Held(_)));
 
@@ -220,7 +221,7 @@ impl<E: RequestError> Holder<E> {
             block_size: MIN_BLOCK_SIZE,
             deadline: self.params.timing.deadline(lease.sent_at, lease.duration),
             next_renew: Some(now),
-            is_reported: !is_from_queue && !is_short,
+            is_reported: !needs_renewal && !is_short,
             is_uncontended: !is_from_queue && !has_waited,
             detaching: false,
             granted_at: now,

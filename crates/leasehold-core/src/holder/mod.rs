@@ -21,13 +21,14 @@
 //! - no claim or renewal is sent with the same id after a release was requested, and no claim after
 //!   a grant was reported;
 //! - a deadline never moves back, and a tick past it reports the loss before any other event;
-//! - a grant from the queue is reported only after its first renewal;
+//! - a grant from the queue is reported only after its first renewal, or a recent extension;
 //! - a grant that arrives after a cancel, or past its own deadline, is released and never reported;
 //! - a request that times out has an unknown outcome, and is retried with its id and a new number;
 //! - a renewal that succeeds after its timeout counts from its own send time;
 //! - `Done` is emitted exactly once, as the last event.
 
 mod acquire;
+mod extension;
 mod hold;
 mod overdue;
 mod parts;
@@ -48,6 +49,7 @@ use acquire::Acquiring;
 use alloc::collections::VecDeque;
 use core::fmt;
 use core::time::Duration;
+use extension::Extension;
 use hold::Hold;
 use overdue::{CallKind, OverdueCalls};
 use parts::{Call, Jitter, SentClaims};
@@ -267,6 +269,7 @@ pub struct Holder<E> {
     /// True if the window had no slot for the request that is due.
     was_denied_slot: bool,
     sent_claims: SentClaims,
+    extension: Extension,
     jitter: Jitter,
     events: VecDeque<Event<E>>,
     last_req_no: u32,
@@ -311,6 +314,7 @@ impl<E: RequestError> Holder<E> {
             awaits_every_reply: false,
             was_denied_slot: false,
             sent_claims: SentClaims::default(),
+            extension: Extension::NotRequested,
             jitter: Jitter::new(params.seed),
             events: VecDeque::new(),
             last_req_no: 0,
@@ -624,6 +628,9 @@ impl<E: RequestError> Holder<E> {
                 // A pushed grant may count from this request even after its reply or timeout.
                 self.sent_claims.push(no, now);
                 self.calls.claim = Some(call);
+                if self.extension == Extension::Due {
+                    self.extension = Extension::Sent(no);
+                }
             }
             Verb::Renew { .. } => self.calls.renew = Some(call),
             Verb::Release { .. } => self.calls.release = Some(call),

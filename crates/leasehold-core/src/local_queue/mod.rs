@@ -281,6 +281,18 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         }
     }
 
+    /// Makes a claim that is next in the store's queue extend its entry to a full TTL, so that its
+    /// grant needs no renewal. The driver must send each request with [`Holder::terms_of`].
+    pub fn extend_entry(&mut self, now: Instant, claim: ClaimId) {
+        if let Some(holder) = self
+            .claims
+            .iter_mut()
+            .find(|holder| holder.claim() == claim)
+        {
+            holder.extend_entry(now);
+        }
+    }
+
     /// Advances time: fails the tasks that have timed out, and ticks each claim.
     pub fn tick(&mut self, now: Instant) {
         if self.waiters.next_deadline().is_some_and(|at| at <= now) {

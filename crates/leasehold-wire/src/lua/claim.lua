@@ -1,7 +1,8 @@
 -- claim.lua: requests a lock. A repeated request extends the lease or the queue entry.
 -- KEYS    1 lock, 2 queue, 3 queue entries, 4 token counter
 -- ARGV    1 claim, 2 channel prefix, 3 request number, 4 wait (1 or 0), 5 ttl_ms, 6 delay_ms,
---         7 number of spare tokens wanted, 8 life_us of a queue entry, 9 its margin_us
+--         7 number of spare tokens wanted, 8 life_us of a queue entry, 9 its margin_us,
+--         10 "raise" to first raise the counter to the clock, as raise.lua does (optional)
 -- returns {GRANTED, token, spare}, {QUEUED or BUSY, left_ms, value}, STALE or CALL_AGAIN
 -- O(1) usually, O(queue) to leave the queue.
 -- Runs after value.lua and queue.lua. The formats are explained in scripts.rs.
@@ -26,6 +27,13 @@ local delay_ms = ARGV[6]
 local spare = ARGV[7]
 local life_us = tonumber(ARGV[8])
 local margin_us = ARGV[9]
+
+if ARGV[10] == 'raise' then
+  local time = call('TIME')
+  local now_us = time[1] * 1000000 + time[2]
+  local counter = call('INCRBY', COUNTER, '0')
+  call('SET', COUNTER, string.format('%.0f', math.max(counter, now_us)))
+end
 
 local value = call('GET', LOCK)
 local left_ms = call('PTTL', LOCK)

@@ -11,8 +11,8 @@ use leasehold_wire::quorum::{
     quorum_withdraw, vote,
 };
 use leasehold_wire::{
-    Call, Keys, Reply, Space, claim, probe, raise, raise_to, release, release_batch, renew,
-    renew_batch,
+    Call, Keys, Push, Reply, Space, claim, next_in_line, probe, raise, raise_and_claim, raise_to,
+    release, release_batch, release_hot, renew, renew_batch,
 };
 use std::time::Duration;
 
@@ -453,4 +453,87 @@ fn counter_is_raised_to_a_minimum_but_never_lowered() {
         [to_text(&raised), to_text(&kept)],
         [ahead.to_string(), ahead.to_string()]
     );
+}
+
+#[test]
+fn only_hot_release_notifies_the_waiter_behind_the_new_holder() {
+    let mut lock = Lock::new();
+    let hot = release_hot(lock.keys.clone(), A);
+    let plain = release(lock.keys.clone(), A, PLAIN);
+    let waiters = [B, ClaimId::new(3, 3), ClaimId::new(4, 4)];
+    let granted = "1, B+0 1h, '', 'granted B 1 1 0'";
+    let notified = format!("{granted}, 'next {}'", waiters[1]);
+
+    for (call, waiter_count, permission, expected) in [
+        (&hot, 0, "+publish", "1, free"),
+        (&hot, 1, "+publish", granted),
+        (&hot, 3, "+publish", &notified),
+        (&plain, 3, "+publish", granted),
+        (&hot, 3, "-publish", "1, B+0 1h"),
+    ] {
+        lock.connection
+            .send(&["ACL", "SETUSER", "default", permission]);
+        lock.reset("A+0", "");
+        for waiter in &waiters[..waiter_count] {
+            lock.enqueue(*waiter);
+        }
+
+        assert_eq!(lock.outcome(call), expected);
+    }
+}
+
+#[test]
+fn next_in_line_is_notified_on_its_own_channel() {
+    let mut lock = Lock::new();
+    let next = ClaimId::new(3, 3);
+    lock.reset("A+0", "");
+    lock.enqueue(B);
+    lock.enqueue(next);
+    lock.subscriber.send(&["PUNSUBSCRIBE", "*"]);
+    lock.subscriber.send(&["SUBSCRIBE", &lock.space.channel(3)]);
+
+    lock.connection.call(&release_hot(lock.keys.clone(), A));
+
+    let Reply::List(items) = lock.subscriber.receive() else {
+        panic!("a message")
+    };
+    let message = to_text(&items[2]);
+    assert_eq!(next_in_line(message.as_bytes()), Some(next));
+    assert_eq!(
+        Push::read(message.as_bytes()),
+        None,
+        "old clients ignore it"
+    );
+    assert_eq!(next_in_line(format!("again {next}").as_bytes()), None);
+}
+
+#[test]
+fn heartbeat_raises_counter_to_clock_and_never_lowers_it() {
+    let mut lock = Lock::new();
+    let options = ClaimOptions {
+        no: ReqNo(2),
+        first: false,
+        wait: true,
+        spare: 0,
+    };
+    let heartbeat = raise_and_claim(lock.keys.clone(), A, TERMS, options);
+    let now_us = |lock: &mut Lock| -> u64 {
+        let clock = lock.connection.call(&raise("clock"));
+        to_text(&clock).parse().unwrap()
+    };
+
+    for old in [None, Some(7), Some(1_u64 << 52)] {
+        lock.reset("B+0", "");
+        if let Some(old) = old {
+            lock.connection
+                .send(&["SET", &lock.keys.counter, &old.to_string()]);
+        }
+
+        let min = now_us(&mut lock).max(old.unwrap_or(0));
+        assert_eq!(lock.outcome(&heartbeat), "2, B+0 3h");
+        let max = now_us(&mut lock).max(min);
+
+        let counter = lock.connection.text(&["GET", &lock.keys.counter]);
+        assert!((min..=max).contains(&counter.parse().unwrap()), "{counter}");
+    }
 }

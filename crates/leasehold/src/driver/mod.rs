@@ -112,6 +112,7 @@ impl EventRouter {
         let router = self.clone();
         let capacity_router = self.clone();
         let park_router = self.clone();
+        let next_router = self.clone();
         let events = EventSender::new(move |event| {
             if let Some(driver) = router.driver() {
                 driver.deliver(event);
@@ -124,6 +125,11 @@ impl EventRouter {
             .with_park_handler(move |claim, reason| {
                 if let Some(driver) = park_router.driver() {
                     driver.park(claim, reason);
+                }
+            })
+            .with_next_in_line_handler(move |claim| {
+                if let Some(driver) = next_router.driver() {
+                    driver.extend_entry(claim);
                 }
             })
             .with_capacity_handler(move |claim, in_use| {
@@ -195,6 +201,14 @@ impl Driver {
         if let Some(queue) = self.queue_of(claim) {
             self.step(&queue, |step| {
                 step.state.machine.handle(step.now, claim, input)
+            });
+        }
+    }
+
+    fn extend_entry(self: &Arc<Driver>, claim: ClaimId) {
+        if let Some(queue) = self.queue_of(claim) {
+            self.step(&queue, |step| {
+                step.state.machine.extend_entry(step.now, claim)
             });
         }
     }

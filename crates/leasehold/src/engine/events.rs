@@ -51,6 +51,7 @@ pub struct EventSender {
     /// Receives [`EventSender::capacity`] reports; `None` if they cannot reach an observer.
     on_capacity: Option<Arc<dyn Fn(ClaimId, u32) + Send + Sync>>,
     on_parked: Option<Arc<dyn Fn(ClaimId, Parked) + Send + Sync>>,
+    on_next_in_line: Option<Arc<dyn Fn(ClaimId) + Send + Sync>>,
     labels: Labels,
     monitoring: Arc<Monitoring>,
     read_only: bool,
@@ -85,6 +86,7 @@ impl EventSender {
             deliver: Arc::new(deliver),
             on_capacity: None,
             on_parked: None,
+            on_next_in_line: None,
             labels: Labels::default(),
             monitoring: Arc::default(),
             read_only: false,
@@ -111,6 +113,16 @@ impl EventSender {
         }
     }
 
+    pub(crate) fn with_next_in_line_handler(
+        self,
+        handler: impl Fn(ClaimId) + Send + Sync + 'static,
+    ) -> EventSender {
+        EventSender {
+            on_next_in_line: Some(Arc::new(handler)),
+            ..self
+        }
+    }
+
     pub(crate) fn with_labels(self, labels: Labels) -> EventSender {
         EventSender { labels, ..self }
     }
@@ -130,6 +142,8 @@ impl EventSender {
     pub fn and_capacity_to(self, outer: &EventSender) -> EventSender {
         EventSender {
             deliver: self.deliver,
+            // A wrapper may rely on each claim's `place_life` being constant, as the fallback does.
+            on_next_in_line: self.on_next_in_line,
             ..outer.clone()
         }
     }
@@ -166,6 +180,15 @@ impl EventSender {
     pub(crate) fn park(&self, claim: ClaimId, reason: Parked) {
         if let Some(handler) = &self.on_parked {
             handler(claim, reason);
+        }
+    }
+
+    /// Reports that a waiter is next in line for a hot lock, so that it extends its queue entry.
+    /// This is not deferred, so it must not be called inside `Engine::send`.
+    #[cfg(any(feature = "redis", feature = "_simulation"))]
+    pub(crate) fn next_in_line(&self, claim: ClaimId) {
+        if let Some(handler) = &self.on_next_in_line {
+            handler(claim);
         }
     }
 

@@ -1,7 +1,8 @@
 //! Tokens keep rising when Redis loses its latest writes while all connections stay open.
 #![cfg(feature = "redis")]
 
-use crate::support::redis::RedisServer;
+use crate::support::redis::{RedisServer, call_counts, count};
+use crate::support::redis_client;
 use crate::support::scenarios::until;
 use leasehold::{Client, Lock, Token};
 use std::time::Duration;
@@ -124,4 +125,28 @@ async fn idle_client_does_not_get_tokens_of_another_client() {
 
         assert!(lost.last() < later.first(), "{lost:?} {later:?}");
     }
+}
+
+#[tokio::test]
+async fn heartbeat_raises_the_counter_in_its_one_command() {
+    let server = RedisServer::start();
+    let client = redis_client::Client::open(&server.url()).await;
+    client.hold("r").await;
+    let (waiter, request) = client.enqueue("r").await;
+    let lost = counter(&server);
+    // A separate raise would be due after this time.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    server.query::<()>(&["DECRBY", COUNTER, "100"]);
+    server.query::<()>(&["CONFIG", "RESETSTAT"]);
+
+    client
+        .claim("r", waiter, request.0 + 1, true)
+        .await
+        .unwrap();
+
+    // Each write of the registry is a script with one `ZADD`.
+    let calls = call_counts(&server);
+    let scripts = count(&calls, "eval") + count(&calls, "evalsha");
+    assert_eq!(scripts - count(&calls, "zadd"), 1, "{calls:?}");
+    assert!(counter(&server) > lost);
 }

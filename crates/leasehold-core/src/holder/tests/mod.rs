@@ -1,6 +1,7 @@
 //! The holder's behaviour in virtual time, and its invariants under random inputs.
 
 mod cooldown;
+mod extension;
 mod hand_off;
 mod overdue;
 

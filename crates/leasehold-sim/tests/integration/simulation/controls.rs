@@ -1,6 +1,7 @@
 //! Negative controls: each checker catches a deliberate bug, and passes the scene without it.
 
 use super::busy::busy_scene;
+use super::hot_lock::delayed_extension;
 use crate::support::{MS, SECOND, mutex, one_shot, run_checked};
 use clap::ValueEnum;
 use leasehold_sim::{
@@ -206,6 +207,7 @@ fn scene_for(control: Control, guarantee: Guarantee) -> Scene {
         ]),
         (Control::EarlyToken | Control::SilentRevocation, _) => interrupted_batch(),
         (Control::DiscardedLateRenewal, _) => busy_scene(StoreKind::Cluster, SECOND * 10),
+        (Control::DeadlineFromWrongRequest, _) => delayed_extension(),
         (Control::OverlongLease, _) => scene_of([crashing, mutex(5, 1)]),
         (_, Guarantee::ArrivalOrder) => scene_of((1..9).map(|at| mutex(at, 9))),
         (_, Guarantee::TokensRise) => Scene {

@@ -4,6 +4,7 @@ mod aimed;
 mod busy;
 mod controls;
 mod floods;
+mod hot_lock;
 mod redis;
 
 use crate::support::{

@@ -21,8 +21,8 @@ use crate::observers::observer::{EventKind, LockEvent};
 use crate::outcome::{Failure, Released};
 use crate::runtime::Unpoisoned;
 use leasehold_core::{
-    ClaimId, Event, Failed, Holder, Input, Instant, LocalQueue, QueueEvent, QueueOptions,
-    ReleaseMode, ReqNo, Ticket, Verb,
+    ClaimId, Event, Failed, Input, Instant, LocalQueue, QueueEvent, QueueOptions, ReleaseMode,
+    ReqNo, Ticket, Verb,
 };
 use slots::ClaimSlot;
 use smallvec::SmallVec;
@@ -370,9 +370,10 @@ impl QueueStep<'_> {
     }
 
     fn send(&mut self, claim: ClaimId, request: leasehold_core::Request) {
-        let Some(terms) = self.state.machine.claim(claim).map(Holder::terms) else {
+        let Some(holder) = self.state.machine.claim(claim) else {
             return;
         };
+        let terms = holder.terms_of(request.no);
 
         let LockSpec {
             resource,

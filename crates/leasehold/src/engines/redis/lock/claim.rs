@@ -20,7 +20,8 @@ use leasehold_core::{
     ClaimOptions, ClaimReply, Durability, Grant, LeaseSpan, ReleaseMode, ReqNo, RequestError, Token,
 };
 use leasehold_wire::{
-    ClaimOutcome, HoldState, NativeOutcome, Reply as WireReply, claim, lock_value, release,
+    ClaimOutcome, HoldState, NativeOutcome, Reply as WireReply, claim, lock_value, raise_and_claim,
+    release,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,8 +60,10 @@ impl Locks {
         drop(claims);
 
         // The counter is periodically raised to the server's clock, in case a failover has set it
-        // back.
-        self.raise_if_due(&conn, now);
+        // back. A later request does that in its own script.
+        if options.first {
+            self.raise_if_due(&conn, now);
+        }
 
         // `SET NX` does not extend its owner's lease, so only a first request can use it. On a
         // contended lock it would probably fail, and cost an extra round trip. And a server that
@@ -192,7 +195,14 @@ impl Locks {
             self.probe_publish(&conn, &request.resource);
         }
 
-        let call = claim(self.keys(&request), request.claim, request.terms, options);
+        // This raise does not count for the connection's other claims: they would overtake it if
+        // the server has to ask for the script's source.
+        let keys = self.keys(&request);
+        let call = if !options.first && self.may_have_proxy() {
+            raise_and_claim(keys, request.claim, request.terms, options)
+        } else {
+            claim(keys, request.claim, request.terms, options)
+        };
         let script = Script::new(request, conn, call, on_claim_reply);
         let by_source = false;
         self.run(script, kind, by_source);
@@ -322,6 +332,8 @@ impl Locks {
             ClaimReply::Granted(grant) => {
                 claims.set_state(request.claim, HoldState::Held, Some(grant.token), now)
             }
+            // The grant has overtaken this reply on another connection.
+            ClaimReply::Queued(_) if claims.was_granted_after(&request) => false,
             ClaimReply::Queued(_) => claims.set_state(request.claim, HoldState::Waiting, None, now),
             ClaimReply::Busy(_) | ClaimReply::Stale => false,
         };

@@ -51,6 +51,8 @@ struct OpenClaim {
     /// The largest token that the client had seen at a time when the claim was not granted yet. A
     /// grant from the queue with no larger token shows that the server has lost writes.
     seen_token: u64,
+    /// The request that its grant from the queue has named, and when that grant arrived.
+    pushed_grant: Option<(ReqNo, Instant)>,
     /// How long its lease or queue entry lives without another request.
     lifetime: Duration,
     /// True once any request of the claim was sent to a server.
@@ -114,6 +116,7 @@ impl ClaimTable {
             state: None,
             token: None,
             seen_token: 0,
+            pushed_grant: None,
             lifetime,
             was_sent: false,
             hands_off: false,
@@ -203,6 +206,38 @@ impl ClaimTable {
         self.open.get(&claim).map_or(0, |open| open.seen_token)
     }
 
+    pub(crate) fn record_pushed_grant(&mut self, claim: ClaimId, request: ReqNo, now: Instant) {
+        if let Some(open) = self.open.get_mut(&claim) {
+            open.pushed_grant = Some((request, now));
+        }
+    }
+
+    fn pushed_grant(&self, claim: ClaimId) -> Option<(ReqNo, Instant)> {
+        self.open.get(&claim)?.pushed_grant
+    }
+
+    /// True if the server has granted the lock from the queue since it executed this request.
+    pub(crate) fn was_granted_after(&self, request: &Request) -> bool {
+        self.pushed_grant(request.claim)
+            .is_some_and(|(named, _)| request.number <= named)
+    }
+
+    /// True if a request in flight will find that its claim was granted from the queue, and so draw
+    /// another token.
+    pub(crate) fn expects_new_token(&self, claim: ClaimId) -> bool {
+        self.open.get(&claim).is_some_and(|open| {
+            let is_outdated = |(named, _)| named < open.latest;
+            !open.in_flight.is_empty() && open.pushed_grant.is_some_and(is_outdated)
+        })
+    }
+
+    /// True if the lock of this release is *hot*: the claim got it from the queue so recently that
+    /// an extended queue entry would outlast another such hold without needing a renewal.
+    pub(crate) fn is_hot(&self, release: &Request, now: Instant) -> bool {
+        self.pushed_grant(release.claim)
+            .is_some_and(|(_, at)| now.since(at) <= release.terms.max_extension_age())
+    }
+
     pub(crate) fn durable_request(&self, claim: ClaimId) -> Option<Request> {
         Some(*self.open.get(&claim)?.durable_request.clone()?)
     }
@@ -275,7 +310,8 @@ impl ClaimTable {
             open.since = now;
         }
         open.state = Some(state);
-        open.token = token.or(open.token);
+        // A pushed grant may arrive after the reply that has replaced its token.
+        open.token = token.max(open.token);
 
         // If the table was dirty already, the writer has yet to run, and will see this change too.
         open.registered != Some((state, open.token)) && !std::mem::replace(&mut self.is_dirty, true)

@@ -7,11 +7,19 @@ use super::locks::Locks;
 use crate::engine::Event;
 use crate::engines::redis::transport::node::IO_TIMEOUT;
 use leasehold_core::{ClaimId, Grant, LeaseSpan, ResourceName};
-use leasehold_wire::{HoldState, Push};
+use leasehold_wire::{HoldState, Push, next_in_line};
 use std::sync::Arc;
 
 impl Locks {
     pub(crate) fn handle_message(self: &Arc<Locks>, payload: &[u8]) {
+        if let Some(claim) = next_in_line(payload) {
+            // A claim for permits has to write the lock's record after its grant in any case.
+            if !self.has_permits(claim) {
+                self.events.next_in_line(claim);
+            }
+            return;
+        }
+
         match Push::read(payload) {
             Some(Push::Revoked(claim)) => self.events.send(Event::Revoked(claim)),
             // A claim for a semaphore or a read-write lock waited behind a mutex, and now has its
@@ -38,6 +46,8 @@ impl Locks {
                         // The grant expires when the queue entry would have, so its lease counts
                         // from the request that last refreshed that entry.
                         let bound = LeaseSpan::FromClaim(request_no);
+                        let now = self.runtime.now();
+                        self.claims().record_pushed_grant(claim, request_no, now);
                         self.on_pushed_grant(Grant {
                             claim,
                             token,
@@ -60,7 +70,13 @@ impl Locks {
         let claim = grant.claim;
         let now = self.runtime.now();
         let mut claims = self.claims();
-        let wake = claims.set_state(claim, HoldState::Held, Some(grant.token), now);
+        // Correcting a token in the registry would delay the reply that replaces it.
+        let token = if claims.expects_new_token(claim) {
+            None
+        } else {
+            Some(grant.token)
+        };
+        let wake = claims.set_state(claim, HoldState::Held, token, now);
         let durable = claims.durable_request(claim);
         drop(claims);
 

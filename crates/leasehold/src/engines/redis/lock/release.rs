@@ -20,7 +20,7 @@ use crate::engines::redis::transport::errors::CommandError;
 use crate::error::Error;
 use crate::runtime::Unpoisoned;
 use leasehold_core::{ReleaseMode, ReleaseReply};
-use leasehold_wire::{Call, ReleaseOutcome, Reply as WireReply, release};
+use leasehold_wire::{Call, ReleaseOutcome, Reply as WireReply, release, release_hot};
 use redis::Value;
 use std::iter::repeat_n;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -51,6 +51,8 @@ impl Locks {
             && mode == NO_COOLDOWN
             && request.terms.lock_delay.is_zero()
             && !claims.is_contended(&request.resource, self.runtime.now());
+        let is_hot =
+            !is_plain && mode == NO_COOLDOWN && claims.is_hot(&request, self.runtime.now());
         drop(claims);
 
         let driver = || {
@@ -71,6 +73,9 @@ impl Locks {
 
         if is_plain {
             self.send_plain_release(request, &conns[0]);
+        } else if is_hot {
+            let call = release_hot(self.keys(&request), request.claim);
+            self.release_by_script(&conns, request, call);
         } else {
             let call = release(self.keys(&request), request.claim, mode);
             self.release_by_script(&conns, request, call);

@@ -76,13 +76,18 @@ impl Locks {
         Some(Block { first, count })
     }
 
+    /// True if a connection may move to another server without being closed.
+    pub(crate) fn may_have_proxy(&self) -> bool {
+        !matches!(self.servers, Servers::Cluster(_))
+    }
+
     /// Raises the counter ahead of a claim on this connection, unless it has done so recently.
     ///
     /// A proxy may have moved the connection to a replica that lacks the latest grants, and this
     /// client need not have seen their tokens. A Cluster's connections lead to its nodes themselves,
     /// and there nearly every claim would pay, since each slot has its own counter.
     pub(crate) fn raise_if_due(&self, conn: &Connection, now: Instant) {
-        if matches!(self.servers, Servers::Cluster(_)) || !conn.start_raise(now, RAISE_INTERVAL) {
+        if !self.may_have_proxy() || !conn.start_raise(now, RAISE_INTERVAL) {
             return;
         }
 

@@ -1,0 +1,168 @@
+//! A Redis mutex that changes hands quickly, so that the next waiter extends its queue entry.
+
+use crate::support::{MS, SECOND, run_checked};
+use leasehold_sim::{Fault, FaultKind, Host, Job, LockKind, LockOptions, Scene, StoreKind};
+use std::time::Duration;
+
+const ROUND_TRIP: Duration = Duration::from_millis(10);
+const SHORT_WORK: Duration = Duration::from_millis(5);
+
+/// All clients have queued by this time, shortly after which the first one releases the lock.
+const OPENING: Duration = Duration::from_secs(3);
+
+/// Client 1 is the first to release a grant from the queue. That grants to 2, and notifies 3.
+const FIRST_TO_EXTEND: usize = 3;
+
+/// A client that is granted the lock while it is hot.
+const VICTIM: usize = 4;
+
+/// Each client takes the lock once, in the order of their indexes.
+fn sale(store: StoreKind, clients: u32, work: Duration) -> Scene {
+    let mut scene = Scene::new(store, ROUND_TRIP);
+    let opener = Job::new(LockKind::Mutex, SECOND / 2, OPENING - SECOND / 2);
+    scene.add_host(Host::default(), [opener]);
+
+    for index in 1..clients {
+        let start = SECOND + MS * 50 * index;
+        scene.add_host(Host::default(), [Job::new(LockKind::Mutex, start, work)]);
+    }
+    scene
+}
+
+fn with_fault(mut scene: Scene, host: usize, kind: FaultKind, from: Duration) -> Scene {
+    scene.faults.push(Fault {
+        host: Some(host),
+        is_certain: true,
+        ..Fault::new(kind, from, SECOND * 40)
+    });
+    scene
+}
+
+/// The victim is granted the lock long before its extension reaches the server.
+pub fn delayed_extension() -> Scene {
+    let scene = sale(StoreKind::Redis, 8, SHORT_WORK);
+    with_fault(scene, VICTIM, FaultKind::DelayRequests, OPENING)
+}
+
+/// The mean time between two holders once the lock is hot, in round trips. Also checks the order.
+fn idle_round_trips(scene: &Scene) -> f64 {
+    let attempts = run_checked(scene).attempts;
+    assert!(attempts.is_sorted_by_key(|attempt| attempt.granted()));
+
+    let gaps: Vec<Duration> = attempts[FIRST_TO_EXTEND - 1..]
+        .windows(2)
+        .map(|pair| pair[1].granted().unwrap() - pair[0].released.unwrap())
+        .collect();
+    gaps.iter().sum::<Duration>().div_duration_f64(ROUND_TRIP) / gaps.len() as f64
+}
+
+/// How long after the crash of a waiter the client behind it gets the lock.
+fn recovery_time(scene: &Scene, waiter: usize, crash: Duration) -> Duration {
+    let scene = with_fault(scene.clone(), waiter, FaultKind::Crash, crash);
+    let granted = run_checked(&scene).attempts[waiter + 1].granted().unwrap();
+    granted.saturating_sub(crash)
+}
+
+fn grant_time(scene: &Scene, client: usize) -> Duration {
+    run_checked(scene).attempts[client].granted().unwrap()
+}
+
+#[test]
+fn hand_off_takes_one_round_trip() {
+    for store in [StoreKind::Redis, StoreKind::Sentinel, StoreKind::Cluster] {
+        for clients in [8, 32] {
+            // Without work, about half of the extensions arrive after their grants.
+            for work in [SHORT_WORK, Duration::ZERO] {
+                let idle = idle_round_trips(&sale(store, clients, work));
+
+                assert!(idle < 1.2, "{store:?}, {clients}, {work:?}: {idle}");
+            }
+        }
+    }
+}
+
+#[test]
+fn other_grants_are_still_renewed() {
+    let with_options = |change: fn(&mut LockOptions)| {
+        let mut scene = sale(StoreKind::Sentinel, 8, SHORT_WORK);
+        for job in &mut scene.jobs {
+            change(&mut job.options);
+        }
+        scene
+    };
+
+    for (name, scene) in [
+        ("slow", sale(StoreKind::Redis, 8, MS * 300)),
+        ("fallback", sale(StoreKind::RedisFallback, 8, SHORT_WORK)),
+        ("fixed", with_options(|options| options.renews = false)),
+        ("durable", with_options(|options| options.is_durable = true)),
+    ] {
+        let idle = idle_round_trips(&scene);
+
+        assert!(idle > 1.8, "{name}: {idle}");
+    }
+}
+
+#[test]
+fn dead_waiter_blocks_for_a_ttl_only_once_it_is_next() {
+    let scene = sale(StoreKind::Redis, 8, SHORT_WORK);
+    let notified = grant_time(&scene, VICTIM - 1);
+    let mut longest_while_waiting = Duration::ZERO;
+
+    // From before the message, through the extension and the grant, to after the release.
+    for step in 0..30 {
+        let crash = notified - ROUND_TRIP * 2 + MS * 2 * step;
+        let is_next = crash + ROUND_TRIP / 2 > notified;
+        let limit = if is_next { SECOND * 30 } else { SECOND * 6 };
+
+        let recovery = recovery_time(&scene, VICTIM, crash);
+
+        assert!(recovery < limit + ROUND_TRIP * 5, "{step}: {recovery:?}");
+        if crash < notified + ROUND_TRIP {
+            longest_while_waiting = longest_while_waiting.max(recovery);
+        }
+    }
+    assert!(
+        longest_while_waiting > SECOND * 29,
+        "no crash followed an extension"
+    );
+}
+
+#[test]
+fn dead_next_waiter_of_slow_lock_blocks_for_three_heartbeats() {
+    let scene = sale(StoreKind::Redis, 8, MS * 300);
+    let crash = grant_time(&scene, VICTIM - 1) + MS * 100;
+
+    assert!(recovery_time(&scene, VICTIM, crash) < SECOND * 6 + ROUND_TRIP * 5);
+}
+
+#[test]
+fn fault_at_each_step_violates_no_guarantee() {
+    use FaultKind::{DelayReplies, DelayRequests, Duplicate, LoseReplies, Partition, Pause};
+    let mut scene = sale(StoreKind::Redis, 6, SHORT_WORK);
+    scene.jobs[VICTIM].work = SECOND * 35;
+    let notified = grant_time(&scene, VICTIM - 1);
+
+    for kind in [
+        DelayReplies,
+        DelayRequests,
+        Duplicate,
+        LoseReplies,
+        Partition,
+        Pause,
+    ] {
+        for step in 0..8 {
+            let from = notified - ROUND_TRIP + MS * 4 * step;
+            run_checked(&with_fault(scene.clone(), VICTIM, kind, from));
+        }
+    }
+}
+
+#[test]
+fn max_hold_ends_a_hold_that_began_without_renewal() {
+    let mut scene = sale(StoreKind::Redis, 6, SHORT_WORK);
+    scene.jobs[VICTIM].work = SECOND * 90;
+    scene.jobs[VICTIM].options.max_hold = Some(SECOND * 15);
+
+    assert!(run_checked(&scene).attempts[VICTIM].loss.is_some());
+}
