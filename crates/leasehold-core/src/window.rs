@@ -23,6 +23,9 @@ const MIN_SLOTS: usize = 4;
 /// Bounds the backlog of a store that suddenly becomes slow.
 const MAX_SLOTS: usize = 4096;
 
+/// The most free slots that are saved up, so that their claims can leave together.
+const MAX_GROUP_SIZE: usize = 16;
+
 /// A window that was neither needed nor reduced for so long starts again, since the store's load
 /// may have changed.
 const RESTART_DELAY: Duration = Duration::from_secs(10);
@@ -156,14 +159,18 @@ impl Window {
         self.waiting.len() + self.deferred.len()
     }
 
-    /// True if a claim waits although a slot is free.
-    pub fn can_admit(&self) -> bool {
-        self.taken < self.slots && self.backlog() > 0
+    /// True if enough slots are free to admit waiting claims.
+    ///
+    /// Claims that leave together share a batch, which costs the store less. If each reply admitted
+    /// one claim, the batches would keep shrinking, as in TCP's silly window syndrome.
+    pub fn should_admit(&self) -> bool {
+        let group = (self.slots / 2).min(MAX_GROUP_SIZE).min(self.backlog());
+        group > 0 && self.taken + group <= self.slots
     }
 
     /// Takes a free slot for the first waiting claim.
     pub fn admit(&mut self) -> Option<ClaimId> {
-        if !self.can_admit() {
+        if self.taken >= self.slots || self.backlog() == 0 {
             return None;
         }
 

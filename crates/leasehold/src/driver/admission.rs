@@ -47,7 +47,7 @@ impl ShardWindow {
     pub(super) fn free(&mut self) -> bool {
         self.window.free();
 
-        let must_admit = !self.is_admitting && self.window.can_admit();
+        let must_admit = !self.is_admitting && self.window.should_admit();
         self.is_admitting |= must_admit;
         must_admit
     }
