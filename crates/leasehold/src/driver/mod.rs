@@ -6,7 +6,7 @@
 //! the requests of one claim reach the store in order.
 //!
 //! This file has the state of one client's driver, the routing of engine events to the queue of
-//! their claim, and the shutdown. Each change of a queue goes through `Driver::step` in `queue`.
+//! their claim, and the shutdown. Each change of a queue goes through `Driver::step` in `queue.rs`.
 
 mod acquire;
 mod admission;
@@ -18,6 +18,7 @@ mod queue;
 mod renew;
 mod resume;
 mod retries;
+mod slots;
 mod timers;
 mod watch;
 

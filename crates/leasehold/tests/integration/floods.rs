@@ -62,6 +62,7 @@ async fn assert_survives_flood(url: &str, proxies: &[Proxy]) {
 
     let calm = rate(CALM_TASKS, CALM_TIME).await;
     let flooded = rate(FLOOD_TASKS, FLOOD_TIME).await;
+    println!("{url}: {:.2} of the calm rate", flooded / calm);
 
     assert!(
         held.guards()

@@ -4,7 +4,7 @@
 //! that has timed out keeps its slot for as long as the engine awaits it, and the withdrawal of an
 //! unanswered claim needs no second one.
 
-use super::{ClaimEntry, QueueMode, QueueState, QueueStep};
+use super::queue::{ClaimEntry, QueueMode, QueueState, QueueStep};
 use crate::engine::{Parked, Reply, is_success};
 use crate::error::Error;
 use crate::observers::observer::EventKind;
@@ -129,11 +129,7 @@ impl QueueStep<'_> {
     }
 
     /// Gives a waiting claim the slot that the window has taken for it. False if it has no use for it.
-    pub(in crate::driver) fn offer_slot(
-        &mut self,
-        claim: ClaimId,
-        min_time_left: Duration,
-    ) -> bool {
+    pub(super) fn offer_slot(&mut self, claim: ClaimId, min_time_left: Duration) -> bool {
         // A task whose timeout is over must leave first, even if its timer is late.
         self.state.machine.tick(self.now);
 
@@ -197,7 +193,7 @@ impl QueueStep<'_> {
     }
 
     /// Frees the slot of a claim whose reply now waits for something other than the store's capacity.
-    pub(in crate::driver) fn on_parked(&mut self, claim: ClaimId, reason: Parked) {
+    pub(super) fn on_parked(&mut self, claim: ClaimId, reason: Parked) {
         let now = self.now;
         let slot = slot_of(&mut self.state.claims, claim);
         let Some((_, times)) = slot.and_then(|slot| slot.unanswered.take()) else {
@@ -245,7 +241,7 @@ impl QueueStep<'_> {
 
     /// Fails a non-blocking acquire whose store has answered no claim for a request's timeout. It
     /// has no timeout of its own, and would wait until all claims ahead of it have timed out.
-    pub(in crate::driver) fn fail_if_store_is_silent(&mut self) {
+    pub(super) fn fail_if_store_is_silent(&mut self) {
         let now = self.now;
         let Some(entry) = self.state.claims.last_mut() else {
             return;
@@ -268,7 +264,7 @@ impl QueueStep<'_> {
     }
 
     /// Fails the tasks whose claim waits for a slot.
-    pub(in crate::driver) fn fail_if_without_slot(&mut self) {
+    pub(super) fn fail_if_without_slot(&mut self) {
         if self.state.machine.tasks_without_slot() > 0 {
             let overloaded = Failed::Error(Error::overloaded());
             self.state.machine.end_waits(self.now, &overloaded);

@@ -9,10 +9,9 @@
 //! `ActiveHold` of its own, which its guard reads. A queue can have several claims, because earlier
 //! ones may still be releasing. A *tick* gives the machine the current time and no other input.
 
-mod slots;
-
 use super::acquire::LockSpec;
 use super::hold::{self, ActiveHold, LossCallback};
+use super::slots::ClaimSlot;
 use super::timers::TimerKey;
 use super::{Driver, callbacks, deadlines, shutdown_error};
 use crate::engine::{DeferEvents, Operation, Reply, Request, map_error};
@@ -24,7 +23,6 @@ use leasehold_core::{
     ClaimId, Event, Failed, Input, Instant, LocalQueue, QueueEvent, QueueOptions, ReleaseMode,
     ReqNo, Ticket, Verb,
 };
-use slots::ClaimSlot;
 use smallvec::SmallVec;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -35,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 /// The tasks of this client that wait for or hold the same lock with the same options.
 pub(crate) struct LockQueue {
     pub(super) spec: LockSpec,
-    mode: QueueMode,
+    pub(super) mode: QueueMode,
     state: Mutex<QueueState>,
 }
 
@@ -54,22 +52,22 @@ pub(super) enum QueueMode {
 pub(super) struct QueueState {
     pub(super) machine: LocalQueue<WaitingTask, Error>,
     /// The unfinished claims, oldest first.
-    claims: Vec<ClaimEntry>,
+    pub(super) claims: Vec<ClaimEntry>,
     /// The newest claim, even if it has finished. Observers get the events of an attempt under its
     /// id.
     last_claim: Option<ClaimId>,
     /// How many tasks wait for a slot, as far as the observers know.
-    tasks_without_slot: usize,
+    pub(super) tasks_without_slot: usize,
     /// The next tick on the driver thread, for all timers of the state machine.
     driver_timer: Option<TimerKey>,
     /// The next tick on the deadline thread, for the expiry of the lease.
     deadline_timer: Option<TimerKey>,
 }
 
-struct ClaimEntry {
-    id: ClaimId,
+pub(super) struct ClaimEntry {
+    pub(super) id: ClaimId,
     started_at: Instant,
-    slot: ClaimSlot,
+    pub(super) slot: ClaimSlot,
     /// The hold of the task that currently uses this claim.
     hold: Option<Arc<ActiveHold>>,
     /// When four fifths of that task's `max_hold` have elapsed; `None` once this was reported.
@@ -89,27 +87,27 @@ pub(super) struct WaitingTask {
 pub(super) type AcquireResult = Result<Arc<ActiveHold>, Failed<Error>>;
 
 pub(super) struct QueueStep<'a> {
-    driver: &'a Arc<Driver>,
-    queue: &'a Arc<LockQueue>,
+    pub(super) driver: &'a Arc<Driver>,
+    pub(super) queue: &'a Arc<LockQueue>,
     pub(super) state: MutexGuard<'a, QueueState>,
     pub(super) now: Instant,
     /// True if a task of the calling thread's runtime awaits the store's reply. The engine may then
     /// use a connection of that runtime, which saves a thread switch.
     pub(super) awaited: bool,
-    effects: DeferredEffects,
+    pub(super) effects: DeferredEffects,
 }
 
 /// Work to do after the queue's mutex is unlocked. Wakers and callbacks are user code, and a
 /// callback may own a guard of this queue.
 #[derive(Default)]
-struct DeferredEffects {
+pub(super) struct DeferredEffects {
     results: SmallVec<[(WaitingTask, AcquireResult); 1]>,
     changed_holds: SmallVec<[Arc<ActiveHold>; 1]>,
     tokens_to_cancel: Vec<CancellationToken>,
     /// Callbacks of holds that were not lost.
     callbacks_to_drop: Vec<LossCallback>,
     /// The shards whose waiting claims this thread has to admit.
-    shards_to_admit: SmallVec<[u64; 1]>,
+    pub(super) shards_to_admit: SmallVec<[u64; 1]>,
 }
 
 impl LockQueue {
@@ -588,7 +586,7 @@ impl QueueStep<'_> {
         }
     }
 
-    fn report_attempt(&self, joined_at: Instant, kind: EventKind) {
+    pub(super) fn report_attempt(&self, joined_at: Instant, kind: EventKind) {
         if let Some(claim) = self.state.last_claim
             && self.queue.mode != QueueMode::Probe
         {
