@@ -305,7 +305,7 @@ impl QueueStep<'_> {
     }
 
     /// Executes the machine's requests and events until there are none left.
-    fn run(&mut self) {
+    pub(super) fn run(&mut self) {
         loop {
             if self.state.machine.needs_claim() {
                 if !self.start_claim() {

@@ -156,11 +156,21 @@ impl QueueStep<'_> {
                 });
             }
             Some(_) => {
-                self.awaited = wait.caller.as_ref().is_some_and(CallerRuntime::is_current);
+                let caller = wait.caller.take();
                 slot.state = SlotState::Taken { shard: wait.shard };
+                self.send_for(caller.as_ref());
+                return true;
             }
         }
-        matches!(slot.state, SlotState::Taken { .. })
+        false
+    }
+
+    /// Sends an admitted claim as its task would have. Each reply admits the next claims, so a flood
+    /// that moved to the driver's connection would stay there, ahead of the renewals.
+    fn send_for(&mut self, caller: Option<&CallerRuntime>) {
+        let _context = caller.and_then(CallerRuntime::enter);
+        self.awaited = caller.is_some_and(CallerRuntime::is_current);
+        self.run();
     }
 
     /// Tells the window about a reply, and frees the claim's slot if that was its latest request.

@@ -2,7 +2,7 @@
 
 use super::Runtime;
 use futures_util::FutureExt;
-use tokio::runtime::Handle;
+use tokio::runtime::{EnterGuard, Handle};
 use tokio::sync::oneshot;
 
 /// A runtime that a task can be spawned on from any thread.
@@ -31,6 +31,20 @@ impl CallerRuntime {
             #[cfg(feature = "_simulation")]
             CallerRuntime::Simulated(thread) => super::hooks::current()
                 .is_some_and(|simulator| simulator.current_thread() == *thread),
+        }
+    }
+
+    /// Makes this the calling thread's current runtime until the guard is dropped, if possible.
+    pub(crate) fn enter(&self) -> Option<EnterGuard<'_>> {
+        // Tokio would panic on a thread that is exiting.
+        if Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed()) {
+            return None;
+        }
+
+        match self {
+            CallerRuntime::Real(handle) => Some(handle.enter()),
+            #[cfg(feature = "_simulation")]
+            CallerRuntime::Simulated(_) => None,
         }
     }
 
