@@ -18,6 +18,8 @@ pub struct TestBinary {
     pub target: Option<String>,
     /// The full names of its tests.
     pub tests: Vec<String>,
+    /// Those of them that are marked as ignored.
+    pub ignored: Vec<String>,
 }
 
 impl TestBinary {
@@ -49,8 +51,7 @@ pub fn of_cargo_test(root: &Path) -> io::Result<Vec<TestBinary>> {
     };
 
     for binary in &mut binaries {
-        let ignored = list_tests(&binary.path, Some("--ignored"))?;
-        binary.tests.retain(|test| !ignored.contains(test));
+        binary.tests.retain(|test| !binary.ignored.contains(test));
     }
     Ok(binaries)
 }
@@ -72,6 +73,7 @@ fn build_with(root: &Path, options: &[&str]) -> io::Result<Option<Vec<TestBinary
     binaries.sort_by(|a, b| a.package_dir.cmp(&b.package_dir));
     for binary in &mut binaries {
         binary.tests = list_tests(&binary.path, None)?;
+        binary.ignored = list_tests(&binary.path, Some("--ignored"))?;
     }
     Ok(Some(binaries))
 }
@@ -93,6 +95,7 @@ fn parse_cargo_message(line: &str) -> Option<TestBinary> {
             None
         },
         tests: Vec::new(),
+        ignored: Vec::new(),
     })
 }
 
@@ -122,6 +125,7 @@ mod tests {
             package_dir: package.into(),
             target: None,
             tests: tests.iter().map(|test| test.to_string()).collect(),
+            ignored: Vec::new(),
         }
     }
 

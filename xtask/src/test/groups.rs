@@ -65,7 +65,7 @@ impl Group {
         self.name == name || self.name.split('/').next() == Some(name)
     }
 
-    /// Returns true if the group selects a Rust test of these binaries.
+    /// Returns true if the group selects a Rust test of these binaries that is not ignored.
     pub fn has_tests_in(&self, binaries: &[TestBinary]) -> bool {
         let Kind::Rust(selection) = &self.kind else {
             return false;
@@ -73,7 +73,9 @@ impl Group {
 
         binaries.iter().any(|binary| {
             let mut tests = binary.tests.iter();
-            tests.any(|test| selection.selects(binary.target.as_deref(), test))
+            tests.any(|test| {
+                selection.selects(binary.target.as_deref(), test) && !binary.ignored.contains(test)
+            })
         })
     }
 
