@@ -39,13 +39,17 @@ func requireTransaction(database Database, exec ExecFunc) error {
 }
 
 func requirePostgresTransaction(exec ExecFunc) error {
-	// The write takes this lock anyway.
-	err := exec("LOCK TABLE leasehold_fence IN ROW EXCLUSIVE MODE")
+	// Unlike LOCK TABLE, a savepoint needs no privilege. Its release is a statement of its own, since a
+	// driver that prepares statements accepts only one at a time.
+	err := exec("SAVEPOINT leasehold_probe")
 	// 25P01 is PostgreSQL's code for a statement that is allowed only in a transaction.
 	if mentions(err, "25P01") {
 		return errNoTransaction
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return exec("RELEASE SAVEPOINT leasehold_probe")
 }
 
 func requireMySQLTransaction(exec ExecFunc) error {
