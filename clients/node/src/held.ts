@@ -18,9 +18,16 @@ export interface Held extends AsyncDisposable {
   readonly claim: string;
   /**
    * Is aborted with a {@link LostError} if the lock is lost. While the event loop is blocked, only
-   * {@link check}, {@link left} and {@link aborted} notice that.
+   * {@link check}, {@link left} and {@link aborted} notice that. A release does not abort it.
    */
   readonly signal: AbortSignal;
+  /**
+   * Is aborted whenever this hold ends: by a loss, like {@link signal}, and before a release or a
+   * detach is sent. Pass it to background work that must not continue beside the next holder.
+   *
+   * Its reason is a {@link LostError}, whose own reason is `released` unless the lock was lost.
+   */
+  readonly endSignal: AbortSignal;
   /**
    * For how many milliseconds the lock is held for sure; 0 after a release or a loss. It learns of
    * renewals as {@link check} does.
@@ -52,6 +59,9 @@ export interface Held extends AsyncDisposable {
    * Fences a transaction of any other library, through a function that executes SQL in it:
    *
    *     await lock.fence("postgres", (sql) => trx.raw(sql));
+   *
+   * The function should resolve with its library's result. Otherwise it may get a statement that
+   * must fail. If it reports no error, the fence rejects with an `InvalidRequestError`.
    */
   fence(database: Database, execute: ExecuteSql): Promise<void>;
   /**

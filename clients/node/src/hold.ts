@@ -31,6 +31,12 @@ const FENCE_NOT_AWAITED =
   "fence() was not awaited, so a query may have run before the fence, and an update can be lost: " +
   "write `await lock.fence(...)`";
 
+/** The promise that `finish` returns, to be resolved once the release or the detach is complete. */
+interface Ending {
+  promise: Promise<void>;
+  resolve: (completion?: Promise<void>) => void;
+}
+
 /** @internal */
 export class Hold implements Held, Subscriber {
   token = 0n;
@@ -69,6 +75,8 @@ export class Hold implements Held, Subscriber {
 
   /** Is created by the first use of `signal`. */
   #controller: AbortController | undefined;
+  /** Is created by the first use of `endSignal`. */
+  #endController: AbortController | undefined;
   /** The first loss. It may follow the release, whose response can reveal one. */
   #loss: LostError | undefined;
   /** Whether user code has got the error already, so that `await using` need not throw it. */
@@ -99,7 +107,7 @@ export class Hold implements Held, Subscriber {
       } else if (response.error !== "frozen") {
         // Nothing is left to release. A frozen agent, however, may still grant the lock.
         this.#connection.subscribers.delete(this.#id);
-        void this.#endWith(Promise.resolve());
+        this.#end().resolve();
       }
       onResponse(response);
     });
@@ -151,7 +159,7 @@ export class Hold implements Held, Subscriber {
   /** Cancels the wait, or releases a grant that user code has not seen. */
   abandon(hasMinHold: boolean): void {
     if (this.#released) return;
-    void this.#endWith(Promise.resolve());
+    this.#end().resolve();
 
     // No work was done, so a cooldown would make every host skip the job.
     if (hasMinHold) this.#sendAndForget(protocol.setMinHoldRequest(this.#id, 0));
@@ -161,7 +169,7 @@ export class Hold implements Held, Subscriber {
   /** Cancels a `resume` whose grant user code has not seen, so that its ticket stays valid. */
   keepDetached(): void {
     if (this.#released) return;
-    void this.#endWith(Promise.resolve());
+    this.#end().resolve();
     this.#connection.keepDetached(this.#id);
   }
 
@@ -173,6 +181,12 @@ export class Hold implements Held, Subscriber {
     this.#controller ??= new AbortController();
     if (this.#loss) this.#controller.abort(this.#loss);
     return this.#controller.signal;
+  }
+
+  get endSignal(): AbortSignal {
+    this.#endController ??= new AbortController();
+    if (this.#isOver()) this.#endController.abort(this.#endReason());
+    return this.#endController.signal;
   }
 
   /** The time left until the last deadline that the agent has sent. */
@@ -281,6 +295,7 @@ export class Hold implements Held, Subscriber {
     connection.subscribers.set(this.#id, { notify: (loss) => (reason = loss.reason ?? reason) });
     this.#timer?.stop();
     this.report?.beginEnd();
+    const ending = this.#end();
 
     connection.ref();
     const responded = new Promise<Message>((resolve) => {
@@ -295,7 +310,7 @@ export class Hold implements Held, Subscriber {
         resolve(response);
       });
     });
-    void this.#endWith(responded.then(warnOf));
+    ending.resolve(responded.then(warnOf));
 
     const { ticket, ...failure } = await responded;
     if (ticket) return ticket;
@@ -320,48 +335,56 @@ export class Hold implements Held, Subscriber {
     // was written, since after one the old agent may have passed the claim on to another hold.
     if (!this.#isOver() && this.#lease.isPollDue(now())) this.#connection.poll();
 
-    return this.#released ?? this.#endWith(this.#isOrphaned ? this.#free() : this.#sendRelease());
+    if (this.#released) return this.#released;
+
+    const wasCertain = this.knownLeft > 0;
+    const { promise, resolve } = this.#end();
+    if (this.#isOrphaned) resolve(this.#free());
+    else this.#sendRelease(wasCertain, resolve);
+    return promise;
   }
 
-  /** Ends the lease, and stores the promise that later calls of `finish` return. */
-  #endWith(released: Promise<void>): Promise<void> {
+  /** Ends the lease, and aborts `endSignal`. Call it before any request that gives the lock up. */
+  #end(): Ending {
+    let resolve!: Ending["resolve"];
+    const promise = new Promise<void>((settle) => (resolve = settle));
+    this.#released = promise;
     this.#lease.end();
-    this.#released = released;
-    return released;
+
+    // This comes last, since a listener may call `release` again.
+    this.#endController?.abort(this.#endReason());
+    return { promise, resolve };
   }
 
-  #sendRelease(): Promise<void> {
-    return new Promise((resolve) => {
-      const wasCertain = this.knownLeft > 0;
-      const connection = this.#connection;
-      this.#timer?.stop();
-      this.report?.beginEnd();
+  #sendRelease(wasCertain: boolean, resolve: () => void): void {
+    const connection = this.#connection;
+    this.#timer?.stop();
+    this.report?.beginEnd();
 
-      // After an expiry, do not wait for the response: the agent or the store is silent, and no
-      // response could undo the loss.
-      const waits = this.#loss?.reason !== "expired";
-      if (waits) connection.ref();
-      else resolve();
+    // After an expiry, do not wait for the response: the agent or the store is silent, and no
+    // response could undo the loss.
+    const waits = this.#loss?.reason !== "expired";
+    if (waits) connection.ref();
+    else resolve();
 
-      const onResponse = (response: Message): void => {
-        if (waits) connection.unref();
-        warnOf(response);
+    const onResponse = (response: Message): void => {
+      if (waits) connection.unref();
+      warnOf(response);
 
-        // `for_ms` is the time that the hold had left at its release. A lock that is gone before
-        // its deadline cannot have expired, so the store has lost it.
-        const wasGone = response.for_ms === 0;
-        if (wasGone && now() < this.#lease.deadline) {
-          this.#lose("store", "the store no longer had it at its release");
-        } else if (wasGone || (response.error && !wasCertain)) {
-          // Without a confirmation, the work was protected only if it finished before the deadline.
-          this.#expire();
-        }
+      // `for_ms` is the time that the hold had left at its release. A lock that is gone before
+      // its deadline cannot have expired, so the store has lost it.
+      const wasGone = response.for_ms === 0;
+      if (wasGone && now() < this.#lease.deadline) {
+        this.#lose("store", "the store no longer had it at its release");
+      } else if (wasGone || (response.error && !wasCertain)) {
+        // Without a confirmation, the work was protected only if it finished before the deadline.
+        this.#expire();
+      }
 
-        this.report?.end(response);
-        resolve();
-      };
-      connection.release(this.#id, onResponse, this.finishesJob && !this.#loss);
-    });
+      this.report?.end(response);
+      resolve();
+    };
+    connection.release(this.#id, onResponse, this.finishesJob && !this.#loss);
   }
 
   /**
@@ -395,6 +418,10 @@ export class Hold implements Held, Subscriber {
 
   #notHeld(): LostError {
     this.#isLossThrown = true;
+    return this.#endReason();
+  }
+
+  #endReason(): LostError {
     return this.#loss ?? new LostError(this.name, "released", "it was released");
   }
 
@@ -522,6 +549,7 @@ export class Hold implements Held, Subscriber {
     if (!this.#released) this.#sendAndForget(protocol.expireRequest(this.#id));
 
     this.#controller?.abort(this.#loss);
+    this.#endController?.abort(this.#loss);
     this.report?.lose(reason);
   }
 }

@@ -2,6 +2,7 @@
 
 import { InvalidRequestError } from "./errors.js";
 import { invalid } from "./options.js";
+import { isResponse, observe, requireErrorReport } from "./proof.js";
 import { warnOnce } from "./protocol.js";
 
 /** MariaDB counts as `mysql`. */
@@ -66,20 +67,44 @@ export function transactionOf(target: unknown, execute: unknown): Transaction {
   );
 }
 
+/**
+ * The source text of each function that has reported an error, since each transaction has a new
+ * closure.
+ */
+const provenSources = new Set<string>();
+
 function generalTransaction(database: Database, callback: ExecuteSql): Transaction {
   const execute = requiringPromise(callback);
   const isInTransaction = database === "mysql" ? isInMysqlTransaction : isInPostgresTransaction;
 
-  return {
-    database,
-    async probe() {
-      if (!(await isInTransaction(execute))) throw new InvalidRequestError(NO_TRANSACTION);
-    },
-    async write(sql) {
-      // A lazy query builder sends nothing unless its query is awaited or returned.
-      if ((await execute(sql)) === undefined) warnOnce(NO_RESULT);
-    },
-  };
+  async function probe(): Promise<void> {
+    if (!(await isInTransaction(execute))) throw new InvalidRequestError(NO_TRANSACTION);
+  }
+
+  async function write(sql: string): Promise<void> {
+    const { result, hasWaited } = await observe(() => execute(sql));
+    if (isResponse(result)) return;
+
+    // postgres.js rolls back after any error, even one that was caught. A function that has waited
+    // for I/O may be a correct use of it, so it must not get a statement that fails.
+    if (hasWaited && database === "postgres") {
+      if (result === undefined) warnOnce(NO_RESULT);
+      return;
+    }
+
+    const source = String(callback);
+    if (hasWaited && provenSources.has(source)) return;
+
+    await requireErrorReport(execute, { abortsOnError: database === "postgres" });
+    // All bound functions have the same text, so it identifies none of them.
+    if (!source.includes("[native code]")) provenSources.add(source);
+
+    // The function may have reacted to the error with a rollback, which undoes the fence.
+    await probe();
+    await execute(sql);
+  }
+
+  return { database, probe, write };
 }
 
 // A probe is a statement of its own that checks for an open transaction. These two need none: the
@@ -134,8 +159,9 @@ function requiringPromise(execute: (sql: string) => unknown): ExecuteSql {
 
 async function isInPostgresTransaction(execute: ExecuteSql): Promise<boolean> {
   try {
-    // The write takes this lock anyway.
-    await execute("LOCK TABLE leasehold_fence IN ROW EXCLUSIVE MODE");
+    // Unlike `LOCK TABLE`, a savepoint needs no privilege.
+    await execute("SAVEPOINT leasehold_probe");
+    await execute("RELEASE SAVEPOINT leasehold_probe");
     return true;
   } catch (error) {
     if (mentions(error, /25P01/)) return false;

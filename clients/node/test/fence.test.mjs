@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { after, test } from "node:test";
+import { setImmediate as yieldTurn } from "node:timers/promises";
 import { createClient } from "@redis/client";
 import Redis from "ioredis";
 import { connect } from "leasehold-lock";
@@ -83,10 +84,29 @@ test("the general form rejects what cannot execute its statements", async () => 
   });
 });
 
+test("the general form rejects a lazy function each time", async () => {
+  await locks.using("builder", async (lock) => {
+    for (const database of ["postgres", "mysql"]) {
+      for (const lazy of [async () => {}, async (sql) => ({ sql })]) {
+        await assert.rejects(lock.fence(database, lazy), /reported no error/);
+        await assert.rejects(lock.fence(database, lazy), { name: "InvalidRequestError" });
+      }
+    }
+  });
+});
+
+test("a test double that resolves with a result is accepted", async () => {
+  await locks.using("double", async (lock) => {
+    for (const result of [[], 1, { rows: [] }, { rowCount: 1 }, { affectedRows: 1 }]) {
+      await assert.doesNotReject(lock.fence("postgres", async () => result));
+    }
+  });
+});
+
 test("the general form warns of a function that resolves with nothing", async () => {
   const warned = once(process, "warning");
 
-  await locks.using("lazy", (lock) => lock.fence("postgres", async () => {}));
+  await locks.using("lazy", (lock) => lock.fence("postgres", () => yieldTurn()));
 
   assert.match((await warned)[0].message, /resolved with nothing/);
 });

@@ -43,6 +43,8 @@ async function play({ scene, names, ttl, order }) {
   const name = names.length === 1 ? names[0] : names;
   const underLock = (work) => client.using(name, { ttl: ttl * 1000 }, work);
   const locks = { using: (_name, work) => underLock(work) };
+  const playWrapped = (wrap) =>
+    layer.example({ using: (_name, work) => underLock((held) => work(wrapping(held, wrap))) });
 
   switch (scene) {
     case "example":
@@ -57,10 +59,23 @@ async function play({ scene, names, ttl, order }) {
       return await underLock((lock) => layer.fence(lock, layer.outside));
     case "savepoints":
       return await underLock(withdrawInSavepoints);
+    case "silent":
+      return await playWrapped((execute) => async (sql) => {
+        await execute(sql);
+      });
+    case "lazy":
+      return await playWrapped((execute) => async (sql) => ({ execute: () => execute(sql) }));
+    case "catching":
+      return await playWrapped((execute) => (sql) => execute(sql).then(null, () => {}));
     case "concurrent":
       return await underLock(fenceConcurrently);
   }
   throw new Error(`unknown scene ${scene}`);
+}
+
+/** Returns a lock that fences through a wrapper around the layer's function. */
+function wrapping(lock, wrap) {
+  return { fence: (database, execute) => lock.fence(database, wrap(execute)) };
 }
 
 /** Returns a lock that waits for the test after its fence. */
