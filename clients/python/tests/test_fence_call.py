@@ -9,10 +9,11 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import asyncpg
 import pytest
-from sqlalchemy import MetaData, Table, create_engine
+from sqlalchemy import MetaData, Table, create_engine, text
 from sqlalchemy.ext.asyncio import (
     AsyncEngine,
     async_scoped_session,
@@ -21,7 +22,7 @@ from sqlalchemy.ext.asyncio import (
 )
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
-from leasehold_lock import Fence, InvalidRequest, Locks, Lost, _protocol
+from leasehold_lock import Database, Fence, InvalidRequest, Locks, Lost, _protocol
 
 TABLE = Fence(1, "").sql("").create_table
 
@@ -121,6 +122,64 @@ def test_another_error_is_passed_on_while_a_loss_is_handled(
                 held.fence(database)
         else:
             pytest.fail("the holder is stale")
+
+
+def test_an_error_that_is_wrapped_without_a_cause_is_found(
+    locks: Locks, name: str, database: sqlite3.Connection
+) -> None:
+    def execute(sql: str) -> None:
+        try:
+            database.execute(sql)
+        except sqlite3.Error:
+            raise RuntimeError("the query failed")  # noqa: B904
+
+    with locks.lock(name) as held:
+        held.fence("sqlite", execute)
+        database.execute("UPDATE leasehold_fence SET token = token + 1")
+
+        with pytest.raises(Lost, match="a newer holder"):
+            held.fence("sqlite", execute)
+
+
+def test_a_drivers_error_from_before_the_fence_is_ignored(
+    locks: Locks, name: str, database: sqlite3.Connection
+) -> None:
+    try:
+        database.execute("INSERT INTO leasehold_fence VALUES ('', 0, '')")
+    except sqlite3.IntegrityError:
+        database.execute("PRAGMA query_only = true")
+        with locks.lock(name) as held, pytest.raises(sqlite3.OperationalError, match="readonly"):
+            held.fence(database)
+    else:
+        pytest.fail("the token 0 violates the constraint")
+
+
+@pytest.mark.parametrize("kind", ["postgres", "mysql", "sqlite"])
+def test_a_function_that_executes_nothing_is_rejected(
+    locks: Locks, name: str, kind: Database
+) -> None:
+    async def without_await(sql: str) -> None:
+        pass
+
+    async def main() -> None:
+        async with locks.lock(name) as held:
+            for lazy in (text, text, str, without_await):
+                with pytest.raises(InvalidRequest, match="execute each statement"):
+                    await held.fence(kind, lazy)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("kind", ["postgres", "mysql"])
+def test_a_mock_is_accepted(locks: Locks, name: str, kind: Database) -> None:
+    async def main() -> None:
+        async with locks.lock(name) as held:
+            for double in (Mock(), AsyncMock(), Mock(return_value=None)):
+                await held.fence(kind, double)
+
+                assert double.call_args.args[0].startswith("INSERT")
+
+    asyncio.run(main())
 
 
 def test_a_reader_cannot_fence(locks: Locks, name: str, database: sqlite3.Connection) -> None:

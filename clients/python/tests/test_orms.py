@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import cache
 from typing import Any
 
@@ -12,6 +12,7 @@ import pytest
 
 from conftest import eventually
 from databases import mariadb_server, pgbouncer_server, postgres_server
+from leasehold_lock import Database, InvalidRequest, Locks
 from orms.bank import LARGEST_TOKEN, Bank
 from orms.layers import LAYERS, Layer
 from orms.tellers import LOCK, Programs, Teller
@@ -23,6 +24,17 @@ ODD_NAME = "it's \"账户\" \\' ? $1 :name %s; -- \U0001f600 42P01"
 """It has quotes, the placeholders of all libraries, and the code of another error."""
 
 IDLE_TIMEOUT = "3s"
+
+NODE_LAYERS_WITH_A_FUNCTION = (
+    "/mysql2-prepared",
+    "/knex",
+    "/typeorm",
+    "/sequelize",
+    "/drizzle",
+    "/kysely",
+    "/postgres-js",
+    "/prisma",
+)
 
 UrlOf = Callable[[str], str]
 
@@ -204,6 +216,44 @@ def test_a_layer_plays_every_scene(
                 scene(teller, bank)
 
 
+@cases(lambda _layer, server: server == "postgres")
+def test_privileges_on_columns_are_enough(command: list[str], bank: Bank, url: str) -> None:
+    columns = "(resource, token, claim)"
+    bank.query(
+        "CREATE ROLE clerk LOGIN",
+        "GRANT SELECT, UPDATE ON account TO clerk",
+        f"GRANT SELECT {columns}, INSERT {columns} ON leasehold_fence TO clerk",
+        "GRANT UPDATE (token, claim) ON leasehold_fence TO clerk",
+    )
+    as_clerk = [argument.replace("//postgres@", "//clerk@") for argument in command]
+    assert as_clerk != command
+
+    try:
+        with closing(Teller(as_clerk, url)) as teller:
+            a_holder_withdraws_in_each_of_its_holds(teller, bank)
+            bank.reset()
+            a_stale_holder_withdraws_nothing(teller, bank)
+    finally:
+        bank.query("DROP OWNED BY clerk", "DROP ROLE clerk")
+
+
+@cases(lambda layer, _server: layer.name.endswith(NODE_LAYERS_WITH_A_FUNCTION))
+def test_node_checks_a_function_without_results(command: list[str], bank: Bank, url: str) -> None:
+    with closing(Teller(command, url)) as teller:
+        assert teller.play("silent") == "done", teller.detail
+        assert (bank.balance(), list(bank.tokens())) == (90, [LOCK])
+
+        bank.record_holder(LOCK)
+        assert teller.play("silent") == "stale", teller.detail
+        assert teller.play("lazy") == "invalid", teller.detail
+
+        # PostgreSQL aborts the transaction itself.
+        expected = "invalid" if bank.url.startswith("mysql") else "failed"
+        assert teller.play("catching") == expected, teller.detail
+
+    assert bank.balance() == 90
+
+
 @cases(lambda layer, server: layer.language == "node" and server == "postgres")
 def test_node_survives_the_idle_timeout(command: list[str], bank: Bank, url: str) -> None:
     setting = "idle_in_transaction_session_timeout"
@@ -221,6 +271,47 @@ def test_node_survives_the_idle_timeout(command: list[str], bank: Bank, url: str
         assert teller.play("example") == "done", teller.detail
 
     assert bank.balance() == 90
+
+
+@pytest.mark.parametrize(("server", "database"), [("postgres", "postgres"), ("mariadb", "mysql")])
+def test_python_checks_a_function_without_results(
+    server: str, database: Database, url_of: UrlOf, locks: Locks, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("leasehold_lock._fence_proof._proven", set())
+    bank = Bank(url_of(server))
+    bank.reset()
+    errors: list[Exception] = []
+
+    def execute(sql: str) -> object:
+        try:
+            return cursor.execute(sql)
+        except Exception as error:
+            errors.append(error)
+            raise
+
+    def silent(sql: str) -> None:
+        execute(sql)
+
+    def catching(sql: str) -> None:
+        with suppress(Exception):
+            execute(sql)
+
+    with locks.lock(LOCK) as held, closing(bank.connect()) as connection:
+        cursor = connection.cursor()
+
+        for function, errors_so_far in [(execute, 0), (silent, 1), (silent, 1)]:
+            bank.reset()
+            cursor.execute("BEGIN")
+            cursor.execute("UPDATE account SET balance = 90")
+            held.fence(database, function)
+            cursor.execute("COMMIT")
+
+            assert (bank.balance(), bank.tokens()) == (90, {LOCK: held.token})
+            assert len(errors) == errors_so_far
+
+        cursor.execute("BEGIN")
+        with pytest.raises(InvalidRequest, match="reported no error"):
+            held.fence(database, catching)
 
 
 @pytest.mark.parametrize("language", ["node", "go"])

@@ -20,6 +20,7 @@ from ._coroutines import OptionalCoroutine
 from ._drivers import Database, Execute, Transaction
 from ._errors import InvalidRequest
 from ._fence import Fence
+from ._fence_proof import proven_fence_steps
 from ._fence_steps import Steps, fence_steps
 from ._hold import Hold
 
@@ -44,7 +45,7 @@ def fence_with(hold: Hold, fences: Fences, database: Any, execute: Execute) -> A
     if not callable(execute):
         raise InvalidRequest(f"execute must be a function, got {type(execute).__name__}")
 
-    steps = fence_steps(Transaction(database, execute), fences)
+    steps = proven_fence_steps(Transaction(database, execute), fences)
     if (pending := _run(steps, execute)) is not None:
         return _must_be_awaited(hold, partial(_run_async, steps, execute, pending))
     return OptionalCoroutine(_do_nothing)
@@ -89,14 +90,16 @@ async def _fence_async(connection: Any, fences: Fences) -> None:
     await _run_async(steps, transaction.execute, _run(steps, transaction.execute))
 
 
-def _run(steps: Steps, execute: Execute, error: Exception | None = None) -> Awaitable[Any] | None:
+def _run(
+    steps: Steps[object], execute: Execute, result: object = None, error: Exception | None = None
+) -> Awaitable[Any] | None:
     """Execute statements until the last one, or until one has to be awaited.
 
-    `error` is that of the previous statement.
+    `result` and `error` are those of the previous statement.
     """
     while True:
         try:
-            statement = next(steps) if error is None else steps.throw(error)
+            statement = steps.send(result) if error is None else steps.throw(error)
         except StopIteration:
             return None
 
@@ -110,8 +113,11 @@ def _run(steps: Steps, execute: Execute, error: Exception | None = None) -> Awai
                 return result
 
 
-async def _run_async(steps: Steps, execute: Execute, pending: Awaitable[Any] | None) -> None:
+async def _run_async(
+    steps: Steps[object], execute: Execute, pending: Awaitable[Any] | None
+) -> None:
     while pending is not None:
+        result = None
         error = None
         try:
             # An async function may return its driver's coroutine without awaiting it.
@@ -120,7 +126,7 @@ async def _run_async(steps: Steps, execute: Execute, pending: Awaitable[Any] | N
         except Exception as failure:
             error = failure
 
-        pending = _run(steps, execute, error)
+        pending = _run(steps, execute, result, error)
 
 
 async def _do_nothing() -> None:

@@ -1,77 +1,102 @@
 """The statements that fence a transaction, and what their errors mean. There is no I/O here.
 
 Each function that returns `Steps` is a generator of SQL statements. `_fence_call` executes them,
-with or without asyncio, and throws each error back in at the `yield`.
+with or without asyncio, and passes each result or error back in at the `yield`.
 """
 
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Generator, Mapping
+from typing import TypeVar
 
 from ._drivers import Database, Transaction
 from ._errors import InvalidRequest, LockError, Lost
 from ._fence import MYSQL_WRITE, WRITE, Fence
 
-Steps = Generator[str, None, None]
+T = TypeVar("T")
+
+Steps = Generator[str, object, T]
 """Yields each statement to execute. If that fails, the error is thrown into the generator."""
+
+Handled = BaseException | None
+"""The error that the caller was handling when it called the fence, as in a retry.
+
+Python makes it the `__context__` of every new error, although it says nothing about this fence.
+"""
 
 _NO_TRANSACTION = (
     "a fence protects only its own transaction: begin one first, on the connection that you fence"
 )
+_NO_SQLITE_TRANSACTION = (
+    f"{_NO_TRANSACTION}. A function must also execute each statement and raise its errors"
+)
 _NO_TABLE = "the table leasehold_fence is missing: create it as the fencing guide shows"
 
 
-def fence_steps(transaction: Transaction, fences: Mapping[str, Fence]) -> Steps:
-    """Check that a transaction is open, and then record each fence in the given order."""
+def fence_steps(transaction: Transaction, fences: Mapping[str, Fence]) -> Steps[list[object]]:
+    """Check that a transaction is open, write the fences in order, and return the results."""
+    handled = sys.exc_info()[1]
+    results = []
+
     try:
         if not transaction.is_certain:
-            yield from _require_transaction(transaction.database)
+            yield from _require_transaction(transaction.database, handled)
 
         for name, fence in fences.items():
-            yield from _write(transaction.database, name, fence)
+            result = yield from _write(transaction.database, name, fence, handled)
+            results.append(result)
     except LockError:
         raise  # it may quote the name of a lock, which can contain any of the words below
     except Exception as error:
-        if _mentions(error, "42P01|leasehold_fence' doesn't exist|no such table: leasehold_fence"):
+        missing = "42P01|leasehold_fence' doesn't exist|no such table: leasehold_fence"
+        if _mentions(error, missing, handled):
             raise InvalidRequest(_NO_TABLE) from error
         raise
 
+    return results
 
-def _require_transaction(database: Database) -> Steps:
+
+def _require_transaction(database: Database, handled: Handled) -> Steps[None]:
     """Ask the server, with statements that change no row and take no snapshot."""
     match database:
         case "postgres":
-            return _require_postgres_transaction()
+            return _require_postgres_transaction(handled)
         case "mysql":
-            return _require_mysql_transaction()
+            return _require_mysql_transaction(handled)
         case "sqlite":
-            return _require_sqlite_transaction()
+            return _require_sqlite_transaction(handled)
 
 
-def _require_postgres_transaction() -> Steps:
+def _require_postgres_transaction(handled: Handled) -> Steps[None]:
     try:
-        # The write takes this lock anyway.
-        yield "LOCK TABLE leasehold_fence IN ROW EXCLUSIVE MODE"
+        # Unlike `LOCK TABLE`, a savepoint needs no privilege.
+        yield "SAVEPOINT leasehold_probe"
+        yield "RELEASE SAVEPOINT leasehold_probe"
     except Exception as error:
         # PostgreSQL's code for a statement that is allowed only in a transaction.
-        if _mentions(error, "25P01"):
+        if _mentions(error, "25P01", handled):
             raise InvalidRequest(_NO_TRANSACTION) from error
         raise
 
 
-def _require_mysql_transaction() -> Steps:
+def _require_mysql_transaction(handled: Handled) -> Steps[None]:
     try:
         # A savepoint outlasts its statement only in a transaction.
         yield "SAVEPOINT leasehold_probe"
         yield "RELEASE SAVEPOINT leasehold_probe"
     except Exception:
-        # Either no transaction is open, or the driver prepares its statements, which MySQL cannot
-        # do for these two. A second test tells which.
-        yield from _confirm_mysql_transaction()
+        pass  # inside this block, Python would overwrite the `__context__` of a later error
+    else:
+        return
+
+    # Either no transaction is open, or the driver prepares its statements, which MySQL cannot do
+    # for these two. A second test tells which.
+    yield from _confirm_mysql_transaction(handled)
 
 
-def _confirm_mysql_transaction() -> Steps:
+def _confirm_mysql_transaction(handled: Handled) -> Steps[None]:
     # With autocommit off, this begins the transaction.
     yield "DO (SELECT 1 FROM leasehold_fence WHERE FALSE)"
 
@@ -80,13 +105,13 @@ def _confirm_mysql_transaction() -> Steps:
         # open.
         yield "SET TRANSACTION READ WRITE"
     except Exception as error:
-        if not _mentions(error, r"\b1568\b|transaction is in progress"):
+        if not _mentions(error, r"\b1568\b|transaction is in progress", handled):
             raise
     else:
         raise InvalidRequest(_NO_TRANSACTION)
 
 
-def _require_sqlite_transaction() -> Steps:
+def _require_sqlite_transaction(handled: Handled) -> Steps[None]:
     # A driver that begins transactions implicitly does so before a write.
     yield "UPDATE leasehold_fence SET token = token WHERE 0"
 
@@ -94,14 +119,14 @@ def _require_sqlite_transaction() -> Steps:
         # SQLite rejects this inside a transaction, so success means that none was open.
         yield "BEGIN"
     except Exception as error:
-        if not _mentions(error, "within a transaction"):
+        if not _mentions(error, "within a transaction", handled):
             raise
     else:
         yield "ROLLBACK"
-        raise InvalidRequest(_NO_TRANSACTION)
+        raise InvalidRequest(_NO_SQLITE_TRANSACTION)
 
 
-def _write(database: Database, name: str, fence: Fence) -> Steps:
+def _write(database: Database, name: str, fence: Fence, handled: Handled) -> Steps[object]:
     template = MYSQL_WRITE if database == "mysql" else WRITE
     claim = _literal(database, fence.claim)
     if database == "mysql":
@@ -109,9 +134,9 @@ def _write(database: Database, name: str, fence: Fence) -> Steps:
     values = f"{_literal(database, name)}, {fence.token:d}, {claim}"
 
     try:
-        yield template.replace("$1, $2, $3", values)
+        return (yield template.replace("$1, $2, $3", values))
     except Exception as error:
-        if _mentions(error, "a_newer_holder_has_written"):
+        if _mentions(error, "a_newer_holder_has_written", handled):
             raise _stale(name) from error
         raise
 
@@ -138,13 +163,14 @@ def _stale(name: str) -> Lost:
     return error
 
 
-def _mentions(error: BaseException, pattern: str) -> bool:
-    """Search the messages and codes of an error and its causes, since ORMs wrap the driver's."""
-    chain: list[BaseException] = []
-    cause: BaseException | None = error
-    while cause is not None and cause not in chain:
-        chain.append(cause)
-        cause = cause.__cause__
+def _mentions(error: BaseException, pattern: str, handled: Handled) -> bool:
+    """Search the messages and codes of an error and of those that an ORM has wrapped in it."""
+    chain = [error]
+    for each in chain:  # this also visits what is appended
+        for wrapped in (each.__cause__, each.__context__):
+            is_earlier = wrapped is handled or isinstance(wrapped, LockError)
+            if wrapped is not None and not is_earlier and wrapped not in chain:
+                chain.append(wrapped)
 
     return any(
         re.search(pattern, f"{each} {getattr(each, 'sqlstate', '')} {getattr(each, 'pgcode', '')}")

@@ -7,6 +7,8 @@ A teller reads one JSON command per line, with a `scene`, the `names` of its loc
 - `savepoints` fences and withdraws in two savepoints, and rolls the second one back.
 - `outside` fences outside a transaction.
 - `concurrent`, in Node.js, runs two fences at once, and withdraws.
+- `silent`, `lazy` and `catching`, in Node.js, are `example` with a function that returns no result,
+  executes nothing, or hides its errors.
 - `idle`, in Node.js, is `example`, but reports `idle` after the fence, and waits for a line.
 
 It then reports the `outcome`: `done`, `stale`, `lost`, `invalid` or `failed`. In Python and Go,
