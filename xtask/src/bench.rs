@@ -1,84 +1,42 @@
-//! `cargo xtask bench`: builds the benchmarks with the `dist` profile, and runs them.
+//! `cargo xtask bench`: builds the benchmarks and the CLI, and runs the benchmarks.
 
-use crate::cargo;
+use crate::processes::must_run;
+use crate::{cargo, python, tree};
 use std::io;
 use std::path::Path;
 use std::process::Command;
 
-/// The measurements to run.
+/// The build to measure, and the measurements to run.
 #[derive(Clone, Debug, clap::Args)]
 pub struct BenchOptions {
-    /// Fewer and shorter runs, in less than a minute, and nothing is written to the documents.
-    #[arg(long)]
-    quick: bool,
-    /// Runs only the benchmarks with this text in their name; may be given more than once, and
-    /// nothing is written to the documents.
-    #[arg(long, value_name = "PATTERN")]
-    only: Vec<String>,
-    /// More options of the program, behind `--`.
-    #[arg(last = true)]
+    /// Cargo's profile. `dist` is what is shipped, and takes much longer to build.
+    #[arg(long, default_value = "measure", value_parser = ["measure", "release", "dist"])]
+    profile: String,
+    /// Options of the benchmarks, such as `--quick`, `--list`, `--only PATTERN` and `--all`;
+    /// `-- --help` lists them. Without any, the run writes docs/reference/benchmarks.md.
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     rest: Vec<String>,
 }
 
 /// Runs the benchmarks. Returns true if they pass their checks.
 ///
 /// # Errors
-/// Fails if Cargo cannot be started.
+/// Fails if the build fails.
 pub fn run(root: &Path, options: &BenchOptions) -> io::Result<bool> {
-    let mut command = Command::new(cargo());
-    command.args([
-        "run",
-        "--quiet",
-        "--profile",
-        "dist",
-        "--package",
-        "leasehold-bench",
-        "--features",
-        "rivals",
-        "--",
-    ]);
-    command.args(bench_args(options)).current_dir(root);
-    Ok(command.status()?.success())
-}
+    // One invocation compiles the library once, for the benchmarks and for the clients' agent.
+    let mut build = Command::new(cargo());
+    build
+        .args(["build", "--profile", &options.profile])
+        .args(["--package", "leasehold-bench", "--package", "leasehold-cli"])
+        .args(["--features", "leasehold-bench/rivals"]);
+    must_run(build.current_dir(root))?;
 
-/// Only a full run writes its results to the manual.
-fn bench_args(options: &BenchOptions) -> Vec<String> {
-    let mut args = Vec::new();
-    if options.quick {
-        args.push("--quick".into());
+    if let Err(error) = python::dev_tools(root) {
+        eprintln!("the Python client cannot be measured: {error}");
     }
-    for pattern in &options.only {
-        args.extend(["--only".into(), pattern.clone()]);
-    }
-    if !options.quick && options.only.is_empty() && options.rest.is_empty() {
-        args.extend(["--write".into(), "docs/internals".into()]);
-    }
-    args.extend(options.rest.iter().cloned());
-    args
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_full_run_writes_to_manual() {
-        let full = BenchOptions {
-            quick: false,
-            only: Vec::new(),
-            rest: Vec::new(),
-        };
-        let quick = BenchOptions {
-            quick: true,
-            ..full.clone()
-        };
-        let partial = BenchOptions {
-            only: vec!["latency".into()],
-            ..full.clone()
-        };
-
-        assert_eq!(bench_args(&full), ["--write", "docs/internals"]);
-        assert_eq!(bench_args(&quick), ["--quick"]);
-        assert_eq!(bench_args(&partial), ["--only", "latency"]);
-    }
+    let folder = tree::target(root).join(&options.profile);
+    let mut bench = Command::new(folder.join("leasehold-bench"));
+    bench.args(options.rest.iter().filter(|word| *word != "--"));
+    Ok(bench.current_dir(root).status()?.success())
 }

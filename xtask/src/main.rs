@@ -31,7 +31,7 @@ struct Args {
 enum Task {
     /// Installs missing tools if it may, builds, runs every test that it can, and prints the results.
     Test(test::TestOptions),
-    /// Measures the library against others, on a server of its own.
+    /// Measures the library and the clients against other locks, and writes the benchmark page.
     Bench(bench::BenchOptions),
     /// Checks the guarantees on replicated stores in network namespaces, under faults. Needs root.
     Chaos(chaos::ChaosOptions),

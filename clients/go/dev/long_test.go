@@ -5,6 +5,8 @@ package dev
 import (
 	"strings"
 	"testing"
+
+	"github.com/OWNER/leasehold/clients/go/internal/testkit"
 )
 
 func TestLongClientPassesEveryVariantOfTheConformanceSuite(t *testing.T) {
@@ -17,10 +19,17 @@ func TestLongClientBuildsWithoutCgoForOtherSystems(t *testing.T) {
 	}
 }
 
-func TestLongBenchmarkRunsEachScenario(t *testing.T) {
-	table := run(t, ".", nil, "go", "run", "-tags", "long", "./bench", "-rounds", "1", "-time", "200ms")
+func TestLongBenchmarkWorkerReportsEachCaller(t *testing.T) {
+	server, err := testkit.StartRedis()
+	ok(t, err)
+	defer server.Stop()
 
-	if rows := strings.Count(table, " ms |\n"); rows != 6 {
-		t.Errorf("the table has %d rows:\n%s", rows, table)
+	for _, contender := range []string{"leasehold", "redsync"} {
+		request := contender + " redis://" + server.Addr + " 3000 a b"
+		output := run(t, ".", nil, "sh", "-c", "echo "+request+" | go run -tags long ./bench")
+
+		if callers := strings.Count(output, "]]"); callers != 2 {
+			t.Errorf("%s reported the holds of %d callers", contender, callers)
+		}
 	}
 }

@@ -1,4 +1,4 @@
-// Servers, agents and child processes for the tests and the benchmark.
+// Servers, agents and child processes for the tests.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";

@@ -1,21 +1,23 @@
 //! Measures Leasehold against other locks in alternating runs, and checks every run.
 
+mod archive;
 mod check;
 mod clock;
+mod comparisons;
 mod contenders;
+mod delay;
 mod groups;
 mod options;
+mod page;
 mod placement;
-mod plots;
 mod record;
-mod report;
 mod run;
 mod sections;
 mod server;
 mod stats;
 mod step_worker;
 mod suite;
-mod summary;
+mod system;
 mod table;
 mod thresholds;
 mod worker;
@@ -33,6 +35,7 @@ fn main() -> ExitCode {
         "step-worker" => read_spec()
             .and_then(|spec| step_worker::run(&spec))
             .map(|()| true),
+        "comparison-worker" => comparisons::rust_worker::run().map(|()| true),
         _ => suite::run(&Options::parse()),
     };
     match result {

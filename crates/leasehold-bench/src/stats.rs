@@ -27,6 +27,11 @@ pub fn spread(values: &[f64]) -> Option<Spread> {
     Some(Spread { median, min, max })
 }
 
+/// Returns NaN if no value is finite.
+pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+    spread(&Vec::from_iter(values)).map_or(f64::NAN, |spread| spread.median)
+}
+
 /// Returns the `quantile` (0 to 1) of `sorted`, or 0 if it is empty.
 pub fn percentile(sorted: &[u64], quantile: f64) -> u64 {
     let rank = (quantile * sorted.len() as f64).ceil() as usize;

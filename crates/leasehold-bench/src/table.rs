@@ -58,6 +58,7 @@ pub fn median(values: &[f64]) -> String {
 /// Formats `value` with about three significant digits, and spaces between thousands.
 pub fn number(value: f64) -> String {
     match value.abs() {
+        abs if !abs.is_finite() => "–".into(),
         abs if abs >= 1_000.0 => {
             let digits = format!("{value:.0}");
             let head = digits.len() % 3;

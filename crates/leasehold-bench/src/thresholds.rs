@@ -121,8 +121,8 @@ fn check_server_cpu(runs: &GroupRuns, max: f64) -> Option<Check> {
 }
 
 fn check_lead_over_rslock(runs: &GroupRuns) -> Option<Check> {
-    let rate = |kind| spread(&runs.values(kind, |outcome| outcome.cycles));
-    let ratio = rate(Kind::Ours)?.median / rate(Kind::Rslock)?.median;
+    let ratios = runs.ratios(Kind::Ours, Kind::Rslock, |outcome| outcome.cycles);
+    let ratio = spread(&ratios)?.median;
 
     let name = format!("{}: ours against rslock, cycles/s", runs.group.name);
     Some(Check::new(

@@ -80,7 +80,9 @@ pub fn run(spec: &Spec) -> Result<(), Error> {
             runner.run(keys.iter().map(lock).collect::<Result<_, Error>>()?)?;
             runtime.block_on(client.shutdown());
         }
-        Kind::Bare => runner.run(runtime.block_on(bare::connect(url, keys))?)?,
+        Kind::Bare => {
+            runner.run(runtime.block_on(bare::connect(url, keys, bare::POLL_INTERVAL))?)?
+        }
         Kind::Poll10 => runner.run(poll(10)?)?,
         Kind::Poll1 => runner.run(poll(1)?)?,
         Kind::Rslock | Kind::Rslock1 => run_rslock(spec, &runner)?,

@@ -177,16 +177,9 @@ impl GroupRun<'_> {
     }
 
     pub(super) fn run_python(&mut self, arguments: &[String]) -> io::Result<()> {
-        let root = self.setup.root;
         let mut command = self.pytest_command(python::PACKAGE_DIR)?;
         if self.setup.long {
             command.args(["-m", "long or not long"]);
-        }
-        if self.setup.long && self.group.name == "python/speed" {
-            command.env(
-                "LEASEHOLD_SHIPPED_PROGRAM",
-                dist::build(root, env::consts::ARCH)?,
-            );
         }
         self.run_pytest(command.args(arguments))
     }

@@ -122,7 +122,7 @@ pub const PARTS: [Part; 29] = [
     },
     Part {
         name: "python",
-        description: "the other tests of the Python client, with crowds and speed",
+        description: "the other tests of the Python client, with crowds",
         groups: &["python"],
     },
     Part {

@@ -1,174 +1,115 @@
 //go:build linux && long
 
-// Bench compares this client with redsync on a Redis server of its own, and prints a Markdown table.
-// The two take turns in each round, so that both see the same machine.
+// Bench takes locks with Leasehold or redsync for `cargo xtask bench`.
+// The protocol is described in crates/leasehold-bench/src/comparisons/workers.rs.
 package main
 
 import (
+	"bufio"
 	"context"
+	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"log"
-	"slices"
+	"math"
+	"os"
+	"runtime/debug"
+	"strings"
 	"sync"
 	"time"
 
 	leasehold "github.com/OWNER/leasehold/clients/go"
-	"github.com/OWNER/leasehold/clients/go/internal/testkit"
 	"github.com/go-redsync/redsync/v4"
 	"github.com/go-redsync/redsync/v4/redis/goredis/v9"
 	"github.com/redis/go-redis/v9"
 )
 
-var (
-	rounds  = flag.Int("rounds", 5, "how often each contender runs each scenario")
-	span    = flag.Duration("time", time.Second, "the length of one run")
-	relayTo = flag.String("relay", "", "only relay connections to this address, with a delay")
-)
+// An acquireFunc waits for a lock, and returns the function that releases it.
+type acquireFunc func(name string) (release func() error, err error)
 
-// A contender waits for a lock until ctx is done, and returns the function that releases it.
-type contender func(ctx context.Context, name string) (release func() error, err error)
+// A hold has the times of the request, the grant and the release.
+type hold [3]time.Duration
 
-type scenario struct {
-	title             string
-	goroutines, locks int
-}
-
-var scenarios = []scenario{{"1 goroutine", 1, 1}, {"64 goroutines, own locks", 64, 64}, {"16 goroutines, one lock", 16, 1}}
+var clients = map[string]acquireFunc{}
 
 func main() {
-	flag.Parse()
-	run := compareAll
-	if *relayTo != "" {
-		run = func() error { return serveRelay(*relayTo) }
-	}
-	if err := run(); err != nil {
-		log.Fatal(err)
+	fmt.Println("redsync", redsyncVersion())
+
+	requests := bufio.NewScanner(os.Stdin)
+	for requests.Scan() {
+		if err := respond(strings.Fields(requests.Text())); err != nil {
+			log.Fatal(err)
+		}
 	}
 }
 
-func compareAll() error {
-	testkit.IsolateEnvironment()
-	server, err := testkit.StartRedis()
-	if err != nil {
-		return err
+func redsyncVersion() string {
+	if info, ok := debug.ReadBuildInfo(); ok {
+		for _, module := range info.Deps {
+			if strings.Contains(module.Path, "redsync") {
+				return strings.TrimPrefix(module.Version, "v")
+			}
+		}
 	}
-	defer server.Stop()
-	delayed, stop, err := startRelay(server.Addr)
-	if err != nil {
-		return err
-	}
-	defer stop()
-	fmt.Println("| network | scenario | Leasehold, cycles/s | redsync, cycles/s | ratio | longest wait, Leasehold | longest wait, redsync |")
-	fmt.Println("|---|---|--:|--:|--:|--:|--:|")
-	if err := compareAt("loopback", server.Addr); err != nil {
-		return err
-	}
-	return compareAt("+0.5 ms", delayed)
+	return ""
 }
 
-func compareAt(network, addr string) error {
-	client, err := leasehold.Connect("redis://" + addr)
+func respond(request []string) error {
+	contender, url, names := request[0], request[1], request[3:]
+	length, err := time.ParseDuration(request[2] + "ms")
 	if err != nil {
 		return err
 	}
-	defer client.Close()
-	pool := redis.NewClient(&redis.Options{Addr: addr, PoolSize: 64}) // no goroutine waits for a connection
-	defer pool.Close()
-	contenders := [2]contender{withLeasehold(client), withRedsync(redsync.New(goredis.NewPool(pool)))}
-	for _, s := range scenarios {
-		row, err := compare(contenders, s)
-		if err != nil {
+	if clients[contender+url] == nil {
+		if clients[contender+url], err = connect(contender, url); err != nil {
 			return err
 		}
-		fmt.Printf("| %s | %s | %s |\n", network, s.title, row)
 	}
-	return nil
-}
 
-func withLeasehold(client *leasehold.Client) contender {
-	return func(ctx context.Context, name string) (func() error, error) {
-		hold, err := client.Lock(ctx, name)
-		return hold.Release, err
-	}
-}
-
-func withRedsync(locks *redsync.Redsync) contender {
-	return func(ctx context.Context, name string) (func() error, error) {
-		mutex := locks.NewMutex(name)
-		return func() error { _, err := mutex.Unlock(); return err }, mutex.LockContext(ctx)
-	}
-}
-
-// compare returns the medians of the rounds. The ratio is the median of each round's ratio.
-func compare(contenders [2]contender, s scenario) (string, error) {
-	var rates, waits [2][]float64
-	var ratios []float64
-	for round := -1; round < *rounds; round++ {
-		for turn := range 2 {
-			who, length := (round+turn)&1, *span
-			if round < 0 {
-				length /= 5
-			}
-			rate, wait, err := measure(contenders[who], s, length)
-			if err != nil {
-				return "", err
-			}
-			if round >= 0 { // the round before opens the connections
-				rates[who], waits[who] = append(rates[who], rate), append(waits[who], wait.Seconds()*1000)
-			}
-		}
-		if round >= 0 {
-			ratios = append(ratios, rates[0][round]/rates[1][round])
-		}
-	}
-	return fmt.Sprintf("%.0f | %.0f | %.2f | %.1f ms | %.1f ms",
-		median(rates[0]), median(rates[1]), median(ratios), median(waits[0]), median(waits[1])), nil
-}
-
-var runs int
-
-// measure acquires and releases for some time. A wait that is cut off by the end counts until then.
-func measure(acquire contender, s scenario, length time.Duration) (rate float64, longest time.Duration, err error) {
-	runs++ // new names, since a cancelled attempt of redsync may leave its key behind
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	time.AfterFunc(length, cancel)
-	cycles, waits, errs := make([]int, s.goroutines), make([]time.Duration, s.goroutines), make([]error, s.goroutines)
-	began := time.Now()
+	callers := make([][]hold, len(names))
+	errs := make([]error, len(names))
+	start := time.Now()
 	var group sync.WaitGroup
-	for n := range s.goroutines {
-		name := fmt.Sprintf("bench:%d:%d", runs, n%s.locks)
-		group.Go(func() { cycles[n], waits[n], errs[n] = cycle(ctx, acquire, name) })
+	for n, name := range names {
+		group.Go(func() { callers[n], errs[n] = cycle(clients[contender+url], name, start, length) })
 	}
-	<-ctx.Done()
-	elapsed := time.Since(began)
 	group.Wait()
-	for _, count := range cycles {
-		rate += float64(count) / elapsed.Seconds()
+
+	if err := errors.Join(errs...); err != nil {
+		return err
 	}
-	return rate, slices.Max(waits), errors.Join(errs...)
+	return json.NewEncoder(os.Stdout).Encode(callers)
 }
 
-func cycle(ctx context.Context, acquire contender, name string) (cycles int, longest time.Duration, err error) {
-	for ; ctx.Err() == nil; cycles++ {
-		began := time.Now()
-		release, err := acquire(ctx, name)
-		longest = max(longest, time.Since(began))
-		if err != nil && ctx.Err() != nil {
-			break
-		}
-		if err == nil {
-			err = release()
-		}
+func connect(contender, url string) (acquireFunc, error) {
+	if contender == "leasehold" {
+		client, err := leasehold.Connect(url)
+		return func(name string) (func() error, error) {
+			held, err := client.Lock(context.Background(), name)
+			return held.Release, err
+		}, err
+	}
+
+	// No goroutine waits for a connection, or gives up.
+	pool := redis.NewClient(&redis.Options{Addr: strings.TrimPrefix(url, "redis://"), PoolSize: 64})
+	locks := redsync.New(goredis.NewPool(pool))
+	return func(name string) (func() error, error) {
+		mutex := locks.NewMutex(name, redsync.WithTries(math.MaxInt))
+		return func() error { _, err := mutex.Unlock(); return err }, mutex.Lock()
+	}, nil
+}
+
+func cycle(acquire acquireFunc, name string, start time.Time, length time.Duration) ([]hold, error) {
+	holds := []hold{}
+	for requested := time.Since(start); requested < length; requested = time.Since(start) {
+		release, err := acquire(name)
 		if err != nil {
-			return cycles, longest, err
+			return nil, err
+		}
+		holds = append(holds, hold{requested, time.Since(start), time.Since(start)})
+		if err := release(); err != nil {
+			return nil, err
 		}
 	}
-	return cycles, longest, nil
-}
-
-func median(values []float64) float64 {
-	return slices.Sorted(slices.Values(values))[len(values)/2]
+	return holds, nil
 }

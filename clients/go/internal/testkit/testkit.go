@@ -1,4 +1,4 @@
-// Package testkit starts the servers of tests and benchmarks.
+// Package testkit starts the servers of tests.
 package testkit
 
 import (

@@ -26,10 +26,16 @@ test("the real binary runs from its installed package", async () => {
   assert.equal(await runModule(source, { cwd, env: { PATH: cwd } }), "bigint");
 });
 
-test("the benchmark reports all its ratios", async () => {
-  const table = await run(process.execPath, ["bench/redlock.mjs", "--rounds=1", "--seconds=0.5"]);
+test("the benchmark's worker reports the holds of each caller", async () => {
+  const { url } = await startRedis();
 
-  assert.equal(table.match(/: (met|MISSED) \|$/gm).length, 5);
+  for (const contender of ["leasehold", "redlock"]) {
+    const script = `echo ${contender} ${url} 3000 a b | "$0" bench/worker.mjs`;
+    const output = await run("sh", ["-c", script, process.execPath]);
+
+    const fieldCounts = JSON.parse(output.split("\n")[1]).map((holds) => holds[0].length);
+    assert.deepEqual(fieldCounts, [3, 3]);
+  }
 });
 
 test("holders never overlap while waits are cancelled and agents are killed", async () => {

@@ -2,14 +2,17 @@
 
 use super::{Locker, TTL};
 use crate::Error;
-use redis::Script;
 use redis::aio::MultiplexedConnection;
+use redis::{AsyncConnectionConfig, Script};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 /// Deletes the lock if it still has our id.
 pub const RELEASE: &str = include_str!("../lua/compare_and_delete.lua");
+
+/// The shortest interval that Tokio's timer allows.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Returns an id of 32 characters, the length of Leasehold's claim ids.
 pub fn unique_id() -> String {
@@ -23,12 +26,18 @@ pub struct Bare {
     release: Arc<Script>,
     key: String,
     id: String,
+    poll_interval: Duration,
 }
 
 /// Opens one connection for all tasks of the process.
-pub async fn connect(url: &str, keys: &[String]) -> Result<Vec<Bare>, Error> {
+pub async fn connect(
+    url: &str,
+    keys: &[String],
+    poll_interval: Duration,
+) -> Result<Vec<Bare>, Error> {
+    let config = AsyncConnectionConfig::new().set_response_timeout(None);
     let connection = redis::Client::open(url)?
-        .get_multiplexed_async_connection()
+        .get_multiplexed_async_connection_with_config(&config)
         .await?;
     let release = Arc::new(Script::new(RELEASE));
     let new_handle = |key: &String| Bare {
@@ -36,6 +45,7 @@ pub async fn connect(url: &str, keys: &[String]) -> Result<Vec<Bare>, Error> {
         release: Arc::clone(&release),
         key: key.clone(),
         id: String::new(),
+        poll_interval,
     };
     Ok(keys.iter().map(new_handle).collect())
 }
@@ -50,7 +60,7 @@ impl Locker for Bare {
             .arg("PX")
             .arg(TTL.as_millis() as u64);
         while !set.query_async::<bool>(&mut self.connection).await? {
-            tokio::time::sleep(Duration::from_millis(1)).await;
+            tokio::time::sleep(self.poll_interval).await;
         }
         Ok(0)
     }

@@ -59,8 +59,9 @@ pub struct Fifo {
 pub async fn connect(url: &str, keys: &[String]) -> Result<Vec<Fifo>, Error> {
     let waiters = Arc::new(Waiters::default());
     let listener = Arc::clone(&waiters);
-    let config =
-        AsyncConnectionConfig::new().set_push_sender(move |push: PushInfo| listener.on_push(&push));
+    let config = AsyncConnectionConfig::new()
+        .set_response_timeout(None)
+        .set_push_sender(move |push: PushInfo| listener.on_push(&push));
     let client = redis::Client::open(format!("{url}/?protocol=resp3"))?;
     let mut connection = client
         .get_multiplexed_async_connection_with_config(&config)

@@ -5,6 +5,8 @@
 
 pub mod bare;
 pub mod blpop;
+#[cfg(feature = "rivals")]
+pub mod etcd_lock;
 pub mod fifo;
 pub mod no_lock;
 pub mod ours;
@@ -12,6 +14,8 @@ pub mod poll;
 pub mod raw;
 #[cfg(feature = "rivals")]
 pub mod rslock;
+#[cfg(feature = "rivals")]
+pub mod sql;
 
 use crate::Error;
 use serde::{Deserialize, Serialize};
@@ -22,6 +26,9 @@ use std::time::Duration;
 
 /// The TTL of every contender's lock.
 pub const TTL: Duration = Duration::from_secs(30);
+
+/// How often a lock without notifications usually retries. This is the default of redis-py.
+pub const USUAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One task's handle to one lock.
 pub trait Locker: Send + 'static {

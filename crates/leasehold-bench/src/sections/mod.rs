@@ -1,10 +1,6 @@
 //! Measurements other than cycles: competing processes, idle waiters, long queues, memory and more.
 
 pub mod control;
-#[cfg(feature = "rivals")]
-pub mod databases;
-#[cfg(feature = "rivals")]
-mod etcd_lock;
 pub mod held;
 pub mod idle;
 pub mod memory;
@@ -44,8 +40,6 @@ pub const ALL: &[(&str, MeasureFn)] = &[
     ("redlock-crowd/cross", redlock::measure_crowd),
     #[cfg(feature = "rivals")]
     ("stores/cross", stores::measure),
-    #[cfg(feature = "rivals")]
-    (databases::NAME, databases::measure),
 ];
 
 /// A client process that executes one step at a time.

@@ -44,7 +44,7 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
             (false, Kind::Fifo) => 2,
             (false, _) => 5,
         };
-        for _ in 0..options.repeat.unwrap_or(repeats) {
+        for _ in 0..options.repeat.map_or(repeats, usize::from) {
             short.push(run(
                 server,
                 kind,

@@ -1,16 +1,16 @@
 //! Redlock with distant servers, with failed servers, and against the published algorithm.
 
 use super::{Section, row};
+use crate::delay::DelayProxy;
 use crate::server::Server;
 use crate::stats::{percentile, spread};
 use crate::thresholds::Check;
 use crate::{Error, Options, table};
 use leasehold::Client;
 use leasehold_testkit::crowd::{self, Cycle, contend, textbook_redlock};
-use leasehold_testkit::proxy::Proxy;
 use std::time::{Duration, Instant};
 
-const ONE_WAY_DELAY: Duration = Duration::from_millis(5);
+const DELAY: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Failure {
@@ -29,11 +29,13 @@ const CASES: [(&str, usize, Option<Failure>, usize); 6] = [
 ];
 
 /// Measures an uncontended acquire and release on distant servers.
-pub fn measure_distance(_: &mut Server, options: &Options) -> Result<Section, Error> {
+pub fn measure_distance(server: &mut Server, options: &Options) -> Result<Section, Error> {
+    let round_trip = DelayProxy::start(server.port(), DELAY)?.measure_round_trip()?;
     let mut section = Section {
         name: "redlock-distance/cross".into(),
-        intro: "An uncontended acquire and release on servers that are 5 ms away in each direction. The best p50 of all repetitions."
-            .into(),
+        intro: format!(
+            "An uncontended acquire and release across a round trip of {round_trip:.1?}. The best p50 of all repetitions."
+        ),
         rows: vec![row(["servers", "p50", "×", "of"])],
         ..Section::default()
     };
@@ -70,10 +72,10 @@ fn median_cycle(count: usize, failure: Option<Failure>, options: &Options) -> Re
     let mut servers = (0..count)
         .map(|_| Server::start())
         .collect::<Result<Vec<Server>, Error>>()?;
-    let proxies: Vec<Proxy> = servers
+    let proxies = servers
         .iter()
-        .map(|server| Proxy::for_port(server.port()))
-        .collect();
+        .map(|server| DelayProxy::start(server.port(), DELAY))
+        .collect::<Result<Vec<_>, _>>()?;
     let hosts: Vec<String> = proxies
         .iter()
         .map(|proxy| format!("127.0.0.1:{}", proxy.port()))
@@ -86,9 +88,6 @@ fn median_cycle(count: usize, failure: Option<Failure>, options: &Options) -> Re
         .build()?;
     runtime.block_on(async {
         let lock = Client::connect(&url).await?.mutex("a")?;
-        proxies
-            .iter()
-            .for_each(|proxy| proxy.set_delay(ONE_WAY_DELAY));
         lock.acquire().await?.release().await?;
         let minority = (count - 1) / 2;
         match failure {

@@ -87,7 +87,7 @@ fn measure_waits(
         (false, _) => (5, 1_000),
     };
     let mut waits = Vec::new();
-    for _ in 0..options.repeat.unwrap_or(repeats) {
+    for _ in 0..options.repeat.map_or(repeats, usize::from) {
         let outcome = run(
             server,
             Kind::Ours,

@@ -1,12 +1,12 @@
 //! How many round trips it takes to acquire a free set of locks.
 
 use super::{Section, row};
+use crate::delay::DelayProxy;
 use crate::server::Server;
 use crate::thresholds::Check;
 use crate::worker::new_runtime;
 use crate::{Error, Options, table};
 use leasehold::Client;
-use leasehold_testkit::proxy::Proxy;
 use std::time::{Duration, Instant};
 
 pub const NAME: &str = "sets/cross";
@@ -14,24 +14,31 @@ pub const NAME: &str = "sets/cross";
 const SET_SIZE: usize = 100;
 
 /// Long enough that the work of the client and the server hardly counts.
-const ONE_WAY_DELAY: Duration = Duration::from_millis(100);
+const DELAY: Duration = Duration::from_millis(200);
 
 /// Measures each store behind a proxy that adds latency.
 pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error> {
     let mut section = Section {
         name: NAME.into(),
         intro: format!(
-            "The time to acquire a free set of {SET_SIZE} locks, in round trips of {:?}. The slowest of all repetitions.",
-            ONE_WAY_DELAY * 2
+            "The time to acquire a free set of {SET_SIZE} locks. The slowest of all repetitions."
         ),
-        rows: vec![row(["store", "round trips"])],
+        rows: vec![row(["store", "round trip", "round trips"])],
         ..Section::default()
     };
     let runtime = new_runtime(options.workers)?;
     let mut add_store = |store: &str, url: &str, port: u16, limit: f64| {
-        let round_trips = runtime.block_on(count_round_trips(url, port, options))?;
+        let proxy = DelayProxy::start(port, DELAY)?;
+        let round_trip = proxy.measure_round_trip()?;
+        let slowest = runtime.block_on(slowest_acquire(&proxy.reroute(url), options))?;
+        let round_trips = slowest.div_duration_f64(round_trip);
+
         let text = table::number(round_trips);
-        section.rows.push(row([store, &text]));
+        section.rows.push(row([
+            store,
+            &table::time(round_trip.as_nanos() as f64),
+            &text,
+        ]));
         section.checks.push(Check::new(
             format!("round trips for a set of {SET_SIZE} locks on {store}"),
             format!("≤ {limit}"),
@@ -57,10 +64,8 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Error>
     Ok(section)
 }
 
-async fn count_round_trips(url: &str, port: u16, options: &Options) -> Result<f64, Error> {
-    let proxy = Proxy::for_port(port);
-    let url = url.replace(&format!(":{port}"), &format!(":{}", proxy.port()));
-    let client = Client::connect(&url).await?;
+async fn slowest_acquire(url: &str, options: &Options) -> Result<Duration, Error> {
+    let client = Client::connect(url).await?;
     let set = client.lock_all((0..SET_SIZE).map(|n| format!("item:{n}")))?;
 
     // This opens all of the client's connections.
@@ -68,15 +73,13 @@ async fn count_round_trips(url: &str, port: u16, options: &Options) -> Result<f6
 
     let mut slowest = Duration::ZERO;
     for _ in 0..options.repeats() {
-        proxy.set_delay(ONE_WAY_DELAY);
         let started = Instant::now();
         let guards = set.acquire().await?;
         slowest = slowest.max(started.elapsed());
 
-        proxy.set_delay(Duration::ZERO);
         guards.release().await?;
     }
 
     client.shutdown().await;
-    Ok(slowest.div_duration_f64(ONE_WAY_DELAY * 2))
+    Ok(slowest)
 }

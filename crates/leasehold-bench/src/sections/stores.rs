@@ -1,14 +1,15 @@
 //! Leasehold on other stores, compared with each store's native lock.
 
-use super::etcd_lock::EtcdLock;
 use super::zookeeper_lock::ZookeeperLock;
 use super::{Section, row};
+use crate::contenders::Locker;
+use crate::contenders::etcd_lock::EtcdLock;
+use crate::contenders::sql::SqlLock;
 use crate::server::Server;
 use crate::stats::{percentile, spread};
 use crate::thresholds::Check;
 use crate::{Error, Options, table};
 use leasehold::Client;
-use mysql_async::prelude::Queryable;
 use std::time::{Duration, Instant};
 
 const CONTENDING_CLIENTS: usize = 16;
@@ -39,18 +40,18 @@ pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Error> {
         .build()?;
     runtime.block_on(async {
         let server = leasehold_testkit::postgres::PostgresServer::start();
-        let mut native = NativeLock::postgres(&server.url()).await?;
+        let mut native = NativeLock::Postgres(SqlLock::native(&server.url(), "a").await?);
         let stats = compare(&mut native, &server.url(), options).await?;
         add_results(&mut section, &native, &stats);
         drop(server);
         let server = leasehold_testkit::mysql::MysqlServer::start();
         server.query("CREATE DATABASE app");
-        let mut native = NativeLock::Mysql(mysql_async::Conn::from_url(server.url("app")).await?);
+        let mut native = NativeLock::Mysql(SqlLock::native(&server.url("app"), "a").await?);
         let stats = compare(&mut native, &server.url("app"), options).await?;
         add_results(&mut section, &native, &stats);
         drop(server);
         let server = leasehold_testkit::etcd::EtcdServer::start();
-        let mut native = NativeLock::Etcd(EtcdLock::connect(server.port()).await?);
+        let mut native = NativeLock::Etcd(EtcdLock::connect(&server.url(), "a").await?);
         let stats = compare(&mut native, &server.url(), options).await?;
         add_results(&mut section, &native, &stats);
         drop(server);
@@ -63,22 +64,13 @@ pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Error> {
 }
 
 enum NativeLock {
-    Postgres(tokio_postgres::Client, [tokio_postgres::Statement; 2]),
-    Mysql(mysql_async::Conn),
+    Postgres(SqlLock),
+    Mysql(SqlLock),
     Etcd(EtcdLock),
     Zookeeper(ZookeeperLock),
 }
 
 impl NativeLock {
-    async fn postgres(url: &str) -> Result<NativeLock, Error> {
-        let (client, connection) = tokio_postgres::connect(url, tokio_postgres::NoTls).await?;
-        tokio::spawn(connection);
-        let lock = "SELECT pg_advisory_lock(7)";
-        let unlock = "SELECT pg_advisory_unlock(7)";
-        let statements = [client.prepare(lock).await?, client.prepare(unlock).await?];
-        Ok(NativeLock::Postgres(client, statements))
-    }
-
     /// Returns the name of the store, and that of this lock in the store's documentation.
     fn names(&self) -> [&'static str; 2] {
         match self {
@@ -96,15 +88,14 @@ impl NativeLock {
 
     async fn lock_and_release(&mut self) -> Result<(), Error> {
         match self {
-            NativeLock::Postgres(client, statements) => {
-                client.execute(&statements[0], &[]).await?;
-                client.execute(&statements[1], &[]).await?;
+            NativeLock::Postgres(lock) | NativeLock::Mysql(lock) => {
+                lock.acquire().await?;
+                lock.release().await?;
             }
-            NativeLock::Mysql(conn) => {
-                conn.query_drop("DO GET_LOCK('a', 10)").await?;
-                conn.query_drop("DO RELEASE_LOCK('a')").await?;
+            NativeLock::Etcd(lock) => {
+                lock.acquire().await?;
+                lock.release().await?;
             }
-            NativeLock::Etcd(lock) => lock.lock_and_release().await?,
             NativeLock::Zookeeper(lock) => lock.lock_and_release().await?,
         }
         Ok(())

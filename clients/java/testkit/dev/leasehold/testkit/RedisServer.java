@@ -10,7 +10,7 @@ import java.util.ArrayList;
 import java.util.List;
 import org.jspecify.annotations.Nullable;
 
-/** A Redis server on loopback, from the PATH. All Java tests and benchmarks start theirs here. */
+/** A Redis server on loopback, from the PATH. All Java tests start theirs here. */
 public record RedisServer(Process process, int port) implements AutoCloseable {
   private static @Nullable RedisServer shared;
 

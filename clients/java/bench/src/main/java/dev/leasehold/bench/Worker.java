@@ -19,15 +19,16 @@ import org.redisson.Redisson;
 import org.redisson.config.Config;
 
 /**
- * A JVM that locks and unlocks on command, with the default settings of both libraries. It reads
- * lines of {@code CONTENDER URL THREADS SHARED MILLIS}, and responds to each with cycles per
- * second.
+ * Takes locks with Leasehold or Redisson for {@code cargo xtask bench}, with the default settings
+ * of both. The protocol is described in crates/leasehold-bench/src/comparisons/workers.rs.
  */
 final class Worker {
   private final ExecutorService pool = Executors.newCachedThreadPool();
   private final Map<String, Function<String, Lock>> clients = new HashMap<>();
 
   public static void main(String[] args) throws Exception {
+    System.out.println("Redisson " + Redisson.class.getPackage().getImplementationVersion());
+
     Worker worker = new Worker();
     BufferedReader commands = new BufferedReader(new InputStreamReader(System.in, UTF_8));
     try {
@@ -42,39 +43,36 @@ final class Worker {
     System.exit(0);
   }
 
-  private double run(String[] command) throws Exception {
+  private String run(String[] command) throws Exception {
     Function<String, Lock> client =
         clients.computeIfAbsent(command[0] + command[1], key -> connect(command[0], command[1]));
-    boolean shared = Boolean.parseBoolean(command[3]);
-    long start = System.nanoTime();
-    long end = start + Long.parseLong(command[4]) * 1_000_000;
-    List<Callable<Long>> loops = new ArrayList<>();
-    for (int i = 0; i < Integer.parseInt(command[2]); i++) {
-      Lock lock = client.apply(shared ? "shared" : ProcessHandle.current().pid() + ":" + i);
-      loops.add(() -> cyclesUntil(end, lock));
+    long end = System.nanoTime() + Long.parseLong(command[2]) * 1_000_000;
+    List<Callable<List<List<Long>>>> loops = new ArrayList<>();
+    for (int i = 3; i < command.length; i++) {
+      Lock lock = client.apply(command[i]);
+      loops.add(() -> cycleUntil(end, lock));
     }
 
-    long cycles = 0;
-    for (Future<Long> loop : pool.invokeAll(loops)) {
-      cycles += loop.get();
+    List<List<List<Long>>> callers = new ArrayList<>();
+    for (Future<List<List<Long>>> loop : pool.invokeAll(loops)) {
+      callers.add(loop.get());
     }
 
-    return cycles * 1e9 / (end - start);
+    // Lists of numbers print as JSON.
+    return callers.toString();
   }
 
-  /** Counts only the cycles that complete in time, so that a straggler distorts nothing. */
-  private static long cyclesUntil(long end, Lock lock) {
-    for (long cycles = 0; ; cycles++) {
+  private static List<List<Long>> cycleUntil(long end, Lock lock) {
+    List<List<Long>> holds = new ArrayList<>();
+    for (long requested = System.nanoTime(); end - requested > 0; requested = System.nanoTime()) {
       lock.lock();
       try {
-        // The critical section is empty.
+        holds.add(List.of(requested, System.nanoTime(), System.nanoTime()));
       } finally {
         lock.unlock();
       }
-      if (System.nanoTime() - end > 0) {
-        return cycles;
-      }
     }
+    return holds;
   }
 
   private static Function<String, Lock> connect(String contender, String url) {

@@ -1,5 +1,6 @@
 //! A minimal gRPC client for etcd's native lock service.
 
+use super::Locker;
 use crate::Error;
 use prost::Message;
 use tonic::client::Grpc;
@@ -42,19 +43,27 @@ struct UnlockRequest {
 #[derive(Clone, PartialEq, Message)]
 struct UnlockResponse {}
 
-/// A client of the lock service, with one lease for all its locks.
+/// One task's lock, with one lease for all its holds.
 pub struct EtcdLock {
     channel: Channel,
+    name: String,
+    /// The key of the current hold.
+    key: Vec<u8>,
     lease: i64,
 }
 
 impl EtcdLock {
-    pub async fn connect(port: u16) -> Result<EtcdLock, Error> {
-        let channel = Endpoint::from_shared(format!("http://127.0.0.1:{port}"))?
+    pub async fn connect(url: &str, name: &str) -> Result<EtcdLock, Error> {
+        let channel = Endpoint::from_shared(url.replace("etcd://", "http://"))?
             .tcp_nodelay(true)
             .connect()
             .await?;
-        let mut lock = EtcdLock { channel, lease: 0 };
+        let mut lock = EtcdLock {
+            channel,
+            name: name.to_owned(),
+            key: Vec::new(),
+            lease: 0,
+        };
         let lease: LeaseResponse = lock
             .call(
                 "/etcdserverpb.Lease/LeaseGrant",
@@ -63,18 +72,6 @@ impl EtcdLock {
             .await?;
         lock.lease = lease.id;
         Ok(lock)
-    }
-
-    pub async fn lock_and_release(&self) -> Result<(), Error> {
-        let request = LockRequest {
-            name: "a".into(),
-            lease: self.lease,
-        };
-        let locked: LockResponse = self.call("/v3lockpb.Lock/Lock", request).await?;
-        let _: UnlockResponse = self
-            .call("/v3lockpb.Lock/Unlock", UnlockRequest { key: locked.key })
-            .await?;
-        Ok(())
     }
 
     async fn call<Q: Message + 'static, R: Message + Default + 'static>(
@@ -92,5 +89,25 @@ impl EtcdLock {
             )
             .await?;
         Ok(reply.into_inner())
+    }
+}
+
+impl Locker for EtcdLock {
+    async fn acquire(&mut self) -> Result<u64, Error> {
+        let request = LockRequest {
+            name: self.name.clone(),
+            lease: self.lease,
+        };
+        let locked: LockResponse = self.call("/v3lockpb.Lock/Lock", request).await?;
+        self.key = locked.key;
+        Ok(0)
+    }
+
+    async fn release(&mut self) -> Result<(), Error> {
+        let request = UnlockRequest {
+            key: std::mem::take(&mut self.key),
+        };
+        let _: UnlockResponse = self.call("/v3lockpb.Lock/Unlock", request).await?;
+        Ok(())
     }
 }

@@ -1,0 +1,60 @@
+//! Saves each benchmark's results under `target/bench`, so that one can be measured again alone.
+
+use crate::comparisons::results::Measurement;
+use crate::{Error, Options, system};
+use std::fs;
+use std::path::PathBuf;
+
+/// The folder with the latest results.
+pub struct Archive {
+    folder: PathBuf,
+    /// Where the benchmark page goes.
+    pub manual: PathBuf,
+}
+
+impl Archive {
+    /// A quick run or a debug build has a folder of its own, and never reaches the manual.
+    pub fn open(options: &Options) -> Result<Archive, Error> {
+        let is_draft = options.quick || cfg!(debug_assertions);
+        let folder = system::in_target(if is_draft { "bench/draft" } else { "bench" });
+        fs::create_dir_all(&folder)?;
+
+        let manual = if is_draft {
+            folder.clone()
+        } else {
+            "docs".into()
+        };
+        Ok(Archive { folder, manual })
+    }
+
+    /// Prints `text`, and saves it.
+    pub fn report(&self, name: &str, text: &str) -> Result<(), Error> {
+        print!("{text}");
+        Ok(fs::write(self.path(name, "txt"), text)?)
+    }
+
+    pub fn save(&self, measurement: &Measurement) -> Result<(), Error> {
+        let json = serde_json::to_string_pretty(measurement)?;
+        Ok(fs::write(self.path(&measurement.name, "json"), json)?)
+    }
+
+    /// Returns `None` if the results are missing, or have another format.
+    pub fn load(&self, name: &str) -> Option<Measurement> {
+        serde_json::from_slice(&fs::read(self.path(name, "json")).ok()?).ok()
+    }
+
+    pub fn remove(&self, name: &str) -> Result<(), Error> {
+        for path in [self.path(name, "json"), self.path(name, "txt")] {
+            if path.exists() {
+                fs::remove_file(path)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn path(&self, name: &str, extension: &str) -> PathBuf {
+        self.folder
+            .join(name.replace('/', "-"))
+            .with_extension(extension)
+    }
+}

@@ -1,0 +1,247 @@
+//! What the comparisons measure, and the project's targets for them.
+//!
+//! The durations are chosen so that the benchmark page takes about eight minutes.
+
+use super::languages::Language;
+use super::stores::{Commits, Store};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// Long enough that round trips count more than the CPU time of 32 processes on one machine.
+const SALE_DELAY: Duration = Duration::from_millis(4);
+const SALE_HOLD: Duration = Duration::from_millis(2);
+/// The processes of each sale, and its milliseconds. A longer queue needs longer to go round.
+const SALE_SIZES: [(usize, u64); 3] = [(2, 800), (8, 1_600), (32, 3_000)];
+
+/// A round trip within one data centre.
+const CLIENT_DELAY: Duration = Duration::from_micros(500);
+
+/// The most locks of any case.
+pub const MAX_LOCKS: usize = 64;
+
+/// Leasehold in one language against its peers on one server.
+#[derive(Clone, Debug)]
+pub struct Comparison {
+    pub name: String,
+    pub store: Store,
+    pub commits: Commits,
+    pub language: Language,
+    pub peers: Vec<Contender>,
+    /// How long each caller holds its lock. Only the Rust worker supports this.
+    pub hold: Duration,
+    pub shares_agent: bool,
+    pub cases: Vec<Case>,
+}
+
+/// One workload.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Case {
+    pub processes: usize,
+    /// Callers per process.
+    pub callers: usize,
+    /// True if all callers share one lock. Otherwise each has its own, and there is one process.
+    pub one_lock: bool,
+    /// What the proxy adds to a round trip. Without it, clients connect directly.
+    pub delay: Option<Duration>,
+    pub duration: Duration,
+    pub target: Option<Target>,
+}
+
+/// A goal for Leasehold. Ratios refer to the first peer.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Target {
+    IdleRoundTrips(f64),
+    HoldRatio(f64),
+    HandOffRatio(f64),
+}
+
+/// A lock implementation. Its serialized name is part of the workers' protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Contender {
+    Leasehold,
+    /// The usual Redis lock of the worker's language.
+    Library,
+    PolledKey,
+    LuaQueue,
+    PolledTable,
+    AdvisoryLock,
+    GetLock,
+    LockService,
+}
+
+/// The comparisons of the benchmark page.
+pub fn on_page() -> Vec<Comparison> {
+    use Contender::{AdvisoryLock, GetLock, LockService, LuaQueue, PolledKey, PolledTable};
+    vec![
+        sale(Store::Redis, &[PolledKey, LuaQueue], 1.5),
+        sale(Store::Postgres, &[PolledTable, AdvisoryLock], 3.5),
+        sale(Store::Mariadb, &[PolledTable, GetLock], 4.5),
+        sale(Store::Etcd, &[LockService], 4.0),
+        client(Language::Rust, [Some(0.85), Some(1.15), None]),
+        client(Language::Python, [Some(0.8), Some(2.0), None]),
+        client(Language::Java, [Some(0.9), Some(2.5), Some(3.0)]),
+        client(Language::Node, [Some(0.5), Some(1.2), Some(2.0)]),
+        client(Language::Go, [None; 3]),
+        // Advisory locks write nothing, whereas each of our holds logs and flushes two updates.
+        durable(Store::Postgres, AdvisoryLock, Some(0.5)),
+        durable(Store::Mariadb, GetLock, None),
+        durable(Store::Etcd, LockService, None),
+    ]
+}
+
+/// The comparisons that only the terminal shows.
+pub fn others() -> Vec<Comparison> {
+    let shared_agent = Comparison {
+        name: "shared-agent/python".into(),
+        shares_agent: true,
+        cases: vec![Case {
+            duration: Duration::from_secs(2),
+            target: Some(Target::HandOffRatio(1.3)),
+            ..Case::one_lock(8, 1)
+        }],
+        ..client(Language::Python, [None; 3])
+    };
+    let jvms = Comparison {
+        name: "jvms/java".into(),
+        cases: near_and_far(&[
+            Case::own_locks(16).min_ratio(Some(1.8)),
+            Case::one_lock(4, 1).min_ratio(Some(1.3)),
+        ]),
+        ..client(Language::Java, [None; 3])
+    };
+    let slow_commits = Comparison {
+        name: "slow-commits/postgres".into(),
+        commits: Commits::Slow,
+        cases: vec![Case::own_locks(MAX_LOCKS).min_ratio(Some(0.8))],
+        ..durable(Store::Postgres, Contender::PolledTable, None)
+    };
+    vec![shared_agent, jvms, slow_commits]
+}
+
+fn sale(store: Store, peers: &[Contender], max_idle: f64) -> Comparison {
+    let cases = SALE_SIZES.map(|(processes, millis)| Case {
+        delay: Some(SALE_DELAY),
+        duration: Duration::from_millis(millis),
+        target: (processes > 2).then_some(Target::IdleRoundTrips(max_idle)),
+        ..Case::one_lock(processes, 1)
+    });
+    Comparison {
+        hold: SALE_HOLD,
+        ..Comparison::new(&format!("sale/{store:?}"), store, peers, &cases)
+    }
+}
+
+fn client(language: Language, min_ratios: [Option<f64>; 3]) -> Comparison {
+    let [alone, own_locks, one_lock] = min_ratios;
+    let cases = near_and_far(&[
+        Case::own_locks(1).min_ratio(alone),
+        Case::own_locks(MAX_LOCKS).min_ratio(own_locks),
+        Case::one_lock(1, 16).min_ratio(one_lock),
+    ]);
+    let name = format!("clients/{language:?}");
+    Comparison {
+        language,
+        ..Comparison::new(&name, Store::Redis, &[Contender::Library], &cases)
+    }
+}
+
+/// Returns `cases`, and then each of them through the proxy.
+fn near_and_far(cases: &[Case]) -> Vec<Case> {
+    let far = cases.iter().map(|case| Case {
+        delay: Some(CLIENT_DELAY),
+        target: None,
+        ..*case
+    });
+    cases.iter().copied().chain(far).collect()
+}
+
+fn durable(store: Store, peer: Contender, min_ratio: Option<f64>) -> Comparison {
+    let cases = [
+        Case::own_locks(1),
+        Case::own_locks(MAX_LOCKS).min_ratio(min_ratio),
+        Case::one_lock(4, 1),
+    ];
+    Comparison {
+        commits: Commits::Flushed,
+        ..Comparison::new(&format!("durable/{store:?}"), store, &[peer], &cases)
+    }
+}
+
+impl Comparison {
+    fn new(name: &str, store: Store, peers: &[Contender], cases: &[Case]) -> Comparison {
+        Comparison {
+            name: name.to_lowercase(),
+            store,
+            commits: Commits::Buffered,
+            language: Language::Rust,
+            peers: peers.to_vec(),
+            hold: Duration::ZERO,
+            shares_agent: false,
+            cases: cases.to_vec(),
+        }
+    }
+
+    /// Returns Leasehold, and then its peers.
+    pub fn contenders(&self) -> Vec<Contender> {
+        [&[Contender::Leasehold], &self.peers[..]].concat()
+    }
+}
+
+impl Case {
+    pub fn one_lock(processes: usize, callers: usize) -> Case {
+        Case {
+            processes,
+            callers,
+            one_lock: true,
+            delay: None,
+            duration: Duration::from_millis(600),
+            target: None,
+        }
+    }
+
+    pub fn own_locks(callers: usize) -> Case {
+        Case {
+            one_lock: false,
+            ..Case::one_lock(1, callers)
+        }
+    }
+
+    fn min_ratio(self, min: Option<f64>) -> Case {
+        Case {
+            target: min.map(Target::HoldRatio),
+            ..self
+        }
+    }
+
+    pub fn label(&self) -> String {
+        match (self.processes, self.callers) {
+            (1, 1) => "1 caller".into(),
+            (1, callers) if self.one_lock => format!("{callers} callers, one lock"),
+            (1, callers) => format!("{callers} callers, own locks"),
+            (processes, _) => format!("{processes} processes, one lock"),
+        }
+    }
+
+    /// Returns the lock of each caller in a process.
+    pub fn names(&self) -> Vec<String> {
+        let name = |caller| format!("item:{}", if self.one_lock { 0 } else { caller });
+        (0..self.callers).map(name).collect()
+    }
+}
+
+impl Contender {
+    /// `library` is what the worker calls [`Contender::Library`].
+    pub fn label(self, library: &str) -> &str {
+        match self {
+            Contender::Leasehold => "Leasehold",
+            Contender::Library => library,
+            Contender::PolledKey => "polled key",
+            Contender::LuaQueue => "Lua queue",
+            Contender::PolledTable => "polled table",
+            Contender::AdvisoryLock => "advisory lock",
+            Contender::GetLock => "GET_LOCK",
+            Contender::LockService => "lock service",
+        }
+    }
+}

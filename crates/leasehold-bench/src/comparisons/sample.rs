@@ -1,0 +1,148 @@
+//! Checks the holds of one run, and reduces them to its figures.
+
+use super::plan::Case;
+use crate::record::Record;
+use crate::stats::jain_index;
+use crate::{Error, check};
+use serde::{Deserialize, Serialize};
+
+/// One hold, as a worker reports it.
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub struct Hold {
+    requested: u64,
+    granted: u64,
+    released: u64,
+    #[serde(default)]
+    token: u64,
+}
+
+/// The figures of one run. Rates are per second, and times in nanoseconds.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Sample {
+    pub holds: f64,
+    /// The longest wait. One that outlasts the run counts until its end.
+    pub longest_wait: f64,
+    /// Jain's fairness index.
+    pub fairness: f64,
+    /// On one lock: the grants to another caller than the previous holder.
+    pub hand_offs: f64,
+    /// On one lock: the mean time between two holds.
+    pub idle: f64,
+}
+
+impl Sample {
+    /// Fails if two holds of a lock overlap, or its tokens do not increase.
+    pub fn from_holds(callers: &[Vec<Hold>], case: &Case) -> Result<Sample, Error> {
+        let by_caller: Vec<Vec<Record>> = (0..)
+            .zip(callers)
+            .map(|(task, holds)| to_records(task, holds))
+            .collect();
+        let mut all = by_caller.concat();
+        all.sort_by_key(|record| (record.start, record.end));
+
+        let locks = if case.one_lock {
+            std::slice::from_ref(&all)
+        } else {
+            &by_caller
+        };
+        if let Some(violation) = locks
+            .iter()
+            .flat_map(|holds| check::find_violations(holds))
+            .next()
+        {
+            return Err(format!("VIOLATION: {violation}").into());
+        }
+
+        let start = all.iter().map(|record| record.queued).min().unwrap_or(0);
+        let length = u64::try_from(case.duration.as_nanos())?;
+        let end = start + length;
+        let waits = all
+            .iter()
+            .map(|record| record.start.min(end).saturating_sub(record.queued));
+        let longest_wait = waits.max().unwrap_or(0);
+
+        // The callers are still arriving during the first fifth.
+        let window = start + length / 5..end;
+        all.retain(|record| window.contains(&record.start));
+        let window_ns = (window.end - window.start) as f64;
+        let held: u64 = all
+            .iter()
+            .map(|record| record.end.min(end) - record.start)
+            .sum();
+        let hand_offs = all.windows(2).filter(|pair| pair[0].task != pair[1].task);
+        let mut shares = vec![0; callers.len()];
+        for record in &all {
+            shares[record.task as usize] += 1;
+        }
+
+        Ok(Sample {
+            holds: all.len() as f64 * 1e9 / window_ns,
+            longest_wait: longest_wait as f64,
+            fairness: jain_index(&shares),
+            hand_offs: hand_offs.count() as f64 * 1e9 / window_ns,
+            idle: (window_ns - held as f64) / all.len().max(1) as f64,
+        })
+    }
+}
+
+fn to_records(task: u64, holds: &[Hold]) -> Vec<Record> {
+    let to_record = |hold: &Hold| Record {
+        task,
+        queued: hold.requested,
+        start: hold.granted,
+        end: hold.released,
+        token: hold.token,
+    };
+    holds.iter().map(to_record).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    fn sample(response: &str, mut case: Case) -> Result<Sample, Error> {
+        case.duration = Duration::from_nanos(1_000);
+        Sample::from_holds(&serde_json::from_str::<Vec<Vec<Hold>>>(response)?, &case)
+    }
+
+    #[test]
+    fn overlap_fails_only_on_a_shared_lock() {
+        let response = "[[[0, 10, 30]], [[0, 20, 40]]]";
+
+        let error = sample(response, Case::one_lock(2, 1)).unwrap_err();
+
+        assert!(error.to_string().contains("overlapped"));
+        assert!(sample(response, Case::own_locks(2)).is_ok());
+    }
+
+    #[test]
+    fn falling_token_fails() {
+        let error = sample("[[[0, 1, 2, 8]], [[0, 3, 4, 7]]]", Case::one_lock(2, 1)).unwrap_err();
+
+        assert!(error.to_string().contains("token 7 was granted after 8"));
+    }
+
+    #[test]
+    fn rates_leave_out_the_start_and_the_stragglers() {
+        let response = "[[[0, 10, 110], [110, 600, 700]], [[0, 200, 300], [300, 1000, 1100]]]";
+
+        let sample = sample(response, Case::one_lock(2, 1)).unwrap();
+
+        assert_eq!(
+            [sample.holds, sample.hand_offs, sample.idle],
+            [2.5e6, 1.25e6, 300.0]
+        );
+    }
+
+    #[test]
+    fn starved_caller_waits_until_the_end_of_the_run() {
+        let sample = sample(
+            "[[[0, 300, 400]], [[50, 5000, 5100]]]",
+            Case::one_lock(2, 1),
+        )
+        .unwrap();
+
+        assert_eq!([sample.longest_wait, sample.fairness], [950.0, 0.5]);
+    }
+}

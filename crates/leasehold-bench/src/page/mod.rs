@@ -1,0 +1,297 @@
+//! Writes the manual's benchmark page: a template, filled with the results of the comparisons.
+
+mod chart;
+
+use crate::comparisons::results::{CaseRuns, FIRST_PEER, Measurement, OURS};
+use crate::stats::{median, spread};
+use crate::{Error, table};
+use std::fs;
+use std::path::Path;
+
+/// The index of the sale that the headline and the chart show: eight processes.
+const HEADLINE_CASE: usize = 1;
+
+/// Writes the page and its chart into the folder `manual`. `all` follows `plan::on_page`.
+pub fn write(all: &[Measurement], manual: &Path) -> Result<(), Error> {
+    let chart = chart::draw(&named(all, "sale/"), HEADLINE_CASE)?;
+    for (folder, file, text) in [
+        ("pictures", "hot-lock.svg", chart),
+        ("reference", "benchmarks.md", render(all)),
+    ] {
+        let folder = manual.join(folder);
+        fs::create_dir_all(&folder)?;
+        fs::write(folder.join(file), text)?;
+        println!("wrote {}", folder.join(file).display());
+    }
+    Ok(())
+}
+
+fn render(all: &[Measurement]) -> String {
+    let sales = named(all, "sale/");
+    let round_trips = sales
+        .iter()
+        .flat_map(|sale| &sale.cases)
+        .map(CaseRuns::round_trip);
+    let round_trip = millis(median(round_trips));
+    let fields = [
+        ("{headline}", headline(sales[0], &round_trip)),
+        ("{lowest}", lowest_ratio(all)),
+        ("{sale_round_trip}", round_trip),
+        (
+            "{sale_seconds}",
+            per_case(sales[0], |runs| {
+                runs.case.duration.as_secs_f64().to_string()
+            }),
+        ),
+        ("{sale}", sale_table(&sales)),
+        ("{clients}", client_table(&named(all, "clients/"))),
+        ("{durable}", durable_table(&named(all, "durable/"))),
+        (
+            "{rounds}",
+            distinct(all, " or ", |one| one.cases[0].rounds.len().to_string()),
+        ),
+        (
+            "{date}",
+            distinct(all, " and ", |one| one.conditions.date.clone()),
+        ),
+        (
+            "{machine}",
+            distinct(all, " and ", |one| one.conditions.machine.clone()),
+        ),
+        (
+            "{build}",
+            distinct(all, ", and in part ", |one| one.conditions.build.clone()),
+        ),
+        ("{servers}", distinct(all, ", ", Measurement::server)),
+    ];
+
+    let mut page = include_str!("benchmarks.md.in").to_owned();
+    for (placeholder, text) in fields {
+        page = page.replace(placeholder, &text);
+    }
+    page
+}
+
+fn named<'a>(all: &'a [Measurement], prefix: &str) -> Vec<&'a Measurement> {
+    all.iter()
+        .filter(|one| one.name.starts_with(prefix))
+        .collect()
+}
+
+/// Lists each value once. They differ if a comparison was measured again later.
+fn distinct(all: &[Measurement], separator: &str, value: fn(&Measurement) -> String) -> String {
+    let mut values = Vec::new();
+    for text in all.iter().map(value) {
+        if !values.contains(&text) {
+            values.push(text);
+        }
+    }
+    values.join(separator)
+}
+
+fn headline(redis: &Measurement, round_trip: &str) -> String {
+    let runs = &redis.cases[HEADLINE_CASE];
+    format!(
+        "When eight processes share one Redis lock across a round trip of {round_trip}, Leasehold grants it {:.0} times \
+         per second, which is {} times the rate of a polled `SET NX` lock. The longest wait is {}, against {}.",
+        runs.median(OURS, |sample| sample.holds),
+        two_digits(hold_ratio(runs, FIRST_PEER)),
+        millis(runs.median(OURS, |sample| sample.longest_wait)),
+        millis(runs.median(FIRST_PEER, |sample| sample.longest_wait)),
+    )
+}
+
+fn lowest_ratio(all: &[Measurement]) -> String {
+    let mut lowest = f64::INFINITY;
+    let mut sentence = String::new();
+    for one in all {
+        for runs in &one.cases {
+            for (peer, name) in one.contenders.iter().enumerate().skip(FIRST_PEER) {
+                if hold_ratio(runs, peer) < lowest {
+                    lowest = hold_ratio(runs, peer);
+                    sentence = format!(
+                        "The lowest is {}, against {}'s {name} ({}).",
+                        two_digits(lowest),
+                        one.store.label(),
+                        runs.case.label()
+                    );
+                }
+            }
+        }
+    }
+    sentence
+}
+
+fn sale_table(sales: &[&Measurement]) -> String {
+    let mut rows = header(&[
+        "Lock",
+        "Holds per second",
+        "Leasehold's ratio",
+        "Idle round trips",
+        "Longest wait, ms",
+    ]);
+    for sale in sales {
+        for (index, name) in sale.contenders.iter().enumerate() {
+            let mut label = format!("{}: {name}", sale.store.label());
+            let mut ratios = String::new();
+            if index == OURS {
+                label = format!("**{label}**");
+            } else {
+                ratios = per_case(sale, |runs| two_digits(hold_ratio(runs, index)));
+            }
+
+            rows.push(vec![
+                label,
+                per_case(sale, |runs| {
+                    two_digits(runs.median(index, |sample| sample.holds))
+                }),
+                ratios,
+                per_case(sale, |runs| two_digits(runs.idle_round_trips(index))),
+                per_case(sale, |runs| {
+                    two_digits(runs.median(index, |sample| sample.longest_wait) / 1e6)
+                }),
+            ]);
+        }
+    }
+    table::render(&rows)
+}
+
+fn client_table(clients: &[&Measurement]) -> String {
+    let mut rows = header(&["Client and other lock", "Round trip"]);
+    let direct = clients[0]
+        .cases
+        .iter()
+        .filter(|runs| runs.case.delay.is_none());
+    rows[0].extend(direct.map(|runs| runs.case.label()));
+
+    for client in clients {
+        for cases in client.cases.chunk_by(|a, b| a.case.delay == b.case.delay) {
+            let label = format!(
+                "{}, {}",
+                client.language.label(),
+                client.contenders[FIRST_PEER]
+            );
+            let round_trip = match cases[0].case.delay {
+                Some(_) => millis(median(cases.iter().map(CaseRuns::round_trip))),
+                None => "loopback".into(),
+            };
+            let mut row = vec![label, round_trip];
+            row.extend(cases.iter().map(ratio_with_range));
+            rows.push(row);
+        }
+    }
+    table::render(&rows)
+}
+
+fn durable_table(stores: &[&Measurement]) -> String {
+    let mut rows = header(&[
+        "Workload",
+        "Leasehold, holds/s",
+        "Native lock, holds/s",
+        "Ratio",
+    ]);
+    for one in stores {
+        for runs in &one.cases {
+            rows.push(vec![
+                format!("{}: {}", one.store.label(), runs.case.label()),
+                two_digits(runs.median(OURS, |sample| sample.holds)),
+                two_digits(runs.median(FIRST_PEER, |sample| sample.holds)),
+                ratio_with_range(runs),
+            ]);
+        }
+    }
+    table::render(&rows)
+}
+
+fn header(cells: &[&str]) -> Vec<Vec<String>> {
+    vec![cells.iter().map(ToString::to_string).collect()]
+}
+
+fn per_case(one: &Measurement, cell: impl Fn(&CaseRuns) -> String) -> String {
+    one.cases.iter().map(cell).collect::<Vec<_>>().join(" / ")
+}
+
+fn hold_ratio(runs: &CaseRuns, peer: usize) -> f64 {
+    median(runs.ratios(peer, |sample| sample.holds))
+}
+
+fn ratio_with_range(runs: &CaseRuns) -> String {
+    let Some(ratios) = spread(&runs.ratios(FIRST_PEER, |sample| sample.holds)) else {
+        return "–".into();
+    };
+    let [median, min, max] = [ratios.median, ratios.min, ratios.max].map(two_digits);
+    format!("{median} ({min}–{max})")
+}
+
+fn millis(nanoseconds: f64) -> String {
+    format!("{} ms", two_digits(nanoseconds / 1e6))
+}
+
+/// Formats `value` with as many decimals as two significant digits need.
+fn two_digits(value: f64) -> String {
+    match value {
+        1_000.0.. => table::number(value).replace(' ', ","),
+        9.95.. => format!("{value:.0}"),
+        0.995.. => format!("{value:.1}"),
+        _ => table::number(value),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::comparisons::plan::{self, Comparison};
+    use crate::comparisons::sample::Sample;
+    use crate::system::Conditions;
+
+    /// The ratios of the rounds are 2, 0.5 and 3, whereas the ratio of the medians is 1.5.
+    fn measurement(comparison: &Comparison) -> Measurement {
+        let sample = |holds| Sample {
+            holds,
+            idle: 6e6,
+            longest_wait: 5e7,
+            ..Sample::default()
+        };
+        let rates = [[20.0, 10.0, 10.0], [30.0, 60.0, 60.0], [60.0, 20.0, 20.0]];
+        let cases = comparison.cases.iter().map(|case| CaseRuns {
+            case: *case,
+            round_trips: vec![4e6],
+            rounds: rates.map(|round| round.map(sample).to_vec()).to_vec(),
+        });
+        let contenders = comparison.contenders().into_iter();
+        Measurement {
+            name: comparison.name.clone(),
+            store: comparison.store,
+            store_version: "1".into(),
+            language: comparison.language,
+            conditions: Conditions::default(),
+            contenders: contenders.map(|one| one.label("library").into()).collect(),
+            cases: cases.collect(),
+        }
+    }
+
+    #[test]
+    fn every_ratio_is_paired_within_a_round() {
+        let all: Vec<_> = plan::on_page().iter().map(measurement).collect();
+
+        let page = render(&all);
+
+        assert!(page.contains("which is 2.0 times the rate"), "{page}");
+        assert_eq!(page.matches("2.0 / 2.0 / 2.0").count(), 7);
+        assert_eq!(page.matches("2.0 (0.50–3.0)").count(), 39);
+        assert!(!page.contains('{'), "{page}");
+    }
+
+    #[test]
+    fn lowest_ratio_of_any_peer_is_named() {
+        let mut all: Vec<_> = plan::on_page().iter().map(measurement).collect();
+        for round in &mut all[2].cases[2].rounds {
+            round[2].holds *= 100.0;
+        }
+
+        assert_eq!(
+            lowest_ratio(&all),
+            "The lowest is 0.020, against MariaDB's GET_LOCK (32 processes, one lock)."
+        );
+    }
+}
