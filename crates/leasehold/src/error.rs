@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 /// An error, with the resource and the engine that it concerns.
 ///
-/// A busy lock is never an error: see [`Mutex::try_acquire`](crate::Mutex::try_acquire).
+/// A busy lock is an error only for [`Lock::using`](crate::Lock::using). An acquire returns `None`.
 #[derive(Clone)]
 pub struct Error {
     inner: Arc<Inner>,
@@ -39,6 +39,8 @@ pub enum ErrorKind {
     Unavailable,
     /// The store or this build does not support the operation.
     Unsupported,
+    /// Other claims held the lock until the timeout of `using`, so the work did not run.
+    Busy,
 }
 
 /// Compares everything except the sources.

@@ -7,12 +7,13 @@
 //!
 //! let client = Client::connect("memory:").await?; // or redis://localhost, sqlite:/var/lib/app/locks.db
 //! let lock = client.mutex("order:123:pay")?.ttl(Duration::from_secs(30)); // a cheap handle
-//! let guard = lock.acquire().await?; // or try_acquire(), acquire_timeout(d) → Option<Guard>
-//! let fence = guard.fence(); // lets a database reject the writes of earlier holders
-//! # let _ = fence;
-//! guard.run(async { /* dropped when the lock is lost */ }).await?;
-//! guard.release().await?; // or just drop it
-//! # Ok(())
+//!
+//! // Waits for up to 5 s, runs the work, and releases. A busy or lost lock is an error.
+//! lock.using(Duration::from_secs(5), async |guard| {
+//!     println!("paid, with token {}", guard.token()); // protect writes with guard.fence_with
+//!     Ok(())
+//! })
+//! .await
 //! # }
 //! ```
 //!

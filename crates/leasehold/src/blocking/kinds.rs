@@ -2,10 +2,13 @@
 
 use super::{Guard, Lock};
 use crate::engine::ClaimInfo;
-use crate::fence::Fence;
+use crate::fence::{Dialect, Fence, FenceError};
+use crate::lock::kinds::HoldScope;
 use crate::runtime::block_on;
 use crate::{Error, Released};
+use std::fmt;
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 
 /// A lock with one writer or many readers; see [`crate::RwLock`].
 #[derive(Clone, Debug)]
@@ -49,6 +52,29 @@ impl LockSet {
         LockSet {
             inner: self.inner.with(|inner| configure(Lock { inner }).inner),
         }
+    }
+
+    /// Acquires, runs `work`, and releases; see [`crate::LockSet::using`].
+    ///
+    /// # Errors
+    /// Same as [`crate::LockSet::using`].
+    pub fn using<T, E: From<Error>>(
+        &self,
+        timeout: impl Into<Option<Duration>>,
+        work: impl FnOnce(GuardSet) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let scope = block_on(HoldScope::enter(&self.inner, timeout.into()))?;
+
+        let work = || {
+            work(GuardSet {
+                inner: scope.guards(),
+            })
+        };
+        #[cfg(feature = "tracing")]
+        let work = || scope.span().in_scope(work);
+        let result = work();
+
+        block_on(scope.exit(result))
     }
 
     /// See [`crate::LockSet::try_acquire`].
@@ -95,6 +121,23 @@ impl GuardSet {
     /// Same as [`crate::GuardSet::fences`].
     pub fn fences(&self) -> Result<Vec<(&str, Fence)>, Error> {
         self.inner.fences()
+    }
+
+    /// Fences your SQL transaction; see [`crate::GuardSet::fence_with`].
+    ///
+    /// # Errors
+    /// Same as [`crate::GuardSet::fence_with`].
+    pub fn fence_with<T, E: fmt::Debug>(
+        &self,
+        dialect: Dialect,
+        execute: impl FnOnce(&str) -> Result<T, E>,
+    ) -> Result<(), FenceError<E>> {
+        self.inner.blocking_fence_with(dialect, execute)
+    }
+
+    /// See [`crate::GuardSet::end_token`].
+    pub fn end_token(&self) -> CancellationToken {
+        self.inner.end_token()
     }
 
     /// See [`crate::GuardSet::check`].

@@ -30,14 +30,16 @@ pub use kinds::{Election, GuardSet, LeaderChanges, LockSet, RwLock};
 pub use DetachedHold as Claimed;
 
 use crate::engine::Inspection;
-use crate::fence::Fence;
+use crate::fence::{Dialect, Fence, FenceError};
 use crate::runtime::{StdInstant, block_on};
 use crate::{
     ClaimId, ClientBuilder, Detached, Durability, Error, GuardState, HoldPolicy, Instant,
     LossReason, Owner, Released, Renewal, TransactionCheck,
 };
 use crate::{ResourceName, Token};
+use std::fmt;
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 
 /// A connection to a store; see [`crate::Client`].
 #[derive(Clone, Debug)]
@@ -332,6 +334,21 @@ impl Lock {
         }
     }
 
+    /// Acquires, runs `work`, and releases; see [`crate::Lock::using`].
+    ///
+    /// # Errors
+    /// Same as [`crate::Lock::using`].
+    pub fn using<T, E: From<Error>>(
+        &self,
+        timeout: impl Into<Option<Duration>>,
+        work: impl FnOnce(Guard) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let locks = LockSet {
+            inner: self.inner.clone().into(),
+        };
+        locks.using(timeout, |guards| work(guards.guards().remove(0)))
+    }
+
     /// Acquires the lock if it is free; see [`crate::Lock::try_acquire`].
     ///
     /// # Errors
@@ -396,6 +413,23 @@ impl Guard {
     /// See [`crate::Guard::fence`].
     pub fn fence(&self) -> Fence {
         self.inner.fence()
+    }
+
+    /// Fences your SQL transaction; see [`crate::Guard::fence_with`].
+    ///
+    /// # Errors
+    /// Same as [`crate::Guard::fence_with`].
+    pub fn fence_with<T, E: fmt::Debug>(
+        &self,
+        dialect: Dialect,
+        execute: impl FnOnce(&str) -> Result<T, E>,
+    ) -> Result<(), FenceError<E>> {
+        self.inner.blocking_fence_with(dialect, execute)
+    }
+
+    /// See [`crate::Guard::end_token`].
+    pub fn end_token(&self) -> CancellationToken {
+        self.inner.end_token()
     }
 
     /// See [`crate::Guard::state`].

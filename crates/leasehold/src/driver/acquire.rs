@@ -151,6 +151,7 @@ impl Driver {
     /// Releases a hold without waiting for the reply. `used` is false if no work was done under it,
     /// as when its task never saw the grant. The release then starts no `min_hold` cooldown.
     pub(crate) fn start_release(self: &Arc<Driver>, hold: &Arc<ActiveHold>, used: bool) {
+        hold.announce_release();
         self.step(&hold.queue, |step| step.release(hold, used));
     }
 
@@ -160,6 +161,7 @@ impl Driver {
         self: &Arc<Driver>,
         hold: &Arc<ActiveHold>,
     ) -> Result<Released, Error> {
+        hold.announce_release();
         let handed_off = self.step(&hold.queue, |step| {
             // This lets the engine send the release on a connection of the caller's runtime.
             step.awaited = true;

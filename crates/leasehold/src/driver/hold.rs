@@ -52,6 +52,10 @@ pub(crate) struct HoldState {
     /// Incremented by every change, so that `Guard::changed` can detect one.
     pub(crate) version: u64,
     pub(crate) cancellation: Option<CancellationToken>,
+    /// Cancelled when the hold ends in any way, unlike `cancellation`, which signals only a loss.
+    pub(super) end_tokens: Vec<CancellationToken>,
+    /// True from just before the release.
+    is_releasing: bool,
     pub(super) on_lost: Vec<LossCallback>,
     pub(super) granted_at: Instant,
     /// How long its task waited for the grant.
@@ -79,6 +83,8 @@ impl ActiveHold {
             last_deadline: now,
             version: 0,
             cancellation: None,
+            end_tokens: Vec::new(),
+            is_releasing: false,
             on_lost: Vec::new(),
             granted_at: now,
             waited: Duration::ZERO,
@@ -147,6 +153,32 @@ impl ActiveHold {
             None if state.done => {}
             None => state.on_lost.push(callback),
         }
+    }
+
+    /// Cancels `token` when the hold ends, or now if it has ended.
+    pub(crate) fn cancel_at_end(&self, token: &CancellationToken) {
+        let mut state = self.lock();
+        if state.is_releasing || state.ended_at.is_some() {
+            drop(state);
+            token.cancel();
+            return;
+        }
+
+        // A re-entrant hold can outlast any number of sets, each of which adds a token.
+        state.end_tokens.retain(|token| !token.is_cancelled());
+        state.end_tokens.push(token.clone());
+    }
+
+    /// Cancels the end tokens. Call it before the step that releases: that step may already grant
+    /// the lock to another client, and it cannot run wakers under the queue's mutex.
+    pub(super) fn announce_release(&self) {
+        let mut state = self.lock();
+        state.is_releasing = true;
+        // The tokens stay, so that a concurrent shutdown cannot overtake their cancellation.
+        let tokens = state.end_tokens.clone();
+        drop(state);
+
+        tokens.iter().for_each(CancellationToken::cancel);
     }
 
     /// Waits until `condition` returns `Some`.

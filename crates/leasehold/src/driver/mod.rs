@@ -382,6 +382,10 @@ impl Driver {
         }
 
         for queue in &queues {
+            queue
+                .holds()
+                .iter()
+                .for_each(|hold| hold.announce_release());
             self.step(queue, |step| step.release_all());
         }
 

@@ -139,6 +139,15 @@ impl LockQueue {
         })
     }
 
+    pub(super) fn holds(&self) -> Vec<Arc<ActiveHold>> {
+        let state = self.state.locked();
+        state
+            .claims
+            .iter()
+            .filter_map(|claim| claim.hold.clone())
+            .collect()
+    }
+
     /// The deadline of a claim's lease; `None` unless it holds the lock.
     pub(super) fn deadline_of(&self, claim: ClaimId) -> Option<Instant> {
         self.state.locked().machine.claim(claim)?.deadline()
@@ -529,7 +538,7 @@ impl QueueStep<'_> {
             if let Event::Lost(reason) = *event {
                 self.effects
                     .tokens_to_cancel
-                    .extend(state.cancellation.clone());
+                    .extend(state.cancellation.iter().chain(&state.end_tokens).cloned());
                 for on_lost in state.on_lost.drain(..) {
                     callbacks::run_later(Box::new(move || on_lost(reason)));
                 }

@@ -6,8 +6,7 @@
 //!
 //! | you write to | use |
 //! |---|---|
-//! | rows of PostgreSQL or SQLite | [`Fence::sql`], in your transaction |
-//! | rows of MySQL or MariaDB | [`Fence::mysql`], in your transaction |
+//! | rows of PostgreSQL, MySQL, MariaDB or SQLite | [`Guard::fence_with`](crate::Guard::fence_with), in your transaction |
 //! | a value in Redis | [`Fence::redis`] |
 //! | your own service | [`Checker`], in that service |
 //!
@@ -18,22 +17,25 @@
 //! ```
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! use leasehold::fence::SqlFence;
+//! use leasehold::fence::Dialect::Sqlite;
 //!
 //! # let mut database = rusqlite::Connection::open_in_memory()?;
 //! # database.execute_batch("CREATE TABLE orders (id, paid)")?;
 //! let locks = leasehold::Client::connect("memory:").await?; // or redis://localhost
 //! let guard = locks.mutex("order:123")?.acquire().await?;
 //!
-//! let SqlFence { create_table, sql, resource, token, claim, .. } = guard.fence().sql("order:123");
-//! database.execute(create_table, [])?; // once
+//! database.execute(Sqlite.create_table(), [])?; // once
 //! let transaction = database.transaction()?;
-//! transaction.execute(sql, (resource, token, claim))?; // fails if a newer holder has written
+//! guard.blocking_fence_with(Sqlite, |sql| transaction.execute_batch(sql))?; // fails if stale
 //! transaction.execute("UPDATE orders SET paid = true WHERE id = 123", [])?;
 //! transaction.commit()?;
 //! # Ok(())
 //! # }
 //! ```
+
+mod script;
+
+pub use script::{Dialect, FenceError};
 
 use crate::error::Error;
 use crate::runtime::Unpoisoned;
@@ -102,15 +104,18 @@ impl Fence {
     ///
     /// Run it first in the transaction that writes. It fails if a newer holder has written: roll
     /// back then. Other writers of the same resource wait until the transaction ends.
+    ///
+    /// Outside a transaction, it succeeds and protects nothing. Prefer
+    /// [`Guard::fence_with`](crate::Guard::fence_with), which checks that.
     pub fn sql(self, resource: impl Into<String>) -> SqlFence {
-        let create_table = include_str!("table.sql");
+        let create_table = Dialect::Postgres.create_table();
         let sql = include_str!("write.sql");
         self.statement(resource.into(), create_table, sql)
     }
 
     /// Like [`Fence::sql`], for MySQL 8.0.16 or newer and MariaDB.
     pub fn mysql(self, resource: impl Into<String>) -> SqlFence {
-        let create_table = include_str!("mysql_table.sql");
+        let create_table = Dialect::MySql.create_table();
         let sql = include_str!("mysql_write.sql");
         self.statement(resource.into(), create_table, sql)
     }

@@ -2,7 +2,7 @@
 
 use crate::driver::HoldState;
 use crate::error::Error;
-use crate::fence::Fence;
+use crate::fence::{Dialect, Fence, FenceError};
 use crate::lock::session::SharedHold;
 use crate::outcome::{GuardState, LossReason, Released};
 use crate::runtime::StdInstant;
@@ -114,6 +114,55 @@ impl Guard {
             token: self.token(),
             claim: self.claim(),
         }
+    }
+
+    /// Makes your SQL transaction safe from stale holders. Call it before the transaction's first
+    /// read. Newer holders then wait until the transaction ends. [`Dialect::create_table`] creates
+    /// its table.
+    ///
+    /// `execute` gets one script of several statements, without parameters. It must execute them in
+    /// your transaction, and return the driver's result. The lock's name is encoded in digits.
+    ///
+    /// | driver | `execute` |
+    /// |---|---|
+    /// | sqlx | `\|sql\| tx.execute(AssertSqlSafe(sql))` |
+    /// | tokio-postgres | `async \|sql\| tx.batch_execute(&sql).await` |
+    /// | SeaORM | `async \|sql\| tx.execute_unprepared(&sql).await` |
+    ///
+    /// On MySQL and SQLite, the script ends with a harmless error, which proves that it ran. That
+    /// would abort the transaction on PostgreSQL, so an `Ok` from `execute` is trusted there.
+    ///
+    /// # Errors
+    /// [`FenceError::Stale`] if a newer holder has written, and [`FenceError::NoTransaction`]
+    /// outside a transaction. Roll back after any error.
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops that of `execute`. Roll back then.
+    pub async fn fence_with<T, E: fmt::Debug, F: Future<Output = Result<T, E>>>(
+        &self,
+        dialect: Dialect,
+        execute: impl FnOnce(String) -> F,
+    ) -> Result<(), FenceError<E>> {
+        let script = dialect.script(&self.fences().map_err(FenceError::Invalid)?);
+        dialect.interpret(execute(script).await)
+    }
+
+    /// Like [`Self::fence_with`], for a synchronous driver, as in `spawn_blocking`.
+    ///
+    /// # Errors
+    /// Same as [`Guard::fence_with`].
+    pub fn blocking_fence_with<T, E: fmt::Debug>(
+        &self,
+        dialect: Dialect,
+        execute: impl FnOnce(&str) -> Result<T, E>,
+    ) -> Result<(), FenceError<E>> {
+        let script = dialect.script(&self.fences().map_err(FenceError::Invalid)?);
+        dialect.interpret(execute(&script))
+    }
+
+    fn fences(&self) -> Result<[(&str, Fence); 1], Error> {
+        self.require_exclusive()?;
+        Ok([(self.resource().as_str(), self.fence())])
     }
 
     pub(crate) fn require_exclusive(&self) -> Result<(), Error> {
@@ -251,7 +300,46 @@ impl Guard {
         self.hold.active.on_lost(Box::new(callback));
     }
 
-    /// Returns a token that is cancelled when the hold is lost.
+    /// Returns a token that is cancelled when the hold ends: by a loss, a release, a drop, a detach
+    /// or a shutdown. Give it to tasks that must stop with the hold. Do not also give them a clone
+    /// of the guard, which would keep the lock held.
+    ///
+    /// # Guarantees
+    /// A release cancels the token before any other task or client can acquire the lock. It does
+    /// not wait for your tasks, which stop at their next await.
+    ///
+    /// # Examples
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), leasehold::Error> {
+    /// # async fn import() {}
+    /// # let client = leasehold::Client::connect("memory:").await?;
+    /// let guard = client.mutex("import")?.acquire().await?;
+    /// tokio::spawn(guard.end_token().run_until_cancelled_owned(import()));
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn end_token(&self) -> CancellationToken {
+        let token = self
+            .hold
+            .end_token
+            .get_or_init(|| Guard::first_end_of(std::slice::from_ref(self)));
+
+        // A caller that cancels its own token must not stop the others.
+        token.child_token()
+    }
+
+    /// Returns a new token that is cancelled when one of these holds ends.
+    pub(crate) fn first_end_of(guards: &[Guard]) -> CancellationToken {
+        let token = CancellationToken::new();
+        for guard in guards {
+            guard.hold.active.cancel_at_end(&token);
+        }
+        token
+    }
+
+    /// Returns a token that is cancelled when the hold is lost, but not when it is released. To stop
+    /// a spawned task, use [`Guard::end_token`].
     pub fn cancellation_token(&self) -> CancellationToken {
         let mut state = self.hold.active.lock();
         let lost = state.lost.is_some();
@@ -299,6 +387,10 @@ impl Guard {
     /// Waits until the hold is lost or released, and returns the error for unfinished work.
     pub(crate) async fn wait_for_end(&self) -> Error {
         self.hold.wait_for_end().await;
+        self.ended_error()
+    }
+
+    pub(crate) fn ended_error(&self) -> Error {
         self.hold.ended_error()
     }
 
@@ -335,6 +427,7 @@ impl Guard {
     }
 
     /// Releases the hold and returns the result. If other clones of the guard exist, it stays held.
+    /// A lost hold is no error here, unlike in [`Lock::using`](crate::Lock::using).
     ///
     /// Only a release starts the cooldown of [`min_hold`](crate::Lock::min_hold). So during an outage,
     /// such a release waits for the store until the lease would expire.

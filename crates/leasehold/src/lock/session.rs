@@ -15,8 +15,9 @@ use crate::runtime::{Runtime, ThreadKey, Unpoisoned};
 use crate::weak_map::WeakMap;
 use leasehold_core::{Durability, HoldPolicy, Instant, PermitRequest, ResourceName};
 use std::fmt;
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 
 /// How long dropping the last handle waits for releases in flight.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
@@ -163,6 +164,7 @@ impl ClientSession {
                 span,
                 session: Arc::clone(self),
                 active,
+                end_token: OnceLock::new(),
                 release_started: false,
             })
         });
@@ -298,6 +300,7 @@ fn covers(held: PermitRequest, wanted: PermitRequest) -> bool {
 pub(crate) struct SharedHold {
     session: Arc<ClientSession>,
     pub(crate) active: Arc<ActiveHold>,
+    pub(super) end_token: OnceLock<CancellationToken>,
     /// Prevents a second release on drop.
     release_started: bool,
     /// The task that acquired it.

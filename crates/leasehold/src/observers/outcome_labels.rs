@@ -20,6 +20,7 @@ pub(crate) fn error_label(category: ErrorKind) -> &'static str {
         ErrorKind::Permission => "permission",
         ErrorKind::Unavailable => "unavailable",
         ErrorKind::Unsupported => "unsupported",
+        ErrorKind::Busy => "busy",
     }
 }
 

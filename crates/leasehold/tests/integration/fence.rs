@@ -7,8 +7,8 @@
 ))]
 
 use crate::support::redis::RedisServer;
-use leasehold::fence::{Checker, Fence, SqlFence};
-use leasehold::{ClaimId, Client, ErrorKind, LockSet, Token};
+use leasehold::fence::{Checker, Dialect, Fence, FenceError, SqlFence};
+use leasehold::{ClaimId, Client, ErrorKind, Guard, LockSet, Token};
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;
 #[cfg(feature = "_servers")]
@@ -221,4 +221,110 @@ async fn fence_of_guard_round_trips_as_text() {
     let guard = client.mutex("a").unwrap().acquire().await.unwrap();
     let fence: Fence = guard.fence().to_string().parse().unwrap();
     assert_eq!((fence.token, fence.claim), (guard.token(), guard.claim()));
+}
+
+/// Returns a holder that has lost its lock, and its successor.
+async fn stale_and_newest(name: &str) -> [Guard; 2] {
+    let client = Client::connect("memory:").await.unwrap();
+    let lock = client.mutex(name).unwrap().local_queue(false);
+
+    let stale = lock.acquire().await.unwrap();
+    client.revoke_now(name).await.unwrap();
+    [stale, lock.acquire().await.unwrap()]
+}
+
+#[tokio::test]
+async fn script_and_statement_share_a_row_in_sqlite() {
+    let name = format!("'账\u{1f600};{}", "x".repeat(500));
+    let [stale, newest] = stale_and_newest(&name).await;
+
+    for encoding in ["UTF-8", "UTF-16"] {
+        let mut database = rusqlite::Connection::open_in_memory().unwrap();
+        database.pragma_update(None, "encoding", encoding).unwrap();
+        let write = newest.fence().sql(&name);
+        database.execute(write.create_table, []).unwrap();
+        database
+            .execute(write.sql, (write.resource, write.token, write.claim))
+            .unwrap();
+
+        let tx = database.transaction().unwrap();
+        let results = [&stale, &newest]
+            .map(|guard| guard.blocking_fence_with(Dialect::Sqlite, |sql| tx.execute_batch(sql)));
+
+        assert!(
+            matches!(results, [Err(FenceError::Stale), Ok(())]),
+            "{results:?}"
+        );
+    }
+}
+
+#[tokio::test]
+#[cfg(feature = "_servers")]
+async fn script_runs_through_mysql_async() {
+    use mysql_async::prelude::Queryable;
+
+    // The result must not depend on the language of the server's messages.
+    let server = MysqlServer::start_with(&["--lc-messages=de_DE", "--sql-mode=ANSI"]);
+    server.query("CREATE DATABASE app");
+    let mut connection = mysql_async::Conn::from_url(server.url("app"))
+        .await
+        .unwrap();
+    connection
+        .query_drop(Dialect::MySql.create_table())
+        .await
+        .unwrap();
+    let [stale, newest] = stale_and_newest("a").await;
+
+    let mut results = Vec::new();
+    for guard in [newest, stale] {
+        let mut tx = connection
+            .start_transaction(Default::default())
+            .await
+            .unwrap();
+        results.push(
+            guard
+                .fence_with(Dialect::MySql, |sql| tx.query_drop(sql))
+                .await,
+        );
+        tx.commit().await.unwrap();
+    }
+
+    assert!(
+        matches!(results[..], [Ok(()), Err(FenceError::Stale)]),
+        "{results:?}"
+    );
+}
+
+#[tokio::test]
+async fn function_that_executes_nothing_is_rejected() {
+    let [_, guard] = stale_and_newest("a").await;
+
+    for dialect in [Dialect::MySql, Dialect::Sqlite] {
+        let result = guard.fence_with(dialect, async |_| Ok::<(), ()>(())).await;
+
+        assert!(result.unwrap_err().to_string().contains("execute all"));
+    }
+}
+
+#[tokio::test]
+async fn error_that_quotes_the_script_stays_a_driver_error() {
+    let [_, guard] = stale_and_newest("a_newer_holder_has_written").await;
+
+    for dialect in [Dialect::Postgres, Dialect::MySql, Dialect::Sqlite] {
+        let result = guard
+            .fence_with(dialect, async |sql| Err::<(), _>(sql))
+            .await;
+
+        assert!(matches!(result, Err(FenceError::Driver(_))), "{result:?}");
+    }
+}
+
+#[tokio::test]
+async fn reader_cannot_run_the_script() {
+    let client = Client::connect("memory:").await.unwrap();
+    let reader = client.rw_lock("a").unwrap().read().acquire().await.unwrap();
+
+    let result = reader.blocking_fence_with(Dialect::Postgres, |_| Err::<(), _>("executed"));
+
+    assert!(matches!(result, Err(FenceError::Invalid(_))), "{result:?}");
 }

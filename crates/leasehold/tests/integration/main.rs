@@ -98,6 +98,7 @@ mod redlock_quarantine;
 #[cfg(feature = "_servers")]
 mod redlock_speed;
 mod resume;
+mod scopes;
 #[cfg(feature = "_servers")]
 mod sentinel;
 mod sqlite;

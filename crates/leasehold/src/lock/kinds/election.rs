@@ -81,7 +81,8 @@ impl Election {
     }
 
     /// Waits until this client is the leader, runs `work`, and then resigns. If leadership is lost
-    /// first, `work` is dropped; call this again to campaign again.
+    /// first, `work` is dropped; call this again to campaign again. Give the tasks that `work`
+    /// spawns the [`Guard::end_token`] of its term.
     ///
     /// # Errors
     /// The errors of [`Lock::acquire`], and [`ErrorKind::Lost`](crate::ErrorKind::Lost) if this

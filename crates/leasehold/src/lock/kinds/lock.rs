@@ -1,5 +1,6 @@
 //! The handle for every kind of lock, which claims some or all of a resource's permits.
 
+use super::LockSet;
 use crate::driver::{LockSpec, PreparedLock, WaitLimit};
 use crate::error::Error;
 use crate::lock::guard::Guard;
@@ -232,6 +233,50 @@ impl Lock {
     pub fn owner(mut self, owner: Owner) -> Lock {
         self.owner = Some(owner);
         self
+    }
+
+    /// Acquires the lock, runs `work`, and releases the lock. `timeout` limits the wait for the
+    /// lock: pass a `Duration`, or `None` to wait indefinitely.
+    ///
+    /// A loss does not cancel `work`, so it never interrupts a commit. Protect a transaction with
+    /// [`Guard::fence_with`], and pass steps that a loss must stop to [`Guard::run`]. If `work`
+    /// moves its guard to a thread or task that outlives it, the lock stays held until that guard
+    /// is dropped.
+    ///
+    /// # Errors
+    /// - [`ErrorKind::Busy`](crate::ErrorKind::Busy) at the timeout, and the errors of
+    ///   [`Lock::acquire_timeout`]. `work` has not run then.
+    /// - The error of `work`, even if the lock was lost too.
+    /// - [`ErrorKind::Lost`](crate::ErrorKind::Lost) if `work` succeeded, but the hold ended before
+    ///   it did. What it has committed remains.
+    ///
+    /// If the store does not reply to the release, that continues in the background, without an error.
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops `work`, and then releases the lock, as a panic does. A commit that
+    /// was already sent may still complete, and only a fence makes the next holder wait for it.
+    ///
+    /// # Examples
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), leasehold::Error> {
+    /// # async fn build_report() {}
+    /// # let client = leasehold::Client::connect("memory:").await?;
+    /// let timeout = std::time::Duration::from_secs(5);
+    /// let lock = client.mutex("report")?;
+    /// lock.using(timeout, async |guard| guard.run(build_report()).await).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn using<T, E: From<Error>, F: Future<Output = Result<T, E>>>(
+        &self,
+        timeout: impl Into<Option<Duration>>,
+        work: impl FnOnce(Guard) -> F,
+    ) -> Result<T, E> {
+        let locks = LockSet::from(self.clone());
+        locks
+            .using(timeout, |guards| work(guards.into_guards().remove(0)))
+            .await
     }
 
     /// Acquires the lock if it is free, with one request to the store. `None` if another claim

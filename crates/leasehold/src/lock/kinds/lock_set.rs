@@ -7,10 +7,10 @@
 //! The first lock is taken alone, so that it decides between two sets with the same names. If they
 //! probed all locks at once, each could get some, and give them back, at every attempt.
 
-use super::Lock;
+use super::{HoldScope, Lock};
 use crate::driver::{ResumedHold, WaitLimit};
 use crate::error::{Error, ErrorKind};
-use crate::fence::Fence;
+use crate::fence::{Dialect, Fence, FenceError};
 use crate::lock::detached_hold::DetachedHold;
 use crate::lock::guard::Guard;
 use crate::outcome::Released;
@@ -18,9 +18,11 @@ use futures_util::StreamExt;
 use futures_util::future::{Either, select, try_join_all};
 use futures_util::stream::{FuturesOrdered, FuturesUnordered};
 use leasehold_core::{Instant, ResourceName};
+use std::fmt;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 
 /// Several locks that are held together, from [`Client::lock_all`](crate::Client::lock_all).
 ///
@@ -65,6 +67,7 @@ impl From<Lock> for LockSet {
 #[must_use = "if unused, the locks are released immediately"]
 pub struct GuardSet {
     guards: Vec<Guard>,
+    end_token: Arc<OnceLock<CancellationToken>>,
 }
 
 impl LockSet {
@@ -99,6 +102,33 @@ impl LockSet {
         LockSet {
             locks: self.locks.into_iter().map(configure).collect(),
         }
+    }
+
+    pub(super) fn locks(&self) -> &[Lock] {
+        &self.locks
+    }
+
+    /// Acquires all locks within a total of `timeout`, runs `work`, and releases them. See
+    /// [`Lock::using`].
+    ///
+    /// # Errors
+    /// Same as [`Lock::using`] and [`LockSet::acquire_timeout`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops `work`, and then releases the locks.
+    pub async fn using<T, E: From<Error>, F: Future<Output = Result<T, E>>>(
+        &self,
+        timeout: impl Into<Option<Duration>>,
+        work: impl FnOnce(GuardSet) -> F,
+    ) -> Result<T, E> {
+        let scope = HoldScope::enter(self, timeout.into()).await?;
+
+        let work = work(scope.guards());
+        #[cfg(feature = "tracing")]
+        let work = tracing::Instrument::instrument(work, scope.span());
+        let result = work.await;
+
+        scope.exit(result).await
     }
 
     /// Acquires all locks if they are free. `None` if another claim holds one of them.
@@ -177,7 +207,7 @@ impl LockSet {
             }
         }
 
-        Ok((!guards.is_empty()).then_some(GuardSet { guards }))
+        Ok((!guards.is_empty()).then(|| GuardSet::new(guards)))
     }
 
     /// `limit` is called before each wait, so that all locks share one timeout.
@@ -203,9 +233,7 @@ impl LockSet {
             .guards
             .iter()
             .try_for_each(|guard| guard.check(Duration::ZERO))?;
-        Ok(Some(GuardSet {
-            guards: std::mem::take(&mut partial.guards),
-        }))
+        Ok(Some(GuardSet::new(std::mem::take(&mut partial.guards))))
     }
 
     fn now(&self) -> Instant {
@@ -337,6 +365,17 @@ impl Drop for PartialLockSet {
 }
 
 impl GuardSet {
+    fn new(guards: Vec<Guard>) -> GuardSet {
+        GuardSet {
+            guards,
+            end_token: Arc::default(),
+        }
+    }
+
+    pub(super) fn into_guards(self) -> Vec<Guard> {
+        self.guards
+    }
+
     /// Returns the guards, sorted by lock name.
     pub fn guards(&self) -> &[Guard] {
         &self.guards
@@ -356,6 +395,43 @@ impl GuardSet {
             .iter()
             .map(|guard| (guard.resource().as_str(), guard.fence()))
             .collect())
+    }
+
+    /// Fences your SQL transaction for all locks, with one script. See [`Guard::fence_with`].
+    ///
+    /// # Errors
+    /// Same as [`Guard::fence_with`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops that of `execute`. Roll back then.
+    pub async fn fence_with<T, E: fmt::Debug, F: Future<Output = Result<T, E>>>(
+        &self,
+        dialect: Dialect,
+        execute: impl FnOnce(String) -> F,
+    ) -> Result<(), FenceError<E>> {
+        let script = dialect.script(&self.fences().map_err(FenceError::Invalid)?);
+        dialect.interpret(execute(script).await)
+    }
+
+    /// Like [`Self::fence_with`], for a synchronous driver, as in `spawn_blocking`.
+    ///
+    /// # Errors
+    /// Same as [`Guard::fence_with`].
+    pub fn blocking_fence_with<T, E: fmt::Debug>(
+        &self,
+        dialect: Dialect,
+        execute: impl FnOnce(&str) -> Result<T, E>,
+    ) -> Result<(), FenceError<E>> {
+        let script = dialect.script(&self.fences().map_err(FenceError::Invalid)?);
+        dialect.interpret(execute(&script))
+    }
+
+    /// Returns a token that is cancelled when one of the holds ends. See [`Guard::end_token`].
+    pub fn end_token(&self) -> CancellationToken {
+        let token = self
+            .end_token
+            .get_or_init(|| Guard::first_end_of(&self.guards));
+        token.child_token()
     }
 
     /// Checks that at least `min_remaining` of each lease is left. See [`Guard::check`].

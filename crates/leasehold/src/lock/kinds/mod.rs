@@ -4,8 +4,10 @@ mod election;
 mod lock;
 mod lock_set;
 mod rw_lock;
+mod scope;
 
 pub use election::{Election, LeaderChanges};
 pub use lock::{Lock, Mutex};
 pub use lock_set::{GuardSet, LockSet};
 pub use rw_lock::RwLock;
+pub(crate) use scope::HoldScope;

@@ -210,3 +210,22 @@ fn election_reports_its_leader() {
         Some(term.token())
     );
 }
+
+#[test]
+fn using_holds_locks_and_sets_during_its_work() {
+    let client = Client::connect("memory:").unwrap();
+    let lock = client.mutex("a").unwrap();
+    let set = client.lock_all(["a", "b"]).unwrap();
+
+    let of_lock = lock.using(None, |guard: Guard| {
+        let nested = set.using(Duration::ZERO, |guards| guards.check(Duration::ZERO));
+        assert_eq!(nested.unwrap_err().kind(), leasehold::ErrorKind::Busy);
+        Ok::<_, leasehold::Error>(guard.end_token())
+    });
+    let of_set = set.using(TIMEOUT, |guards: GuardSet| {
+        Ok::<_, leasehold::Error>(guards.end_token())
+    });
+
+    assert!(of_lock.unwrap().is_cancelled());
+    assert!(of_set.unwrap().is_cancelled());
+}

@@ -1,6 +1,6 @@
 //! `Fence`, and the checks that use it to reject writes from a stale holder.
 
-use leasehold::fence::{Checker, Fence, FencedWrite, RedisFence, SqlFence};
+use leasehold::fence::{Checker, Dialect, Fence, FenceError, FencedWrite, RedisFence, SqlFence};
 use leasehold::{ClaimId, Client, Error, ErrorKind, LockSet, Token, blocking};
 
 fn fence(token: u64) -> Fence {
@@ -138,4 +138,63 @@ fn blocking_set_has_fences() {
         fences.unwrap(),
         [("a", guards[0].fence()), ("b", guards[1].fence())]
     );
+}
+
+#[tokio::test]
+async fn guards_and_sets_fence_in_one_call() {
+    let client = Client::connect("memory:").await.unwrap();
+    let set = client
+        .lock_all(["a", "b"])
+        .unwrap()
+        .acquire()
+        .await
+        .unwrap();
+    let guard = &set.guards()[0];
+    let blocking_client = blocking::Client::connect("memory:").unwrap();
+    let blocking_set = blocking_client.lock_all(["c"]).unwrap().acquire().unwrap();
+
+    let database = rusqlite::Connection::open_in_memory().unwrap();
+    let execute = |sql: &str| database.execute_batch(sql);
+    let execute_async = |sql: String| std::future::ready(execute(&sql));
+
+    for (setup, expected) in [
+        ("", "invalid"),
+        (Dialect::Sqlite.create_table(), "no transaction"),
+        ("BEGIN", "fenced"),
+        ("UPDATE leasehold_fence SET token = token + 1", "stale"),
+        ("PRAGMA query_only = true", "driver"),
+    ] {
+        execute(setup).unwrap();
+
+        let results = [
+            guard.fence_with(Dialect::Sqlite, execute_async).await,
+            guard.blocking_fence_with(Dialect::Sqlite, execute),
+            set.fence_with(Dialect::Sqlite, execute_async).await,
+            set.blocking_fence_with(Dialect::Sqlite, execute),
+            blocking_set.fence_with(Dialect::Sqlite, execute),
+            blocking_set.guards()[0].fence_with(Dialect::Sqlite, execute),
+        ];
+
+        assert_eq!(results.map(outcome_of), [expected; 6]);
+    }
+}
+
+fn outcome_of(result: Result<(), FenceError<rusqlite::Error>>) -> &'static str {
+    match result {
+        Ok(()) => "fenced",
+        Err(FenceError::Stale) => "stale",
+        Err(FenceError::NoTransaction) => "no transaction",
+        Err(FenceError::Invalid(error)) if error.kind() == ErrorKind::Config => "invalid",
+        Err(FenceError::Driver(rusqlite::Error::SqliteFailure(..))) => "driver",
+        Err(other) => panic!("{other}"),
+    }
+}
+
+#[test]
+fn table_statements_need_no_guard() {
+    const POSTGRES: &str = Dialect::Postgres.create_table();
+    const MYSQL: &str = Dialect::MySql.create_table();
+
+    assert!(POSTGRES.contains("resource text"));
+    assert!(MYSQL.contains("resource varbinary"));
 }

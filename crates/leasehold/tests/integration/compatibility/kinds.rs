@@ -216,3 +216,15 @@ async fn client_waits_for_change_and_reopens_lock() {
     assert!(is_free(&client.mutex("a").unwrap()).await);
     assert_eq!(client.warnings(), Vec::<String>::new());
 }
+
+#[tokio::test]
+async fn using_releases_a_set_after_its_work() {
+    let client = Client::connect("memory:").await.unwrap();
+    let locks = client.lock_all(["a", "b"]).unwrap();
+
+    let work = async |guards: GuardSet| Ok::<_, leasehold::Error>(guards.end_token());
+    let ended = locks.using(Some(TIMEOUT), work).await.unwrap();
+
+    assert!(ended.is_cancelled());
+    assert!(locks.try_acquire().await.unwrap().is_some());
+}

@@ -127,3 +127,18 @@ async fn guard_reports_loss_after_revocation() {
     ];
     assert!(reasons.iter().all(|reason| !reason.to_string().is_empty()));
 }
+
+#[tokio::test]
+async fn using_holds_the_lock_during_its_work() {
+    let client = Client::connect("memory:").await.unwrap();
+    let lock = client.mutex("a").unwrap();
+
+    let work = async |guard: Guard| {
+        let nested = lock.using(Duration::ZERO, async |guard| guard.check(Duration::ZERO));
+        assert_eq!(nested.await.unwrap_err().kind(), ErrorKind::Busy);
+        Ok::<_, leasehold::Error>((guard.end_token(), guard.cancellation_token()))
+    };
+    let (ended, lost) = lock.using(None, work).await.unwrap();
+
+    assert_eq!((ended.is_cancelled(), lost.is_cancelled()), (true, false));
+}

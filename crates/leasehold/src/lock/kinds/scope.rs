@@ -1,0 +1,74 @@
+//! The steps of `using` before and after the work, for locks and sets, async and blocking.
+
+use super::{GuardSet, LockSet};
+use crate::error::{Error, ErrorKind};
+use crate::lock::guard::Guard;
+use crate::outcome::Released;
+use futures_util::future::join_all;
+use std::time::Duration;
+
+/// Keeps the locks of one `using` call held, even if the work drops its own guard.
+pub(crate) struct HoldScope {
+    guards: GuardSet,
+}
+
+impl HoldScope {
+    pub(crate) async fn enter(
+        locks: &LockSet,
+        timeout: Option<Duration>,
+    ) -> Result<HoldScope, Error> {
+        let guards = match timeout {
+            Some(timeout) => locks
+                .acquire_timeout(timeout)
+                .await?
+                .ok_or_else(|| busy_error(locks))?,
+            None => locks.acquire().await?,
+        };
+        Ok(HoldScope { guards })
+    }
+
+    pub(crate) fn guards(&self) -> GuardSet {
+        self.guards.clone()
+    }
+
+    #[cfg(feature = "tracing")]
+    pub(crate) fn span(&self) -> tracing::Span {
+        self.guards.guards()[0].span()
+    }
+
+    /// Releases the locks. A loss replaces the work's value, but never its error.
+    pub(crate) async fn exit<T, E: From<Error>>(self, result: Result<T, E>) -> Result<T, E> {
+        let releases = join_all(self.guards.into_guards().into_iter().map(release)).await;
+
+        let value = result?;
+        releases.into_iter().collect::<Result<(), Error>>()?;
+        Ok(value)
+    }
+}
+
+fn busy_error(locks: &LockSet) -> Error {
+    match locks.locks() {
+        [lock] => Error::new(ErrorKind::Busy, "the lock is busy").with_resource(lock.resource()),
+        _ => Error::new(ErrorKind::Busy, "a lock of the set is busy"),
+    }
+}
+
+/// Releases a hold, and fails if it did not last until now.
+async fn release(guard: Guard) -> Result<(), Error> {
+    let resource = guard.resource().clone();
+    let loss = guard.remaining().is_zero().then(|| guard.ended_error());
+
+    let released = guard.release().await;
+    if let Some(loss) = loss {
+        return Err(loss);
+    }
+
+    // The store can lose a lock between two renewals, and then only the release notices it.
+    if matches!(released, Ok(Released::Gone | Released::Taken { .. })) {
+        let message = "the lease was lost: the store no longer had it at the release";
+        return Err(Error::lost(message).with_resource(&resource));
+    }
+
+    // A release without a reply continues in the background. The work was done within the lease.
+    Ok(())
+}
