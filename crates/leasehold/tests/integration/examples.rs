@@ -38,8 +38,9 @@ use leasehold_testkit::child;
 use rustix::process::{Pid, Signal, kill_process};
 use std::env;
 use std::future::Future;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -201,7 +202,8 @@ fn hold_is_passed_between_ci_steps() {
 #[test]
 fn order_is_paid_once_despite_repeated_requests() {
     on_each_store(async |url| {
-        let service = web_orders::service(Client::connect(&url).await.unwrap());
+        let folder = tempfile::tempdir().unwrap();
+        let service = web_orders::service(open_shop(&url, &folder.path().join("shop.db")).await);
         let pay = |order: u64| {
             let request = Request::post(format!("/orders/{order}/pay"))
                 .body(Body::empty())
@@ -232,6 +234,61 @@ fn order_is_paid_once_despite_repeated_requests() {
     });
 }
 
+async fn open_shop(url: &str, database: &Path) -> web_orders::Shop {
+    let locks = Client::connect(url).await.unwrap();
+    web_orders::Shop::open(locks, database.to_owned()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn orders_with_random_disconnects_lose_no_update() {
+    let server = crate::support::redis::RedisServer::start();
+    let folder = tempfile::tempdir().unwrap();
+    let database = folder.path().join("shop.db");
+    let mut instances = Vec::new();
+    for _ in 0..2 {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        instances.push(listener.local_addr().unwrap());
+        let service = web_orders::service(open_shop(&server.url(), &database).await);
+        tokio::spawn(axum::serve(listener, service).into_future());
+    }
+
+    std::thread::scope(|scope| {
+        for caller in 0..4 {
+            let instances = &instances;
+            scope.spawn(move || {
+                for order in (caller..500).step_by(4) {
+                    disconnect_and_retry(instances, order);
+                }
+            });
+        }
+    });
+
+    let totals = "SELECT (SELECT count(*) FROM payment), balance FROM account";
+    let connection = rusqlite::Connection::open(&database).unwrap();
+    let totals = connection.query_row(totals, [], |row| <(i64, i64)>::try_from(row));
+    assert_eq!(totals.unwrap(), (500, 5000));
+}
+
+/// Abandons a request after a pseudo-random delay, and repeats it at the other instance.
+fn disconnect_and_retry(instances: &[SocketAddr], order: usize) {
+    let request =
+        format!("POST /orders/{order}/pay HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n");
+    let send = |instance: usize| {
+        let mut socket = TcpStream::connect(instances[instance % instances.len()]).unwrap();
+        socket.write_all(request.as_bytes()).unwrap();
+        socket
+    };
+    let mut hasher = DefaultHasher::new();
+    order.hash(&mut hasher);
+
+    let abandoned = send(order);
+    std::thread::sleep(Duration::from_micros(hasher.finish() % 20_000));
+    drop(abandoned);
+
+    let response = std::io::read_to_string(send(order + 1)).unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{order}: {response}");
+}
+
 const SERVICE_URL_VAR: &str = "LEASEHOLD_TEST_SERVICE";
 
 /// A web service that takes orders, and also holds the lock of a long job.
@@ -250,10 +307,12 @@ fn service_process() {
         let locks = Client::connect(&url).await.unwrap();
         let job = locks.mutex("job").unwrap().ttl(Duration::from_secs(3600));
         let guard = job.acquire().await.unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let shop = web_orders::Shop::open(locks, folder.path().join("shop.db")).unwrap();
 
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         println!("http://{}", listener.local_addr().unwrap());
-        web_orders::serve(listener, locks).await.unwrap();
+        web_orders::serve(listener, shop).await.unwrap();
         // The job never finishes, so its guard does not release the lock.
         std::mem::forget(guard);
     });
