@@ -13,7 +13,10 @@ const SOURCES: [&str; 3] = ["README.md", "docs", "crates/leasehold-docs/checks.m
 const BEFORE_EXAMPLE: &str = r#"
 use std::time::Duration;
 
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
 async fn import() {}
+async fn withdraw<T>(_transaction: T) -> std::io::Result<()> { Ok(()) }
 
 #[tokio::main]
 async fn main() -> Result<(), leasehold::Error> {
@@ -70,6 +73,11 @@ fn doctests(page: &Path) -> io::Result<String> {
         let line = text[..start].lines().count() + 1;
         let (opening, rest) = text[start..].split_once('\n').expect("a block has lines");
         let (code, _) = rest.split_once("```").expect("a block is closed");
+
+        // These blocks use libraries outside the workspace, and `suites/rust-orms` runs them.
+        if opening.ends_with(",ignore") {
+            continue;
+        }
 
         let doc = if code.contains("fn main(") {
             format!("{opening}\n{code}```")

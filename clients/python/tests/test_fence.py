@@ -178,6 +178,9 @@ def as_in_the_manual(code: str) -> str:
         "lock.fence(database,": 'lock.fence("postgres",',
         "hold.Fence(database,": "hold.Fence(leasehold.Postgres,",
         "fence(hold, ctx, tx)": "hold.FencePostgres(ctx, tx)",
+        "$dialect": "Postgres",
+        "$pool": "PgPool",
+        "$connection": "PgConnection",
     }.items():
         code = code.replace(general, for_postgres)
     return code
@@ -187,10 +190,12 @@ def without_types(signature: str) -> str:
     return re.sub(r": \w+| -> None", "", signature)
 
 
-@pytest.mark.parametrize(("page", "count"), [(GUIDE, 16), (ORM_GUIDE, 16)])
+@pytest.mark.parametrize(("page", "count"), [(GUIDE, 17), (ORM_GUIDE, 21)])
 def test_the_code_of_the_guide_is_what_the_tests_run(page: str, count: int) -> None:
     sources = [
         "crates/leasehold-bench/examples/buyer/guide.rs",
+        "crates/leasehold-bench/examples/teller/*.rs",
+        "suites/rust-orms/src/*.rs",
         "clients/python/tests/sale/guide.py",
         "clients/python/tests/orms/*.py",
         "clients/java/spring-tests/boot-3/src/test/java/bank/*",
@@ -203,7 +208,7 @@ def test_the_code_of_the_guide_is_what_the_tests_run(page: str, count: int) -> N
     code = "".join(file.read_text() for each in sources for file in ROOT.glob(each))
     tested = squeeze(as_in_the_manual(code))
 
-    pattern = r"```(?:java|python|js|go|rust,no_run)\n(.*?)```"
+    pattern = r"```(?:java|python|js|go|rust,no_run|rust,ignore)\n(.*?)```"
     blocks = re.findall(pattern, (ROOT / page).read_text(), re.DOTALL)
     assert len(blocks) >= count
     blocks += re.findall(r"```java\n(@Locked.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)

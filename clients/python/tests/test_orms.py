@@ -1,4 +1,4 @@
-"""The same scenes through every data layer of Python, Node.js and Go, on each of its databases."""
+"""The same scenes through every data layer of Python, Node.js, Go and Rust, on its databases."""
 
 from __future__ import annotations
 

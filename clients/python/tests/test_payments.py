@@ -27,7 +27,7 @@ pytestmark = pytest.mark.timeout(func_only=True)
 
 GUIDE = (CLIENTS.parent / "docs/guides/fencing.md").read_text()
 
-ONE_PER_LANGUAGE = [layers.ASYNCPG, layers.PG, layers.DATABASE_SQL]
+ONE_PER_LANGUAGE = [layers.ASYNCPG, layers.PG, layers.DATABASE_SQL, layers.RUST_SQLX]
 PAYERS = [layers.PSYCOPG, *ONE_PER_LANGUAGE]
 
 TTL = 4.0
@@ -165,6 +165,7 @@ def interrupt(stage: Stage, scene: str, fault: Fault, step: int) -> Result:
     [
         (layers.ASYNCPG, cancel),
         (layers.DATABASE_SQL, cancel),
+        (layers.RUST_SQLX, cancel),
         (layers.PG, disconnect),  # a statement of pg cannot be cancelled
         long(layers.PSYCOPG, cancel),
         *(long(layer, disconnect) for layer in PAYERS if layer is not layers.PG),
@@ -205,11 +206,13 @@ def test_a_retry_without_a_key_pays_twice(stage: Stage) -> None:
     [
         layers.ASYNCPG,
         layers.DATABASE_SQL,
+        layers.RUST_SQLX,
         long(layers.ASYNC_DJANGO),
         long(layers.ASYNC_SQLALCHEMY),
         long(layers.GORM),
         long(layers.SQLX),
         long(layers.BUN),
+        long(layers.TOKIO_POSTGRES),
     ],
     ids=name_of,
 )

@@ -18,6 +18,7 @@ pub enum Tool {
     Redis8,
     Valkey9,
     Postgres,
+    PostgresHeaders,
     Pgbouncer,
     Mariadb,
     MariadbHeaders,

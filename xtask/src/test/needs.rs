@@ -101,6 +101,7 @@ pub fn of_python_file(name: &str, long: bool) -> Needs {
         "orms" if long => &[
             Redis,
             Postgres,
+            PostgresHeaders,
             Pgbouncer,
             Mariadb,
             MariadbHeaders,

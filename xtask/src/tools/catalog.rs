@@ -204,6 +204,12 @@ pub fn recipe(tool: Tool) -> Recipe {
             "command -v mariadbd && command -v mariadb",
             &["mariadb-server"],
         ),
+        // Diesel links to this library.
+        Tool::PostgresHeaders => apt(
+            "PostgreSQL's headers",
+            "pkg-config --exists libpq",
+            &["libpq-dev", "pkg-config"],
+        ),
         // pip needs these headers to compile the Python package mysqlclient.
         Tool::MariadbHeaders => apt(
             "MariaDB's headers",

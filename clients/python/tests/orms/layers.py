@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
-Language = Literal["python", "node", "go"]
+Language = Literal["python", "node", "go", "rust"]
 
 POSTGRES = ("postgres",)
 POOLED = ("postgres", "pgbouncer")
@@ -35,6 +35,10 @@ DATABASE_SQL = Layer("go", "sql", POSTGRES + MARIADB, POSTGRES + MARIADB)
 GORM = Layer("go", "gorm", POSTGRES + MARIADB)
 SQLX = Layer("go", "sqlx", POSTGRES + MARIADB)
 BUN = Layer("go", "bun", POOLED + MARIADB)
+RUST_SQLX = Layer("rust", "sqlx", POSTGRES + MARIADB, POSTGRES + MARIADB)
+TOKIO_POSTGRES = Layer("rust", "tokio-postgres", POOLED, POSTGRES)
+DIESEL = Layer("rust", "diesel", POSTGRES)
+SEA_ORM = Layer("rust", "sea-orm", POSTGRES)
 
 LAYERS = [
     PSYCOPG,
@@ -79,4 +83,9 @@ LAYERS = [
     Layer("go", "gorm-translated", POSTGRES + MARIADB),
     SQLX,
     BUN,
+    RUST_SQLX,
+    TOKIO_POSTGRES,
+    Layer("rust", "rusqlite", SQLITE, SQLITE, checks_after_writing=True),
+    DIESEL,
+    SEA_ORM,
 ]

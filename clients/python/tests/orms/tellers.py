@@ -11,7 +11,7 @@ A teller reads one JSON command per line, with a `scene`, the `names` of its loc
   executes nothing, or hides its errors.
 - `idle`, in Node.js, is `example`, but reports `idle` after the fence, and waits for a line.
 
-It then reports the `outcome`: `done`, `stale`, `lost`, `invalid` or `failed`. In Python and Go,
+It then reports the `outcome`: `done`, `stale`, `lost`, `invalid` or `failed`. Except in Node.js,
 SIGINT cancels the command.
 """
 
@@ -29,7 +29,8 @@ from functools import cached_property
 from pathlib import Path
 
 from builds import CLIENTS, build_client, run_tool
-from orms.layers import Layer
+from leasehold_lock._program import find_program
+from orms.layers import DIESEL, SEA_ORM, Layer
 
 LOCK = "account:7"
 ORDER = 123
@@ -62,6 +63,9 @@ class Programs:
             case "go":
                 is_library = layer.name.startswith(_LONG_GO_LAYERS)
                 return [self._go_with_libraries if is_library else self._go, layer.name, url]
+            case "rust":
+                is_library = layer in (DIESEL, SEA_ORM)
+                return [self._rust_with_libraries if is_library else self._rust, layer.name, url]
 
     def compatibility_test(self, language: str) -> list[str]:
         """Return the command of the program that fences as earlier releases did."""
@@ -87,6 +91,18 @@ class Programs:
     def _node_with_libraries(self) -> Path:
         run_tool(["npm", "run", "--silent", "setup"], cwd=self._node / "libraries")
         return self._node
+
+    @cached_property
+    def _rust(self) -> str:
+        return str(Path(find_program()).with_name("examples") / "teller")
+
+    @cached_property
+    def _rust_with_libraries(self) -> str:
+        target = CLIENTS.parent / "target/rust-orms"
+
+        build = ["cargo", "build", "--quiet", "--target-dir", str(target)]
+        run_tool(build, cwd=CLIENTS.parent / "suites/rust-orms")
+        return str(target / "debug/orm-teller")
 
     @cached_property
     def _go(self) -> str:

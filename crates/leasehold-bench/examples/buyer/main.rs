@@ -93,7 +93,7 @@ impl Buyer {
 
     async fn execute(&mut self, command: &[&str]) -> Outcome {
         let &[verb, store, purchase, ref names @ ..] = command else {
-            return self.run_guide(command[1]).await;
+            return self.run_guide().await;
         };
 
         let guards = self
@@ -155,13 +155,9 @@ impl Buyer {
         Ok("sold")
     }
 
-    async fn run_guide(&mut self, store: &str) -> Outcome {
-        if store == "redis" {
-            let guard = self.locks.mutex("account:7")?.acquire().await?;
-            guide::withdraw_in_redis(&guard, &mut self.redis)?;
-        } else {
-            guide::withdraw(&self.locks, &self.postgres).await?;
-        }
+    async fn run_guide(&mut self) -> Outcome {
+        let guard = self.locks.mutex("account:7")?.acquire().await?;
+        guide::withdraw_in_redis(&guard, &mut self.redis)?;
         Ok("done")
     }
 }
