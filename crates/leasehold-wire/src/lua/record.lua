@@ -10,12 +10,11 @@ local call = redis.call
 -- Reserves the tokens of one write, and returns the first, which is the write's number.
 local function next_write(now_us)
   local TOKENS_PER_WRITE = 16
-  local MIN_TOKEN = 2 ^ 50
 
   local write = call('INCRBY', COUNTER, TOKENS_PER_WRITE) - TOKENS_PER_WRITE + 1
-  if write >= MIN_TOKEN then return write end
+  if write >= now_us then return write end
 
-  -- The counter was lost. The clock is ahead of its last value.
+  -- The counter may have been lost or set back. The clock is ahead of its last value.
   call('SET', COUNTER, string.format('%.0f', now_us + TOKENS_PER_WRITE - 1))
   return now_us
 end

@@ -150,3 +150,17 @@ async fn heartbeat_raises_the_counter_in_its_one_command() {
     assert_eq!(scripts - count(&calls, "zadd"), 1, "{calls:?}");
     assert!(counter(&server) > lost);
 }
+
+#[tokio::test]
+async fn write_of_a_record_raises_the_counter_by_itself() {
+    let server = RedisServer::start();
+    let busy = Client::connect(&server.url()).await.unwrap();
+    let other = Client::connect(&server.url()).await.unwrap();
+    let replicated = counter(&server);
+    let lost = cycle(&busy.semaphore("a", 2).unwrap()).await;
+    roll_back(&server, replicated);
+
+    let later = cycle(&other.semaphore("a", 2).unwrap()).await;
+
+    assert!(lost.last() < later.first(), "{lost:?} {later:?}");
+}
