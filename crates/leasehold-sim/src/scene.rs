@@ -23,6 +23,8 @@ pub struct Scene {
     pub service_time: Duration,
     /// True if a database needs that time for each statement of a batch.
     pub serves_statements_singly: bool,
+    /// True if a database has no notifications, as MySQL, so that waiters poll.
+    pub is_polled: bool,
     /// How many round trips a new connection costs.
     pub handshake_rtts: u32,
     /// How many permits the semaphores have.
@@ -233,6 +235,7 @@ impl Scene {
             commit_latency: Duration::ZERO,
             service_time: Duration::ZERO,
             serves_statements_singly: false,
+            is_polled: false,
             handshake_rtts,
             permits,
             hosts,

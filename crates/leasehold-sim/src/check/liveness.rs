@@ -223,6 +223,7 @@ impl Checker<'_> {
         let seconds = (wait.end - wait.start).as_secs_f64();
         let polls = match self.scene.store {
             StoreKind::Bucket | StoreKind::BucketWithoutTimes => seconds / 2.0,
+            StoreKind::Database if self.scene.is_polled => seconds * 100.0,
             _ => 0.0,
         };
         // A waiter may send four requests per heartbeat, and ten for each change of holder. Three

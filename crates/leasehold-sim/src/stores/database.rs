@@ -24,6 +24,7 @@ const PAGE_SIZE: usize = 256;
 pub(super) struct Databases {
     by_url: BTreeMap<String, Database>,
     commit_latency: Duration,
+    is_polled: bool,
     /// True if the last request wrote a row.
     has_committed: bool,
 }
@@ -39,10 +40,11 @@ struct Database {
 }
 
 impl Databases {
-    pub(super) fn new(commit_latency: Duration) -> Databases {
+    pub(super) fn new(commit_latency: Duration, is_polled: bool) -> Databases {
         Databases {
             by_url: BTreeMap::new(),
             commit_latency,
+            is_polled,
             has_committed: false,
         }
     }
@@ -63,6 +65,7 @@ impl Store for Databases {
         let statement = serde_json::from_slice(&request.body).expect("the client sends statements");
         let mut rows = match statement {
             Statement::Connect => Vec::new(),
+            Statement::Listen { .. } if self.is_polled => Vec::new(),
             Statement::Listen { client } => {
                 let (listener, response) = subscription();
                 database.listeners.insert(client, listener);

@@ -80,7 +80,10 @@ pub(crate) fn new(scene: &Scene) -> Box<dyn Store> {
         StoreKind::Kubernetes => Box::new(kubernetes::ApiServer::new(31)),
         StoreKind::OldKubernetes => Box::new(kubernetes::ApiServer::new(24)),
         // Redis is simulated in its own module, but may fall back to a database.
-        _ => Box::new(database::Databases::new(scene.commit_latency)),
+        _ => Box::new(database::Databases::new(
+            scene.commit_latency,
+            scene.is_polled,
+        )),
     }
 }
 

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use std::future::pending;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A statement of `postgres/sql`, with its parameters. Times are microseconds.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -78,11 +79,12 @@ pub struct Row {
 
 /// Connects to `simulated://NAME`.
 pub(crate) async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
-    let claims = Claims::new(context.events.clone());
+    let claims = Claims::new(context.events.clone(), context.runtime());
     let opener = |listener| {
         Arc::new(SimulatedOpener {
             url: url.into(),
             listener,
+            is_notified: AtomicBool::new(false),
             claims: claims.clone(),
         })
     };
@@ -106,6 +108,8 @@ struct SimulatedOpener {
     url: String,
     /// The client whose notifications arrive on this connection.
     listener: Option<u64>,
+    /// False if the database has no notifications, like MySQL.
+    is_notified: AtomicBool,
     claims: Claims,
 }
 
@@ -129,6 +133,7 @@ impl Opener for SimulatedOpener {
             return Ok((pool, Box::pin(pending())));
         };
 
+        self.is_notified.store(true, Ordering::Relaxed);
         let claims = self.claims.clone();
         let io_task = Box::pin(async move {
             while let Some(message) = stream.recv().await {
@@ -275,10 +280,11 @@ impl SimulatedDatabase {
 
 impl RecordStore for SimulatedDatabase {
     const NAME: &'static str = "simulated";
+    const HAS_CHEAP_CONFLICTS: bool = true;
     const CAN_ARBITRATE_FALLBACK: bool = true;
 
     fn notifies(&self) -> bool {
-        true
+        self.batcher.database.is_notified.load(Ordering::Relaxed)
     }
 
     fn scheduler(&self) -> Option<&Scheduler> {

@@ -356,3 +356,60 @@ async fn client_renews_more_locks_than_round_trips_fit_in_ttl() {
     proxy.set_delay(Duration::ZERO);
     assert_eq!(client.list().await.unwrap().len(), 200);
 }
+
+#[tokio::test]
+async fn lone_write_is_one_short_statement_on_mariadb() {
+    let server = start_server();
+    let client = Client::connect(&server.url("app")).await.unwrap();
+    let lock = client.mutex("a").unwrap();
+    let counters = || {
+        ["Questions", "Bytes_received"].map(|name| {
+            let rows = server.query(&format!("SHOW GLOBAL STATUS LIKE '{name}'"));
+            rows[0]
+                .split_whitespace()
+                .last()
+                .unwrap()
+                .parse::<u64>()
+                .unwrap()
+        })
+    };
+    let is_mariadb = server.query("SELECT VERSION()")[0].contains("MariaDB");
+    let (max_statements, max_bytes) = if is_mariadb { (3, 1000) } else { (11, 5000) };
+    let before = counters();
+
+    for _ in 0..100 {
+        lock.acquire().await.unwrap().release().await.unwrap();
+    }
+
+    let after = counters();
+    assert!(
+        after[0] - before[0] < 100 * max_statements,
+        "{before:?} {after:?}"
+    );
+    assert!(
+        after[1] - before[1] < 100 * max_bytes,
+        "{before:?} {after:?}"
+    );
+}
+
+/// Readers skip the unknown line, which makes the record too large for the response to a write.
+#[tokio::test]
+async fn waiter_joins_a_large_record() {
+    let server = start_server();
+    let holder = Client::connect(&server.url("app")).await.unwrap();
+    let waiter = Client::connect(&server.url("app")).await.unwrap();
+    let guard = holder.mutex("a").unwrap().acquire().await.unwrap();
+    let token = guard.token();
+    server.query("UPDATE app.leasehold_lock SET body = CONCAT(body, REPEAT('x', 70000), CHAR(10))");
+    let lock = waiter.mutex("a").unwrap();
+    assert!(lock.try_acquire().await.unwrap().is_none());
+
+    let waiting = tokio::spawn(async move { lock.acquire().await.unwrap().token() });
+    scenarios::until("the waiter is not queued", async || {
+        holder.inspect("a").await.unwrap().waiters.len() == 1
+    })
+    .await;
+    guard.release().await.unwrap();
+
+    assert!(waiting.await.unwrap() > token);
+}

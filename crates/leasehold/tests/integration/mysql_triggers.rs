@@ -69,3 +69,19 @@ async fn write_that_a_trigger_discards_is_no_grant() {
         assert!(results.iter().all(Result::is_err), "{results:?}");
     }
 }
+
+/// MariaDB returns the written row before the statement ends.
+#[tokio::test]
+async fn write_that_a_trigger_rolls_back_is_no_grant() {
+    let database = Database::mysql();
+    let client = Client::connect(&database.url()).await.unwrap();
+    let used = client.mutex("used").unwrap();
+    used.acquire().await.unwrap().release().await.unwrap();
+    database.query(
+        "USE app; CREATE TRIGGER inserted AFTER INSERT ON leasehold_lock FOR EACH ROW SIGNAL SQLSTATE '45000';
+         CREATE TRIGGER updated AFTER UPDATE ON leasehold_lock FOR EACH ROW SIGNAL SQLSTATE '45000'",
+    );
+
+    assert!(used.try_acquire().await.is_err());
+    assert!(client.mutex("new").unwrap().try_acquire().await.is_err());
+}

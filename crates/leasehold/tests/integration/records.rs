@@ -177,3 +177,52 @@ async fn zookeeper_client_sends_few_requests() {
     let server = ZookeeperServer::start();
     check_request_load(&server.url(), server.port(), 2.0 * MAX_IDLE_RATE).await;
 }
+
+/// Four clients take turns at one mutex. Returns whether a waiter's entry was seen to outlast three
+/// heartbeats, within this many turns of each client.
+async fn hot_waiter_extends_its_entry(url: &str, turns: u32) -> bool {
+    let observer = Client::connect(url).await.unwrap();
+    let mut buyers = JoinSet::new();
+    for _ in 0..4 {
+        let lock = Client::connect(url).await.unwrap().mutex("hot").unwrap();
+        buyers.spawn(async move {
+            for _ in 0..turns {
+                let guard = lock.acquire().await.unwrap();
+                tokio::time::sleep(Duration::from_millis(10)).await;
+                guard.release().await.unwrap();
+            }
+        });
+    }
+
+    while buyers.try_join_next().transpose().unwrap().is_none() {
+        let waiters = observer.inspect("hot").await.unwrap().waiters;
+        let longest = waiters.iter().filter_map(|waiter| waiter.lease_left).max();
+        if longest > Some(Duration::from_secs(10)) {
+            return true;
+        }
+    }
+    false
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn postgres_waiter_extends_its_entry_on_a_hot_mutex() {
+    let server = PostgresServer::start();
+
+    assert!(hot_waiter_extends_its_entry(&server.url(), 1000).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn etcd_waiter_extends_its_entry_on_a_hot_mutex() {
+    let server = EtcdServer::start();
+
+    assert!(hot_waiter_extends_its_entry(&server.url(), 1000).await);
+}
+
+/// Without WAL senders, a commit does not wait, so the test needs no second server.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn postgres_waiter_renews_with_a_synchronous_standby() {
+    let server =
+        PostgresServer::start_with(&["synchronous_standby_names=absent", "max_wal_senders=0"]);
+
+    assert!(!hot_waiter_extends_its_entry(&server.url(), 15).await);
+}

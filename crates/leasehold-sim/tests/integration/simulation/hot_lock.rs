@@ -1,4 +1,4 @@
-//! A Redis mutex that changes hands quickly, so that the next waiter extends its queue entry.
+//! A mutex that changes hands quickly, so that the next waiter extends its queue entry.
 
 use crate::support::{MS, SECOND, run_checked};
 use leasehold_sim::{Fault, FaultKind, Host, Job, LockKind, LockOptions, Scene, StoreKind};
@@ -16,6 +16,9 @@ const FIRST_TO_EXTEND: usize = 3;
 /// A client that is granted the lock while it is hot.
 const VICTIM: usize = 4;
 
+/// One store of each engine whose waiters extend their entries.
+const EXTENDING_STORES: [StoreKind; 3] = [StoreKind::Redis, StoreKind::Database, StoreKind::Etcd];
+
 /// Each client takes the lock once, in the order of their indexes.
 fn sale(store: StoreKind, clients: u32, work: Duration) -> Scene {
     let mut scene = Scene::new(store, ROUND_TRIP);
@@ -27,6 +30,13 @@ fn sale(store: StoreKind, clients: u32, work: Duration) -> Scene {
         scene.add_host(Host::default(), [Job::new(LockKind::Mutex, start, work)]);
     }
     scene
+}
+
+fn polled_sale(clients: u32, work: Duration) -> Scene {
+    Scene {
+        is_polled: true,
+        ..sale(StoreKind::Database, clients, work)
+    }
 }
 
 fn with_fault(mut scene: Scene, host: usize, kind: FaultKind, from: Duration) -> Scene {
@@ -63,6 +73,17 @@ fn recovery_time(scene: &Scene, waiter: usize, crash: Duration) -> Duration {
     granted.saturating_sub(crash)
 }
 
+/// How long after its expiry a lease may be replaced.
+fn detection_time(store: StoreKind) -> Duration {
+    match store {
+        // All waiters try to rewrite the record at once.
+        StoreKind::Database => ROUND_TRIP * 12,
+        // Without a clock, a waiter also counts from the heartbeat in which it first sees the lease.
+        StoreKind::Etcd => ROUND_TRIP * 12 + MS * 2200,
+        _ => ROUND_TRIP * 5,
+    }
+}
+
 fn grant_time(scene: &Scene, client: usize) -> Duration {
     run_checked(scene).attempts[client].granted().unwrap()
 }
@@ -79,6 +100,39 @@ fn hand_off_takes_one_round_trip() {
             }
         }
     }
+}
+
+#[test]
+fn hand_off_in_a_record_takes_two_round_trips() {
+    for store in [StoreKind::Database, StoreKind::Etcd] {
+        for clients in [8, 32] {
+            let idle = idle_round_trips(&sale(store, clients, SHORT_WORK));
+
+            assert!(idle < 2.3, "{store:?}, {clients}: {idle}");
+        }
+    }
+}
+
+#[test]
+fn polled_hand_off_takes_three_round_trips() {
+    for clients in [8, 32] {
+        let idle = idle_round_trips(&polled_sale(clients, SHORT_WORK));
+
+        assert!(idle < 3.2, "{clients}: {idle}");
+    }
+}
+
+/// A fixed lease is always renewed first, which takes a read and a swap.
+#[test]
+fn release_after_a_renewal_needs_no_read() {
+    let mut scene = sale(StoreKind::Database, 8, SHORT_WORK);
+    for job in &mut scene.jobs {
+        job.options.renews = false;
+    }
+
+    let idle = idle_round_trips(&scene);
+
+    assert!((2.7..3.4).contains(&idle), "{idle}");
 }
 
 #[test]
@@ -105,7 +159,13 @@ fn other_grants_are_still_renewed() {
 
 #[test]
 fn dead_waiter_blocks_for_a_ttl_only_once_it_is_next() {
-    let scene = sale(StoreKind::Redis, 8, SHORT_WORK);
+    for store in EXTENDING_STORES {
+        crash_waiter_at_each_step(store);
+    }
+}
+
+fn crash_waiter_at_each_step(store: StoreKind) {
+    let scene = sale(store, 8, SHORT_WORK);
     let notified = grant_time(&scene, VICTIM - 1);
     let mut longest_while_waiting = Duration::ZERO;
 
@@ -117,7 +177,10 @@ fn dead_waiter_blocks_for_a_ttl_only_once_it_is_next() {
 
         let recovery = recovery_time(&scene, VICTIM, crash);
 
-        assert!(recovery < limit + ROUND_TRIP * 5, "{step}: {recovery:?}");
+        assert!(
+            recovery < limit + detection_time(store),
+            "{store:?}, {step}: {recovery:?}"
+        );
         if crash < notified + ROUND_TRIP {
             longest_while_waiting = longest_while_waiting.max(recovery);
         }
@@ -130,20 +193,46 @@ fn dead_waiter_blocks_for_a_ttl_only_once_it_is_next() {
 
 #[test]
 fn dead_next_waiter_of_slow_lock_blocks_for_three_heartbeats() {
-    let scene = sale(StoreKind::Redis, 8, MS * 300);
-    let crash = grant_time(&scene, VICTIM - 1) + MS * 100;
+    for store in EXTENDING_STORES {
+        let scene = sale(store, 8, MS * 300);
+        let crash = grant_time(&scene, VICTIM - 1) + MS * 100;
 
-    assert!(recovery_time(&scene, VICTIM, crash) < SECOND * 6 + ROUND_TRIP * 5);
+        let recovery = recovery_time(&scene, VICTIM, crash);
+
+        assert!(
+            recovery < SECOND * 6 + detection_time(store),
+            "{store:?}: {recovery:?}"
+        );
+    }
 }
 
 #[test]
 fn fault_at_each_step_violates_no_guarantee() {
-    use FaultKind::{DelayReplies, DelayRequests, Duplicate, LoseReplies, Partition, Pause};
-    let mut scene = sale(StoreKind::Redis, 6, SHORT_WORK);
-    scene.jobs[VICTIM].work = SECOND * 35;
+    for store in EXTENDING_STORES {
+        inject_faults_at_each_step(sale(store, 6, SHORT_WORK));
+    }
+}
+
+#[test]
+#[ignore = "run by `cargo xtask test --long`"]
+fn fault_in_polled_hand_off_violates_no_guarantee() {
+    let mut scene = polled_sale(6, SHORT_WORK);
+    // A shorter TTL saves thousands of polls.
+    for job in &mut scene.jobs {
+        job.options.ttl = SECOND * 4;
+    }
+
+    inject_faults_at_each_step(scene);
+}
+
+fn inject_faults_at_each_step(mut scene: Scene) {
+    use FaultKind::{Crash, DelayReplies, DelayRequests, Duplicate, LoseReplies, Partition, Pause};
+    scene.jobs[VICTIM].work = scene.jobs[VICTIM].options.ttl * 7 / 6;
     let notified = grant_time(&scene, VICTIM - 1);
+    let granted = grant_time(&scene, VICTIM);
 
     for kind in [
+        Crash,
         DelayReplies,
         DelayRequests,
         Duplicate,
@@ -152,7 +241,7 @@ fn fault_at_each_step_violates_no_guarantee() {
         Pause,
     ] {
         for step in 0..8 {
-            let from = notified - ROUND_TRIP + MS * 4 * step;
+            let from = notified - ROUND_TRIP + (granted - notified + ROUND_TRIP * 2) * step / 8;
             run_checked(&with_fault(scene.clone(), VICTIM, kind, from));
         }
     }

@@ -73,7 +73,7 @@ pub(crate) async fn connect_as(
     credentials: CredentialSource,
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
-    let claims = Claims::new(context.events.clone());
+    let claims = Claims::new(context.events.clone(), context.runtime());
     let tag_error = |error: Error| error.with_engine(Etcd::NAME);
     let (opener, prefix) = parse_url(url, credentials, &context, &claims).map_err(tag_error)?;
 
@@ -128,7 +128,7 @@ pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error>
         url,
         CredentialSource::default(),
         context,
-        &Claims::new(context.events.clone()),
+        &Claims::new(context.events.clone(), context.runtime()),
     )?;
     Ok(format!(
         "{} {prefix}",
@@ -449,6 +449,7 @@ fn delete(RangeRequest { key, range_end }: RangeRequest) -> RequestOp {
 
 impl RecordStore for Etcd {
     const NAME: &'static str = "etcd";
+    const HAS_CHEAP_CONFLICTS: bool = true;
     const SWEEP_INTERVAL: Option<Duration> = None;
     /// Each appended request remains a key until the record's next write, which long leases delay.
     const MAX_APPEND_TTL: Duration = Duration::from_secs(60);

@@ -80,7 +80,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     .await
     .map_err(|error| tag_error(error.with_server(shared.api.authority())))?;
 
-    let claims = Claims::new(context.events.clone());
+    let claims = Claims::new(context.events.clone(), context.runtime());
     Ok(RecordEngine::start(Kubernetes { shared }, &context, claims))
 }
 

@@ -29,7 +29,7 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
     let target = Target::parse(url).map_err(|error| error.with_engine(Mysql::NAME))?;
     let timed_out = dial::no_connection(&target.endpoint, ErrorKind::TimedOut);
     let name = target.database().to_owned();
-    let claims = Claims::new(EventSender::new(|_| {}).with_read_only(true));
+    let claims = Claims::new(EventSender::new(|_| {}).with_read_only(true), runtime);
     let opener = MysqlOpener::new(target, runtime, claims);
     let settings = dial::with_stall_timeout(runtime, QUERY_TIMEOUT, read_settings(&opener)).await;
     let (settings, tables) = settings

@@ -15,6 +15,7 @@ pub(crate) mod diagnose;
 mod error_codes;
 mod errors;
 mod literals;
+mod lone_write;
 mod outcome;
 mod put;
 mod session;
@@ -70,7 +71,7 @@ pub(crate) async fn connect_with_credentials(
         ..target
     };
 
-    let claims = Claims::new(context.events.clone());
+    let claims = Claims::new(context.events.clone(), context.runtime());
     let opener = Arc::new(MysqlOpener::new(target, context.runtime(), claims.clone()));
     // The batcher takes one opener for its first connection, and one for the others. On MySQL, all
     // connections are alike.
@@ -165,6 +166,10 @@ impl BatchDatabase for MysqlOpener {
                 .run(include_str!("sql/await_row.sql"), name())
                 .await?;
         }
+
+        if session.settings.returns_writes {
+            return lone_write::execute(&session, statement, &self.claims).await;
+        }
         batch::execute_alone(&session, statement, &self.claims).await
     }
 
@@ -206,6 +211,7 @@ fn select_sql(condition: &str) -> String {
 
 impl RecordStore for Mysql {
     const NAME: &'static str = "mysql";
+    const HAS_CHEAP_CONFLICTS: bool = true;
     /// A *fallback* uses this database while Redis is down, and keeps a record here that decides
     /// which of the two is in use. That needs the server's time with each read, and rows that do
     /// not expire.
@@ -395,12 +401,12 @@ impl MysqlOpener {
             #[cfg(target_os = "linux")]
             socket::limit_retransmissions(&conn, address);
 
-            let settings = ServerSettings::read(&mut conn).await.map_err(to_error)?;
+            let mut settings = ServerSettings::read(&mut conn).await.map_err(to_error)?;
             if !settings.is_writable {
                 return Err(error_codes::read_only_error(endpoint));
             }
 
-            let prepared = self.prepare(&mut conn, &settings).await;
+            let prepared = self.prepare(&mut conn, &mut settings).await;
             prepared.map_err(|error| error.with_server(endpoint))?;
             Ok((conn, settings))
         });
@@ -409,7 +415,7 @@ impl MysqlOpener {
         connected.unwrap_or_else(|| Err(dial::no_connection(endpoint, IoErrorKind::NotFound)))
     }
 
-    async fn prepare(&self, conn: &mut Conn, settings: &ServerSettings) -> Result<(), Error> {
+    async fn prepare(&self, conn: &mut Conn, settings: &mut ServerSettings) -> Result<(), Error> {
         let setup_sql = self.setup_sql(settings);
         let to_error = |error| errors::statement_error(error, &setup_sql);
 
@@ -436,10 +442,10 @@ impl MysqlOpener {
             return Ok(());
         }
 
-        let is_supported = match self.raise_counter(conn).await {
+        let is_supported = match self.raise_counter(conn, settings).await {
             Err(MyError::Server(error)) if error.code == error_codes::NO_SUCH_TABLE => {
                 self.create_table(conn).await.map_err(to_error)?;
-                self.raise_counter(conn).await
+                self.raise_counter(conn, settings).await
             }
             raised => raised,
         };
@@ -472,7 +478,11 @@ impl MysqlOpener {
     /// Returns whether the server is suitable. Tokens increase only if each upsert draws a larger
     /// auto-increment number, even when it updates an existing row. A create and a swap on the same
     /// row test this.
-    async fn raise_counter(&self, conn: &mut Conn) -> Result<bool, MyError> {
+    async fn raise_counter(
+        &self,
+        conn: &mut Conn,
+        settings: &mut ServerSettings,
+    ) -> Result<bool, MyError> {
         // The name is unique to this call, since connections of one client may do this at the same
         // time.
         let reserved = ResourceName::reserved(&format!("{:016x}", Runtime::unique_id()));
@@ -485,6 +495,10 @@ impl MysqlOpener {
         if let Some(created) = version {
             let swap = Statement::swap(&reserved, Change::new(created, "2"));
             version = write_and_verify(conn, &swap).await?;
+        }
+
+        if settings.returns_writes {
+            settings.returns_writes = lone_write::is_supported(conn, &create).await?;
         }
 
         conn.exec_drop(include_str!("sql/clear.sql"), (name,))

@@ -27,7 +27,8 @@ pub(super) const READ_LOG: &str = "SELECT @leasehold_log";
 pub(super) const SET_TEXTS: &str = "SET @leasehold_text = ?, @leasehold_entry = ?";
 
 /// True if a record has the same format version as the one that the statement would write.
-const SAME_FORMAT: &str = "SUBSTRING_INDEX(body, ' ', 1) = SUBSTRING_INDEX(VALUES(body), ' ', 1)";
+pub(super) const SAME_FORMAT: &str =
+    "SUBSTRING_INDEX(body, ' ', 1) = SUBSTRING_INDEX(VALUES(body), ' ', 1)";
 
 /// Where the statement finds the records and the queue entries that it writes.
 #[derive(Clone, Copy, Debug)]

@@ -22,26 +22,31 @@ pub(super) struct ServerSettings {
     pub(super) writes_lock_table: bool,
     /// True for a node of a Galera cluster, of MariaDB or of Percona's server.
     pub(super) is_galera: bool,
+    /// True if a write can return its row. Not on Galera, whose rows are read after the commit,
+    /// since only that decides a conflict between nodes.
+    pub(super) returns_writes: bool,
 }
 
 impl ServerSettings {
     pub(super) async fn read(conn: &mut Conn) -> Result<ServerSettings, MyError> {
         let sql = format!(
-            "SELECT {WRITABLE}, CURRENT_USER(), @@max_allowed_packet, @@innodb_autoinc_lock_mode = 0"
+            "SELECT {WRITABLE}, CURRENT_USER(), @@max_allowed_packet, @@innodb_autoinc_lock_mode = 0, VERSION() LIKE '%MariaDB%'"
         );
         let row = conn.query_first(sql).await?;
-        let (is_writable, user, server_limit, writes_lock_table) =
-            row.unwrap_or((true, String::new(), usize::MAX, false));
+        let (is_writable, user, server_limit, writes_lock_table, is_mariadb) =
+            row.unwrap_or((true, String::new(), usize::MAX, false, false));
 
         // The URL can give the driver a limit of its own.
         let driver_limit = conn.opts().max_allowed_packet().unwrap_or(usize::MAX);
         let max_packet = driver_limit.min(server_limit);
+        let is_galera = is_galera(conn).await?;
         Ok(ServerSettings {
             is_writable,
             user,
             max_packet,
             writes_lock_table,
-            is_galera: is_galera(conn).await?,
+            is_galera,
+            returns_writes: is_mariadb && !is_galera,
         })
     }
 }

@@ -93,7 +93,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
         versions,
     };
 
-    let claims = Claims::new(context.events.clone());
+    let claims = Claims::new(context.events.clone(), context.runtime());
     Ok(RecordEngine::start(objects, &context, claims))
 }
 

@@ -126,7 +126,7 @@ async fn read_settings(
     runtime: &Runtime,
     read_only: bool,
 ) -> Result<BTreeMap<String, String>, Error> {
-    let claims = Claims::new(EventSender::new(|_| {}).with_read_only(read_only));
+    let claims = Claims::new(EventSender::new(|_| {}).with_read_only(read_only), runtime);
     let is_direct = Arc::default();
     let schemas = OnceLock::new();
     let runtime = runtime.clone();

@@ -70,7 +70,7 @@ pub(crate) async fn connect_with_credentials(
     target.credentials = credentials;
     let target = Arc::new(target);
 
-    let claims = Claims::new(context.events.clone());
+    let claims = Claims::new(context.events.clone(), context.runtime());
     let is_direct = Arc::new(AtomicBool::new(false));
     let cancelled_commits = Arc::new(AtomicU64::new(0));
     let opener = |listens| {
@@ -125,6 +125,7 @@ struct Postgres {
 
 impl RecordStore for Postgres {
     const NAME: &'static str = "postgres";
+    const HAS_CHEAP_CONFLICTS: bool = true;
     const CAN_ARBITRATE_FALLBACK: bool = true;
     const TIMELINE_MARKER: &'static str = sql::TIMELINE_MARKER;
     const MAX_POLL_SIZE: usize = MAX_BATCH_SIZE;

@@ -96,6 +96,9 @@ impl<S: RecordStore> Locks<S> {
             let sent_at = self.runtime.now();
             let mut messages = to_notifications(&update.grants, &update.revoked);
             messages.extend(update.to_retry.iter().copied().map(Notification::retry));
+            if !update.grants.is_empty() {
+                messages.extend(self.notify_next_in_line(&requests[0], &update.record));
+            }
 
             match self.write(name, &cached.stored, &text, &messages).await? {
                 Write::Done(version) => {
@@ -162,7 +165,7 @@ impl<S: RecordStore> Locks<S> {
         }
 
         let from_cache = self.claims.locks().take_fresh(name, sent_at);
-        match from_cache {
+        match self.take_remembered_record(requests).or(from_cache) {
             Some(cached) => Ok(cached),
             None => self.load(name).await,
         }
@@ -179,11 +182,13 @@ impl<S: RecordStore> Locks<S> {
         ))
     }
 
-    /// Caches only records with several permits, whose claims write often. The holder of a mutex
-    /// caches its record as an [`UncontendedHold`](super::uncontended::UncontendedHold).
+    /// All claims share a record with several permits, since they write often. That of a mutex
+    /// serves only its holder, whose swaps would conflict with those of a waiter.
     fn cache_record(&self, name: &ResourceName, record: &Record, cached: CachedRecord) {
         if record.capacity > 1 && !record.is_idle() {
             self.claims.locks().cache(name, cached);
+        } else if let [hold] = &record.holds[..] {
+            self.remember_record(hold.claim, cached);
         }
     }
 

@@ -5,8 +5,7 @@
 //!
 //! The store's current time is then known only within a lower and an upper bound. Other claims'
 //! leases are checked against the lower one, and the client's own start at the upper one, so no
-//! lease expires early. A mutex does not use this cache, since its holder renews and releases in
-//! one round trip anyway.
+//! lease expires early.
 
 use super::store::Stored;
 use leasehold_core::Instant;

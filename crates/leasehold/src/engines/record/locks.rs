@@ -13,6 +13,7 @@
 use super::admission::RttEstimator;
 use super::apply::to_reply;
 use super::cached_record::CachedRecord;
+use super::hand_off::is_extension;
 use super::store::{Change, Claims, RecordStore, Stored, TIME_ZERO, Write};
 use super::text::{self, ClientLines};
 use super::uncontended::UncontendedHold;
@@ -165,11 +166,12 @@ impl<S: RecordStore> Locks<S> {
         // A claim's first request goes to `create`. So does the heartbeat of an idle waiter, whose
         // previous request is more than half a heartbeat interval (`place_margin`) old: the store
         // appends it in one round trip. A waiter that polls for its grant must not append, since
-        // each append makes the swaps of other clients conflict.
+        // each append makes the swaps of other clients conflict. An extension is appended too.
         let is_idle = last.is_some_and(|last| now.since(last) * 2 > terms.place_margin);
-        let may_append = terms.ttl <= S::MAX_APPEND_TTL && !self.must_store_place(request, now);
-        let appends =
-            options.first || (may_append && self.store.notifies() && options.wait && is_idle);
+        let must_rewrite = self.must_store_place(request, now);
+        let is_heartbeat =
+            terms.ttl <= S::MAX_APPEND_TTL && self.store.notifies() && options.wait && is_idle;
+        let appends = options.first || (!must_rewrite && (is_heartbeat || is_extension(request)));
         if !appends {
             return self.apply_one(request, None).await;
         }

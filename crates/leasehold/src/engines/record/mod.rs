@@ -24,6 +24,7 @@ pub(super) mod batch_statement;
 mod cached_record;
 pub(crate) mod durable;
 mod follow;
+mod hand_off;
 pub(super) mod leases;
 pub(super) mod link;
 mod locks;
@@ -345,7 +346,11 @@ impl<S: RecordStore> Shared<S> {
         }
 
         self.idle.notify_waiters();
-        self.sweeper.run(&self.locks, &name).await;
+
+        // A sweep would occupy the connection while other clients wait for the release.
+        if !self.locks.holds_contended(&name) {
+            self.sweeper.run(&self.locks, &name).await;
+        }
     }
 
     /// Adds the newly submitted requests for `name`. Returns false if there is none to execute.

@@ -6,7 +6,7 @@
 //!
 //! Each store sets its intervals in `Polling`: the n-th waiter of a queue polls every n times
 //! `base`, up to `max`. With `backoff`, the interval also doubles while the waiter does not
-//! advance.
+//! advance. Without it, waiters poll sooner while their queue moves quickly.
 //!
 //! Kubernetes has no notification for a waiter either, but its watches report that some record has
 //! changed (`wait_for_push`). They do not say which one, so all records are then due at once.
@@ -14,12 +14,14 @@
 //! A *foreign* holder, such as another library's lock, has the lock without a record. The store
 //! then returns it as the `blocker`, with the version `FOREIGN_VERSION`.
 
+use super::cached_record::CachedRecord;
 use super::locks::Locks;
 use super::store::{Polling, RecordStore, Stored};
 use super::text;
 use crate::engine::Event;
 use crate::runtime::Unpoisoned;
 use futures_util::future::{Either, select};
+use leasehold_core::table::Record;
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -28,7 +30,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The pause between two polls grows with the number of records, which bounds the store's load.
+const PAUSE_PER_RECORD: Duration = Duration::from_millis(1);
+const MAX_PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Poller {
@@ -50,6 +54,39 @@ struct PolledRecord {
     position: Option<usize>,
     interval: Duration,
     due: Instant,
+    progress: Option<QueueProgress>,
+}
+
+impl PolledRecord {
+    /// The time to the next poll if the queue moves quickly: half of what the waiters ahead will
+    /// probably take, and an eighth of the holder's turn.
+    fn hot_interval(&self, now: Instant) -> Option<Duration> {
+        let progress = self.progress?;
+        let turn = progress.mean_turn.max(now.since(progress.granted_at));
+        let ahead = u32::try_from(self.position?).ok()?;
+        Some((turn / 2).checked_mul(ahead)? + turn / 8)
+    }
+}
+
+/// How quickly a queue moves, as one record shows it.
+#[derive(Clone, Copy, Debug)]
+struct QueueProgress {
+    /// When the latest hold began, by this client's clock.
+    granted_at: Instant,
+    mean_turn: Duration,
+}
+
+impl QueueProgress {
+    fn of(record: &Record, store_now: Instant, client_now: Instant) -> Option<QueueProgress> {
+        let held_for = store_now.since(record.holds.last()?.since);
+        // In a steady queue, the first waiter has waited for one turn of each waiter.
+        let longest_wait = store_now.since(record.places.first()?.since);
+
+        Some(QueueProgress {
+            granted_at: client_now.before(held_for),
+            mean_turn: longest_wait / u32::try_from(record.places.len()).ok()?,
+        })
+    }
 }
 
 impl Poller {
@@ -63,8 +100,9 @@ impl Poller {
             cooldowns: 0,
             waiters: Vec::new(),
             position: None,
-            interval: MIN_POLL_INTERVAL,
+            interval: MAX_PAUSE,
             due: Instant::from_nanos(0),
+            progress: None,
         };
         let entry = records.entry(name.clone()).or_insert_with(new);
 
@@ -112,10 +150,8 @@ impl Poller {
                     .timeout_at(now + S::POLLING.max, locks.store.load_changed(&due))
                     .await;
                 for (name, stored) in changed.and_then(Result::ok).unwrap_or_default() {
-                    let claims = self.on_change(&name, &stored, S::POLLING);
-                    claims
-                        .into_iter()
-                        .for_each(|claim| locks.claims.events.send(Event::AskAgain(claim)));
+                    let polled = CachedRecord::from_reply(stored, (now, locks.runtime.now()));
+                    self.on_change(locks, &name, &polled);
                 }
             }
 
@@ -137,7 +173,8 @@ impl Poller {
         }
 
         for (_, entry) in &mut due {
-            entry.due = now + entry.interval;
+            let hot_interval = entry.hot_interval(now).unwrap_or(Duration::MAX);
+            entry.due = now + entry.interval.min(hot_interval);
             // A foreign holder may stay for a long time, so polls for it back off in every store.
             if polling.backoff || entry.version == Stored::FOREIGN_VERSION {
                 entry.interval = polling.max.min(entry.interval * 2);
@@ -152,7 +189,8 @@ impl Poller {
     /// Waits until a poll is due, a waiter is added, or the store reports a change.
     async fn wait_for_next_poll<S: RecordStore>(&self, locks: &Locks<S>) {
         let next_due = self.records.locked().values().map(|entry| entry.due).min();
-        let earliest = locks.runtime.now() + MIN_POLL_INTERVAL;
+        let count = u32::try_from(self.records.locked().len()).unwrap_or(u32::MAX);
+        let earliest = locks.runtime.now() + MAX_PAUSE.min(PAUSE_PER_RECORD * count);
         let pause = async {
             // New waiters cannot shorten this pause, which limits the rate of polls.
             locks.runtime.sleep_until(earliest).await;
@@ -170,10 +208,43 @@ impl Poller {
         }
     }
 
+    fn on_change<S: RecordStore>(
+        &self,
+        locks: &Locks<S>,
+        name: &ResourceName,
+        polled: &CachedRecord,
+    ) {
+        let Ok(record) = text::read(&polled.stored) else {
+            return;
+        };
+
+        for claim in self.update(
+            name,
+            &polled.stored,
+            &record,
+            S::POLLING,
+            locks.runtime.now(),
+        ) {
+            if record.holds.iter().any(|hold| hold.claim == claim) {
+                locks.remember_record(claim, polled.clone());
+                // Another poll would occupy the connection that the claim's request needs.
+                self.remove_waiter(claim, name);
+            }
+            locks.claims.events.send(Event::AskAgain(claim));
+        }
+    }
+
     /// Returns the claims that must repeat their request: those that are no longer queued, because
     /// they were granted or their entry has expired, and the one that needs to know when a new
     /// cooldown ends.
-    fn on_change(&self, name: &ResourceName, stored: &Stored, polling: Polling) -> Vec<ClaimId> {
+    fn update(
+        &self,
+        name: &ResourceName,
+        stored: &Stored,
+        record: &Record,
+        polling: Polling,
+        now: Instant,
+    ) -> Vec<ClaimId> {
         let mut records = self.records.locked();
         let Some(entry) = records.get_mut(name) else {
             return Vec::new();
@@ -184,12 +255,10 @@ impl Poller {
         if stored.blocker.is_some() {
             entry.version = stored.version;
             entry.interval = polling.base;
+            entry.progress = None;
             return Vec::new();
         }
 
-        let Ok(record) = text::read(stored) else {
-            return Vec::new();
-        };
         let queue = record.view(stored.now).waiters;
         entry.version = stored.version;
 
@@ -205,6 +274,13 @@ impl Poller {
             // A waiter far back in the queue is not granted soon, so it polls less often.
             let rank = u32::try_from(first.unwrap_or(0) + 1).unwrap_or(u32::MAX);
             entry.interval = polling.max.min(polling.base * rank);
+        }
+
+        if !polling.backoff {
+            entry.progress = QueueProgress::of(record, stored.now, now);
+            if let Some(interval) = entry.hot_interval(now) {
+                entry.due = entry.due.min(now + interval);
+            }
         }
 
         // No write marks the end of a cooldown, so a waiter must learn that time from a reply, and
@@ -253,8 +329,8 @@ mod tests {
             poller.add_waiter(ClaimId::new(1, number), &name);
         }
         let polling = Polling {
-            base: MIN_POLL_INTERVAL,
-            max: MIN_POLL_INTERVAL,
+            base: MAX_PAUSE,
+            max: MAX_PAUSE,
             backoff: false,
         };
 

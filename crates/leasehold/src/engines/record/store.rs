@@ -13,7 +13,7 @@
 use crate::engine::changes::NextChange;
 use crate::engine::{Event, EventSender, Reply, Request};
 use crate::error::Error;
-use crate::runtime::Unpoisoned;
+use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::{
     Blocker, ClaimId, Grant, HoldPolicy, Instant, LeaseSpan, ReqNo, ResourceName, Token,
 };
@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use super::admission::QueueLimit;
 use super::batch::Scheduler;
+use super::cached_record::CachedRecord;
 use super::open_locks::OpenLocks;
 use super::uncontended::UncontendedHold;
 
@@ -49,6 +50,10 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
 
     /// True if an appended request may expire after its TTL, even though the record remains.
     const APPENDS_EXPIRE: bool = false;
+
+    /// True if the response to a failed swap has the current record, and waiters append their
+    /// requests. Hand-offs then take [fewer round trips](super::hand_off).
+    const HAS_CHEAP_CONFLICTS: bool = false;
 
     /// True if tokens increase across all locks, and not only from grant to grant of one lock.
     const ONE_TOKEN_ORDER: bool = true;
@@ -364,6 +369,19 @@ impl Notification {
         }
     }
 
+    /// Tells the first waiter of a hot mutex to extend its entry. Clients up to 0.5.0 ignore this.
+    pub(super) fn next_in_line(claim: ClaimId) -> Notification {
+        Notification {
+            client: claim.client(),
+            message: format!("n {claim} "),
+            token_offset: 0,
+        }
+    }
+
+    fn parse_next_in_line(text: &str) -> Option<ClaimId> {
+        text.strip_prefix("n ")?.split(' ').next()?.parse().ok()
+    }
+
     /// Parses a message with its token. `None` if it is malformed or from a newer version. The
     /// kinds are `g` (granted), `r` (revoked) and `a` (ask again).
     pub(crate) fn parse(text: &str) -> Option<Event> {
@@ -393,6 +411,7 @@ impl Notification {
 #[derive(Clone, Debug)]
 pub(crate) struct Claims {
     pub(crate) events: EventSender,
+    runtime: Runtime,
     open: Arc<Mutex<FxHashMap<ClaimId, OpenClaim>>>,
     locks: Arc<Mutex<OpenLocks>>,
 }
@@ -403,6 +422,10 @@ pub(crate) struct OpenClaim {
     pub(super) name: ResourceName,
     /// The cached record, if this is its only claim.
     pub(super) uncontended: Option<UncontendedHold>,
+    /// The record in which it last saw its own hold, if the lock is contended.
+    pub(super) last_record: Option<Box<CachedRecord>>,
+    /// When a notification of its grant arrived.
+    pub(super) pushed_at: Option<Instant>,
     /// When its last claim request started, unless that request's outcome is unknown.
     pub(crate) requested_at: Option<Instant>,
     /// Set while its position in the queue depends on its first appended request, which may expire.
@@ -423,9 +446,10 @@ pub(crate) struct OpenClaim {
 }
 
 impl Claims {
-    pub(crate) fn new(events: EventSender) -> Claims {
+    pub(crate) fn new(events: EventSender, runtime: &Runtime) -> Claims {
         Claims {
             events,
+            runtime: runtime.clone(),
             open: Arc::default(),
             locks: Arc::default(),
         }
@@ -438,6 +462,8 @@ impl Claims {
             OpenClaim {
                 name: name.clone(),
                 uncontended: None,
+                last_record: None,
+                pushed_at: None,
                 requested_at: None,
                 first_append: None,
                 lost_reply: false,
@@ -487,9 +513,21 @@ impl Claims {
     }
 
     pub(crate) fn on_notification(&self, message: &str) {
-        if let Some(event) = Notification::parse(message) {
-            self.events.send(event);
+        if let Some(claim) = Notification::parse_next_in_line(message) {
+            return self.events.next_in_line(claim);
         }
+        let Some(event) = Notification::parse(message) else {
+            return;
+        };
+
+        // After an extension, no reply follows that would report this grant.
+        if let Event::Granted(grant) = &event
+            && let Some(open) = self.open().get_mut(&grant.claim)
+        {
+            open.is_granted = true;
+            open.pushed_at = Some(self.runtime.now());
+        }
+        self.events.send(event);
     }
 
     /// Handles one write's notifications for this client. Each line ends with a token offset.

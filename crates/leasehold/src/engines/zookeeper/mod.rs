@@ -60,7 +60,7 @@ pub(crate) async fn connect_as(
     credentials: CredentialSource,
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
-    let claims = Claims::new(context.events.clone());
+    let claims = Claims::new(context.events.clone(), context.runtime());
     let opener = parse_url(url, credentials, &context, claims.clone())
         .map_err(|error| error.with_engine(Zookeeper::NAME))?;
 
@@ -98,7 +98,7 @@ pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error>
         url,
         CredentialSource::default(),
         context,
-        Claims::new(context.events.clone()),
+        Claims::new(context.events.clone(), context.runtime()),
     )?;
     Ok(format!(
         "{} {}",

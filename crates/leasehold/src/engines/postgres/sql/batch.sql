@@ -38,7 +38,7 @@ WITH request AS (
   UNION ALL
   SELECT outcome, version, time_base, now, body, token_base + CASE WHEN name = ANY ($7) THEN 0 * (
       SELECT count(pg_notify(n.channel, n.message || (version + n.token)))
-      FROM unnest($7, $8, $9, $10) AS n(name, channel, message, token) WHERE n.name = updated.name) ELSE 0 END, name
+      FROM unnest($7, $8, $9, $10) AS n(name, channel, message, token) WHERE n.name = updated.name AND {may_notify}) ELSE 0 END, name
     FROM updated
   UNION ALL
   SELECT outcome, version, time_base, now, body, coalesce(token_base, version), name FROM locked WHERE outcome = 'c'

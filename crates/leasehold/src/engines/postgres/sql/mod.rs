@@ -27,6 +27,11 @@ const FIRST_WITH_SETTINGS: &str = "(SELECT $1 FROM set_config('lock_timeout', '1
 const AWAIT_TURN: &str =
     "pg_advisory_xact_lock(hashtextextended('{schema} ' || {first}, 0)) IS NOT NULL";
 
+/// With a synchronous standby, no waiter is told to extend its entry. A commit whose wait for the
+/// standby is cancelled still notifies, so the waiter must confirm its grant with a renewal.
+const MAY_NOTIFY: &str =
+    "(n.message NOT LIKE 'n %' OR current_setting('synchronous_standby_names') = '')";
+
 // The indexes into `Sql::statements` and `Sql::unprepared`.
 pub(super) const CREATE: usize = 0;
 pub(super) const SWAP: usize = 1;
@@ -99,6 +104,7 @@ impl Sql {
         let fill = |text: &str| {
             let text = text
                 .replace("{row}", ROW)
+                .replace("{may_notify}", MAY_NOTIFY)
                 .replace("{await_turn}", AWAIT_TURN);
             text.replace("{now}", NOW).replace("{schema}", schema)
         };

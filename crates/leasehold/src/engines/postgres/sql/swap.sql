@@ -8,7 +8,7 @@ WITH put AS (
   RETURNING version)
 SELECT true, version, 0::int8, 0::int8, ''::text, version + 0 * (
     SELECT count(pg_notify(n.channel, n.message || (put.version + n.token)))
-    FROM unnest($6::text[], $7::text[], $8::int8[]) AS n(channel, message, token))
+    FROM unnest($6::text[], $7::text[], $8::int8[]) AS n(channel, message, token) WHERE {may_notify})
   FROM put
 UNION ALL
 SELECT false, {row} FROM {schema}.lock WHERE name = $1 AND NOT EXISTS (SELECT FROM put)

@@ -41,7 +41,7 @@ pub(crate) struct Permits {
 }
 
 pub(crate) fn start(locks: &Arc<Locks>, context: &Context) {
-    let claims = Claims::new(context.events.clone());
+    let claims = Claims::new(context.events.clone(), context.runtime());
     let engine = RecordEngine::start(RedisRecords(Arc::downgrade(locks)), context, claims.clone());
     locks.permits.get_or_init(|| Permits { engine, claims });
 }
@@ -297,7 +297,6 @@ impl RedisRecords {
 
         let locks = self.locks()?;
         let conn = locks.servers.node_for(locks.slot(name))?.driver_conn()?;
-        locks.raise_if_due(&conn, locks.runtime.now());
         let seen = locks.seen_token(name);
         let outcome = self.call(name, call, RecordOutcome::read).await?;
 
