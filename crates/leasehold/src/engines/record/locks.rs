@@ -166,7 +166,8 @@ impl<S: RecordStore> Locks<S> {
         // A claim's first request goes to `create`. So does the heartbeat of an idle waiter, whose
         // previous request is more than half a heartbeat interval (`place_margin`) old: the store
         // appends it in one round trip. A waiter that polls for its grant must not append, since
-        // each append makes the swaps of other clients conflict. An extension is appended too.
+        // each append makes the swaps of other clients conflict. An extension is appended with any
+        // TTL, since a claim sends only one.
         let is_idle = last.is_some_and(|last| now.since(last) * 2 > terms.place_margin);
         let must_rewrite = self.must_store_place(request, now);
         let is_heartbeat =
