@@ -56,6 +56,8 @@ pub(crate) struct HoldState {
     pub(super) end_tokens: Vec<CancellationToken>,
     /// True from just before the release.
     is_releasing: bool,
+    /// True if an attempt to release has failed, although the store may have executed it.
+    pub(crate) has_retried_release: bool,
     pub(super) on_lost: Vec<LossCallback>,
     pub(super) granted_at: Instant,
     /// How long its task waited for the grant.
@@ -85,6 +87,7 @@ impl ActiveHold {
             cancellation: None,
             end_tokens: Vec::new(),
             is_releasing: false,
+            has_retried_release: false,
             on_lost: Vec::new(),
             granted_at: now,
             waited: Duration::ZERO,
@@ -224,6 +227,7 @@ impl HoldState {
             }
             Event::Recovered => self.in_doubt = false,
             Event::Released(result) => self.released = Some(result.clone()),
+            Event::RequestFailed(_) if self.is_releasing => self.has_retried_release = true,
             _ => {}
         }
     }

@@ -1,6 +1,6 @@
 //! The guard, which holds a lock until its last clone is released or dropped.
 
-use crate::driver::HoldState;
+use crate::driver::{ActiveHold, HoldState};
 use crate::error::Error;
 use crate::fence::{Dialect, Fence, FenceError};
 use crate::lock::session::SharedHold;
@@ -388,6 +388,11 @@ impl Guard {
     pub(crate) async fn wait_for_end(&self) -> Error {
         self.hold.wait_for_end().await;
         self.ended_error()
+    }
+
+    /// Returns the state of the hold, which does not keep the lock held.
+    pub(crate) fn active_hold(&self) -> Arc<ActiveHold> {
+        Arc::clone(&self.hold.active)
     }
 
     pub(crate) fn ended_error(&self) -> Error {

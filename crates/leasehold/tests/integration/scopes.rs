@@ -2,7 +2,9 @@
 
 use futures_util::FutureExt;
 use leasehold::engines::memory::MemoryStore;
-use leasehold::{Client, Error, ErrorKind, Guard, Lock, Owner, Renewal};
+use leasehold::{
+    Client, Error, ErrorKind, EventKind, Guard, Lock, LockEvent, Observer, Owner, Renewal,
+};
 use std::future::pending;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
@@ -100,6 +102,37 @@ async fn outage_at_the_release_is_no_error() {
     });
 
     assert_eq!(result.await, Ok(7));
+}
+
+/// Ends an outage as if the store had executed the release, and only its reply was lost.
+struct LostReply(MemoryStore);
+
+impl Observer for LostReply {
+    fn on_event(&self, event: &LockEvent) {
+        if matches!(event.kind(), EventKind::RequestFailed(_)) {
+            self.0.expire(&event.resource);
+            self.0.fail(None);
+        }
+    }
+}
+
+#[tokio::test]
+async fn retried_release_that_finds_no_lock_is_no_loss() {
+    let store = &MemoryStore::new();
+    let builder = Client::builder().observer(Arc::new(LostReply(store.clone())));
+    let own_store = store.clone();
+    let engine = |context| async move { Ok(own_store.engine(context)) };
+    let client = builder.connect_with(engine).await.unwrap();
+    // Only with a cooldown does the caller wait for a retry.
+    let lock = client.mutex("a").unwrap().min_hold(MAX_WAIT);
+
+    let result = lock.using(None, async |_| {
+        store.fail(Some(Error::unavailable("no reply")));
+        Ok::<_, Error>(7)
+    });
+
+    assert_eq!(result.await, Ok(7));
+    assert!(is_free(&mutex_in(store).await).await);
 }
 
 #[tokio::test]

@@ -55,7 +55,7 @@ fn busy_error(locks: &LockSet) -> Error {
 
 /// Releases a hold, and fails if it did not last until now.
 async fn release(guard: Guard) -> Result<(), Error> {
-    let resource = guard.resource().clone();
+    let hold = guard.active_hold();
     let loss = guard.remaining().is_zero().then(|| guard.ended_error());
 
     let released = guard.release().await;
@@ -64,9 +64,11 @@ async fn release(guard: Guard) -> Result<(), Error> {
     }
 
     // The store can lose a lock between two renewals, and then only the release notices it.
-    if matches!(released, Ok(Released::Gone | Released::Taken { .. })) {
+    // A retry proves nothing, since the first attempt may have released the lock.
+    let was_missing = matches!(released, Ok(Released::Gone | Released::Taken { .. }));
+    if was_missing && !hold.lock().has_retried_release {
         let message = "the lease was lost: the store no longer had it at the release";
-        return Err(Error::lost(message).with_resource(&resource));
+        return Err(Error::lost(message).with_resource(hold.resource()));
     }
 
     // A release without a reply continues in the background. The work was done within the lease.
