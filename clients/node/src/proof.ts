@@ -39,7 +39,7 @@ export async function requireErrorReport(
   execute: (sql: string) => PromiseLike<unknown>,
   { abortsOnError }: { abortsOnError: boolean },
 ): Promise<void> {
-  if (abortsOnError) await execute("SAVEPOINT leasehold_proof");
+  await execute("SAVEPOINT leasehold_proof");
 
   let hasFailed = false;
   try {
@@ -49,9 +49,9 @@ export async function requireErrorReport(
     hasFailed = true;
   }
 
-  if (abortsOnError) {
-    await execute("ROLLBACK TO SAVEPOINT leasehold_proof");
-    await execute("RELEASE SAVEPOINT leasehold_proof");
-  }
+  if (abortsOnError) await execute("ROLLBACK TO SAVEPOINT leasehold_proof");
+  // This fails if the function has rolled back, so that no earlier write is lost silently.
+  await execute("RELEASE SAVEPOINT leasehold_proof");
+
   if (!hasFailed) throw new InvalidRequestError(EXECUTES_NOTHING);
 }

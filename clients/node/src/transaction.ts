@@ -74,8 +74,23 @@ export function transactionOf(target: unknown, execute: unknown): Transaction {
 const provenSources = new Set<string>();
 
 function generalTransaction(database: Database, callback: ExecuteSql): Transaction {
-  const execute = requiringPromise(callback);
+  const source = String(callback);
+  const call = requiringPromise(callback);
   const isInTransaction = database === "mysql" ? isInMysqlTransaction : isInPostgresTransaction;
+  let hasReportedError = false;
+
+  async function execute(sql: string): Promise<unknown> {
+    try {
+      return await call(sql);
+    } catch (error) {
+      if (error instanceof InvalidRequestError) throw error;
+
+      hasReportedError = true;
+      // All bound functions have the same text, so it identifies none of them.
+      if (!source.includes("[native code]")) provenSources.add(source);
+      throw error;
+    }
+  }
 
   async function probe(): Promise<void> {
     if (!(await isInTransaction(execute))) throw new InvalidRequestError(NO_TRANSACTION);
@@ -83,7 +98,7 @@ function generalTransaction(database: Database, callback: ExecuteSql): Transacti
 
   async function write(sql: string): Promise<void> {
     const { result, hasWaited } = await observe(() => execute(sql));
-    if (isResponse(result)) return;
+    if (isResponse(result) || hasReportedError) return;
 
     // postgres.js rolls back after any error, even one that was caught. A function that has waited
     // for I/O may be a correct use of it, so it must not get a statement that fails.
@@ -92,16 +107,9 @@ function generalTransaction(database: Database, callback: ExecuteSql): Transacti
       return;
     }
 
-    const source = String(callback);
     if (hasWaited && provenSources.has(source)) return;
 
     await requireErrorReport(execute, { abortsOnError: database === "postgres" });
-    // All bound functions have the same text, so it identifies none of them.
-    if (!source.includes("[native code]")) provenSources.add(source);
-
-    // The function may have reacted to the error with a rollback, which undoes the fence.
-    await probe();
-    await execute(sql);
   }
 
   return { database, probe, write };
@@ -155,7 +163,7 @@ function requiringPromise(execute: (sql: string) => unknown): ExecuteSql {
   };
 }
 
-// These probes change no row and take no snapshot.
+// These probes change no row, and take no snapshot on MySQL.
 
 async function isInPostgresTransaction(execute: ExecuteSql): Promise<boolean> {
   try {
@@ -165,6 +173,20 @@ async function isInPostgresTransaction(execute: ExecuteSql): Promise<boolean> {
     return true;
   } catch (error) {
     if (mentions(error, /25P01/)) return false;
+    // The savepoint is gone, so the function wraps each statement in a savepoint or a transaction.
+    if (mentions(error, /3B001/)) return await confirmPostgresTransaction(execute);
+    throw error;
+  }
+}
+
+async function confirmPostgresTransaction(execute: ExecuteSql): Promise<boolean> {
+  try {
+    // A cursor outlasts a savepoint, but not a transaction.
+    await execute("DECLARE leasehold_probe CURSOR FOR SELECT 1");
+    await execute("CLOSE leasehold_probe");
+    return true;
+  } catch (error) {
+    if (mentions(error, /34000/)) return false; // no such cursor
     throw error;
   }
 }

@@ -8,6 +8,7 @@ from contextlib import ExitStack, closing, suppress
 from functools import cache
 from typing import Any
 
+import psycopg
 import pytest
 
 from conftest import eventually
@@ -312,6 +313,46 @@ def test_python_checks_a_function_without_results(
         cursor.execute("BEGIN")
         with pytest.raises(InvalidRequest, match="reported no error"):
             held.fence(database, catching)
+
+
+def test_python_accepts_a_savepoint_around_each_statement(url_of: UrlOf, locks: Locks) -> None:
+    bank = Bank(url_of("postgres"))
+    bank.reset()
+
+    def execute(sql: str) -> None:
+        with connection.transaction():
+            connection.execute(sql)
+
+    with locks.lock(LOCK) as held, psycopg.connect(bank.url, autocommit=True) as connection:
+        with pytest.raises(InvalidRequest, match="begin one first"):
+            held.fence("postgres", execute)
+
+        with connection.transaction():
+            execute("UPDATE account SET balance = 90")
+            held.fence("postgres", execute)
+
+        assert (bank.balance(), bank.tokens()) == (90, {LOCK: held.token})
+
+
+@cases(lambda layer, server: layer.name.endswith("/knex") and server == "postgres")
+def test_node_accepts_a_savepoint_around_each_statement(
+    command: list[str], bank: Bank, url: str
+) -> None:
+    with closing(Teller(command, url)) as teller:
+        assert teller.play("nesting") == "done", teller.detail
+        bank.record_holder(LOCK)
+        assert teller.play("nesting") == "stale", teller.detail
+
+    assert bank.balance() == 90
+
+
+@cases(lambda layer, _server: layer.name == "drivers/mysql2-prepared")
+def test_node_reports_a_rollback_during_its_proof(command: list[str], bank: Bank, url: str) -> None:
+    with closing(Teller(command, url)) as teller:
+        assert teller.play("restarting") == "failed", teller.detail
+        assert teller.play("restarting") == "done", teller.detail
+
+    assert bank.balance() == 90
 
 
 @pytest.mark.parametrize("language", ["node", "go"])

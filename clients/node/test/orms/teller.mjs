@@ -67,6 +67,10 @@ async function play({ scene, names, ttl, order }) {
       return await playWrapped((execute) => async (sql) => ({ execute: () => execute(sql) }));
     case "catching":
       return await playWrapped((execute) => (sql) => execute(sql).then(null, () => {}));
+    case "nesting":
+      return await playWrapped(nesting);
+    case "restarting":
+      return await playWrapped(restarting);
     case "concurrent":
       return await underLock(fenceConcurrently);
   }
@@ -76,6 +80,32 @@ async function play({ scene, names, ttl, order }) {
 /** Returns a lock that fences through a wrapper around the layer's function. */
 function wrapping(lock, wrap) {
   return { fence: (database, execute) => lock.fence(database, wrap(execute)) };
+}
+
+function nesting(execute) {
+  return async (sql) => {
+    await execute("SAVEPOINT wrapper");
+    try {
+      return await execute(sql);
+    } catch (error) {
+      await execute("ROLLBACK TO SAVEPOINT wrapper");
+      throw error;
+    } finally {
+      await execute("RELEASE SAVEPOINT wrapper");
+    }
+  };
+}
+
+/** Acts like a function that rolls back after an error while autocommit is off. */
+function restarting(execute) {
+  return async (sql) => {
+    try {
+      await execute(sql);
+    } catch (error) {
+      await execute("ROLLBACK AND CHAIN");
+      throw error;
+    }
+  };
 }
 
 /** Returns a lock that waits for the test after its fence. */

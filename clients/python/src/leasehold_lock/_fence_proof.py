@@ -11,7 +11,7 @@ import inspect
 from collections.abc import Mapping
 from functools import partial
 
-from ._drivers import Transaction, is_mock, reports_written_row
+from ._drivers import Transaction, is_mock
 from ._errors import InvalidRequest
 from ._fence import Fence
 from ._fence_steps import Steps, fence_steps
@@ -28,10 +28,8 @@ _proven: set[object] = set()
 
 def proven_fence_steps(transaction: Transaction, fences: Mapping[str, Fence]) -> Steps[None]:
     """Do what `fence_steps` does, and raise `InvalidRequest` if nothing was executed."""
-    results = yield from fence_steps(transaction, fences)
-
-    # On SQLite, the check for a transaction is itself a statement that must fail.
-    if transaction.database == "sqlite" or all(map(reports_written_row, results)):
+    is_proven = yield from fence_steps(transaction, fences)
+    if is_proven:
         return
     if is_mock(transaction.execute) or _identity(transaction.execute) in _proven:
         return
@@ -43,15 +41,7 @@ def proven_fence_steps(transaction: Transaction, fences: Mapping[str, Fence]) ->
 
 
 def _require_error_report(transaction: Transaction) -> Steps[None]:
-    try:
-        yield "SAVEPOINT leasehold_proof"
-    except Exception:
-        if transaction.database != "mysql":
-            raise
-
-        # MySQL cannot prepare a savepoint, and this error is as good a proof as any.
-        _proven.add(_identity(transaction.execute))
-        return
+    yield "SAVEPOINT leasehold_proof"
 
     has_failed = False
     try:

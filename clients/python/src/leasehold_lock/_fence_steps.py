@@ -11,7 +11,7 @@ import sys
 from collections.abc import Generator, Mapping
 from typing import TypeVar
 
-from ._drivers import Database, Transaction
+from ._drivers import Database, Transaction, reports_written_row
 from ._errors import InvalidRequest, LockError, Lost
 from ._fence import MYSQL_WRITE, WRITE, Fence
 
@@ -35,14 +35,18 @@ _NO_SQLITE_TRANSACTION = (
 _NO_TABLE = "the table leasehold_fence is missing: create it as the fencing guide shows"
 
 
-def fence_steps(transaction: Transaction, fences: Mapping[str, Fence]) -> Steps[list[object]]:
-    """Check that a transaction is open, write the fences in order, and return the results."""
+def fence_steps(transaction: Transaction, fences: Mapping[str, Fence]) -> Steps[bool]:
+    """Check that a transaction is open, and write the fences in order.
+
+    Return whether an error or the row counts have proven that the statements were executed.
+    """
     handled = sys.exc_info()[1]
+    has_reported_error = False
     results = []
 
     try:
         if not transaction.is_certain:
-            yield from _require_transaction(transaction.database, handled)
+            has_reported_error = yield from _require_transaction(transaction.database, handled)
 
         for name, fence in fences.items():
             result = yield from _write(transaction.database, name, fence, handled)
@@ -55,11 +59,11 @@ def fence_steps(transaction: Transaction, fences: Mapping[str, Fence]) -> Steps[
             raise InvalidRequest(_NO_TABLE) from error
         raise
 
-    return results
+    return has_reported_error or all(map(reports_written_row, results))
 
 
-def _require_transaction(database: Database, handled: Handled) -> Steps[None]:
-    """Ask the server, with statements that change no row and take no snapshot."""
+def _require_transaction(database: Database, handled: Handled) -> Steps[bool]:
+    """Ask the server, with statements that change no row. Return whether one of them failed."""
     match database:
         case "postgres":
             return _require_postgres_transaction(handled)
@@ -69,7 +73,7 @@ def _require_transaction(database: Database, handled: Handled) -> Steps[None]:
             return _require_sqlite_transaction(handled)
 
 
-def _require_postgres_transaction(handled: Handled) -> Steps[None]:
+def _require_postgres_transaction(handled: Handled) -> Steps[bool]:
     try:
         # Unlike `LOCK TABLE`, a savepoint needs no privilege.
         yield "SAVEPOINT leasehold_probe"
@@ -78,10 +82,28 @@ def _require_postgres_transaction(handled: Handled) -> Steps[None]:
         # PostgreSQL's code for a statement that is allowed only in a transaction.
         if _mentions(error, "25P01", handled):
             raise InvalidRequest(_NO_TRANSACTION) from error
+        if not _mentions(error, "3B001", handled):
+            raise
+    else:
+        return False
+
+    # The savepoint is gone, so the function wraps each statement in a savepoint or a transaction.
+    yield from _confirm_postgres_transaction(handled)
+    return True
+
+
+def _confirm_postgres_transaction(handled: Handled) -> Steps[None]:
+    try:
+        # A cursor outlasts a savepoint, but not a transaction.
+        yield "DECLARE leasehold_probe CURSOR FOR SELECT 1"
+        yield "CLOSE leasehold_probe"
+    except Exception as error:
+        if _mentions(error, "34000", handled):  # no such cursor
+            raise InvalidRequest(_NO_TRANSACTION) from error
         raise
 
 
-def _require_mysql_transaction(handled: Handled) -> Steps[None]:
+def _require_mysql_transaction(handled: Handled) -> Steps[bool]:
     try:
         # A savepoint outlasts its statement only in a transaction.
         yield "SAVEPOINT leasehold_probe"
@@ -89,11 +111,12 @@ def _require_mysql_transaction(handled: Handled) -> Steps[None]:
     except Exception:
         pass  # inside this block, Python would overwrite the `__context__` of a later error
     else:
-        return
+        return False
 
     # Either no transaction is open, or the driver prepares its statements, which MySQL cannot do
     # for these two. A second test tells which.
     yield from _confirm_mysql_transaction(handled)
+    return True
 
 
 def _confirm_mysql_transaction(handled: Handled) -> Steps[None]:
@@ -111,7 +134,7 @@ def _confirm_mysql_transaction(handled: Handled) -> Steps[None]:
         raise InvalidRequest(_NO_TRANSACTION)
 
 
-def _require_sqlite_transaction(handled: Handled) -> Steps[None]:
+def _require_sqlite_transaction(handled: Handled) -> Steps[bool]:
     # A driver that begins transactions implicitly does so before a write.
     yield "UPDATE leasehold_fence SET token = token WHERE 0"
 
@@ -121,6 +144,7 @@ def _require_sqlite_transaction(handled: Handled) -> Steps[None]:
     except Exception as error:
         if not _mentions(error, "within a transaction", handled):
             raise
+        return True
     else:
         yield "ROLLBACK"
         raise InvalidRequest(_NO_SQLITE_TRANSACTION)

@@ -8,7 +8,8 @@ A teller reads one JSON command per line, with a `scene`, the `names` of its loc
 - `outside` fences outside a transaction.
 - `concurrent`, in Node.js, runs two fences at once, and withdraws.
 - `silent`, `lazy` and `catching`, in Node.js, are `example` with a function that returns no result,
-  executes nothing, or hides its errors.
+  executes nothing, or hides its errors. In `nesting`, it wraps each statement in a savepoint, and
+  in `restarting`, it begins a new transaction after an error.
 - `idle`, in Node.js, is `example`, but reports `idle` after the fence, and waits for a line.
 
 It then reports the `outcome`: `done`, `stale`, `lost`, `invalid` or `failed`. Except in Node.js,
