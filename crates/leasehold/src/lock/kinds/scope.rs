@@ -1,4 +1,7 @@
 //! The steps of `using` before and after the work, for locks and sets, async and blocking.
+//!
+//! The work is not spawned. That would survive a dropped handler, but needs a runtime and forbids
+//! borrowing. A fence already makes the next holder wait for an abandoned commit.
 
 use super::{GuardSet, LockSet};
 use crate::error::{Error, ErrorKind};
