@@ -7,6 +7,7 @@ installs into `target/zensical`. The sidebar is the index, `README.md`. Between 
 """
 
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -32,9 +33,7 @@ def main() -> int:
     """Return the exit code."""
     pages = sorted(DOCS.rglob("*.md"))
     # The generator sees neither the links that leave the manual nor those that lead into it.
-    readmes = [*ROOT.glob("clients/*/README.md"), *ROOT.glob("suites/*/README.md")]
-    documents = [*pages, *ROOT.glob("*.md"), *readmes]
-    problems = [problem for document in documents for problem in broken_links(document)]
+    problems = [problem for document in documents() for problem in broken_links(document)]
     nav = sidebar()
     listed = json.dumps(nav)
     for page in pages:
@@ -51,6 +50,15 @@ def main() -> int:
         (BUILD / page.relative_to(ROOT)).write_text(convert(page))
     (BUILD / "mkdocs.yml").write_text(f"{(DOCS / 'mkdocs.yml').read_text()}nav: {listed}\n")
     return subprocess.run([generator(), "build", "--strict"], cwd=BUILD).returncode
+
+
+def documents() -> list[Path]:
+    """Return all Markdown files of the repository."""
+    found: list[Path] = []
+    for folder, children, files in os.walk(ROOT):
+        children[:] = [name for name in children if name not in (".git", "node_modules", "target")]
+        found += [Path(folder, name) for name in files if name.endswith(".md")]
+    return sorted(found)
 
 
 def broken_links(document: Path) -> list[str]:

@@ -1,4 +1,4 @@
-//! Checks the documentation: its links, the tests that it names, and its shell commands.
+//! Checks the documentation: the tests that it names, and its shell commands.
 //!
 //! In a `console` or `sh` block, each line that starts with `$ ` is run. The command must succeed,
 //! leave no process behind, and print the lines that follow it in the block. An HTML comment before
@@ -10,7 +10,7 @@ use leasehold_testkit::redis::RedisServer;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -70,7 +70,7 @@ pub fn run(root: &Path) -> io::Result<bool> {
 /// The blocks of commands to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Blocks {
-    /// The quick ones. Links and the names of tests are checked with them.
+    /// The quick ones. The names of tests are checked with them.
     WithoutCargo,
     WithCargo,
 }
@@ -97,7 +97,7 @@ pub fn check(
     let with_cargo = selected == Blocks::WithCargo;
     let mut results = Results::default();
     if !with_cargo {
-        results.checks = check_references(root, &files);
+        results.checks = check_references(&files);
     }
 
     for file in files.iter().filter(|file| file.ends_with(".md")) {
@@ -117,15 +117,9 @@ pub fn check(
     Ok(results)
 }
 
-fn check_references(root: &Path, files: &[TextFile]) -> Vec<Check> {
+fn check_references(files: &[TextFile]) -> Vec<Check> {
     let mut checks: Vec<Check> = check_dependencies(files).into_iter().collect();
     for file in files.iter().filter(|file| file.ends_with(".md")) {
-        let broken = broken_links(root, file);
-        let failure = (!broken.is_empty()).then(|| format!("not found: {}", broken.join(", ")));
-        checks.push(Check {
-            name: format!("links of {}", file.path),
-            failure,
-        });
         let named = named_tests(&file.text);
         if !named.is_empty() {
             let missing: Vec<String> = named
@@ -173,58 +167,6 @@ fn check_dependencies(files: &[TextFile]) -> Option<Check> {
         name: "dependencies in DESIGN.md".into(),
         failure,
     })
-}
-
-fn broken_links(root: &Path, file: &TextFile) -> Vec<String> {
-    let folder = Path::new(&file.path)
-        .parent()
-        .unwrap_or(Path::new(""))
-        .to_path_buf();
-    let is_relative = |target: &String| {
-        !target.contains("://") && !target.starts_with('#') && !target.starts_with("mailto:")
-    };
-    let is_broken = |target: &String| {
-        let path = target.split('#').next().unwrap_or_default();
-        !normalize(&root.join(&folder).join(path)).exists()
-    };
-    link_targets(&file.text)
-        .into_iter()
-        .filter(is_relative)
-        .filter(is_broken)
-        .collect()
-}
-
-/// Returns the target of each Markdown link outside of code.
-fn link_targets(text: &str) -> Vec<String> {
-    let mut found = Vec::new();
-    let mut in_block = false;
-    for line in text.lines() {
-        if line.trim_start().starts_with("```") {
-            in_block = !in_block;
-        }
-        if in_block {
-            continue;
-        }
-        // Every second part is inline code.
-        let prose: String = line.split('`').step_by(2).collect::<Vec<_>>().join("`");
-        for part in prose.split("](").skip(1) {
-            found.extend(part.split([')', ' ']).next().map(str::to_string));
-        }
-    }
-    found
-}
-
-/// Resolves `.` and `..` lexically, so that a link out of a missing directory is still valid.
-fn normalize(path: &Path) -> PathBuf {
-    let mut normalized = PathBuf::new();
-    for part in path.components() {
-        match part {
-            Component::CurDir => {}
-            Component::ParentDir => drop(normalized.pop()),
-            other => normalized.push(other),
-        }
-    }
-    normalized
 }
 
 /// Returns the tests that a document names in inline code, as `file::test`.
@@ -442,9 +384,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_resolve_and_dependencies_are_explained() {
+    fn dependencies_are_explained() {
         let root = tree::root();
-        let checks = check_references(&root, &tree::text_files(&root).unwrap());
+        let checks = check_references(&tree::text_files(&root).unwrap());
 
         let is_failed =
             |check: &&Check| !check.name.starts_with("tests named") && check.failure.is_some();
@@ -470,18 +412,6 @@ mod tests {
     }
 
     #[test]
-    fn broken_link_is_reported() {
-        let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join("a.md"), "").unwrap();
-        let text = "[a](../a.md#x) [web](https://e.org/x) [b](b.md) [c](#here) `[d](d.md)`\n```\n[e](e.md)\n```\n";
-
-        assert_eq!(
-            broken_links(dir.path(), &TextFile::new("docs/x.md", text)),
-            ["b.md"]
-        );
-    }
-
-    #[test]
     fn missing_test_is_reported() {
         let tests = TextFile::new("crates/a/tests/faults.rs", "fn a_crash_frees_the_lock() {}");
         let page = TextFile::new(
@@ -489,9 +419,9 @@ mod tests {
             "`faults::a_crash_frees_the_lock` `faults::a_crash_frees_it` `std::time`\n",
         );
 
-        let checks = check_references(Path::new("/"), &[tests, page]);
+        let checks = check_references(&[tests, page]);
         assert_eq!(
-            checks[1].failure.as_deref(),
+            checks[0].failure.as_deref(),
             Some("no such test: faults::a_crash_frees_it")
         );
     }

@@ -51,7 +51,7 @@ enum Task {
     Wheel,
     /// Builds the files of a release for Linux and Windows: archives, wheels, jars, npm packages and an image's content.
     Dist,
-    /// Checks the documents: links, the tests that they name, and their commands.
+    /// Checks the documents: the tests that they name, and their commands.
     Docs,
     /// Fails if a file is not formatted.
     FmtCheck,

@@ -1,4 +1,4 @@
-//! The rules for Rust code that Clippy cannot check.
+//! The rules for Rust code that no lint of Clippy fits.
 //!
 //! `cargo xtask tidy` applies them to the facts that `source` has collected about one file. They
 //! limit a file's length, forbid `unwrap` and inline SQL or Lua, and keep clocks and threads in the
@@ -54,6 +54,7 @@ pub fn check(source: &Source) -> Vec<Violation> {
             "write one `let` for each",
         );
     }
+    // Clippy's `unwrap_used` would also apply to examples, the testkit and the helpers of tests.
     for (line, name) in source
         .calls
         .iter()

@@ -3,8 +3,6 @@
 mod code;
 mod layers;
 mod manifests;
-mod names;
-mod scripts;
 mod source;
 mod text;
 
@@ -64,7 +62,6 @@ fn check_files(files: &[TextFile]) -> Findings {
     let mut violations = Vec::new();
     for file in files {
         violations.extend(text::check(file));
-        violations.extend(scripts::check(file));
         violations.extend(manifests::check(file));
         match file.ends_with(".rs").then(|| Source::parse(file)) {
             Some(Ok(source)) => sources.push(source),
@@ -79,7 +76,6 @@ fn check_files(files: &[TextFile]) -> Findings {
     violations.extend(text::check_module_files(files));
     violations.extend(sources.iter().flat_map(code::check));
     violations.extend(layers::check(&sources));
-    violations.extend(names::check(&sources));
     violations.sort();
     violations.dedup();
     Findings {

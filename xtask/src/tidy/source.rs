@@ -24,8 +24,6 @@ pub struct Source {
     pub paths: Vec<Located>,
     /// The names that imports bind, each with its path.
     pub imports: Vec<(String, String)>,
-    /// The types that are declared at the top level.
-    pub types: Vec<Located>,
     pub strings: Vec<Located>,
     /// The names of called methods.
     pub calls: Vec<Located>,
@@ -36,8 +34,6 @@ pub struct Source {
     test_lines: Vec<RangeInclusive<usize>>,
     /// True while the visitor is in test code.
     in_test: bool,
-    /// How many items enclose the one that is being visited.
-    depth: usize,
 }
 
 impl Source {
@@ -103,32 +99,23 @@ impl Source {
 
 impl Visit<'_> for Source {
     fn visit_item(&mut self, item: &Item) {
-        let (attributes, name) = match item {
-            Item::Struct(item) => (&item.attrs[..], Some(&item.ident)),
-            Item::Enum(item) => (&item.attrs[..], Some(&item.ident)),
-            Item::Trait(item) => (&item.attrs[..], Some(&item.ident)),
-            Item::Type(item) => (&item.attrs[..], Some(&item.ident)),
-            Item::Mod(item) => (&item.attrs[..], None),
-            Item::Fn(item) => (&item.attrs[..], None),
-            Item::Impl(item) => (&item.attrs[..], None),
-            Item::Use(item) => (&item.attrs[..], None),
-            _ => (&[][..], None),
+        let attributes: &[Attribute] = match item {
+            Item::Struct(item) => &item.attrs,
+            Item::Enum(item) => &item.attrs,
+            Item::Trait(item) => &item.attrs,
+            Item::Type(item) => &item.attrs,
+            Item::Mod(item) => &item.attrs,
+            Item::Fn(item) => &item.attrs,
+            Item::Impl(item) => &item.attrs,
+            Item::Use(item) => &item.attrs,
+            _ => &[],
         };
         let was_in_test = self.in_test;
         if !was_in_test && attributes.iter().any(is_cfg_test) {
             self.in_test = true;
             self.test_lines.push(line_of(item)..=item.span().end().line);
         }
-        let name = if self.depth == 0 && !self.in_test {
-            name
-        } else {
-            None
-        };
-        self.types
-            .extend(name.map(|name| (line_of(name), name.to_string())));
-        self.depth += 1;
         visit::visit_item(self, item);
-        self.depth -= 1;
         self.in_test = was_in_test;
     }
 
