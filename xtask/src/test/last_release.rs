@@ -6,9 +6,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-/// The commit of each release that has the CLI. Add new ones here.
-const RELEASES: [&str; 6] = [
-    "f572e2c", "bebb3f0", "b25a8772", "3c8d29ff", "b395537d", "91735851",
+/// The version and commit of each release that has the CLI. Add new ones here.
+const RELEASES: [(&str, &str); 6] = [
+    ("0.1.0-pre", "f572e2c"),
+    ("0.1.0", "bebb3f0"),
+    ("0.2.0", "b25a8772"),
+    ("0.3.0", "3c8d29ff"),
+    ("0.4.0", "b395537d"),
+    ("0.5.0", "91735851"),
 ];
 
 /// Returns the variable and path of each release's binary, which is built once and then cached.
@@ -19,10 +24,10 @@ pub fn binaries(root: &Path) -> io::Result<Vec<(String, PathBuf)>> {
     let folder = tree::target(root).join("releases");
 
     let mut binaries = Vec::new();
-    for commit in RELEASES {
+    for (version, commit) in RELEASES {
         let binary = folder.join("bin").join(commit).join("leasehold");
         if !binary.is_file() {
-            println!("building release {commit}");
+            println!("building release {version} ({commit})");
             build_release(root, commit, &folder.join("build"), &binary)?;
         }
         binaries.push((
