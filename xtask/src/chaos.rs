@@ -1,4 +1,4 @@
-//! `cargo xtask chaos`: builds the CLI, and runs the network test in `chaos/`.
+//! `cargo xtask chaos`: builds the CLI, and runs the network test in `suites/chaos`.
 
 use crate::processes::must_run;
 use crate::test::needs::DEBIAN_STORES;
@@ -45,6 +45,7 @@ pub fn run(root: &Path, options: &ChaosOptions) -> io::Result<bool> {
     Ok(test
         .args(["-m", "chaos"])
         .args(&options.arguments)
+        .env("PYTHONPATH", root.join("suites"))
         .current_dir(root)
         .status()?
         .success())

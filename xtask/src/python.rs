@@ -82,7 +82,6 @@ pub fn lint(root: &Path) -> io::Result<bool> {
         ".",
         "../suites",
         "../crates/leasehold-bench/rivals",
-        "../chaos",
         "../docs/build.py",
     ];
     let options = ["--no-cache", "--config", "python/pyproject.toml"];

@@ -2,6 +2,6 @@
 
 package dev
 
-// This import keeps gocron in go.mod. clients/python/tests/test_schedulers.py builds the recipe of
+// This import keeps gocron in go.mod. suites/languages/test_schedulers.py builds the recipe of
 // docs/guides/schedulers.md with it.
 import _ "github.com/go-co-op/gocron/v2"

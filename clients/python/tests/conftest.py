@@ -1,4 +1,4 @@
-"""The server and the processes of the tests. Each ends with its test."""
+"""The processes of the tests. Each ends with its test."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import textwrap
 import threading
 import time
 import uuid
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -21,9 +21,11 @@ import leasehold_lock
 from conformance.processes import redis_server as redis_server
 from conformance.processes import wait_until
 from leasehold_lock import Lock, Locks
+from testkit.conditions import LIMIT as LIMIT
+from testkit.conditions import eventually as eventually
+from testkit.conditions import skip_unless_permitted as skip_unless_permitted
 
-LIMIT = 30.0
-"""How many seconds a test waits for something that should happen soon."""
+pytest_plugins = ["testkit.plugin"]
 
 SHORT_TTL = 5.0
 """The TTL, in seconds, of a lease that a test must both keep and outlast.
@@ -37,14 +39,6 @@ BUSY_TIMEOUT = 2.5
 If the store responds later, the acquire raises `Unavailable`. A mutex that the same client holds
 with the same TTL needs no response, so any timeout will do for it.
 """
-
-LONG_TEST_TIMEOUT = 3600
-"""After how many seconds a test that is marked `long` counts as hung."""
-
-INTERRUPT_INTERVAL = 10.0
-"""How many seconds pass between two interrupts of a test that has timed out."""
-
-SOURCE = Path(leasehold_lock.__file__).parents[1]
 
 PRELUDE = """
 import asyncio, ctypes, os, signal, sys, threading, time
@@ -67,30 +61,6 @@ KINDS: dict[str, MakeLock] = {
 """Each kind of lock, so that it has one holder at a time."""
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Raise the timeout of long tests."""
-    for item in items:
-        if item.get_closest_marker("long"):
-            item.add_marker(pytest.mark.timeout(LONG_TEST_TIMEOUT))
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_timeout_set_timer() -> Generator[None, object, object]:
-    """Repeat the interrupt, since a hung test may hang again as it waits for its threads."""
-    result = yield
-
-    timeout, _ = signal.getitimer(signal.ITIMER_REAL)
-    signal.setitimer(signal.ITIMER_REAL, timeout, INTERRUPT_INTERVAL)
-    return result
-
-
-def skip_unless_permitted(*command: str) -> None:
-    """Skip the test if the system rejects a command, as a chroot or a container may."""
-    probe = subprocess.run(command, capture_output=True, text=True)
-    if probe.returncode != 0:
-        pytest.skip(f"`{' '.join(command)}` fails here: {probe.stderr.strip()}")
-
-
 def has_exited(pid: int) -> bool:
     """Return whether a process has closed its files, even if it was not reaped yet."""
     try:
@@ -98,14 +68,6 @@ def has_exited(pid: int) -> bool:
     except OSError:
         return True
     return "State:\tZ" in status and "Threads:\t1\n" in status
-
-
-def eventually(condition: Callable[[], object]) -> None:
-    """Wait until a condition holds."""
-    give_up = time.monotonic() + LIMIT
-    while not condition():
-        assert time.monotonic() < give_up
-        time.sleep(0.01)
 
 
 class Child:
@@ -175,39 +137,6 @@ class Child:
 
 
 Start = Callable[..., Child]
-
-
-@pytest.fixture(scope="session", autouse=True)
-def _environment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Let the processes of the tests find this package, and keep theirs out of the user's files."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("PYTHONPATH", str(SOURCE))
-        patch.setenv("HOME", str(tmp_path_factory.mktemp("home")))
-        for name in ("LEASEHOLD_AGENT", "LEASEHOLD_FALLBACK", "LEASEHOLD_URL"):
-            patch.delenv(name, raising=False)
-        yield
-
-
-@pytest.fixture(autouse=True)
-def _no_holds_left() -> Iterator[None]:
-    """Release what a test leaves held: garbage collection does not."""
-    yield
-    for hold in list(leasehold_lock._hold._holds):
-        hold.abandon()
-
-
-@pytest.fixture(scope="session")
-def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Start the Redis server of most tests."""
-    with redis_server(tmp_path_factory.mktemp("redis")) as (url, _):
-        yield url
-
-
-@pytest.fixture
-def locks(url: str) -> Iterator[Locks]:
-    """Connect to the Redis server."""
-    with leasehold_lock.connect(url) as locks:
-        yield locks
 
 
 @pytest.fixture

@@ -193,11 +193,11 @@ def without_types(signature: str) -> str:
 @pytest.mark.parametrize(("page", "count"), [(GUIDE, 17), (ORM_GUIDE, 21)])
 def test_the_code_of_the_guide_is_what_the_tests_run(page: str, count: int) -> None:
     sources = [
-        "crates/leasehold-bench/examples/buyer/guide.rs",
+        "suites/languages/sale/rust/guide.rs",
         "crates/leasehold-bench/examples/teller/*.rs",
         "suites/rust-orms/src/*.rs",
-        "clients/python/tests/sale/guide.py",
-        "clients/python/tests/orms/*.py",
+        "suites/languages/sale/guide.py",
+        "suites/languages/orms/*.py",
         "clients/java/spring-tests/boot-3/src/test/java/bank/*",
         "clients/java/spring-tests/boot-4/src/test/java/sale/Guide.java",
         "clients/node/test/sale/guide.mjs",

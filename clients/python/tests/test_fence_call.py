@@ -1,4 +1,4 @@
-"""What `held.fence(transaction)` accepts and rejects. `test_orms.py` tries each data layer."""
+"""What `held.fence(transaction)` accepts and rejects. `suites/languages` tries each ORM."""
 
 from __future__ import annotations
 

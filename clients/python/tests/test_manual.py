@@ -1,6 +1,6 @@
 """The Python examples of the manual. Each page has a process, since some change global state.
 
-`test_queues.py` runs the jobs guide, and `test_sale.py` the fencing guide.
+`suites/languages` runs the jobs guide and the fencing guide.
 """
 
 from __future__ import annotations

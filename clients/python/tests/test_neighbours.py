@@ -16,9 +16,9 @@ import pytest
 import leasehold_lock
 from conformance.processes import wait_until
 from conftest import LIMIT, SHORT_TTL, Start, redis_server, skip_unless_permitted
-from databases import postgres_server
 from leasehold_lock import Locks, Unavailable
 from leasehold_lock._program import find_program
+from testkit.databases import postgres_server
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
 

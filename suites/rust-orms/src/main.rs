@@ -1,4 +1,4 @@
-//! The teller for Diesel and SeaORM, whose commands `clients/python/tests/orms/tellers.py` describes.
+//! The teller for Diesel and SeaORM, whose commands `suites/languages/orms/tellers.py` describes.
 
 #[path = "../../../crates/leasehold-bench/examples/teller/commands.rs"]
 mod commands;

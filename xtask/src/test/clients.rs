@@ -21,8 +21,8 @@ pub struct Client {
     optional_tools: &'static [Tool],
 }
 
-/// The Python tests run the same Java classes. The phase `test` leaves them alone, whereas new jars
-/// would make Maven compile the modules that depend on them again.
+/// `suites/languages` runs the same Java classes. The phase `test` leaves them alone, whereas new
+/// jars would make Maven compile the modules that depend on them again.
 macro_rules! maven_test {
     ($options:literal) => {
         concat!(
@@ -176,8 +176,8 @@ impl GroupRun<'_> {
         Ok(())
     }
 
-    pub(super) fn run_python(&mut self, arguments: &[String]) -> io::Result<()> {
-        let mut command = self.pytest_command(python::PACKAGE_DIR)?;
+    pub(super) fn run_python(&mut self, folder: &str, arguments: &[String]) -> io::Result<()> {
+        let mut command = self.pytest_command(folder)?;
         if self.setup.long {
             command.args(["-m", "long or not long"]);
         }

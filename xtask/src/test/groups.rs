@@ -82,7 +82,7 @@ impl Group {
     pub fn lane(&self, long: bool) -> Lane {
         // Maven must not run twice in one directory, and the others measure speed or load.
         let runs_alone = long
-            && ["java", "node/long", "page", "python"]
+            && ["java", "languages", "node/long", "page", "python"]
                 .iter()
                 .any(|name| self.is_in(name));
 
@@ -157,11 +157,11 @@ const SLOWEST: [&str; 16] = [
     "python/check",
     "docs",
     "go",
-    "python/sale",
+    "languages/sale",
     "network",
     "verify",
-    "python/orms",
-    "python/payments",
+    "languages/orms",
+    "languages/payments",
     "python/trouble",
     "units",
     "kinds",
@@ -177,8 +177,8 @@ pub enum Kind {
     DocTests,
     /// Checks the CLI's shell completion scripts and man page.
     Completions,
-    /// Runs tests of the Python client, which these arguments of pytest select.
-    Python(Vec<String>),
+    /// Runs pytest in this directory, with these arguments.
+    Python(&'static str, Vec<String>),
     /// Runs the tests of the Java, Node.js or Go client.
     Client(&'static Client),
     /// Checks the documents.
@@ -301,7 +301,8 @@ pub fn all(root: &Path, long: bool, builds: bool) -> io::Result<Vec<Group>> {
         Needs::default(),
     ));
 
-    groups.extend(python_groups(root, long)?);
+    groups.extend(python_groups(root, &PYTHON_CLIENT, long)?);
+    groups.extend(python_groups(root, &LANGUAGES, long)?);
     groups.extend(CLIENTS.iter().map(Group::for_client));
 
     let python = Needs::for_all_tests(&[Tool::PythonPackages]);
@@ -406,12 +407,12 @@ fn long_groups() -> Vec<Group> {
     groups.push(Group::new("mysql-9/suites", Kind::Rust(suites), mysql));
 
     // Only MySQL cannot prepare the savepoints with which a fence looks for its transaction.
-    let layers = ["tests/test_orms.py", "-k", "mariadb"].map(String::from);
+    let layers = ["test_orms.py", "-k", "mariadb"].map(String::from);
     let mut needs = needs::of_python_file("orms", true);
     needs.all_tests.push(Tool::OracleMysql);
     groups.push(Group::new(
-        "python/orms-mysql-9",
-        Kind::Python(layers.into()),
+        "languages/orms-mysql-9",
+        Kind::Python(LANGUAGES.folder, layers.into()),
         needs,
     ));
 
@@ -427,10 +428,31 @@ fn long_groups() -> Vec<Group> {
     groups
 }
 
+/// A project whose files `test_NAME.py` are the groups `prefix/NAME`.
+struct PytestSuite {
+    prefix: &'static str,
+    /// Where pytest runs.
+    folder: &'static str,
+    /// The directory of the test files, relative to `folder`.
+    tests: &'static str,
+}
+
+const PYTHON_CLIENT: PytestSuite = PytestSuite {
+    prefix: "python",
+    folder: python::PACKAGE_DIR,
+    tests: "tests",
+};
+
+const LANGUAGES: PytestSuite = PytestSuite {
+    prefix: "languages",
+    folder: "suites/languages",
+    tests: ".",
+};
+
 /// Returns one group per Python test file, since pytest runs one test at a time.
-fn python_groups(root: &Path, long: bool) -> io::Result<Vec<Group>> {
+fn python_groups(root: &Path, suite: &PytestSuite, long: bool) -> io::Result<Vec<Group>> {
     let mut groups = Vec::new();
-    for entry in fs::read_dir(root.join(python::PACKAGE_DIR).join("tests"))
+    for entry in fs::read_dir(root.join(suite.folder).join(suite.tests))
         .into_iter()
         .flatten()
     {
@@ -441,9 +463,9 @@ fn python_groups(root: &Path, long: bool) -> io::Result<Vec<Group>> {
             .and_then(|rest| rest.strip_suffix(".py"))
             && (long || !fs::read_to_string(&path)?.contains("pytestmark = pytest.mark.long"))
         {
-            let kind = Kind::Python(vec![format!("tests/{file}")]);
+            let kind = Kind::Python(suite.folder, vec![format!("{}/{file}", suite.tests)]);
             groups.push(Group::new(
-                &format!("python/{name}"),
+                &format!("{}/{name}", suite.prefix),
                 kind,
                 needs::of_python_file(name, long),
             ));
@@ -503,7 +525,7 @@ mod tests {
         let long = names(true);
         let (first, added) = long.split_at(short.len());
         assert_eq!(first, short);
-        let mysql = ["mysql-9/faults", "mysql-9/suites", "python/orms-mysql-9"];
+        let mysql = ["mysql-9/faults", "mysql-9/suites", "languages/orms-mysql-9"];
         assert_eq!(
             added,
             [
@@ -528,10 +550,16 @@ mod tests {
             fs::write(tests.join(file), text).unwrap();
         }
 
-        let kind = Kind::Python(vec!["tests/test_b.py".into()]);
+        let kind = Kind::Python("clients/python", vec!["tests/test_b.py".into()]);
         let b = Group::new("python/b", kind, needs::of_python_file("b", false));
-        assert_eq!(python_groups(dir.path(), false).unwrap(), [b]);
-        assert_eq!(python_groups(dir.path(), true).unwrap()[0].name, "python/a");
+        assert_eq!(
+            python_groups(dir.path(), &PYTHON_CLIENT, false).unwrap(),
+            [b]
+        );
+        assert_eq!(
+            python_groups(dir.path(), &PYTHON_CLIENT, true).unwrap()[0].name,
+            "python/a"
+        );
     }
 
     #[test]

@@ -89,7 +89,7 @@ pub fn of_rust_group(name: &str) -> Needs {
     Needs::for_some_tests(&parts.concat())
 }
 
-/// Returns the needs of the Python client's file `test_NAME.py`.
+/// Returns the needs of the file `test_NAME.py` of the Python client or of `suites/languages`.
 pub fn of_python_file(name: &str, long: bool) -> Needs {
     let for_all_tests: &[Tool] = match name {
         "host" | "install" | "lease" => &[],
@@ -97,7 +97,7 @@ pub fn of_python_file(name: &str, long: bool) -> Needs {
         "containers" => &[Redis, Node, Go, UserNamespaces],
         "containers_spring" => &[Redis, Maven, UserNamespaces],
         "credentials" => &[Redis, Openssl],
-        "languages" => &[Redis, Maven, Node, Go],
+        "shared_locks" => &[Redis, Maven, Node, Go],
         "orms" if long => &[
             Redis,
             Postgres,

@@ -103,27 +103,35 @@ pub const PARTS: [Part; 29] = [
     Part {
         name: "languages",
         description: "all clients together: the sale on each store, shared locks and telemetry",
-        groups: &["python/sale", "python/languages", "python/backends"],
+        groups: &[
+            "languages/sale",
+            "languages/shared_locks",
+            "python/backends",
+        ],
     },
     Part {
         name: "containers",
         description: "100 exits of each kind from a container, in Python, Node.js and Go",
-        groups: &["python/containers"],
+        groups: &["languages/containers"],
     },
     Part {
         name: "containers-spring",
         description: "100 exits of each kind from a container with a Spring application",
-        groups: &["python/containers_spring"],
+        groups: &["languages/containers_spring"],
     },
     Part {
         name: "data-layers",
         description: "fences through every ORM and driver",
-        groups: &["python/orms", "python/orms-mysql-9", "python/payments"],
+        groups: &[
+            "languages/orms",
+            "languages/orms-mysql-9",
+            "languages/payments",
+        ],
     },
     Part {
         name: "python",
-        description: "the other tests of the Python client, with crowds",
-        groups: &["python"],
+        description: "the other tests of the Python client, with crowds; job queues and schedulers",
+        groups: &["python", "languages/queues", "languages/schedulers"],
     },
     Part {
         name: "java-projects",

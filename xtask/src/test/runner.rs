@@ -93,9 +93,9 @@ impl GroupRun<'_> {
         let checks = match &self.group.kind {
             Kind::Rust(selection) => return self.run_selection(selection),
             Kind::DocTests => return self.run_doc_tests(),
-            Kind::Python(tests) => return self.run_python(tests),
+            Kind::Python(folder, tests) => return self.run_python(folder, tests),
             Kind::Windows(suite) => return self.run_windows(*suite),
-            Kind::Chaos => return self.run_pytest(self.pytest_command(".")?.arg("chaos")),
+            Kind::Chaos => return self.run_pytest(self.pytest_command("suites")?.arg("chaos")),
             Kind::Client(client) => return self.run_client(client),
             Kind::Completions => self.check_completions()?,
             Kind::Docs => self.check_documents(docs::Blocks::WithoutCargo)?,

@@ -209,6 +209,7 @@ pub fn is_test_file(path: &str) -> bool {
         "tests",
         "benches",
         "examples",
+        "suites",
         "conformance",
         "tests.rs",
         "conformance.rs",

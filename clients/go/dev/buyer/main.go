@@ -1,5 +1,5 @@
 // The Go buyer of the sale, a test in which processes in several languages buy from one stock under
-// a lock. clients/python/tests/sale/buyers.py describes its commands.
+// a lock. suites/languages/sale/buyers.py describes its commands.
 package main
 
 import (

@@ -1,4 +1,4 @@
-// Containerized is the Go program of the container tests. clients/python/tests/containers describes it.
+// Containerized is the Go program of the container tests. suites/languages/containers describes it.
 package main
 
 import (

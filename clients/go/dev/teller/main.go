@@ -1,6 +1,6 @@
 // The Go teller, a test program that withdraws from an account under a lock and a fence, through
 // one database library. Each command names a scene, which is a test scenario.
-// clients/python/tests/orms/tellers.py describes the commands.
+// suites/languages/orms/tellers.py describes the commands.
 package main
 
 import (

@@ -1,4 +1,4 @@
-// The Node.js program of the container tests. clients/python/tests/containers describes it.
+// The Node.js program of the container tests. suites/languages/containers describes it.
 
 import { once } from "node:events";
 import { connect } from "leasehold-lock";

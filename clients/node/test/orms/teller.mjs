@@ -1,4 +1,4 @@
-// The Node.js teller. clients/python/tests/orms/tellers.py describes its commands.
+// The Node.js teller. suites/languages/orms/tellers.py describes its commands.
 //
 // Each data layer is a module whose `open(url, database)` returns:
 // - `example(locks)`, the code of the manual;

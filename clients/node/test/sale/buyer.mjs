@@ -1,4 +1,4 @@
-// The Node.js buyer of the sale. clients/python/tests/sale/buyers.py describes its commands.
+// The Node.js buyer of the sale. suites/languages/sale/buyers.py describes its commands.
 
 import { createInterface } from "node:readline";
 import Redis from "ioredis";

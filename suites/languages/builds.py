@@ -1,4 +1,4 @@
-"""Provides the other clients. Their own tests share these builds, and may be running."""
+"""Builds the clients. Their own tests share these builds, and may be running."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ import sys
 from functools import partial
 from pathlib import Path
 
-CLIENTS = Path(__file__).parents[2]
+SUITES = Path(__file__).parents[1]
+CLIENTS = SUITES.parent / "clients"
 
 # The tools need their settings and caches in the home directory, which the tests later replace.
 run_tool = partial(subprocess.run, check=True, stdin=subprocess.DEVNULL, env=dict(os.environ))

@@ -29,7 +29,7 @@ from collections.abc import Sequence
 from functools import cached_property
 from pathlib import Path
 
-from builds import CLIENTS, build_client, run_tool
+from builds import CLIENTS, SUITES, build_client, run_tool
 from leasehold_lock._program import find_program
 from orms.layers import DIESEL, SEA_ORM, Layer
 
@@ -51,7 +51,7 @@ class Programs:
     def command(self, layer: Layer, url: str) -> list[str]:
         match layer.language:
             case "python":
-                path = [CLIENTS / "python/src", CLIENTS / "python/tests"]
+                path = [CLIENTS / "python/src", SUITES / "languages"]
                 if url.startswith("mysql") and ("Client" in layer.name or "django" in layer.name):
                     path.append(self._mysqlclient)
 
@@ -102,7 +102,7 @@ class Programs:
         target = CLIENTS.parent / "target/rust-orms"
 
         build = ["cargo", "build", "--quiet", "--target-dir", str(target)]
-        run_tool(build, cwd=CLIENTS.parent / "suites/rust-orms")
+        run_tool(build, cwd=SUITES / "rust-orms")
         return str(target / "debug/orm-teller")
 
     @cached_property

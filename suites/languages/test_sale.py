@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 
 from builds import CLIENTS
-from conftest import redis_server
-from databases import mariadb_server, postgres_server
+from conformance.processes import redis_server
 from leasehold_lock._program import find_program
 from sale.buyers import LANGUAGES, Buyer, build
 from sale.scenes import Fault, Overlap, Sale
 from sale.stores import LockServer, RedisStore, SqlStore
+from testkit.databases import mariadb_server, postgres_server
 
 # The builds belong to no single test, and may have to download their dependencies.
 pytestmark = pytest.mark.timeout(func_only=True)

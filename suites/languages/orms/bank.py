@@ -6,8 +6,8 @@ import sqlite3
 from contextlib import closing
 from typing import Any
 
-from databases import connect
 from leasehold_lock import Fence, SqlFence
+from testkit.databases import connect
 
 LARGEST_TOKEN = 2**63 - 1
 

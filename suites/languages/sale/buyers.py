@@ -20,7 +20,7 @@ import threading
 from contextlib import suppress
 from pathlib import Path
 
-from builds import CLIENTS, build_client, run_tool
+from builds import CLIENTS, SUITES, build_client, run_tool
 from leasehold_lock._program import find_program
 
 LANGUAGES = ["Rust", "Python", "Spring", "Node.js", "Go"]
@@ -39,7 +39,7 @@ def build(place: Path) -> dict[str, list[str]]:
     go_build = ["go", "build", "-race", "-buildvcs=false", "-o", f"{place}/go", "./buyer"]
     run_tool(go_build, cwd=CLIENTS / "go/dev")
 
-    python_path = f"PYTHONPATH={CLIENTS.parent}/suites:{CLIENTS}/python/src:{CLIENTS}/python/tests"
+    python_path = f"PYTHONPATH={SUITES}:{CLIENTS}/python/src:{SUITES}/languages"
     return {
         "Rust": [str(Path(find_program()).with_name("examples") / "buyer")],
         "Python": ["env", python_path, sys.executable, "-X", "utf8", "-m", "sale.buyer"],

@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 import leasehold_lock
-from conftest import eventually, skip_unless_permitted
 from leasehold_lock import Locks
 from leasehold_lock._program import find_program
+from testkit.conditions import eventually, skip_unless_permitted
 
 Ending = Literal["sigterm", "crash", "sigkill"]
 

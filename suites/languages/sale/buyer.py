@@ -8,9 +8,9 @@ from typing import Any
 import redis
 
 import leasehold_lock
-from databases import connect
 from leasehold_lock import Fence, Held, Lost
 from sale import guide
+from testkit.databases import connect
 
 locks = leasehold_lock.connect()
 databases = {name: connect(os.environ[f"{name.upper()}_URL"]) for name in ("postgres", "mariadb")}

@@ -21,7 +21,7 @@ BATCHES = [list(TOPOLOGIES)[first::4] for first in range(4)]
 
 def chaos(*arguments: object) -> subprocess.CompletedProcess[str]:
     command = [*CHAOS, *map(str, arguments)]
-    return subprocess.run(command, cwd=sandbox.ROOT, text=True, capture_output=True)
+    return subprocess.run(command, cwd=sandbox.SUITES, text=True, capture_output=True)
 
 
 def processes_that_mention(text: str) -> list[str]:
@@ -63,7 +63,7 @@ def test_a_killed_run_leaves_nothing_behind(tmp_path: Path) -> None:
     require(TOPOLOGIES["redlock"].store.programs)
     command = [*CHAOS, "--store", "redlock", "--out", str(tmp_path)]
 
-    with subprocess.Popen(command, cwd=sandbox.ROOT, stdout=subprocess.DEVNULL) as run:
+    with subprocess.Popen(command, cwd=sandbox.SUITES, stdout=subprocess.DEVNULL) as run:
         try:
             wait_for("grants", lambda: "grant" in (tmp_path / "redlock/history.jsonl").read_text())
             assert len(processes_that_mention(str(tmp_path))) > 6
@@ -79,6 +79,8 @@ def test_without_root_the_run_is_skipped() -> None:
     command = [sys.executable, "-c", f"{as_nobody}; exit(main())"]
     environment = {name: value for name, value in os.environ.items() if name != "CI"}
 
-    run = subprocess.run(command, cwd=sandbox.ROOT, env=environment, text=True, capture_output=True)
+    run = subprocess.run(
+        command, cwd=sandbox.SUITES, env=environment, text=True, capture_output=True
+    )
 
     assert (run.returncode, run.stdout) == (0, "skipped: network namespaces need root on Linux\n")

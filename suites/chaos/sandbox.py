@@ -11,7 +11,8 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[1]
+SUITES = Path(__file__).resolve().parents[1]
+ROOT = SUITES.parent
 PATH = os.environ.get("PATH", "") + ":/usr/sbin:/sbin"
 TOOLS = ("setpriv", "unshare", "ip", "ss", "nft")
 
@@ -56,7 +57,7 @@ def start(module: str, arguments: Iterable[object], log: Path) -> subprocess.Pop
     # No other variable is passed on, so a proxy or a LEASEHOLD_URL cannot redirect the clients.
     environment = {
         "PATH": PATH,
-        "PYTHONPATH": f"{ROOT}:{ROOT / 'clients/python/src'}",
+        "PYTHONPATH": f"{SUITES}:{ROOT / 'clients/python/src'}",
         "PYTHONUNBUFFERED": "1",
         "LEASEHOLD_PROGRAM": binary() or "",
     }

@@ -11,12 +11,12 @@ from typing import Any
 import psycopg
 import pytest
 
-from conftest import eventually
-from databases import mariadb_server, pgbouncer_server, postgres_server
 from leasehold_lock import Database, InvalidRequest, Locks
 from orms.bank import LARGEST_TOKEN, Bank
 from orms.layers import LAYERS, Layer
 from orms.tellers import LOCK, Programs, Teller
+from testkit.conditions import eventually
+from testkit.databases import mariadb_server, pgbouncer_server, postgres_server
 
 # The builds belong to no single test, and may have to download their dependencies.
 pytestmark = pytest.mark.timeout(func_only=True)

@@ -1,4 +1,4 @@
-//! The Rust buyer of the sale, whose commands `clients/python/tests/sale/buyers.py` describes.
+//! The Rust buyer of the sale, whose commands `suites/languages/sale/buyers.py` describes.
 
 mod guide;
 

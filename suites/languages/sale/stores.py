@@ -9,9 +9,10 @@ from urllib.parse import urlsplit
 
 import redis
 
-from conftest import eventually, redis_server
-from databases import connect
+from conformance.processes import redis_server
 from leasehold_lock import Fence
+from testkit.conditions import eventually
+from testkit.databases import connect
 
 LARGEST_TOKEN = 2**63 - 1
 

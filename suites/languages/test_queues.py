@@ -25,10 +25,11 @@ import pytest
 import redis
 
 from builds import CLIENTS, build_node
-from conftest import eventually, redis_server
-from databases import postgres_server
+from conformance.processes import redis_server
 from leasehold_lock import Locks
 from sale.stores import SqlStore
+from testkit.conditions import eventually
+from testkit.databases import postgres_server
 
 GUIDE = (CLIENTS.parent / "docs/guides/jobs.md").read_text()
 

@@ -13,14 +13,14 @@ import psycopg
 import pytest
 
 from builds import CLIENTS
-from conftest import LIMIT, eventually
-from databases import postgres_server
 from leasehold_lock import Locks
 from orms import layers
 from orms.bank import Bank
 from orms.layers import Layer
 from orms.relay import Gate, Relay
 from orms.tellers import LOCK, Programs, Teller
+from testkit.conditions import LIMIT, eventually
+from testkit.databases import postgres_server
 
 # The builds belong to no single test, and may have to download their dependencies.
 pytestmark = pytest.mark.timeout(func_only=True)

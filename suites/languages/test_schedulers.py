@@ -21,8 +21,8 @@ import pytest
 
 import leasehold_lock
 from builds import CLIENTS, build_node, run_tool
-from conftest import eventually, redis_server
-from manual import blocks
+from conformance.processes import redis_server
+from testkit.conditions import eventually
 
 GUIDE = (CLIENTS.parent / "docs/guides/schedulers.md").read_text()
 
@@ -77,7 +77,8 @@ func sendReport(ctx context.Context) error {
 
 def recipe(language: str, replacements: dict[str, str]) -> str:
     """Return the guide's code, with the settings of the test."""
-    (code,) = blocks(GUIDE, language)
+    blocks: list[str] = re.findall(rf"```{language}\n(.*?)```", GUIDE, re.DOTALL)
+    (code,) = blocks
     for old, new in replacements.items():
         assert code.count(old) == 1, old
         code = code.replace(old, new)
