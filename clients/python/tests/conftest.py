@@ -167,7 +167,7 @@ def agent(tmp_path: Path) -> Iterator[str]:
     program = os.environ.get("LEASEHOLD_PROGRAM", "leasehold")
     process = subprocess.Popen([program, "agent", "--quiet", "--socket", str(path)])
     try:
-        wait_until(lambda: leasehold_lock._os.unix.reach(str(path)).close())
+        wait_until(lambda: leasehold_lock._os.unix.connect(str(path)).close())
         yield str(path)
     finally:
         process.kill()

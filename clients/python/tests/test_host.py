@@ -51,7 +51,7 @@ def test_a_connection_is_retried_where_a_full_backlog_refuses_it(
     path = str(tmp_path / "s")
     with socket.socket(socket.AF_UNIX) as agent:
         agent.bind(path)  # refuses connections until it listens
-        monkeypatch.setattr(unix, "_BACKLOG_RETRY_DELAYS", (0.0,))
+        monkeypatch.setattr(unix.sockets, "_BACKLOG_RETRY_DELAYS", (0.0,))
         monkeypatch.setattr(time, "sleep", lambda _: agent.listen())
 
         connection, address = _agent.Agent(path).connect()

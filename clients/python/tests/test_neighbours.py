@@ -45,7 +45,7 @@ def start_agent(folder: Path) -> Iterator[StartAgent]:
             agent = subprocess.Popen(command)
             stack.callback(agent.wait)
             stack.callback(agent.kill)
-            wait_until(lambda: leasehold_lock._os.unix.reach(path).close())
+            wait_until(lambda: leasehold_lock._os.unix.connect(path).close())
             return path
 
         yield start

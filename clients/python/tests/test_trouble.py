@@ -122,7 +122,7 @@ def test_a_child_that_is_forked_while_the_agent_starts_keeps_no_socket_of_it(
         locks.close()
         address = leasehold_lock._pool.own_agent._own
         while True:
-            try: leasehold_lock._os.unix.reach(address).close()
+            try: leasehold_lock._os.unix.connect(address).close()
             except ConnectionRefusedError: say("the agent has ended"); break
             time.sleep(0.01)
         """,
@@ -675,7 +675,7 @@ def test_a_path_without_an_agent_is_an_error_that_names_it(url: str, tmp_path: P
 def test_locks_work_without_abstract_sockets(
     url: str, name: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(leasehold_lock._os.unix, "_HAS_ABSTRACT_SOCKETS", False)
+    monkeypatch.setattr(leasehold_lock._os.unix.launch, "_HAS_ABSTRACT_SOCKETS", False)
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     own = leasehold_lock._agent.Agent()
     with Locks(own, {"version": 1, "url": url}) as locks, locks.lock(name):

@@ -36,7 +36,7 @@ class Agent:
     def connect(self) -> tuple[system.Socket, Address]:
         """Return a new connection, and the address of its agent."""
         try:
-            return (system.reach(self.path), self.path) if self.path else self._connect_own()
+            return (system.connect(self.path), self.path) if self.path else self._connect_own()
         except OSError as error:
             if not is_system_error(error):
                 raise
@@ -50,7 +50,7 @@ class Agent:
             # A server may have changed its user after it forked. Its old agent would reject it.
             if (address := self._own) and self._user == system.user():
                 with suppress(ConnectionError, FileNotFoundError):  # it has exited
-                    return system.reach_own(address), address
+                    return system.connect_own(address), address
 
             connection, address = system.start(find_program())
             # A signal handler can raise after the call, but not between the two assignments, so

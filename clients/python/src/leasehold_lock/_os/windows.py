@@ -265,7 +265,7 @@ def start(program: str) -> tuple[Socket, Address]:
     deadline = now() + _START_TIMEOUT
     while (code := agent.poll()) is None:
         with suppress(FileNotFoundError):
-            return reach(address), address
+            return connect(address), address
         if now() > deadline:
             agent.kill()
             raise NoAgent(f"`{program} agent` did not start within {_START_TIMEOUT:.0f} s")
@@ -273,7 +273,7 @@ def start(program: str) -> tuple[Socket, Address]:
     raise exited(program, code)
 
 
-def reach(address: Address) -> Socket:
+def connect(address: Address) -> Socket:
     """Connect to an agent."""
     name = os.fsdecode(address)
     if not name.lower().startswith(_PIPES):  # or the requests would overwrite a file
@@ -293,10 +293,10 @@ def reach(address: Address) -> Socket:
         time.sleep(0.002)
 
 
-def reach_own(address: Address) -> Socket:
+def connect_own(address: Address) -> Socket:
     """Reject a pipe of another user, who may have taken the name after our agent had exited."""
     if _is_running(address):
-        connection = reach(address)
+        connection = connect(address)
         if _is_running(address):
             return connection
         connection.close()

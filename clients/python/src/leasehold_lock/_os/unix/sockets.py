@@ -1,4 +1,4 @@
-"""Linux and macOS: a connection is a Unix socket, and the agent goes into the background."""
+"""The Unix sockets that connect to an agent, and the ways to wait for them."""
 
 from __future__ import annotations
 
@@ -6,55 +6,22 @@ import sys
 
 assert sys.platform != "win32"
 
-# gevent and eventlet patch `socket` and `os`, but not their C originals.
+# gevent and eventlet patch `socket`, but not its C original.
 import _socket
 import asyncio
-import functools
 import os
-import posix
 import select
 import struct
-import tempfile
 import time
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
-from urllib.parse import quote
 
-from .._errors import NoAgent
-from . import orphans
-from .shared import Address, exited, is_system_error, not_executable, not_installed
-
-PROGRAM = "leasehold"
-
-SCRIPTS = ("../../../bin",)
-"""Where pip puts the binary, seen from `site-packages`."""
-
-_HAS_ABSTRACT_SOCKETS = sys.platform == "linux"
+from ..shared import Address
 
 # While an agent's backlog is full, Linux lets a connection wait. macOS rejects it, as it does for
 # an agent that has exited, so it is tried again after each of these delays, in seconds.
 _BACKLOG_RETRY_DELAYS = () if sys.platform == "linux" else (0.01, 0.02, 0.05, 0.1, 0.2, 0.5)
-
-now: Callable[[], float] = functools.partial(
-    time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-)
-"""Return the seconds of a clock that includes suspend, like the agent's."""
-
-
-def user() -> int:
-    """Return the user as whom this process acts now."""
-    return os.geteuid()
-
-
-def on_fork(step: Callable[[], None]) -> None:
-    """Call a function in each forked child."""
-    os.register_at_fork(after_in_child=step)
-
-
-def absolute_url_path(path: str) -> str:
-    """Return the path of a `sqlite:` URL, made absolute."""
-    return path if path.startswith("/") else f"{quote(os.getcwd())}/{path}"
 
 
 class Socket(_socket.socket):
@@ -191,81 +158,16 @@ class LoopReader:
         self._loop.remove_writer(self._descriptor)
 
 
-def start(program: str) -> tuple[Socket, Address]:
-    """Start an agent that serves a new socket. Return its first connection and its address."""
-    if not os.path.exists(os.devnull):
-        raise NoAgent(f"the agent cannot start without {os.devnull}")
-    orphans.warn_if_parent_collects_zombies()
-
-    listener = Socket()
-    try:
-        if _HAS_ABSTRACT_SOCKETS:
-            listener.bind("")  # Linux chooses a free name, which ends with the socket
-        else:
-            # The agent removes the folder, which only this user can enter.
-            listener.bind(os.path.join(tempfile.mkdtemp(prefix="leasehold-"), "agent"))
-        listener.listen(1024)
-        address: Address = listener.getsockname()
-
-        # Connect first: if this call is interrupted, the agent sees its last connection close.
-        connection = reach(address)
-        try:
-            _spawn(program, listener.fileno())
-        except BaseException:
-            connection.close()
-            raise
-        return connection, address
-    finally:
-        listener.close()
-
-
-def _spawn(program: str, listener: int) -> None:
-    """Run the agent until it has gone into the background.
-
-    Then it is no child of this process, whose own `os.wait()` would find it. This avoids
-    `subprocess`, which under gevent runs the fork hooks and lets other greenlets start agents too.
-    """
-    actions: list[tuple[object, ...]] = [
-        (os.POSIX_SPAWN_DUP2, listener, 0),
-        (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
-        *((os.POSIX_SPAWN_CLOSE, descriptor) for descriptor in _inheritable()),
-    ]
-    command = [program, "agent", "--detach"]
-
-    try:
-        child = posix.posix_spawnp(program, command, os.environ, file_actions=actions)
-    except FileNotFoundError as error:
-        raise not_installed(program) from error
-    except PermissionError as error:
-        raise not_executable(program) from error
-
-    with suppress(ChildProcessError):  # the application reaps all children itself
-        if code := os.waitstatus_to_exitcode(posix.waitpid(child, 0)[1]):
-            raise exited(program, code)
-
-
-def _inheritable() -> Iterator[int]:
-    """Yield the descriptors that the agent must not keep open, such as a web server's port."""
-    has_list = os.path.isdir("/dev/fd")
-    for descriptor in map(int, os.listdir("/dev/fd")) if has_list else range(1024):
-        try:
-            if descriptor > 2 and os.get_inheritable(descriptor):
-                yield descriptor
-        except OSError as error:
-            if not is_system_error(error):
-                raise
-
-
-def reach(address: Address) -> Socket:
+def connect(address: Address) -> Socket:
     """Connect to an agent, and return a non-blocking socket."""
     for delay in _BACKLOG_RETRY_DELAYS:
         with suppress(ConnectionRefusedError):
-            return _reach_once(address)
+            return _connect_once(address)
         time.sleep(delay)
-    return _reach_once(address)
+    return _connect_once(address)
 
 
-def _reach_once(address: Address) -> Socket:
+def _connect_once(address: Address) -> Socket:
     connection = Socket()
     try:
         connection.connect(address)
@@ -276,9 +178,9 @@ def _reach_once(address: Address) -> Socket:
     return connection
 
 
-def reach_own(address: Address) -> Socket:
+def connect_own(address: Address) -> Socket:
     """Reject a socket of another user, who may have taken the name after our agent had exited."""
-    connection = reach(address)
+    connection = connect(address)
     if sys.platform == "linux":
         size = struct.calcsize("3i")
         peer = connection.getsockopt(_socket.SOL_SOCKET, _socket.SO_PEERCRED, size)
