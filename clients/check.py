@@ -34,7 +34,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "suites"))
 
 from conformance.runner import MOST_RUNNING, Outcome, Run, quick_variant, run_all, variants
-from conformance.scenes import SCENES, Scene
+from conformance.scenarios import SCENARIOS, Scenario
 from conformance.stage import Program, Variant
 
 CHECKS = {
@@ -45,7 +45,7 @@ CHECKS = {
     "agent_killed": ["agent_is_killed"],
     "store_stopped": ["store_is_frozen"],
 }
-"""The checks for a holder, each with the scenes that it consists of."""
+"""The checks for a holder, each with the scenarios that it consists of."""
 
 
 def check_holder(command: list[str], repeats: int) -> int:
@@ -53,9 +53,13 @@ def check_holder(command: list[str], repeats: int) -> int:
     program = Program(command, is_holder=True)
     checks = [check for check in CHECKS for _ in range(repeats)]
     runs = [
-        Run(scene, Variant(ttl="default" if "default_ttl" in scene.needs else "short"), program)
+        Run(
+            scenario,
+            Variant(ttl="default" if "default_ttl" in scenario.needs else "short"),
+            program,
+        )
         for check in checks
-        for scene in map(SCENES.__getitem__, CHECKS[check])
+        for scenario in map(SCENARIOS.__getitem__, CHECKS[check])
     ]
     waiting, parts, verdicts = list(checks), list[Outcome](), Counter[str]()
 
@@ -76,18 +80,22 @@ def check_holder(command: list[str], repeats: int) -> int:
 def check_driver(arguments: argparse.Namespace) -> int:
     """Run the suite for a driver, and return how many runs failed."""
 
-    def variants_of(scene: Scene) -> list[Variant]:
-        return [quick_variant(scene)] if arguments.quick else variants(scene, full=arguments.full)
+    def variants_of(scenario: Scenario) -> list[Variant]:
+        return (
+            [quick_variant(scenario)]
+            if arguments.quick
+            else variants(scenario, full=arguments.full)
+        )
 
     runs = [
-        Run(SCENES[name], variant, Program(arguments.command))
-        for name in arguments.scene or SCENES
-        for variant in variants_of(SCENES[name])
+        Run(SCENARIOS[name], variant, Program(arguments.command))
+        for name in arguments.scenario or SCENARIOS
+        for variant in variants_of(SCENARIOS[name])
         for _ in range(arguments.runs)
     ]
 
     def report(run: Run, outcome: Outcome) -> None:
-        print(f"rule {run.scene.rule} {run}: {outcome}", flush=True)
+        print(f"rule {run.scenario.rule} {run}: {outcome}", flush=True)
 
     outcomes = run_all(runs, report, arguments.jobs, arguments.store)
     verdicts = Counter(outcome.verdict for outcome in outcomes)
@@ -104,14 +112,21 @@ def parse() -> argparse.Namespace:
     add("--runs", type=int, default=1, help="how often each check runs")
     add("--driver", action="store_true", help="COMMAND is a driver: run the whole suite")
     add("--full", action="store_true", help="run every combination of kind, agent and TTL")
-    add("--quick", action="store_true", help="run one variant of each scene instead of three")
-    add("--scene", action="append", choices=SCENES, metavar="NAME", help="run only this scene")
+    add("--quick", action="store_true", help="run one variant of each scenario instead of three")
+    add(
+        "--scenario",
+        "--scene",
+        action="append",
+        choices=SCENARIOS,
+        metavar="NAME",
+        help="run only this scenario",
+    )
     add("--store", help="`sqlite`, or a running server: redis://127.0.0.1:PORT")
-    add("--jobs", type=int, default=MOST_RUNNING, help="how many scenes run at once")
+    add("--jobs", type=int, default=MOST_RUNNING, help="how many scenarios run at once")
     add("command", nargs="+", metavar="COMMAND", help="the holder or the driver")
     arguments = parser.parse_args()
-    if (arguments.full or arguments.scene or arguments.store) and not arguments.driver:
-        parser.error("--full, --scene and --store need --driver")
+    if (arguments.full or arguments.scenario or arguments.store) and not arguments.driver:
+        parser.error("--full, --scenario and --store need --driver")
     if arguments.quick and (arguments.full or not arguments.driver):
         parser.error("--quick needs --driver, and cannot be combined with --full")
     if not re.fullmatch(r"sqlite|redis://127\.0\.0\.1:[1-9]\d{0,4}", arguments.store or "sqlite"):

@@ -1,7 +1,7 @@
-"""The negative controls: for each scene, bugs of `reference.py` that the scene must catch.
+"""The negative controls: for each scenario, bugs of `reference.py` that the scenario must catch.
 
-A *scene* is one test of the suite, and `reference.py` is a correct client whose bugs can be
-switched on by name. A scene that passed with its bug would test nothing.
+`reference.py` is a correct client whose bugs can be switched on by name. A scenario that passed
+with its bug would test nothing.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from .stage import Program
 
 @dataclass(frozen=True)
 class Control:
-    """A scene must fail the reference client with this bug, and for this reason."""
+    """A scenario must fail the reference client with this bug, and for this reason."""
 
-    scene: str
+    scenario: str
     bug: str
     reason: str
     """A part of the failure message."""

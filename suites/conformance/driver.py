@@ -1,8 +1,8 @@
 """The suite's side of the driver protocol, which README.md describes.
 
-A *driver* is a program that performs the suite's commands with the client under test, and a *scene*
-is one test. The driver's answers have `left_ms`, for how long the client believes that it holds the
-lock, counted from the time `at`. A client *signals* a loss if it reports it unasked.
+A *driver* is a program that performs the suite's commands with the client under test. The driver's
+answers have `left_ms`, for how long the client believes that it holds the lock, counted from the
+time `at`. A client *signals* a loss if it reports it unasked.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def describe(answer: Message) -> str:
 
 
 def require(answer: Message, result: str, subject: str) -> Message:
-    """Fail the scene unless a command had this result."""
+    """Fail the scenario unless a command had this result."""
     expect(answer.get("result") == result, f"{subject} gave {describe(answer)}, not {result!r}")
     return answer
 

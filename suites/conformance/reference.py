@@ -1,11 +1,11 @@
 """A small client and its driver, with bugs that can be switched on: `reference.py [BUG …]`.
 
-Without a bug it passes every scene. Each `bug(…)` marks a mistake that a real client could make.
+Without a bug it passes every scenario. Each `bug(…)` marks a mistake that a real client could make.
 
-A *scene* is one test of the conformance suite. The `Driver` reads the suite's commands from stdin,
-and performs them with the `Client`. That talks to `leasehold agent`, which renews the locks
-(docs/internals/protocol.md). The agent's `for_ms` says how long a lock is guaranteed, counted from
-when the request was sent. The client learns later deadlines by sending `check`.
+The `Driver` reads the suite's commands from stdin, and performs them with the `Client`. That talks
+to `leasehold agent`, which renews the locks (docs/internals/protocol.md). The agent's `for_ms` says
+how long a lock is guaranteed, counted from when the request was sent. The client learns later
+deadlines by sending `check`.
 
 To read the correct client, take each `bug(…)` as false.
 """

@@ -1,8 +1,8 @@
-"""Relays that put the order of events under a scene's control.
+"""Relays that put the order of events under a scenario's control.
 
-A *scene* is one test of the conformance suite. `StoreGate` makes the store fail for one client's
-agent, and `Tap` changes what that agent tells the client. In the agent's answers, `for_ms` says how
-long a lock is guaranteed, counted from when the request was sent.
+`StoreGate` makes the store fail for one client's agent, and `Tap` changes what that agent tells the
+client. In the agent's answers, `for_ms` says how long a lock is guaranteed, counted from when the
+request was sent.
 """
 
 from __future__ import annotations

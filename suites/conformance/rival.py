@@ -1,7 +1,7 @@
-"""The suite's own contender for a lock. It uses a separate agent, which no scene disturbs.
+"""The suite's own contender for a lock. It uses a separate agent, which no scenario disturbs.
 
-A *scene* is one test of the suite. The rival shows when the client under test has really lost or
-released a lock: only then can the rival get it.
+The rival shows when the client under test has really lost or released a lock: only then can the
+rival get it.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Chooses the variants of each scene, and runs them concurrently.
+"""Chooses the variants of each scenario, and runs them concurrently.
 
-A *scene* is one test. A *variant* gives it a kind of lock, a TTL, and an agent that the client
-starts (`own`) or that the suite starts (`socket`). A scene's `needs` restrict its variants. Its
-*controls* are the deliberate bugs that it must catch.
+A *variant* is a kind of lock, a TTL, and an agent that the client starts (`own`) or that the
+suite starts (`socket`). A scenario's `needs` restrict its variants. Its *controls* are the
+deliberate bugs that it must catch.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 
 from . import processes
 from .controls import CONTROLS
-from .scenes import SCENES, Scene
+from .scenarios import SCENARIOS, Scenario
 from .stage import AGENTS, KINDS, TTLS, Program, Shared, Stage, Variant
 from .verdicts import Failed, Skipped
 
@@ -34,14 +34,14 @@ RUN_TIMEOUT = 240.0
 
 @dataclass(frozen=True)
 class Run:
-    """One scene in one variant, for one program."""
+    """One scenario in one variant, for one program."""
 
-    scene: Scene
+    scenario: Scenario
     variant: Variant
     program: Program
 
     def __str__(self) -> str:
-        return f"{self.scene.name}[{self.variant}]"
+        return f"{self.scenario.name}[{self.variant}]"
 
 
 @dataclass(frozen=True)
@@ -56,15 +56,18 @@ class Outcome:
         return f"{self.verdict}: {self.why}" if self.why else self.verdict
 
 
-def variants(scene: Scene, *, full: bool = False) -> list[Variant]:
-    """Return all variants of a scene, or three in which each kind, agent and TTL occurs."""
-    kinds = [kind for kind in KINDS if kind in scene.needs] or KINDS
-    agents = ["socket"] if "tap" in scene.needs else ["own"] if "own" in scene.needs else AGENTS
-    ttls = ["default"] if "default_ttl" in scene.needs else list(TTLS)
+def variants(scenario: Scenario, *, full: bool = False) -> list[Variant]:
+    """Return all variants of a scenario, or three in which each kind, agent and TTL occurs."""
+    kinds = [kind for kind in KINDS if kind in scenario.needs] or KINDS
+    agents = (
+        ["socket"] if "tap" in scenario.needs else ["own"] if "own" in scenario.needs else AGENTS
+    )
+    ttls = ["default"] if "default_ttl" in scenario.needs else list(TTLS)
     if full:
         return list(itertools.starmap(Variant, itertools.product(kinds, agents, ttls)))
-    shift = list(SCENES).index(scene.name)  # so that neighbouring scenes cover other combinations
-    # One variant has the first TTL, and two have the last, the short one if the scene allows it.
+    # The shift lets neighbouring scenarios cover other combinations.
+    shift = list(SCENARIOS).index(scenario.name)
+    # One variant has the first TTL, and two have the last, the short one if the scenario allows it.
     chosen = (
         Variant(kinds[(shift + n) % len(kinds)], agents[(shift + n) % len(agents)], ttl)
         for n, ttl in enumerate([ttls[0], ttls[-1], ttls[-1]])
@@ -72,10 +75,12 @@ def variants(scene: Scene, *, full: bool = False) -> list[Variant]:
     return list(dict.fromkeys(chosen))
 
 
-def quick_variant(scene: Scene) -> Variant:
-    """Return one of a scene's three variants, at the shortest TTL that catches all its controls."""
-    ttls = {control.ttl for control in CONTROLS if control.scene == scene.name and control.ttl}
-    fitting = [variant for variant in variants(scene) if ttls <= {variant.ttl}]
+def quick_variant(scenario: Scenario) -> Variant:
+    """Return one of a scenario's variants, at the shortest TTL that catches all its controls."""
+    ttls = {
+        control.ttl for control in CONTROLS if control.scenario == scenario.name and control.ttl
+    }
+    fitting = [variant for variant in variants(scenario) if ttls <= {variant.ttl}]
     return fitting[-1]
 
 
@@ -130,7 +135,7 @@ async def _perform(run: Run, shared: Shared, starting: asyncio.Semaphore) -> Out
         async with asyncio.timeout(None) as watchdog:
             return await _play(run, shared, starting, watchdog)
     except TimeoutError:
-        return Outcome("FAILED", f"the scene did not finish within {RUN_TIMEOUT:.0f} s")
+        return Outcome("FAILED", f"the scenario did not finish within {RUN_TIMEOUT:.0f} s")
 
 
 async def _play(
@@ -141,8 +146,8 @@ async def _play(
         try:
             async with starting:
                 watchdog.reschedule(asyncio.get_running_loop().time() + RUN_TIMEOUT)
-                await stage.start(run.scene.needs)
-            await run.scene.play(stage)
+                await stage.start(run.scenario.needs)
+            await run.scenario.play(stage)
         except Skipped as skipped:
             return Outcome("skipped", str(skipped))
         except Failed as failed:

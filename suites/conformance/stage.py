@@ -1,9 +1,9 @@
-"""What a scene works with: one client, its agent, a rival, and the faults that it can inject.
+"""What a scenario works with: one client, its agent, a rival, and the faults that it can inject.
 
-A *scene* is one test. The client under test runs in a *driver*, a program that performs the suite's
-commands, or in a *holder*, a simpler program that holds one lock. The *rival* competes for the same
-locks through another agent. A scene may also need two relays: the *tap* between the client and its
-agent, and the *gate* between that agent and the store.
+The client under test runs in a *driver*, a program that performs the suite's commands, or in a
+*holder*, a simpler program that holds one lock. The *rival* competes for the same locks through
+another agent. A scenario may also need two relays: the *tap* between the client and its agent, and
+the *gate* between that agent and the store.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ TTLS = {"default": 30.0, "short": 6.0}
 
 @dataclass(frozen=True)
 class Variant:
-    """The kind of lock, the way to reach the agent, and the TTL with which a scene runs."""
+    """The kind of lock, the way to reach the agent, and the TTL with which a scenario runs."""
 
     kind: str = "mutex"
     agent: str = "socket"
@@ -62,7 +62,7 @@ class Shared:
 
 
 class Stage:
-    """The processes of one run of one scene. Closing `stack` stops them."""
+    """The processes of one run of one scenario. Closing `stack` stops them."""
 
     driver: Driver
     rival: Rival
@@ -86,7 +86,7 @@ class Stage:
         self._agent: Process | None = None
 
     async def start(self, needs: Sequence[str]) -> None:
-        """Start the relays that the scene needs, the agent and the driver."""
+        """Start the relays that the scenario needs, the agent and the driver."""
         if "gate" in needs and not self._shared.port:
             raise Skipped("SQLite has no connection that could be cut")
         await self._start_rival()

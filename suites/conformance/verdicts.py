@@ -1,4 +1,4 @@
-"""How a scene fails or is skipped, how long it waits, and what all modules share."""
+"""How a scenario fails or is skipped, how long it waits, and what all modules share."""
 
 from __future__ import annotations
 
@@ -29,17 +29,17 @@ class Failed(Exception):
 
 
 class Skipped(Exception):
-    """The driver, the store or the operating system cannot run this scene."""
+    """The driver, the store or the operating system cannot run this scenario."""
 
 
 def expect(condition: object, otherwise: str) -> None:
-    """Fail the scene with the message `otherwise` unless `condition` is true."""
+    """Fail the scenario with the message `otherwise` unless `condition` is true."""
     if not condition:
         raise Failed(otherwise)
 
 
 async def within(future: asyncio.Future[T], otherwise: str, limit: float = LIMIT) -> T:
-    """Return the result of `future`, or fail the scene after `limit` seconds."""
+    """Return the result of `future`, or fail the scenario after `limit` seconds."""
     await asyncio.wait([future], timeout=limit)
     expect(future.done(), f"{otherwise} within {limit:.0f} s")
     return future.result()
@@ -48,7 +48,7 @@ async def within(future: asyncio.Future[T], otherwise: str, limit: float = LIMIT
 async def until(
     condition: Callable[[], Awaitable[object] | object], otherwise: str, limit: float = LIMIT
 ) -> None:
-    """Poll `condition` until it is true, or fail the scene after `limit` seconds."""
+    """Poll `condition` until it is true, or fail the scenario after `limit` seconds."""
     clock = asyncio.get_running_loop().time
     give_up = clock() + limit
     pause = 0.01

@@ -132,7 +132,7 @@ async def _kill_job(process: Process) -> None:
 def _apply(pid: int, function: Callable[..., object], *arguments: object) -> None:
     """Call a function on a process, and on the child for which it may be a launcher."""
     children = _jobs[pid].descendants() if pid in _jobs else {}
-    # Spare the client's agent, which scenes freeze and kill separately, and the console host.
+    # Spare the client's agent, which scenarios freeze and kill separately, and the console host.
     others = [
         child for child, name in children.items() if not name.startswith(("leasehold", "conhost"))
     ]

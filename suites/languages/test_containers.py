@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from builds import CLIENTS, build_client, run_tool
-from containers.scene import ENDINGS, Ending, check_each_ending_once, check_many_runs
+from containers.scenario import ENDINGS, Ending, check_each_ending_once, check_many_runs
 
 # The builds belong to no single test, and may have to download their dependencies.
 pytestmark = pytest.mark.timeout(func_only=True)

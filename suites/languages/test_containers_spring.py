@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from builds import build_client
-from containers.scene import ENDINGS, Ending, check_each_ending_once, check_many_runs
+from containers.scenario import ENDINGS, Ending, check_each_ending_once, check_many_runs
 
 # The build belongs to no single test, and may have to download its dependencies.
 pytestmark = pytest.mark.timeout(func_only=True)

@@ -1,4 +1,4 @@
-"""The same scenes through every data layer of Python, Node.js, Go and Rust, on its databases."""
+"""The same scenarios through every data layer of Python, Node.js, Go and Rust, on its databases."""
 
 from __future__ import annotations
 
@@ -188,11 +188,11 @@ def two_fences_may_run_at_once(teller: Teller, bank: Bank) -> None:
 
 
 @cases()
-def test_a_layer_plays_every_scene(
+def test_a_layer_plays_every_scenario(
     case: tuple[Layer, str], command: list[str], bank: Bank, url: str, subtests: Any
 ) -> None:
     layer, server = case
-    scenes = [
+    scenarios = [
         a_holder_withdraws_in_each_of_its_holds,
         a_stale_holder_withdraws_nothing,
         a_set_fences_each_name,
@@ -204,17 +204,17 @@ def test_a_layer_plays_every_scene(
         a_missing_table_is_named,
     ]
     if not layer.checks_after_writing:
-        scenes.append(a_fence_outside_a_transaction_writes_nothing)
+        scenarios.append(a_fence_outside_a_transaction_writes_nothing)
     if server != "sqlite":  # it does not show who waits
-        scenes.append(a_holder_reads_what_the_previous_one_commits)
+        scenarios.append(a_holder_reads_what_the_previous_one_commits)
     if layer.language == "node":
-        scenes.append(two_fences_may_run_at_once)
+        scenarios.append(two_fences_may_run_at_once)
 
     with closing(Teller(command, url)) as teller:
-        for scene in scenes:
-            with subtests.test(scene.__name__):
+        for scenario in scenarios:
+            with subtests.test(scenario.__name__):
                 bank.reset()
-                scene(teller, bank)
+                scenario(teller, bank)
 
 
 @cases(lambda _layer, server: server == "postgres")

@@ -125,10 +125,10 @@ def pause(stage: Stage, gate: Gate) -> None:
     stage.teller.resume()
 
 
-def steps_of(stage: Stage, scene: str) -> range:
+def steps_of(stage: Stage, scenario: str) -> range:
     """Return the steps from the start of the connection to the response to the commit."""
     gate = stage.relay.watch_next_connection()
-    assert stage.teller.play(scene) == "done", stage.teller.detail
+    assert stage.teller.play(scenario) == "done", stage.teller.detail
 
     (commit,) = [step for step in range(0, len(gate.messages), 2) if is_commit(gate.messages[step])]
     return range(commit + 2)
@@ -138,11 +138,11 @@ def is_commit(request: bytes) -> bool:
     return b"COMMIT" in request.upper()
 
 
-def interrupt(stage: Stage, scene: str, fault: Fault, step: int) -> Result:
+def interrupt(stage: Stage, scenario: str, fault: Fault, step: int) -> Result:
     """Interrupt a call at one step, and retry it as the guide says."""
     stage.bank.reset()
     gate = stage.relay.watch_next_connection(stop_at=step)
-    stage.teller.begin(scene, ttl=TTL if fault is pause else 60)
+    stage.teller.begin(scenario, ttl=TTL if fault is pause else 60)
     assert gate.is_reached.wait(LIMIT)
 
     fault(stage, gate)
@@ -152,7 +152,7 @@ def interrupt(stage: Stage, scene: str, fault: Fault, step: int) -> Result:
 
     while outcomes[-1] != "done":
         assert len(outcomes) < MAX_ATTEMPTS, (outcomes, stage.teller.detail)
-        outcomes.append(stage.teller.play(scene))
+        outcomes.append(stage.teller.play(scenario))
 
     # A transaction that its caller has abandoned may still commit.
     busy = "SELECT FROM pg_stat_activity WHERE xact_start IS NOT NULL AND pid <> pg_backend_pid()"

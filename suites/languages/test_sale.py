@@ -15,7 +15,7 @@ from builds import CLIENTS
 from conformance.processes import redis_server
 from leasehold_lock._program import find_program
 from sale.buyers import LANGUAGES, Buyer, build
-from sale.scenes import Fault, Overlap, Sale
+from sale.scenarios import Fault, Overlap, Sale
 from sale.stores import LockServer, RedisStore, SqlStore
 from testkit.databases import mariadb_server, postgres_server
 

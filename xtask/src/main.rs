@@ -35,7 +35,7 @@ enum Task {
     Bench(bench::BenchOptions),
     /// Checks the guarantees on replicated stores in network namespaces, under faults. Needs root.
     Chaos(chaos::ChaosOptions),
-    /// Plays random scenes in virtual time, and checks the guarantees.
+    /// Plays random scenarios in virtual time, and checks the guarantees.
     Sim(sim::SimOptions),
     /// Breaks the Lua scripts in one place at a time, and expects the simulator or a test to fail.
     Mutants(mutants::MutantOptions),

@@ -14,7 +14,7 @@ pub struct SimOptions {
     arguments: Vec<OsString>,
 }
 
-/// Returns true if no scene violated a guarantee.
+/// Returns true if no scenario violated a guarantee.
 ///
 /// # Errors
 /// Fails if Cargo cannot be started.

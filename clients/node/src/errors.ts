@@ -43,7 +43,7 @@ export class LostError extends LockError {
     readonly reason: LossReason,
     why: string,
   ) {
-    super(`the lock${lock && ` ${JSON.stringify(lock)}`} is not held for sure: ${why}`);
+    super(`the lock${lock && ` ${JSON.stringify(lock)}`} may no longer be held: ${why}`);
   }
 }
 

@@ -29,7 +29,7 @@ export interface Held extends AsyncDisposable {
    */
   readonly endSignal: AbortSignal;
   /**
-   * For how many milliseconds the lock is held for sure; 0 after a release or a loss. It learns of
+   * For how many milliseconds the lock is guaranteed; 0 after a release or a loss. It learns of
    * renewals as {@link check} does.
    */
   readonly left: number;

@@ -158,7 +158,7 @@ test("disposing reports a loss, unless check has thrown it", async () => {
   await checked[Symbol.asyncDispose]();
 });
 
-test("check with too much time left to ask for throws, and keeps the lock", async () => {
+test("check throws if less than the required time remains, and keeps the lock", async () => {
   await locks.using("min-left", async (lock) => {
     assert.throws(() => lock.check(31_000), { reason: "min_left" });
     await assert.rejects(lock.refresh(31_000), { reason: "min_left" });

@@ -7,7 +7,7 @@ const MINUTE = 60_000;
 
 function timeoutFor(file) {
   if (/[\\/]test[\\/]long[\\/]/.test(file)) return 30 * MINUTE;
-  // This single test waits for all scenes. Their runner has its own timeout, which names a scene.
+  // This single test waits for all scenarios. Their runner has its own timeout, which names one.
   if (file.endsWith("conformance.test.mjs")) return 9 * MINUTE;
   return 4 * MINUTE;
 }

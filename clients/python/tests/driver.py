@@ -336,7 +336,7 @@ class Tasks(Driver):
 
 
 if __name__ == "__main__":
-    logging.getLogger("leasehold_lock").setLevel(logging.ERROR)  # most scenes lose a lock
+    logging.getLogger("leasehold_lock").setLevel(logging.ERROR)  # most scenarios lose a lock
     warnings.filterwarnings("ignore", "This process .* is multi-threaded")
     if "--async" in sys.argv:
         new_loop = asyncio.SelectorEventLoop if "--selector" in sys.argv else None

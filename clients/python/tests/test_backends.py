@@ -36,7 +36,7 @@ def hold(name, seconds, **options):
     with contextlib.suppress(leasehold_lock.LockError), locks.lock(name, **options) as held:
         time.sleep(seconds)
 
-def cause_trouble():
+def cause_faults():
     hold("report", 0.5, max_hold=0.2)
     with locks.lock("export"):
         for _ in range(20):
@@ -55,7 +55,7 @@ def cause_trouble():
 
 hold("report", 0)
 input()
-print(cause_trouble(), flush=True)
+print(cause_faults(), flush=True)
 input()
 """
 
@@ -199,7 +199,7 @@ def application_panels() -> list[str]:
     ]
 
 
-def test_trouble_raises_the_alerts_and_a_trace_names_the_holder(site: Site, tmp_path: Path) -> None:
+def test_faults_raise_the_alerts_and_a_trace_names_the_holder(site: Site, tmp_path: Path) -> None:
     site.start_backends()
     with redis_server(tmp_path) as (url, _):
         application = site.start_application(url)

@@ -1,4 +1,4 @@
-"""The conformance suite: this package passes it, and each scene catches its broken clients."""
+"""The conformance suite: this package passes it, and each scenario catches its broken clients."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ import pytest
 
 from conformance.controls import CONTROLS, Control, reference
 from conformance.runner import Outcome, Run, quick_variant, run_all, variants
-from conformance.scenes import SCENES, Scene
+from conformance.scenarios import SCENARIOS, Scenario
 from conformance.stage import AGENTS, KINDS, TTLS, Program, Stage, Variant
 
-# The first test waits for hundreds of scenes. The runner has its own timeout, which names a scene.
+# The first test waits for hundreds of scenarios. The runner has its own timeout, which names one.
 pytestmark = pytest.mark.timeout(900)
 
 TESTS = Path(__file__).parent
@@ -50,34 +50,36 @@ COMMANDS = {
 }
 
 Case = tuple[str, str, Variant]
-"""A driver's name or a bug of the reference client, a scene, and a variant."""
+"""A driver's name or a bug of the reference client, a scenario, and a variant."""
 
 
 def run_cases(cases: list[Case]) -> dict[Case, Outcome]:
     unique = list(dict.fromkeys(cases))
     runs = [
-        Run(SCENES[scene], variant, DRIVERS.get(client) or reference(*client.split()))
-        for client, scene, variant in unique
+        Run(SCENARIOS[scenario], variant, DRIVERS.get(client) or reference(*client.split()))
+        for client, scenario, variant in unique
     ]
     return dict(zip(unique, run_all(runs), strict=True))
 
 
-def variants_of(scene: str, *, full: bool) -> list[Variant]:
-    return variants(SCENES[scene], full=True) if full else [quick_variant(SCENES[scene])]
+def variants_of(scenario: str, *, full: bool) -> list[Variant]:
+    return (
+        variants(SCENARIOS[scenario], full=True) if full else [quick_variant(SCENARIOS[scenario])]
+    )
 
 
-def cases_of(client: str, scene: str, *, full: bool = False) -> list[Case]:
-    return [(client, scene, variant) for variant in variants_of(scene, full=full)]
+def cases_of(client: str, scenario: str, *, full: bool = False) -> list[Case]:
+    return [(client, scenario, variant) for variant in variants_of(scenario, full=full)]
 
 
 def control_cases(control: Control, *, full: bool = False) -> list[Case]:
     """Return pairs of cases: with the bug, and without. By default one pair, as `--quick` runs."""
     fitting = [
         variant
-        for variant in variants_of(control.scene, full=full)
+        for variant in variants_of(control.scenario, full=full)
         if control.ttl in (None, variant.ttl)
     ]
-    return [(bug, control.scene, variant) for variant in fitting for bug in (control.bug, "")]
+    return [(bug, control.scenario, variant) for variant in fitting for bug in (control.bug, "")]
 
 
 def assert_passed(outcomes: dict[Case, Outcome], cases: list[Case]) -> None:
@@ -109,35 +111,44 @@ def commands() -> Iterator[dict[str, subprocess.Popen[str]]]:
 def outcomes(commands: object) -> dict[Case, Outcome]:
     """Run all default cases, beside `commands`. They mostly wait, so they run together."""
     cases = [case for control in CONTROLS for case in control_cases(control)]
-    cases += [case for scene in SCENES for client in DRIVERS for case in cases_of(client, scene)]
+    cases += [
+        case for scenario in SCENARIOS for client in DRIVERS for case in cases_of(client, scenario)
+    ]
     return run_cases(cases)
 
 
 @pytest.mark.parametrize("client", DRIVERS)
-@pytest.mark.parametrize("scene", SCENES)
-def test_the_client_keeps_the_rules(outcomes: dict[Case, Outcome], scene: str, client: str) -> None:
-    assert_passed(outcomes, cases_of(client, scene))
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_the_client_keeps_the_rules(
+    outcomes: dict[Case, Outcome], scenario: str, client: str
+) -> None:
+    assert_passed(outcomes, cases_of(client, scenario))
 
 
-@pytest.mark.parametrize("control", CONTROLS, ids=lambda each: f"{each.scene}-{each.bug}")
+@pytest.mark.parametrize("control", CONTROLS, ids=lambda each: f"{each.scenario}-{each.bug}")
 def test_a_broken_client_is_caught(outcomes: dict[Case, Outcome], control: Control) -> None:
     assert_caught(outcomes, control, control_cases(control))
 
 
-def test_each_scene_has_a_control() -> None:
-    assert {control.scene for control in CONTROLS} == set(SCENES)
+def test_each_scenario_has_a_control() -> None:
+    assert {control.scenario for control in CONTROLS} == set(SCENARIOS)
 
 
 @pytest.mark.parametrize("rule", [*range(1, 12), 13])
 def test_each_rule_is_checked_for_each_kind_agent_and_ttl(rule: int) -> None:
-    used = [each for scene in SCENES.values() if scene.rule == rule for each in variants(scene)]
+    used = [
+        each
+        for scenario in SCENARIOS.values()
+        if scenario.rule == rule
+        for each in variants(scenario)
+    ]
     assert {variant.kind for variant in used} == set(KINDS)
     assert {variant.agent for variant in used} == set(AGENTS)
     assert {variant.ttl for variant in used} == set(TTLS)
 
 
 def test_the_quick_variants_have_each_kind_agent_and_ttl() -> None:
-    used = [quick_variant(scene) for scene in SCENES.values()]
+    used = [quick_variant(scenario) for scenario in SCENARIOS.values()]
 
     assert {(variant.kind, variant.agent) for variant in used} == set(product(KINDS, AGENTS))
     assert {variant.ttl for variant in used} == set(TTLS)
@@ -168,15 +179,15 @@ def test_a_holder_that_never_learns_a_second_deadline_fails(
 
 
 def test_what_a_driver_cannot_do_is_reported_as_skipped() -> None:
-    scenes = ["--scene", "silent_hold_expires", "--scene", "released_hold_is_not_held"]
-    command = [*CHECK, "--driver", *scenes, "--", *DRIVER, "--async"]
+    scenarios = ["--scenario", "silent_hold_expires", "--scene", "released_hold_is_not_held"]
+    command = [*CHECK, "--driver", *scenarios, "--", *DRIVER, "--async"]
     lines = subprocess.check_output(command, text=True).splitlines()
     assert lines[0].endswith(": skipped: the driver cannot do silence")
     assert lines[-1] == "3 passed, 0 failed, 3 skipped"
 
 
 def test_quick_runs_one_variant() -> None:
-    command = [*CHECK, "--driver", "--quick", "--scene", "connects_lazily", "--", *DRIVER]
+    command = [*CHECK, "--driver", "--quick", "--scenario", "connects_lazily", "--", *DRIVER]
 
     lines = subprocess.check_output(command, text=True).splitlines()
 
@@ -195,28 +206,28 @@ def test_quick_needs_a_driver_and_excludes_full(options: list[str]) -> None:
     ("code", "why"), [("pass", "the process has exited"), ("print('hi')", "unexpected output")]
 )
 def test_a_program_that_is_no_driver_fails(code: str, why: str) -> None:
-    run = Run(SCENES["connects_lazily"], Variant(), Program([sys.executable, "-c", code]))
+    run = Run(SCENARIOS["connects_lazily"], Variant(), Program([sys.executable, "-c", code]))
     [outcome] = run_all([run])
     assert outcome.verdict == "FAILED"
     assert why in outcome.why
 
 
-def test_a_scene_that_hangs_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_scenario_that_hangs_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     async def hang(_stage: Stage) -> None:
         await asyncio.Event().wait()
 
     monkeypatch.setattr("conformance.runner.RUN_TIMEOUT", 1.0)
-    run = Run(Scene("hangs", 1, hang, ()), Variant(), reference())
+    run = Run(Scenario("hangs", 1, hang, ()), Variant(), reference())
 
     [outcome] = run_all([run])
 
-    assert outcome == Outcome("FAILED", "the scene did not finish within 1 s")
+    assert outcome == Outcome("FAILED", "the scenario did not finish within 1 s")
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("client", DRIVERS)
 def test_the_client_keeps_the_rules_in_every_variant(client: str) -> None:
-    cases = [case for scene in SCENES for case in cases_of(client, scene, full=True)]
+    cases = [case for scenario in SCENARIOS for case in cases_of(client, scenario, full=True)]
     assert_passed(run_cases(cases), cases)
 
 

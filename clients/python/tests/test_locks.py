@@ -92,7 +92,7 @@ def test_work_that_comes_after_a_decorated_call_gets_one_warning(
     assert caplog.text.count("runs without the lock") == 2
 
 
-def test_threads_share_one_lock_object_and_one_at_a_time_works(locks: Locks, name: str) -> None:
+def test_threads_sharing_a_lock_exclude_each_other(locks: Locks, name: str) -> None:
     lock = locks.lock(name)
     inside, most, passes = 0, 0, 0
 

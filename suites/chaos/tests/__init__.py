@@ -1,1 +1,1 @@
-"""The tests of the harness, and the scenes."""
+"""The tests of the harness, and the scenarios."""

@@ -162,7 +162,7 @@ const SLOWEST: [&str; 16] = [
     "verify",
     "languages/orms",
     "languages/payments",
-    "python/trouble",
+    "python/faults",
     "units",
     "kinds",
     "doctor",

@@ -55,7 +55,7 @@ type driver struct {
 var errThrown = errors.New("the user's own error")
 
 func main() {
-	slog.SetLogLoggerLevel(slog.LevelError) // most scenes lose a lock
+	slog.SetLogLoggerLevel(slog.LevelError) // most scenarios lose a lock
 	d := &driver{blocks: map[int]*block{}, output: json.NewEncoder(os.Stdout)}
 	for input := json.NewDecoder(os.Stdin); ; {
 		var c command

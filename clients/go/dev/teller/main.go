@@ -1,5 +1,5 @@
 // The Go teller, a test program that withdraws from an account under a lock and a fence, through
-// one database library. Each command names a scene, which is a test scenario.
+// one database library. Each command names a scene.
 // suites/languages/orms/tellers.py describes the commands.
 package main
 

@@ -92,7 +92,7 @@ for (const mode of [[], ["--instances", "1"]]) {
 }
 
 /** The body of a user's test, which needs a timer of the client to finish. */
-const SCENE = `
+const SCENARIO = `
   const locks = connect("memory:");
   await locks.using("a", async () => {
     if (await connect("memory:", { label: "other" }).tryAcquire("a")) throw new Error("two holders");
@@ -104,18 +104,18 @@ const SCENE = `
   const failure = await nowhere.acquire("a").catch((error) => error);
   if (!(failure instanceof NoAgentError)) throw failure;`;
 
-/** Returns a scene that fakes timers before the import, and one that does so after it. */
-function scenes(fake, load) {
+/** Returns a scenario that fakes timers before the import, and one that does so after it. */
+function scenarios(fake, load) {
   const imports = `const { connect, LostError, NoAgentError } = ${load}("leasehold-lock");`;
-  return [`${fake}; ${imports} ${SCENE}`, `${imports} ${fake}; ${SCENE}`];
+  return [`${fake}; ${imports} ${SCENARIO}`, `${imports} ${fake}; ${SCENARIO}`];
 }
 
 test("Jest: fake timers hang no call, and all files share one agent", async () => {
   const cwd = await install("jest@30", ...tarballs);
   const { program, pids } = trackedAgents();
-  const all = scenes("jest.useFakeTimers()", "require");
-  for (const [n, scene] of [...all, ...all].entries()) {
-    write(cwd, `${n}.test.js`, `test("locks", async () => { ${scene} }, 60_000);`);
+  const all = scenarios("jest.useFakeTimers()", "require");
+  for (const [n, scenario] of [...all, ...all].entries()) {
+    write(cwd, `${n}.test.js`, `test("locks", async () => { ${scenario} }, 60_000);`);
   }
   const env = { ...process.env, LEASEHOLD_PROGRAM: program };
 
@@ -126,8 +126,8 @@ test("Jest: fake timers hang no call, and all files share one agent", async () =
 
 test("Vitest: fake timers hang no call", async () => {
   const cwd = await install("vitest@4", ...tarballs);
-  for (const [n, scene] of scenes("vi.useFakeTimers()", "await import").entries()) {
-    const source = `import { test, vi } from "vitest"; test("locks", async () => { ${scene} }, 60_000);`;
+  for (const [n, scenario] of scenarios("vi.useFakeTimers()", "await import").entries()) {
+    const source = `import { test, vi } from "vitest"; test("locks", async () => { ${scenario} }, 60_000);`;
     write(cwd, `${n}.test.mjs`, source);
   }
 
@@ -137,8 +137,8 @@ test("Vitest: fake timers hang no call", async () => {
 test("sinon: fake timers hang no call", async () => {
   const cwd = await install("sinon@22", ...tarballs);
 
-  for (const scene of scenes(`const clock = require("sinon").useFakeTimers()`, "require")) {
-    const source = `(async () => { ${scene}; clock.restore(); console.log("finished"); })();`;
+  for (const scenario of scenarios(`const clock = require("sinon").useFakeTimers()`, "require")) {
+    const source = `(async () => { ${scenario}; clock.restore(); console.log("finished"); })();`;
     const file = write(cwd, "main.cjs", source);
 
     assert.equal(await run(process.execPath, [file], { cwd, timeout: 120_000 }), "finished");

@@ -93,7 +93,7 @@ class Fence:
     def sql(self, resource: str, paramstyle: str = "format") -> SqlFence:
         """Return the statement for rows in PostgreSQL or SQLite.
 
-        `resource` names what you write to, best by the name of its lock. Run it first in the
+        `resource` identifies the data; normally use the lock's name. Run it first in the
         transaction that writes: it fails if a newer holder has written. `paramstyle` is that of the
         driver, as in `sqlite3.paramstyle`; for asyncpg, `numeric_dollar`.
         """

@@ -38,9 +38,7 @@ class Lease:
 
     def __init__(self) -> None:
         self.state = WAITING
-        # `_began` is the start of `max_hold`, and `_confirmed` is when the request was sent whose
-        # response set the deadline.
-        self.deadline = self._began = self._confirmed = 0.0
+        self.deadline = self._max_hold_start = self._confirmed_request_at = 0.0
         self.reason = self.why = ""
         self.is_granted = False
         """Whether user code has got it. A loss before that only makes it queue again."""
@@ -66,8 +64,8 @@ class Lease:
         """Apply the response to the `acquire`. A deadline counts from the request (rule 1)."""
         if self.state is WAITING:
             self.deadline = sent + duration
-            self._confirmed = sent
-            self._began = now
+            self._confirmed_request_at = sent
+            self._max_hold_start = now
             self.state = HELD
 
     def confirm(self, sent: float, duration: float, now: float) -> None:
@@ -76,16 +74,16 @@ class Lease:
             return
         if duration <= 0:
             self.expire(now)
-        elif sent >= self._confirmed:  # or else a later check has been applied already
+        elif sent >= self._confirmed_request_at:  # or else a later check has been applied already
             self.deadline = sent + duration
-            self._confirmed = sent
+            self._confirmed_request_at = sent
             self._is_check_pending = False
             self._plan(sent)
 
     def start_watching(self) -> None:
         """Have `tick` called from now on."""
         if not self.is_watched and not self._is_check_pending:
-            self._plan(max(self._began, self._confirmed))
+            self._plan(max(self._max_hold_start, self._confirmed_request_at))
         self.is_watched = True
 
     def _plan(self, start: float) -> None:
@@ -98,11 +96,11 @@ class Lease:
     def reset_max_hold(self, max_hold: float, now: float) -> None:
         """Replace `max_hold`, counted from now."""
         self.max_hold = max_hold
-        self._began = now
+        self._max_hold_start = now
 
     def ends(self) -> float:
         """Return when `max_hold` is over, or a little later."""
-        return self._began + self.max_hold
+        return self._max_hold_start + self.max_hold
 
     def tick(self, now: float) -> bool:
         """Let time pass for a watched hold. Return whether to send a `check` now."""
@@ -171,7 +169,7 @@ class Lease:
         # `ends` can be slightly later than the agent's own limit, so allow a margin.
         if now >= self.ends() - 5 * _MIN_REFRESH_INTERVAL:
             self.lose("max_hold", "its max_hold is over")
-        elif self.silence is not None and now >= self._confirmed + self.silence:
+        elif self.silence is not None and now >= self._confirmed_request_at + self.silence:
             self.lose("silence", "it was not checked in time")
         elif self._is_check_pending:
             self.lose("expired", "the agent did not confirm it before its deadline")

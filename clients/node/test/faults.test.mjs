@@ -49,7 +49,7 @@ async function storeThatIsDown(delay = 0) {
   return Object.assign(store, { url: `redis://127.0.0.1:${gate.address().port}` });
 }
 
-describe("trouble", { concurrency: true }, () => {
+describe("faults", { concurrency: true }, () => {
   test("an agent that is missing or does not start gives an error with the cause", async () => {
     const nowhere = join(newFolder(), "nowhere");
     const cases = [

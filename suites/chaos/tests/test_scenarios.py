@@ -1,4 +1,4 @@
-"""One test per scene and store. The selected scenes run side by side, since they mostly wait."""
+"""One test per scenario and store. The selected ones run side by side, since they mostly wait."""
 
 import subprocess
 import threading
@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 
 from chaos import sandbox
-from chaos.scenes import STORES
+from chaos.scenarios import STORES
 from chaos.tests.conftest import require
 
-MAX_PARALLEL_SCENES = 16
+MAX_PARALLEL_SCENARIOS = 16
 START_INTERVAL = 1.5
-"""Starting servers is what needs the processor, so scenes start this many seconds apart."""
-SCENE_TIMEOUT = 600
+"""Starting servers is what needs the processor, so scenarios start this many seconds apart."""
+SCENARIO_TIMEOUT = 600
 
 SEPARATE_PROTOCOLS = ["redis", "sentinel", "cluster", "redlock", "etcd", "zookeeper"]
 CASES = [
@@ -35,17 +35,17 @@ CASES = [
 Results = dict[str, Future[str | None]]
 
 
-def run_scene(case: str, folder: Path, starting: threading.Lock) -> str | None:
-    """Return the scene's output if it failed."""
-    log = folder / "scene.log"
+def run_scenario(case: str, folder: Path, starting: threading.Lock) -> str | None:
+    """Return the scenario's output if it failed."""
+    log = folder / "scenario.log"
     with starting:
-        scene = sandbox.start("chaos.scenes", [folder, *case.split()], log)
+        scenario = sandbox.start("chaos.scenarios", [folder, *case.split()], log)
         time.sleep(START_INTERVAL)
     try:
-        return f"{log}:\n{log.read_text()}" if scene.wait(SCENE_TIMEOUT) else None
+        return f"{log}:\n{log.read_text()}" if scenario.wait(SCENARIO_TIMEOUT) else None
     except subprocess.TimeoutExpired:
-        scene.kill()
-        scene.wait()
+        scenario.kill()
+        scenario.wait()
         return f"timed out: see {folder}"
 
 
@@ -54,15 +54,15 @@ def results(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Results]:
     selected = {item.name for item in request.session.items}
-    cases = [case for case in CASES if f"test_scene[{case}]" in selected]
+    cases = [case for case in CASES if f"test_scenario[{case}]" in selected]
     require(program for case in cases for program in STORES[case.split()[1]].programs)
-    pool, starting = ThreadPoolExecutor(MAX_PARALLEL_SCENES), threading.Lock()
+    pool, starting = ThreadPoolExecutor(MAX_PARALLEL_SCENARIOS), threading.Lock()
     folders = {case: tmp_path_factory.mktemp(case.replace(" ", "-")) for case in cases}
-    yield {case: pool.submit(run_scene, case, folders[case], starting) for case in cases}
+    yield {case: pool.submit(run_scenario, case, folders[case], starting) for case in cases}
     pool.shutdown(cancel_futures=True)
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_scene(case: str, results: Results) -> None:
+def test_scenario(case: str, results: Results) -> None:
     if failure := results[case].result():
         pytest.fail(failure, pytrace=False)

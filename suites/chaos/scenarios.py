@@ -1,11 +1,11 @@
 """Faults that need exact timing, each as a script that raises if Leasehold misbehaves.
 
-A scene runs in a sandbox, and this process is its client. Arguments: the log folder, the scene,
-the store, and the scene's own. `tests/test_scenes.py` lists them.
+A scenario runs in a sandbox, and this process is its client. Arguments: the log folder, the
+scenario, the store, and the scenario's own. `tests/test_scenarios.py` lists them.
 
-A *scene* is one such script, and the `Stage` is its store and network. This process runs on the
-host `OBSERVER`, the servers on s1, s2 and so on, and a second client on c1. `terms` are the options
-of a lock, and `held.left` is the seconds for which it is still guaranteed.
+The `Stage` is a scenario's store and network. This process runs on the host `OBSERVER`, the servers
+on s1, s2 and so on, and a second client on c1. `held.left` is the seconds for which a lock is
+still guaranteed.
 """
 
 import itertools
@@ -51,7 +51,7 @@ class Stage:
     def __init__(self, name: str, logs: Path) -> None:
         self.network = Network([*STORES[name].hosts, "c1"], logs)
         self.store = STORES[name](self.network)
-        self.terms = Terms(replicas=int(name.endswith("-durable")), on_lost=lambda: None)
+        self.lock_options = Terms(replicas=int(name.endswith("-durable")), on_lost=lambda: None)
         self._labels = itertools.count()
         self.store.deploy()
 
@@ -87,14 +87,17 @@ def outage_after_wait(stage: Stage) -> None:
     first, second = stage.client(), stage.client()
     # For each mode that `second` asks for, a lock with which `first` makes it wait.
     blocking = {
-        "mutex": first.lock("mutex", **stage.terms),
-        "permit": first.semaphore("permit", 2, permits=2, **stage.terms),
-        "read": first.write_lock("read", **stage.terms),
-        "write": first.read_lock("write", **stage.terms),
+        "mutex": first.lock("mutex", **stage.lock_options),
+        "permit": first.semaphore("permit", 2, permits=2, **stage.lock_options),
+        "read": first.write_lock("read", **stage.lock_options),
+        "write": first.read_lock("write", **stage.lock_options),
     }
     blockers = [acquire(blocking[mode]) for mode in modes]
     with ThreadPoolExecutor(2 * len(modes)) as pool:
-        waits = [pool.submit(acquire, make_lock(second, mode, mode, stage.terms)) for mode in modes]
+        waits = [
+            pool.submit(acquire, make_lock(second, mode, mode, stage.lock_options))
+            for mode in modes
+        ]
         wait_for("the queues", lambda: all(first.inspect(mode).waiters for mode in modes))
         time.sleep(2.3)  # just after a heartbeat, so that the next one cannot renew the grant
         list(pool.map(Held.release, blockers))
@@ -117,7 +120,7 @@ def durable_failover(stage: Stage, mode: str) -> None:
     """
     names = [f"job-{number}" for number in range(60)]
     locks, network = stage.client(), stage.network
-    acquire(make_lock(locks, "warm-up", mode, stage.terms)).release()
+    acquire(make_lock(locks, "warm-up", mode, stage.lock_options)).release()
     old_side = ["s1", OBSERVER]
     network.drop(between(old_side, network.others(old_side)))
     call = {"mutex": "lock(name", "permit": "semaphore(name, 2, permits=2"}
@@ -133,7 +136,7 @@ def durable_failover(stage: Stage, mode: str) -> None:
 
     def is_granted(name: str) -> bool:
         with suppress(LockError):
-            return make_lock(locks, name, mode, stage.terms).acquire(timeout=5)
+            return make_lock(locks, name, mode, stage.lock_options).acquire(timeout=5)
         return False
 
     with ThreadPoolExecutor(len(names) + 1) as pool:
@@ -247,12 +250,12 @@ def cluster_failover(stage: Stage, failure: str) -> None:
 def distant_store(stage: Stage) -> None:
     """Check that a lock is granted, renewed and handed over at a round trip of 300 ms."""
     options = ["--url", stage.store.url(), "--wait", "0s"]
-    options += ["--replicas", "1"] if stage.terms["replicas"] else []
+    options += ["--replicas", "1"] if stage.lock_options["replicas"] else []
     options += ["--fallback", url] if (url := stage.store.fallback_url()) else []
     with stage.network.latency([OBSERVER], 0.3), ThreadPoolExecutor(1) as pool:
         sh(os.environ["LEASEHOLD_PROGRAM"], "run", "once", *options, "--", "true")
-        first = acquire(stage.client().lock("job", **stage.terms))
-        wait = pool.submit(acquire, stage.client().lock("job", **stage.terms))
+        first = acquire(stage.client().lock("job", **stage.lock_options))
+        wait = pool.submit(acquire, stage.client().lock("job", **stage.lock_options))
         time.sleep(32)
         assert not wait.done(), wait.exception() or "two holders"
         first.release()
@@ -261,9 +264,9 @@ def distant_store(stage: Stage) -> None:
         second.release()
 
 
-SCENES: dict[str, Callable[..., None]] = {
-    scene.__name__: scene
-    for scene in (
+SCENARIOS: dict[str, Callable[..., None]] = {
+    scenario.__name__: scenario
+    for scenario in (
         outage_after_wait,
         durable_failover,
         abandoned_sessions,
@@ -275,5 +278,5 @@ SCENES: dict[str, Callable[..., None]] = {
 
 if __name__ == "__main__":
     logging.basicConfig(format="%(relativeCreated)6d ms: %(message)s")
-    logs, scene, store_name, *arguments = sys.argv[1:]
-    SCENES[scene](Stage(store_name, Path(logs)), *arguments)
+    logs, scenario, store_name, *arguments = sys.argv[1:]
+    SCENARIOS[scenario](Stage(store_name, Path(logs)), *arguments)

@@ -1,12 +1,11 @@
-"""The list of scenes, by rule of docs/internals/protocol.md. `controls.py` has the broken clients.
+"""The scenarios, by rule of docs/internals/protocol.md. `controls.py` has the broken clients.
 
-A verdict follows from the order of events or from timestamps. A pause in a scene only gives a
+A verdict follows from the order of events or from timestamps. A pause in a scenario only gives a
 broken client time to show its bug: if the machine is slow, a correct client still passes.
 
-A *scene* is one test of a client, and `@scene` gives the number of its rule and what it needs. The
-`Stage` has its parts:
+`@scenario` gives the number of a scenario's rule and what it needs. The `Stage` has its parts:
 
-- The *driver* is a program that performs the scene's commands with the client under test.
+- The *driver* is a program that performs the scenario's commands with the client under test.
 - The *rival* competes for the same locks through an agent of its own.
 - The *tap* sits between the client and its agent. It can withhold answers, and `most_left` caps the
   seconds that they promise.
@@ -17,7 +16,7 @@ A *scene* is one test of a client, and `@scene` gives the number of its rule and
 loss by itself. `LIMIT` is a generous timeout in seconds.
 """
 
-# ruff: noqa: D401 (the docstring of a scene describes a situation)
+# ruff: noqa: D401 (the docstring of a scenario describes a situation)
 
 from __future__ import annotations
 
@@ -35,14 +34,14 @@ from .verdicts import CLOCK_ERROR, LIMIT, Message, expect, until, within
 Play = Callable[[Stage], Awaitable[None]]
 
 DETACHED = 600.0
-"""The seconds for which a scene detaches a lock. It never expires while the scene runs."""
+"""The seconds for which a scenario detaches a lock. It never expires while the scenario runs."""
 
 SHORTENED = 3.0
-"""The seconds to which the tap cuts a deadline, where a scene must wait for it to pass."""
+"""The seconds to which the tap cuts a deadline, where a scenario must wait for it to pass."""
 
 
 @dataclass(frozen=True)
-class Scene:
+class Scenario:
     """A situation in which a client must keep a rule."""
 
     name: str
@@ -53,27 +52,27 @@ class Scene:
     what restricts its variants: kinds of locks, the agent `own`, and `default_ttl`."""
 
 
-SCENES: dict[str, Scene] = {}
+SCENARIOS: dict[str, Scenario] = {}
 
 
-def scene(rule: int, *needs: str) -> Callable[[Play], Play]:
-    """Add a function to the list of scenes."""
+def scenario(rule: int, *needs: str) -> Callable[[Play], Play]:
+    """Add a function to the list of scenarios."""
 
     def add(play: Play) -> Play:
-        SCENES[play.__name__] = Scene(play.__name__, rule, play, needs)
+        SCENARIOS[play.__name__] = Scenario(play.__name__, rule, play, needs)
         return play
 
     return add
 
 
-@scene(1)
+@scenario(1)
 async def deadline_comes_from_the_agent(stage: Stage) -> None:
     """The first deadline is shorter than the TTL, here because of `max_hold`."""
     hold = await stage.acquire(max_hold_ms=2000)
     await stage.passes_on(hold, stage.rival.request(stage.name))
 
 
-@scene(1, "tap")
+@scenario(1, "tap")
 async def deadline_counts_from_the_request(stage: Stage) -> None:
     """A delayed answer to `acquire` or `check` does not extend the deadline."""
 
@@ -99,7 +98,7 @@ async def deadline_counts_from_the_request(stage: Stage) -> None:
         compare("check")
 
 
-@scene(2)
+@scenario(2)
 async def lock_outlasts_its_ttl(stage: Stage) -> None:
     """The client learns new deadlines, both by itself and from the user's checks."""
     holds = [await stage.holder(signal=True), await stage.holder(stage.other_name)]
@@ -108,7 +107,7 @@ async def lock_outlasts_its_ttl(stage: Stage) -> None:
         require(await hold.release(), "released", "release")
 
 
-@scene(2, "signal", "tap")
+@scenario(2, "signal", "tap")
 async def lock_is_kept_after_a_wait(stage: Stage) -> None:
     """After a hand-off, the first deadline from an agent of 0.2.0 is only 4 to 6 s away."""
     stage.tap.most_left = 5.0
@@ -122,7 +121,7 @@ async def lock_is_kept_after_a_wait(stage: Stage) -> None:
     require(await hold.release(), "released", "release")
 
 
-@scene(2, "silence")
+@scenario(2, "silence")
 async def silent_hold_expires(stage: Stage) -> None:
     """With `silence`, a hold that the user does not check is not refreshed."""
     hold = await stage.acquire(silence_ms=1000)
@@ -135,7 +134,7 @@ async def silent_hold_expires(stage: Stage) -> None:
     await stage.passes_on(hold, successor)
 
 
-@scene(3)
+@scenario(3)
 async def expired_grant_is_not_used(stage: Stage) -> None:
     """A waiter is stopped until its grant has come and gone. It must queue again."""
     await stage.rival.acquire(stage.name)
@@ -156,7 +155,7 @@ def _ends_while_stopped(stage: Stage) -> Message:
     return {} if system.AGENT_SEES_A_STOP else {"max_hold_ms": int(stage.ttl * 1000)}
 
 
-@scene(3, "tap")
+@scenario(3, "tap")
 async def stale_grant_is_refreshed(stage: Stage) -> None:
     """A grant arrives after its deadline, but the agent still has the lock."""
     stage.tap.most_left = 0.2
@@ -169,7 +168,7 @@ async def stale_grant_is_refreshed(stage: Stage) -> None:
     expect((await hold.granted())["left_ms"] > 0, "user code started with no time left")
 
 
-@scene(3, "tap")
+@scenario(3, "tap")
 async def second_wait_keeps_the_timeout(stage: Stage) -> None:
     """After an expired grant, the client waits only for the rest of the caller's timeout."""
     timeout = 6.0
@@ -185,7 +184,7 @@ async def second_wait_keeps_the_timeout(stage: Stage) -> None:
         expect(wait < rest + CLOCK_ERROR, f"it waited {wait:.1f} s again, with {rest:.1f} s left")
 
 
-@scene(3, "tap")
+@scenario(3, "tap")
 async def lost_grant_is_requested_again(stage: Stage) -> None:
     """The agent answers `lost`, since the grant did not last until it could be reported."""
     stage.tap.grants_to_lose = 1
@@ -202,7 +201,7 @@ async def lost_grant_is_requested_again(stage: Stage) -> None:
     expect(wait < LIMIT - 1 + CLOCK_ERROR, f"it waited {wait:.1f} s again")
 
 
-@scene(4)
+@scenario(4)
 async def holder_is_stopped(stage: Stage) -> None:
     """A holder that was stopped for longer than its TTL knows that it has lost the lock."""
     hold = await stage.holder(**_ends_while_stopped(stage))
@@ -213,7 +212,7 @@ async def holder_is_stopped(stage: Stage) -> None:
     await stage.passes_on(hold, successor)
 
 
-@scene(4)
+@scenario(4)
 async def agent_is_frozen(stage: Stage) -> None:
     """The hold ends before another process gets the lock, although the agent says nothing."""
     hold = await stage.holder(signal=True)
@@ -221,7 +220,7 @@ async def agent_is_frozen(stage: Stage) -> None:
     await stage.passes_on(hold, stage.rival.request(stage.name))
 
 
-@scene(4, "gate")
+@scenario(4, "gate")
 async def store_is_frozen(stage: Stage) -> None:
     """The hold ends before another process gets the lock, while the agent promises ever less."""
     hold = await stage.holder(signal=True)
@@ -229,7 +228,7 @@ async def store_is_frozen(stage: Stage) -> None:
     await stage.passes_on(hold, stage.rival.request(stage.name))
 
 
-@scene(4)
+@scenario(4)
 async def accessors_read_the_clock(stage: Stage) -> None:
     """Code that blocks past the deadline sees "not held" before any timer has run."""
     hold = await stage.acquire()
@@ -237,7 +236,7 @@ async def accessors_read_the_clock(stage: Stage) -> None:
     expect(not await hold.left(block=stage.ttl + 0.5), "the hold has time left past its deadline")
 
 
-@scene(4, "signal")
+@scenario(4, "signal")
 async def loss_is_signalled_at_the_deadline(stage: Stage) -> None:
     """The client does not wait for the answer of a frozen agent."""
     hold = await stage.acquire(signal=True)
@@ -246,7 +245,7 @@ async def loss_is_signalled_at_the_deadline(stage: Stage) -> None:
     await hold.promptly(lambda: hold.is_signalled, "no loss was signalled at the deadline")
 
 
-@scene(4, "signal", "tap")
+@scenario(4, "signal", "tap")
 async def paused_client_asks_once(stage: Stage) -> None:
     """After a pause past the deadline, the client sends a check but does not wait long for it."""
     stage.tap.most_left = SHORTENED
@@ -275,7 +274,7 @@ async def _pause(stage: Stage, name: str) -> bool:
     return was_prevented
 
 
-@scene(5)
+@scenario(5)
 async def released_hold_is_not_held(stage: Stage) -> None:
     """A released hold stays released, also while the same client holds the lock again."""
     first = await stage.acquire()
@@ -284,7 +283,7 @@ async def released_hold_is_not_held(stage: Stage) -> None:
     await _is_over(first, "a released hold")
 
 
-@scene(5, "tap")
+@scenario(5, "tap")
 async def late_answer_after_release(stage: Stage) -> None:
     """The answer to a check arrives during the release, or after it."""
     # The seconds for which the release may run before the check is answered.
@@ -300,7 +299,7 @@ async def late_answer_after_release(stage: Stage) -> None:
         await _is_over(hold, "a released hold")
 
 
-@scene(5, "tap")
+@scenario(5, "tap")
 async def late_answer_after_loss(stage: Stage) -> None:
     """The answer to a check arrives after the client has reported the loss."""
     stage.tap.most_left = SHORTENED
@@ -323,7 +322,7 @@ async def _is_over(hold: Hold, subject: str) -> None:
     expect(not await hold.left(), f"{subject} has time left")
 
 
-@scene(6)
+@scenario(6)
 async def holders_take_turns(stage: Stage) -> None:
     """Eight waiters get the lock in turn, with rising tokens."""
     tokens = [int((await stage.rival.acquire(stage.name))["token"])]
@@ -347,7 +346,7 @@ async def holders_take_turns(stage: Stage) -> None:
     expect(ordered == sorted(set(tokens)), f"the tokens do not rise: {tokens}")
 
 
-@scene(6, "default_ttl")
+@scenario(6, "default_ttl")
 async def holder_is_killed(stage: Stage) -> None:
     """After `kill -9`, the lock is free before its lease can have expired."""
     hold = await stage.holder()
@@ -356,7 +355,7 @@ async def holder_is_killed(stage: Stage) -> None:
     await within(successor, "the lock of a killed process was not free", stage.ttl / 2)
 
 
-@scene(6, "gc")
+@scenario(6, "gc")
 async def garbage_collection_keeps_the_lock(stage: Stage) -> None:
     """The user drops every reference to a hold and to its client."""
     await stage.acquire(forget=True)
@@ -364,7 +363,7 @@ async def garbage_collection_keeps_the_lock(stage: Stage) -> None:
     expect(not await stage.rival.gets(stage.name), "garbage collection released the lock")
 
 
-@scene(7)
+@scenario(7)
 async def release_names_one_hold(stage: Stage) -> None:
     """A lost hold is released after the same lock object was used to acquire another."""
     first = await _revoked(stage)
@@ -388,7 +387,7 @@ async def _is_lost(hold: Hold) -> bool:
     return bool((await hold.check())["result"] == "lost")
 
 
-@scene(8, "fork")
+@scenario(8, "fork")
 async def forked_child_has_its_own_connection(stage: Stage) -> None:
     """A child that was forked without hooks neither holds nor releases its parent's lock."""
     spare = await stage.acquire(stage.other_name)
@@ -401,7 +400,7 @@ async def forked_child_has_its_own_connection(stage: Stage) -> None:
     await stage.unharmed(hold, "a forked child")
 
 
-@scene(9)
+@scenario(9)
 async def bad_request_harms_no_other(stage: Stage) -> None:
     """Invalid requests fail alone, including those that the agent cannot parse."""
     hold = await stage.acquire()
@@ -420,7 +419,7 @@ async def bad_request_harms_no_other(stage: Stage) -> None:
     await waiter.granted()
 
 
-@scene(9, "cancel")
+@scenario(9, "cancel")
 async def cancelled_wait_harms_no_other(stage: Stage) -> None:
     """Cancelling a wait leaves the queue, and leaves other holds alone."""
     hold = await stage.acquire()
@@ -434,7 +433,7 @@ async def cancelled_wait_harms_no_other(stage: Stage) -> None:
     await stage.rival.acquire(stage.other_name, "the lock of a cancelled wait was not free")
 
 
-@scene(9, "cancel", "tap")
+@scenario(9, "cancel", "tap")
 async def cancellation_races_the_grant(stage: Stage) -> None:
     """A wait is cancelled while its grant is in flight."""
     stage.tap.withhold("acquire")
@@ -448,7 +447,7 @@ async def cancellation_races_the_grant(stage: Stage) -> None:
     await stage.rival.acquire(stage.name, "the lock of a cancelled wait was not free")
 
 
-@scene(10, "gate")
+@scenario(10, "gate")
 async def connects_lazily(stage: Stage) -> None:
     """Creating a client starts no agent and does not touch the store."""
     await asyncio.sleep(0.5)
@@ -457,7 +456,7 @@ async def connects_lazily(stage: Stage) -> None:
     await stage.acquire()
 
 
-@scene(10, "gate")
+@scenario(10, "gate")
 async def first_lock_waits_for_the_store(stage: Stage) -> None:
     """The store is down at the first lock, and recovers within the caller's timeout."""
     stage.store.is_down = True
@@ -468,7 +467,7 @@ async def first_lock_waits_for_the_store(stage: Stage) -> None:
     require(await hold.result(), "held", "with a store that recovered in time, acquire")
 
 
-@scene(10)
+@scenario(10)
 async def agent_is_killed(stage: Stage) -> None:
     """The hold ends before another process gets the lock."""
     hold = await stage.holder(signal=True)
@@ -476,7 +475,7 @@ async def agent_is_killed(stage: Stage) -> None:
     await stage.passes_on(hold, stage.rival.request(stage.name))
 
 
-@scene(10, "default_ttl")
+@scenario(10, "default_ttl")
 async def dead_agent_is_noticed(stage: Stage) -> None:
     """The holds of a dead agent are lost when the connection ends, long before their deadline."""
     hold = await stage.acquire()
@@ -484,7 +483,7 @@ async def dead_agent_is_noticed(stage: Stage) -> None:
     await until(lambda: _is_lost(hold), "the hold of a dead agent was not lost", stage.ttl / 2)
 
 
-@scene(10)
+@scenario(10)
 async def dead_agent_is_replaced(stage: Stage) -> None:
     """The next lock uses a new agent, to which the ids of old holds mean other locks."""
     old = await stage.acquire()
@@ -498,7 +497,7 @@ async def dead_agent_is_replaced(stage: Stage) -> None:
     await stage.unharmed(new, "the release of a dead agent's hold")
 
 
-@scene(10, "close")
+@scenario(10, "close")
 async def closing_leaves_no_false_hold(stage: Stage) -> None:
     """Closing a client either keeps a lock or marks it as lost."""
     hold = await stage.acquire()
@@ -507,7 +506,7 @@ async def closing_leaves_no_false_hold(stage: Stage) -> None:
         await _is_over(hold, "a hold that was released by closing the client")
 
 
-@scene(11)
+@scenario(11)
 async def busy_is_its_own_result(stage: Stage) -> None:
     """A lock that another process holds is reported as busy."""
     await stage.acquire(stage.other_name)  # so that connecting takes none of the timeout
@@ -516,14 +515,14 @@ async def busy_is_its_own_result(stage: Stage) -> None:
         require(await stage.request(wait_ms=wait_ms).result(), "busy", "acquiring a held lock")
 
 
-@scene(11, "gate")
+@scenario(11, "gate")
 async def unavailable_is_its_own_result(stage: Stage) -> None:
     """A store that stays down is not reported as a busy lock."""
     stage.store.is_down = True
     require(await stage.request(wait_ms=1000).result(), "unavailable", "without a store, acquire")
 
 
-@scene(11)
+@scenario(11)
 async def loss_has_a_reason(stage: Stage) -> None:
     """Both the check and the release of a lost hold report the loss, and say why."""
     hold = await _revoked(stage)
@@ -532,7 +531,7 @@ async def loss_has_a_reason(stage: Stage) -> None:
         expect(answer.get("reason"), f"the {verb} of a lost hold gave no reason")
 
 
-@scene(11)
+@scenario(11)
 async def release_reports_an_unnoticed_loss(stage: Stage) -> None:
     """The user never checks, and learns from the release that another process had the lock."""
     hold = await stage.acquire(max_hold_ms=1000)
@@ -540,14 +539,14 @@ async def release_reports_an_unnoticed_loss(stage: Stage) -> None:
     require(await hold.release(), "lost", "the release of a lost hold")
 
 
-@scene(11, "exceptions")
+@scenario(11, "exceptions")
 async def loss_does_not_mask_an_exception(stage: Stage) -> None:
     """The user's own exception leaves the block, although the lock was lost."""
     answer = await (await _revoked(stage)).release(throw=True)
     expect(answer["result"] == "thrown", f"the user's exception became {describe(answer)}")
 
 
-@scene(13, "default_ttl")
+@scenario(13, "default_ttl")
 async def release_frees_after_agent_death(stage: Stage) -> None:
     """The lock of a dead agent stays until the user has finished, and no longer."""
     hold = await _orphaned(stage)
@@ -558,7 +557,7 @@ async def release_frees_after_agent_death(stage: Stage) -> None:
     )
 
 
-@scene(13, "default_ttl")
+@scenario(13, "default_ttl")
 async def freed_lock_keeps_min_hold(stage: Stage) -> None:
     """The release of a dead agent's hold starts its cooldown."""
 
@@ -580,7 +579,7 @@ async def _orphaned(stage: Stage, **options: int) -> Hold:
     return hold
 
 
-@scene(13, "tap")
+@scenario(13, "tap")
 async def unanswered_release_frees_nothing(stage: Stage) -> None:
     """The connection ends during a release, which may have passed the claim id to another hold."""
     hold = await stage.acquire()
@@ -593,7 +592,7 @@ async def unanswered_release_frees_nothing(stage: Stage) -> None:
     expect(not stage.tap.exchanges("free"), "the client freed a claim that it had released")
 
 
-@scene(13, "tap")
+@scenario(13, "tap")
 async def broken_connection_frees_nothing(stage: Stage) -> None:
     """The connection to a shared agent breaks, but that agent lives and still has the lock."""
     hold = await stage.acquire()
@@ -603,7 +602,7 @@ async def broken_connection_frees_nothing(stage: Stage) -> None:
     expect(not await stage.rival.gets(stage.name), "the lock of a live agent was freed")
 
 
-@scene(14, "mutex", "semaphore")
+@scenario(14, "mutex", "semaphore")
 async def detached_lock_is_resumed(stage: Stage) -> None:
     """A detached lock outlasts its hold, and its ticket gives an ordinary hold with its token."""
     signal = {} if "signal" in stage.driver.cannot else {"signal": True}
@@ -622,7 +621,7 @@ async def detached_lock_is_resumed(stage: Stage) -> None:
     await stage.rival.acquire(stage.name, "the release of a resumed hold did not free the lock")
 
 
-@scene(14, "mutex", "semaphore")
+@scenario(14, "mutex", "semaphore")
 async def stale_ticket_harms_nobody(stage: Stage) -> None:
     """A ticket works as it was pasted, and not after its lock was released."""
     hold = await stage.acquire()
@@ -638,7 +637,7 @@ async def stale_ticket_harms_nobody(stage: Stage) -> None:
     await stage.unharmed(later, "a stale ticket")
 
 
-@scene(14, "mutex", "semaphore")
+@scenario(14, "mutex", "semaphore")
 async def refused_detach_keeps_the_hold(stage: Stage) -> None:
     """A TTL beyond its limits is the caller's mistake, and changes nothing."""
     hold = await stage.acquire()
@@ -651,7 +650,7 @@ async def _queue_job(stage: Stage) -> str:
     return str(require(await hold.detach(DETACHED), "detached", "detach")["ticket"])
 
 
-@scene(14, "mutex", "semaphore")
+@scenario(14, "mutex", "semaphore")
 async def ticket_has_one_worker(stage: Stage) -> None:
     """A job is delivered three times. Only the last delivery waits, until the job is done."""
     ticket = await _queue_job(stage)
@@ -667,7 +666,7 @@ async def ticket_has_one_worker(stage: Stage) -> None:
     require(await waiting.result(), "lost", "a delivery that waited for the first")
 
 
-@scene(14, "mutex", "semaphore", "exceptions")
+@scenario(14, "mutex", "semaphore", "exceptions")
 async def retry_resumes_a_kept_ticket(stage: Stage) -> None:
     """With `keep_on_failure`, only an attempt that succeeds releases the lock."""
     ticket = await _queue_job(stage)
@@ -680,7 +679,7 @@ async def retry_resumes_a_kept_ticket(stage: Stage) -> None:
     expect(await stage.rival.gets(stage.name), "the lock of a finished job was kept")
 
 
-@scene(14, "mutex", "semaphore", "exceptions")
+@scenario(14, "mutex", "semaphore", "exceptions")
 async def failed_job_releases_by_default(stage: Stage) -> None:
     """Without `keep_on_failure`, an exception releases the lock."""
     attempt = stage.resume(await _queue_job(stage))
@@ -691,7 +690,7 @@ async def failed_job_releases_by_default(stage: Stage) -> None:
     expect(await stage.rival.gets(stage.name), "the lock of a failed job was kept")
 
 
-@scene(14, "mutex", "semaphore", "own", "default_ttl")
+@scenario(14, "mutex", "semaphore", "own", "default_ttl")
 async def retry_follows_a_dead_agent(stage: Stage) -> None:
     """The worker's agent is killed. Its release makes way for a retry, and keeps the lock."""
     ticket = await _queue_job(stage)
@@ -705,7 +704,7 @@ async def retry_follows_a_dead_agent(stage: Stage) -> None:
     require(await stage.resume(ticket, wait_ms=5000).result(), "held", "the retry")
 
 
-@scene(15, "memory", "own", "mutex")
+@scenario(15, "memory", "own", "mutex")
 async def memory_clients_exclude_each_other(stage: Stage) -> None:
     """Two clients of one process share the store `memory:`, as in a user's unit test."""
     hold = await stage.acquire()
