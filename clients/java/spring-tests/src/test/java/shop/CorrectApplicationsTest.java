@@ -295,39 +295,39 @@ class CorrectApplicationsTest {
     }
   }
 
-  record Scene<T>(Class<T> bean, Consumer<T> call) {
+  record Scenario<T>(Class<T> bean, Consumer<T> call) {
     @Override
     public String toString() {
       return bean.getSimpleName();
     }
   }
 
-  static List<Scene<?>> scenes() {
+  static List<Scenario<?>> scenarios() {
     return List.of(
-        new Scene<>(SavedEntity.class, bean -> bean.pay(new Order(1, "new"))),
-        new Scene<>(CheckedArgument.class, bean -> bean.pay("1")),
-        new Scene<>(Overload.class, bean -> bean.pay(UUID.randomUUID())),
-        new Scene<>(NamedInnerClass.class, NamedInnerClass::restock),
-        new Scene<>(SelfOrThis.class, bean -> bean.checkout(1)),
-        new Scene<>(OverriddenDefault.class, bean -> bean.importAll(List.of(1L, 2L))),
-        new Scene<>(CompletedFuture.class, CompletedFuture::restock),
-        new Scene<>(PrivateHelper.class, bean -> bean.pay(1)),
-        new Scene<>(OtherParameterName.class, bean -> bean.transfer(1, 2)),
-        new Scene<>(HoldsByGetLock.class, bean -> bean.checkout(1)),
-        new Scene<>(ThroughTheProxy.class, bean -> bean.checkout(bean)),
-        new Scene<>(LazyBehindInterface.class, bean -> bean.jobs.getObject().run()),
-        new Scene<>(SelfAsInterface.class, bean -> bean.checkout(1)),
-        new Scene<>(LockedOverride.class, bean -> bean.checkout(1)),
-        new Scene<>(ReferenceUnderLock.class, ReferenceUnderLock::restock));
+        new Scenario<>(SavedEntity.class, bean -> bean.pay(new Order(1, "new"))),
+        new Scenario<>(CheckedArgument.class, bean -> bean.pay("1")),
+        new Scenario<>(Overload.class, bean -> bean.pay(UUID.randomUUID())),
+        new Scenario<>(NamedInnerClass.class, NamedInnerClass::restock),
+        new Scenario<>(SelfOrThis.class, bean -> bean.checkout(1)),
+        new Scenario<>(OverriddenDefault.class, bean -> bean.importAll(List.of(1L, 2L))),
+        new Scenario<>(CompletedFuture.class, CompletedFuture::restock),
+        new Scenario<>(PrivateHelper.class, bean -> bean.pay(1)),
+        new Scenario<>(OtherParameterName.class, bean -> bean.transfer(1, 2)),
+        new Scenario<>(HoldsByGetLock.class, bean -> bean.checkout(1)),
+        new Scenario<>(ThroughTheProxy.class, bean -> bean.checkout(bean)),
+        new Scenario<>(LazyBehindInterface.class, bean -> bean.jobs.getObject().run()),
+        new Scenario<>(SelfAsInterface.class, bean -> bean.checkout(1)),
+        new Scenario<>(LockedOverride.class, bean -> bean.checkout(1)),
+        new Scenario<>(ReferenceUnderLock.class, ReferenceUnderLock::restock));
   }
 
   @ParameterizedTest
-  @MethodSource("scenes")
-  <T> void applicationStartsAndHoldsItsLock(Scene<T> scene) {
+  @MethodSource("scenarios")
+  <T> void applicationStartsAndHoldsItsLock(Scenario<T> scenario) {
     WAS_HELD.clear();
 
-    try (App app = App.start(scene.bean())) {
-      scene.call().accept(app.bean(scene.bean()));
+    try (App app = App.start(scenario.bean())) {
+      scenario.call().accept(app.bean(scenario.bean()));
     }
 
     assertThat(WAS_HELD).containsOnly(true);

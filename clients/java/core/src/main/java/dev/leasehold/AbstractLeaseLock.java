@@ -11,9 +11,9 @@ abstract class AbstractLeaseLock implements LeaseLock {
   /**
    * How to lock. The spans are in nanoseconds, or {@link Clock#NEVER}.
    *
-   * @param lease the limit on the whole hold; 0 stands for the one in the lock's options
+   * @param maxHold 0 stands for the one in the lock's options
    */
-  record Terms(long timeout, long lease, boolean isInterruptible) {}
+  record Terms(long timeout, long maxHold, boolean isInterruptible) {}
 
   /** Acquires or re-enters the lock for this thread. Returns false if it stayed busy. */
   abstract boolean enter(Terms terms) throws InterruptedException;
@@ -72,16 +72,16 @@ abstract class AbstractLeaseLock implements LeaseLock {
                     "this thread has not locked \"" + lock.getName() + "\""));
   }
 
-  private boolean enterInterruptibly(long timeout, long lease) throws InterruptedException {
+  private boolean enterInterruptibly(long timeout, long maxHold) throws InterruptedException {
     if (Thread.interrupted()) {
       throw new InterruptedException();
     }
-    return enter(new Terms(timeout, lease, true));
+    return enter(new Terms(timeout, maxHold, true));
   }
 
-  private boolean enterUninterruptibly(long timeout, long lease) {
+  private boolean enterUninterruptibly(long timeout, long maxHold) {
     try {
-      return enter(new Terms(timeout, lease, false));
+      return enter(new Terms(timeout, maxHold, false));
     } catch (InterruptedException e) {
       throw new AssertionError(e);
     }

@@ -22,8 +22,7 @@ import org.jspecify.annotations.Nullable;
  * arrive on the connection's reader thread, which completes {@code result} but runs no user code.
  * The caller's thread, or a background thread, then hands the hold to the user.
  *
- * <p>Times are nanoseconds of {@link Clock}. <em>Lease</em> means the option of that name: the
- * user's limit on the whole hold. The TTL is how long the lock lasts without a renewal.
+ * <p>Times are nanoseconds of {@link Clock}.
  */
 @SuppressWarnings("FutureReturnValueIgnored") // each dependent stage reports through `result`
 final class Acquisition {
@@ -36,7 +35,7 @@ final class Acquisition {
   /** A shorter timeout may be over before a healthy store has responded. */
   private static final long SHORT_TIMEOUT = Clock.SECOND;
 
-  /** How many grants may expire unused, as with a lease of a millisecond. */
+  /** How many grants may expire unused, as with a maximum hold of a millisecond. */
   private static final int MAX_STALE_GRANTS = 10;
 
   /** How many agents in a row may fail, even if there is time left. */
@@ -73,8 +72,8 @@ final class Acquisition {
   private int restarts;
 
   /**
-   * The TTL to send if the user has set a lease but no TTL, or 0 to send none. It follows the
-   * lease, so that the hold survives an outage of that length, as in Redisson.
+   * The TTL to send if the user has set a maximum hold but no TTL, or 0 to send none. It follows
+   * the maximum hold, so that the hold survives an outage of that length, as in Redisson.
    */
   private long impliedTtl;
 
@@ -237,7 +236,7 @@ final class Acquisition {
       Optional<AgentHold> hold) {
     try {
       if (!future.complete(convert.apply(hold))) {
-        hold.ifPresent(AgentHold::discard);
+        hold.ifPresent(AgentHold::releaseUnused);
       }
     } catch (LockBusyException | LockLostException e) {
       future.completeExceptionally(e);
@@ -275,7 +274,7 @@ final class Acquisition {
             response -> {
               if (response.toException() instanceof UnavailableException error
                   && result.completeExceptionally(error)) {
-                abandonCurrent();
+                cancelCurrentAttempt();
               }
             });
   }
@@ -312,13 +311,13 @@ final class Acquisition {
 
   private void onResponse(Connection connection, AgentHold hold, long sent, Message response) {
     if (client.isClosed()) {
-      hold.abandon();
+      hold.cancel();
       result.completeExceptionally(Client.closedException());
     } else if (response.text("error", "").equals("lost")) {
       // The grant was lost before the agent could report it.
       retryAfterStaleGrant(hold);
     } else if (response.isError()) {
-      hold.abandon(); // a silent agent may still grant it
+      hold.cancel(); // a silent agent may still grant it
       onError(connection, response);
     } else if (response.has("token")) {
       onStoreResponse(response);
@@ -331,7 +330,7 @@ final class Acquisition {
       }
     } else {
       onStoreResponse(response);
-      hold.forget();
+      hold.unregister();
       result.complete(Optional.empty());
     }
   }
@@ -358,7 +357,7 @@ final class Acquisition {
   }
 
   private void retryAfterStaleGrant(AgentHold hold) {
-    hold.abandon();
+    hold.cancel();
     if (++staleGrants < MAX_STALE_GRANTS) {
       attempt();
     } else {
@@ -371,7 +370,7 @@ final class Acquisition {
   private void succeed(AgentHold hold) {
     hold.startSupervision();
     if (!result.complete(Optional.of(hold))) {
-      hold.abandon();
+      hold.cancel();
     }
   }
 
@@ -445,15 +444,15 @@ final class Acquisition {
 
   private void cancel() {
     result.cancel(false);
-    abandonCurrent();
+    cancelCurrentAttempt();
     emitFailure(Failure.CANCELLED);
   }
 
-  private void abandonCurrent() {
+  private void cancelCurrentAttempt() {
     lock.lock();
     try {
       if (current != null) {
-        current.abandon();
+        current.cancel();
       }
     } finally {
       lock.unlock();
@@ -472,7 +471,7 @@ final class Acquisition {
 
     AgentHold hold = outcome.get();
     if (!hold.reportTo(report)) {
-      hold.abandon();
+      hold.cancel();
       if (++staleGrants < MAX_STALE_GRANTS && Clock.now() < deadline) {
         return false;
       }
@@ -481,8 +480,8 @@ final class Acquisition {
 
     options.getOnLost().ifPresent(hold::onLost);
     if (thread != null && options.isInterruptOnLoss()) {
-      hold.setThread(thread, false);
-      hold.whenLost(loss -> hold.interruptHolder());
+      hold.context().setThread(thread, false);
+      hold.addInternalLossCallback(loss -> hold.interruptHolder());
     }
     return true;
   }

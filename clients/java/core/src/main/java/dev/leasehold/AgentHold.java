@@ -14,7 +14,8 @@ import org.jspecify.annotations.Nullable;
 
 /**
  * One hold, from its request to its release or loss. Its {@link Lease} keeps the state and the
- * deadline; this class reads the clock, sends the requests and notifies the user.
+ * deadline; this class reads the clock, sends the requests and notifies the user. Its {@link
+ * Releaser} ends it.
  *
  * <p>The user's threads, the connection's reader and the {@link Watchdog} all call it. The lease
  * changes under the lock, together with the request that the change needs, so the agent receives
@@ -22,32 +23,21 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>The agent renews the lock, and a <em>check</em> request fetches the new deadline. If this
  * process was paused past the deadline, a short <em>grace period</em> allows for one late check.
- * Apart from the class {@code Lease} and its field, <em>lease</em> means the user's limit on the
- * whole hold, as in {@link LockOptions#lease}. Times are nanoseconds of {@link Clock}.
+ * Times are nanoseconds of {@link Clock}.
  */
 final class AgentHold implements Hold {
-  static final String LEASE_IS_OVER = "its lease is over";
-
-  static final Duration MIN_DETACHED_TTL = Duration.ofMillis(400);
-  private static final Duration MAX_DETACHED_TTL = Duration.ofHours(24);
-  private static final long DETACH_TIMEOUT = 15 * Clock.SECOND;
-
-  /** The result of a release or a detach. */
-  private enum Outcome {
-    RELEASED,
-    LOST,
-    REPEATED
-  }
+  static final String MAX_HOLD_MESSAGE = "its lease is over";
 
   private record Loss(LossReason reason, String why, Instant time) {}
 
-  private final Client client;
   private final Connection connection;
   private final long id;
   private final String name;
   private final LockOptions options;
   private final ReentrantLock lock = new ReentrantLock();
   private final Lease lease = new Lease();
+  private final HoldContext context = new HoldContext();
+  private final Releaser releaser;
 
   /** The loss callbacks that have not been dispatched. Guarded by the lock. */
   private final Queue<Consumer<? super LockLostException>> callbacks = new ArrayDeque<>(1);
@@ -67,20 +57,12 @@ final class AgentHold implements Hold {
   /** A downgraded hold shares its lock, so it can no longer fence. */
   private volatile boolean isDowngraded;
 
-  // The code that hands the hold to the user sets these; each setter explains its field.
-  private volatile @Nullable Thread thread;
-  private volatile boolean isThreadBound;
-  private volatile @Nullable Report report;
-  private volatile @Nullable Runnable onReleased;
-  private volatile @Nullable Runnable beforeDetach;
-  private volatile boolean finishesJob;
-
   AgentHold(Client client, Connection connection, long id, String name, LockOptions options) {
-    this.client = client;
     this.connection = connection;
     this.id = id;
     this.name = name;
     this.options = options;
+    this.releaser = new Releaser(this, client, connection, id, lock, lease);
   }
 
   /**
@@ -99,7 +81,7 @@ final class AgentHold implements Hold {
             grant = new Grant(response);
             long now = Clock.now();
             minHoldEnd = now + options.minHoldNanos();
-            lease.grant(sent, response.validity(), options.leaseNanos(), now);
+            lease.grant(sent, response.validity(), options.maxHoldNanos(), now);
           }
         });
   }
@@ -113,17 +95,16 @@ final class AgentHold implements Hold {
         });
   }
 
-  /** Drops a request that the agent has rejected. */
-  void forget() {
+  void unregister() {
     connection.holds().remove(id);
   }
 
   /** Cancels the wait, or releases a grant that has not reached the user. */
-  void abandon() {
+  void cancel() {
     locked(
         () -> {
           lease.release();
-          forget();
+          unregister();
           dropMinHold();
           connection.release(id, response -> {});
         });
@@ -140,8 +121,7 @@ final class AgentHold implements Hold {
     }
   }
 
-  /** Releases a grant that no work has used. */
-  void discard() {
+  void releaseUnused() {
     dropMinHold();
     var unused = releaseAsync();
   }
@@ -151,19 +131,17 @@ final class AgentHold implements Hold {
     return name.equals(lockName) || grant.includes(lockName);
   }
 
-  void abandonIfWaiting() {
+  void cancelIfWaiting() {
     locked(
         () -> {
           if (lease.isWaiting()) {
-            abandon();
+            cancel();
           }
         });
   }
 
-  /** Names the thread that acquired the hold, and whether only that thread can release it. */
-  void setThread(Thread acquirer, boolean isBound) {
-    thread = acquirer;
-    isThreadBound = isBound;
+  HoldContext context() {
+    return context;
   }
 
   /**
@@ -174,69 +152,17 @@ final class AgentHold implements Hold {
     if (target == null) {
       return true;
     }
-    report = target;
+    context.setReport(target);
     target.grant(this);
-    whenLost(target::lost);
+    addInternalLossCallback(target::lost);
     return confirm();
-  }
-
-  /** Reports the start of a scoped call's work. */
-  Report.@Nullable Scope enter() {
-    return Report.enter(report);
-  }
-
-  private void reportEndSent() {
-    Report known = report;
-    if (known != null) {
-      known.onEndSent();
-    }
-  }
-
-  private void reportEndResponse(Message response) {
-    Report known = report;
-    if (known != null) {
-      known.onEndResponse(response);
-    }
-  }
-
-  private Outcome reportEnd(Outcome outcome) {
-    Report known = report;
-    if (known != null && outcome == Outcome.RELEASED) {
-      known.released();
-    }
-    return outcome;
-  }
-
-  /** Adds a callback that runs after a release or a detach, but not after a loss. */
-  void onReleased(Runnable callback) {
-    Runnable earlier = onReleased;
-    onReleased =
-        earlier == null
-            ? callback
-            : () -> {
-              earlier.run();
-              callback.run();
-            };
-  }
-
-  /**
-   * Sets whether the release says that the job is done. A hold that was resumed with {@code
-   * keepOnFailure} otherwise leaves its lock in the store, for another resume.
-   */
-  void setFinishesJob(boolean finishes) {
-    finishesJob = finishes;
-  }
-
-  /** Sets the last step before the hold is detached, which may throw to keep it. */
-  void beforeDetach(Runnable step) {
-    beforeDetach = step;
   }
 
   /** Interrupts the acquiring thread, unless it has left the critical section. */
   void interruptHolder() {
     locked(
         () -> {
-          Thread holder = thread;
+          Thread holder = context.thread();
           if (holder != null && !lease.isReleased()) {
             holder.interrupt();
           }
@@ -252,7 +178,7 @@ final class AgentHold implements Hold {
         if (now < lease.deadline()) {
           return lease.deadline();
         }
-        giveUp();
+        freeLostLock();
       }
       if (!lease.needsSupervision()) {
         return Clock.NEVER;
@@ -273,10 +199,13 @@ final class AgentHold implements Hold {
   }
 
   private void warnOfDeadThread() {
-    Thread holder = thread;
-    // A hold with a lease ends by itself, so only one without needs the warning.
-    if (isThreadBound && holder != null && lease.end() == Clock.NEVER && !holder.isAlive()) {
-      isThreadBound = false;
+    Thread holder = context.thread();
+    // A hold with a maximum ends by itself, so only one without needs the warning.
+    if (context.isThreadBound()
+        && holder != null
+        && lease.maxHoldEnd() == Clock.NEVER
+        && !holder.isAlive()) {
+      context.unbindThread();
       connection.background.warn(
           ("the thread \"%s\" has terminated without unlocking \"%s\";"
                   + " the lock is renewed until forceUnlock() or the exit of this JVM")
@@ -298,10 +227,10 @@ final class AgentHold implements Hold {
     return lease.isHeld() ? lease.graceEnd() : Clock.NEVER;
   }
 
-  /** Loses the hold without a notification from the agent that says why. */
-  private void expire() {
-    if (lease.hasReachedEnd(Clock.now())) {
-      lose(LossReason.LEASE_ENDED, LEASE_IS_OVER);
+  /** Loses the hold without a notification from the agent that says why. Needs the lock. */
+  void expire() {
+    if (lease.hasReachedMaxHold(Clock.now())) {
+      lose(LossReason.LEASE_ENDED, MAX_HOLD_MESSAGE);
     } else {
       lose(LossReason.EXPIRED, "no renewal was confirmed before its deadline");
     }
@@ -322,13 +251,13 @@ final class AgentHold implements Hold {
           notifyCallbacks();
 
           // The work may go on until its last confirmed deadline, so the lock is not freed yet. At
-          // that deadline, supervise() gives it up.
+          // that deadline, supervise() frees it.
           connection.watchdog().wakeBy(lease.deadline());
         });
   }
 
   /** Lets the agent free the lock of a lost hold. Later calls do nothing. */
-  void giveUp() {
+  void freeLostLock() {
     if (connection.holds().remove(id) == null) {
       return;
     }
@@ -340,6 +269,17 @@ final class AgentHold implements Hold {
     }
   }
 
+  /** Applies a response to a release or a detach that proves a loss. Needs the lock. */
+  void loseAtRelease() {
+    lease.loseAtRelease();
+    notifyCallbacks();
+  }
+
+  /** Applies a response to a release or a detach that shows no loss. Needs the lock. */
+  void clearLoss() {
+    loss = null;
+  }
+
   private void notifyCallbacks() {
     // One at a time, so that a later call can resume after an OutOfMemoryError.
     while (!callbacks.isEmpty()) {
@@ -349,7 +289,8 @@ final class AgentHold implements Hold {
     }
   }
 
-  private void endGrace() {
+  /** Wakes the callers of {@link #confirm}. Needs the lock. */
+  void endGrace() {
     if (afterGrace != null) {
       afterGrace.complete(true);
     }
@@ -402,13 +343,13 @@ final class AgentHold implements Hold {
     return lease.isHeld() && !connection.hasEnded() ? Math.max(left, 0) : 0;
   }
 
-  long leaseEnd() {
-    return lease.end();
+  long maxHoldEnd() {
+    return lease.maxHoldEnd();
   }
 
-  /** Returns the nanoseconds until the lease is over, or {@link Clock#NEVER} without a lease. */
-  long leaseLeft() {
-    long end = lease.end();
+  /** Returns the nanoseconds left of the maximum hold, or {@link Clock#NEVER} without one. */
+  long maxHoldLeft() {
+    long end = lease.maxHoldEnd();
     return end == Clock.NEVER ? end : Math.max(end - Clock.now(), 0);
   }
 
@@ -451,18 +392,18 @@ final class AgentHold implements Hold {
     }
   }
 
-  /** Replaces the lease by so many nanoseconds from now, or by none. */
+  /** Replaces the maximum hold by so many nanoseconds from now, or by none. */
   void extend(long maxHold) {
     check();
-    await(sendLease(maxHold));
+    await(sendMaxHold(maxHold));
   }
 
   /** Like {@link #extend(long)}, but neither checks the hold nor waits for the agent. */
-  CompletableFuture<Message> sendLease(long maxHold) {
+  CompletableFuture<Message> sendMaxHold(long maxHold) {
     CompletableFuture<Message> done = new CompletableFuture<>();
     locked(
         () -> {
-          lease.limit(maxHold, Clock.now());
+          lease.setMaxHold(maxHold, Clock.now());
           connection.watchdog().wakeBy(lease.deadline());
           refresh(Protocol.setMaxHold(id, maxHold), done::complete);
         });
@@ -529,11 +470,11 @@ final class AgentHold implements Hold {
   @Override
   public void onLost(Consumer<? super LockLostException> callback) {
     Objects.requireNonNull(callback);
-    whenLost(loss -> connection.background.runCallback(() -> callback.accept(loss)));
+    addInternalLossCallback(loss -> connection.background.runCallback(() -> callback.accept(loss)));
   }
 
   /** Like {@link #onLost}, but a busy callback executor cannot delay it. */
-  void whenLost(Consumer<? super LockLostException> callback) {
+  void addInternalLossCallback(Consumer<? super LockLostException> callback) {
     locked(
         () -> {
           callbacks.add(callback);
@@ -562,7 +503,7 @@ final class AgentHold implements Hold {
 
   @Override
   public void letExpire() {
-    long left = leaseLeft();
+    long left = maxHoldLeft();
     if (left == Clock.NEVER) {
       throw new IllegalStateException("the hold of \"" + name + "\" has no lease");
     }
@@ -572,180 +513,26 @@ final class AgentHold implements Hold {
 
   @Override
   public String detach(Duration ttl) {
-    if (ttl.compareTo(MIN_DETACHED_TTL) < 0 || ttl.compareTo(MAX_DETACHED_TTL) > 0) {
-      throw new InvalidRequestException("ttl must be between 400 ms and 24 hours, got " + ttl);
-    }
-
-    check();
-    connection.requireDetach();
-
-    CompletableFuture<Message> pending = new CompletableFuture<>();
-    try {
-      locked(() -> sendDetach(ttl.toNanos(), pending));
-    } catch (Error e) {
-      connection.abort(e);
-      throw e;
-    }
-
-    Message response =
-        Threads.await(pending, DETACH_TIMEOUT)
-            ? pending.join()
-            : Message.unavailable("the agent did not confirm that \"" + name + "\" is detached");
-    if (response.isError()) {
-      connection.release(id, released -> {}); // no caller would get a late ticket
-    }
-
-    finish(reportEnd(onDetachResponse(response)));
-    if (response.isError()) {
-      throw response.toException();
-    }
-
-    return response.text("ticket", "");
-  }
-
-  /** As with a release, the hold is over whatever the response. */
-  private void sendDetach(long ttl, CompletableFuture<Message> pending) {
-    if (!lease.isHeld()) {
-      throw lossException();
-    }
-
-    Runnable step = beforeDetach;
-    if (step != null) {
-      step.run();
-    }
-    lease.release();
-    endGrace();
-    reportEndSent();
-    connection.send(Protocol.detach(id, ttl), pending::complete);
-  }
-
-  private Outcome onDetachResponse(Message response) {
-    reportEndResponse(response);
-    boolean isLost = "lost".equals(response.text("error"));
-
-    locked(
-        () -> {
-          forget();
-          if (isLost) {
-            lose(LossReason.STORE, "the store no longer had it when it was detached");
-            lease.loseAtRelease();
-            notifyCallbacks();
-          } else {
-            loss = null;
-          }
-        });
-    return isLost ? Outcome.LOST : Outcome.RELEASED;
+    return releaser.detach(ttl);
   }
 
   @Override
   public void release() {
-    finish(reportEnd(startRelease().join()));
+    releaser.release();
   }
 
   @Override
   public CompletableFuture<Void> releaseAsync() {
-    CompletableFuture<Outcome> outcome = startRelease();
-    if (report != null) {
-      // Not on the callback executor, where a listener could delay the loss of another hold.
-      outcome = outcome.thenApplyAsync(this::reportEnd, connection.background::execute);
-    }
-    return outcome.thenAcceptAsync(this::finish, connection.background::executeCallback).copy();
+    return releaser.releaseAsync();
   }
 
-  private CompletableFuture<Outcome> startRelease() {
-    try {
-      return sendRelease();
-    } catch (Error e) {
-      connection.abort(e);
-      throw e;
-    }
-  }
-
-  private CompletableFuture<Outcome> sendRelease() {
-    lock.lock();
-    try {
-      if (lease.isReleased()) {
-        return CompletableFuture.completedFuture(Outcome.REPEATED);
-      }
-
-      connection.loseIfEnded(this);
-      if (lease.isLost()) {
-        lease.release();
-        return releaseLost().thenApply(done -> Outcome.LOST);
-      }
-
-      // The hold ends before the request leaves, since the agent may pass the lock on at once.
-      boolean wasHeld = isHeld();
-      lease.release();
-      endGrace();
-      reportEndSent();
-
-      CompletableFuture<Outcome> outcome = new CompletableFuture<>();
-      String request = finishesJob ? Protocol.finishJob(id) : Protocol.release(id);
-      connection.send(request, response -> outcome.complete(onReleaseResponse(response, wasHeld)));
-      return outcome;
-    } finally {
-      lock.unlock();
-    }
-  }
-
-  /** If the hold was lost with its agent, a new agent frees the lock, since the work has ended. */
-  private CompletableFuture<Boolean> releaseLost() {
-    String instance = connection.departedInstance();
-    // The hold is still registered only if no release was sent. After one, the agent may have
-    // passed the claim on to another hold of this process, whose lock must not be freed.
-    boolean isNeverReleased = connection.holds().containsKey(id);
-    giveUp();
-    if (instance == null || !isNeverReleased || lossException().reason() != LossReason.AGENT) {
-      return CompletableFuture.completedFuture(true);
-    }
-
+  /** Returns the request with which a new agent frees this lock in place of a dead one. */
+  String freeRequest(String deadInstance) {
     long cooldown = Math.max(minHoldEnd - Clock.now(), 0);
-    return client.free(Protocol.free(instance, grant.claims(name), cooldown, grant.worker()));
+    return Protocol.free(deadInstance, grant.claims(name), cooldown, grant.worker());
   }
 
-  private Outcome onReleaseResponse(Message response, boolean wasHeld) {
-    reportEndResponse(response);
-    if (response.has("warnings")) {
-      response.list("warnings", String.class).forEach(connection.background::warn);
-    }
-
-    lock.lock();
-    try {
-      forget();
-      // The validity is the time that the hold had left at its release, and 0 if it was lost. After
-      // an error, the last known deadline says whether the lock covered the work.
-      if (response.isError() ? wasHeld : response.validity() > 0) {
-        loss = null;
-        return Outcome.RELEASED;
-      }
-
-      // If neither the deadline nor the user's limit explains the loss, the store has lost the
-      // lock.
-      if (wasHeld && leaseLeft() > Lease.END_TOLERANCE) {
-        lose(LossReason.STORE, "the store no longer had it at its release");
-      } else {
-        expire();
-      }
-      lease.loseAtRelease();
-      notifyCallbacks();
-      return Outcome.LOST;
-    } finally {
-      lock.unlock();
-    }
-  }
-
-  private void finish(Outcome outcome) {
-    if (outcome == Outcome.LOST) {
-      throw lossException();
-    }
-    Runnable callback = onReleased;
-    if (outcome == Outcome.RELEASED && callback != null) {
-      callback.run();
-    }
-  }
-
-  private void locked(Runnable section) {
+  void locked(Runnable section) {
     lock.lock();
     try {
       section.run();

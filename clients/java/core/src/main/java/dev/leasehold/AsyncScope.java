@@ -40,13 +40,13 @@ final class AsyncScope<T extends @Nullable Object> {
 
   private void run(AgentHold hold) {
     if (result.isDone()) {
-      hold.discard();
+      hold.releaseUnused();
       return;
     }
 
     try {
       CompletionStage<T> stage;
-      try (Report.Scope scope = hold.enter()) {
+      try (Report.Scope scope = hold.context().enterScope()) {
         hold.check(); // the callback executor or a listener may have been slow
         stage = work.apply(hold);
       }

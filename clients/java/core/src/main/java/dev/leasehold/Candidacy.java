@@ -19,8 +19,8 @@ final class Candidacy extends BackgroundLoop {
     AgentHold term = wait.await().orElseThrow(wait::busy);
 
     CountDownLatch over = new CountDownLatch(1);
-    term.whenLost(loss -> over.countDown());
-    term.onReleased(over::countDown);
+    term.addInternalLossCallback(loss -> over.countDown());
+    term.context().onReleased(over::countDown);
 
     try (term) {
       try {

@@ -179,7 +179,7 @@ final class Client {
     // holds now.
     for (AgentHold hold : own) {
       hold.lose(LossReason.REVOKED, "it was force-released");
-      hold.giveUp();
+      hold.freeLostLock();
     }
     return (int) revoked;
   }
@@ -225,7 +225,7 @@ final class Client {
     Connection last = rejectRequests();
     CompletableFuture<?> idle = stopLoops();
     if (last != null) {
-      last.holds().values().forEach(AgentHold::abandonIfWaiting);
+      last.holds().values().forEach(AgentHold::cancelIfWaiting);
       last.watchdog().endWhenIdle();
       idle = CompletableFuture.allOf(idle, last.drained());
     }

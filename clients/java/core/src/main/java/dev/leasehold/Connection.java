@@ -426,7 +426,9 @@ final class Connection {
         LossReason reason = LossReason.of(message.text("reason"));
         hold.lose(
             reason,
-            reason == LossReason.LEASE_ENDED ? AgentHold.LEASE_IS_OVER : message.text("why", ""));
+            reason == LossReason.LEASE_ENDED
+                ? AgentHold.MAX_HOLD_MESSAGE
+                : message.text("why", ""));
       }
     } else {
       watches.getOrDefault(message.number("watch"), ignored -> {}).accept(message);

@@ -14,17 +14,15 @@ package dev.leasehold;
  * <p>A waiting hold can be released or lost too. A detach counts as a release.
  *
  * <p>Times are nanoseconds of {@link Clock}. The <em>deadline</em> is the instant until which the
- * agent has confirmed the lock, and checks move it. The <em>end</em> is the limit that the user has
- * set with {@link LockOptions#lease}. The cited rules are those of docs/internals/protocol.md.
+ * agent has confirmed the lock, and checks move it. The cited rules are those of
+ * docs/internals/protocol.md.
  *
- * <p>Any thread may call {@link #isHeld}, {@link #deadline} and {@link #end}, which read one
+ * <p>Any thread may call {@link #isHeld}, {@link #deadline} and {@link #maxHoldEnd}, which read one
  * volatile field each. All other methods need the lock of the {@link AgentHold}.
  */
 final class Lease {
-  /**
-   * An expiry this close to the end is attributed to the user's limit, and gets no grace period.
-   */
-  static final long END_TOLERANCE = 250 * Clock.MILLISECOND;
+  /** An expiry this close to the maximum hold is attributed to it, and gets no grace period. */
+  static final long MAX_HOLD_TOLERANCE = 250 * Clock.MILLISECOND;
 
   /** How long the one check after a pause may take (rule 4). */
   private static final long GRACE_TIMEOUT = 200 * Clock.MILLISECOND;
@@ -46,7 +44,7 @@ final class Lease {
 
   private volatile State state = State.WAITING;
   private volatile long deadline;
-  private volatile long end = Clock.NEVER;
+  private volatile long maxHoldEnd = Clock.NEVER;
 
   /** False until the grant is known to be fresh. A stale one must not expire during its check. */
   private boolean isSupervised;
@@ -54,7 +52,10 @@ final class Lease {
   private long nextCheck;
   private int checksInFlight;
 
-  /** Counts the changes of the end, so that the response to an earlier check can be ignored. */
+  /**
+   * Counts the changes of the maximum hold, so that the response to an earlier check can be
+   * ignored.
+   */
   private int generation;
 
   /** When the check after a pause times out, or {@code NEVER} outside of such a grace period. */
@@ -81,13 +82,13 @@ final class Lease {
     return deadline;
   }
 
-  long end() {
-    return end;
+  long maxHoldEnd() {
+    return maxHoldEnd;
   }
 
   /** Applies the grant to a waiting hold. {@code maxHold} may be {@link Clock#NEVER}. */
   void grant(long sent, long validity, long maxHold, long now) {
-    end = Clock.after(now, maxHold);
+    maxHoldEnd = Clock.after(now, maxHold);
     confirm(sent, validity, now);
 
     // Last, so that a thread that sees this state also sees the rest of the grant.
@@ -102,13 +103,13 @@ final class Lease {
   }
 
   /**
-   * Moves the end. An earlier end cuts the deadline at once, since the agent may end the hold
-   * before its response arrives.
+   * Replaces the maximum hold. A shorter one cuts the deadline at once, since the agent may end the
+   * hold before its response arrives.
    */
-  void limit(long maxHold, long now) {
+  void setMaxHold(long maxHold, long now) {
     generation++;
-    end = Clock.after(now, maxHold);
-    deadline = Math.min(deadline, end);
+    maxHoldEnd = Clock.after(now, maxHold);
+    deadline = Math.min(deadline, maxHoldEnd);
   }
 
   void release() {
@@ -161,7 +162,7 @@ final class Lease {
 
   /**
    * Returns whether the response to a check applies. No response revives a hold (rule 5), and one
-   * of an earlier generation may promise more than the current end allows.
+   * of an earlier generation may promise more than the current maximum hold allows.
    */
   boolean finishCheck(int checkGeneration) {
     checksInFlight--;
@@ -174,7 +175,7 @@ final class Lease {
 
   /** Returns whether a hold past its deadline may still be confirmed in a grace period. */
   boolean mayRecover(long now) {
-    if (Math.max(now, deadline + END_TOLERANCE) >= end) {
+    if (Math.max(now, deadline + MAX_HOLD_TOLERANCE) >= maxHoldEnd) {
       return false;
     }
 
@@ -182,9 +183,9 @@ final class Lease {
     return isInGrace() ? now < graceEnd : checksInFlight == 0;
   }
 
-  /** Returns whether an expiry is due to the end, and not to a missing renewal. */
-  boolean hasReachedEnd(long now) {
-    return Math.max(deadline, now) >= end - END_TOLERANCE;
+  /** Returns whether an expiry is due to the maximum hold, and not to a missing renewal. */
+  boolean hasReachedMaxHold(long now) {
+    return Math.max(deadline, now) >= maxHoldEnd - MAX_HOLD_TOLERANCE;
   }
 
   void startGrace(long now) {

@@ -70,7 +70,7 @@ public final class Leasehold implements AutoCloseable {
   public <T extends @Nullable Object, E extends Exception> T withLock(
       String name, LockOptions options, HoldFunction<T, E> work) throws E, InterruptedException {
     try (AgentHold hold = (AgentHold) acquire(name, options);
-        Report.Scope scope = hold.enter()) {
+        Report.Scope scope = hold.context().enterScope()) {
       if (scope != null) {
         hold.check(); // a listener may have blocked
       }
@@ -259,16 +259,16 @@ public final class Leasehold implements AutoCloseable {
       String ticket, ResumeOptions options, HoldFunction<T, E> work)
       throws E, InterruptedException {
     try (AgentHold hold = resume(ticket, options);
-        Report.Scope scope = hold.enter()) {
+        Report.Scope scope = hold.context().enterScope()) {
       // With keepOnFailure, only a release that says "the job is done" frees the lock. After a
       // failure it must not say so, which keeps the ticket valid.
-      hold.setFinishesJob(options.keepsOnFailure);
+      hold.context().setFinishesJob(options.keepsOnFailure);
 
       try {
         hold.check(); // a listener may have blocked
         return work.apply(hold);
       } catch (Throwable failure) {
-        hold.setFinishesJob(false);
+        hold.context().setFinishesJob(false);
         throw failure;
       }
     }

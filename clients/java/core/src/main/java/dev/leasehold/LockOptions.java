@@ -19,7 +19,7 @@ import org.jspecify.annotations.Nullable;
 public final class LockOptions {
   static final long DEFAULT_TTL = 30 * Clock.SECOND;
 
-  // The bounds of a TTL that follows the lease. The upper one is Redlock's default limit.
+  // The bounds of a TTL that follows maxHold. The upper one is Redlock's default limit.
   private static final long MIN_IMPLIED_TTL = 3 * Clock.SECOND;
   private static final long MAX_IMPLIED_TTL = 300 * Clock.SECOND;
 
@@ -35,7 +35,7 @@ public final class LockOptions {
   /** The spans are in nanoseconds. An instance never changes once a {@code LockOptions} has it. */
   private static final class Values implements Cloneable {
     long timeout = Clock.NEVER;
-    long lease = Clock.NEVER;
+    long maxHold = Clock.NEVER;
     long ttl;
     long minHold;
     long lockDelay;
@@ -67,7 +67,7 @@ public final class LockOptions {
     List<?> asList() {
       return Arrays.asList(
           timeout,
-          lease,
+          maxHold,
           ttl,
           minHold,
           lockDelay,
@@ -107,7 +107,7 @@ public final class LockOptions {
    * is renewed until its release.
    */
   public LockOptions lease(Duration lease) {
-    return with(copy -> copy.lease = positive("lease", lease));
+    return with(copy -> copy.maxHold = positive("lease", lease));
   }
 
   /**
@@ -193,7 +193,7 @@ public final class LockOptions {
 
   /** Returns the {@link #lease}, if one is set. */
   public Optional<Duration> getLease() {
-    return optional(values.lease, Clock.NEVER);
+    return optional(values.maxHold, Clock.NEVER);
   }
 
   /** Returns the {@link #ttl}, if one is set. */
@@ -317,33 +317,33 @@ public final class LockOptions {
     return values.timeout;
   }
 
-  LockOptions leaseNanos(long lease) {
-    return lease == values.lease ? this : with(copy -> copy.lease = lease);
+  LockOptions maxHoldNanos(long maxHold) {
+    return maxHold == values.maxHold ? this : with(copy -> copy.maxHold = maxHold);
   }
 
-  long leaseNanos() {
-    return values.lease;
+  long maxHoldNanos() {
+    return values.maxHold;
   }
 
-  /** Lets the TTL follow this lease, even a short one, unless the user has set a TTL. */
-  LockOptions withTtlOfLease(long lease) {
-    return lease == Clock.NEVER ? this : with(copy -> copy.impliedTtl = ttlOf(lease));
+  /** Lets the TTL follow this maximum hold, even a short one, unless the user has set a TTL. */
+  LockOptions withTtlOfMaxHold(long maxHold) {
+    return maxHold == Clock.NEVER ? this : with(copy -> copy.impliedTtl = ttlOf(maxHold));
   }
 
   /**
    * Returns the TTL to request if the user has set none, or 0 for the default. With a TTL as long
-   * as the lease, the hold survives an outage of the store until its own limit.
+   * as the maximum hold, the hold survives an outage of the store until its own limit.
    */
   long impliedTtl() {
     if (values.ttl > 0) {
       return 0;
     }
-    boolean hasLongLease = values.lease > DEFAULT_TTL && values.lease != Clock.NEVER;
-    return hasLongLease ? ttlOf(values.lease) : values.impliedTtl;
+    boolean hasLongMaxHold = values.maxHold > DEFAULT_TTL && values.maxHold != Clock.NEVER;
+    return hasLongMaxHold ? ttlOf(values.maxHold) : values.impliedTtl;
   }
 
-  private static long ttlOf(long lease) {
-    return Math.min(Math.max(lease, MIN_IMPLIED_TTL), MAX_IMPLIED_TTL);
+  private static long ttlOf(long maxHold) {
+    return Math.min(Math.max(maxHold, MIN_IMPLIED_TTL), MAX_IMPLIED_TTL);
   }
 
   long ttlNanos() {

@@ -10,11 +10,7 @@ import java.util.function.Consumer;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 
-/**
- * Several locks as one. They are acquired in the order of their names, so that none deadlock.
- *
- * <p>A <em>lease</em> here is the user's limit on the whole hold, not the TTL.
- */
+/** Several locks as one. They are acquired in the order of their names, so that none deadlock. */
 final class MultiLock extends AbstractLeaseLock {
   /** How often all locks are acquired before the call fails, if one is lost each time. */
   private static final int MAX_ROUNDS = 10;
@@ -52,14 +48,15 @@ final class MultiLock extends AbstractLeaseLock {
       try {
         for (SingleLock lock : locks) {
           long left = until == Clock.NEVER ? until : Math.max(until - Clock.now(), 0);
-          if (!lock.enterWithoutLease(new Terms(left, terms.lease(), terms.isInterruptible()))) {
+          if (!lock.enterWithoutMaxHold(
+              new Terms(left, terms.maxHold(), terms.isInterruptible()))) {
             return false;
           }
           entered.add(lock);
         }
 
         // The leases start only now, so that the wait does not use them up.
-        if (locks.stream().allMatch(lock -> lock.startLease(terms))) {
+        if (locks.stream().allMatch(lock -> lock.startMaxHold(terms))) {
           // Keeps the finally block from releasing them.
           entered.clear();
           return true;

@@ -173,7 +173,7 @@ final class Protocol {
     return kind(options)
         + text("label", options.labelOrNull())
         + duration("silence_ms", options.silenceNanos())
-        + duration("max_hold_ms", options.leaseNanos())
+        + duration("max_hold_ms", options.maxHoldNanos())
         + duration("ttl_ms", options.ttlNanos())
         + duration("min_hold_ms", options.minHoldNanos())
         + duration("lock_delay_ms", options.lockDelayNanos())

@@ -47,7 +47,7 @@ final class Resumption {
       report.describe(names.isEmpty() ? List.of(hold.name()) : names, optionsOf(grant).kindName());
 
       if (!hold.reportTo(report)) {
-        hold.giveUp();
+        hold.freeLostLock();
         throw hold.lossException();
       }
       return hold;
@@ -120,22 +120,22 @@ final class Resumption {
   private boolean cancel() {
     boolean isCancelled = result.cancel(false);
     if (isCancelled) {
-      abandon();
+      cancelRequest();
     }
     return isCancelled;
   }
 
   /** Keeps the lock for its ticket, whether or not the agent has resumed it. Never releases it. */
-  private void abandon() {
+  private void cancelRequest() {
     connection.holds().remove(id);
     // A store never shortens a lease, so the shortest TTL leaves the detached lock as it was.
-    connection.send(Protocol.detach(id, AgentHold.MIN_DETACHED_TTL.toNanos()), response -> {});
+    connection.send(Protocol.detach(id, Releaser.MIN_DETACHED_TTL.toNanos()), response -> {});
   }
 
   private void onResponse(Message response) {
     if (response.isError() && !response.has("busy")) {
       if (!result.isDone()) {
-        abandon(); // a silent agent may still grant it
+        cancelRequest(); // a silent agent may still grant it
       }
       result.completeExceptionally(failureOf(response));
     } else if (response.has("token")) {
@@ -166,7 +166,7 @@ final class Resumption {
     // Register the hold on the reader thread, so that a loss in the next message finds it.
     connection.holds().put(id, hold);
     if (result.isDone()) {
-      hold.forget();
+      hold.unregister();
       return;
     }
 
@@ -185,7 +185,7 @@ final class Resumption {
     } else {
       connection.loseIfEnded(hold);
       hold.lose(LossReason.EXPIRED, "it expired before it could be used");
-      hold.giveUp();
+      hold.freeLostLock();
       result.completeExceptionally(hold.lossException());
     }
   }

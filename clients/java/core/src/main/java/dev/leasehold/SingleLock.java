@@ -15,9 +15,9 @@ import org.jspecify.annotations.Nullable;
  * unlocked. An entry counts its levels in {@code shared} for the read side, and in {@code
  * exclusive} otherwise.
  *
- * <p>A <em>lease</em> here is the user's limit on the whole hold, in nanoseconds, and {@code
- * Clock.NEVER} is no limit. A lease of 0 means that a multi-lock sets it later, except in {@code
- * Terms}, where it stands for the lease in the options.
+ * <p>A maximum hold is in nanoseconds, and {@code Clock.NEVER} is no limit. A maximum hold of 0
+ * means that a multi-lock sets it later, except in {@code Terms}, where it stands for the one in
+ * the options.
  */
 final class SingleLock extends AbstractLeaseLock {
   /** The permits of a writer in the store. */
@@ -48,23 +48,23 @@ final class SingleLock extends AbstractLeaseLock {
 
   @Override
   boolean enter(Terms terms) throws InterruptedException {
-    return enter(terms, lease(terms));
+    return enter(terms, maxHold(terms));
   }
 
-  /** Enters for a multi-lock, which sets the lease once it has all its locks. */
-  boolean enterWithoutLease(Terms terms) throws InterruptedException {
+  /** Enters for a multi-lock, which sets the maximum hold once it has all its locks. */
+  boolean enterWithoutMaxHold(Terms terms) throws InterruptedException {
     return enter(terms, 0);
   }
 
-  /** Gives a hold of {@link #enterWithoutLease} its lease. Returns false if it was lost. */
-  boolean startLease(Terms terms) {
+  /** Completes {@link #enterWithoutMaxHold}. Returns false if the hold was lost. */
+  boolean startMaxHold(Terms terms) {
     ThreadHold entry = entry();
     if (entry == null) {
       return false;
     }
     return isRenewedNeedlessly(entry)
-        ? setLease(entry.hold, entry.maxLease())
-        : lengthen(entry.hold, lease(terms));
+        ? setMaxHold(entry.hold, entry.longestMaxHold())
+        : lengthen(entry.hold, maxHold(terms));
   }
 
   /** Unlocks for a multi-lock that did not get all its locks, without a cooldown. */
@@ -90,81 +90,81 @@ final class SingleLock extends AbstractLeaseLock {
     }
   }
 
-  private long lease(Terms terms) {
-    return terms.lease() > 0 ? terms.lease() : options.leaseNanos();
+  private long maxHold(Terms terms) {
+    return terms.maxHold() > 0 ? terms.maxHold() : options.maxHoldNanos();
   }
 
-  private boolean enter(Terms terms, long lease) throws InterruptedException {
+  private boolean enter(Terms terms, long maxHold) throws InterruptedException {
     ThreadHold entry = entry();
     // This thread holds only the read lock, which cannot be upgraded.
     if (entry != null && side == Side.WRITE && entry.exclusive == 0 && entry.hold.confirm()) {
       return rejectUpgrade(terms);
     }
 
-    if (entry == null || !reenter(entry, lease)) {
-      Acquisition wait = new Acquisition(client, name, optionsFor(terms, lease));
+    if (entry == null || !reenter(entry, maxHold)) {
+      Acquisition wait = new Acquisition(client, name, optionsFor(terms, maxHold));
       Optional<AgentHold> hold =
           terms.isInterruptible() ? wait.await() : wait.awaitUninterruptibly();
       if (hold.isEmpty()) {
         return false;
       }
-      adopt(hold.get(), terms, lease == 0);
+      adopt(hold.get(), terms, maxHold == 0);
     } else {
-      entry.enter(side, lease(terms));
+      entry.enter(side, maxHold(terms));
     }
     return true;
   }
 
   private void adopt(AgentHold hold, Terms terms, boolean isOfMultiLock) {
     try {
-      hold.setThread(Thread.currentThread(), true);
+      hold.context().setThread(Thread.currentThread(), true);
       ThreadHold entry = client.threadHolds.add(owner(), hold);
       entry.isOfMultiLock = isOfMultiLock;
-      entry.enter(side, lease(terms));
+      entry.enter(side, maxHold(terms));
     } catch (Error e) {
       client.abort(e);
       throw e;
     }
   }
 
-  private static boolean reenter(ThreadHold entry, long lease) {
-    long end = entry.hold.leaseEnd();
-    if (!lengthen(entry.hold, lease)) {
+  private static boolean reenter(ThreadHold entry, long maxHold) {
+    long end = entry.hold.maxHoldEnd();
+    if (!lengthen(entry.hold, maxHold)) {
       return false;
     }
     if (entry.exclusive == 0) {
-      entry.leaseEnds.push(end);
+      entry.maxHoldEnds.push(end);
     }
     return true;
   }
 
   /**
-   * Restores the end that a reader's lease had before the level that is being unlocked. As in
-   * Redisson, each level of a reader has its own lease, which ends with its unlock.
+   * Restores the end that a reader's maximum hold had before the level that is being unlocked. As
+   * in Redisson, each level of a reader has its own maximum hold, which ends with its unlock.
    */
-  private static void restoreLease(ThreadHold entry) {
-    Long end = entry.leaseEnds.poll();
-    if (end != null && end < entry.hold.leaseEnd()) {
-      entry.hold.sendLease(Math.max(end - Clock.now(), 0)).join();
+  private static void restoreMaxHold(ThreadHold entry) {
+    Long end = entry.maxHoldEnds.poll();
+    if (end != null && end < entry.hold.maxHoldEnd()) {
+      entry.hold.sendMaxHold(Math.max(end - Clock.now(), 0)).join();
     }
   }
 
   /**
-   * Returns whether the hold has no limit although each of its levels asked for a lease. Code that
-   * gave a lease may never unlock, so the caller must then set one.
+   * Returns whether the hold has no limit although each of its levels asked for a maximum hold.
+   * Code that gave a maximum hold may never unlock, so the caller must then set one.
    */
   private static boolean isRenewedNeedlessly(ThreadHold entry) {
-    return entry.hold.leaseEnd() == Clock.NEVER && entry.maxLease() != Clock.NEVER;
+    return entry.hold.maxHoldEnd() == Clock.NEVER && entry.longestMaxHold() != Clock.NEVER;
   }
 
-  private LockOptions optionsFor(Terms terms, long lease) {
+  private LockOptions optionsFor(Terms terms, long maxHold) {
     LockOptions chosen =
-        options.timeoutNanos(terms.timeout()).leaseNanos(lease > 0 ? lease : Clock.NEVER);
-    // The TTL follows the lease, so that after a crash a short lease does not block others for the
-    // whole default TTL. A lock of a multi-lock (a lease of 0) may be held for much longer than its
-    // lease while the others are awaited, so its TTL follows only a long lease.
-    return lease > 0 || lease(terms) > LockOptions.DEFAULT_TTL
-        ? chosen.withTtlOfLease(lease(terms))
+        options.timeoutNanos(terms.timeout()).maxHoldNanos(maxHold > 0 ? maxHold : Clock.NEVER);
+    // The TTL follows the maximum hold, so that after a crash a short hold does not block others
+    // for the whole default TTL. A lock of a multi-lock (a maxHold of 0) may be held for much
+    // longer while the others are awaited, so its TTL follows only a long maximum hold.
+    return maxHold > 0 || maxHold(terms) > LockOptions.DEFAULT_TTL
+        ? chosen.withTtlOfMaxHold(maxHold(terms))
         : chosen;
   }
 
@@ -176,14 +176,14 @@ final class SingleLock extends AbstractLeaseLock {
     return false;
   }
 
-  /** Makes a hold last at least {@code lease}. Returns false if it was lost. */
-  private static boolean lengthen(AgentHold hold, long lease) {
-    return lease > hold.leaseLeft() ? setLease(hold, lease) : hold.confirm();
+  /** Makes a hold last at least {@code maxHold}. Returns false if it was lost. */
+  private static boolean lengthen(AgentHold hold, long maxHold) {
+    return maxHold > hold.maxHoldLeft() ? setMaxHold(hold, maxHold) : hold.confirm();
   }
 
-  private static boolean setLease(AgentHold hold, long lease) {
+  private static boolean setMaxHold(AgentHold hold, long maxHold) {
     try {
-      hold.extend(lease);
+      hold.extend(maxHold);
       return true;
     } catch (LockLostException e) {
       return false;
@@ -218,11 +218,11 @@ final class SingleLock extends AbstractLeaseLock {
         entry.hold.downgrade();
       } else {
         entry.hold.check();
-        restoreLease(entry);
+        restoreMaxHold(entry);
       }
 
       if (isRenewedNeedlessly(entry)) {
-        entry.hold.sendLease(entry.maxLease()).join();
+        entry.hold.sendMaxHold(entry.longestMaxHold()).join();
       }
     } catch (LockLostException loss) {
       IllegalMonitorStateException error = new IllegalMonitorStateException(loss.getMessage());
@@ -278,9 +278,9 @@ final class SingleLock extends AbstractLeaseLock {
 
   @Override
   public long remainTimeToLive() {
-    long lease = holders().mapToLong(entry -> entry.hold.leaseLeft()).max().orElse(Clock.NEVER);
-    if (lease != Clock.NEVER) {
-      return lease / Clock.MILLISECOND;
+    long maxHold = holders().mapToLong(entry -> entry.hold.maxHoldLeft()).max().orElse(Clock.NEVER);
+    if (maxHold != Clock.NEVER) {
+      return maxHold / Clock.MILLISECOND;
     }
     return client.inspect(name).activeHolders().stream()
         .map(ClaimInfo::leaseLeft)

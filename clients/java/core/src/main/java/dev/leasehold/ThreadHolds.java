@@ -15,12 +15,12 @@ import org.jspecify.annotations.Nullable;
  * Records which thread has locked which lock, and how often, so that locks are re-entrant. All lock
  * objects of a client share it, so two objects with the same name are the same lock.
  *
- * <p>A <em>lease</em> here is the user's limit on the whole hold, in nanoseconds.
+ * <p>Times are nanoseconds of {@link Clock}.
  */
 final class ThreadHolds {
   /**
    * How many lost holds are remembered for the message of {@code unlock()}. Programs often let a
-   * lease expire and never unlock, so there must be a limit.
+   * hold expire and never unlock, so there must be a limit.
    */
   private static final int MAX_LOST_HOLDS = 4096;
 
@@ -43,8 +43,10 @@ final class ThreadHolds {
     }
   }
 
-  /** A call that has locked and is not yet unlocked. Its lease may be {@link Clock#NEVER}. */
-  private record Level(Side side, long lease) {}
+  /**
+   * A call that has locked and is not yet unlocked. Its maximum hold may be {@link Clock#NEVER}.
+   */
+  private record Level(Side side, long maxHold) {}
 
   /** One hold of one thread. Only that thread changes it. */
   static final class ThreadHold {
@@ -53,8 +55,8 @@ final class ThreadHolds {
     volatile int exclusive;
     volatile int shared;
 
-    /** The end of the lease before each nested entry of a reader, the innermost first. */
-    final Deque<Long> leaseEnds = new ArrayDeque<>(0);
+    /** The end of the maximum hold before each nested entry of a reader, the innermost first. */
+    final Deque<Long> maxHoldEnds = new ArrayDeque<>(0);
 
     /** Whether a multi-lock has acquired the hold. */
     boolean isOfMultiLock;
@@ -70,8 +72,8 @@ final class ThreadHolds {
       this.hold = hold;
     }
 
-    void enter(Side side, long lease) {
-      levels.addLast(new Level(side, lease));
+    void enter(Side side, long maxHold) {
+      levels.addLast(new Level(side, maxHold));
       count(side, 1);
     }
 
@@ -85,14 +87,14 @@ final class ThreadHolds {
       count(side, -1);
     }
 
-    /** Returns the longest lease that a level requested, or {@link Clock#NEVER}. */
-    long maxLease() {
+    /** Returns the longest maximum hold that a level requested, or {@link Clock#NEVER}. */
+    long longestMaxHold() {
       long longest = 0;
       for (Level level : levels) {
-        if (level.lease() == Clock.NEVER) {
+        if (level.maxHold() == Clock.NEVER) {
           return Clock.NEVER;
         }
-        longest = Math.max(longest, level.lease());
+        longest = Math.max(longest, level.maxHold());
       }
       return longest;
     }
@@ -132,8 +134,8 @@ final class ThreadHolds {
       outer.outer = null;
       entry.outer = outer;
     }
-    hold.whenLost(loss -> remember(entry));
-    hold.beforeDetach(() -> prepareDetach(entry));
+    hold.addInternalLossCallback(loss -> remember(entry));
+    hold.context().beforeDetach(() -> prepareDetach(entry));
     return entry;
   }
 

@@ -55,7 +55,7 @@ class BinaryTest extends Fixture {
     return program("hold", options);
   }
 
-  private ProcessBuilder program(String scene, String... options) throws IOException {
+  private ProcessBuilder program(String scenario, String... options) throws IOException {
     ProcessBuilder command = Child.java(options);
     command
         .command()
@@ -63,7 +63,7 @@ class BinaryTest extends Fixture {
             List.of(
                 "-Dleasehold.tmpdir=" + Files.createDirectory(directory.resolve("tmp")),
                 Programs.class.getName(),
-                scene,
+                scenario,
                 "memory:",
                 name));
     command.environment().remove("LEASEHOLD_PROGRAM");

@@ -59,7 +59,7 @@ class HoldTest extends Fixture {
     LockOptions longWait = DEFAULTS.timeout(Duration.ofSeconds(LIMIT));
 
     // As after an interrupt that races with the grant.
-    ((AgentHold) locks.acquire(name, job)).abandon();
+    ((AgentHold) locks.acquire(name, job)).cancel();
     rival.acquire(name, longWait).release();
 
     Hold second = rival.acquire(name + "b");

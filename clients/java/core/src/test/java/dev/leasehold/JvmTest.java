@@ -25,7 +25,7 @@ import org.junit.jupiter.api.Test;
 class JvmTest extends Fixture {
   private static final long TTL_SECONDS = 6;
 
-  private ProcessBuilder scene(Class<?> main, String... options) throws Exception {
+  private ProcessBuilder scenario(Class<?> main, String... options) throws Exception {
     ProcessBuilder command = Child.java(options);
     command.command().addAll(List.of(main.getName(), RedisServer.shared().url(), name));
     return command;
@@ -59,7 +59,7 @@ class JvmTest extends Fixture {
   @Test
   void locksWorkWhileNoThreadCanStart() throws Exception {
     // The stacks use up the address space. A limit on processes would not bind root.
-    ProcessBuilder command = scene(WithoutThreads.class, "-Xmx32m", "-Xss512m", "-Xlog:disable");
+    ProcessBuilder command = scenario(WithoutThreads.class, "-Xmx32m", "-Xss512m", "-Xlog:disable");
     command.command().addAll(0, List.of("sh", "-c", "ulimit -v 16000000 && exec \"$@\"", "sh"));
     Child jvm = start(command);
 
@@ -108,7 +108,7 @@ class JvmTest extends Fixture {
 
   @Test
   void aFullHeapStopsRenewalsAndIsReportedLater() throws Exception {
-    Child jvm = start(scene(WithoutMemory.class, "-Xmx12m"));
+    Child jvm = start(scenario(WithoutMemory.class, "-Xmx12m"));
     jvm.expect("held");
 
     jvm.sendLine();
@@ -137,7 +137,7 @@ class JvmTest extends Fixture {
   @Test
   void silenceFreesTheLockOfASuspendedJvm() throws Exception {
     String agent = "-agentlib:jdwp=transport=dt_socket,server=y,suspend=n,address=127.0.0.1:0";
-    Child jvm = start(scene(AtABreakpoint.class, agent));
+    Child jvm = start(scenario(AtABreakpoint.class, agent));
     AttachingConnector connector =
         Bootstrap.virtualMachineManager().attachingConnectors().stream()
             .filter(candidate -> candidate.name().endsWith("SocketAttach"))
@@ -203,6 +203,6 @@ class JvmTest extends Fixture {
 
   @Test
   void aClosedClientDoesNotPinItsClassLoader() throws Exception {
-    start(scene(Unloading.class)).expect("unloaded");
+    start(scenario(Unloading.class)).expect("unloaded");
   }
 }

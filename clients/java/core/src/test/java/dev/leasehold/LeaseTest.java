@@ -27,7 +27,7 @@ class LeaseTest {
 
     assertThat(late.isHeld()).isTrue();
     assertThat(late.deadline()).isEqualTo(31 * SECOND);
-    assertThat(late.end()).isEqualTo(65 * SECOND);
+    assertThat(late.maxHoldEnd()).isEqualTo(65 * SECOND);
   }
 
   @Test
@@ -73,7 +73,7 @@ class LeaseTest {
   void anEarlierEndCountsAtOnceAndVoidsEarlierChecks() {
     int earlier = lease.startCheck();
 
-    lease.limit(SECOND, SECOND);
+    lease.setMaxHold(SECOND, SECOND);
 
     assertThat(lease.deadline()).isEqualTo(2 * SECOND);
     assertThat(lease.finishCheck(earlier)).isFalse();
@@ -97,15 +97,15 @@ class LeaseTest {
     lease.startCheck();
 
     assertThat(lease.mayRecover(TTL)).isFalse();
-    assertThat(lease.hasReachedEnd(TTL)).isFalse();
+    assertThat(lease.hasReachedMaxHold(TTL)).isFalse();
   }
 
   @Test
   void aDeadlineCloseToTheEndGetsNoGracePeriod() {
-    lease.limit(TTL + Lease.END_TOLERANCE, 0);
+    lease.setMaxHold(TTL + Lease.MAX_HOLD_TOLERANCE, 0);
 
     assertThat(lease.mayRecover(TTL)).isFalse();
-    assertThat(lease.hasReachedEnd(TTL)).isTrue();
+    assertThat(lease.hasReachedMaxHold(TTL)).isTrue();
   }
 
   @Test

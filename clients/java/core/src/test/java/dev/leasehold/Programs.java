@@ -12,7 +12,7 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicInteger;
 
-/** What tests run in a JVM of its own: {@code Programs SCENE URL NAME}. */
+/** What tests run in a JVM of its own: {@code Programs SCENARIO URL NAME}. */
 public final class Programs {
   public static void main(String[] args) throws Exception {
     Leasehold locks = Leasehold.connect(args[1]);

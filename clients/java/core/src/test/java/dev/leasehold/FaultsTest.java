@@ -34,7 +34,7 @@ import org.junit.jupiter.params.provider.ValueSource;
 
 /** Faults of the agent, of threads and of the JVM. */
 @Order(2)
-class TroubleTest extends Fixture {
+class FaultsTest extends Fixture {
   @TempDir Path directory;
 
   /** Returns a client whose agent writes its process id to a file. */
@@ -297,8 +297,8 @@ class TroubleTest extends Fixture {
     return closing(Leasehold.builder().url(RedisServer.shared().url()).agent(socket).build());
   }
 
-  private ProcessBuilder program(String scene) throws Exception {
-    return Child.java(Programs.class.getName(), scene, RedisServer.shared().url(), name);
+  private ProcessBuilder program(String scenario) throws Exception {
+    return Child.java(Programs.class.getName(), scenario, RedisServer.shared().url(), name);
   }
 
   @Test

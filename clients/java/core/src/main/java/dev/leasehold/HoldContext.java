@@ -1,0 +1,111 @@
+package dev.leasehold;
+
+import org.jspecify.annotations.Nullable;
+
+/**
+ * The thread, the report and the callbacks that are attached to an {@link AgentHold} when it is
+ * handed to the user. Other threads already supervise the hold by then, so each field is volatile.
+ */
+final class HoldContext {
+  private volatile @Nullable Thread thread;
+  private volatile boolean isThreadBound;
+  private volatile @Nullable Report report;
+  private volatile @Nullable Runnable onReleased;
+  private volatile @Nullable Runnable beforeDetach;
+  private volatile boolean finishesJob;
+
+  /** Names the thread that acquired the hold, and whether only that thread can release it. */
+  void setThread(Thread acquirer, boolean isBound) {
+    thread = acquirer;
+    isThreadBound = isBound;
+  }
+
+  @Nullable Thread thread() {
+    return thread;
+  }
+
+  boolean isThreadBound() {
+    return isThreadBound;
+  }
+
+  void unbindThread() {
+    isThreadBound = false;
+  }
+
+  void setReport(Report target) {
+    report = target;
+  }
+
+  boolean hasReport() {
+    return report != null;
+  }
+
+  /** Reports the start of a scoped call's work. */
+  Report.@Nullable Scope enterScope() {
+    return Report.enter(report);
+  }
+
+  void reportEndSent() {
+    Report known = report;
+    if (known != null) {
+      known.onEndSent();
+    }
+  }
+
+  void reportEndResponse(Message response) {
+    Report known = report;
+    if (known != null) {
+      known.onEndResponse(response);
+    }
+  }
+
+  void reportReleased() {
+    Report known = report;
+    if (known != null) {
+      known.released();
+    }
+  }
+
+  /** Adds a callback that runs after a release or a detach, but not after a loss. */
+  void onReleased(Runnable callback) {
+    Runnable earlier = onReleased;
+    onReleased =
+        earlier == null
+            ? callback
+            : () -> {
+              earlier.run();
+              callback.run();
+            };
+  }
+
+  void runOnReleased() {
+    Runnable callback = onReleased;
+    if (callback != null) {
+      callback.run();
+    }
+  }
+
+  /**
+   * Sets whether the release says that the job is done. A hold that was resumed with {@code
+   * keepOnFailure} otherwise leaves its lock in the store, for another resume.
+   */
+  void setFinishesJob(boolean finishes) {
+    finishesJob = finishes;
+  }
+
+  boolean finishesJob() {
+    return finishesJob;
+  }
+
+  /** Sets the last step before the hold is detached, which may throw to keep it. */
+  void beforeDetach(Runnable step) {
+    beforeDetach = step;
+  }
+
+  void runBeforeDetach() {
+    Runnable callback = beforeDetach;
+    if (callback != null) {
+      callback.run();
+    }
+  }
+}
