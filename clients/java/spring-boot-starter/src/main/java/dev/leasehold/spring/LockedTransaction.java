@@ -54,7 +54,7 @@ final class LockedTransaction implements TransactionSynchronization {
   private @Nullable String databaseId;
 
   /** Null until the first fence. */
-  private @Nullable FencedConnection connection;
+  private @Nullable DisconnectDetector disconnectDetector;
 
   /** The failure of a fence, which is thrown again before the commit. */
   private @Nullable RuntimeException rejection;
@@ -86,7 +86,7 @@ final class LockedTransaction implements TransactionSynchronization {
   /** Returns whether this thread's transaction may choose its database at its first statement. */
   static boolean choosesDatabaseLater() {
     LockedTransaction transaction = CURRENT.get();
-    if (transaction == null || transaction.connection != null) {
+    if (transaction == null || transaction.disconnectDetector != null) {
       return false;
     }
 
@@ -175,10 +175,10 @@ final class LockedTransaction implements TransactionSynchronization {
     // chooses the database, so RoutingGuard checks that the method's statements go to the same one.
     TransactionDatabase database = requireDatabase(method);
     Optional<Routing> routing = Optional.empty();
-    boolean isFirstFence = connection == null;
+    boolean isFirstFence = disconnectDetector == null;
     if (isFirstFence) {
       routing = database.routing(session);
-      connection = FencedConnection.watch(database, session, hold);
+      disconnectDetector = DisconnectDetector.watch(database, session, hold);
       session.bypassCaches();
     }
 
@@ -270,16 +270,16 @@ final class LockedTransaction implements TransactionSynchronization {
   /** Notes the exception of a fenced method, before Spring rolls its transaction back. */
   static void noteFailure(Throwable failure) {
     LockedTransaction transaction = CURRENT.get();
-    if (transaction != null && transaction.connection != null) {
-      transaction.connection.noteFailure(failure);
+    if (transaction != null && transaction.disconnectDetector != null) {
+      transaction.disconnectDetector.noteFailure(failure);
     }
   }
 
   /** Notes that Spring begins to commit one of this thread's transactions. */
   static void noteCommit(TransactionExecution execution) {
     for (LockedTransaction each = CURRENT.get(); each != null; each = each.outer) {
-      if (each.execution.equals(execution) && each.connection != null) {
-        each.connection.noteCommit();
+      if (each.execution.equals(execution) && each.disconnectDetector != null) {
+        each.disconnectDetector.noteCommit();
       }
     }
   }
@@ -295,8 +295,8 @@ final class LockedTransaction implements TransactionSynchronization {
   static RuntimeException explain(MethodInvocation call, RuntimeException thrown) {
     if (call instanceof ProxyMethodInvocation invocation
         && invocation.getUserAttribute(ATTRIBUTE) instanceof LockedTransaction transaction
-        && transaction.connection != null) {
-      return transaction.connection.explain(thrown);
+        && transaction.disconnectDetector != null) {
+      return transaction.disconnectDetector.explain(thrown);
     }
     return thrown;
   }

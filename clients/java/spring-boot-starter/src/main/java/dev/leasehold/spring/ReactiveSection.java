@@ -43,9 +43,9 @@ import reactor.util.context.ContextView;
  * same lock, and the store cannot tell them apart. So each lock has a {@code Gate} in this process,
  * which one {@code Turn} occupies at a time.
  *
- * <p>A caller's transaction keeps both the lock and the turn of a section until it completes. That
- * section is the lock's <em>keeper</em>. Later sections of the same transaction borrow from the
- * keeper, and exclude each other by a second turn, which lasts only as long as their work.
+ * <p>A caller's transaction keeps both the lock and the turn of a section until it completes. Later
+ * sections of the same transaction borrow from that section, and exclude each other by a second
+ * turn, which lasts only as long as their work.
  */
 @SuppressWarnings("FutureReturnValueIgnored") // each dependent stage reports through a sink
 final class ReactiveSection {
@@ -198,12 +198,12 @@ final class ReactiveSection {
   private List<Gate> borrow() {
     List<Gate> needed = new ArrayList<>();
     for (String name : names) {
-      ReactiveSection keeper = transaction == null ? null : transaction.keeperOf(name);
+      ReactiveSection earlier = transaction == null ? null : transaction.sectionHolding(name);
       ReactiveSection parent = parents.get(name);
       // A lock that the transaction already keeps needs no further gate, since this section has its
       // turn in the transaction. Otherwise it borrows from its parent, and must pass that one's
       // gate.
-      if ((keeper == null || !borrowFrom(keeper)) && parent != null && borrowFrom(parent)) {
+      if ((earlier == null || !borrowFrom(earlier)) && parent != null && borrowFrom(parent)) {
         needed.add(parent.gate(name));
       }
     }

@@ -119,7 +119,7 @@ final class ReactiveTransactions extends StaticMethodMatcherPointcutAdvisor {
   @SuppressWarnings("FutureReturnValueIgnored") // a release does not fail
   static final class Enclosing implements TransactionSynchronization {
     private final Map<String, Gate> gates = new ConcurrentHashMap<>();
-    private final Map<String, ReactiveSection> keepers = new ConcurrentHashMap<>();
+    private final Map<String, ReactiveSection> sectionsByLock = new ConcurrentHashMap<>();
     private final Queue<ReactiveSection> sections = new ConcurrentLinkedQueue<>();
     private final CompletableFuture<Boolean> completed = new CompletableFuture<>();
 
@@ -129,14 +129,14 @@ final class ReactiveTransactions extends StaticMethodMatcherPointcutAdvisor {
     }
 
     /** Returns the section through which this transaction has the lock. */
-    @Nullable ReactiveSection keeperOf(String name) {
-      return keepers.get(name);
+    @Nullable ReactiveSection sectionHolding(String name) {
+      return sectionsByLock.get(name);
     }
 
     /** Keeps the section's locks until this transaction completes. The caller has retained them. */
     void keep(ReactiveSection section, List<String> names) {
       sections.add(section);
-      names.forEach(name -> keepers.putIfAbsent(name, section));
+      names.forEach(name -> sectionsByLock.putIfAbsent(name, section));
       completed.thenRun(section::releaseLocks);
     }
 

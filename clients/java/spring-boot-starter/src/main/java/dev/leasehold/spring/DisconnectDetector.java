@@ -25,7 +25,7 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
  * LockLostException}. Once the commit may have been sent, its outcome is unknown, and the exception
  * is left as it is.
  */
-final class FencedConnection implements TransactionSynchronization {
+final class DisconnectDetector implements TransactionSynchronization {
   private static final int PING_TIMEOUT_SECONDS = 5;
 
   /** PostgreSQL's idle timeout, its transaction timeout, and a terminated session. */
@@ -33,45 +33,54 @@ final class FencedConnection implements TransactionSynchronization {
 
   private static final String CONNECTION_ERROR_CLASS = "08";
 
+  /** It changes at most once. A connection counts as disconnected only after a failed ping. */
+  private enum State {
+    UNCOMMITTED,
+    MAY_HAVE_COMMITTED,
+    DISCONNECTED_AFTER_ROLLBACK,
+    DISCONNECTED_AFTER_FAILED_ROLLBACK
+  }
+
   private final Connection connection;
   private final Hold hold;
 
   /** Whether JPA flushes during the commit, and reports when that flush is done. */
   private boolean flushesInCommit;
 
-  private boolean mayHaveCommitted;
-
-  /** Whether the connection failed a ping after the rollback. */
-  private boolean isBroken;
-
-  private boolean hasRollbackFailed;
+  private State state = State.UNCOMMITTED;
 
   /** The fenced method's exception, or null if it threw none. */
   private @Nullable Throwable failure;
 
   private @Nullable LockLostException loss;
 
-  private FencedConnection(Connection connection, Hold hold) {
+  private DisconnectDetector(Connection connection, Hold hold) {
     this.connection = connection;
     this.hold = hold;
   }
 
   /** Watches this thread's transaction. */
-  static FencedConnection watch(TransactionDatabase database, JpaSession session, Hold hold) {
-    FencedConnection watched = new FencedConnection(database.connection(), hold);
+  static DisconnectDetector watch(TransactionDatabase database, JpaSession session, Hold hold) {
+    DisconnectDetector detector = new DisconnectDetector(database.connection(), hold);
 
-    TransactionSynchronizationManager.registerSynchronization(watched);
-    watched.flushesInCommit = session.afterLastFlush(() -> watched.mayHaveCommitted = true);
-    return watched;
+    TransactionSynchronizationManager.registerSynchronization(detector);
+    detector.flushesInCommit = session.afterLastFlush(detector::noteCommitMayBeSent);
+    return detector;
   }
 
   /**
    * Notes that Spring begins the commit. If JPA still has to flush, that can fail before the commit
-   * is sent, so the callback from {@code watch} sets the flag instead.
+   * is sent, so the callback from {@code watch} changes the state instead.
    */
   void noteCommit() {
     if (!flushesInCommit) {
-      mayHaveCommitted = true;
+      noteCommitMayBeSent();
+    }
+  }
+
+  private void noteCommitMayBeSent() {
+    if (state == State.UNCOMMITTED) {
+      state = State.MAY_HAVE_COMMITTED;
     }
   }
 
@@ -82,17 +91,20 @@ final class FencedConnection implements TransactionSynchronization {
 
   @Override
   public void afterCompletion(int status) {
-    if (status == STATUS_COMMITTED || mayHaveCommitted) {
+    if (status == STATUS_COMMITTED || state == State.MAY_HAVE_COMMITTED) {
       return;
     }
 
     // A rollback can succeed on a broken connection, so ping the database to find out. Skip that if
     // the rollback has succeeded after an exception that is not a disconnect.
-    hasRollbackFailed = status == STATUS_UNKNOWN;
+    boolean hasRollbackFailed = status == STATUS_UNKNOWN;
     boolean isSuspect = hasRollbackFailed || failure == null || isDisconnect(failure);
-    isBroken = isSuspect && !responds();
 
-    if (isBroken) {
+    if (isSuspect && !responds()) {
+      state =
+          hasRollbackFailed
+              ? State.DISCONNECTED_AFTER_FAILED_ROLLBACK
+              : State.DISCONNECTED_AFTER_ROLLBACK;
       loss = findLoss();
     }
   }
@@ -118,12 +130,17 @@ final class FencedConnection implements TransactionSynchronization {
   RuntimeException explain(RuntimeException thrown) {
     // After a failed rollback, the method's exception need not be a database error: Hibernate 7's
     // find returns null on a broken connection.
-    boolean hasEnded = hasRollbackFailed || isDisconnect(thrown) || isDisconnect(failure);
+    boolean hasEnded =
+        switch (state) {
+          case UNCOMMITTED, MAY_HAVE_COMMITTED -> false;
+          case DISCONNECTED_AFTER_ROLLBACK -> isDisconnect(thrown) || isDisconnect(failure);
+          case DISCONNECTED_AFTER_FAILED_ROLLBACK -> true;
+        };
 
     // A pool closes the connection after a statement's timeout, which the caller should see.
     boolean hasTimedOut = isTimeout(thrown) || isTimeout(failure);
 
-    if (!isBroken || !hasEnded || hasTimedOut || thrown instanceof LockLostException) {
+    if (!hasEnded || hasTimedOut || thrown instanceof LockLostException) {
       return thrown;
     }
 
