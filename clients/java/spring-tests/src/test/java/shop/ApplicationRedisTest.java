@@ -68,6 +68,23 @@ class ApplicationRedisTest {
   }
 
   @Test
+  void ignoredDatabaseAndPrefixAreLogged() throws Exception {
+    try (RedisServer redis = RedisServer.start();
+        App app =
+            App.start(
+                List.of(),
+                "leasehold.url=",
+                "spring.data.redis.url=" + redis.url() + "?prefix=shop:",
+                "spring.data.redis.database=3")) {
+      assertLocksIn(app, redis.url());
+      assertThat(app.warnings())
+          .satisfiesExactly(
+              warning -> assertThat(warning).contains("spring.data.redis.database", "database 0"),
+              warning -> assertThat(warning).contains("option prefix", "\"leasehold:\""));
+    }
+  }
+
+  @Test
   void defaultBeanForLocalhostDoesNotCount() throws Exception {
     String port = "spring.data.redis.port=" + Ports.freePort();
 

@@ -1,6 +1,7 @@
 package dev.leasehold.spring;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
+import static org.springframework.util.StringUtils.trimLeadingCharacter;
 
 import java.io.File;
 import java.io.FileNotFoundException;
@@ -8,7 +9,9 @@ import java.net.URI;
 import java.net.URISyntaxException;
 import java.net.URLEncoder;
 import java.security.KeyStore;
+import java.util.ArrayList;
 import java.util.List;
+import java.util.Locale;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.StringJoiner;
@@ -30,8 +33,8 @@ import org.springframework.util.ResourceUtils;
  * <p>The starter uses it if neither {@code leasehold.url} nor {@code leasehold.agent} is set.
  */
 final class SpringRedis {
-  /** A store, and its URL without credentials for the log. */
-  record Store(String url, String description) {
+  /** A store, its URL without credentials for the log, and the warnings to log if it is chosen. */
+  record Store(String url, String description, List<String> warnings) {
     @Override
     public String toString() {
       return description;
@@ -42,10 +45,13 @@ final class SpringRedis {
 
   static final String PREFIX = "spring.data.redis.";
 
+  private static final String DEFAULT_KEY_PREFIX = "leasehold:";
+
   private static final Log LOG = LogFactory.getLog(LeaseholdAutoConfiguration.class);
 
   private final Binder binder;
   private final StringJoiner options = new StringJoiner("&", "?", "").setEmptyValue("");
+  private final List<String> warnings = new ArrayList<>();
 
   /** Whether the SSL bundle names its own certificate authority, so that none is exported. */
   private boolean hasAuthority;
@@ -66,6 +72,7 @@ final class SpringRedis {
       // old and new instances must exclude each other during an upgrade.
       warnIfBeanDiffers(ofProperties.get(), environment, beans);
       LOG.info("locks are stored in " + ofProperties.get() + ", from spring.data.redis.*");
+      ofProperties.get().warnings().forEach(LOG::warn);
       return ofProperties.get().url();
     }
 
@@ -77,6 +84,7 @@ final class SpringRedis {
                     new IllegalStateException(
                         "set leasehold.url to the store of the locks, such as redis://localhost, or to memory: in tests; or name a server in spring.data.redis.*"));
     LOG.info("locks are stored in " + ofBean + ", from the connection-details bean");
+    ofBean.warnings().forEach(LOG::warn);
     return ofBean.url();
   }
 
@@ -121,6 +129,7 @@ final class SpringRedis {
       if (master.isEmpty() || nodes("sentinel").isEmpty()) {
         throw unusable("sentinel needs both master and nodes");
       }
+      warnIfUnexpanded(master);
       scheme += "+sentinel";
       place = nodes("sentinel") + "/" + encode(master) + "/" + server.database;
       option("sentinel_user", text(PREFIX + "sentinel.username"));
@@ -143,7 +152,16 @@ final class SpringRedis {
     // Like Lettuce, this logs in only with a password.
     String login =
         server.password.isEmpty() ? "" : encode(server.user) + ":" + encode(server.password) + "@";
-    return Optional.of(new Store(scheme + "://" + login + place + options, scheme + "://" + place));
+    String description = scheme + "://" + place;
+    return Optional.of(new Store(scheme + "://" + login + place + options, description, warnings));
+  }
+
+  /** The agent warns about a placeholder in a URL, but it receives this name percent-encoded. */
+  private void warnIfUnexpanded(String master) {
+    if (master.matches(".*\\$\\{.*}.*")) {
+      warnings.add(
+          "the name of the Sentinel master contains an unexpanded ${...}: define the variable, or write its value");
+    }
   }
 
   private Server fromProperties() {
@@ -161,7 +179,7 @@ final class SpringRedis {
   }
 
   /** A URL replaces the host, the port, the database and the credentials. */
-  private static Server fromUrl(String url) {
+  private Server fromUrl(String url) {
     URI uri;
     try {
       uri = new URI(url);
@@ -174,12 +192,54 @@ final class SpringRedis {
 
     String login = Objects.requireNonNullElse(uri.getUserInfo(), "");
     int colon = login.indexOf(':');
-    String database = uri.getPath().replaceFirst("^/", "");
+    String path = uri.getPath().replaceFirst("^/", "");
+    String database = path.isEmpty() ? "0" : path;
+    warnOfIgnoredSettings(uri, database);
+
     return new Server(
         uri.getHost() + ":" + (uri.getPort() < 0 ? 6379 : uri.getPort()),
-        database.isEmpty() ? "0" : database,
+        database,
         login.substring(0, Math.max(colon, 0)),
         login.substring(colon + 1));
+  }
+
+  /**
+   * Warns about settings that seem to select other locks than the URL's path does. Applying them
+   * would separate this instance from those with an earlier version of the starter.
+   */
+  private void warnOfIgnoredSettings(URI uri, String database) {
+    String inDatabase = "are in database " + database + ", as the URL's path implies";
+    if (isOtherDatabase(text(PREFIX + "database"), database)) {
+      warnOfIgnored(PREFIX + "database beside " + PREFIX + "url", inDatabase);
+    }
+
+    for (String parameter : Objects.requireNonNullElse(uri.getQuery(), "").split("&", -1)) {
+      String[] parts = parameter.split("=", 2);
+      String name = parts[0].strip().toLowerCase(Locale.ROOT);
+      String value = parts.length == 2 ? parts[1].strip() : "";
+      String setting = "the option " + name + " in " + PREFIX + "url";
+
+      if (name.equals("prefix") && !value.equals(DEFAULT_KEY_PREFIX)) {
+        warnOfIgnored(setting, "have the prefix \"" + DEFAULT_KEY_PREFIX + "\"");
+      }
+      if ((name.equals("db") || name.equals("database")) && isOtherDatabase(value, database)) {
+        warnOfIgnored(setting, inDatabase);
+      }
+    }
+  }
+
+  private boolean isOtherDatabase(String ignored, String used) {
+    // In a cluster, all locks are in one database, whatever the settings say.
+    if (ignored.isEmpty() || !nodes("cluster").isEmpty()) {
+      return false;
+    }
+    return !trimLeadingCharacter(ignored, '0').equals(trimLeadingCharacter(used, '0'));
+  }
+
+  private void warnOfIgnored(String setting, String effect) {
+    warnings.add(
+        "%s is ignored, so the locks %s: remove the setting, or set leasehold.url; stop all instances before the store changes"
+            .formatted(setting, effect));
   }
 
   /** Returns whether TLS is enabled, and passes on the files of its bundle. */

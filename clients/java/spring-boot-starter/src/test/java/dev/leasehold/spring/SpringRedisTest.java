@@ -13,6 +13,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
+import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.core.env.SimpleCommandLinePropertySource;
 import org.springframework.core.env.StandardEnvironment;
 
@@ -49,6 +50,61 @@ class SpringRedisTest {
     // Whether the JVM trusts more certificates than the system depends on the machine.
     assertThat(store.url().replaceFirst("\\?ca=.*leasehold-trust-\\d+\\.pem", "")).isEqualTo(url);
     assertThat(store.description()).doesNotContain("secret");
+  }
+
+  @ParameterizedTest
+  @CsvSource(
+      delimiter = '|',
+      textBlock =
+          """
+          url=redis://secret@h database=3 | h:6379/0 | database beside spring.data.redis.url is ignored
+          url=redis://h/2 database=0 | h:6379/2 | the locks are in database 2
+          url=redis://h database=${UNDEFINED} | h:6379/0 | the locks are in database 0
+          url=redis://h database=3 sentinel.master=m sentinel.nodes=a:1 | a:1/m/0 | in database 0
+          url=redis://h?db=3 | h:6379/0 | option db in
+          url=redis://h/1?password=secret&Database=10 | h:6379/1 | option database in
+          url=redis://h?prefix=shop: | h:6379/0 | option prefix in
+          url=redis://h?prefix= | h:6379/0 | option prefix in
+          url=redis://h?prefix=shop: cluster.nodes=a:1 | a:1 | option prefix in
+          sentinel.master=${UNDEFINED} sentinel.nodes=a:1 | a:1/%24%7BUNDEFINED%7D/0 | unexpanded
+          """)
+  void aSettingWithoutEffectCausesAWarning(String properties, String place, String warning) {
+    SpringRedis.Store store = store(properties).orElseThrow();
+
+    assertThat(store.url()).endsWith(place);
+    assertThat(store.warnings())
+        .singleElement()
+        .asString()
+        .contains(warning)
+        .doesNotContain("secret");
+  }
+
+  @ParameterizedTest
+  @ValueSource(
+      strings = {
+        "host=h database=3",
+        "url=redis://h/3",
+        "url=redis://h/3 database=3",
+        "url=redis://h/3 database=03",
+        "url=redis://h/3 database=",
+        "url=redis://h/3 database=${UNDEFINED:3}",
+        "url=redis://h database=0",
+        "url=redis://h/3?db=3",
+        "url=redis://h?prefix=leasehold%3A",
+        "url=redis://h?timeout=3s&clientName=prefix",
+        "url=redis://:a&db=3@h",
+        "url=redis://h database=3 cluster.nodes=a:1",
+        "sentinel.master=${UNDEFINED:m} sentinel.nodes=a:1 database=3",
+        "sentinel.master=$m{1} sentinel.nodes=a:1 password=${secret}"
+      })
+  void consistentSettingsCauseNoWarning(String properties) {
+    assertThat(store(properties).orElseThrow().warnings()).isEmpty();
+  }
+
+  @Test
+  void aPlaceholderInTheHostIsLeftForTheAgent() {
+    assertThat(store("host=${UNDEFINED}").orElseThrow().url())
+        .isEqualTo("redis://${UNDEFINED}:6379/0");
   }
 
   @Test
