@@ -26,8 +26,23 @@ const HOLD_THROUGH_AGENT: &str = r#"
     case $line in *token*) ;; *) echo "$line" >&2; exit 99 ;; esac
 "#;
 
+/// A program that logs each SIGTERM, and then takes a while to finish.
+const GRACEFUL_PROGRAM: &str = r#"sh -c '
+    trap "echo term >>log" TERM
+    : >up
+    until test -e log; do sleep 0.05; done
+    sleep 0.5; echo finished >>log'"#;
+
+/// No test waits for this to end.
+const LONG_GRACE: [&str; 2] = ["--grace", "10m"];
+
 fn entrypoint(dir: &TestDir, script: &str) -> Command {
-    let mut command = dir.leasehold(&["entrypoint", "--", "sh", "-c", script]);
+    entrypoint_with(dir, &[], script)
+}
+
+fn entrypoint_with(dir: &TestDir, options: &[&str], script: &str) -> Command {
+    let args = [&["entrypoint"], options, &["--", "sh", "-c", script]].concat();
+    let mut command = dir.leasehold(&args);
     command.env_remove("LEASEHOLD_PROGRAM");
     command
 }
@@ -173,18 +188,121 @@ fn sets_the_program_variable_unless_it_is_set() {
 }
 
 #[test]
-fn leftovers_and_idle_agents_do_not_delay_the_exit() {
+fn stubborn_leftovers_and_idle_agents_are_ended() {
     let dir = TestDir::new();
     let script = "setsid sh -c 'trap \"\" TERM; echo $$ >pid; mv pid daemon; exec sleep 300' &
         $LEASEHOLD agent -q --socket socket & echo $! >agent
         until test -e daemon -a -S socket; do sleep 0.05; done";
 
-    let output = entrypoint(&dir, script).output().unwrap();
+    let output = entrypoint_with(&dir, &["--grace", "100ms"], script)
+        .output()
+        .unwrap();
 
     // A timeout would print a warning.
     assert_eq!((code(&output), err(&output)), (0, String::new()));
     assert!(!exists(read_pid(&dir, "daemon")));
     assert!(!exists(read_pid(&dir, "agent")));
+}
+
+/// Sends SIGTERM to an entrypoint that runs [`GRACEFUL_PROGRAM`].
+fn assert_program_finishes(dir: &TestDir, command: Command) {
+    let mut init = dir.start_command("init", command);
+    wait_for_file(&dir.path("up"));
+
+    init.signal("TERM");
+    init.wait();
+
+    assert_eq!(dir.read("log"), "term\nfinished\n");
+}
+
+#[test]
+fn program_below_a_shell_gets_one_sigterm_and_finishes() {
+    let script = format!("{GRACEFUL_PROGRAM}; exit");
+
+    for option in ["-s", "-g"] {
+        let dir = TestDir::new();
+        let options = [&LONG_GRACE[..], &[option]].concat();
+
+        assert_program_finishes(&dir, entrypoint_with(&dir, &options, &script));
+    }
+}
+
+#[test]
+fn group_signal_reaches_a_program_below_a_trap() {
+    let script = format!("trap : TERM; {GRACEFUL_PROGRAM}; exit");
+
+    for (option, variable) in [("-sg", "TINI_SUBREAPER"), ("-s", "TINI_KILL_PROCESS_GROUP")] {
+        let dir = TestDir::new();
+        let mut command = entrypoint_with(&dir, &[option], &script);
+        command.env(variable, "");
+
+        assert_program_finishes(&dir, command);
+    }
+}
+
+#[test]
+fn dead_programs_lock_is_free_during_the_grace_period() {
+    let dir = TestDir::new();
+    let script = format!(
+        "trap '' TERM; sleep 300 & echo $! >leftover; {HOLD_THROUGH_AGENT} touch up; exit 3"
+    );
+
+    let mut init = dir.start_command("init", entrypoint_with(&dir, &LONG_GRACE, &script));
+    wait_for_file(&dir.path("up"));
+
+    wait_for("the release", || is_free(&dir).then_some(()));
+    assert!(!init.has_exited());
+    send_signal(read_pid(&dir, "leftover"), "KILL");
+    assert_eq!(init.wait().code(), Some(3));
+}
+
+#[test]
+fn only_the_listed_exit_codes_become_zero() {
+    let dir = TestDir::new();
+
+    for (script, expected) in [("kill -TERM $$", 0), ("exit 3", 0), ("exit 4", 4)] {
+        let mut command = entrypoint_with(&dir, &["-e", "143", "-e3"], script);
+
+        assert_eq!(code(&command.output().unwrap()), expected, "{script}");
+    }
+}
+
+#[test]
+fn death_of_the_parent_sends_the_chosen_signal() {
+    let dir = TestDir::new();
+    let script = "trap 'touch signalled; exit' USR1; sleep 300 & touch up; wait";
+    let parent = "\"$0\" entrypoint -p SIGUSR1 -- sh -c \"$1\" &
+        until test -e up; do sleep 0.05; done";
+
+    dir.command("sh", &["-c", parent, BINARY, script])
+        .output()
+        .unwrap();
+
+    assert!(dir.path("signalled").exists());
+}
+
+#[test]
+fn only_an_unknown_signal_name_is_rejected() {
+    let dir = TestDir::new();
+
+    for (name, expected) in [("SIGKILL", 0), (" term", 0), ("SIGNAL", 64)] {
+        let output = dir.output(&["entrypoint", "-p", name, "--", "true"]);
+
+        assert_eq!(code(&output), expected, "{output:?}");
+    }
+}
+
+#[test]
+fn reaped_orphan_is_logged_only_on_request() {
+    let dir = TestDir::new();
+    let script = "pid=$(sleep 300 >/dev/null & echo $!); kill $pid
+        while test -e /proc/$pid; do sleep 0.05; done";
+
+    for (option, expected) in [("-w", 1), ("-s", 0)] {
+        let output = entrypoint_with(&dir, &[option], script).output().unwrap();
+
+        assert_eq!(err(&output).matches("reaped the orphan").count(), expected);
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
-//! Kills the processes that the command has left, and waits for those that release its locks.
+//! Ends the processes that the command has left, and waits for those that release its locks.
 //!
 //! When a container's init process exits, the kernel kills all others, and their locks stay until
-//! the TTL expires. So `leasehold entrypoint` first kills the ordinary processes, and gives agents
+//! the TTL expires. So `leasehold entrypoint` first ends the ordinary processes, and gives agents
 //! and keepers time to notice that and to release.
 //!
 //! An agent releases the locks of its clients once they have exited. A keeper releases those of its
@@ -10,22 +10,84 @@
 //! Both are recognized through `/proc`. A registration would need a writable file, or an inherited
 //! descriptor, which clients close.
 
+use super::forwarding::{Forwarding, send_or_warn};
 use crate::keeper::{self, standby, tree};
 use crate::os::{self, init};
 use crate::output::stderr::print_message;
+use nix::unistd::{self, getpgid};
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, kill_process_group, wait};
+use rustix::process::{
+    Pid, Signal, WaitOptions, kill_process, kill_process_group, test_kill_process,
+    test_kill_process_group, wait,
+};
 use std::collections::VecDeque;
 use std::fs;
 use std::time::Duration;
 
-/// Half of the 10 s after which `docker stop` sends SIGKILL.
+/// What the default grace period leaves of the 10 s after which `docker stop` sends SIGKILL.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often the tree is searched again while no child exits, since a process may have forked.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Returns once no descendant is left, or after [`RELEASE_TIMEOUT`].
+/// Sends SIGTERM to the ordinary processes, and waits up to `grace` for them to exit. Below a shell
+/// or `npm start`, the actual program is one of them.
+///
+/// Agents keep serving meanwhile, and release the locks of each client that exits.
+pub fn terminate(forwarding: &Forwarding, grace: Duration) {
+    let deadline = os::now() + grace;
+
+    // This happens only once, so it spares the commands that a signal handler starts.
+    send_sigterm(forwarding);
+
+    while reap_exited() && has_ordinary_processes(forwarding.command) && os::now() < deadline {
+        init::wait_for_signal(Some(SEARCH_INTERVAL));
+    }
+}
+
+/// Skips a group that already has the signal, since many programs abort their shutdown at a second
+/// one. A stopped process needs SIGCONT to handle it.
+fn send_sigterm(forwarding: &Forwarding) {
+    let group = forwarding.command;
+    if !tree::is_visible() {
+        if !forwarding.has_terminated_group {
+            let _ = kill_process_group(group, Signal::TERM);
+        }
+        let _ = kill_process_group(group, Signal::CONT);
+        return;
+    }
+
+    for pid in ordinary_processes() {
+        let has_signal = forwarding.has_terminated_group && is_in_group(pid, group);
+        if !has_signal {
+            send_or_warn(pid, libc::SIGTERM);
+        }
+        let _ = kill_process(pid, Signal::CONT);
+    }
+}
+
+/// Uses nix, because rustix cannot return the ID 0 of a group outside this PID namespace.
+fn is_in_group(pid: Pid, group: Pid) -> bool {
+    let convert = |pid: Pid| unistd::Pid::from_raw(pid.as_raw_nonzero().get());
+    getpgid(Some(convert(pid))) == Ok(convert(group))
+}
+
+/// Ignores the processes of other users, which no signal has reached.
+fn has_ordinary_processes(group: Pid) -> bool {
+    if !tree::is_visible() {
+        return test_kill_process_group(group).is_ok();
+    }
+    ordinary_processes().any(|pid| test_kill_process(pid).is_ok())
+}
+
+fn ordinary_processes() -> impl Iterator<Item = Pid> {
+    find_descendants()
+        .into_iter()
+        .filter(|found| found.kind == DescendantKind::Other)
+        .map(|found| found.pid)
+}
+
+/// Kills the ordinary processes. Returns once no descendant is left, or after [`RELEASE_TIMEOUT`].
 pub fn clean_up(command: Pid) {
     let deadline = os::now() + RELEASE_TIMEOUT;
 
@@ -45,7 +107,7 @@ pub fn clean_up(command: Pid) {
         }
         if os::now() >= deadline {
             return print_message(format_args!(
-                "warning: processes are still running {} s after the command exited; locks that they have not released stay until their TTL expires",
+                "warning: processes are still running {} s after the grace period; locks that they have not released stay until their TTL expires",
                 RELEASE_TIMEOUT.as_secs()
             ));
         }

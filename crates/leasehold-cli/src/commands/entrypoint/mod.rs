@@ -4,16 +4,19 @@
 //! its locks. This init forwards signals to the command like any other, but afterwards waits for
 //! the agents (`leftovers`).
 
+mod forwarding;
 mod leftovers;
 mod terminal;
 
 use crate::args::Entrypoint;
 use crate::lease::run::explain_not_found;
 use crate::os::{self, init, signals};
-use crate::output::exit::Code;
+use crate::output::exit::{self, Code};
 use crate::output::fault::{Fault, os_fault};
 use crate::output::stderr::print_message;
-use nix::sys::signal::SigSet;
+use forwarding::{Forwarding, send_or_warn};
+use nix::sys::prctl::set_pdeathsig;
+use nix::sys::signal::{SigSet, Signal as NamedSignal};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, wait};
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -24,9 +27,15 @@ use terminal::ContainerTerminal;
 /// Names the binary that the language clients start as their agent.
 const PROGRAM_VARIABLE: &str = "LEASEHOLD_PROGRAM";
 
+/// Stands for `-g` with any value, as it does for tini.
+const GROUP_VARIABLE: &str = "TINI_KILL_PROCESS_GROUP";
+
 /// Runs the command, and returns its exit code once its agents have exited too.
 pub fn entrypoint(args: Entrypoint) -> Result<Code, Fault> {
     let mask = init::take_over_signals().map_err(os_fault)?;
+    if let Some(name) = &args.parent_death_signal {
+        set_pdeathsig(parse_signal(name)?).map_err(|error| os_fault(error.into()))?;
+    }
 
     // Process 1 inherits all orphans anyway.
     if !os::own_pid().is_init() && os::adopt_orphans().is_err() {
@@ -37,11 +46,30 @@ pub fn entrypoint(args: Entrypoint) -> Result<Code, Fault> {
 
     let terminal = ContainerTerminal::open();
     let command = start(&args.command, mask, &terminal)?;
-    let code = supervise(command, &terminal);
+    let includes_group = args.signal_group || std::env::var_os(GROUP_VARIABLE).is_some();
+    let mut forwarding = Forwarding::new(command, includes_group);
+    let code = supervise(&mut forwarding, &terminal, args.warn_on_reap);
 
+    // A program may still use the terminal while it shuts down.
+    leftovers::terminate(&forwarding, args.grace);
     terminal.reclaim();
     leftovers::clean_up(command);
-    Ok(code)
+
+    let is_success = args
+        .success_exit
+        .iter()
+        .any(|&number| Code::new(number.into()) == code);
+    Ok(if is_success { exit::OK } else { code })
+}
+
+fn parse_signal(text: &str) -> Result<NamedSignal, Fault> {
+    let uppercase = text.trim().to_uppercase();
+    let name = uppercase.strip_prefix("SIG").unwrap_or(&uppercase);
+    format!("SIG{name}").parse().map_err(|_| {
+        Fault::usage(format!(
+            "-p needs the name of a signal, such as SIGTERM, not {text:?}"
+        ))
+    })
 }
 
 /// Starts the command as the leader of a new process group. In our group it would get a signal to
@@ -80,26 +108,35 @@ fn start_fault(program: &OsStr, error: &io::Error) -> Fault {
 }
 
 /// Forwards signals and reaps children until the command exits. Returns its exit code.
-fn supervise(command: Pid, terminal: &ContainerTerminal) -> Code {
+fn supervise(
+    forwarding: &mut Forwarding,
+    terminal: &ContainerTerminal,
+    warns_on_reap: bool,
+) -> Code {
+    let command = forwarding.command;
     loop {
         match init::wait_for_signal(None) {
             Some(libc::SIGCHLD) => {
-                if let Some(code) = reap(command, terminal) {
+                if let Some(code) = reap(command, terminal, warns_on_reap) {
                     return code;
                 }
             }
             Some(libc::SIGCONT) => resume(command, terminal),
             // These concern this process's own use of the terminal.
             Some(libc::SIGTTIN | libc::SIGTTOU) | None => {}
-            Some(signal) => init::send_signal(command, signal),
+            Some(signal) => forwarding.forward(signal),
         }
     }
 }
 
 /// Reaps the children that have exited. Returns the command's exit code if it is one of them.
-fn reap(command: Pid, terminal: &ContainerTerminal) -> Option<Code> {
+fn reap(command: Pid, terminal: &ContainerTerminal, warns_on_reap: bool) -> Option<Code> {
     while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
         if pid != command {
+            if warns_on_reap && !status.stopped() {
+                let pid = pid.as_raw_nonzero();
+                print_message(format_args!("warning: reaped the orphan {pid}"));
+            }
             continue;
         }
 
@@ -144,6 +181,6 @@ fn resume(command: Pid, terminal: &ContainerTerminal) {
 
     // This fails only if the command has moved to another group.
     if kill_process_group(command, Signal::CONT).is_err() {
-        init::send_signal(command, libc::SIGCONT);
+        send_or_warn(command, libc::SIGCONT);
     }
 }

@@ -1,6 +1,7 @@
 //! The system calls of an init process on Linux. They cover real-time signals, which have no names.
 
 use super::Pid;
+use nix::errno::Errno;
 use nix::sys::signal::{SigHandler, SigSet, SigmaskHow, Signal, signal};
 use std::ffi::{CStr, OsStr};
 use std::io;
@@ -35,10 +36,24 @@ pub fn wait_for_signal(timeout: Option<Duration>) -> Option<i32> {
     (signal > 0).then_some(signal)
 }
 
-/// Sends a signal by its number. Does nothing if the process has exited.
-pub fn send_signal(pid: Pid, signal: i32) {
+/// Sends a signal by its number.
+///
+/// # Errors
+/// The process does not exist, or belongs to another user.
+pub fn send_signal(pid: Pid, signal: i32) -> io::Result<()> {
     // SAFETY: the call takes no pointers.
-    unsafe { libc::kill(pid.as_raw_nonzero().get(), signal) };
+    Errno::result(unsafe { libc::kill(pid.as_raw_nonzero().get(), signal) })?;
+    Ok(())
+}
+
+/// Sends a signal by its number to a process group.
+///
+/// # Errors
+/// No process of the group has received it.
+pub fn send_group_signal(group: Pid, signal: i32) -> io::Result<()> {
+    // SAFETY: the call takes no pointers.
+    Errno::result(unsafe { libc::killpg(group.as_raw_nonzero().get(), signal) })?;
+    Ok(())
 }
 
 /// Returns a path by which other processes can start this executable, also without `/proc`.
