@@ -31,7 +31,8 @@ const VERIFY_HELP: &str = "\
 Several processes with many tasks each compete for a changing pool of mutexes, lock sets, elections, \
 semaphores and read-write locks. Some are killed or paused while they hold a lock. Their records \
 must show that no lock had too many holders, that tokens increased, that no healthy holder lost its \
-lock, and that every lock is free in the end. Ctrl-C ends the load early, and prints the verdict.
+lock, and that every lock is free in the end. Witness locks with leases of up to 5 minutes show \
+whether the store loses data in an outage. Ctrl-C ends the load early, and prints the verdict.
 
 It uses only names that begin with leasehold-verify: and a random number, injects no fault into the \
 store, and leaves no lock behind. The load can slow down other users of the store: --rate limits it. \
@@ -50,6 +51,7 @@ JSON, with times in milliseconds since the load started:
    \"grants_by_kind\", \"renewed\", \"attempts\": {\"busy\", \"timed_out\", \"cancelled\", \"failed\"},
    \"killed\", \"paused\", \"host_stalled_ms\", \"store_unavailable_ms\",
    \"excused_losses\": {\"paused\", \"host\", \"store\"}, \"notes\",
+   \"witnesses\": {\"ttl_ms\", \"kept\", \"lost\", \"expired\"},
    \"checks\": [{\"id\", \"result\": \"ok\" | \"violated\" | \"not_promised\" | \"unknown\", \"violations\",
     \"examples\": [{\"message\", \"holds\": [{\"lock\", \"kind\", \"pid\", \"token\", \"requested_ms\",
      \"from_ms\", \"until_ms\", \"ending\"}]}]}]}";

@@ -23,6 +23,7 @@ fn verify_briefly(store: &[&str], seconds: &str) -> Value {
 
     println!("{}", err(&output));
     let report = assert_no_violation(code(&output), &out(&output));
+    assert!(report["witnesses"]["kept"].as_u64().unwrap() > 0);
     for lock in wait_for("the list of locks", || list(&dir, store)) {
         assert_eq!(lock["holders"], json!([]), "{lock}");
     }
@@ -70,7 +71,8 @@ fn lock_that_outlives_the_load_is_a_violation() {
     let store = ["--url", &dir.url()];
     let run = OpenRun::start(&store, &LIGHT_LOAD);
     let name = wait_for("a lock", || {
-        Some(list(&dir, &store)?.first()?["name"].as_str()?.to_owned())
+        let name = list(&dir, &store)?.first()?["name"].as_str()?.to_owned();
+        (!name.contains("witness")).then_some(name)
     });
     assert_eq!(code(&dir.output(&["acquire", &name, "--ttl", "10m"])), 0);
 
@@ -81,6 +83,18 @@ fn lock_that_outlives_the_load_is_a_violation() {
         stdout.contains(&format!("{name} is still taken")),
         "{stdout}"
     );
+}
+
+#[test]
+fn interrupted_run_leaves_no_witness() {
+    let dir = TestDir::new();
+    let has_witness = || out(&dir.output(&["list", "--json"])).contains("witness");
+    let run = OpenRun::start(&["--url", &dir.url()], &LIGHT_LOAD);
+    assert!(has_witness());
+
+    run.stop();
+
+    assert!(!has_witness());
 }
 
 #[test]
@@ -170,6 +184,100 @@ mod servers {
         assert!(stdout.lines().count() <= 32, "{stdout}");
     }
 
+    /// Kills Redis during a run, and starts it again after the leases of the load have expired.
+    fn restart_during_run(server: &mut RedisServer) -> OpenRun {
+        let options = [&["--json"], &LIGHT_LOAD[..]].concat();
+        let run = OpenRun::start(&["--url", &server.url()], &options);
+
+        server.kill();
+        sleep(OUTAGE);
+        server.restart();
+        run
+    }
+
+    fn assert_witness_was_lost(code: i32, stdout: &str) {
+        let report: Value = serde_json::from_str(stdout).unwrap();
+        assert_eq!(
+            (code, check_results(&report)[4]),
+            (1, "violated"),
+            "{report}"
+        );
+        assert!(
+            report["witnesses"]["lost"].as_u64().unwrap() > 0,
+            "{report}"
+        );
+    }
+
+    #[test]
+    fn data_lost_in_a_long_outage_is_a_violation() {
+        let mut server = RedisServer::start();
+
+        let (code, stdout) = restart_during_run(&mut server).stop();
+
+        assert_witness_was_lost(code, &stdout);
+    }
+
+    #[test]
+    fn restart_with_data_passes_and_its_outage_is_measured() {
+        let mut server =
+            RedisServer::start_with(&["--appendonly", "yes", "--appendfsync", "always"]);
+
+        let report = restart_during_run(&mut server).stop_without_violation();
+
+        assert!(report["store_unavailable_ms"].as_u64().unwrap() > 3_000);
+    }
+
+    /// A holder that renews after a third of its TTL never notices this fault.
+    #[test]
+    fn early_expiry_is_a_violation() {
+        const DROP_IN_LAST_THIRD: &str = "
+            for _, key in ipairs(redis.call('KEYS', '*leasehold-verify:*')) do
+                local left = redis.call('PTTL', key)
+                if left > 0 and left < 1300 then redis.call('DEL', key) end
+            end";
+        let server = RedisServer::start();
+        let options = [&["--json"], &LIGHT_LOAD[..]].concat();
+        let run = OpenRun::start(&["--url", &server.url()], &options);
+
+        // This spans three leases, since a stall can make a check come too late.
+        for _ in 0..120 {
+            server.query::<()>(&["EVAL", DROP_IN_LAST_THIRD, "0"]);
+            sleep(Duration::from_millis(100));
+        }
+
+        let (code, stdout) = run.stop();
+        assert_witness_was_lost(code, &stdout);
+    }
+
+    #[test]
+    fn only_an_evicting_server_causes_a_warning() {
+        for (policy, expected) in [("volatile-lru", true), ("noeviction", false)] {
+            let server =
+                RedisServer::start_with(&["--maxmemory", "64mb", "--maxmemory-policy", policy]);
+            let args = ["verify", "--seconds", "1", "--url", &server.url()];
+
+            let output = TestDir::new().output(&[&args[..], &LIGHT_LOAD].concat());
+
+            assert_eq!(err(&output).contains("evict"), expected, "{output:?}");
+        }
+    }
+
+    #[test]
+    fn run_stops_when_connections_run_out() {
+        let server = PostgresServer::start();
+        server.query("CREATE ROLE app LOGIN CONNECTION LIMIT 4");
+        server.query("CREATE DATABASE app OWNER app");
+        let url = format!("postgres://app@127.0.0.1:{}/app", server.port());
+        let dir = TestDir::new();
+        let command = dir.leasehold(&["verify", "--seconds", "3600", "--url", &url]);
+
+        let status = dir.start_command("verify", command).wait();
+
+        let stdout = dir.read("verify.out");
+        assert_eq!(status.code(), Some(2), "{stdout}");
+        assert!(stdout.contains("too many connections"), "{stdout}");
+    }
+
     #[test]
     fn outage_is_reported_apart_from_violations() {
         // A long hold that was renewed before the outage ends within its lease. The test cannot
@@ -225,7 +333,9 @@ mod servers {
     fn redlock_passes() {
         let (_servers, url) = start_redlock();
 
-        assert_passes(&url, OK_PER_LOCK);
+        let report = assert_passes(&format!("{url}?max_ttl=45s"), OK_PER_LOCK);
+
+        assert_eq!(report["witnesses"]["ttl_ms"], 45_000);
     }
 
     #[test]

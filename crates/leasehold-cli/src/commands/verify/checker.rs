@@ -68,7 +68,8 @@ pub struct Judgement {
 
 /// Checks every property that the store promises.
 pub fn judge(history: &RunHistory, promises: Promises) -> Judgement {
-    let disturbances = without_effects_of_pauses(&history.disturbances);
+    let mut disturbances = without_effects_of_pauses(&history.disturbances);
+    disturbances.extend(&history.witnesses.outages);
     let mut judgement = Judgement {
         host_stalled_ns: total_time(&disturbances, Cause::Host),
         store_unavailable_ns: total_time(&disturbances, Cause::Store),
@@ -91,6 +92,12 @@ pub fn judge(history: &RunHistory, promises: Promises) -> Judgement {
 
     for hold in &history.holds {
         judgement.check_ending(hold, &disturbances, promises);
+    }
+
+    // Nothing excuses these, since each had a second holder.
+    for witness in &history.witnesses.lost {
+        let message = "the store lost a witness lock or expired it early, and granted it again";
+        judgement.report(Property::NoLoss, message, &[witness]);
     }
 
     if let FinalState::Taken { name, holder } = &history.final_state {

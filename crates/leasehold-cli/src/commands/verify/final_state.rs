@@ -24,7 +24,7 @@ pub async fn check(plan: &Plan, client: &Client, count: u64) -> FinalState {
 }
 
 async fn check_lock(plan: &Plan, client: &Client, number: u64) -> Result<(), FinalState> {
-    let retry_until = os::now() + recovery_timeout(plan);
+    let retry_until = os::now() + plan.recovery_timeout();
     loop {
         match find_holder(plan, client, number).await {
             Ok(None) => return Ok(()),
@@ -52,16 +52,11 @@ async fn find_holder(plan: &Plan, client: &Client, number: u64) -> Result<Option
     // waits. So wait for the lock, and do so twice, since an outage may use up the first wait.
     let lock = plan.exclusive_lock(client, number)?;
     for _ in 0..2 {
-        if let Some(guard) = lock.acquire_timeout(recovery_timeout(plan)).await? {
+        if let Some(guard) = lock.acquire_timeout(plan.recovery_timeout()).await? {
             guard.release().await?;
             return Ok(None);
         }
     }
 
     Ok(Some(holder_text(&client.inspect(&name).await?)))
-}
-
-/// A killed holder's lease must expire, and then the queue entries of killed waiters.
-fn recovery_timeout(plan: &Plan) -> Duration {
-    plan.load.ttl * 2 + Duration::from_secs(5)
 }

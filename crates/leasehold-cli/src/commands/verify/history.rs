@@ -7,7 +7,20 @@ use serde::{Deserialize, Serialize};
 pub struct RunHistory {
     pub holds: Vec<Hold>,
     pub disturbances: Vec<Disturbance>,
+    pub witnesses: WitnessHistory,
     pub final_state: FinalState,
+}
+
+/// What became of the witnesses: locks with a fixed lease, which the store must keep.
+#[derive(Clone, Debug, Default)]
+pub struct WitnessHistory {
+    pub kept: u64,
+    /// Those whose lock the store granted again before their deadline.
+    pub lost: Vec<Hold>,
+    /// How many should have outlasted an outage, but expired before they could be checked.
+    pub expired: u64,
+    /// The periods in which their requests failed.
+    pub outages: Vec<Disturbance>,
 }
 
 /// One hold, as its holder saw it.
@@ -94,7 +107,7 @@ pub enum Cause {
     Pause,
     /// A timer of the process fired late.
     Host,
-    /// A request failed or was slow.
+    /// A request was slow, or one failed and none has succeeded since.
     Store,
 }
 

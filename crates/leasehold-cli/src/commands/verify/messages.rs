@@ -38,6 +38,8 @@ pub enum WorkerMessage {
     Attempted(AttemptCounts),
     /// An error that no outage explains.
     Failed(String),
+    /// The store has rejected a connection with this error, because it has too many.
+    OutOfConnections(String),
     /// All tasks have finished.
     Stopped,
 }

@@ -11,6 +11,7 @@ mod report;
 mod supervisor;
 mod tasks;
 mod text;
+mod witnesses;
 mod worker;
 
 use crate::args::Verify;
@@ -37,16 +38,18 @@ pub fn verify(args: Verify) -> Result<Code, Fault> {
 
     block_on(async {
         let signals = Signals::open().map_err(os_fault)?;
-        let (client, plan) = tokio::select! {
-            prepared = prepare(&args, &store) => prepared?,
+        let client = tokio::select! {
+            connected = store.connect(Some(LABEL)) => connected?,
             signal = signals.next_terminating() => return Err(interrupted(signal)),
         };
+        print_warnings(&args, &store, &client);
 
-        let is_quiet = args.store.quiet || args.json;
-        let run = supervisor::run(&plan, &client, &signals, is_quiet).await;
+        let result = run(&args, &store, &client, &signals).await;
+        // A failover may have led to a server with other settings.
+        print_warnings(&args, &store, &client);
         disconnect(client).await;
 
-        let report = Verification::new(&plan, &run?);
+        let report = result?;
         print_as(args.json, &report, &text::render(&report))?;
         Ok(report.verdict.exit_code())
     })
@@ -57,10 +60,28 @@ pub fn run_hidden(argv: &[OsString]) -> Option<ExitCode> {
     (argv.get(1)? == worker::SUBCOMMAND).then(|| worker::main(&argv[2..]))
 }
 
-/// Finds an unreachable store or a missing permission before any process starts.
-async fn prepare(args: &Verify, store: &Store) -> Result<(Client, Plan), Fault> {
-    let client = store.connect(Some(LABEL)).await?;
+async fn run(
+    args: &Verify,
+    store: &Store,
+    client: &Client,
+    signals: &Signals,
+) -> Result<Verification, Fault> {
+    // This also finds a missing permission before any process starts.
     let mut plan = Plan::new(args, store);
-    plan.adapt_to(&client).await?;
-    Ok((client, plan))
+    tokio::select! {
+        adapted = plan.adapt_to(client) => adapted?,
+        signal = signals.next_terminating() => return Err(interrupted(signal)),
+    }
+
+    let is_quiet = args.store.quiet || args.json;
+    let record = supervisor::run(&plan, client, signals, is_quiet).await?;
+    Ok(Verification::new(&plan, &record))
+}
+
+fn print_warnings(args: &Verify, store: &Store, client: &Client) {
+    if !args.store.quiet {
+        for warning in client.warnings() {
+            store.warn_once(&warning);
+        }
+    }
 }

@@ -9,7 +9,7 @@ use crate::os;
 use crate::store::Store;
 use crate::stress::{random_hex, random_number};
 use leasehold::url::Scheme;
-use leasehold::{Client, Error, Lock};
+use leasehold::{Client, Error, ErrorKind, Lock};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::time::Duration;
@@ -23,6 +23,15 @@ const ROUND_TRIPS_PER_TTL: u32 = 48;
 
 const MAX_TTL: Duration = Duration::from_secs(30);
 
+/// The number of the first witness lock, which no pool reaches.
+pub const FIRST_WITNESS: u64 = 1 << 32;
+
+/// Outlasts the failover of a managed service, and is the most that Redlock allows by default.
+const WITNESS_TTL: Duration = Duration::from_secs(300);
+
+/// No client can switch to the fallback while a witness is held. A switch takes this long anyway.
+const FALLBACK_WITNESS_TTL: Duration = Duration::from_secs(10);
+
 /// The settings of a run, which each worker receives.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Plan {
@@ -33,6 +42,8 @@ pub struct Plan {
     pub duration: Duration,
     /// False if the store has no semaphores or read-write locks.
     pub has_permits: bool,
+    /// The lease of the witnesses that should outlast an outage.
+    pub witness_ttl: Duration,
     pub load: Load,
 }
 
@@ -51,6 +62,8 @@ pub struct Load {
     pub new_names_per_second: u64,
     /// A run with fewer grants is inconclusive.
     pub min_grants: usize,
+    /// How many witnesses are held at once; at least four.
+    pub witnesses: u32,
 }
 
 const MIN_TASKS: u32 = 12;
@@ -64,6 +77,7 @@ const DEFAULT_LOAD: Load = Load {
     pool_size: 128,
     new_names_per_second: 64,
     min_grants: 100,
+    witnesses: 34,
 };
 
 const KUBERNETES_LOAD: Load = Load {
@@ -74,6 +88,7 @@ const KUBERNETES_LOAD: Load = Load {
     pool_size: MIN_POOL_SIZE,
     new_names_per_second: 1,
     min_grants: 20,
+    witnesses: 4,
 };
 
 /// Each name leaves an object, and each request is billed.
@@ -125,11 +140,15 @@ impl Plan {
             seed: args.seed.unwrap_or(random_number() >> 32),
             duration: Duration::from_secs(args.seconds.into()),
             has_permits: store.scheme() != Some(Scheme::Redlock),
+            witness_ttl: match store.fallback() {
+                Some(_) => FALLBACK_WITNESS_TTL,
+                None => WITNESS_TTL,
+            },
             load: Load::new(args, store),
         }
     }
 
-    /// Takes a few locks, and lengthens the TTL if the store is far away.
+    /// Takes a few locks, and adapts the TTLs to the store's distance and limits.
     ///
     /// # Errors
     /// The store grants no lock.
@@ -147,7 +166,38 @@ impl Plan {
 
         let seconds = (round_trip * ROUND_TRIPS_PER_TTL).as_secs() + 1;
         self.load.ttl = Duration::from_secs(seconds).clamp(self.load.ttl, MAX_TTL);
+
+        if self.store.scheme() == Some(Scheme::Redlock) {
+            self.limit_witness_ttl(client).await?;
+        }
         Ok(())
+    }
+
+    /// Shortens the lease to Redlock's `max_ttl`. The client rejects a longer one without a request.
+    async fn limit_witness_ttl(&mut self, client: &Client) -> Result<(), Error> {
+        loop {
+            let lock = client
+                .mutex(self.name(FIRST_WITNESS))?
+                .ttl(self.witness_ttl);
+            let may_shorten = self.witness_ttl > self.load.ttl;
+            match lock.acquire_timeout(MAX_TTL).await {
+                Err(error) if error.kind() == ErrorKind::Config && may_shorten => {
+                    self.witness_ttl -= Duration::from_secs(1);
+                }
+                result => return result.map(drop),
+            }
+        }
+    }
+
+    /// True if the store recovers by waiting until every lease has expired, so that no witness is
+    /// meant to survive: in Redlock's quarantine, and before a switch to the fallback.
+    pub fn waits_out_leases(&self) -> bool {
+        self.store.scheme() == Some(Scheme::Redlock) || self.store.fallback().is_some()
+    }
+
+    /// A killed holder's lease must expire, and then the queue entries of killed waiters.
+    pub fn recovery_timeout(&self) -> Duration {
+        self.load.ttl * 2 + Duration::from_secs(5)
     }
 
     /// Returns what `docs/reference/guarantees.md` promises for the store.
@@ -191,7 +241,10 @@ impl Plan {
 
     /// Returns the name of a lock.
     pub fn name(&self, number: u64) -> String {
-        format!("{}{number}", self.prefix)
+        match number.checked_sub(FIRST_WITNESS) {
+            Some(index) => format!("{}witness-{index}", self.prefix),
+            None => format!("{}{number}", self.prefix),
+        }
     }
 
     /// Returns the handle that takes all permits of a lock.

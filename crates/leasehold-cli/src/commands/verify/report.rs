@@ -47,8 +47,18 @@ pub struct Verification {
     pub host_stalled_ms: u64,
     pub store_unavailable_ms: u64,
     pub excused_losses: ExcusedLosses,
+    pub witnesses: WitnessCounts,
     pub notes: Vec<String>,
     pub checks: Vec<CheckView>,
+}
+
+/// What became of the witness locks.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct WitnessCounts {
+    pub ttl_ms: u64,
+    pub kept: u64,
+    pub lost: usize,
+    pub expired: u64,
 }
 
 /// What a run has shown.
@@ -142,6 +152,12 @@ impl Verification {
             host_stalled_ms: judgement.host_stalled_ns / 1_000_000,
             store_unavailable_ms: judgement.store_unavailable_ns / 1_000_000,
             excused_losses: judgement.excused_losses,
+            witnesses: WitnessCounts {
+                ttl_ms: millis(plan.witness_ttl),
+                kept: run.history.witnesses.kept,
+                lost: run.history.witnesses.lost.len(),
+                expired: run.history.witnesses.expired,
+            },
             notes: notes(plan, run, verdict),
             checks: checks.into(),
         }
@@ -166,11 +182,16 @@ impl CheckView {
 
         let is_across_locks = matches!(id, Property::UniqueTokens | Property::TokensAcrossLocks);
         let is_unfinished = matches!(run.history.final_state, FinalState::Unknown(_));
+        let is_unknown = match id {
+            Property::FreeAtEnd => is_unfinished,
+            Property::NoLoss => is_unfinished || lacks_witnesses(plan, run),
+            _ => false,
+        };
         let result = if !own.is_empty() {
             CheckResult::Violated
         } else if is_across_locks && !plan.promises().has_one_token_order {
             CheckResult::NotPromised
-        } else if id == Property::FreeAtEnd && is_unfinished {
+        } else if is_unknown {
             CheckResult::Unknown
         } else {
             CheckResult::Ok
@@ -211,11 +232,17 @@ impl HoldView {
 
 /// Returns why a run without a violation is not a pass.
 fn missing_evidence(plan: &Plan, run: &RunRecord) -> Option<String> {
+    if let Some(error) = &run.connection_error {
+        return Some(connection_limit_text(error));
+    }
     if let Some(error) = &run.error {
         return Some(format!("a worker failed: {error}"));
     }
     if let FinalState::Unknown(reason) = &run.history.final_state {
         return Some(format!("the final check did not finish: {reason}"));
+    }
+    if lacks_witnesses(plan, run) {
+        return Some(expired_witnesses_text(plan));
     }
 
     let grants = run.history.holds.len();
@@ -223,16 +250,35 @@ fn missing_evidence(plan: &Plan, run: &RunRecord) -> Option<String> {
     (grants < min_grants).then(|| format!("only {grants} grants, and a pass needs {min_grants}"))
 }
 
+fn lacks_witnesses(plan: &Plan, run: &RunRecord) -> bool {
+    run.history.witnesses.expired > 0 && !plan.waits_out_leases()
+}
+
+fn connection_limit_text(error: &str) -> String {
+    format!(
+        "stopped at a limit of the store; lower --processes, or allow more connections: {error}"
+    )
+}
+
+fn expired_witnesses_text(plan: &Plan) -> String {
+    let seconds = plan.witness_ttl.as_secs();
+    format!("an outage outlasted witness locks of {seconds} s, so lost data could go unnoticed")
+}
+
 fn notes(plan: &Plan, run: &RunRecord, verdict: Verdict) -> Vec<String> {
     let mut notes = Vec::new();
     if plan.store.scheme() == Some(Scheme::Objects) {
         let names = plan.load.pool_size;
+        let witnesses = plan.load.witnesses;
         notes.push(format!(
-            "object storage keeps an object for each name, so this run used only {names} names"
+            "object storage keeps an object for each name, so this run used only {names} names, and {witnesses} for witnesses"
         ));
     }
     if !plan.may_pause() {
         notes.push("no process was paused, since that could block the SQLite file".into());
+    }
+    if run.history.witnesses.expired > 0 && plan.waits_out_leases() {
+        notes.push(expired_witnesses_text(plan));
     }
 
     // Without a violation, the error is the reason for the verdict.
@@ -241,5 +287,49 @@ fn notes(plan: &Plan, run: &RunRecord, verdict: Verdict) -> Vec<String> {
     {
         notes.push(format!("a worker failed: {error}"));
     }
+    if let Some(error) = &run.connection_error
+        && verdict == Verdict::Violated
+    {
+        notes.push(connection_limit_text(error));
+    }
     notes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::{Cli, Command};
+    use crate::store::Store;
+    use clap::Parser;
+
+    fn judge_expired_witnesses(url: &str, expired: u64) -> Verification {
+        let cli = Cli::parse_from(["leasehold", "verify", "--url", url]);
+        let Command::Verify(args) = cli.command else {
+            unreachable!();
+        };
+        let mut plan = Plan::new(&args, &Store::choose(&args.store.to_options()).unwrap());
+        plan.load.min_grants = 0;
+
+        let mut run = RunRecord::default();
+        run.history.witnesses.expired = expired;
+        Verification::new(&plan, &run)
+    }
+
+    #[test]
+    fn outage_that_outlasts_a_witness_is_inconclusive() {
+        let control = judge_expired_witnesses("redis://a", 0);
+        let report = judge_expired_witnesses("redis://a", 1);
+
+        assert_eq!(control.verdict, Verdict::Passed);
+        assert_eq!(report.verdict, Verdict::Inconclusive);
+        assert!(report.inconclusive_because.unwrap().contains("witness"));
+    }
+
+    #[test]
+    fn quarantine_that_outlasts_a_witness_is_a_note() {
+        let report = judge_expired_witnesses("redlock://a,b,c", 1);
+
+        assert_eq!(report.verdict, Verdict::Passed);
+        assert!(report.notes[0].contains("witness"));
+    }
 }

@@ -10,6 +10,7 @@ use super::final_state;
 use super::history::{Cause, Disturbance, FinalState, Hold, RunHistory};
 use super::messages::{AttemptCounts, Stage, WorkerMessage, WorkerSetup};
 use super::plan::Plan;
+use super::witnesses::Witnesses;
 use super::worker::SUBCOMMAND;
 use crate::os;
 use crate::os::signals::Signals;
@@ -41,16 +42,38 @@ pub struct RunRecord {
     pub paused: u32,
     /// The first error that no outage explains.
     pub error: Option<String>,
+    /// The error that ended the run, because the store had no connection left.
+    pub connection_error: Option<String>,
 }
 
 /// Runs the load until its time is up or a signal arrives, and then checks that all locks are free.
 ///
 /// # Errors
-/// A worker cannot be started, or a signal arrives before the load starts.
+/// A witness is not granted, a worker cannot be started, or a signal arrives before the load.
 pub async fn run(
     plan: &Plan,
     client: &Client,
     signals: &Signals,
+    is_quiet: bool,
+) -> Result<RunRecord, Fault> {
+    let mut witnesses = tokio::select! {
+        started = Witnesses::start(plan, client) => started?,
+        signal = signals.next_terminating() => return Err(interrupted(signal)),
+    };
+
+    let result = run_workers(plan, client, signals, &mut witnesses, is_quiet).await;
+    let witness_history = witnesses.into_history().await;
+
+    let mut record = result?;
+    record.history.witnesses = witness_history;
+    Ok(record)
+}
+
+async fn run_workers(
+    plan: &Plan,
+    client: &Client,
+    signals: &Signals,
+    witnesses: &mut Witnesses,
     is_quiet: bool,
 ) -> Result<RunRecord, Fault> {
     let mut supervisor = Supervisor::new(plan);
@@ -70,12 +93,8 @@ pub async fn run(
 
     bar.set_message("waiting until every lock is free");
     supervisor.stop_load();
-    let final_check = async {
-        supervisor.wait_for_last_records().await;
-        final_state::check(plan, client, supervisor.record.names).await
-    };
     let final_state = tokio::select! {
-        state = final_check => state,
+        state = supervisor.check_final_state(client, witnesses) => state,
         signal = signals.next_terminating() => FinalState::Unknown(interrupted(signal).message),
     };
     bar.finish_and_clear();
@@ -134,11 +153,15 @@ impl Supervisor<'_> {
     async fn wait_for_connections(&mut self) {
         let is_pending = |worker: &WorkerState| !worker.is_connected && !worker.is_finished;
         let all_connected = async {
-            while self.record.error.is_none() && self.workers.iter().any(is_pending) {
+            while !self.has_error() && self.workers.iter().any(is_pending) {
                 self.receive().await;
             }
         };
         let _ = timeout(WORKER_TIMEOUT, all_connected).await;
+    }
+
+    fn has_error(&self) -> bool {
+        self.record.error.is_some() || self.record.connection_error.is_some()
     }
 
     async fn run_load(&mut self, bar: &ProgressBar) {
@@ -152,7 +175,7 @@ impl Supervisor<'_> {
         let mut ticks = interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
-        while self.elapsed() < self.plan.duration {
+        while self.elapsed() < self.plan.duration && self.record.connection_error.is_none() {
             tokio::select! {
                 () = self.receive() => {}
                 _ = ticks.tick() => {
@@ -176,6 +199,30 @@ impl Supervisor<'_> {
             if !self.workers[index].is_connected {
                 self.children.kill(index);
             }
+        }
+    }
+
+    async fn check_final_state(
+        &mut self,
+        client: &Client,
+        witnesses: &mut Witnesses,
+    ) -> FinalState {
+        witnesses.stop();
+        self.wait_for_last_records().await;
+
+        // The workers would keep their connections during the check, and the application out.
+        if let Some(error) = &self.record.connection_error {
+            return FinalState::Unknown(error.clone());
+        }
+
+        let state = final_state::check(self.plan, client, self.record.names).await;
+        if state != FinalState::Free {
+            return state;
+        }
+
+        match timeout(self.plan.recovery_timeout(), witnesses.wait()).await {
+            Ok(()) => FinalState::Free,
+            Err(_) => FinalState::Unknown("the requests for a witness lock kept failing".into()),
         }
     }
 
@@ -229,6 +276,9 @@ impl Supervisor<'_> {
             WorkerMessage::Disturbed(period) => self.record.history.disturbances.push(period),
             WorkerMessage::Attempted(counts) => self.record.attempts.add(counts),
             WorkerMessage::Failed(message) => self.record_error(message),
+            WorkerMessage::OutOfConnections(message) => {
+                self.record.connection_error.get_or_insert(message);
+            }
             WorkerMessage::Stopped => worker.is_finished = true,
         }
     }

@@ -26,6 +26,14 @@ const BURST_INTERVAL: Duration = Duration::from_millis(25);
 /// How often a holder looks at its guard.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
+/// How the errors of the SQL stores, Redis and PgBouncer name a limit on connections. Their kind is
+/// that of any outage.
+const CONNECTION_LIMIT_TEXTS: [&str; 3] = [
+    "too many connections",
+    "too many clients",
+    "max_client_conn",
+];
+
 /// Sends a worker's records to the supervisor.
 #[derive(Debug)]
 pub struct Reporter {
@@ -58,6 +66,20 @@ impl Reporter {
         }));
     }
 
+    /// Reports any error but an outage or a loss. A loss is expected too: a set fails with `Lost`
+    /// if its process is paused while it waits for another of its locks.
+    pub fn send_error(&self, error: &Error) {
+        let message = format!("{error:?}");
+        if CONNECTION_LIMIT_TEXTS
+            .iter()
+            .any(|text| message.contains(text))
+        {
+            self.send(&WorkerMessage::OutOfConnections(message));
+        } else if !matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Lost) {
+            self.send(&WorkerMessage::Failed(message));
+        }
+    }
+
     /// Reports the attempts that were counted since the last call.
     pub fn send_counts(&self) {
         self.send(&WorkerMessage::Attempted(self.counts.take()));
@@ -73,6 +95,8 @@ pub struct Tasks {
     started: Instant,
     /// When the rate allows the next attempt.
     next_turn: Cell<Instant>,
+    /// When the last probe failed, unless one has succeeded since.
+    last_failure: Cell<Option<Instant>>,
 }
 
 /// The result of an acquire without an error.
@@ -98,6 +122,7 @@ impl Tasks {
             stage,
             started,
             next_turn: Cell::new(started),
+            last_failure: Cell::new(None),
         }
     }
 
@@ -155,6 +180,11 @@ impl Tasks {
             self.reporter.send_disturbance(Cause::Store, requested);
         }
 
+        // The local queue can find a lock busy without asking the store.
+        if is_probe && !attempt.uses_local_queue {
+            self.track_outage(result.is_err());
+        }
+
         match result {
             Ok(Acquired::Guards(guards)) => {
                 let holds = guards.into_iter().map(|guard| {
@@ -170,11 +200,19 @@ impl Tasks {
             Ok(Acquired::Cancelled) => self.reporter.counts.borrow_mut().cancelled += 1,
             Err(error) => {
                 self.reporter.counts.borrow_mut().failed += 1;
-                self.report_if_unexpected(&error);
+                self.reporter.send_error(&error);
                 return false;
             }
         }
         true
+    }
+
+    /// An outage lasts until the next success, however fast its requests fail. It is reported in
+    /// pieces, since this process may be killed before it ends.
+    fn track_outage(&self, has_failed: bool) {
+        if let Some(previous) = self.last_failure.replace(has_failed.then(os::now)) {
+            self.reporter.send_disturbance(Cause::Store, previous);
+        }
     }
 
     async fn acquire(&self, attempt: &Attempt) -> Result<Acquired, Error> {
@@ -304,20 +342,11 @@ impl Tasks {
 
         let released = os::now();
         if let Err(error) = guard.release().await {
-            self.report_if_unexpected(&error);
+            self.reporter.send_error(&error);
             // The release of a lost lock gives up early, even on a healthy store.
             if hold.ending == HoldEnding::Released {
                 self.reporter.send_disturbance(Cause::Store, released);
             }
-        }
-    }
-
-    /// Reports any error but an outage or a loss. A loss is expected too: a set fails with `Lost`
-    /// if its process is paused while it waits for another of its locks.
-    fn report_if_unexpected(&self, error: &Error) {
-        if !matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Lost) {
-            let message = WorkerMessage::Failed(format!("{error:?}"));
-            self.reporter.send(&message);
         }
     }
 

@@ -62,6 +62,13 @@ fn summary_rows(report: &Verification) -> Vec<[String; 2]> {
             report.killed, report.paused, losses.paused
         ),
     );
+    add(
+        "witness",
+        format!(
+            "{} locks kept, {} lost",
+            report.witnesses.kept, report.witnesses.lost
+        ),
+    );
 
     if report.host_stalled_ms > 0 {
         let time = seconds(report.host_stalled_ms);

@@ -106,11 +106,12 @@ async fn connect(plan: &Plan, reporter: &Reporter) -> Option<Client> {
         match plan.store.connect(Some(LABEL)).await {
             Ok(client) => return Some(client),
             Err(error) if error.kind() == ErrorKind::Unavailable => {
+                reporter.send_error(&error);
                 reporter.send_disturbance(Cause::Store, started);
                 sleep(RECONNECT_DELAY).await;
             }
             Err(error) => {
-                reporter.send(&WorkerMessage::Failed(format!("{error:?}")));
+                reporter.send_error(&error);
                 return None;
             }
         }
