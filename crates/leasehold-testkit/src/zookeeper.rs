@@ -82,6 +82,13 @@ impl ZookeeperServer {
         self.wait_until_ready();
     }
 
+    /// Restarts the server without its data.
+    pub fn restart_empty(&mut self) {
+        self.process = None;
+        std::fs::remove_dir_all(self.folder.join("data/version-2")).unwrap();
+        self.restart();
+    }
+
     fn spawn(&mut self) {
         self.process = None;
         let settings = self.folder.join("settings").display().to_string();

@@ -60,7 +60,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         "libpq_tls" => &[&[Postgres, Openssl]],
         "mysql" | "mysql_triggers" | "mysql_versions" => &[&[Mariadb]],
         "galera" => &[&[Mariadb, Galera]],
-        "cross_process" | "nested" => &[&[Redis, Postgres]],
+        "cross_process" | "nested" | "shared_store" => &[&[Redis, Postgres]],
         "databases" => &[&SQL],
         "fence" | "lock_sets" => &[&SQL, &[Redis]],
         "group_commit" | "transactions" => &[&SQL, &[Pgbouncer]],
@@ -72,6 +72,7 @@ pub fn of_rust_group(name: &str) -> Needs {
 
         "etcd" => &[&[Etcd]],
         "zookeeper" => &[&[Zookeeper]],
+        "recovery" => &[&[Redis, Zookeeper]],
         "objects" => &[&[Minio]],
         "kubernetes" | "kubernetes_config" => &[&[Kubernetes]],
         "clouds" => &[&CLOUD_STORES, &[Faketime]],

@@ -20,6 +20,8 @@ const CERTIFICATES_SCRIPT: &str = "
         openssl req $key -subj /CN=$name -keyout $name.key -out $name.csr
         openssl x509 -req -days 2 -in $name.csr -CA ca.crt -CAkey ca.key -extfile ext -out $name.crt
     done
+    echo basicConstraints=CA:FALSE >ext
+    openssl x509 -req -days 2 -in localhost.csr -CA ca.crt -CAkey ca.key -extfile ext -out common_name.crt
     chmod 600 *.key
     if [ $(id -u) = 0 ]; then chown postgres localhost.key; fi";
 
@@ -234,6 +236,27 @@ fn certificate_for_another_server_does_not_break_prefer() {
 }
 
 #[test]
+fn common_name_counts_only_under_the_users_own_ca() {
+    let env = TestEnv::start("common_name.crt", &["ssl=on"]);
+
+    for (environment, is_accepted) in [
+        ("SSL_CERT_FILE=ca.crt", false),
+        ("SSL_CERT_FILE=ca.crt root.crt<other.crt", false),
+        ("SSL_CERT_FILE=ca.crt root.crt<ca.crt", true),
+        ("SSL_CERT_FILE=other.crt root.crt<ca.crt", true),
+    ] {
+        let output = env.leasehold(VERIFY_FULL, environment, &["list"]);
+
+        assert_eq!(
+            output.status.success(),
+            is_accepted,
+            "{environment}: {output:?}"
+        );
+        assert_eq!(err(&output).contains("for another host"), !is_accepted);
+    }
+}
+
+#[test]
 fn messages_name_the_cause() {
     let env = TestEnv::with_tls(&[]);
     let wrong_password = "host=localhost port=PORT dbname=postgres user=by_password password=x";
@@ -276,14 +299,14 @@ struct TestEnv {
 
 impl TestEnv {
     fn with_tls(settings: &[&str]) -> TestEnv {
-        TestEnv::start(&[&["ssl=on"], settings].concat())
+        TestEnv::start("localhost.crt", &[&["ssl=on"], settings].concat())
     }
 
     fn without_tls() -> TestEnv {
-        TestEnv::start(&["ssl=off"])
+        TestEnv::start("localhost.crt", &["ssl=off"])
     }
 
-    fn start(settings: &[&str]) -> TestEnv {
+    fn start(certificate: &str, settings: &[&str]) -> TestEnv {
         Tool::Openssl.require();
         let certificates = TempFolder::new();
         let mut script = Command::new("sh");
@@ -296,7 +319,7 @@ impl TestEnv {
 
         let files = [
             ("key", "localhost.key"),
-            ("cert", "localhost.crt"),
+            ("cert", certificate),
             ("ca", "ca.crt"),
         ]
         .map(|(kind, file)| format!("ssl_{kind}_file={}", certificates.join(file).display()));

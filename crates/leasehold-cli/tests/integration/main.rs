@@ -48,6 +48,8 @@ mod portable;
 #[cfg(feature = "_servers")]
 mod read_only;
 #[cfg(feature = "_servers")]
+mod recovery;
+#[cfg(feature = "_servers")]
 mod redlock;
 #[cfg(feature = "_servers")]
 mod rivals;

@@ -150,7 +150,12 @@ impl Target {
     pub(super) async fn connect(&self, options: OptsBuilder) -> Result<Conn, mysql_async::Error> {
         match Conn::new(options.clone()).await {
             Err(error) if self.prefers_tls && super::errors::is_tls_unavailable(&error) => {
-                Conn::new(options.ssl_opts(None)).await
+                match Conn::new(options.ssl_opts(None)).await {
+                    // A server that requires TLS may accept it at the next attempt.
+                    #[cfg(feature = "tls")]
+                    Err(_) if crate::net::tls::is_internal_error(&error) => Err(error),
+                    connected => connected,
+                }
             }
             connected => connected,
         }
@@ -158,23 +163,19 @@ impl Target {
 
     /// The SQL that an administrator runs so that `user` (`NAME@HOST`) can use locks.
     pub(super) fn setup_sql(&self, user: &str, read_only: bool) -> String {
-        let database = self.database();
+        let database = self.database().replace('`', "``");
         let privileges = if read_only {
             "SELECT"
         } else {
             "SELECT, INSERT, UPDATE, DELETE"
         };
-        let is_bare = database
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || c == '_');
-        let quote = if is_bare { "" } else { "`" };
         let (name, host) = user.rsplit_once('@').unwrap_or((user, "%"));
+        // The server treats a backslash as an escape character.
+        let [name, host] = [name, host].map(|text| text.replace('\\', "\\\\").replace('\'', "''"));
 
         format!(
-            "USE {quote}{database}{quote}; {} GRANT {privileges} ON leasehold_lock TO '{}'@'{host}';",
+            "USE `{database}`; {} GRANT {privileges} ON leasehold_lock TO '{name}'@'{host}';",
             one_line(SCHEMA),
-            // The server treats a backslash as an escape character.
-            name.replace('\\', "\\\\").replace('\'', "''"),
         )
     }
 }

@@ -23,7 +23,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
@@ -32,6 +32,16 @@ const MAX_CLOCK_AGE: Duration = Duration::from_secs(10);
 
 /// The maximum number of passwords that one session logs in with.
 const MAX_LOGINS: usize = 8;
+
+/// How long a server that has rejected a session may take to report its status.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+
+const MAX_STATUS_SIZE: u64 = 4096;
+
+/// A connection with or without TLS.
+trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Socket for S {}
 
 /// A session, and the state that its requests need.
 pub(super) struct Connection {
@@ -180,7 +190,7 @@ impl ZookeeperOpener {
         })
     }
 
-    async fn open_host(&self, host: &str) -> Result<(Connection, IoTask), Error> {
+    async fn connect(&self, host: &str) -> Result<Box<dyn Socket>, Error> {
         let dial_error = |error: io::Error| dial::connect_error(host, error);
         let stream = self.dial(host).await.map_err(dial_error)?;
 
@@ -200,10 +210,10 @@ impl ZookeeperOpener {
                 .connect(name, stream)
                 .await
                 .map_err(handshake_error)?;
-            return self.open_session(stream, host).await;
+            return Ok(Box::new(stream));
         }
 
-        self.open_session(stream, host).await
+        Ok(Box::new(stream))
     }
 
     /// Connects to the first of a host's addresses that responds. Each attempt starts with a
@@ -219,10 +229,8 @@ impl ZookeeperOpener {
         connected.unwrap_or_else(|| Err(io::ErrorKind::NotFound.into()))
     }
 
-    async fn open_session<S>(&self, stream: S, host: &str) -> Result<(Connection, IoTask), Error>
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
+    async fn open_host(&self, host: &str) -> Result<(Connection, IoTask), Error> {
+        let stream = self.connect(host).await?;
         let changed = Arc::new(Notify::new());
         let opened = Session::open(
             stream,
@@ -231,10 +239,10 @@ impl ZookeeperOpener {
             self.runtime.clone(),
         )
         .await;
-        let (session, io_task) = opened.map_err(|error| {
-            let message = "refuses a session: it may be starting, or this host may have reached maxClientCnxns (60 connections by default)";
-            Error::unavailable(format!("{host} {message}")).caused_by(error)
-        })?;
+        let (session, io_task) = match opened {
+            Ok(opened) => opened,
+            Err(error) => return Err(self.explain_rejection(host).await.caused_by(error)),
+        };
 
         let mut io_task = Box::pin(io_task);
         let prepared = drive(self.prepare(session.clone()), &mut io_task).await;
@@ -251,6 +259,42 @@ impl ZookeeperOpener {
         };
 
         Ok((connection, Box::pin(work)))
+    }
+
+    /// Finds out why a server closed the connection instead of opening a session. The error is
+    /// temporary, since a server that lacks transactions may just lag behind its leader.
+    async fn explain_rejection(&self, host: &str) -> Error {
+        let message = format!(
+            "{host} refuses a session: it may be starting, or this host may have reached maxClientCnxns (60 connections by default)"
+        );
+        let seen = self.last_zxid.load(Ordering::Relaxed);
+        if seen == 0 {
+            return Error::unavailable(message);
+        }
+
+        let remedy = "if ZooKeeper was replaced or has lost its data, restart this process and reset your fences, since tokens start again";
+        let newest = Runtime::timeout(STATUS_TIMEOUT, self.newest_zxid(host)).await;
+        Error::unavailable(match newest.flatten() {
+            Some(newest) if newest < seen => format!(
+                "{host} has older data than this client has seen (transaction {newest:#x}, not {seen:#x}): {remedy}"
+            ),
+            Some(_) => message,
+            None => format!("{message}; {remedy}"),
+        })
+    }
+
+    /// Reads a server's newest transaction with `srvr`, the one command that is enabled by default.
+    async fn newest_zxid(&self, host: &str) -> Option<i64> {
+        let mut stream = self.connect(host).await.ok()?;
+        stream.write_all(b"srvr").await.ok()?;
+
+        let mut lines = BufReader::new(stream.take(MAX_STATUS_SIZE)).lines();
+        loop {
+            let line = lines.next_line().await.ok()??;
+            if let Some(digits) = line.strip_prefix("Zxid: 0x") {
+                return i64::from_str_radix(digits, 16).ok();
+            }
+        }
     }
 
     /// Logs in and creates the inbox. That write also makes the server catch up with the leader, so

@@ -235,7 +235,17 @@ impl Remedies {
     };
 }
 
-/// Returns the error for a TLS failure that a retry cannot fix, with its remedy.
+/// True if the server reported a failure of its own, as a proxy does that has no certificate yet.
+pub(crate) fn is_internal_error(error: &(dyn StdError + 'static)) -> bool {
+    matches!(
+        rustls_cause(error),
+        Some(rustls::Error::AlertReceived(
+            AlertDescription::InternalError
+        ))
+    )
+}
+
+/// Returns the error for a TLS failure, with its remedy. Only a server's internal error is retried.
 pub(crate) fn rejection_error(
     remedies: &Remedies,
     address: &str,
@@ -250,6 +260,11 @@ pub(crate) fn rejection_error(
         host,
         client,
     } = remedies;
+
+    if is_internal_error(cause) {
+        let message = format!("no TLS with {address}: it reports an internal error");
+        return Error::unavailable(message).caused_by(dial::root_cause(cause));
+    }
 
     let reason = match rustls_cause(cause) {
         Some(rustls::Error::InvalidCertificate(invalid)) => match invalid {

@@ -15,13 +15,16 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
 
 /// Verifies with WebPKI first. Also accepts a certificate that is itself in the CA file, a version
-/// 1 certificate signed by one of the file's CAs, and a host name that is only in the subject.
+/// 1 certificate signed by one of the file's CAs, and, only under that file, a host name that is
+/// only in the subject.
 #[derive(Debug)]
 pub(super) struct CertificateVerifier {
     /// The certificates of the CA file. Empty if only the system's roots are used.
     trusted: Vec<CertificateDer<'static>>,
     /// The trusted certificates that may sign others.
     authorities: RootCertStore,
+    /// Those of the `authorities` that are from the CA file.
+    own_authorities: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
     verify: Verify,
     /// The name that the certificate must have, if it is not the host's.
@@ -33,6 +36,7 @@ impl CertificateVerifier {
         let algorithms = default_provider().signature_verification_algorithms;
         CertificateVerifier {
             trusted: Vec::new(),
+            own_authorities: RootCertStore::empty(),
             authorities,
             algorithms,
             verify,
@@ -70,6 +74,7 @@ impl CertificateVerifier {
 
         Ok(CertificateVerifier {
             trusted,
+            own_authorities: authorities.clone(),
             ..CertificateVerifier::new(authorities, verify)
         })
     }
@@ -81,6 +86,31 @@ impl CertificateVerifier {
     ) -> CertificateVerifier {
         self.authorities.add_parsable_certificates(roots);
         self
+    }
+
+    /// Verifies that one of `roots`, or the CA file, vouches for a certificate.
+    fn verify_chain(
+        &self,
+        roots: &RootCertStore,
+        cert: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        let verified = ParsedCertificate::try_from(cert).and_then(|parsed| {
+            let algorithms = self.algorithms.all;
+            verify_server_cert_signed_by_trust_anchor(
+                &parsed,
+                roots,
+                intermediates,
+                now,
+                algorithms,
+            )
+        });
+
+        if verified.is_err() && self.is_trusted_anyway(cert, intermediates, now) {
+            return Ok(());
+        }
+        verified
     }
 
     /// True if a certificate that WebPKI rejects is in the CA file, or is a trusted version 1 one.
@@ -172,26 +202,16 @@ impl ServerCertVerifier for CertificateVerifier {
             return Ok(ServerCertVerified::assertion());
         }
 
-        let verified = ParsedCertificate::try_from(cert).and_then(|parsed| {
-            let roots = &self.authorities;
-            let algorithms = self.algorithms.all;
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                roots,
-                intermediates,
-                now,
-                algorithms,
-            )
-        });
-        if let Err(error) = verified
-            && !self.is_trusted_anyway(cert, intermediates, now)
-        {
-            return Err(error);
+        let is_own = self
+            .verify_chain(&self.own_authorities, cert, intermediates, now)
+            .is_ok();
+        if !is_own {
+            self.verify_chain(&self.authorities, cert, intermediates, now)?;
         }
 
         let host = self.name.as_ref().unwrap_or(host);
-        if self.verify == Verify::All && self.trusted.is_empty() {
-            // Without a CA file, only subject alternative names count. `matches_host` alone would
+        if self.verify == Verify::All && !is_own {
+            // Under a system root, only subject alternative names count. `matches_host` alone would
             // also accept the subject's common name.
             verify_server_name(&ParsedCertificate::try_from(cert)?, host)?;
         }

@@ -9,6 +9,8 @@ use crate::error::{Error, ErrorKind};
 use crate::finding::Finding;
 use crate::runtime::Runtime;
 use futures_util::future::join_all;
+use leasehold_wire::quorum::{MemberState, Membership};
+use std::time::Duration;
 
 /// Single-server checks that do not apply to a quorum. Persistence and replication do not matter,
 /// since a server that lost its data, or was replaced by a replica, does not vote until all old
@@ -93,18 +95,62 @@ async fn check_votes(config: Config, runtime: &Runtime) -> Vec<Finding> {
     .await;
     membership::refresh(&quorum, membership::REPLY_TIMEOUT).await;
 
-    let errors: Vec<Option<Error>> = quorum
+    let statuses = membership::read_all(&quorum, membership::REPLY_TIMEOUT).await;
+    let clocks = statuses
+        .iter()
+        .flatten()
+        .flatten()
+        .map(|status| status.time_us);
+    let now = Duration::from_micros(clocks.max().unwrap_or(0));
+
+    let votes: Vec<_> = quorum
         .members
         .iter()
-        .map(|member| member.voter(false).err())
+        .map(|member| member.voter(false))
         .collect();
     quorum.close();
 
-    let has_majority = errors.iter().flatten().count() <= (errors.len() - 1) / 2;
-    let members = quorum.members.iter().zip(&errors);
-    members
-        .map(|(member, error)| to_finding(&member.addr, error.as_ref(), has_majority))
-        .collect()
+    let has_majority = votes.iter().flatten().count() >= quorum.majority();
+    let mut findings = Vec::new();
+    for (member, vote) in quorum.members.iter().zip(&votes) {
+        if let Ok((_, record)) = vote
+            && let Some(left) = catch_up_left(record, now)
+        {
+            findings.push(catching_up_finding(&member.addr, left));
+        } else {
+            findings.push(to_finding(&member.addr, vote.as_ref().err(), has_majority));
+        }
+    }
+    findings
+}
+
+/// Returns how much longer a server that has left its quarantine may lack some held locks. A hold
+/// regains its vote only with a renewal, and each lease is renewed or expires within `max_ttl`.
+fn catch_up_left(record: &Membership, now: Duration) -> Option<Duration> {
+    // The floor is the fastest clock at the end of the quarantine, or 0 if there was none.
+    let MemberState::Votes(floor @ 1..) = record.state else {
+        return None;
+    };
+    let rejoined_at = Duration::from_micros(floor);
+
+    // After a clock was set back, the floor may be years ahead, and tells nothing.
+    if rejoined_at > now + record.max_ttl {
+        return None;
+    }
+    (rejoined_at + record.max_ttl).checked_sub(now)
+}
+
+fn catching_up_finding(addr: &str, left: Duration) -> Finding {
+    let observed = format!(
+        "it may lack some held locks for another {}s, until they are renewed",
+        left.as_secs() + 1
+    );
+    Finding::warning(
+        "redlock.vote",
+        format!("{addr} is still catching up"),
+        observed,
+    )
+    .means("locks work, but restarting another server now may lose them")
 }
 
 fn to_finding(addr: &str, error: Option<&Error>, has_majority: bool) -> Finding {

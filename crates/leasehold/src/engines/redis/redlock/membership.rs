@@ -354,7 +354,10 @@ async fn write(
 }
 
 /// Reads each server's status; `None` for those that did not reply in time.
-async fn read_all(quorum: &Arc<Quorum>, grace: Duration) -> Vec<Option<Result<Status, Error>>> {
+pub(super) async fn read_all(
+    quorum: &Arc<Quorum>,
+    grace: Duration,
+) -> Vec<Option<Result<Status, Error>>> {
     let runtime = &quorum.runtime;
     let count = quorum.members.len();
     let mut deadline = runtime.now() + REPLY_TIMEOUT;
