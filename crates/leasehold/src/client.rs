@@ -261,6 +261,21 @@ impl Client {
         })
     }
 
+    /// Describes where the locks are: the server, and the database, schema, prefix or namespace.
+    ///
+    /// # Errors
+    /// Same as [`Client::list`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it only reads.
+    #[doc(hidden)]
+    pub async fn location(&self) -> Result<String, Error> {
+        let driver = self.session.driver();
+        driver
+            .call(CALL_TIMEOUT, |deadline| driver.engine().location(deadline))
+            .await
+    }
+
     /// Returns how many locks the latest list or snapshot has read so far, and the total. Both are
     /// zero on stores that list in one step, and with Redlock.
     #[doc(hidden)]

@@ -20,7 +20,7 @@ pub struct Doctor {
 const DOCTOR_HELP: &str = "\
 Finds settings of a store and of this host that endanger locks, and takes a throw-away mutex and \
 semaphore through their whole life. If all is well, it prints one \
-line. Each finding shows the observation, its effect on locks and waiters (docs/reference/guarantees.md), and \
+line, which says where the locks are. Each finding shows the observation, its effect on locks and waiters (docs/reference/guarantees.md), and \
 the remedy: commands that an administrator of the store can paste into a shell.
 
 What it does to the store: it reads; it writes only under names that begin with leasehold-doctor: \

@@ -325,7 +325,7 @@ Examples:
   leasehold list 'order:*'
   leasehold list --json | jq -r '.[] | select(.waiters | length > 3) | .name'
 
-JSON: an array of what `inspect --json` prints";
+JSON: an array of what `inspect --json` prints, without \"location\"";
 
 /// `leasehold inspect`
 #[derive(Clone, Debug, Args)]
@@ -341,7 +341,7 @@ pub struct Inspect {
 }
 
 const INSPECT_HELP: &str = "\
-JSON: {\"name\", \"holders\": [PARTY], \"waiters\": [PARTY]}, waiters in queue order, where PARTY is
+JSON: {\"name\", \"holders\": [PARTY], \"waiters\": [PARTY], \"location\"}, waiters in queue order, where PARTY is
   {\"claim\", \"foreign\", \"token\", \"since_ms\", \"lease_left_ms\", \"state\",
    \"host\", \"pid\", \"program\", \"label\", \"permits\"}
 with null for what the store does not know; \"lease_left_ms\" is null for a lease that never expires. \

@@ -2,6 +2,7 @@
 
 use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
+use crate::output::stderr::printable;
 use crate::store::Store;
 use leasehold::diagnose::{Finding, Severity, text};
 use serde::Serialize;
@@ -88,7 +89,7 @@ impl Report {
 
         let mut text = String::new();
         if detail != Detail::Quiet || !shown.is_empty() {
-            let _ = writeln!(text, "{}", self.summary(detail));
+            let _ = writeln!(text, "{}{}", self.summary(detail), self.location_suffix());
         }
         for check in &shown {
             text += &format_finding(check);
@@ -126,6 +127,17 @@ impl Report {
         ];
         let parts: Vec<String> = parts.into_iter().flatten().collect();
         format!("{}: {} · {checks} checks", self.store, parts.join(", "))
+    }
+
+    fn location_suffix(&self) -> String {
+        match self
+            .checks
+            .iter()
+            .find(|check| check.id == "store.location")
+        {
+            Some(check) => format!(" · locks are in {}", printable(&check.seen)),
+            None => String::new(),
+        }
     }
 
     /// Returns the notes that apply to all proposed commands.

@@ -6,11 +6,14 @@ use crate::checkup::run_checks;
 use crate::output::exit::Code;
 use crate::output::fault::Fault;
 use crate::output::stdout::{print_as, print_json};
-use crate::store::Store;
+use crate::store::{Store, warn_of_ignored_agent};
 
 /// Runs the checks, and prints the findings.
 pub fn doctor(args: Doctor) -> Result<Code, Fault> {
-    let store = Store::choose_any(&args.store.to_options())?;
+    let options = args.store.to_options();
+    let store = Store::choose_any(&options)?;
+    warn_of_ignored_agent(&options);
+
     let report = match run_checks(&store, false) {
         Ok(checks) => Report::new(&store, checks),
         // With `--json`, print a report even on failure. The error still goes to stderr.

@@ -3,24 +3,48 @@
 use crate::args::Inspect;
 use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
-use crate::output::stderr::print_message;
+use crate::output::stderr::{print_message, printable};
 use crate::output::stdout::print_as;
 use crate::output::view::{self, LockView};
 use crate::store::client::{choose_store, request_once};
 use leasehold::diagnose::text::quoted;
+use leasehold::url::Scheme;
+use serde::Serialize;
+
+/// The stable format of `--json`.
+#[derive(Serialize)]
+struct LocatedLock {
+    #[serde(flatten)]
+    lock: LockView,
+    location: Option<String>,
+}
 
 /// Prints one lock.
 pub fn inspect(args: Inspect) -> Result<Code, Fault> {
     let store = choose_store(&args.store.to_options())?;
-    let lock = request_once(store.connect_read_only(), async |client| {
-        client.inspect(&args.name).await
+    let (lock, location) = request_once(store.connect_read_only(), async |client| {
+        if !args.store.quiet {
+            for warning in client.warnings() {
+                store.warn_once(&warning);
+            }
+        }
+
+        let lock = client.inspect(&args.name).await?;
+        Ok((lock, client.location().await.ok()))
     })?;
 
-    print_as(
-        args.json,
-        &LockView::from(&lock),
-        &view::inspect_table(&lock),
-    )?;
+    // Scripts parse stdout. A lock file was already named, by its URL or by `choose_store`.
+    let is_file = store.scheme() == Some(Scheme::Sqlite);
+    let shows_location = !args.json && !args.store.quiet && !is_file;
+    if shows_location && let Some(location) = &location {
+        print_message(format_args!("locks are in {}", printable(location)));
+    }
+
+    let json = LocatedLock {
+        lock: LockView::from(&lock),
+        location,
+    };
+    print_as(args.json, &json, &view::inspect_table(&lock))?;
 
     let is_free = lock.holders.is_empty() && lock.waiters.is_empty();
     if is_free && !args.store.quiet && args.name.contains(['*', '?']) {

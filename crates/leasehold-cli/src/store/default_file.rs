@@ -10,14 +10,11 @@ use std::time::Duration;
 /// Warns if a quiet command with `--min-hold` names no store. That is usually a cron job for several
 /// hosts whose environment lacks the URL. Without `--quiet`, every command names the default file.
 pub fn warn_of_local_cooldown(options: &StoreOptions, min_hold: Option<Duration>) {
-    let names_store = options.url.is_some()
-        || options.url_file.is_some()
-        || std::env::var_os("LEASEHOLD_URL").is_some();
     let has_cooldown = min_hold.is_some_and(|time| !time.is_zero());
 
     if options.quiet
         && has_cooldown
-        && !names_store
+        && !names_store(options)
         && let Ok(path) = default_path()
     {
         print_message(format_args!(
@@ -25,6 +22,23 @@ pub fn warn_of_local_cooldown(options: &StoreOptions, min_hold: Option<Duration>
             path.display()
         ));
     }
+}
+
+/// Warns if a command uses the default file, while this host's programs lock through a shared agent.
+/// It does so even with `--quiet`, which is how a cron job runs.
+pub fn warn_of_ignored_agent(options: &StoreOptions) {
+    let has_agent = std::env::var_os("LEASEHOLD_AGENT").is_some_and(|path| !path.is_empty());
+    if has_agent && !names_store(options) {
+        print_message(
+            "warning: LEASEHOLD_AGENT is set, but this command uses its local file, not the agent's store: set LEASEHOLD_URL to that store, or confirm the file with --url sqlite:",
+        );
+    }
+}
+
+fn names_store(options: &StoreOptions) -> bool {
+    options.url.is_some()
+        || options.url_file.is_some()
+        || std::env::var_os("LEASEHOLD_URL").is_some()
 }
 
 /// Returns a warning if `XDG_STATE_HOME` selects the default file, and the one that processes

@@ -11,7 +11,7 @@ pub mod revoke;
 pub mod unreached;
 mod url_file;
 
-pub use default_file::warn_of_local_cooldown;
+pub use default_file::{warn_of_ignored_agent, warn_of_local_cooldown};
 pub use fingerprint::stable_hash;
 
 use crate::args::options::StoreOptions;
@@ -61,6 +61,7 @@ impl Store {
             return Err(Fault::usage(reason));
         }
 
+        warn_of_ignored_agent(options);
         if !options.quiet {
             store
                 .warnings

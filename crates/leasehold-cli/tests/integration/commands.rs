@@ -146,8 +146,8 @@ fn json_output_has_stable_shape() {
 
     let inspected = out(&dir.output(&["inspect", "a", "--json"]));
     assert_eq!(
-        shape(&inspected, &VOLATILE),
-        json!({"name": "a", "permits": null, "holders": [], "waiters": []})
+        shape(&inspected, &["location"]),
+        json!({"name": "a", "location": "TEXT", "permits": null, "holders": [], "waiters": []})
     );
 }
 

@@ -56,6 +56,8 @@ mod rivals;
 mod run;
 mod serve;
 mod service_manager;
+#[cfg(feature = "_servers")]
+mod shared_store;
 mod shell_setups;
 mod shell_warnings;
 mod signals;

@@ -63,6 +63,7 @@ fn check_read_only<T: PartialEq + Debug>(
     wait_for("the waiter", || {
         let lock: serde_json::Value =
             serde_json::from_str(&stdout_of(reader, &["inspect", "a", "--json"])).unwrap();
+        assert!(lock["location"].is_string(), "{lock}");
         (lock["waiters"].as_array()?.len() == 1).then_some(())
     });
 }

@@ -16,7 +16,7 @@ use leasehold_testkit::redis::RedisServer;
 use leasehold_testkit::sentinel::Deployment;
 use leasehold_testkit::zookeeper::ZookeeperServer;
 use rustix::process::Signal;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::process::Output;
 use std::time::{Duration, Instant};
 
@@ -44,7 +44,8 @@ impl Cli<'_> {
     }
 }
 
-fn check_commands(url: &str) {
+/// `location` is a part of what `doctor` and `inspect` say about where the locks are.
+fn check_commands(url: &str, location: &str) {
     let dir = TestDir::new();
     let cli = Cli { dir: &dir, url };
     let print_token = [
@@ -125,6 +126,10 @@ fn check_commands(url: &str) {
         text.contains("latency") || url.starts_with("sqlite:"),
         "{text}"
     );
+    let lock: Value = serde_json::from_str(&cli.run(&["inspect", "a", "--json"]).1).unwrap();
+    let shown = lock["location"].as_str().unwrap();
+    assert!(shown.contains(location), "{shown}");
+    assert!(text.lines().next().unwrap().ends_with(shown), "{text}");
     check_detach_and_resume(&dir, url);
     check_one_worker_per_ticket(&dir, url);
 }
@@ -241,14 +246,14 @@ fn check_wait_timeout(url: &str, signal: impl Fn(Signal)) {
 
 #[test]
 fn commands_work_on_sqlite() {
-    check_commands(&TestDir::new().url());
+    check_commands(&TestDir::new().url(), "/locks.db on ");
 }
 
 #[test]
 fn commands_work_on_redis() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
-    check_commands(&server.url());
+    check_commands(&server.url(), "), database 0, prefix \"leasehold:\"");
     check_wait_timeout(&server.url(), |signal| server.signal(signal));
 }
 
@@ -355,7 +360,10 @@ fn commands_work_on_postgres() {
     server.query("CREATE ROLE app LOGIN");
     let as_app = server.url().replace("postgres@", "app@");
     check_setup_hint(&as_app, |sql| drop(server.query(sql)));
-    check_commands(&server.url());
+    check_commands(
+        &server.url(),
+        "), database \"postgres\", schema \"leasehold\"",
+    );
     assert_no_doctor_lock(&server.query("SELECT name FROM leasehold.lock").join(" "));
     check_pgsslmode_hint(&server.url());
     check_more_locks_than_connections(&server.url());
@@ -366,7 +374,7 @@ fn commands_work_on_postgres() {
 #[test]
 fn commands_work_on_etcd() {
     let server = EtcdServer::start();
-    check_commands(&server.url());
+    check_commands(&server.url(), "), prefix \"leasehold/\"");
     let keys = server
         .ctl(&["get", "--prefix", "--keys-only", "leasehold/"])
         .join(" ");
@@ -377,7 +385,7 @@ fn commands_work_on_etcd() {
 #[test]
 fn commands_work_on_zookeeper() {
     let server = ZookeeperServer::start();
-    check_commands(&server.url());
+    check_commands(&server.url(), ", znode \"/leasehold\"");
     assert_no_doctor_lock(&server.children("/leasehold"));
     check_wait_timeout(&server.url(), |signal| server.signal(signal));
 }
@@ -386,7 +394,7 @@ fn commands_work_on_zookeeper() {
 #[test]
 fn commands_work_on_objects() {
     let server = MinioServer::start();
-    check_commands(&server.url());
+    check_commands(&server.url(), "S3 at http");
     assert_no_doctor_lock(&server.get(""));
     check_wait_timeout(&server.url(), |signal| server.signal(signal));
 }
@@ -395,7 +403,7 @@ fn commands_work_on_objects() {
 #[test]
 fn commands_work_on_kubernetes() {
     let server = KubeServer::start();
-    check_commands(&server.url());
+    check_commands(&server.url(), ", namespace \"default\"");
     let leases = server.leases("default", "GET", "", "");
     assert!(!leases.contains("doctor"), "{leases}");
     check_wait_timeout(&server.url(), |signal| server.signal(signal));
@@ -407,7 +415,13 @@ fn commands_work_on_mysql() {
     server.query("CREATE DATABASE app; CREATE USER app; GRANT SELECT ON app.* TO app");
     let as_app = server.url("app").replace("root@", "app@");
     check_setup_hint(&as_app, |sql| drop(server.query(sql)));
-    check_commands(&server.url("app"));
+    server.query("CREATE DATABASE `lock`; GRANT SELECT ON `lock`.* TO app");
+    let reserved_word = server.url("lock").replace("root@", "app@");
+    check_setup_hint(&reserved_word, |sql| {
+        // The shell interprets `USE` itself. In a comment, it reaches the server, as from a driver.
+        server.query(&format!("/*! {}", sql.replacen(';', " */;", 1)));
+    });
+    check_commands(&server.url("app"), ", database \"app\"");
     assert_no_doctor_lock(
         &server
             .query("SELECT name FROM app.leasehold_lock")

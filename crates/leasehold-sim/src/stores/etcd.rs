@@ -135,6 +135,7 @@ impl Etcd {
 
     fn header(&self) -> Option<Header> {
         Some(Header {
+            cluster_id: 1,
             revision: self.revision,
         })
     }

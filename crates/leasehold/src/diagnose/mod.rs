@@ -7,6 +7,7 @@
 
 mod fallback;
 mod lifecycle;
+mod location;
 
 #[doc(hidden)]
 pub use crate::finding::text;
@@ -90,7 +91,21 @@ async fn check_all(
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
     let mut findings = check_stores(url, fallback, runtime, read_only).await?;
-    findings.extend([url].into_iter().chain(fallback).filter_map(check_tls));
+    for url in [url].into_iter().chain(fallback) {
+        findings.extend(check_tls(url));
+        findings.extend(location::check_settings(url));
+    }
+
+    let has_location = match Url::parse(url).scheme() {
+        Some(Scheme::Memory) => false,
+        // A lock file that is damaged or belongs to another user is not opened again.
+        Some(Scheme::Sqlite) => !findings.iter().any(forbids_locks),
+        _ => true,
+    };
+    if has_location && !read_only {
+        findings.extend(location::run_checks(url, fallback).await);
+    }
+
     Ok(findings)
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod changes;
 mod events;
 pub(crate) mod labels;
+pub(crate) mod location;
 mod pending_replies;
 pub(crate) mod usage;
 
@@ -152,6 +153,14 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// Its two text parameters are the resource name and the claim id.
     fn transaction_check(&self) -> Option<String> {
         None
+    }
+
+    /// Describes where the locks are, without a secret: the server, its own ID if this user may read
+    /// it, and the database, schema, prefix or namespace. Writes nothing.
+    #[doc(hidden)]
+    fn location(&self, deadline: Instant) -> EngineFuture<String> {
+        let _ = deadline;
+        Box::pin(std::future::ready(Ok(self.capabilities().name.to_owned())))
     }
 
     /// Returns short, human-readable warnings about risks to locks that were found on connecting.

@@ -7,6 +7,7 @@
 
 use super::comment;
 use super::dsn::{dsn_to_url, normalize_login, reject_split_password};
+use super::ignored_settings;
 use super::known::FOREIGN_OPTIONS;
 use super::libpq_tls::LibpqTls;
 use super::opt_out::{
@@ -50,7 +51,7 @@ pub fn clean_url(url: &str) -> Result<String, Error> {
 }
 
 /// Returns the warnings about a URL as the user wrote it: about the parts that [`clean_url`] drops,
-/// and about unverified TLS. An invalid URL has none.
+/// unverified TLS, and ignored settings. An invalid URL has none.
 #[doc(hidden)]
 pub fn url_warnings(url: &str) -> Vec<String> {
     let mut warnings = Vec::new();
@@ -61,6 +62,7 @@ pub fn url_warnings(url: &str) -> Vec<String> {
     let url = Url::parse(&cleaned);
     warnings.extend(url.tls_warning());
     warnings.extend(LibpqTls::for_url(&url).warnings);
+    warnings.extend(ignored_settings::warnings(&cleaned));
     warnings
 }
 

@@ -6,6 +6,7 @@ mod credentials;
 mod driver_options;
 mod dsn;
 mod identity;
+pub(crate) mod ignored_settings;
 pub(crate) mod known;
 pub(crate) mod libpq_tls;
 pub(crate) mod opt_out;

@@ -18,6 +18,7 @@
 //! record's *retention*. A *timer* is an etcd lease that times the holders of a shared lock: see
 //! `timers`.
 
+mod location;
 mod messages;
 mod opener;
 mod session;
@@ -671,6 +672,10 @@ impl RecordStore for Etcd {
             )
             .await;
         }
+    }
+
+    async fn location(&self) -> Result<String, Error> {
+        location::describe(self).await
     }
 
     fn close(&self) {

@@ -2,6 +2,7 @@
 
 use super::Timeouts;
 use crate::engine::Reach;
+use crate::engine::location::FALLBACK_KEY_PREFIX;
 use crate::error::Error;
 use crate::url::{Scheme, Url, is_same_option, with_options};
 use std::sync::Arc;
@@ -54,11 +55,6 @@ pub(crate) struct Config {
     pub(crate) reach: Reach,
     pub(crate) local_unsafe: bool,
 }
-
-/// Locks with a fallback have their own keys. With shared keys, a client that lacks the fallback
-/// would be excluded only until the first outage. This way it is never excluded, so the
-/// misconfiguration is noticed early.
-const KEY_PREFIX: &str = "fallback:";
 
 /// For tests only: shortens the *access lease*, a process's permission to use one of the stores.
 const LEASE_OPTION: &str = "access_lease_ms";
@@ -154,7 +150,7 @@ fn with_key_prefix(url: &str) -> String {
     let (url, prefix) = take_option(url, "prefix");
     let separator = if url.contains('?') { '&' } else { '?' };
     format!(
-        "{url}{separator}prefix={}{KEY_PREFIX}",
+        "{url}{separator}prefix={}{FALLBACK_KEY_PREFIX}",
         prefix.as_deref().unwrap_or("leasehold:")
     )
 }

@@ -360,12 +360,28 @@ impl Engine for FallbackEngine {
         true
     }
 
+    fn location(&self, deadline: Instant) -> EngineFuture<String> {
+        let locate = |which| Some(self.shared.store(which)?.location(deadline));
+        let first = locate(WhichStore::First);
+        let second = locate(WhichStore::Second).expect("`connect` opens the second store");
+
+        Box::pin(async move {
+            let first = match first {
+                Some(location) => location.await.ok(),
+                None => None,
+            };
+            let first = first.as_deref().unwrap_or("an unreachable Redis");
+            Ok(format!("{first}, with the fallback {}", second.await?))
+        })
+    }
+
     fn warnings(&self) -> Vec<String> {
-        self.shared
-            .second
-            .get()
-            .map(|database| database.warnings())
-            .unwrap_or_default()
+        let stores = [self.shared.first.get(), self.shared.second.get()];
+        stores
+            .into_iter()
+            .flatten()
+            .flat_map(|store| store.warnings())
+            .collect()
     }
 
     fn close(&self) -> EngineFuture<()> {

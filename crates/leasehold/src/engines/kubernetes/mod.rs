@@ -25,6 +25,7 @@ mod lease;
 mod watch;
 
 use crate::engine::changes::NextChange;
+use crate::engine::location::public_endpoint;
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::admission::QueueLimit;
@@ -426,6 +427,15 @@ impl RecordStore for Kubernetes {
 
     async fn wait_for_push(&self) {
         self.shared.watches.changed.notified().await;
+    }
+
+    async fn location(&self) -> Result<String, Error> {
+        let cluster = &self.shared.api.cluster;
+        let server = public_endpoint(&cluster.server);
+        Ok(format!(
+            "Kubernetes at {server}, namespace {:?}",
+            cluster.namespace
+        ))
     }
 
     fn warnings(&self) -> Vec<String> {

@@ -15,6 +15,7 @@ pub(crate) mod diagnose;
 mod error_codes;
 mod errors;
 mod literals;
+mod location;
 mod lone_write;
 mod outcome;
 mod put;
@@ -223,6 +224,10 @@ impl RecordStore for Mysql {
     /// ends.
     fn transaction_check(&self) -> Option<String> {
         Some(include_str!("sql/holds.sql").replace("{writable}", WRITABLE))
+    }
+
+    async fn location(&self) -> Result<String, Error> {
+        location::describe(self).await
     }
 
     fn warnings(&self) -> Vec<String> {

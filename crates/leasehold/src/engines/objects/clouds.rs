@@ -8,6 +8,7 @@
 
 use super::credentials::{RenewingProvider, SharedProvider};
 use super::issuer::IssuerClient;
+use super::location;
 use super::profile::Profile;
 use super::transport::{Transport, to_error};
 use crate::error::Error;
@@ -33,8 +34,8 @@ pub(super) struct BucketOpener<'a> {
     pub(super) transport: Transport,
 }
 
-/// An open bucket, and warnings about its settings.
-pub(super) type OpenedBucket = (Arc<dyn ObjectStore>, Vec<String>);
+/// An open bucket, the name of its service, and warnings about its settings.
+pub(super) type OpenedBucket = (Arc<dyn ObjectStore>, String, Vec<String>);
 
 impl BucketOpener<'_> {
     /// Fails with `Config` for invalid host settings, and with `Permission` without credentials.
@@ -53,6 +54,7 @@ impl BucketOpener<'_> {
         if let Some(endpoint) = self.endpoint {
             builder = builder.with_config(Key::S3Endpoint, endpoint);
         }
+        let service = location::s3_service(&builder);
 
         #[cfg(feature = "_simulation")]
         if crate::runtime::hooks::current().is_some() {
@@ -61,6 +63,7 @@ impl BucketOpener<'_> {
                 .with_http_connector(self.transport);
             return Ok((
                 Arc::new(builder.build().map_err(settings_error)?),
+                service,
                 Vec::new(),
             ));
         }
@@ -88,7 +91,7 @@ impl BucketOpener<'_> {
             .with_http_connector(self.transport)
             .build()
             .map_err(settings_error)?;
-        Ok((Arc::new(store), Vec::from_iter(warning)))
+        Ok((Arc::new(store), service, Vec::from_iter(warning)))
     }
 
     /// Searches in the order of AWS's own tools: environment variables, a web identity, the
@@ -175,6 +178,7 @@ impl BucketOpener<'_> {
         if let Some(endpoint) = self.endpoint {
             builder = builder.with_base_url(endpoint);
         }
+        let service = location::google_service(&builder);
 
         let has = |key| builder.get_config_value(&key).is_some();
         let has_key = has(Key::ServiceAccount) || has(Key::ServiceAccountKey);
@@ -202,7 +206,7 @@ impl BucketOpener<'_> {
             .with_http_connector(self.transport)
             .build()
             .map_err(settings_error)?;
-        Ok((Arc::new(store), Vec::new()))
+        Ok((Arc::new(store), service, Vec::new()))
     }
 
     /// Fails with `Config` for invalid host settings.
@@ -233,6 +237,7 @@ impl BucketOpener<'_> {
             builder.with_config(key, value)
         });
         let builder = with_connection_string(builder);
+        let service = location::azure_service(&builder);
 
         let builder = builder
             .with_container_name(&self.url.hosts)
@@ -271,6 +276,7 @@ impl BucketOpener<'_> {
             .with_http_connector(self.transport);
         Ok((
             Arc::new(builder.build().map_err(settings_error)?),
+            service,
             Vec::new(),
         ))
     }

@@ -26,6 +26,8 @@ pub(super) struct Bucket {
     /// Contains one object per lock.
     pub(super) folder: Path,
     pub(super) http: Arc<Http>,
+    /// The service, the bucket and the folder, for display.
+    pub(super) location: String,
     pub(super) warnings: Vec<String>,
 }
 
@@ -141,7 +143,7 @@ impl Bucket {
             endpoint,
             transport: Transport::new(Arc::clone(&http)),
         };
-        let (store, warnings) = match address.cloud {
+        let (store, service, warnings) = match address.cloud {
             Cloud::S3 => opener.open_s3()?,
             Cloud::Google => opener.open_google()?,
             Cloud::Azure => opener.open_azure()?,
@@ -151,6 +153,10 @@ impl Bucket {
             store,
             folder,
             http,
+            location: format!(
+                "{service}, bucket {:?}, folder {:?}",
+                address.bucket, address.folder
+            ),
             warnings,
         })
     }

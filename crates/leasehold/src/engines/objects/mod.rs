@@ -18,6 +18,7 @@ mod credentials;
 #[cfg(feature = "diagnose")]
 pub(crate) mod diagnose;
 mod issuer;
+mod location;
 mod probe;
 mod profile;
 mod transport;
@@ -352,6 +353,10 @@ impl RecordStore for Objects {
     fn with_likely_ends(&self, name: &ResourceName, stored: &Stored) -> Option<Stored> {
         self.leases
             .with_likely_ends(name, stored, self.clock.times(&self.bucket.http, None))
+    }
+
+    async fn location(&self) -> Result<String, Error> {
+        Ok(self.bucket.location.clone())
     }
 
     fn warnings(&self) -> Vec<String> {

@@ -1,6 +1,7 @@
 //! The checks of `leasehold doctor` for PostgreSQL.
 
 use super::config::Target;
+use super::location::common_schema;
 use super::statements::column_error;
 use super::{PgOpener, Postgres, closed_error, errors, sql};
 use crate::engine::EventSender;
@@ -115,7 +116,7 @@ fn check_schemas(all: &str, current: &str) -> Finding {
 
     Finding::warning(id, "this database has several sets of locks", format!("{observed}; lock tables are in {all}"))
         .means("Clients whose URLs name different schemas do not exclude each other. An option ?schema= that was meant for another program counts too.")
-        .remedy(format!("add ?lock_schema={current} to the URL of every client"))
+        .remedy(format!("add ?lock_schema={} to the URL of every client", common_schema(all)))
 }
 
 /// Connects as a client would, and reads the settings that affect locks. It adds what the

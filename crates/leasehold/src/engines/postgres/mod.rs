@@ -12,6 +12,7 @@ mod config;
 pub(crate) mod diagnose;
 mod error_codes;
 mod errors;
+mod location;
 mod pgpass;
 mod sql;
 mod statements;
@@ -134,6 +135,10 @@ impl RecordStore for Postgres {
         Some(self.batcher.database.target.sql.check_hold.clone())
     }
 
+    async fn location(&self) -> Result<String, Error> {
+        location::describe(self).await
+    }
+
     fn warnings(&self) -> Vec<String> {
         let PgOpener {
             target,
@@ -146,8 +151,9 @@ impl RecordStore for Postgres {
             .filter(|all| all.contains(',') && !target.has_lock_schema);
         let current = &target.sql.schema_name;
         let describe = |all: &String| {
+            let common = location::common_schema(all);
             format!(
-                "this URL's locks are in the schema {current}, and there are locks in {all}, which do not exclude each other: add lock_schema={current} to the URL of every client"
+                "this URL's locks are in the schema {current}, and there are locks in {all}, which do not exclude each other: add lock_schema={common} to the URL of every client"
             )
         };
 

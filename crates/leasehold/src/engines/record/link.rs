@@ -53,6 +53,8 @@ pub(crate) trait Opener: Send + Sync + 'static {
 /// A connection to a store. Dropping it closes the connection.
 #[derive(Debug)]
 pub(crate) struct Link<S> {
+    /// The store's address, for messages.
+    pub(crate) endpoint: String,
     state: watch::Receiver<State<S>>,
     signals: Arc<Signals>,
 }
@@ -79,6 +81,7 @@ impl<S: Send + Sync + 'static> Link<S> {
         runtime: &Runtime,
         claims: Claims,
     ) -> Link<S> {
+        let endpoint = opener.endpoint();
         let (sender, state) = watch::channel(State::Opening);
         let signals = Arc::new(Signals::default());
         let reconnector = Reconnector {
@@ -90,7 +93,11 @@ impl<S: Send + Sync + 'static> Link<S> {
         };
 
         runtime.spawn(reconnector.run());
-        Link { state, signals }
+        Link {
+            endpoint,
+            state,
+            signals,
+        }
     }
 
     /// Returns the session, and waits while it is being opened.

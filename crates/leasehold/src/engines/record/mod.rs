@@ -275,6 +275,12 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         self.shared.locks.store.transaction_check()
     }
 
+    fn location(&self, deadline: Instant) -> EngineFuture<String> {
+        self.run(deadline, |shared| async move {
+            shared.locks.store.location().await
+        })
+    }
+
     fn warnings(&self) -> Vec<String> {
         self.shared.locks.store.warnings()
     }

@@ -98,6 +98,11 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         None
     }
 
+    /// See [`Engine::location`](crate::engine::Engine::location).
+    fn location(&self) -> impl Future<Output = Result<String, Error>> + Send {
+        std::future::ready(Ok(Self::NAME.to_owned()))
+    }
+
     /// See [`Engine::warnings`](crate::engine::Engine::warnings).
     fn warnings(&self) -> Vec<String> {
         Vec::new()

@@ -4,6 +4,7 @@
 
 #[cfg(feature = "diagnose")]
 pub mod diagnose;
+mod location;
 mod lock;
 pub mod redlock;
 mod transport;
@@ -145,7 +146,9 @@ impl RedisEngine {
 
     /// Warnings about this server, for example that it may evict locks.
     pub fn warnings(&self) -> Vec<String> {
-        self.locks.warnings.locked().clone()
+        let mut warnings = self.locks.warnings.locked().clone();
+        warnings.extend(self.locks.fallback_warning());
+        warnings
     }
 }
 
@@ -256,6 +259,13 @@ impl Engine for RedisEngine {
         deadline: Instant,
     ) -> EngineFuture<Option<u32>> {
         self.permits().resize(resource, permits, deadline)
+    }
+
+    fn location(&self, _: Instant) -> EngineFuture<String> {
+        // On a Cluster, all clients name the node with the registries, whichever seeds they have.
+        let node = self.locks.servers.node_for(None);
+        let location = node.map(|node| location::describe("Redis", &[&node]));
+        Box::pin(std::future::ready(location))
     }
 
     fn warnings(&self) -> Vec<String> {

@@ -26,6 +26,7 @@ use crate::runtime::Runtime;
 use config::Config;
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use store::Store;
@@ -42,6 +43,7 @@ pub(crate) fn destination(url: &str) -> Result<String, Error> {
 pub struct SqliteEngine {
     /// SQLite blocks, so each call is sent to the database's own thread.
     jobs: Sender<Job>,
+    path: PathBuf,
 }
 
 impl SqliteEngine {
@@ -64,14 +66,16 @@ impl SqliteEngine {
             )?));
         }
 
-        let store = Store::open(Config::parse(url)?, &context)?;
+        let config = Config::parse(url)?;
+        let path = config.path.clone();
+        let store = Store::open(config, &context)?;
         let (jobs, receiver) = channel();
         let worker = Worker::new(store, context, receiver)?;
 
         Runtime::thread("leasehold-sqlite", move || worker.run()).map_err(|error| {
             Error::unavailable("cannot start a thread for the lock database").caused_by(error)
         })?;
-        Ok(Arc::new(SqliteEngine { jobs }))
+        Ok(Arc::new(SqliteEngine { jobs, path }))
     }
 
     /// Sends a job to the database's thread. Returns a future of its reply.
@@ -142,6 +146,10 @@ impl Engine for SqliteEngine {
 
     fn transaction_check(&self) -> Option<String> {
         Some(include_str!("sql/holds.sql").into())
+    }
+
+    fn location(&self, _: Instant) -> EngineFuture<String> {
+        Box::pin(std::future::ready(Ok(view::location(&self.path))))
     }
 
     fn close(&self) -> EngineFuture<()> {

@@ -168,6 +168,10 @@ impl Engine for ReadOnlyEngine {
         self.spawn_query(deadline, Vec::new(), view::list)
     }
 
+    fn location(&self, _: Instant) -> EngineFuture<String> {
+        Box::pin(std::future::ready(Ok(view::location(&self.path))))
+    }
+
     fn close(&self) -> EngineFuture<()> {
         Box::pin(async { Ok(()) })
     }

@@ -56,7 +56,7 @@ impl RowOrigin {
     /// unchanged for their full TTL.
     fn remaining(&self, expires_at: Nanos, ttl: Nanos, local: LocalClient<'_>) -> Remaining {
         if self.is_from(local) {
-            return Remaining::Local(expires_at - local.now);
+            return Remaining::Local(expires_at.saturating_sub(local.now));
         }
 
         let padded_ttl = ttl
@@ -64,7 +64,7 @@ impl RowOrigin {
             .saturating_add(EXPIRY_MARGIN_NS);
         match &self.first_seen {
             Some((boot, since, version)) if boot == local.boot && *version == self.version => {
-                Remaining::Foreign(since.saturating_add(padded_ttl) - local.now)
+                Remaining::Foreign(since.saturating_add(padded_ttl).saturating_sub(local.now))
             }
             _ => Remaining::Unseen(padded_ttl),
         }
@@ -221,6 +221,35 @@ impl WaiterRow {
     }
 }
 
+/// Consecutive rows of any locks. An unreadable row must not hide those of other locks.
+pub(super) struct Page<T> {
+    /// Empty only at the end of the table.
+    pub(super) rows: Vec<T>,
+    /// The resources of the rows that were skipped.
+    pub(super) unreadable: Vec<String>,
+}
+
+impl<T> Page<T> {
+    fn read(
+        mut cursor: rusqlite::Rows<'_>,
+        limit: usize,
+        parse: fn(&Row<'_>) -> Result<T>,
+    ) -> Result<Page<T>> {
+        let mut rows = Vec::new();
+        let mut unreadable = Vec::new();
+        while rows.len() < limit
+            && let Some(row) = cursor.next()?
+        {
+            match parse(row) {
+                Ok(parsed) => rows.push(parsed),
+                Err(_) => unreadable.extend(row.get::<_, String>(0).ok()),
+            }
+        }
+
+        Ok(Page { rows, unreadable })
+    }
+}
+
 /// The statements on one connection, inside the open transaction.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rows<'c>(pub(super) &'c Connection);
@@ -234,18 +263,14 @@ impl Rows<'_> {
 
     /// Reads the next page of all locks' holders. `after` is the resource and rank of the last row
     /// read.
-    pub(super) fn holders_after(self, after: (&str, i64), limit: u32) -> Result<Vec<HolderRow>> {
+    pub(super) fn holders_after(self, after: (&str, i64), limit: usize) -> Result<Page<HolderRow>> {
         let mut statement = self.prepare(include_str!("sql/holders_after.sql"))?;
-        statement
-            .query_map(params![after.0, after.1, limit], HolderRow::from_row)?
-            .collect()
+        Page::read(statement.query(after)?, limit, HolderRow::from_row)
     }
 
-    pub(super) fn waiters_after(self, after: (&str, i64), limit: u32) -> Result<Vec<WaiterRow>> {
+    pub(super) fn waiters_after(self, after: (&str, i64), limit: usize) -> Result<Page<WaiterRow>> {
         let mut statement = self.prepare(include_str!("sql/waiters_after.sql"))?;
-        statement
-            .query_map(params![after.0, after.1, limit], WaiterRow::from_row)?
-            .collect()
+        Page::read(statement.query(after)?, limit, WaiterRow::from_row)
     }
 
     pub(super) fn first_waiters(self, resource: &str, limit: u32) -> Result<Vec<WaiterRow>> {

@@ -8,7 +8,7 @@ use super::rows::{LocalClient, Nanos, Remaining, Rows};
 use rusqlite::Result;
 
 /// The page size, for the holders and for the waiters.
-const ROWS_PER_SWEEP: u32 = 256;
+const ROWS_PER_SWEEP: usize = 256;
 
 const SWEEP_INTERVAL_NS: Nanos = 1_000_000_000;
 
@@ -32,18 +32,15 @@ impl Sweep {
         }
         self.due_at = local.now + SWEEP_INTERVAL_NS;
 
-        let result = self
-            .sweep_holders(rows, local)
-            .and_then(|()| self.sweep_waiters(rows, local));
-        match result {
-            // An unreadable row does not fail the transaction. Requests for its lock report it.
-            Err(rusqlite::Error::FromSqlConversionFailure(..)) => Ok(()),
-            result => result,
-        }
+        // An unreadable row stays, since it may be a live hold. Requests for its lock report it.
+        self.sweep_holders(rows, local)?;
+        self.sweep_waiters(rows, local)
     }
 
     fn sweep_holders(&mut self, rows: Rows<'_>, local: LocalClient<'_>) -> Result<()> {
-        let page = rows.holders_after((&self.last_holder.0, self.last_holder.1), ROWS_PER_SWEEP)?;
+        let page = rows
+            .holders_after((&self.last_holder.0, self.last_holder.1), ROWS_PER_SWEEP)?
+            .rows;
         self.last_holder = page
             .last()
             .map(|row| (row.resource.clone(), row.rank.as_i64()))
@@ -60,7 +57,9 @@ impl Sweep {
     }
 
     fn sweep_waiters(&mut self, rows: Rows<'_>, local: LocalClient<'_>) -> Result<()> {
-        let page = rows.waiters_after((&self.last_waiter.0, self.last_waiter.1), ROWS_PER_SWEEP)?;
+        let page = rows
+            .waiters_after((&self.last_waiter.0, self.last_waiter.1), ROWS_PER_SWEEP)?
+            .rows;
         self.last_waiter = page
             .last()
             .map(|row| (row.resource.clone(), row.arrival))

@@ -3,12 +3,20 @@
 use super::rows::{HolderRow, LocalClient, Rows, WaiterRow, to_duration};
 use crate::engine::labels::StoredClient;
 use crate::engine::{ClaimInfo, ClaimState, Inspection};
+use crate::runtime::system::{files, host_name};
 use leasehold_core::ResourceName;
 use leasehold_core::table::HoldState;
 use rusqlite::Result;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
-const CHUNK_SIZE: u32 = 256;
+const CHUNK_SIZE: usize = 256;
+
+/// Names the file with its host, since the same path on another host has other locks.
+pub(super) fn location(path: &Path) -> String {
+    let path = files::canonical(path).unwrap_or_else(|_| path.to_owned());
+    format!("the file {} on {}", path.display(), host_name())
+}
 
 /// Returns the holders and the waiters of one resource.
 pub(super) fn inspect(
@@ -42,13 +50,16 @@ pub(super) fn inspect(
 /// Returns the holders and the waiters of every resource, sorted by name.
 pub(super) fn list(rows: Rows<'_>, local: LocalClient<'_>) -> Result<Vec<Inspection>> {
     let mut locks: BTreeMap<String, Inspection> = BTreeMap::new();
+    let mut unreadable = BTreeSet::new();
     let mut after = (String::new(), 0);
     loop {
         let chunk = rows.holders_after((&after.0, after.1), CHUNK_SIZE)?;
-        let Some(last) = chunk.last() else { break };
+        unreadable.extend(chunk.unreadable);
+        let Some(last) = chunk.rows.last() else { break };
         after = (last.resource.clone(), last.rank.as_i64());
 
         for (row, info) in chunk
+            .rows
             .iter()
             .filter_map(|row| holder_info(row, local).map(|info| (row, info)))
         {
@@ -62,16 +73,27 @@ pub(super) fn list(rows: Rows<'_>, local: LocalClient<'_>) -> Result<Vec<Inspect
     after = (String::new(), 0);
     loop {
         let chunk = rows.waiters_after((&after.0, after.1), CHUNK_SIZE)?;
-        let Some(last) = chunk.last() else { break };
+        unreadable.extend(chunk.unreadable);
+        let Some(last) = chunk.rows.last() else { break };
         after = (last.resource.clone(), last.arrival);
 
         for (row, info) in chunk
+            .rows
             .iter()
             .filter_map(|row| waiter_info(row, local).map(|info| (row, info)))
         {
             if let Some(entry) = lock_entry(&mut locks, &row.resource) {
                 entry.waiters.push(info);
             }
+        }
+    }
+
+    for resource in &unreadable {
+        if let Some(entry) = lock_entry(&mut locks, resource) {
+            entry.holders.push(ClaimInfo {
+                foreign: Some("an unreadable row".to_owned()),
+                ..ClaimInfo::default()
+            });
         }
     }
 
@@ -118,7 +140,7 @@ fn holder_info(row: &HolderRow, local: LocalClient<'_>) -> Option<ClaimInfo> {
         since: row
             .origin
             .is_from(local)
-            .then(|| to_duration(local.now - row.since)),
+            .then(|| to_duration(local.now.saturating_sub(row.since))),
         lease_left: Some(to_duration(remaining.nanos())),
         about: StoredClient::from_json(row.client_info.as_bytes())
             .map(|client| client.info_for_claim(row.claim)),
@@ -139,7 +161,7 @@ fn waiter_info(row: &WaiterRow, local: LocalClient<'_>) -> Option<ClaimInfo> {
         since: row
             .origin
             .is_from(local)
-            .then(|| to_duration(local.now - row.since)),
+            .then(|| to_duration(local.now.saturating_sub(row.since))),
         lease_left: Some(to_duration(remaining.nanos())),
         about: StoredClient::from_json(row.client_info.as_bytes())
             .map(|client| client.info_for_claim(row.claim)),

@@ -489,6 +489,13 @@ impl RecordStore for Zookeeper {
         self.link.reconnect();
     }
 
+    async fn location(&self) -> Result<String, Error> {
+        Ok(format!(
+            "ZooKeeper at {}, znode {:?}",
+            self.link.endpoint, self.root
+        ))
+    }
+
     fn close(&self) {
         self.link.close();
     }

@@ -376,6 +376,34 @@ async fn damaged_row_is_reported_and_affects_no_other_lock() {
     assert_eq!(succeeded, [true, true, false, true]);
 }
 
+#[tokio::test]
+async fn damaged_row_stops_neither_the_sweep_nor_the_list() {
+    for damage in ["state = 99", "permits = -1", "rank = 'x'", "claim = X'ff'"] {
+        let db = TestDb::new();
+        let first = db.client();
+        for name in ["a", "b", "c"] {
+            first.must_claim(name, long_terms()).await;
+        }
+        let sql = format!(
+            "UPDATE holder SET ends_ns = 0; UPDATE holder SET {damage} WHERE resource = 'b'"
+        );
+        db.raw().execute_batch(&sql).unwrap();
+
+        // A client sweeps with its first write.
+        let second = db.client();
+        second.must_claim("d", long_terms()).await;
+
+        let locks = second.engine.list(second.deadline()).await.unwrap();
+        let names: Vec<&str> = locks.iter().map(|lock| lock.resource.as_str()).collect();
+        assert_eq!(names, ["b", "d"], "{damage}");
+        let rows: i64 = db
+            .raw()
+            .query_row("SELECT count(*) FROM holder", [], |row| row.get(0))
+            .unwrap();
+        assert_eq!(rows, 2, "{damage}");
+    }
+}
+
 #[test]
 fn database_of_other_application_is_not_modified() {
     let db = TestDb::new();

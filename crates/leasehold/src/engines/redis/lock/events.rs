@@ -7,6 +7,7 @@
 use super::locks::Locks;
 use super::notifications::Notifications;
 use super::tokens::CounterBounds;
+use crate::engine::location::MISSING_FALLBACK_WARNING;
 use crate::engine::{Context, Event};
 use crate::engines::redis::transport::node::{ClientContext, NodeEvent, Subscriber};
 use crate::engines::redis::transport::servers::Servers;
@@ -87,6 +88,7 @@ impl Locks {
             rejects_scripts: AtomicBool::new(false),
             rejects_info: AtomicBool::new(false),
             warnings: Mutex::default(),
+            has_fallback_clients: AtomicBool::new(false),
             registry_wake: Notify::new(),
             registry_stale: AtomicBool::new(false),
             claims: Mutex::default(),
@@ -112,6 +114,8 @@ impl Locks {
         }
         self.notifications.on_connect(handshake.subscribed);
         *self.warnings.locked() = handshake.warnings;
+        self.has_fallback_clients
+            .fetch_or(handshake.has_fallback_clients, Ordering::Relaxed);
 
         // The server may have restarted or failed over, and lost the *registry*, the hash that
         // shows this client's claims to `list`. So have it rewritten.
@@ -126,6 +130,12 @@ impl Locks {
         claims
             .into_iter()
             .for_each(|claim| self.events.send(Event::AskAgain(claim)));
+    }
+
+    pub(crate) fn fallback_warning(&self) -> Option<String> {
+        self.has_fallback_clients
+            .load(Ordering::Relaxed)
+            .then(|| MISSING_FALLBACK_WARNING.to_owned())
     }
 
     pub(crate) fn close(&self) {

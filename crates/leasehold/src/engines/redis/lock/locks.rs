@@ -57,6 +57,8 @@ pub(crate) struct Locks {
     /// True once a server has rejected `INFO`, with which monitors detect a restart or a flush.
     pub(crate) rejects_info: AtomicBool,
     pub(crate) warnings: Mutex<Vec<String>>,
+    /// True once a handshake with any node has found clients that use a fallback.
+    pub(crate) has_fallback_clients: AtomicBool,
     pub(crate) closing: AtomicBool,
     /// The engine for locks with several permits. Not set on the members of a Redlock quorum.
     pub(crate) permits: OnceLock<Permits>,

@@ -20,6 +20,7 @@ mod votes;
 pub use config::servers;
 
 use super::NodeEventInbox;
+use super::location;
 use super::lock::locks::Locks;
 use super::lock::registry;
 use super::transport::config::{RedisOptions, Target};
@@ -207,6 +208,19 @@ impl Engine for RedlockEngine {
                 .await
                 .map_err(|error| error.with_engine(NAME))
         })
+    }
+
+    fn location(&self, _: Instant) -> EngineFuture<String> {
+        let members = self.quorum.members.iter();
+        let nodes: Vec<&Node> = members.map(|member| &*member.node).collect();
+        Box::pin(std::future::ready(Ok(location::describe(
+            "Redlock", &nodes,
+        ))))
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let mut members = self.quorum.members.iter();
+        Vec::from_iter(members.find_map(|member| member.locks.fallback_warning()))
     }
 
     fn close(&self) -> EngineFuture<()> {

@@ -7,6 +7,7 @@
 use super::config::{Address, Target};
 use super::connection::{Connection, DeadlineWatch, OnPush};
 use super::errors::CommandError;
+use super::fallback_clients::FallbackClients;
 use super::features::{DeleteIfEqual, Product, ServerFeatures};
 use super::node::{NodeEvent, Subscriber};
 use super::script::{eval_cmd, to_replies};
@@ -28,6 +29,8 @@ pub(crate) struct Handshake {
     /// True if grants can be pushed.
     pub(crate) subscribed: bool,
     pub(crate) warnings: Vec<String>,
+    /// True if other clients use the same database and prefix with a fallback.
+    pub(crate) has_fallback_clients: bool,
 }
 
 /// The oldest Redis version that has every command that the scripts use.
@@ -224,7 +227,15 @@ impl Handshaker<'_> {
         requests.extend(scripts().map(|script| command(&["SCRIPT", "LOAD", script.source])));
         requests.push(command(&DeleteIfEqual::QUERY));
         requests.push(command(&["SELECT", &self.target.db.to_string()]));
+        let fallback_clients = FallbackClients::new(self.target);
+        requests.extend([
+            fallback_clients.active_query(),
+            fallback_clients.past_query(),
+        ]);
         let mut results = self.send(&requests).await?;
+
+        let had_fallback_clients = FallbackClients::are_found(results.pop());
+        let mut has_fallback_clients = FallbackClients::are_found(results.pop());
 
         // Connections start in database 0, so a rejected `SELECT` only matters for other databases.
         let selected = results.pop().unwrap_or(Reply::Nil);
@@ -257,6 +268,12 @@ impl Handshaker<'_> {
             _ => false,
         };
 
+        // Only a database that was once used with a fallback pays for this round trip.
+        if had_fallback_clients && !has_fallback_clients && subscribed {
+            let mut replies = self.send(&[fallback_clients.connected_query()]).await?;
+            has_fallback_clients = FallbackClients::are_found(replies.pop());
+        }
+
         let features = ServerFeatures {
             keeps_order: product != Product::Dragonfly,
             may_batch: self.target.may_batch && product == Product::Redis && !is_cluster_node,
@@ -270,6 +287,7 @@ impl Handshaker<'_> {
             counter,
             subscribed,
             warnings: eviction_warnings(&results[1]),
+            has_fallback_clients,
         })
     }
 

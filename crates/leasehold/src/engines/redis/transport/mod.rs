@@ -6,6 +6,7 @@ pub(super) mod config;
 pub(super) mod confirmations;
 pub(super) mod connection;
 pub(super) mod errors;
+mod fallback_clients;
 pub(super) mod features;
 pub(super) mod handshake;
 pub(super) mod node;

@@ -1,0 +1,2 @@
+-- The ID that all nodes of a Galera cluster share.
+SHOW GLOBAL STATUS LIKE 'wsrep_cluster_state_uuid'

@@ -1,0 +1,66 @@
+//! Warns about settings that seem to select where the locks are, but do not.
+//!
+//! Applying them would separate this client from those of earlier releases. The warnings repeat no
+//! value, since a part of a password can end up anywhere in a malformed URL.
+
+use super::parse::Url;
+use super::scheme::Scheme;
+use super::settings::{StoreUrl, decode};
+
+/// Returns the warnings about a cleaned URL in this process's environment.
+pub(crate) fn warnings(url: &str) -> Vec<String> {
+    placeholder_warning(url)
+        .into_iter()
+        .chain(database_warning(url))
+        .collect()
+}
+
+fn placeholder_warning(url: &str) -> Option<String> {
+    // A password may contain any text, and the server rejects a wrong one.
+    let public = Url::parse(url).without_login();
+    let (_, rest) = public.split_once("${")?;
+
+    let warning = "the URL contains an unexpanded ${…}, so its locks do not exclude those of clients that expand it: write the variable's value, or %24 for a literal $";
+    rest.contains('}').then(|| warning.to_owned())
+}
+
+/// Warns if libpq would complete a PostgreSQL URL with another database than Leasehold does.
+fn database_warning(url: &str) -> Option<String> {
+    if Url::parse(url).scheme() != Some(Scheme::Postgres) {
+        return None;
+    }
+    let url = StoreUrl::parse(url, &["user", "dbname"]).ok()?;
+    let database = url.get("dbname").unwrap_or(url.path.trim_matches('/'));
+    if !database.is_empty() {
+        return None;
+    }
+
+    let user = match url.get("user") {
+        Some(user) => user.to_owned(),
+        None => decode(url.login().unwrap_or_default().0)?,
+    };
+    let variable = ignored_variable(&user)?;
+    let used = if user.is_empty() {
+        "postgres"
+    } else {
+        "that is named after the URL's user"
+    };
+
+    Some(format!(
+        "{variable} is set, but does not select the database, so the locks are in the database {used}: name the same database in the URL of every client"
+    ))
+}
+
+/// Follows libpq's order of precedence. `user` is empty if the URL has none.
+fn ignored_variable(user: &str) -> Option<&'static str> {
+    let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let used = if user.is_empty() { "postgres" } else { user };
+
+    if env("PGSERVICE").is_some() {
+        return Some("PGSERVICE");
+    }
+    if let Some(database) = env("PGDATABASE") {
+        return (database != used).then_some("PGDATABASE");
+    }
+    (user.is_empty() && env("PGUSER")? != used).then_some("PGUSER")
+}
