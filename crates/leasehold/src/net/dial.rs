@@ -136,6 +136,8 @@ pub(crate) fn causes<'a>(
 ///
 /// A handshake takes many round trips, so a single timeout would either rule out a distant store or
 /// be slow to detect a dead one. Any wake-up of `attempt` counts as progress.
+/// That needs no support from the stores' drivers. A dead store must be detected quickly, since a
+/// holder must reconnect within its lease.
 pub(crate) async fn with_stall_timeout<F: Future>(
     runtime: &Runtime,
     step_timeout: Duration,
