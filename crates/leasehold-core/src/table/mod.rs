@@ -8,6 +8,7 @@
 //! *number* of a write, a version that the server assigns. The client learns that number only after
 //! the write, so `Tokens` can issue *pending* tokens, which are resolved once it is known.
 
+mod mixed_kinds;
 mod record;
 #[cfg(test)]
 mod tests;

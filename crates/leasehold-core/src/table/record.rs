@@ -4,28 +4,7 @@
 //! changes the record, and `promote` grants the lock to the waiters that now fit. The queue is the
 //! field `places`.
 //!
-//! Claims may disagree about the kind of lock, which their capacity shows: 1 for a mutex,
-//! `PermitRequest::READERS` for a read-write lock, and any other for a semaphore. A waiter's
-//! permits are converted to the capacity in use. Some waiters also keep their original request as a
-//! *note* (`asked`), so that their own capacity can apply once no claim holds:
-//!
-//! | In use | A waiter gets a note if it is |
-//! |---|---|
-//! | a mutex | not a mutex; or a mutex, while some waiter has a note |
-//! | a semaphore | a reader |
-//! | a read-write lock | a claim for only some permits of a semaphore |
-//!
-//! For example, a claim for 1 of 5 permits waits behind a mutex as 1 of 1, with the note "1 of 5".
-//! When the mutex is released, the capacity becomes 5, and the claim takes one permit.
-//!
-//! In some stores, a waiter saves a round trip by *appending* its request to the record's text as
-//! a line, which the next reader applies. Such a line cannot carry a note.
-//!
-//! Each client applies these rules itself, and clients of *earlier versions* may write the same
-//! record. Some of them know only mutexes, and some would let a semaphore's claim hold as a reader.
-//! The special cases for notes keep the lock safe with those clients.
-//!
-//! Without notes, a single mutex would serialise a steady stream of readers forever.
+//! `mixed_kinds` has the rules for claims that disagree about the kind of lock.
 
 use super::{
     ClaimRequest, ClaimView, HoldState, Outcome, RecordReply, RecordRequest, RenewRequest, Tokens,
@@ -93,8 +72,8 @@ pub struct QueueEntry {
     pub claim: ClaimId,
     /// How many permits it will get out of the capacity in use.
     pub permits: u32,
-    /// The *note*: the claim's original request, kept while another kind of lock is in use (a
-    /// mutex, or as in [`PermitRequest::is_other_kind`]). Earlier versions may drop the note, and the
+    /// The claim's original request, kept while another kind of lock is in use (a
+    /// mutex, or as in [`PermitRequest::is_other_kind`]). Earlier versions may drop it, and the
     /// claim's next request restores it.
     pub asked: Option<PermitRequest>,
     /// The number of the claim's latest request.
@@ -195,13 +174,6 @@ impl Record {
         }
     }
 
-    /// The capacity in use, if a non-exclusive request specifies a different one. A mutex's
-    /// capacity is not reported, because other claims simply wait until the mutex is gone.
-    pub fn other_capacity(&self, want: PermitRequest) -> Option<u32> {
-        let differs = self.capacity != want.capacity() && !want.is_exclusive();
-        (differs && self.capacity > 1 && !self.is_idle()).then_some(self.capacity)
-    }
-
     /// How many claims wait ahead of this one, or in total if it is not in the queue.
     pub fn waiters_before(&self, now: Instant, claim: ClaimId) -> usize {
         let waiting = self.places.iter().filter(|entry| now < entry.end);
@@ -234,34 +206,6 @@ impl Record {
         }
         let index = self.cooldowns().checked_sub(1)?;
         Some(self.places.get(index)?.claim)
-    }
-
-    /// True if the record has all that other clients need to serve this waiter, after it has
-    /// [appended its line](Record::place_line). That line has no note, and counts only for the
-    /// capacity in use. If it is not enough, the waiter must write the whole record.
-    pub fn knows_waiter(&self, claim: ClaimId, want: PermitRequest) -> bool {
-        let entry = self.places.iter().find(|entry| entry.claim == claim);
-        let is_complete = |entry: &QueueEntry| entry.asked.is_some() || !self.is_mixed();
-        self.capacity == want.capacity() && entry.is_some_and(is_complete)
-    }
-
-    /// Returns a predicate for the entries whose [note](QueueEntry::asked) must be hidden from earlier
-    /// versions. They would act on it by letting a semaphore share a read-write lock's permits.
-    /// The caller stores such a note in a form that those versions do not read as one.
-    pub fn hides_note(&self) -> impl Fn(&QueueEntry) -> bool + use<> {
-        let is_rw = |entry: &QueueEntry| {
-            entry
-                .asked
-                .is_some_and(|asked| asked.capacity() == PermitRequest::READERS)
-        };
-        let has_rw = self.capacity == PermitRequest::READERS || self.places.iter().any(is_rw);
-
-        move |entry| {
-            has_rw
-                && entry
-                    .asked
-                    .is_some_and(|asked| asked.is_other_kind(PermitRequest::READERS))
-        }
     }
 
     /// As [`Table::claim`](super::Table::claim).
@@ -472,17 +416,10 @@ impl Record {
             ask,
         } = *request;
 
-        // Behind a mutex, a claim of another kind needs a note. Once there is one, mutex waiters
-        // get a note too, which `adopt_next_capacity` requires of all waiters.
-        let needs_note = match self.capacity {
-            1 => want.capacity() > 1 || self.is_mixed(),
-            capacity => want.is_other_kind(capacity),
-        };
-
         let new = QueueEntry {
             claim,
             permits: want.permits_of(self.capacity),
-            asked: needs_note.then_some(want),
+            asked: self.must_keep_request(want).then_some(want),
             no: ask.no,
             since: now,
             end: now + terms.place_life,
@@ -493,52 +430,6 @@ impl Record {
         match self.places.iter_mut().find(|entry| entry.claim == claim) {
             Some(entry) => entry.refresh(&new),
             None => self.places.push(new),
-        }
-    }
-
-    /// True if a mutex is in use while claims of other kinds wait.
-    fn is_mixed(&self) -> bool {
-        self.capacity == 1 && self.places.iter().any(|entry| entry.asked.is_some())
-    }
-
-    /// Once no claim holds, the next waiter determines the kind of lock and its capacity. Waiters
-    /// of the previous kind then get a note.
-    fn adopt_next_capacity(&mut self, is_eligible: impl Fn(&QueueEntry) -> bool) {
-        if !self.holds.is_empty() {
-            return;
-        }
-
-        let before = self.capacity;
-        let next = self
-            .places
-            .iter()
-            .find(|entry| is_eligible(entry))
-            .and_then(|entry| entry.asked);
-        let Some(want) = next.filter(|want| want.capacity() > 1) else {
-            return;
-        };
-
-        // A mutex waiter without a note may be a client that only knows mutexes. With a larger
-        // capacity, its renewal of one permit would free the others while it believes that it holds
-        // alone. So the capacity stays 1 until no such waiter is left.
-        if before == 1 && self.places.iter().any(|entry| entry.asked.is_none()) {
-            return;
-        }
-
-        // A waiter for some of a semaphore's permits may belong to an earlier version, which would
-        // continue as a reader if the lock became a read-write lock. So the semaphore's capacity
-        // stays, and readers use its permits, until no such waiter is left.
-        let is_partial = |entry: &QueueEntry| entry.asked.is_none() && entry.permits < before;
-        if before != PermitRequest::READERS && self.places.iter().any(is_partial) {
-            return;
-        }
-
-        let capacity = want.capacity();
-        self.capacity = capacity;
-        for entry in &mut self.places {
-            let asked = entry.asked.or(PermitRequest::new(entry.permits, before));
-            entry.permits = asked.map_or(capacity, |asked| asked.permits_of(capacity));
-            entry.asked = asked.filter(|asked| asked.is_other_kind(capacity));
         }
     }
 
@@ -707,8 +598,8 @@ impl QueueEntry {
         // Restore the requested permits. If 2 of 5 were resized to 2 of 2, the entry looked
         // exclusive, and a resize back to 5 has given it all five.
         self.permits = new.permits;
-        // Keep a mutex waiter's note. Its heartbeat may arrive as an appended line of the record's
-        // text, and such a line has no note.
+        // Keep a mutex waiter's original request. Its heartbeat may arrive as an appended line of the record's
+        // text, and such a line has none.
         self.asked = new
             .asked
             .or(self.asked.filter(|asked| asked.capacity() == 1));

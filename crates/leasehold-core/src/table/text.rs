@@ -7,9 +7,9 @@
 //! +OFFSET CAPACITY CLAIM PERMITS NUMBER LIFE MARGIN DELAY
 //! ```
 //!
-//! A waiter for another kind of lock than the one in use ends its line with a *note*: the permits
-//! and capacity that it requested. A leading `?` [hides](Record::hides_note) the note from earlier
-//! versions, which skip a note that does not start with a number.
+//! A waiter for another kind of lock than the one in use ends its line with the permits
+//! and capacity that it requested. A leading `?` [hides](Record::hides_note) them from earlier
+//! versions, which skip them unless they start with a number.
 //!
 //! Times are microseconds from the time of the write. The last line was appended `OFFSET` later,
 //! and adds or refreshes a waiter. A token that the write itself issued is `+N`, its index in that
@@ -144,6 +144,16 @@ impl Record {
         )
     }
 
+    /// Internal: returns the claim and the request that a [`Record::place_line`] names.
+    #[doc(hidden)]
+    pub fn request_of_line(line: &str) -> Option<(ClaimId, ReqNo)> {
+        let mut fields = Fields(line.split_ascii_whitespace());
+        let _capacity: u32 = fields.next().ok()?;
+        let claim = fields.next().ok()?;
+        let _permits: u32 = fields.next().ok()?;
+        Some((claim, ReqNo(fields.next().ok()?)))
+    }
+
     /// Parses the output of [`Record::write`], which the write numbered `write_number` stored.
     ///
     /// # Errors
@@ -251,7 +261,7 @@ impl Fields<'_> {
         let end = self.instant(base)?;
         let margin = self.duration()?;
         let lock_delay = self.duration()?;
-        let asked = self.note();
+        let asked = self.original_request();
 
         Ok(QueueEntry {
             claim,
@@ -265,7 +275,7 @@ impl Fields<'_> {
         })
     }
 
-    fn note(&mut self) -> Option<PermitRequest> {
+    fn original_request(&mut self) -> Option<PermitRequest> {
         let permits = self.0.next()?;
         PermitRequest::new(
             permits.strip_prefix('?').unwrap_or(permits).parse().ok()?,

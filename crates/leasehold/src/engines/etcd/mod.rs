@@ -21,6 +21,7 @@
 mod location;
 mod messages;
 mod opener;
+mod retention;
 mod session;
 mod timers;
 
@@ -34,15 +35,15 @@ use crate::error::Error;
 use crate::runtime::Runtime;
 use crate::url::CredentialSource;
 use crate::url::settings::StoreUrl;
-use futures_util::future::{join_all, try_join_all};
-use leasehold_core::table::Tokens;
-use leasehold_core::{Instant, ResourceName};
+use futures_util::future::try_join_all;
+use leasehold_core::table::{Record, Tokens};
+use leasehold_core::{ReqNo, ResourceName};
 use messages::{
-    Compare, DeleteRequest, GrantRequest, GrantResponse, KeyValue, LeaseRequest, LeaseResponse,
-    Operate, PutRequest, RangeRequest, RangeResponse, RequestOp, RevokeRequest, RevokeResponse,
+    Compare, DeleteRequest, KeyValue, Operate, PutRequest, RangeRequest, RangeResponse, RequestOp,
     TxnRequest, TxnResponse,
 };
 use opener::{EtcdOpener, WatchedInbox};
+use retention::CachedLease;
 use session::{Session, to_error};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -150,16 +151,6 @@ struct Etcd {
     in_flight: AtomicUsize,
 }
 
-/// An etcd lease that this client's writes share. It is never kept alive: an old leader may revoke
-/// leases that a new one has renewed.
-struct CachedLease {
-    id: i64,
-    valid_until: Instant,
-}
-
-/// A record outlives its holders' leases by at least this, so that waiters see the expiry first.
-const MIN_DELETE_DELAY: Duration = Duration::from_secs(2);
-
 const TOKENS_PER_WRITE: u64 = Tokens::PER_WRITE as u64;
 
 // The operators and the targets of a `Compare`. The default operator is "equal".
@@ -204,43 +195,6 @@ impl Etcd {
         Ok((response.kvs, response.header.unwrap_or_default().revision))
     }
 
-    /// Returns the id of an etcd lease that keeps a record for as long as `keep` requires.
-    async fn lease_for(&self, session: &Session, keep: Retention) -> Result<i64, Error> {
-        let duration = match keep {
-            Retention::AtLeast(duration) => duration,
-            Retention::Exactly(duration) => {
-                let ttl = duration.as_secs_f64().ceil() as i64;
-                return Ok(grant_lease(session, ttl).await?.id);
-            }
-        };
-
-        // Rounding up to a power of two lets locks with similar TTLs share one etcd lease.
-        let keep_secs =
-            ((duration + MIN_DELETE_DELAY).as_secs_f64().ceil() as u64).next_power_of_two();
-
-        let mut lease_cache = self.lease_cache.lock().await;
-        let now = self.runtime.now();
-        if let Some(cached) = lease_cache
-            .get(&keep_secs)
-            .filter(|cached| now + Duration::from_secs(keep_secs) <= cached.valid_until)
-        {
-            return Ok(cached.id);
-        }
-
-        // 50 % longer than needed, so that most writes can reuse it.
-        let ttl = keep_secs + keep_secs / 2;
-        let granted = grant_lease(session, ttl.cast_signed()).await?;
-        lease_cache.insert(
-            keep_secs,
-            CachedLease {
-                id: granted.id,
-                valid_until: now + Duration::from_secs(ttl),
-            },
-        );
-
-        Ok(granted.id)
-    }
-
     /// Commits a write, with an etcd lease if `keep` sets a new retention time. Returns the current
     /// record if the comparison fails. `request` builds the transaction for the ID of that lease.
     async fn write(
@@ -248,7 +202,7 @@ impl Etcd {
         name: &ResourceName,
         keep: Option<Retention>,
         request: impl Fn(Option<i64>) -> TxnRequest,
-    ) -> Result<Result<u64, Stored>, Error> {
+    ) -> Result<Write, Error> {
         let session = self.link.session().await?;
         let Some(keep) = keep else {
             return self
@@ -265,10 +219,7 @@ impl Etcd {
         {
             // The etcd lease was revoked, or lost with the server's data. Nothing was written, so
             // the retry is safe.
-            self.lease_cache
-                .lock()
-                .await
-                .retain(|_, cached| cached.id != lease);
+            self.forget_lease(lease).await;
             let lease = self.lease_for(&session, keep).await?;
             reply = self.commit(&session, request(Some(lease))).await;
         }
@@ -290,66 +241,16 @@ impl Etcd {
         reply
     }
 
-    /// Returns a lower bound on the age of a record that has only cooldowns, and zero for all
-    /// others. Such a record gets an etcd lease of exactly its remaining cooldown. What is left of
-    /// that etcd lease shows the age to a client that has not seen the record before.
-    async fn cooldown_age(&self, name: &ResourceName, kvs: &[KeyValue]) -> Duration {
-        // A record with appended entries has waiters.
-        let [record] = kvs else { return Duration::ZERO };
-        let retention = value_text(record)
-            .ok()
-            .and_then(|text| self.leases.retention(name, text));
-        let Some(Retention::Exactly(duration)) = retention else {
-            return Duration::ZERO;
-        };
-
-        let Ok(session) = self.link.session().await else {
-            return Duration::ZERO;
-        };
-        let request = LeaseRequest {
-            id: record.lease,
-            keys: false,
-        };
-        let Ok(lease) = time_to_live(&session, request).await else {
-            return Duration::ZERO;
-        };
-
-        // The server rounds the remaining time down to whole seconds.
-        duration.saturating_sub(Duration::from_secs(
-            u64::try_from(lease.ttl).unwrap_or(0) + 1,
-        ))
-    }
-
-    /// Revokes an etcd lease of this client, unless a record is still attached to it.
-    async fn revoke_if_unused(&self, session: &Session, id: i64) -> Result<(), Status> {
-        let lease = time_to_live(session, LeaseRequest { id, keys: true }).await?;
-
-        // Deleting notifications is safe: their client has seen them, or it repeats its request.
-        let inbox_prefix = format!("{}i/", self.prefix);
-        if lease
-            .keys
-            .iter()
-            .all(|key| key.starts_with(inbox_prefix.as_bytes()))
-        {
-            let path = "/etcdserverpb.Lease/LeaseRevoke";
-            session
-                .call::<_, RevokeResponse>(path, RevokeRequest { id })
-                .await?;
-        }
-
-        Ok(())
-    }
-
     /// Returns the write number, or the current record after a conflict.
     async fn write_result(
         &self,
         name: &ResourceName,
         reply: Result<TxnResponse, Status>,
-    ) -> Result<Result<u64, Stored>, Error> {
+    ) -> Result<Write, Error> {
         let response = reply.map_err(to_error)?;
         let revision = response.header.unwrap_or_default().revision;
         if response.succeeded {
-            return Ok(Ok(write_number(revision)));
+            return Ok(Write::Done(write_number(revision)));
         }
 
         let current = response
@@ -360,7 +261,7 @@ impl Etcd {
             .unwrap_or_default();
         self.to_stored(name, &current.kvs, revision, Duration::ZERO)
             .await
-            .map(Err)
+            .map(Write::Conflict)
     }
 
     /// Joins a record, which is at least `age` old, with the queue entries appended to it.
@@ -409,19 +310,6 @@ impl Etcd {
         };
         Ok(self.measure_leases(name, stored, record.lease).await)
     }
-}
-
-async fn time_to_live(session: &Session, request: LeaseRequest) -> Result<LeaseResponse, Status> {
-    session
-        .call("/etcdserverpb.Lease/LeaseTimeToLive", request)
-        .await
-}
-
-async fn grant_lease(session: &Session, ttl: i64) -> Result<GrantResponse, Error> {
-    session
-        .call("/etcdserverpb.Lease/LeaseGrant", GrantRequest { ttl })
-        .await
-        .map_err(to_error)
 }
 
 fn value_text(kv: &KeyValue) -> Result<&str, Error> {
@@ -476,13 +364,9 @@ impl RecordStore for Etcd {
             let read_op = RequestOp {
                 operate: Some(Operate::Range(prefix_range(&key))),
             };
-            // An appended entry's key ends with its claim ID and its request number, which are the
-            // entry's second and fourth fields. An empty entry has neither, and appends nothing.
-            let mut fields = entry.split(' ').skip(1).step_by(2);
-            let claim = fields
-                .next()
-                .zip(fields.next())
-                .map(|(claim, number)| put(format!("{key}{claim}.{number}"), entry, lease));
+            // An empty entry names no request, and appends nothing.
+            let claim = Record::request_of_line(entry)
+                .map(|(claim, ReqNo(number))| put(format!("{key}{claim}.{number}"), entry, lease));
 
             let success = if text.is_empty() {
                 delete(prefix_range(&key))
@@ -502,19 +386,17 @@ impl RecordStore for Etcd {
                 .unwrap_or(Retention::AtLeast(Duration::ZERO))
         };
 
-        Ok(
-            match self
-                .write(name, (!text.is_empty()).then(keep), request)
-                .await?
-            {
-                Ok(version) => {
-                    self.leases.on_write(name, text, version, sent_at);
-                    Write::Done(version)
-                }
-                Err(stored) if entry.is_empty() => Write::Conflict(stored),
-                Err(stored) => Write::Appended(stored),
-            },
-        )
+        let write = self
+            .write(name, (!text.is_empty()).then(keep), request)
+            .await?;
+        if let Write::Done(version) = write {
+            self.leases.on_write(name, text, version, sent_at);
+        }
+
+        Ok(match write {
+            Write::Conflict(stored) if !entry.is_empty() => Write::Appended(stored),
+            write => write,
+        })
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
@@ -591,14 +473,12 @@ impl RecordStore for Etcd {
         // If the record keeps its etcd lease, the inboxes still need one, and the shortest will do.
         let keep = retention
             .or((!change.notifications.is_empty()).then_some(Retention::AtLeast(Duration::ZERO)));
-        Ok(match self.write(name, keep, request).await? {
-            Ok(version) => {
-                self.leases
-                    .on_write(name, &text, version, change.time_base.unwrap_or(sent_at));
-                Write::Done(version)
-            }
-            Err(stored) => Write::Conflict(stored),
-        })
+        let write = self.write(name, keep, request).await?;
+        if let Write::Done(version) = write {
+            let time_base = change.time_base.unwrap_or(sent_at);
+            self.leases.on_write(name, &text, version, time_base);
+        }
+        Ok(write)
     }
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
@@ -653,29 +533,12 @@ impl RecordStore for Etcd {
         self.link.reconnect();
     }
 
-    /// Revokes this client's unused etcd leases. Otherwise each short-lived process would leave one
-    /// behind for its longest TTL.
-    async fn clean_up(&self) {
-        let Ok(session) = self.link.session().await else {
-            return;
-        };
-
-        let lease_cache = std::mem::take(&mut *self.lease_cache.lock().await);
-        // A write that is still in flight may attach a record to one of these etcd leases after the
-        // check. Revoking it would then delete that record, perhaps with another client's grant.
-        if self.in_flight.load(Ordering::Relaxed) == 0 {
-            // A lease that cannot be revoked expires by itself.
-            join_all(
-                lease_cache
-                    .values()
-                    .map(|cached| self.revoke_if_unused(&session, cached.id)),
-            )
-            .await;
-        }
-    }
-
     async fn location(&self) -> Result<String, Error> {
         location::describe(self).await
+    }
+
+    async fn clean_up(&self) {
+        self.revoke_unused_leases().await;
     }
 
     fn close(&self) {

@@ -15,7 +15,8 @@
 //! the record has moved to another.
 
 use super::messages::{LeaseRequest, RangeRequest, RequestOp};
-use super::{Etcd, MIN_DELETE_DELAY, grant_lease, put, time_to_live};
+use super::retention::{MIN_DELETE_DELAY, grant_lease, time_to_live};
+use super::{Etcd, put};
 use crate::engines::record::leases;
 use crate::engines::record::stamps::{self, Stamp};
 use crate::engines::record::store::{Stored, TIME_ZERO};

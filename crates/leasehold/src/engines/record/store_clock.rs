@@ -46,29 +46,29 @@ impl StoreClock {
     /// time of that write, a lower bound on the store's current time, and an estimate of that time.
     /// Only the bounds may expire a lease.
     pub(crate) fn times(&self, http: &Http, written: Option<Instant>) -> StoreTimes {
-        let now = http.runtime().now();
+        let client_now = http.runtime().now();
         let date = http.server_time();
         let last = *self.last_reading.locked();
-        let recent = |max_age| last.filter(|reading| now.since(reading.seen_at) < max_age);
+        let recent = |max_age| last.filter(|reading| client_now.since(reading.seen_at) < max_age);
 
         // The last reading plus the time since then is a lower bound. Only 99 % of that time
         // counts, in case this client's clock runs fast. In case the store's clock was set back
         // after the reading, the bound is capped at `Date`, plus the second that the header
         // truncates.
-        let min_now = recent(MAX_READING_AGE)
-            .map(|reading| reading.stamp + now.since(reading.seen_at).mul_f64(0.99));
-        let min_now = min_now.map(|min_now| min_now.min(date + Duration::from_secs(1)));
+        let by_reading = recent(MAX_READING_AGE)
+            .map(|reading| reading.stamp + client_now.since(reading.seen_at).mul_f64(0.99));
+        let by_reading = by_reading.map(|by_reading| by_reading.min(date + Duration::from_secs(1)));
 
         // The record's own timestamp is a lower bound too, since that write is in the past.
-        let now = min_now.max(written).unwrap_or(Instant::from_nanos(0));
+        let min_store_now = by_reading.max(written).unwrap_or(Instant::from_nanos(0));
 
         let date_ahead =
             recent(MAX_OFFSET_AGE).map_or(Duration::ZERO, |reading| reading.date_ahead);
-        let likely_now = date.before(date_ahead).max(now);
+        let likely_now = date.before(date_ahead).max(min_store_now);
 
         StoreTimes {
             written: written.map(|written| written + MAX_STAMP_ERROR),
-            now,
+            now: min_store_now,
             likely_now,
         }
     }

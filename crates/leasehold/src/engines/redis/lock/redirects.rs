@@ -73,7 +73,8 @@ impl Locks {
     /// Raises a slot's token counter to the server's clock before a connection's first request in
     /// that slot. The server may be a replica that was promoted without the latest grants.
     pub(crate) fn init_slot(self: &Arc<Locks>, conn: &Arc<Connection>, resource: &ResourceName) {
-        if !matches!(self.servers, Servers::Cluster(_)) || !conn.mark_slot_used(self.slot(resource))
+        if !matches!(self.servers, Servers::Cluster(_))
+            || !conn.counter_raises().mark_slot_used(self.slot(resource))
         {
             return;
         }
@@ -92,7 +93,7 @@ impl Locks {
                         .fetch_max(counter, Ordering::AcqRel);
                 }
                 // The next request in this slot tries again to raise the counter.
-                _ => sent_on.forget_slot(locks.slot(&resource)),
+                _ => sent_on.counter_raises().forget_slot(locks.slot(&resource)),
             },
         );
 

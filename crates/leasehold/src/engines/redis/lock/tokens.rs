@@ -87,7 +87,7 @@ impl Locks {
     /// client need not have seen their tokens. A Cluster's connections lead to its nodes themselves,
     /// and there nearly every claim would pay, since each slot has its own counter.
     pub(crate) fn raise_if_due(&self, conn: &Connection, now: Instant) {
-        if !self.may_have_proxy() || !conn.start_raise(now, RAISE_INTERVAL) {
+        if !self.may_have_proxy() || !conn.counter_raises().start_raise(now, RAISE_INTERVAL) {
             return;
         }
 

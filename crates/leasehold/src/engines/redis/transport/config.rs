@@ -130,11 +130,20 @@ impl Address {
         }
     }
 
+    /// Compares two network addresses, such as those that sentinels report.
+    pub(crate) fn is_same_server(&self, other: &Address) -> bool {
+        self.host_and_port() == other.host_and_port()
+    }
+
     pub(crate) fn host(&self) -> Option<&str> {
+        Some(self.host_and_port()?.0)
+    }
+
+    fn host_and_port(&self) -> Option<(&str, u16)> {
         match self {
-            Address::Tcp(host, _) => Some(host),
+            Address::Tcp(host, port) => Some((host, *port)),
             #[cfg(feature = "tls")]
-            Address::Tls(host, ..) => Some(host),
+            Address::Tls(host, port, _) => Some((host, *port)),
             _ => None,
         }
     }

@@ -9,6 +9,7 @@
 //! late.
 
 use super::batch::{Batch, Delivery, FirstClaim, PlainRelease, PlainRenewal};
+use super::counter_raises::CounterRaises;
 use super::features::ServerFeatures;
 use super::request_queue::{RequestQueue, Timing};
 use super::socket::Socket;
@@ -17,7 +18,6 @@ use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
 use leasehold_wire::Space;
 use redis::{Cmd, Parser, PushInfo, PushKind, Value};
-use rustc_hash::FxHashSet;
 use std::collections::VecDeque;
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -98,12 +98,7 @@ struct Shared {
     run_id: OnceLock<String>,
     features: OnceLock<ServerFeatures>,
     close_reason: OnceLock<&'static str>,
-    /// The Cluster slots for which a request was sent on this connection. The first request in a
-    /// slot raises that slot's token counter.
-    used_slots: Mutex<FxHashSet<Option<u16>>>,
-    /// When this connection last *raised* the token counter, which means to set it to at least the
-    /// server's clock, so that tokens increase even after data loss. The handshake does so first.
-    raised_at: Mutex<Instant>,
+    counter_raises: CounterRaises,
     /// The tasks that wait for a key to change, by key. The server reports a change with an
     /// *invalidation* message (client tracking).
     trackers: Subscribers,
@@ -139,7 +134,7 @@ impl Connection {
             queue: Mutex::default(),
             reads: AtomicU64::new(0),
             last_reads: Mutex::new((0, watch.runtime.now())),
-            raised_at: Mutex::new(watch.runtime.now()),
+            counter_raises: CounterRaises::new(watch.runtime.now()),
             closed: CancellationToken::new(),
             watch,
             shared_socket,
@@ -148,7 +143,6 @@ impl Connection {
             run_id: OnceLock::new(),
             features: OnceLock::new(),
             close_reason: OnceLock::new(),
-            used_slots: Mutex::default(),
             trackers: Subscribers::default(),
         });
 
@@ -358,24 +352,8 @@ impl Connection {
         self.0.trackers.subscribe(key)
     }
 
-    /// Returns true on the first call for a slot. The caller must then raise the slot's token
-    /// counter.
-    pub(crate) fn mark_slot_used(&self, slot: Option<u16>) -> bool {
-        self.0.used_slots.locked().insert(slot)
-    }
-
-    pub(crate) fn forget_slot(&self, slot: Option<u16>) {
-        self.0.used_slots.locked().remove(&slot);
-    }
-
-    /// Returns true at most once per `interval`. The caller must then raise the token counter.
-    pub(crate) fn start_raise(&self, now: Instant, interval: Duration) -> bool {
-        let mut raised_at = self.0.raised_at.locked();
-        let is_due = now.since(*raised_at) >= interval;
-        if is_due {
-            *raised_at = now;
-        }
-        is_due
+    pub(crate) fn counter_raises(&self) -> &CounterRaises {
+        &self.0.counter_raises
     }
 
     pub(crate) fn set_run_id(&self, run_id: String) {
@@ -475,7 +453,7 @@ impl Io {
                 // `take_unsent` fails the connection if a request has missed its deadline unsent.
                 // Requests that only waited for a full socket are exempt from that.
                 if std::mem::take(&mut self.is_congested) {
-                    queue.excuse_unsent();
+                    queue.exempt_unsent_from_deadline();
                 }
                 queue.take_unsent(&mut self.outgoing, now)?;
             }

@@ -5,6 +5,7 @@ pub(super) mod cluster;
 pub(super) mod config;
 pub(super) mod confirmations;
 pub(super) mod connection;
+mod counter_raises;
 pub(super) mod errors;
 mod fallback_clients;
 pub(super) mod features;

@@ -108,7 +108,7 @@ impl Links {
 struct Link {
     connection: Arc<Connection>,
     /// The peer's address, or the new primary for which this link was closed.
-    server: String,
+    server: Address,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -315,7 +315,6 @@ impl Node {
 
     /// Aborts each connection to a server other than `primary`, and reconnects immediately.
     pub(crate) fn switch_primary(&self, primary: &Address) {
-        let primary = format!("{primary:?}");
         let mut links = self.links.locked();
         let mut old = Vec::new();
 
@@ -323,11 +322,11 @@ impl Node {
             .open
             .iter_mut()
             .flatten()
-            .filter(|link| link.server != primary)
+            .filter(|link| !link.server.is_same_server(primary))
         {
             // The closed link stays until a new connection replaces it. Give it the new address, or
             // the next poll of the sentinels would restart that connection's handshake.
-            link.server.clone_from(&primary);
+            link.server.clone_from(primary);
             old.push(Arc::clone(&link.connection));
         }
         drop(links);
@@ -386,7 +385,7 @@ impl Node {
     async fn open(&self, kind: ConnKind) -> Result<(Link, Handshake), ConnectFailure> {
         let opened = async {
             let target = self.locate().await?;
-            let server = format!("{:?}", target.address);
+            let server = target.address.clone();
             let (connection, handshake) = self.run_handshake(kind, target).await?;
             Ok((Link { connection, server }, handshake))
         };

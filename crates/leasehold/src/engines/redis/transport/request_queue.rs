@@ -121,7 +121,7 @@ impl RequestQueue {
 
     /// Lets the unsent requests leave even after their deadlines, because they have only waited for
     /// a full socket. They are then no different from requests in the socket's own buffer.
-    pub(super) fn excuse_unsent(&mut self) {
+    pub(super) fn exempt_unsent_from_deadline(&mut self) {
         if self.has_unsent() {
             self.unsent_deadline = Some(Instant::FAR);
         }

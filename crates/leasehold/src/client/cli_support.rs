@@ -1,0 +1,125 @@
+//! The methods of the client that only the CLI uses.
+//!
+//! They serve its agent and its *monitors* (`top` and the dashboard). A
+//! *notice* tells monitors a fact that no store records, such as that a hold was force-released. It
+//! is an ordinary lock whose *reserved* name has a prefix that users' names cannot have.
+
+use super::{CALL_TIMEOUT, Client};
+use crate::error::Error;
+use crate::lock::detached_hold::DetachedHold;
+use crate::lock::guard::Guard;
+use crate::lock::kinds::Lock;
+use crate::lock::notice::{Notice, StoreSnapshot};
+use crate::runtime::Unpoisoned;
+use leasehold_core::{ClaimId, PermitRequest, ResourceName};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a notice stays visible at least. This is longer than the interval between two snapshots
+/// of a monitor, so that the monitor does not miss it.
+const MIN_NOTICE_DURATION: Duration = Duration::from_secs(30);
+
+impl Client {
+    /// Returns [`Client::list`], plus the data from which a monitor infers how holds ended.
+    ///
+    /// # Errors
+    /// Same as [`Client::list`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it only reads.
+    #[doc(hidden)]
+    pub async fn snapshot(&self) -> Result<StoreSnapshot, Error> {
+        let driver = self.session.driver();
+
+        // The generation changes when the store may have lost its data. It is read before and after
+        // the locks, to detect a change in between.
+        let generation = || driver.call(CALL_TIMEOUT, |limit| driver.engine().generation(limit));
+
+        let first_generation = generation().await?;
+        let mut snapshot = self.read_all().await?;
+        let generation = generation().await?;
+        if generation != first_generation {
+            // The locks may be those of the earlier generation.
+            snapshot = self.read_all().await?;
+        }
+
+        Ok(StoreSnapshot {
+            generation,
+            ..snapshot
+        })
+    }
+
+    /// Describes where the locks are: the server, and the database, schema, prefix or namespace.
+    ///
+    /// # Errors
+    /// Same as [`Client::list`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it only reads.
+    #[doc(hidden)]
+    pub async fn location(&self) -> Result<String, Error> {
+        let driver = self.session.driver();
+        driver
+            .call(CALL_TIMEOUT, |deadline| driver.engine().location(deadline))
+            .await
+    }
+
+    /// Returns how many locks the latest list or snapshot has read so far, and the total. Both are
+    /// zero on stores that list in one step, and with Redlock.
+    #[doc(hidden)]
+    pub fn list_progress(&self) -> (usize, usize) {
+        *self.session.driver().monitoring.list_progress.locked()
+    }
+
+    /// Publishes a notice, which each [`Client::snapshot`] includes until the guard is released, and
+    /// for at least 30 s. Returns `None` on object storage, where it would leave an object behind.
+    ///
+    /// # Errors
+    /// Same as [`Lock::try_acquire`].
+    ///
+    /// # Cancel safety
+    /// The notice may still be published.
+    #[doc(hidden)]
+    pub async fn publish_notice(&self, notice: Notice) -> Result<Option<Guard>, Error> {
+        let driver = self.session.driver();
+
+        // Object storage never deletes the record of a free lock, and each notice has a new name.
+        if driver.engine().capabilities().keeps_free_locks {
+            return Ok(None);
+        }
+
+        let name = ResourceName::stored(&notice.lock_name(driver.runtime().random()))?;
+        Lock::from_resource(&self.session, name, PermitRequest::MUTEX)?
+            .min_hold(MIN_NOTICE_DURATION)
+            .try_acquire()
+            .await
+    }
+
+    /// Returns the mutex that lets only one process at a time resume a ticket, which is the agent's
+    /// name for a set of detached holds. `ticket` is the claim id of the first of them.
+    ///
+    /// # Errors
+    /// Same as [`Client::mutex`].
+    #[doc(hidden)]
+    pub fn ticket_mutex(&self, ticket: ClaimId) -> Result<Lock, Error> {
+        // The mutex is named like a notice of an unknown kind, because earlier versions on the same
+        // store already handle such a name correctly: they leave it out of their listings, and
+        // their sweep deletes its record once it is unused.
+        let name = ResourceName::stored(&format!("{}ticket:{ticket}", ResourceName::NOTICE))?;
+        Lock::from_resource(&self.session, name, PermitRequest::MUTEX)
+    }
+
+    /// Like [`Client::detached_hold`], but takes a name that is already validated. So it also works
+    /// for a reserved name, such as that of a ticket's mutex, which `detached_hold` would reject.
+    #[doc(hidden)]
+    pub fn hold_of(&self, resource: &ResourceName, claim: ClaimId) -> DetachedHold {
+        DetachedHold::new(Arc::clone(&self.session), resource.clone(), claim)
+    }
+
+    /// Returns a warning if a `min_hold` or `lock_delay` cooldown of this length may end early.
+    /// That happens with a fallback: after a switch, the other store does not know the cooldown.
+    #[doc(hidden)]
+    pub fn cooldown_warning(&self, cooldown: Duration) -> Option<&'static str> {
+        self.session.cooldown_warning(cooldown)
+    }
+}

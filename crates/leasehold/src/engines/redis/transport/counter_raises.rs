@@ -1,0 +1,44 @@
+//! Tracks when a connection must raise a token counter to the server's clock.
+//!
+//! That keeps tokens increasing after data loss. The handshake raises it first, except on a Cluster,
+//! where each slot has its own counter.
+
+use crate::runtime::Unpoisoned;
+use leasehold_core::Instant;
+use rustc_hash::FxHashSet;
+use std::sync::Mutex;
+use std::time::Duration;
+
+pub(crate) struct CounterRaises {
+    used_slots: Mutex<FxHashSet<Option<u16>>>,
+    raised_at: Mutex<Instant>,
+}
+
+impl CounterRaises {
+    pub(super) fn new(connected_at: Instant) -> CounterRaises {
+        CounterRaises {
+            used_slots: Mutex::default(),
+            raised_at: Mutex::new(connected_at),
+        }
+    }
+
+    /// Returns true on the first call for a slot. The caller must then raise the slot's token
+    /// counter.
+    pub(crate) fn mark_slot_used(&self, slot: Option<u16>) -> bool {
+        self.used_slots.locked().insert(slot)
+    }
+
+    pub(crate) fn forget_slot(&self, slot: Option<u16>) {
+        self.used_slots.locked().remove(&slot);
+    }
+
+    /// Returns true at most once per `interval`. The caller must then raise the token counter.
+    pub(crate) fn start_raise(&self, now: Instant, interval: Duration) -> bool {
+        let mut raised_at = self.raised_at.locked();
+        let is_due = now.since(*raised_at) >= interval;
+        if is_due {
+            *raised_at = now;
+        }
+        is_due
+    }
+}
