@@ -5,13 +5,13 @@
 //! to `on_request`. The *victim* is the host and the lock that the fault then hits.
 //!
 //! A *host* is one simulated client, a *job* is one of its acquires, and an *attempt* is the
-//! history's record of a job. A *scene* is the description of the whole run.
+//! history's record of a job.
 
 use crate::executor::{now, with_random};
 use crate::fault::{AimedFault, Effect, Fault, FaultKind, RequestKind};
 use crate::history::{self, History};
 use crate::redis;
-use crate::scene::{Scene, StoreKind, lock_index, lock_name};
+use crate::scenario::{Scenario, StoreKind, lock_index, lock_name};
 use leasehold_core::{ClaimId, Verb};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -42,11 +42,11 @@ thread_local! {
 }
 
 /// Returns a future that completes when the request is sent.
-pub(crate) fn arm(scene: &Scene, fault: AimedFault) -> oneshot::Receiver<Hit> {
+pub(crate) fn arm(scenario: &Scenario, fault: AimedFault) -> oneshot::Receiver<Hit> {
     let (sender, receiver) = oneshot::channel();
 
     TRIGGERS.with_borrow_mut(|triggers| {
-        triggers.store = Some(scene.store);
+        triggers.store = Some(scenario.store);
         triggers.armed.push((fault, sender));
     });
     receiver

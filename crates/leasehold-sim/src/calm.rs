@@ -1,33 +1,33 @@
-//! The end of a random scene: the faults stop, and the clients that survived them must work again.
+//! The end of a random scenario: the faults stop, and the clients that survived them must work again.
 //!
 //! After the jobs of the fault phase have ended, a new client acquires each lock in the *recovery*
 //! phase, which waits out the leases that were left behind. In the *calm* phase the clients then
 //! compete again, and the checkers excuse nothing that happened before.
 //!
-//! A *scene* is one simulated run, and a *job* is one acquire in it, with its work and release.
+//! A *job* is one acquire, with its work and release.
 
 use crate::executor::{now, sleep, sleep_until};
 use crate::history::{self, Attempt};
 use crate::random::Random;
-use crate::scene::{Host, Job, LOCK_NAMES, LockKind, LockOptions, Phase, Scene};
+use crate::scenario::{Host, Job, LOCK_NAMES, LockKind, LockOptions, Phase, Scenario};
 use crate::{aim, check, redis};
 use std::time::Duration;
 
-/// How many of the scene's clients compete again in the calm phase, at most.
+/// How many of the scenario's clients compete again in the calm phase, at most.
 const MAX_CLIENTS: usize = 6;
 
 /// How often the end of a phase is looked for.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Adds the jobs of the last two phases.
-pub(crate) fn add_jobs(mut scene: Scene) -> Scene {
-    // The seed is scrambled, so that these choices are independent of the rest of the scene.
-    let random = &mut Random(scene.seed.rotate_left(16) ^ 0xca1);
-    let first = scene.jobs[0];
+pub(crate) fn add_jobs(mut scenario: Scenario) -> Scenario {
+    // The seed is scrambled, so that these choices are independent of the rest of the scenario.
+    let random = &mut Random(scenario.seed.rotate_left(16) ^ 0xca1);
+    let first = scenario.jobs[0];
     let LockOptions {
         ttl, is_durable, ..
     } = first.options;
-    let heartbeat = scene.store.heartbeat(ttl);
+    let heartbeat = scenario.store.heartbeat(ttl);
     let plain = Job {
         phase: Phase::Calm,
         lock: first.lock,
@@ -47,7 +47,7 @@ pub(crate) fn add_jobs(mut scene: Scene) -> Scene {
         ..plain
     };
     let waiters: Vec<Job> = (0..MAX_CLIENTS)
-        .filter_map(|host| scene.jobs.iter().find(|job| job.host == host))
+        .filter_map(|host| scenario.jobs.iter().find(|job| job.host == host))
         .map(|old| Job {
             host: old.host,
             kind: old.kind,
@@ -57,7 +57,7 @@ pub(crate) fn add_jobs(mut scene: Scene) -> Scene {
         .collect();
 
     let used_locks =
-        (0..LOCK_NAMES.len()).filter(|lock| scene.jobs.iter().any(|job| job.uses(*lock)));
+        (0..LOCK_NAMES.len()).filter(|lock| scenario.jobs.iter().any(|job| job.uses(*lock)));
     let recovery: Vec<Job> = used_locks
         .map(|lock| Job {
             phase: Phase::Recovery,
@@ -66,48 +66,51 @@ pub(crate) fn add_jobs(mut scene: Scene) -> Scene {
         })
         .collect();
 
-    scene.add_host(Host::default(), recovery.into_iter().chain([holder]));
-    scene.jobs.extend(waiters);
-    scene
+    scenario.add_host(Host::default(), recovery.into_iter().chain([holder]));
+    scenario.jobs.extend(waiters);
+    scenario
 }
 
 /// Ends the faults, and calls `start` at the start of the recovery and the calm phase. A network
-/// that is too slow for the scene's TTLs becomes fast before them.
-pub(crate) async fn run_phases(scene: &Scene, start: impl Fn(Phase)) {
+/// that is too slow for the scenario's TTLs becomes fast before them.
+pub(crate) async fn run_phases(scenario: &Scenario, start: impl Fn(Phase)) {
     let speed_up = || history::with(|history| history.fast_since = Some(now()));
 
     // If requests time out even without a fault, the jobs may never end. So the network becomes
     // fast after a fixed time at the latest.
-    if !check::is_fast_enough(scene) {
-        wait_for_jobs(Phase::Faults, end_of_slow_network(scene)).await;
+    if !check::is_fast_enough(scenario) {
+        wait_for_jobs(Phase::Faults, end_of_slow_network(scenario)).await;
         speed_up();
     }
     wait_for_jobs(Phase::Faults, Duration::MAX).await;
     // On this network the jobs do end, but write conflicts can make requests time out. The calm
     // phase would have to excuse that, so it gets a fast network too.
-    if check::is_fast_enough(scene) && !check::has_time_for_conflicts(scene) {
+    if check::is_fast_enough(scenario) && !check::has_time_for_conflicts(scenario) {
         speed_up();
     }
 
     aim::disarm_all();
     redis::disarm();
     sleep_until(history::with(|history| {
-        check::end_of_faults(scene, history)
+        check::end_of_faults(scenario, history)
     }))
     .await;
     start(Phase::Recovery);
     wait_for_jobs(Phase::Recovery, Duration::MAX).await;
 
     sleep(history::with(|history| {
-        check::settling_time(scene, history)
+        check::settling_time(scenario, history)
     }))
     .await;
     start(Phase::Calm);
 }
 
 /// Returns when to stop waiting for jobs on a network that is too slow, where they may never end.
-pub(crate) fn end_of_slow_network(scene: &Scene) -> Duration {
-    let jobs = scene.jobs.iter().filter(|job| job.phase == Phase::Faults);
+pub(crate) fn end_of_slow_network(scenario: &Scenario) -> Duration {
+    let jobs = scenario
+        .jobs
+        .iter()
+        .filter(|job| job.phase == Phase::Faults);
     jobs.map(|job| job.start + job.options.ttl * 4)
         .max()
         .unwrap_or_default()

@@ -1,16 +1,16 @@
 //! Negative controls: deliberate bugs that the checkers must catch. Most wrap the real engine.
 //!
-//! They test the checkers: a *scene* (one simulated run) with a `Control` should violate a
+//! They test the checkers: a scenario (one simulated run) with a `Control` should violate a
 //! guarantee. `BuggyEngine` changes or fakes requests on their way to the store, and
 //! `corrupt_reply` changes the replies. The remaining bugs are in `jobs` and `redis/interruption`.
 //!
 //! `EarlyToken` and `SilentRevocation` concern a *batch*: a Redis client takes several free locks
-//! with one `SET` each, and then draws all their tokens with one `INCRBY`. A scene can *interrupt*
+//! with one `SET` each, and then draws all their tokens with one `INCRBY`. A scenario can *interrupt*
 //! a batch: the simulated server then pauses between these steps, and serves other clients.
 
 use crate::executor::now;
 use crate::guarantee::Guarantee;
-use crate::scene::lock_index;
+use crate::scenario::lock_index;
 use leasehold::engine::{
     Capabilities, Context, Engine, EngineFuture, Event, EventSender, Inspection, Operation, Reply,
     Request,
@@ -171,7 +171,7 @@ fn is_late_renewal(state: &BugState, event: &Event, now: Instant) -> bool {
 }
 
 /// With `WrappingTokens`, the counter of a token cycles from 1 to this number, which is small so
-/// that it wraps within a scene.
+/// that it wraps within a scenario.
 const TOKEN_CYCLE_LEN: u64 = 61;
 
 /// Applies the bug to a reply or a pushed grant. Returns an extra event to send after it.

@@ -6,7 +6,7 @@
 //! host's client, which can be paused or crash. A *thread* is only a label on tasks, by which the
 //! library stops them together. `VirtualRuntime` gives the library its clock, tasks and network.
 //!
-//! A *scene* is one run of the simulator. Its seed decides the order of tasks, so each run repeats
+//! A scenario's seed decides the order of tasks, so each run repeats
 //! exactly.
 //!
 //! Tokio's paused clock would not do: it is one clock for all tasks, in steps of a millisecond.
@@ -27,7 +27,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 use tokio::io::DuplexStream;
 
-/// The stores' wall clock at the start of a scene, since the Unix epoch.
+/// The stores' wall clock at the start of a scenario, since the Unix epoch.
 pub(crate) const START_TIME: Duration = Duration::from_millis(1_800_000_000_377);
 
 const MAX_POLLS_PER_INSTANT: u32 = 1_000_000;
@@ -35,7 +35,7 @@ const MAX_POLLS_PER_INSTANT: u32 = 1_000_000;
 /// The clocks of a client's host.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct HostClock {
-    /// The monotonic clock's reading at the start of the scene.
+    /// The monotonic clock's reading at the start of the scenario.
     pub uptime: Duration,
     /// How much faster the clock runs than the store's, in parts per million.
     pub drift_ppm: i64,

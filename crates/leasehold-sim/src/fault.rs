@@ -1,6 +1,6 @@
-//! The faults of a scene, which start at a time or at a request.
+//! The faults of a scenario, which start at a time or at a request.
 //!
-//! A *scene* is one simulated run, and a *host* is one of its clients. A grant is *reported* once
+//! A *host* is one client. A grant is *reported* once
 //! the caller has received its guard.
 
 use std::time::Duration;
@@ -77,7 +77,7 @@ pub enum FaultKind {
 pub struct AimedFault {
     /// The kind of request.
     pub target: RequestKind,
-    /// Which request of this kind in the scene, counted from 1.
+    /// Which request of this kind in the scenario, counted from 1.
     pub nth: u32,
     /// The time from the sending of the request. It arrives after 40 to 60 % of a round trip.
     pub delay: Duration,

@@ -1,22 +1,22 @@
-//! Generates the basic scene of a seed: its clients, their jobs and the network faults.
+//! Generates the basic scenario of a seed: its clients, their jobs and the network faults.
 //!
-//! This is the first step of `Campaign::scene`; `variations`, `swarm` and `calm` follow. A value
+//! This is the first step of `Campaign::scenario`; `variations`, `swarm` and `calm` follow. A value
 //! that is listed twice in a `pick` is twice as likely. Any change to the order of the random draws
-//! gives each seed another scene.
+//! gives each seed another scenario.
 //!
-//! A *scene* describes one simulated run. A *job* is one acquire, with its work and release. A
+//! A *job* is one acquire, with its work and release. A
 //! *one-shot* host connects a new client for each job. A *gateway* is an HTTP proxy whose `Date`
 //! header is wrong by its offset.
 
 use crate::executor::HostClock;
 use crate::fault::{Fault, FaultKind};
 use crate::random::Random;
-use crate::scene::{Host, Job, JobEnd, LockKind, LockOptions, Scene, StoreKind};
+use crate::scenario::{Host, Job, JobEnd, LockKind, LockOptions, Scenario, StoreKind};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// How many clients a scene has.
+/// How many clients a scenario has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Size {
     /// 2 to 6 clients.
@@ -25,8 +25,8 @@ pub enum Size {
     Crowd,
 }
 
-/// Generates the basic scene of a seed, which [`Campaign::scene`](crate::Campaign::scene) extends.
-pub fn generate(seed: u64, size: Size) -> Scene {
+/// Generates the basic scenario of a seed, which [`Campaign::scenario`](crate::Campaign::scenario) extends.
+pub fn generate(seed: u64, size: Size) -> Scenario {
     use StoreKind::{Bucket, Database, Etcd, Fallback, Kubernetes};
     let random = &mut Random(seed);
     let store = match random.pick(&[Database, Fallback, Etcd, Etcd, Bucket, Bucket, Kubernetes]) {
@@ -35,12 +35,12 @@ pub fn generate(seed: u64, size: Size) -> Scene {
         store => store,
     };
     let round_trip = random.pick(&[200, 1_000, 5_000, 20_000, 60_000, 120_000, 250_000, 600_000]);
-    let mut scene = Scene::new(store, Duration::from_micros(round_trip));
-    scene.seed = seed;
-    scene.handshake_rtts = random.between(0, 3) as u32;
-    scene.commit_latency = scene.round_trip / 10 * (seed % 3) as u32;
-    scene.permits = random.between(2, 4) as u32;
-    let workload = Workload::new(random, &scene);
+    let mut scenario = Scenario::new(store, Duration::from_micros(round_trip));
+    scenario.seed = seed;
+    scenario.handshake_rtts = random.between(0, 3) as u32;
+    scenario.commit_latency = scenario.round_trip / 10 * (seed % 3) as u32;
+    scenario.permits = random.between(2, 4) as u32;
+    let workload = Workload::new(random, &scenario);
     let max_clients = if size == Size::Small {
         6
     } else {
@@ -55,17 +55,17 @@ pub fn generate(seed: u64, size: Size) -> Scene {
                 .collect(),
             Size::Crowd => vec![workload.crowd_job(random)],
         };
-        scene.add_host(host, jobs);
+        scenario.add_host(host, jobs);
     }
     for _ in 0..random.pick(&[0, 0, 0, 1, 2, 4]) {
-        scene
+        scenario
             .faults
-            .push(random_fault(random, &scene, workload.options.ttl));
+            .push(random_fault(random, &scenario, workload.options.ttl));
     }
-    scene
+    scenario
 }
 
-/// The settings that all clients of a scene share.
+/// The settings that all clients of a scenario share.
 struct Workload {
     kinds: Vec<LockKind>,
     lock_count: u64,
@@ -75,7 +75,7 @@ struct Workload {
 }
 
 impl Workload {
-    fn new(random: &mut Random, scene: &Scene) -> Workload {
+    fn new(random: &mut Random, scenario: &Scenario) -> Workload {
         use LockKind::{Downgrade, Leader, Mutex, Permits, Read, Set, Write};
         let kinds: &[LockKind] = random.pick(&[
             &[Mutex][..],
@@ -95,7 +95,7 @@ impl Workload {
                 Downgrade,
             ],
         ]);
-        let has_gateway = scene.store.is_http() && random.percent(25);
+        let has_gateway = scenario.store.is_http() && random.percent(25);
         Workload {
             kinds: kinds.to_vec(),
             lock_count: random.pick(&[1, 1, 1, 2]),
@@ -210,7 +210,7 @@ fn random_options(random: &mut Random) -> LockOptions {
     }
 }
 
-fn random_fault(random: &mut Random, scene: &Scene, ttl: Duration) -> Fault {
+fn random_fault(random: &mut Random, scenario: &Scenario, ttl: Duration) -> Fault {
     use FaultKind::{Crash, DelayReplies, DelayRequests, Duplicate, LoseReplies, Partition, Pause};
     let mut kind = random.pick(&[
         Crash,
@@ -224,11 +224,11 @@ fn random_fault(random: &mut Random, scene: &Scene, ttl: Duration) -> Fault {
         FaultKind::Unavailable,
     ]);
     let mut max_length = ttl * 2;
-    if scene.store == StoreKind::Fallback && random.percent(60) {
+    if scenario.store == StoreKind::Fallback && random.percent(60) {
         kind = FaultKind::Unreachable;
         max_length = SECOND * 120;
     }
-    let host = random.between(1, scene.hosts.len() as u64) as usize - 1;
+    let host = random.between(1, scenario.hosts.len() as u64) as usize - 1;
     let host = (matches!(kind, Crash | Pause) || random.percent(50)).then_some(host);
     let from = random.up_to(ttl * 2);
     let until = if kind == Crash {

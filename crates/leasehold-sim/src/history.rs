@@ -1,16 +1,16 @@
 //! The record of a run, for the checkers and the timeline.
 //!
 //! The tasks of a run write to one thread-local `History`. It has an `Attempt` for each job of the
-//! scene, and a `HoldRecord` for each lock that a job was granted. All times count from the start
-//! of the scene, on the simulation's own clock.
+//! scenario, and a `HoldRecord` for each lock that a job was granted. All times count from the start
+//! of the scenario, on the simulation's own clock.
 //!
-//! A *scene* describes the run, a *host* is one of its clients, and a *job* is one acquire with its
+//! A *host* is one client, and a *job* is one acquire with its
 //! work and release. An *intervention* is an operator's force-release or resize.
 
 use crate::executor::now;
 use crate::fault::Fault;
 use crate::guarantee::{Guarantee, Violation};
-use crate::scene::{Intervention, Job, OperatorAction, Scene};
+use crate::scenario::{Intervention, Job, OperatorAction, Scenario};
 use crate::waiting::WaitingTime;
 use crate::writes::Writes;
 use leasehold::{ClaimId, LossReason, Token};
@@ -22,7 +22,7 @@ use std::time::Duration;
 /// The record of one run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// The attempt of each job in the scene.
+    /// The attempt of each job in the scenario.
     pub attempts: Vec<Attempt>,
     /// The entries of the timeline.
     pub events: Vec<HostEvent>,
@@ -34,7 +34,7 @@ pub struct History {
     pub writes: Writes,
     /// The guarantees that were violated.
     pub violations: Vec<Violation>,
-    /// The scene's faults, and those that were added during the run, such as the *aimed* ones,
+    /// The scenario's faults, and those that were added during the run, such as the *aimed* ones,
     /// which start at a certain request.
     pub faults: Vec<Fault>,
     /// How long jobs have waited, and how much of that the checkers have excused.
@@ -61,7 +61,7 @@ pub struct History {
 /// The progress and result of a job.
 #[derive(Clone, Debug)]
 pub struct Attempt {
-    /// The job, whose start counts from that of the scene.
+    /// The job, whose start counts from that of the scenario.
     pub job: Job,
     /// When the job, already connected, started to acquire the lock.
     pub started: Option<Duration>,
@@ -151,14 +151,15 @@ impl History {
     /// granted. Tasks that overlap in a local queue inherit each other's claims.
     pub(crate) fn earliest_request(
         &self,
-        scene: &Scene,
+        scenario: &Scenario,
         job: usize,
         lock: usize,
         claim: ClaimId,
     ) -> Duration {
         let current = &self.attempts[job];
-        let is_sharer =
-            |other: &Attempt| other.job.uses(lock) && scene.share_a_claim(&other.job, &current.job);
+        let is_sharer = |other: &Attempt| {
+            other.job.uses(lock) && scenario.share_a_claim(&other.job, &current.job)
+        };
         // Step back through the tasks that were still active when the later one started.
         let earlier_start = |since: &Duration| {
             let tasks = self.attempts.iter().filter(|other| is_sharer(other));
@@ -183,12 +184,12 @@ impl History {
     }
 
     /// The highest limit that a semaphore may have had up to `at`.
-    pub(crate) fn max_permits(&self, scene: &Scene, at: Duration) -> u32 {
+    pub(crate) fn max_permits(&self, scenario: &Scenario, at: Duration) -> u32 {
         let records = self
             .interventions
             .iter()
             .filter(|record| record.period.start <= at);
-        records.fold(scene.permits, |max, record| {
+        records.fold(scenario.permits, |max, record| {
             match record.intervention.action {
                 OperatorAction::Resize(permits) => max.max(permits),
                 OperatorAction::Revoke => max,
@@ -208,7 +209,7 @@ impl Attempt {
 }
 
 /// Starts an empty history. With `is_traced`, each request is logged as an event.
-pub(crate) fn start(scene: &Scene, is_traced: bool) {
+pub(crate) fn start(scenario: &Scenario, is_traced: bool) {
     let new_attempt = |job: &Job| Attempt {
         job: *job,
         started: None,
@@ -221,11 +222,11 @@ pub(crate) fn start(scene: &Scene, is_traced: bool) {
         finished: None,
     };
     HISTORY.set(History {
-        attempts: scene.jobs.iter().map(new_attempt).collect(),
-        requests: vec![0; scene.hosts.len()],
-        crashes: vec![None; scene.hosts.len()],
-        unfinished: scene.jobs.len(),
-        faults: scene.faults.clone(),
+        attempts: scenario.jobs.iter().map(new_attempt).collect(),
+        requests: vec![0; scenario.hosts.len()],
+        crashes: vec![None; scenario.hosts.len()],
+        unfinished: scenario.jobs.len(),
+        faults: scenario.faults.clone(),
         is_traced,
         ..History::default()
     });

@@ -1,10 +1,10 @@
-//! Runs the jobs of a scene through the library's public API.
+//! Runs the jobs of a scenario through the library's public API.
 //!
 //! A *job* is one acquire, some work under the lock, and its end: a release, a drop, a detach or a
 //! crash. Each step is recorded in `history`, and reported to the checks in `safety`. This file
 //! also starts the faults, and the *interventions*: an operator's force-releases and resizes.
 //!
-//! A *scene* describes one simulated run, and a *host* is one of its clients. A *one-shot* host
+//! A *host* is one client. A *one-shot* host
 //! connects anew for each job. An *aimed* fault starts at a certain request instead of a fixed
 //! time. A `Control` is a deliberate bug that the checkers must catch.
 
@@ -14,8 +14,8 @@ use crate::controls::{self, Control};
 use crate::executor::{self, now, sleep, sleep_until};
 use crate::fault::{AimedFault, Effect, Fault, FaultKind};
 use crate::history::{self, AcquireOutcome, Attempt, InterventionRecord, log};
-use crate::scene::{
-    Intervention, Job, JobEnd, LOCK_NAMES, LockKind, OperatorAction, Phase, Scene, lock_name,
+use crate::scenario::{
+    Intervention, Job, JobEnd, LOCK_NAMES, LockKind, OperatorAction, Phase, Scenario, lock_name,
 };
 use crate::{calm, network, redis, stores};
 use futures_util::future::{Either, join_all, select};
@@ -28,35 +28,38 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 
 /// Starts a task for each job, fault and intervention.
-pub(crate) fn start(scene: &Rc<Scene>) {
-    let clients: Rc<[OnceCell<Client>]> = scene.hosts.iter().map(|_| OnceCell::new()).collect();
-    start_jobs(scene, Phase::Faults, &clients);
+pub(crate) fn start(scenario: &Rc<Scenario>) {
+    let clients: Rc<[OnceCell<Client>]> = scenario.hosts.iter().map(|_| OnceCell::new()).collect();
+    start_jobs(scenario, Phase::Faults, &clients);
 
     // This task also keeps long-lived clients connected after their last job.
-    let own_scene = Rc::clone(scene);
+    let own_scenario = Rc::clone(scenario);
     executor::spawn(None, async move {
-        if own_scene.has_calm_phase() {
-            calm::run_phases(&own_scene, |phase| start_jobs(&own_scene, phase, &clients)).await;
+        if own_scenario.has_calm_phase() {
+            calm::run_phases(&own_scenario, |phase| {
+                start_jobs(&own_scenario, phase, &clients)
+            })
+            .await;
         }
         pending().await
     });
 
-    for fault in &scene.faults {
+    for fault in &scenario.faults {
         executor::spawn(None, inject(*fault));
     }
-    for intervention in &scene.interventions {
+    for intervention in &scenario.interventions {
         executor::spawn(
             Some(intervention.host),
-            intervene(Rc::clone(scene), *intervention),
+            intervene(Rc::clone(scenario), *intervention),
         );
     }
-    for fault in &scene.aimed_faults {
-        start_aimed(Rc::clone(scene), *fault);
+    for fault in &scenario.aimed_faults {
+        start_aimed(Rc::clone(scenario), *fault);
     }
 }
 
-fn start_jobs(scene: &Rc<Scene>, phase: Phase, clients: &Rc<[OnceCell<Client>]>) {
-    for (index, job) in scene
+fn start_jobs(scenario: &Rc<Scenario>, phase: Phase, clients: &Rc<[OnceCell<Client>]>) {
+    for (index, job) in scenario
         .jobs
         .iter()
         .enumerate()
@@ -69,7 +72,7 @@ fn start_jobs(scene: &Rc<Scene>, phase: Phase, clients: &Rc<[OnceCell<Client>]>)
         history::with(|history| history.attempts[index].job = job);
 
         let task = JobTask {
-            scene: Rc::clone(scene),
+            scenario: Rc::clone(scenario),
             index,
             job,
         };
@@ -78,8 +81,8 @@ fn start_jobs(scene: &Rc<Scene>, phase: Phase, clients: &Rc<[OnceCell<Client>]>)
 }
 
 /// Starts a task that waits for the request at which a fault is aimed, and then injects it.
-fn start_aimed(scene: Rc<Scene>, aimed: AimedFault) {
-    let trigger = aim::arm(&scene, aimed);
+fn start_aimed(scenario: Rc<Scenario>, aimed: AimedFault) {
+    let trigger = aim::arm(&scenario, aimed);
 
     // A fault runs outside of all clients. A force-release needs a client on the operator's host.
     let Effect::Revoke(host) = aimed.effect else {
@@ -92,7 +95,7 @@ fn start_aimed(scene: Rc<Scene>, aimed: AimedFault) {
 
     executor::spawn(Some(host), async move {
         // Connecting after the request would take too long to hit it.
-        let client = connect(&scene, host).await;
+        let client = connect(&scenario, host).await;
 
         if let Ok((Victim { lock, .. }, _)) = trigger.await {
             history::with(|history| history.busy_operators += 1);
@@ -135,11 +138,11 @@ async fn inject(fault: Fault) {
     }
 }
 
-async fn intervene(scene: Rc<Scene>, intervention: Intervention) {
+async fn intervene(scenario: Rc<Scenario>, intervention: Intervention) {
     history::with(|history| history.busy_operators += 1);
     sleep_until(intervention.at).await;
 
-    let client = connect(&scene, intervention.host).await;
+    let client = connect(&scenario, intervention.host).await;
     send_intervention(&client, intervention).await;
     client.shutdown().await;
 }
@@ -180,13 +183,13 @@ async fn send_intervention(client: &Client, intervention: Intervention) {
     });
 }
 
-async fn connect(scene: &Scene, host: usize) -> Client {
-    let url = stores::url(scene.store);
+async fn connect(scenario: &Scenario, host: usize) -> Client {
+    let url = stores::url(scenario.store);
     let mut backoff = Duration::from_secs(2);
     loop {
         let builder = Client::builder().program("job".to_owned()).pid(host as u32);
-        let connected = match scene.control {
-            _ if scene.store.has_fallback() => {
+        let connected = match scenario.control {
+            _ if scenario.store.has_fallback() => {
                 builder.fallback(stores::DATABASE_URL).connect(url).await
             }
             Some(bug) => {
@@ -221,7 +224,7 @@ fn crash(host: usize) {
 }
 
 struct JobTask {
-    scene: Rc<Scene>,
+    scenario: Rc<Scenario>,
     index: usize,
     job: Job,
 }
@@ -229,12 +232,13 @@ struct JobTask {
 impl JobTask {
     async fn run(self, clients: Rc<[OnceCell<Client>]>) {
         sleep_until(self.job.start).await;
-        if self.scene.hosts[self.job.host].is_one_shot {
-            let client = connect(&self.scene, self.job.host).await;
+        if self.scenario.hosts[self.job.host].is_one_shot {
+            let client = connect(&self.scenario, self.job.host).await;
             self.run_with_client(&client).await;
             client.shutdown().await;
         } else {
-            let client = clients[self.job.host].get_or_init(|| connect(&self.scene, self.job.host));
+            let client =
+                clients[self.job.host].get_or_init(|| connect(&self.scenario, self.job.host));
             self.run_with_client(client.await).await;
         }
         self.record(|attempt| attempt.finished = Some(now()));
@@ -295,21 +299,21 @@ impl JobTask {
         let watch_lease = async |guard: &Guard| {
             loop {
                 let changed = guard.changed();
-                safety::audit_holds(&self.scene, Some(self.index));
+                safety::audit_holds(&self.scenario, Some(self.index));
                 changed.await;
             }
         };
         let watchers = pin!(join_all(guards.iter().map(watch_lease)));
         let work = async { drop(select(watchers, sleep(self.job.work / 2)).await) };
         let result = match guards {
-            _ if self.scene.control == Some(Control::UncancelledWork) => {
+            _ if self.scenario.control == Some(Control::UncancelledWork) => {
                 work.await;
                 Ok(())
             }
             [first, second] => first.run(second.run(work)).await.flatten(),
             _ => guards[0].run(work).await,
         };
-        safety::audit_holds(&self.scene, Some(self.index));
+        safety::audit_holds(&self.scenario, Some(self.index));
         safety::on_work_end(self.index, started, result.is_ok());
     }
 
@@ -321,7 +325,7 @@ impl JobTask {
         self.record(|attempt| attempt.released = None);
         safety::on_detach(self.index, detached.deadline);
         sleep(delay).await;
-        let client = connect(&self.scene, self.job.host).await;
+        let client = connect(&self.scenario, self.job.host).await;
         let hold = client.detached_hold(&detached.resource, detached.claim)?;
         let started = now();
         if let Ok(deadline) = hold.renew(self.job.options.ttl).await {
@@ -382,7 +386,7 @@ impl JobTask {
         });
         for guard in &guards {
             let index = self.index;
-            safety::on_grant(index, &self.scene, guard);
+            safety::on_grant(index, &self.scenario, guard);
             let name = guard.resource().clone();
             guard.on_lost(move |reason| {
                 log(host, format!("#{index} LOSES {name}: {reason:?}"));
@@ -445,9 +449,9 @@ impl JobTask {
                 return Ok(held.map(|held| held.guards().to_vec()).unwrap_or_default());
             }
             LockKind::Mutex | LockKind::Leader => client.mutex(name)?,
-            LockKind::Permits(permits) => {
-                client.semaphore(name, self.scene.permits)?.permits(permits)
-            }
+            LockKind::Permits(permits) => client
+                .semaphore(name, self.scenario.permits)?
+                .permits(permits),
             LockKind::Read => client.rw_lock(name)?.read(),
             LockKind::Write | LockKind::Downgrade => client.rw_lock(name)?.write(),
         };
@@ -455,7 +459,7 @@ impl JobTask {
 
         // Some applications keep the handle of a lock, and with it whatever the client has cached
         // for that lock. A task that never ends keeps it here.
-        if !self.scene.hosts[self.job.host].is_one_shot && self.scene.keeps_handles {
+        if !self.scenario.hosts[self.job.host].is_one_shot && self.scenario.keeps_handles {
             let handle = lock.clone();
             executor::spawn(None, async move {
                 let _handle = handle;
@@ -488,7 +492,7 @@ impl JobTask {
         };
         let lock = lock.durable(durability);
         match options.max_hold {
-            Some(max_hold) if self.scene.control != Some(Control::IgnoredMaxHold) => {
+            Some(max_hold) if self.scenario.control != Some(Control::IgnoredMaxHold) => {
                 lock.max_hold(max_hold)
             }
             _ => lock,

@@ -1,9 +1,9 @@
 //! A deterministic simulator that runs the production client, driver and engines.
 //!
-//! A [`Campaign`] generates a [`Scene`] from a seed, and [`run`] simulates it in virtual time and
+//! A [`Campaign`] generates a [`Scenario`] from a seed, and [`run`] simulates it in virtual time and
 //! checks the guarantees. See `docs/internals/testing.md`.
 //!
-//! A *scene* is everything that determines one run: the store, the clients, their *jobs* (one
+//! A scenario is everything that determines one run: the store, the clients, their *jobs* (one
 //! acquire each) and the faults. The *history* is the record of the run.
 
 mod aim;
@@ -20,7 +20,7 @@ mod jobs;
 mod network;
 mod random;
 mod redis;
-mod scene;
+mod scenario;
 mod shrink;
 mod stores;
 mod swarm;
@@ -37,8 +37,9 @@ pub use generate::{Size, generate};
 pub use guarantee::{Guarantee, Violation};
 pub use history::{AcquireOutcome, Attempt, History, HostEvent};
 pub use redis::RedisModel;
-pub use scene::{
-    Host, Intervention, Job, JobEnd, LockKind, LockOptions, OperatorAction, Phase, Scene, StoreKind,
+pub use scenario::{
+    Host, Intervention, Job, JobEnd, LockKind, LockOptions, OperatorAction, Phase, Scenario,
+    StoreKind,
 };
 pub use shrink::shrink;
 pub use timeline::Timeline;
@@ -56,49 +57,49 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-/// Simulates a scene and checks the guarantees.
-pub fn run(scene: &Scene) -> History {
-    check(scene, simulate(scene, false))
+/// Simulates a scenario and checks the guarantees.
+pub fn run(scenario: &Scenario) -> History {
+    check(scenario, simulate(scenario, false))
 }
 
 /// Like [`run`], but also records each request as an event in the history.
-pub fn run_traced(scene: &Scene) -> History {
-    check(scene, simulate(scene, true))
+pub fn run_traced(scenario: &Scenario) -> History {
+    check(scenario, simulate(scenario, true))
 }
 
 /// Like [`run`], but only with the checks that are made during the run, such as exclusion. The
 /// others assume a store that can serve every acquire.
-pub fn run_overloaded(scene: &Scene) -> History {
-    simulate(scene, false)
+pub fn run_overloaded(scenario: &Scenario) -> History {
+    simulate(scenario, false)
 }
 
-fn check(scene: &Scene, mut history: History) -> History {
+fn check(scenario: &Scenario, mut history: History) -> History {
     let is_panic = |violation: &Violation| violation.guarantee == Guarantee::NoPanic;
     if !history.violations.iter().any(is_panic) {
-        check::check_run(scene, &mut history);
+        check::check_run(scenario, &mut history);
     }
     history.violations.sort_by_key(|violation| violation.at);
     history
 }
 
-fn simulate(scene: &Scene, is_traced: bool) -> History {
+fn simulate(scenario: &Scenario, is_traced: bool) -> History {
     let transport = executor::Transport {
         send: network::send,
         connect: redis::connect,
         on_request,
     };
     executor::start(
-        scene.seed,
-        scene.hosts.iter().map(|host| host.clock),
+        scenario.seed,
+        scenario.hosts.iter().map(|host| host.clock),
         transport,
     );
-    history::start(scene, is_traced);
+    history::start(scenario, is_traced);
     let result = catch_unwind(|| {
-        let scene = Rc::new(scene.clone());
-        network::start(Rc::clone(&scene));
-        redis::start(&scene);
-        jobs::start(&scene);
-        run_with_audits(&scene);
+        let scenario = Rc::new(scenario.clone());
+        network::start(Rc::clone(&scenario));
+        redis::start(&scenario);
+        jobs::start(&scenario);
+        run_with_audits(&scenario);
     });
     aim::disarm_all();
     let guards = check::safety::finish();
@@ -124,36 +125,36 @@ fn on_request(host: usize, name: &str, claim: ClaimId, verb: Verb) {
 
 /// Runs until all jobs have ended. Up to 16 times per TTL, an *audit* compares the clients' holds
 /// and releases with what the store has.
-fn run_with_audits(scene: &Scene) {
-    let ttls = scene.jobs.iter().map(|job| job.options.ttl);
+fn run_with_audits(scenario: &Scenario) {
+    let ttls = scenario.jobs.iter().map(|job| job.options.ttl);
     let interval = ttls.min().unwrap_or_default() / 16;
     let mut next_audit = Duration::ZERO;
 
     check::audit::start();
-    executor::run(time_limit(scene), || {
+    executor::run(time_limit(scenario), || {
         if executor::now() >= next_audit {
             next_audit = executor::now() + interval;
-            check::safety::audit_holds(scene, None);
-            check::audit::check_releases(scene);
+            check::safety::audit_holds(scenario, None);
+            check::audit::check_releases(scenario);
         }
         history::with(|history| history.unfinished == 0)
     });
 }
 
 /// Long enough to run all jobs sequentially, even if each of them leaves a lease behind.
-fn time_limit(scene: &Scene) -> Duration {
-    if !check::is_fast_enough(scene) && !scene.has_calm_phase() {
-        return calm::end_of_slow_network(scene);
+fn time_limit(scenario: &Scenario) -> Duration {
+    if !check::is_fast_enough(scenario) && !scenario.has_calm_phase() {
+        return calm::end_of_slow_network(scenario);
     }
 
-    let jobs = scene
+    let jobs = scenario
         .jobs
         .iter()
         .map(|job| job.work + job.options.min_hold + job.options.ttl * 4);
     Duration::from_secs(600) + jobs.sum::<Duration>()
 }
 
-/// The settings from which random scenes are generated.
+/// The settings from which random scenarios are generated.
 #[derive(Clone, Copy, Debug)]
 pub struct Campaign {
     /// The number of clients.
@@ -165,10 +166,10 @@ pub struct Campaign {
 /// Which seeds a search leaves out.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub struct SearchOptions {
-    /// Plays only the scenes that use Redis.
+    /// Plays only the scenarios that use Redis.
     #[arg(long)]
     pub redis: bool,
-    /// Stops at the first failure, without shrinking its scene.
+    /// Stops at the first failure, without shrinking its scenario.
     #[arg(long)]
     pub fail_fast: bool,
 }
@@ -176,21 +177,21 @@ pub struct SearchOptions {
 /// What a range of seeds has shown.
 #[derive(Debug, Default)]
 pub struct SearchResult {
-    /// How many scenes were played.
-    pub scenes: u64,
+    /// How many scenarios were played.
+    pub scenarios: u64,
     /// The failing seeds in order, with their first violations.
     pub failures: Vec<(u64, Violation)>,
-    /// The sum over all scenes.
+    /// The sum over all scenarios.
     pub waiting: WaitingTime,
 }
 
 impl Campaign {
-    /// Generates the scene of a seed.
-    pub fn scene(self, seed: u64) -> Scene {
-        let scene = swarm::specialize(vary(generate(seed, self.size)));
-        Scene {
+    /// Generates the scenario of a seed.
+    pub fn scenario(self, seed: u64) -> Scenario {
+        let scenario = swarm::specialize(vary(generate(seed, self.size)));
+        Scenario {
             control: self.control,
-            ..calm::add_jobs(scene)
+            ..calm::add_jobs(scenario)
         }
     }
 
@@ -206,18 +207,18 @@ impl Campaign {
         let worker = || {
             let next_seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
             for seed in next_seeds.take_while(|seed| *seed < seeds.end) {
-                let scene = self.scene(seed);
-                if options.redis && !scene.store.is_redis() {
+                let scenario = self.scenario(seed);
+                if options.redis && !scenario.store.is_redis() {
                     continue;
                 }
 
-                let history = run(&scene);
+                let history = run(&scenario);
                 if options.fail_fast && !history.violations.is_empty() {
                     next.store(seeds.end, Ordering::Relaxed);
                 }
 
                 let mut result = result.lock().unwrap_or_else(PoisonError::into_inner);
-                result.scenes += 1;
+                result.scenarios += 1;
                 result.waiting += history.waiting;
                 result.failures.extend(
                     history
@@ -237,9 +238,9 @@ impl Campaign {
         result
     }
 
-    /// Describes a failure: its seed, the command that replays it, and the shrunk scene's timeline.
+    /// Describes a failure: its seed, the command that replays it, and the shrunk scenario's timeline.
     pub fn report(self, seed: u64, violation: &Violation) -> String {
-        let scene = shrink(self.scene(seed), violation.guarantee);
+        let scenario = shrink(self.scenario(seed), violation.guarantee);
         let crowds = if self.size == Size::Crowd {
             " --crowds"
         } else {
@@ -253,7 +254,7 @@ impl Campaign {
             "seed {seed} breaks {:?}: {}\nreplay: cargo xtask sim --seed {seed}{crowds}{control}\n\n{}",
             violation.guarantee,
             violation.details,
-            Timeline(&scene, &run(&scene))
+            Timeline(&scenario, &run(&scenario))
         )
     }
 }

@@ -1,28 +1,28 @@
 //! The command behind `cargo xtask sim`.
 //!
-//! A *scene* is one simulated run, which a `Campaign` generates from a seed. The command searches a
+//! A scenario is one simulated run, which a `Campaign` generates from a seed. The command searches a
 //! range of seeds, replays one, or measures a crowd of waiters. It fails if a guarantee is
 //! violated.
 
 use clap::{Parser, Subcommand};
 use leasehold_sim::{
-    Campaign, Control, CrowdFigures, Scene, SearchOptions, SearchResult, Size, StoreKind, Timeline,
-    run, run_traced, shrink,
+    Campaign, Control, CrowdFigures, Scenario, SearchOptions, SearchResult, Size, StoreKind,
+    Timeline, run, run_traced, shrink,
 };
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// Plays random scenes in virtual time, and checks the guarantees.
+/// Plays random scenarios in virtual time, and checks the guarantees.
 #[derive(Parser)]
 #[command(name = "cargo xtask sim", bin_name = "cargo xtask sim")]
 struct Args {
-    /// Replays this seed and prints its timeline, after shrinking the scene if it fails.
+    /// Replays this seed and prints its timeline, after shrinking the scenario if it fails.
     #[arg(long, conflicts_with_all = ["from", "seeds"])]
     seed: Option<u64>,
     /// Adds every request to the timeline.
     #[arg(long, requires = "seed")]
     trace: bool,
-    /// Replays the scene as it was generated.
+    /// Replays the scenario as it was generated.
     #[arg(long, requires = "seed")]
     no_shrink: bool,
     /// The first seed.
@@ -31,7 +31,7 @@ struct Args {
     /// How many seeds to play.
     #[arg(long, value_name = "N", default_value_t = 2000)]
     seeds: u64,
-    /// Scenes of 10 to 200 clients, instead of 2 to 6.
+    /// Scenarios of 10 to 200 clients, instead of 2 to 6.
     #[arg(long)]
     crowds: bool,
     /// Gives every client a deliberate bug.
@@ -40,11 +40,11 @@ struct Args {
     #[command(flatten)]
     search: SearchOptions,
     #[command(subcommand)]
-    scene: Option<FixedScene>,
+    scenario: Option<FixedScenario>,
 }
 
 #[derive(Subcommand)]
-enum FixedScene {
+enum FixedScenario {
     /// Plays a crowd of waiters for one mutex instead, and prints its figures.
     Crowd {
         /// The store.
@@ -70,8 +70,8 @@ fn main() -> ExitCode {
         size,
         control: args.control,
     };
-    let passed = match (&args.scene, args.seed) {
-        (Some(scene), seed) => run_crowd(scene, seed.unwrap_or(0), args.trace),
+    let passed = match (&args.scenario, args.seed) {
+        (Some(scenario), seed) => run_crowd(scenario, seed.unwrap_or(0), args.trace),
         (None, Some(seed)) => replay(campaign, seed, &args),
         (None, None) => search(campaign, &args),
     };
@@ -82,25 +82,25 @@ fn main() -> ExitCode {
     }
 }
 
-fn run_crowd(scene: &FixedScene, seed: u64, is_traced: bool) -> bool {
-    let FixedScene::Crowd {
+fn run_crowd(scenario: &FixedScenario, seed: u64, is_traced: bool) -> bool {
+    let FixedScenario::Crowd {
         store,
         round_trip_ms,
         waiters,
         work_ms,
-    } = *scene;
+    } = *scenario;
     let [round_trip, work] = [round_trip_ms, work_ms].map(Duration::from_millis);
-    let scene = Scene {
+    let scenario = Scenario {
         seed,
-        ..Scene::crowd(store, round_trip, waiters, work)
+        ..Scenario::crowd(store, round_trip, waiters, work)
     };
     let history = if is_traced {
-        run_traced(&scene)
+        run_traced(&scenario)
     } else {
-        run(&scene)
+        run(&scenario)
     };
     if is_traced {
-        println!("{}", Timeline(&scene, &history));
+        println!("{}", Timeline(&scenario, &history));
     }
     history
         .violations
@@ -116,24 +116,24 @@ fn run_crowd(scene: &FixedScene, seed: u64, is_traced: bool) -> bool {
 }
 
 fn replay(campaign: Campaign, seed: u64, args: &Args) -> bool {
-    let mut scene = campaign.scene(seed);
-    let violation = run(&scene).violations.into_iter().next();
+    let mut scenario = campaign.scenario(seed);
+    let violation = run(&scenario).violations.into_iter().next();
     if let Some(violation) = &violation
         && !args.no_shrink
     {
-        scene = shrink(scene, violation.guarantee);
+        scenario = shrink(scenario, violation.guarantee);
     }
     let history = if args.trace {
-        run_traced(&scene)
+        run_traced(&scenario)
     } else {
-        run(&scene)
+        run(&scenario)
     };
     let requests: u64 = history.requests.iter().sum();
     let writes = history.writes;
     let digest = history.digest();
     println!(
         "{}{requests} requests, {writes:?}, digest {digest:016x}",
-        Timeline(&scene, &history)
+        Timeline(&scenario, &history)
     );
     violation.is_none()
 }
@@ -141,22 +141,22 @@ fn replay(campaign: Campaign, seed: u64, args: &Args) -> bool {
 fn search(campaign: Campaign, args: &Args) -> bool {
     let started = Instant::now();
     let SearchResult {
-        scenes,
+        scenarios,
         failures,
         waiting,
     } = campaign.search_with(args.from..args.from.saturating_add(args.seeds), args.search);
     let elapsed = started.elapsed();
     for (seed, violation) in &failures {
-        let scene = campaign.scene(*seed);
-        let store = scene.store;
-        let round_trip = scene.round_trip;
+        let scenario = campaign.scenario(*seed);
+        let store = scenario.store;
+        let round_trip = scenario.round_trip;
         println!(
             "seed {seed}: {store:?} at {round_trip:?}: {:?}: {}",
             violation.guarantee, violation.details
         );
     }
     println!(
-        "{scenes} scenes in {elapsed:.1?}, {} failed; {waiting}",
+        "{scenarios} scenarios in {elapsed:.1?}, {} failed; {waiting}",
         failures.len()
     );
     if let Some((seed, violation)) = failures.first()

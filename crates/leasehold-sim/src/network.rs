@@ -4,13 +4,13 @@
 //! latencies and partitions of this file. A *pool* is the number by which a client identifies its
 //! connection to a store. Faults are looked up in the history as each message passes.
 //!
-//! A *host* is one simulated client, and the *scene* describes the run. A *dead* connection drops
+//! A *host* is one simulated client, and the scenario describes the run. A *dead* connection drops
 //! everything without being closed. The *HTTP stores* are object storage and Kubernetes.
 
 use crate::executor::{self, START_TIME, now, sleep, sleep_until, with_random};
 use crate::fault::{Fault, FaultKind};
 use crate::history;
-use crate::scene::Scene;
+use crate::scenario::Scenario;
 use crate::stores::{self, Store};
 use crate::writes::Writes;
 use leasehold::ClaimId;
@@ -38,7 +38,7 @@ pub(crate) const SYN_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Network {
-    scene: Rc<Scene>,
+    scenario: Rc<Scenario>,
     store: Box<dyn Store>,
     /// The arrival time of the last request of each connection pool.
     last_arrivals: BTreeMap<u64, Duration>,
@@ -56,10 +56,10 @@ thread_local! {
     static NETWORK: RefCell<Option<Network>> = const { RefCell::new(None) };
 }
 
-pub(crate) fn start(scene: Rc<Scene>) {
-    let store = stores::new(&scene);
+pub(crate) fn start(scenario: Rc<Scenario>) {
+    let store = stores::new(&scenario);
     NETWORK.set(Some(Network {
-        scene,
+        scenario,
         store,
         last_arrivals: BTreeMap::new(),
         pool_hosts: BTreeMap::new(),
@@ -78,7 +78,7 @@ pub(crate) fn finish() -> Writes {
 }
 
 fn with<T>(f: impl FnOnce(&mut Network) -> T) -> T {
-    NETWORK.with_borrow_mut(|network| f(network.as_mut().expect("a scene is running")))
+    NETWORK.with_borrow_mut(|network| f(network.as_mut().expect("a scenario is running")))
 }
 
 /// The path between a host and a store.
@@ -171,7 +171,7 @@ pub(crate) fn delete_record(name: &str) {
 }
 
 pub(crate) fn connect_time() -> Duration {
-    with(|network| network.round_trip() * network.scene.handshake_rtts)
+    with(|network| network.round_trip() * network.scenario.handshake_rtts)
 }
 
 /// Queues a request at its server, and returns when it has been served. `None` if that takes no time.
@@ -181,17 +181,17 @@ pub(crate) fn reserve_service(route: Route) -> Option<Duration> {
 
 fn reserve_service_for(route: Route, cost: impl FnOnce(&dyn Store) -> u32) -> Option<Duration> {
     with(|network| {
-        if network.scene.service_time.is_zero() {
+        if network.scenario.service_time.is_zero() {
             return None;
         }
 
-        let units = if network.scene.serves_statements_singly {
+        let units = if network.scenario.serves_statements_singly {
             cost(&*network.store)
         } else {
             1
         };
         let busy_until = network.busy_until.entry(route.server).or_default();
-        *busy_until = now().max(*busy_until) + network.scene.service_time * units;
+        *busy_until = now().max(*busy_until) + network.scenario.service_time * units;
         Some(*busy_until)
     })
 }
@@ -247,7 +247,7 @@ pub(crate) fn send(
             sleep_until(arrival).await;
             hang_if_dead(host, pool).await;
             // A database or etcd has one lasting TCP connection, whose data may be retransmitted.
-            if with(|network| !network.scene.store.is_http()) && is_partitioned(route) {
+            if with(|network| !network.scenario.store.is_http()) && is_partitioned(route) {
                 let outlasts = outlasts_partition(route, || sender.is_closed()).await;
                 // Only a connection's first request, its attempt to connect, survives the
                 // partition. Any other one may have been overtaken by later requests meanwhile.
@@ -351,24 +351,25 @@ impl Network {
     fn round_trip(&self) -> Duration {
         let is_fast = history::with(|history| history.fast_since.is_some());
         if is_fast {
-            self.scene.fast_round_trip()
+            self.scenario.fast_round_trip()
         } else {
-            self.scene.round_trip
+            self.scenario.round_trip
         }
     }
 
     /// A store that was too slow also commits quickly once its network is fast.
     fn commit_time(&self) -> Duration {
-        let speedup = self.scene.round_trip.div_duration_f64(self.round_trip());
+        let speedup = self.scenario.round_trip.div_duration_f64(self.round_trip());
         self.store.response_delay().div_f64(speedup)
     }
 
     fn handshake_time(&self, pool: u64) -> Duration {
-        let is_open = |last: &Duration| !self.scene.store.is_http() || now() < *last + IDLE_TIMEOUT;
+        let is_open =
+            |last: &Duration| !self.scenario.store.is_http() || now() < *last + IDLE_TIMEOUT;
         if self.last_arrivals.get(&pool).is_some_and(is_open) {
             return Duration::ZERO;
         }
-        self.round_trip() * self.scene.handshake_rtts
+        self.round_trip() * self.scenario.handshake_rtts
     }
 
     /// 40 to 60 % of the round trip, or longer if the fault hits the message.
@@ -410,13 +411,13 @@ impl Network {
             }
             stores::status(503)
         } else {
-            if self.scene.store.is_http() && is_hit_by(route, FaultKind::Duplicate) {
+            if self.scenario.store.is_http() && is_hit_by(route, FaultKind::Duplicate) {
                 self.store.execute(request);
             }
             self.store.execute(request)
         };
-        if self.scene.store.is_http() {
-            let offset = self.scene.hosts[route.host].gateway_offset_s;
+        if self.scenario.store.is_http() {
+            let offset = self.scenario.hosts[route.host].gateway_offset_s;
             let date = stores::date((START_TIME + now()).as_secs().saturating_add_signed(offset));
             response.headers.push(("date", date.to_rfc2822()));
         }

@@ -1,7 +1,7 @@
 //! Formats a run as text, with one lane for each client.
 
 use crate::history::History;
-use crate::scene::{LockOptions, Scene};
+use crate::scenario::{LockOptions, Scenario};
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -11,24 +11,24 @@ const LANE_WIDTH: usize = 26;
 /// With more clients, each entry names its client instead.
 const MAX_LANES: usize = 8;
 
-/// A scene and its run, for printing.
-pub struct Timeline<'a>(pub &'a Scene, pub &'a History);
+/// A scenario and its run, for printing.
+pub struct Timeline<'a>(pub &'a Scenario, pub &'a History);
 
 impl fmt::Display for Timeline<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Timeline(scene, history) = self;
+        let Timeline(scenario, history) = self;
         let operators = history
             .interventions
             .iter()
             .map(|record| record.intervention.host);
-        let hosts: BTreeSet<_> = scene
+        let hosts: BTreeSet<_> = scenario
             .jobs
             .iter()
             .map(|job| job.host)
             .chain(operators)
             .collect();
         let hosts = Vec::from_iter(hosts);
-        write_header(f, scene, &hosts)?;
+        write_header(f, scenario, &hosts)?;
         history
             .faults
             .iter()
@@ -69,27 +69,27 @@ impl fmt::Display for Timeline<'_> {
     }
 }
 
-fn write_header(f: &mut fmt::Formatter<'_>, scene: &Scene, hosts: &[usize]) -> fmt::Result {
-    let Scene {
+fn write_header(f: &mut fmt::Formatter<'_>, scenario: &Scenario, hosts: &[usize]) -> fmt::Result {
+    let Scenario {
         store,
         round_trip,
         handshake_rtts,
         permits,
         ..
-    } = scene;
+    } = scenario;
     write!(f, "{store:?}, round trip {round_trip:?}, ")?;
     writeln!(
         f,
         "{handshake_rtts} more to connect, semaphores of {permits}"
     )?;
     for index in hosts.iter().take(MAX_LANES) {
-        writeln!(f, "client {index}: {:?}", scene.hosts[*index])?;
+        writeln!(f, "client {index}: {:?}", scenario.hosts[*index])?;
     }
-    let jobs = scene.jobs.iter().enumerate();
+    let jobs = scenario.jobs.iter().enumerate();
     for (index, job) in jobs.filter(|(_, job)| job.options != LockOptions::default()) {
         writeln!(f, "#{index}: {:?}", job.options)?;
     }
-    scene
+    scenario
         .aimed_faults
         .iter()
         .try_for_each(|fault| writeln!(f, "{fault:?}"))

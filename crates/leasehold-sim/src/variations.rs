@@ -1,23 +1,23 @@
-//! Extends a basic scene: Redis and its faults, operators, bursts of tasks and rarer options.
+//! Extends a basic scenario: Redis and its faults, operators, bursts of tasks and rarer options.
 //!
-//! This is the second step of `Campaign::scene`, after `generate`. Each extension applies to a
-//! random share of the scenes. A value that is listed twice in a `pick` is twice as likely.
+//! This is the second step of `Campaign::scenario`, after `generate`. Each extension applies to a
+//! random share of the scenarios. A value that is listed twice in a `pick` is twice as likely.
 //!
-//! A *scene* describes one simulated run, a *host* is one of its clients, and a *job* is one
+//! A *host* is one client, and a *job* is one
 //! acquire with its work and release. An *intervention* is an operator's force-release or resize.
 
 use crate::fault::{Fault, FaultKind};
 use crate::random::Random;
 use crate::redis;
-use crate::scene::{
-    Host, Job, JobEnd, LOCK_NAMES, LockKind, LockOptions, OperatorAction, Scene, StoreKind,
+use crate::scenario::{
+    Host, Job, JobEnd, LOCK_NAMES, LockKind, LockOptions, OperatorAction, Scenario, StoreKind,
 };
 use std::time::Duration;
 
-/// Extends a basic scene. Uses a separate random sequence, so that the basic scene stays the same.
-pub fn vary(mut scene: Scene) -> Scene {
+/// Extends a basic scenario. Uses a separate random sequence, so that the basic scenario stays the same.
+pub fn vary(mut scenario: Scenario) -> Scenario {
     use StoreKind::{Cluster, Redis, RedisFallback, Redlock, Sentinel};
-    let random = &mut Random(!scene.seed);
+    let random = &mut Random(!scenario.seed);
     if random.percent(56) {
         let store = random.pick(&[
             Redis,
@@ -31,46 +31,46 @@ pub fn vary(mut scene: Scene) -> Scene {
             Cluster,
             RedisFallback,
         ]);
-        move_to_redis(random, &mut scene, store);
+        move_to_redis(random, &mut scenario, store);
     }
     if random.percent(15) {
-        add_burst(random, &mut scene);
+        add_burst(random, &mut scenario);
     }
     if random.percent(50) {
-        vary_jobs(random, &mut scene);
+        vary_jobs(random, &mut scenario);
     }
     if random.percent(20) {
-        let job = random.pick(&scene.jobs);
+        let job = random.pick(&scenario.jobs);
         let host = random.percent(50).then_some(job.host);
-        scene.faults.push(Fault {
+        scenario.faults.push(Fault {
             host,
-            ..fault_during_job(random, &scene, FaultKind::Partition)
+            ..fault_during_job(random, &scenario, FaultKind::Partition)
         });
     }
     for _ in 0..random.pick(&[0, 0, 0, 0, 1, 1, 2]) {
-        add_intervention(random, &mut scene);
+        add_intervention(random, &mut scenario);
     }
-    if (scene.faults.is_empty() || scene.store == Cluster) && random.percent(25) {
-        scene.faults.clear();
-        add_outage_after_hand_off(random, &mut scene);
+    if (scenario.faults.is_empty() || scenario.store == Cluster) && random.percent(25) {
+        scenario.faults.clear();
+        add_outage_after_hand_off(random, &mut scenario);
     }
-    scene
+    scenario
 }
 
-/// Switches the scene to a Redis store: removes the faults and kinds of locks that this store does
+/// Switches the scenario to a Redis store: removes the faults and kinds of locks that this store does
 /// not have, and adds faults of its servers.
-fn move_to_redis(random: &mut Random, scene: &mut Scene, store: StoreKind) {
+fn move_to_redis(random: &mut Random, scenario: &mut Scenario, store: StoreKind) {
     use FaultKind::{Duplicate, Throttle, Unavailable};
-    scene.store = store;
-    scene
+    scenario.store = store;
+    scenario
         .hosts
         .iter_mut()
         .for_each(|host| host.gateway_offset_s = 0);
-    scene
+    scenario
         .faults
         .retain(|fault| !matches!(fault.kind, Duplicate | Throttle | Unavailable));
     let is_durable = store.has_replicas() && random.percent(40);
-    for job in &mut scene.jobs {
+    for job in &mut scenario.jobs {
         job.options.is_durable = is_durable;
         if store == StoreKind::Redlock && !job.kind.is_mutex() {
             job.kind = LockKind::Mutex;
@@ -79,7 +79,7 @@ fn move_to_redis(random: &mut Random, scene: &mut Scene, store: StoreKind) {
     let kinds = server_faults(random, store);
     for _ in 0..random.pick(&[0, 1, 1, 1, 2, 3]) {
         let kind = random.pick(kinds);
-        let fault = fault_during_job(random, scene, kind);
+        let fault = fault_during_job(random, scenario, kind);
         let is_failover = matches!(kind, FaultKind::PrimaryKilled | FaultKind::PrimaryVanishes);
         // Replicas that lag just before a failover make it lose writes.
         if is_failover && random.percent(50) {
@@ -92,11 +92,11 @@ fn move_to_redis(random: &mut Random, scene: &mut Scene, store: StoreKind) {
                 until: fault.from,
                 ..fault
             };
-            scene.faults.push(lag);
+            scenario.faults.push(lag);
         }
         let host = (kind == FaultKind::Unreachable && random.percent(50))
-            .then(|| random.pick(&scene.jobs).host);
-        scene.faults.push(Fault { host, ..fault });
+            .then(|| random.pick(&scenario.jobs).host);
+        scenario.faults.push(Fault { host, ..fault });
     }
 }
 
@@ -135,15 +135,15 @@ fn server_faults(random: &mut Random, store: StoreKind) -> &'static [FaultKind] 
 
 /// Returns a fault that starts while a job connects, works or finishes. Its length is often just
 /// under what a holder survives.
-fn fault_during_job(random: &mut Random, scene: &Scene, kind: FaultKind) -> Fault {
+fn fault_during_job(random: &mut Random, scenario: &Scenario, kind: FaultKind) -> Fault {
     // The first job does not wait, so the time of its hand-off is known.
-    let first = scene.jobs.iter().min_by_key(|job| job.start).copied();
+    let first = scenario.jobs.iter().min_by_key(|job| job.start).copied();
     let job = match first {
         Some(first) if random.percent(50) => first,
-        _ => random.pick(&scene.jobs),
+        _ => random.pick(&scenario.jobs),
     };
     let ttl = job.options.ttl;
-    let request_time = scene.round_trip * 30;
+    let request_time = scenario.round_trip * 30;
     // While the job acquires, while it releases, soon after the hand-off, or at any time.
     let offsets = [
         random.up_to(request_time),
@@ -160,7 +160,7 @@ fn fault_during_job(random: &mut Random, scene: &Scene, kind: FaultKind) -> Faul
         FaultKind::Flush | FaultKind::ForgetScripts => Duration::ZERO,
         _ => random.pick(&lengths),
     };
-    let server = match scene.store {
+    let server = match scenario.store {
         StoreKind::Cluster if kind == FaultKind::MigrateSlot || random.percent(70) => {
             redis::initial_shard(LOCK_NAMES[0])
         }
@@ -173,12 +173,12 @@ fn fault_during_job(random: &mut Random, scene: &Scene, kind: FaultKind) -> Faul
 }
 
 /// Adds a client that waits behind the first job, and must survive an outage soon after its grant.
-fn add_outage_after_hand_off(random: &mut Random, scene: &mut Scene) {
-    let Some(first) = scene.jobs.iter().min_by_key(|job| job.start).copied() else {
+fn add_outage_after_hand_off(random: &mut Random, scenario: &mut Scenario) {
+    let Some(first) = scenario.jobs.iter().min_by_key(|job| job.start).copied() else {
         return;
     };
     let ttl = Duration::from_secs(random.pick(&[10, 30]));
-    let request_time = scene.round_trip * 30;
+    let request_time = scenario.round_trip * 30;
     let options = LockOptions {
         ttl,
         is_durable: first.options.is_durable,
@@ -190,27 +190,27 @@ fn add_outage_after_hand_off(random: &mut Random, scene: &mut Scene) {
         options,
         ..job
     };
-    scene.add_host(Host::default(), [job]);
-    let kind = if scene.store.has_replicas() {
+    scenario.add_host(Host::default(), [job]);
+    let kind = if scenario.store.has_replicas() {
         FaultKind::PrimaryKilled
     } else {
         FaultKind::Partition
     };
-    let server = if scene.store == StoreKind::Cluster {
+    let server = if scenario.store == StoreKind::Cluster {
         redis::initial_shard(LOCK_NAMES[first.lock])
     } else {
         0
     };
     let from = job.start + first.work + random.up_to(ttl / 10);
-    scene.faults.push(Fault {
+    scenario.faults.push(Fault {
         server,
         ..Fault::new(kind, from, ttl / 4 + random.up_to(ttl / 4))
     });
 }
 
 /// Adds many tasks of one client that request a mutex at about the same time.
-fn add_burst(random: &mut Random, scene: &mut Scene) {
-    let first = random.pick(&scene.jobs);
+fn add_burst(random: &mut Random, scenario: &mut Scenario) {
+    let first = random.pick(&scenario.jobs);
     let work = random.pick(&[Duration::from_millis(20), first.options.ttl / 20]);
     let job = Job::new(LockKind::Mutex, first.start, work);
     let job = Job {
@@ -219,25 +219,25 @@ fn add_burst(random: &mut Random, scene: &mut Scene) {
         options: first.options,
         ..job
     };
-    scene.hosts[job.host].is_one_shot = false;
+    scenario.hosts[job.host].is_one_shot = false;
     let tasks = if job.options.min_hold.is_zero() {
         random.between(3, 20) as u32
     } else {
         2
     };
-    scene.jobs.extend((0..tasks).map(|number| Job {
+    scenario.jobs.extend((0..tasks).map(|number| Job {
         start: job.start + work / 8 * number,
         ..job
     }));
 }
 
-fn vary_jobs(random: &mut Random, scene: &mut Scene) {
-    // Cooldowns and detached holds of many jobs would make a scene very long.
-    let is_small = scene.jobs.len() < 12;
+fn vary_jobs(random: &mut Random, scenario: &mut Scenario) {
+    // Cooldowns and detached holds of many jobs would make a scenario very long.
+    let is_small = scenario.jobs.len() < 12;
     let has_min_hold = random.percent(15) && is_small;
     let has_lock_delay = random.percent(30);
     let has_max_hold = random.percent(25);
-    for job in &mut scene.jobs {
+    for job in &mut scenario.jobs {
         let ttl = job.options.ttl;
         if has_min_hold {
             job.options.min_hold = ttl * 5 / 4;
@@ -250,27 +250,27 @@ fn vary_jobs(random: &mut Random, scene: &mut Scene) {
         }
         let can_detach = job.kind != LockKind::Set
             && job.kind != LockKind::Downgrade
-            && !scene.store.has_fallback();
+            && !scenario.store.has_fallback();
         if can_detach && is_small && random.percent(15) {
             let delays = [random.up_to(ttl), ttl + random.up_to(ttl / 3)];
             job.end = JobEnd::Detach(random.pick(&delays));
             job.options.lock_delay = ttl / 3;
         }
         if random.percent(10) {
-            let timeouts = [random.up_to(scene.round_trip * 3), random.up_to(ttl)];
+            let timeouts = [random.up_to(scenario.round_trip * 3), random.up_to(ttl)];
             job.timeout = Some(random.pick(&timeouts) + Duration::from_micros(1));
             job.cancels = true;
         }
     }
 }
 
-fn add_intervention(random: &mut Random, scene: &mut Scene) {
-    let job = random.pick(&scene.jobs);
+fn add_intervention(random: &mut Random, scenario: &mut Scenario) {
+    let job = random.pick(&scenario.jobs);
     let action = match job.kind {
         LockKind::Permits(_) if random.percent(60) => {
             OperatorAction::Resize(random.between(2, 6) as u32)
         }
         _ => OperatorAction::Revoke,
     };
-    scene.add_operator(job.start + random.up_to(job.work), action);
+    scenario.add_operator(job.start + random.up_to(job.work), action);
 }

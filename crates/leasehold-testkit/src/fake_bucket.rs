@@ -62,7 +62,7 @@ impl FakeBucket {
         self.state.lock().unwrap().1 = Box::new(quirk);
     }
 
-    /// Writes the object by which an older Leasehold (commit `bebb3f0`) notes that it has tested
+    /// Writes the object by which Leasehold 0.1.0 notes that it has tested
     /// the bucket's conditional writes.
     pub fn put_old_marker(&self) {
         let note = "This store replaces an object only if no other client has changed it.\n";

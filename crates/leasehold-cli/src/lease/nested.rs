@@ -50,7 +50,7 @@ impl OuterLock {
             .map(|(_, permits)| permits.parse().unwrap_or(1))
     }
 
-    /// Returns a second entry for an inner run of the earliest release (commit `f572e2c`), if it
+    /// Returns a second entry for an inner run of 0.1.0-pre (commit `f572e2c`), if it
     /// would miss this one. That release hashes the URL as written, and supports only exclusive
     /// holds.
     pub fn legacy_entry(self, store: &Store) -> Option<OuterLock> {

@@ -25,7 +25,7 @@ impl Store {
         stable_hash(&Url::parse(&url).identity())
     }
 
-    /// Returns the fingerprint as the earliest release (commit `f572e2c`) computes it, from the URL
+    /// Returns the fingerprint as 0.1.0-pre (commit `f572e2c`) computes it, from the URL
     /// as written. A nested run needs it to recognize an outer run of that release.
     pub fn literal_fingerprint(&self) -> String {
         stable_hash(&Url::parse(&canonical_url(&self.url)).literal_identity())

@@ -32,14 +32,14 @@ macro_rules! release {
     };
 }
 
-release!(f572e2c in "LEASEHOLD_RELEASE_F572E2C":
+release!(v0_1_0_pre in "LEASEHOLD_RELEASE_F572E2C":
     versions_take_turns_on_redis,
     versions_take_turns_on_sqlite,
     versions_take_turns_on_postgres,
     nested_run_joins_across_versions
 );
 
-release!(bebb3f0 in "LEASEHOLD_RELEASE_BEBB3F0":
+release!(v0_1_0 in "LEASEHOLD_RELEASE_BEBB3F0":
     versions_take_turns_on_redis,
     versions_take_turns_on_sqlite,
     versions_take_turns_on_postgres,
@@ -50,19 +50,7 @@ release!(bebb3f0 in "LEASEHOLD_RELEASE_BEBB3F0":
     semaphore_keeps_limit_after_old_reader_or_mutex
 );
 
-release!(b25a8772 in "LEASEHOLD_RELEASE_B25A8772":
-    versions_take_turns_on_redis,
-    versions_take_turns_on_sqlite,
-    versions_take_turns_on_postgres,
-    versions_take_turns_on_mysql,
-    versions_take_turns_on_etcd,
-    #[cfg(feature = "objects")] versions_take_turns_on_objects,
-    #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
-    nested_run_joins_across_versions,
-    semaphore_keeps_limit_after_old_reader_or_mutex
-);
-
-release!(release_3c8d29ff in "LEASEHOLD_RELEASE_3C8D29FF":
+release!(v0_2_0 in "LEASEHOLD_RELEASE_B25A8772":
     versions_take_turns_on_redis,
     versions_take_turns_on_sqlite,
     versions_take_turns_on_postgres,
@@ -74,7 +62,19 @@ release!(release_3c8d29ff in "LEASEHOLD_RELEASE_3C8D29FF":
     semaphore_keeps_limit_after_old_reader_or_mutex
 );
 
-release!(b395537d in "LEASEHOLD_RELEASE_B395537D":
+release!(v0_3_0 in "LEASEHOLD_RELEASE_3C8D29FF":
+    versions_take_turns_on_redis,
+    versions_take_turns_on_sqlite,
+    versions_take_turns_on_postgres,
+    versions_take_turns_on_mysql,
+    versions_take_turns_on_etcd,
+    #[cfg(feature = "objects")] versions_take_turns_on_objects,
+    #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
+    nested_run_joins_across_versions,
+    semaphore_keeps_limit_after_old_reader_or_mutex
+);
+
+release!(v0_4_0 in "LEASEHOLD_RELEASE_B395537D":
     versions_take_turns_on_redis,
     versions_take_turns_on_sqlite,
     versions_take_turns_on_postgres,
@@ -87,7 +87,7 @@ release!(b395537d in "LEASEHOLD_RELEASE_B395537D":
     ticket_has_one_worker_across_versions
 );
 
-release!(release_91735851 in "LEASEHOLD_RELEASE_91735851":
+release!(v0_5_0 in "LEASEHOLD_RELEASE_91735851":
     versions_take_turns_on_redis,
     versions_take_turns_on_sqlite,
     versions_take_turns_on_postgres,

@@ -289,7 +289,7 @@ fn stale_or_invalid_held_variable_is_ignored() {
     }
 }
 
-/// An inner run of release `f572e2c` looks for the FNV-1a hash of the literal URL.
+/// An inner run of 0.1.0-pre looks for the FNV-1a hash of the literal URL.
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn held_variable_has_url_hash_of_earlier_release() {

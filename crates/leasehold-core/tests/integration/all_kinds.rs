@@ -43,7 +43,7 @@ enum Step {
     Resize {
         capacity: u32,
     },
-    /// A client of the release `bebb3f0` rewrites the record.
+    /// A client of 0.1.0 rewrites the record.
     DropHiddenNotes,
     Advance {
         ms: u64,

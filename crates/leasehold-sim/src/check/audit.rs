@@ -1,13 +1,13 @@
 //! Compares what clients believe with what the store has.
 //!
 //! A wrong lease becomes two holders only if a rival arrives at the right moment. Looking into the
-//! store finds it in every scene.
+//! store finds it in every scenario.
 //!
-//! These checks run during a scene: `safety` calls them for each hold, and `check_releases` runs at
+//! These checks run during a scenario: `safety` calls them for each hold, and `check_releases` runs at
 //! regular intervals. A lease that the store lacks is `None`, which compares as earlier than any
 //! deadline.
 //!
-//! A *scene* is one simulated run, and a *job* is one acquire in it. A hold is *erased* if a fault,
+//! A *job* is one acquire. A hold is *erased* if a fault,
 //! such as a flush or a failover, has removed it from the store. That excuses a missing lease.
 
 use super::data_loss::is_excused;
@@ -15,7 +15,7 @@ use super::{Checker, Guarantee, has_time_for_conflicts};
 use crate::executor::{START_TIME, now};
 use crate::fault::{Fault, FaultKind};
 use crate::history::{self, History, HoldRecord, report};
-use crate::scene::{Phase, Scene, StoreKind, lock_name};
+use crate::scenario::{Phase, Scenario, StoreKind, lock_name};
 use crate::{network, redis};
 use leasehold::LossReason;
 use leasehold_core::access::{AccessOperation, AccessRequest, WhichStore};
@@ -58,7 +58,7 @@ pub(crate) fn on_request(host: usize, name: &str, claim: ClaimId, verb: Verb) {
 }
 
 /// Checks a hold whose guard reports it as held.
-pub(super) fn check_lease(scene: &Scene, hold: &HoldRecord) {
+pub(super) fn check_lease(scenario: &Scenario, hold: &HoldRecord) {
     let HoldRecord {
         job,
         claim,
@@ -69,35 +69,36 @@ pub(super) fn check_lease(scene: &Scene, hold: &HoldRecord) {
         format!("#{job} holds until {deadline:.3?}, and its lease {place} ends at {end:.3?}")
     };
 
-    if scene.jobs[job].options.is_durable {
+    if scenario.jobs[job].options.is_durable {
         let end = redis::replicated_lease_end(&lock_name(hold.lock), claim);
         if end < Some(deadline) {
             report(Guarantee::Durability, describe("on the replicas", end));
         }
     }
 
-    let end = stored_lease_end(scene.store, hold);
-    if end < Some(deadline) && !is_excused(scene, job, |checker| checker.may_be_erased(hold, now()))
+    let end = stored_lease_end(scenario.store, hold);
+    if end < Some(deadline)
+        && !is_excused(scenario, job, |checker| checker.may_be_erased(hold, now()))
     {
         report(Guarantee::StoreKeepsLease, describe("in the store", end));
     }
 
-    if scene.store.has_fallback() {
-        check_access_lease(scene, hold);
+    if scenario.store.has_fallback() {
+        check_access_lease(scenario, hold);
     }
 }
 
 /// Checks that Redis has counted the token of a new hold. Otherwise it would issue it again.
-pub(super) fn check_token_is_counted(scene: &Scene, hold: &HoldRecord) {
-    let required = match scene.store {
-        StoreKind::Redlock => redis::shard_count(scene.store) / 2 + 1,
+pub(super) fn check_token_is_counted(scenario: &Scenario, hold: &HoldRecord) {
+    let required = match scenario.store {
+        StoreKind::Redlock => redis::shard_count(scenario.store) / 2 + 1,
         StoreKind::Redis | StoreKind::Sentinel => 1,
         _ => return,
     };
 
     let servers = redis::servers_that_counted(hold.token.counter());
     if servers < required
-        && !is_excused(scene, hold.job, |checker| {
+        && !is_excused(scenario, hold.job, |checker| {
             checker.may_be_erased(hold, now())
         })
     {
@@ -110,13 +111,13 @@ pub(super) fn check_token_is_counted(scene: &Scene, hold: &HoldRecord) {
 
 /// Checks that the store keeps an expired hold for its `lock_delay`, since its holder may still be
 /// working. The factor 0.99 leaves room for clocks that drift.
-pub(super) fn check_lock_delay(scene: &Scene, hold: &HoldRecord) {
-    let end = hold.deadline + scene.jobs[hold.job].options.lock_delay.mul_f64(0.99);
+pub(super) fn check_lock_delay(scenario: &Scenario, hold: &HoldRecord) {
+    let end = hold.deadline + scenario.jobs[hold.job].options.lock_delay.mul_f64(0.99);
     let is_erased = |checker: &Checker| checker.may_be_erased(hold, now());
 
     if now() < end
-        && stored_lease_end(scene.store, hold).is_none()
-        && !is_excused(scene, hold.job, is_erased)
+        && stored_lease_end(scenario.store, hold).is_none()
+        && !is_excused(scenario, hold.job, is_erased)
     {
         report(
             Guarantee::LockDelay,
@@ -152,7 +153,7 @@ fn stored_lease_end(store: StoreKind, hold: &HoldRecord) -> Option<Duration> {
 
 /// Checks that the client's *access lease*, its right to use one of a fallback's two stores, lasts
 /// until the hold's deadline. The fallback can switch stores once the last one is over.
-fn check_access_lease(scene: &Scene, hold: &HoldRecord) {
+fn check_access_lease(scenario: &Scenario, hold: &HoldRecord) {
     let mut record = network::access_record();
     let deadline = Instant::from_nanos(0) + START_TIME + hold.deadline;
 
@@ -177,7 +178,7 @@ fn check_access_lease(scene: &Scene, hold: &HoldRecord) {
             format!("#{job} outlasts its client's access lease"),
         );
     }
-    if scene.jobs[job].phase == Phase::Calm && own.store == WhichStore::Second {
+    if scenario.jobs[job].phase == Phase::Calm && own.store == WhichStore::Second {
         report(
             Guarantee::Failback,
             format!("#{job} still gets its lock from the fallback"),
@@ -186,7 +187,7 @@ fn check_access_lease(scene: &Scene, hold: &HoldRecord) {
 }
 
 /// Checks the releases that have had the time to arrive.
-pub(crate) fn check_releases(scene: &Scene) {
+pub(crate) fn check_releases(scenario: &Scenario) {
     let mut releases = RELEASES.take();
     let is_calm = |history: &mut History| {
         history
@@ -195,13 +196,13 @@ pub(crate) fn check_releases(scene: &Scene) {
             .any(|attempt| attempt.job.phase == Phase::Calm && attempt.started.is_some())
     };
     // On a slow network, a release may time out in write conflicts. There, the check waits for the
-    // scene's final *calm* phase, in which the network is fast.
-    if releases.is_empty() || !(has_time_for_conflicts(scene) || history::with(is_calm)) {
+    // scenario's final *calm* phase, in which the network is fast.
+    if releases.is_empty() || !(has_time_for_conflicts(scenario) || history::with(is_calm)) {
         return;
     }
 
     let leftovers: Vec<_> = history::with(|history| {
-        let checker = Checker::new(scene, history);
+        let checker = Checker::new(scenario, history);
         let due = releases.extract_if(.., |release| {
             release.sent + checker.max_heartbeat + checker.backlog_delay + checker.slack() < now()
         });
@@ -232,7 +233,7 @@ impl Checker<'_> {
         // another server is no excuse.
         let is_reachable = |server: &usize| {
             let is_elsewhere = |fault: &Fault| {
-                self.scene.store == StoreKind::Redlock
+                self.scenario.store == StoreKind::Redlock
                     && (fault.kind.is_in_store() || fault.kind == FaultKind::Unreachable)
                     && fault.server != *server
             };
@@ -260,7 +261,7 @@ impl Checker<'_> {
 
         // With many clients, a waiter that leaves the queue may lose every write conflict, and so
         // fail to remove its entry.
-        let is_crowd = self.scene.hosts.len() > 12 && self.queue_may_overflow(self.job_count());
+        let is_crowd = self.scenario.hosts.len() > 12 && self.queue_may_overflow(self.job_count());
 
         self.history.crashes[host].is_none()
             && !is_crowd

@@ -11,14 +11,18 @@ use super::{Breach, Checker, SECOND};
 use crate::fault::FaultKind;
 use crate::history::{self, DataLoss, HoldRecord};
 use crate::redis;
-use crate::scene::{LockKind, Scene, StoreKind, lock_name};
+use crate::scenario::{LockKind, Scenario, StoreKind, lock_name};
 use std::time::Duration;
 
 /// True if a data loss excuses a job's violation. A durable lock must survive it.
-pub(super) fn is_excused(scene: &Scene, job: usize, excuse: impl FnOnce(&Checker) -> bool) -> bool {
-    !scene.jobs[job].options.is_durable
+pub(super) fn is_excused(
+    scenario: &Scenario,
+    job: usize,
+    excuse: impl FnOnce(&Checker) -> bool,
+) -> bool {
+    !scenario.jobs[job].options.is_durable
         && history::with(|history| {
-            !history.data_losses.is_empty() && excuse(&Checker::new(scene, history))
+            !history.data_losses.is_empty() && excuse(&Checker::new(scenario, history))
         })
 }
 
@@ -45,14 +49,14 @@ impl Checker<'_> {
         // which has whole seconds. Each client gets that header from its own HTTP gateway, whose
         // clock may lag. So a new token can be smaller until the lag, and a margin of 2 s, have
         // passed.
-        let hosts = &self.scene.hosts;
+        let hosts = &self.scenario.hosts;
         let own_offset_s = hosts[self.attempt(new).job.host].gateway_offset_s;
         let clock_lag_s = hosts
             .iter()
             .map(|host| host.gateway_offset_s - own_offset_s)
             .max()
             .unwrap_or_default();
-        let is_clock_behind = self.scene.store.is_bucket()
+        let is_clock_behind = self.scenario.store.is_bucket()
             && self.may_be_erased(old, new.granted)
             && new.requested < old.granted + Duration::from_secs(clock_lag_s.unsigned_abs() + 2);
 
@@ -63,7 +67,7 @@ impl Checker<'_> {
     pub(super) fn check_data_loss_is_noticed(&self, hold: &HoldRecord) -> Breach {
         // A failover may keep the hold, and with a fallback it may be in the database.
         let is_certain = |loss: &DataLoss| {
-            self.scene.store == StoreKind::Redis || loss.cause.kind == FaultKind::DeleteRecord
+            self.scenario.store == StoreKind::Redis || loss.cause.kind == FaultKind::DeleteRecord
         };
         let loss = self.history.data_losses.iter().find(|loss| {
             hold.granted < loss.period.start && is_certain(loss) && self.includes(loss, hold.lock)
@@ -90,9 +94,9 @@ impl Checker<'_> {
     }
 
     /// True if a data loss can affect this lock. A deleted record is always that of the first lock.
-    /// A Cluster uses the initial slot map, since no scene that migrates a slot loses data.
+    /// A Cluster uses the initial slot map, since no scenario that migrates a slot loses data.
     fn includes(&self, loss: &DataLoss, lock: usize) -> bool {
-        match self.scene.store {
+        match self.scenario.store {
             StoreKind::Cluster => redis::initial_shard(&lock_name(lock)) == loss.cause.server,
             _ => loss.cause.kind != FaultKind::DeleteRecord || lock == 0,
         }
@@ -110,7 +114,7 @@ impl Checker<'_> {
         let sent = first.granted.saturating_sub(self.slack());
         // A set holds its first lock while it waits, and may pass it on to another task.
         let has_set = self
-            .scene
+            .scenario
             .jobs
             .iter()
             .any(|job| job.host == host && job.kind == LockKind::Set);

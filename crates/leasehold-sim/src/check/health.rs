@@ -4,14 +4,14 @@
 //! fault an `Impact`, and computes how long that lasts after the fault has ended. Most bounds are
 //! those of `docs/reference/timing.md`. A heartbeat interval counts 1.1 times, for its jitter.
 //!
-//! A *scene* is one simulated run, a *host* is one of its clients, and a *job* is one acquire. A
+//! A *host* is one client, and a *job* is one acquire. A
 //! fault *excuses* a failure if the checks must not report that failure. A Redlock server that may
 //! have lost its data is in *quarantine*: it does not vote until its old leases have expired.
 
 use super::{Checker, MAX_TIME, Period, SECOND, overlap};
 use crate::fault::{Fault, FaultKind};
 use crate::network::{KEEPALIVE_TIMEOUT, MAX_DELAY};
-use crate::scene::{Job, OperatorAction, Scene, StoreKind};
+use crate::scenario::{Job, OperatorAction, Scenario, StoreKind};
 use crate::stores::MAX_TTL;
 use std::time::Duration;
 
@@ -52,55 +52,64 @@ pub(super) enum Impact {
 }
 
 /// False if the requests of some job time out although the store has no fault.
-pub(crate) fn is_fast_enough(scene: &Scene) -> bool {
-    !scene.jobs.iter().any(|job| is_too_slow_for(scene, job))
+pub(crate) fn is_fast_enough(scenario: &Scenario) -> bool {
+    !scenario
+        .jobs
+        .iter()
+        .any(|job| is_too_slow_for(scenario, job))
 }
 
 /// True if the round trip is so long that this job's requests time out without any fault.
-pub(super) fn is_too_slow_for(scene: &Scene, job: &Job) -> bool {
+pub(super) fn is_too_slow_for(scenario: &Scenario, job: &Job) -> bool {
     // A fallback's probe of its first store times out after a second.
-    let probe_timeout = if scene.store.has_fallback() {
+    let probe_timeout = if scenario.store.has_fallback() {
         SECOND
     } else {
         MAX_TIME
     };
-    let timeout = scene.store.heartbeat(job.options.ttl).min(probe_timeout);
+    let timeout = scenario.store.heartbeat(job.options.ttl).min(probe_timeout);
 
     // A claim may also have to connect and read the store's clock, or wait for a replica.
-    let round_trips = if scene.store.is_http() || job.options.is_durable {
+    let round_trips = if scenario.store.is_http() || job.options.is_durable {
         8
     } else {
         3
     };
-    scene.round_trip * round_trips > timeout
+    scenario.round_trip * round_trips > timeout
 }
 
 /// False if the writes of other clients can make a request time out.
-pub(crate) fn has_time_for_conflicts(scene: &Scene) -> bool {
-    heartbeats(scene).all(|heartbeat| scene.round_trip * ROUND_TRIPS_PER_HEARTBEAT <= heartbeat)
+pub(crate) fn has_time_for_conflicts(scenario: &Scenario) -> bool {
+    heartbeats(scenario)
+        .all(|heartbeat| scenario.round_trip * ROUND_TRIPS_PER_HEARTBEAT <= heartbeat)
 }
 
 /// How long a request may queue behind those of other locks. A server that is busy for
 /// `service_time` with each request may have one request of each lock ahead. A database with more
 /// locks than fit into one batch may have two of each, and needs a commit for every batch.
-pub(super) fn backlog_delay(scene: &Scene) -> Duration {
+pub(super) fn backlog_delay(scenario: &Scenario) -> Duration {
     // See "Slow stores" in `docs/reference/timing.md`.
     const RENEWALS_PER_BATCH: usize = 224;
 
-    let locks = scene.jobs.iter().map(|job| job.lock + 1).max().unwrap_or(0);
-    if scene.store != StoreKind::Database || locks <= RENEWALS_PER_BATCH {
-        return scene.service_time * locks as u32;
+    let locks = scenario
+        .jobs
+        .iter()
+        .map(|job| job.lock + 1)
+        .max()
+        .unwrap_or(0);
+    if scenario.store != StoreKind::Database || locks <= RENEWALS_PER_BATCH {
+        return scenario.service_time * locks as u32;
     }
 
     let batches = 2 * locks.div_ceil(RENEWALS_PER_BATCH);
-    (scene.round_trip + scene.commit_latency) * batches as u32
+    (scenario.round_trip + scenario.commit_latency) * batches as u32
 }
 
-pub(super) fn heartbeats(scene: &Scene) -> impl Iterator<Item = Duration> {
-    scene
+pub(super) fn heartbeats(scenario: &Scenario) -> impl Iterator<Item = Duration> {
+    scenario
         .jobs
         .iter()
-        .map(|job| scene.store.heartbeat(job.options.ttl))
+        .map(|job| scenario.store.heartbeat(job.options.ttl))
 }
 
 /// How long a job's claim can keep others out after its last request.
@@ -111,7 +120,7 @@ pub(super) fn max_blocking_time(job: &Job) -> Duration {
 impl Checker<'_> {
     /// The time allowed for the requests of one operation, including new connections and conflicts.
     pub(super) fn slack(&self) -> Duration {
-        self.scene.round_trip * ROUND_TRIPS_PER_HEARTBEAT + SECOND / 10
+        self.scenario.round_trip * ROUND_TRIPS_PER_HEARTBEAT + SECOND / 10
     }
 
     /// The time from the loss of a message to the reply to the next attempt.
@@ -122,7 +131,7 @@ impl Checker<'_> {
     /// The time from the end of an outage to the first reply. Sentinels are queried first.
     pub(super) fn reconnect_time(&self) -> Duration {
         self.slack()
-            * if self.scene.store.has_replicas() {
+            * if self.scenario.store.has_replicas() {
                 2
             } else {
                 1
@@ -211,7 +220,7 @@ impl Checker<'_> {
             FaultKind::DelayReplies | FaultKind::DelayRequests => MAX_DELAY,
             FaultKind::PrimaryVanishes => SLOT_REFRESH_INTERVAL,
             // An idle client notices only at its next request.
-            FaultKind::DeadConnections if self.scene.store.is_redis() => KEEPALIVE_TIMEOUT,
+            FaultKind::DeadConnections if self.scenario.store.is_redis() => KEEPALIVE_TIMEOUT,
             // After a timeout, a client tests the connection before it replaces it.
             FaultKind::DeadConnections => REQUEST_TIMEOUT,
             _ => Duration::ZERO,
@@ -221,7 +230,7 @@ impl Checker<'_> {
 
     fn faults_during(&self, host: usize, period: &Period) -> impl Iterator<Item = &Fault> {
         // With a fallback, one host's fault may move everyone's locks to the other store.
-        let affects_all = self.scene.store.has_fallback();
+        let affects_all = self.scenario.store.has_fallback();
         self.history.faults.iter().filter(move |fault| {
             (affects_all || fault.affects(host))
                 && self.impact(fault) != Impact::None
@@ -270,7 +279,7 @@ impl Checker<'_> {
     pub(super) fn impact(&self, fault: &Fault) -> Impact {
         use FaultKind::{Flush, MigrateSlot, Partition, PrimaryKilled, PrimaryVanishes};
         use FaultKind::{ReplicationLag, Restart, RestartEmpty, SplitBrain, Unreachable};
-        let is_durable = self.scene.jobs.iter().any(|job| job.options.is_durable);
+        let is_durable = self.scenario.jobs.iter().any(|job| job.options.is_durable);
         let hits_server =
             |other: &Fault| matches!(other.kind, Flush | Restart | RestartEmpty | Unreachable);
         // The simulated Redlock has three servers, so one of them is a minority.
@@ -279,7 +288,7 @@ impl Checker<'_> {
             .faults
             .iter()
             .all(|other| !hits_server(other) || other.server == fault.server);
-        match (fault.kind, self.scene.store) {
+        match (fault.kind, self.scenario.store) {
             (FaultKind::ForgetScripts | FaultKind::StaleSentinel, _) => Impact::None,
             (_, store) if store.has_fallback() => Impact::StoreSwitch,
             (_, StoreKind::Redlock) if hits_server(fault) && hits_only_one => Impact::MinorityDown,

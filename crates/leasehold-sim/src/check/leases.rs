@@ -11,7 +11,7 @@
 
 use super::{Breach, Checker, Period, SECOND};
 use crate::history::HoldRecord;
-use crate::scene::{JobEnd, LockKind, OperatorAction};
+use crate::scenario::{JobEnd, LockKind, OperatorAction};
 use leasehold::LossReason;
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ impl Checker<'_> {
             outage.end.max(released) + SECOND * 4 + self.reconnect_time() < hold.deadline
         };
         let period = released..released + self.slack();
-        let has_time = period.end < hold.deadline && super::has_time_for_conflicts(self.scene);
+        let has_time = period.end < hold.deadline && super::has_time_for_conflicts(self.scenario);
         // Either the first request gets through, or the client survives an outage that ends early
         // enough for a retry.
         has_time && self.crash_time(attempt).is_none() && self.is_undisturbed(host, &period)
@@ -109,7 +109,7 @@ impl Checker<'_> {
             });
         (!LockKind::can_coexist(
             kinds.chain([kind]),
-            self.history.max_permits(self.scene, at),
+            self.history.max_permits(self.scenario, at),
         ))
         .then(|| (at, format!("holds during the {option} of #{}", first.job)))
     }
@@ -147,7 +147,7 @@ impl Checker<'_> {
             _ => ttl,
         };
         // With a fallback, the client's access lease limits a fixed lease.
-        let is_checked = job.kind != LockKind::Set && !self.scene.store.has_fallback();
+        let is_checked = job.kind != LockKind::Set && !self.scenario.store.has_fallback();
         let is_early = at + self.slack() < hold.granted + limit.mul_f64(0.98);
         (is_checked && is_early && self.is_undisturbed(job.host, &(attempt.started?..at))).then(
             || {
@@ -168,7 +168,7 @@ impl Checker<'_> {
             return None;
         };
         let expiry = hold.detached? + job.options.ttl + self.slack();
-        let is_age_known = self.scene.store.has_clock()
+        let is_age_known = self.scenario.store.has_clock()
             && self.is_undisturbed(job.host, &(hold.granted..renewal.end));
         (is_age_known && expiry < renewal.start)
             .then(|| (renewal.end, "renewed an expired lease".to_owned()))

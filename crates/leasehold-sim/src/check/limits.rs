@@ -9,7 +9,7 @@
 
 use super::{Breach, Checker, Period, overlap};
 use crate::history::{Attempt, HoldRecord};
-use crate::scene::{LockKind, OperatorAction};
+use crate::scenario::{LockKind, OperatorAction};
 use std::time::Duration;
 
 impl Checker<'_> {

@@ -11,7 +11,7 @@
 use super::health::max_blocking_time;
 use super::{Breach, Checker, MAX_TIME, SECOND, overlap};
 use crate::history::{AcquireOutcome, Attempt};
-use crate::scene::{LockKind, StoreKind};
+use crate::scenario::{LockKind, StoreKind};
 use leasehold::LossReason;
 use std::time::Duration;
 
@@ -53,16 +53,16 @@ impl Checker<'_> {
         // Except over HTTP, a waiter's first request appends to the queue without reading it, so no
         // limit on the queue holds it back. Waiters that arrive more often than every two round
         // trips can then make each renewal lose its write conflict.
-        let skips_read = !self.scene.store.is_http();
+        let skips_read = !self.scenario.store.is_http();
         let arrivals = self
             .contenders(attempt)
             .filter(|other| other.started.is_some_and(|at| period.contains(&at)));
         let is_flooded = skips_read
-            && self.scene.round_trip * arrivals.count() as u32 > attempt.job.options.ttl / 2;
+            && self.scenario.round_trip * arrivals.count() as u32 > attempt.job.options.ttl / 2;
         // Detaching renews once more, which may be too late if the policy lets the lease expire.
         let is_late_detach = attempt.released.is_some_and(|released| released <= at)
             && self.may_have_expired(attempt, at);
-        (super::has_time_for_conflicts(self.scene)
+        (super::has_time_for_conflicts(self.scenario)
             && !is_flooded
             && !is_late_detach
             && !self.may_be_revoked(&attempt.job, &period))
@@ -74,7 +74,7 @@ impl Checker<'_> {
         let is_old = |start| start + attempt.job.options.ttl.mul_f64(0.98) <= at + self.slack();
         // With a fallback, the client's access lease limits a fixed lease.
         !renews_forever(attempt)
-            && (self.scene.store.has_fallback() || attempt.started.is_some_and(is_old))
+            && (self.scenario.store.has_fallback() || attempt.started.is_some_and(is_old))
     }
 
     /// Checks that an acquire on a healthy store returned no error, unless its timeout was too
@@ -86,7 +86,7 @@ impl Checker<'_> {
         // The manual allows an error if the timeout is below one heartbeat interval, or below eight
         // round trips for each competing client. A non-blocking acquire has no timeout of its own:
         // its request times out after one heartbeat interval.
-        let retry_time = self.scene.round_trip * 8 * self.job_count() as u32;
+        let retry_time = self.scenario.round_trip * 8 * self.job_count() as u32;
         let min_timeout = self.min_heartbeat.max(retry_time);
         let is_too_short = attempt.job.timeout.is_some_and(|timeout| {
             if timeout.is_zero() {
@@ -157,7 +157,8 @@ impl Checker<'_> {
             .contenders(attempt)
             .filter_map(|other| match other.outcome {
                 Some((at, AcquireOutcome::Busy | AcquireOutcome::Cancelled))
-                    if self.scene.store.is_http() && other.job.timeout != Some(Duration::ZERO) =>
+                    if self.scenario.store.is_http()
+                        && other.job.timeout != Some(Duration::ZERO) =>
                 {
                     Some(at..at)
                 }
@@ -169,7 +170,7 @@ impl Checker<'_> {
             .collect();
         // An operator may force-release a grant that its waiter has not seen yet. That starts
         // another hand-off too, after the waiter's next poll.
-        let poll_delay = if self.scene.store.is_http() {
+        let poll_delay = if self.scenario.store.is_http() {
             SECOND * 2
         } else {
             Duration::ZERO
@@ -221,9 +222,9 @@ impl Checker<'_> {
         // A force-release can add a change of holder.
         let hand_offs = hand_offs + usize::from(self.may_be_revoked(&attempt.job, &wait));
         let seconds = (wait.end - wait.start).as_secs_f64();
-        let polls = match self.scene.store {
+        let polls = match self.scenario.store {
             StoreKind::Bucket | StoreKind::BucketWithoutTimes => seconds / 2.0,
-            StoreKind::Database if self.scene.is_polled => seconds * 100.0,
+            StoreKind::Database if self.scenario.is_polled => seconds * 100.0,
             _ => 0.0,
         };
         // A waiter may send four requests per heartbeat, and ten for each change of holder. Three
@@ -232,7 +233,7 @@ impl Checker<'_> {
             + polls
             + 10.0 * (hand_offs + 3) as f64;
         let limit = per_server
-            * if self.scene.store == StoreKind::Redlock {
+            * if self.scenario.store == StoreKind::Redlock {
                 3.0
             } else {
                 1.0
@@ -295,7 +296,7 @@ impl Checker<'_> {
 
     /// If the store has no clock, a waiter times a lease from its first poll after the renewal.
     fn observation_delay(&self) -> Duration {
-        if self.scene.store.has_clock() {
+        if self.scenario.store.has_clock() {
             Duration::ZERO
         } else {
             self.max_heartbeat.mul_f64(1.1)
@@ -305,7 +306,7 @@ impl Checker<'_> {
     /// How long a lease of this length blocks non-blocking acquires after its last renewal. See
     /// "Recovery without a waiter" in the manual. `MAX_TIME` stands for no bound.
     fn recovery_time(&self, lease: Duration) -> Duration {
-        match self.scene.store {
+        match self.scenario.store {
             _ if lease.is_zero() => lease,
             store if store.has_clock() => lease.mul_f64(1.01),
             StoreKind::Etcd => lease * 3 + SECOND * 10,
@@ -324,12 +325,12 @@ impl Checker<'_> {
         } else {
             Duration::ZERO
         };
-        let poll_delay = if self.scene.store.is_http() {
+        let poll_delay = if self.scenario.store.is_http() {
             SECOND * 2
         } else {
             Duration::ZERO
         };
-        let attempts = if super::has_time_for_conflicts(self.scene) {
+        let attempts = if super::has_time_for_conflicts(self.scenario) {
             1
         } else {
             2
@@ -341,8 +342,8 @@ impl Checker<'_> {
     pub(super) fn queue_may_overflow(&self, waiters: usize) -> bool {
         // Clients admit one waiter for every 4 round trips in a heartbeat interval, or 8 over HTTP.
         // Counting 16 errs on the side of an overflow.
-        self.scene.round_trip * waiters as u32 * 16 > self.min_heartbeat
-            || self.scene.store.is_http() && waiters > MAX_HTTP_QUEUE_LEN
+        self.scenario.round_trip * waiters as u32 * 16 > self.min_heartbeat
+            || self.scenario.store.is_http() && waiters > MAX_HTTP_QUEUE_LEN
     }
 }
 

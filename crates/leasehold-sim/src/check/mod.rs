@@ -1,11 +1,11 @@
 //! Checks a run against the guarantees in `docs/reference/guarantees.md`.
 //!
-//! `safety` and `audit` check while the scene runs. The other modules add methods to `Checker`,
+//! `safety` and `audit` check while the scenario runs. The other modules add methods to `Checker`,
 //! which `check_run` applies to the history afterwards: `leases`, `limits`, `liveness` and `order`
 //! have the checks, and `health`, `recovery` and `data_loss` decide what a fault excuses.
 //!
-//! A *scene* describes one simulated run, and the *history* records it. A *job* is one acquire with
-//! its work and release, and an *attempt* is its record. A scene ends with a *calm phase* without
+//! A scenario describes one simulated run, and the *history* records it. A *job* is one acquire with
+//! its work and release, and an *attempt* is its record. A scenario ends with a *calm phase* without
 //! faults. Liveness is checked separately for that phase, so that no earlier fault excuses it.
 
 pub(crate) mod audit;
@@ -25,7 +25,7 @@ pub(crate) use phases::{end_of_faults, settling_time};
 
 use crate::guarantee::{Guarantee, Violation};
 use crate::history::{Attempt, History, HoldRecord};
-use crate::scene::{Phase, Scene};
+use crate::scenario::{Phase, Scenario};
 use crate::waiting::WaitingTime;
 use phases::PhaseView;
 use std::cell::OnceCell;
@@ -44,7 +44,7 @@ type Period = Range<Duration>;
 
 /// Checks the history of a run, which may still be in progress.
 struct Checker<'a> {
-    scene: &'a Scene,
+    scenario: &'a Scenario,
     history: &'a History,
     min_heartbeat: Duration,
     max_heartbeat: Duration,
@@ -57,16 +57,16 @@ struct Checker<'a> {
 }
 
 /// Checks a finished run. The checks in [`safety`] have already reported their violations.
-pub(crate) fn check_run(scene: &Scene, history: &mut History) {
-    let mut violations = Checker::new(scene, history).lease_violations();
+pub(crate) fn check_run(scenario: &Scenario, history: &mut History) {
+    let mut violations = Checker::new(scenario, history).lease_violations();
     let mut waiting = WaitingTime::default();
 
-    let before_calm = PhaseView::before_calm(scene, history);
+    let before_calm = PhaseView::before_calm(scenario, history);
     for view in before_calm
         .into_iter()
-        .chain([PhaseView::calm(scene, history)])
+        .chain([PhaseView::calm(scenario, history)])
     {
-        let checker = Checker::new(&view.scene, &view.history);
+        let checker = Checker::new(&view.scenario, &view.history);
         violations.extend(checker.liveness_violations(view.first_job));
         waiting += checker.waiting_time();
     }
@@ -84,21 +84,21 @@ fn violation(job: usize, guarantee: Guarantee, breach: Breach) -> Option<Violati
 }
 
 impl Checker<'_> {
-    fn new<'a>(scene: &'a Scene, history: &'a History) -> Checker<'a> {
-        let min_heartbeat = health::heartbeats(scene).min().unwrap_or(MAX_TIME);
-        let max_heartbeat = health::heartbeats(scene).max().unwrap_or_default();
-        let lags = scene
+    fn new<'a>(scenario: &'a Scenario, history: &'a History) -> Checker<'a> {
+        let min_heartbeat = health::heartbeats(scenario).min().unwrap_or(MAX_TIME);
+        let max_heartbeat = health::heartbeats(scenario).max().unwrap_or_default();
+        let lags = scenario
             .hosts
             .iter()
             .map(|host| host.gateway_offset_s.min(0).unsigned_abs());
         let max_gateway_lag = Duration::from_secs(lags.max().unwrap_or(0));
         Checker {
-            scene,
+            scenario,
             history,
             min_heartbeat,
             max_heartbeat,
             max_gateway_lag,
-            backlog_delay: health::backlog_delay(scene),
+            backlog_delay: health::backlog_delay(scenario),
             end_of_quarantine: OnceCell::new(),
         }
     }
@@ -119,7 +119,7 @@ impl Checker<'_> {
     }
 
     /// Runs the checks that apply to each phase separately. `first_job` converts the phase's job
-    /// numbers to those of the whole scene.
+    /// numbers to those of the whole scenario.
     fn liveness_violations(&self, first_job: usize) -> Vec<Violation> {
         let mut violations = Vec::new();
         let mut report =
@@ -191,7 +191,7 @@ impl Checker<'_> {
     /// locks.
     fn job_count(&self) -> usize {
         let jobs = self
-            .scene
+            .scenario
             .jobs
             .iter()
             .filter(|job| job.phase != Phase::Recovery);

@@ -9,7 +9,7 @@
 
 use super::{Breach, Checker, MAX_TIME, Period, SECOND, overlap};
 use crate::history::{Attempt, HoldRecord};
-use crate::scene::{LockKind, lock_name};
+use crate::scenario::{LockKind, lock_name};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ impl Checker<'_> {
             let is_first = wait.start + self.queueing_time() < starts.fold(started, Duration::min);
             // Redis has two exceptions. A new client may take a lock that has just become free,
             // before a waiter does. And mutexes have another queue than the other kinds of locks.
-            let may_overtake = self.scene.store.is_redis()
+            let may_overtake = self.scenario.store.is_redis()
                 && (at < started + self.slack() || self.has_two_queues(winner));
             is_first
                 && !may_overtake
@@ -171,7 +171,7 @@ impl Checker<'_> {
     /// How long a new waiter may take to join the queue. After a write conflict it backs off.
     fn queueing_time(&self) -> Duration {
         self.slack()
-            + if self.scene.store.is_http() {
+            + if self.scenario.store.is_http() {
                 SECOND
             } else {
                 Duration::ZERO
@@ -179,6 +179,6 @@ impl Checker<'_> {
     }
 
     fn share_a_claim(&self, one: &Attempt, other: &Attempt) -> bool {
-        self.scene.share_a_claim(&one.job, &other.job)
+        self.scenario.share_a_claim(&one.job, &other.job)
     }
 }

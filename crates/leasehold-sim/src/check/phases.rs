@@ -5,39 +5,39 @@
 //! phase, the clients compete again without faults.
 //!
 //! The liveness checks see the calm phase as a separate run, so that no earlier fault excuses
-//! anything in it. Known delays that are not faults of the scene are added to the part before it as
+//! anything in it. Known delays that are not faults of the scenario are added to the part before it as
 //! `Unavailable` faults.
 //!
-//! A *scene* describes one simulated run, and a *job* is one acquire in it. `fast_since` is when
-//! the simulator sped up a network that was too slow for the scene's TTLs.
+//! A *job* is one acquire. `fast_since` is when
+//! the simulator sped up a network that was too slow for the scenario's TTLs.
 
 use super::health::{FAILBACK_DELAY, QUARANTINE_DELAY, is_too_slow_for};
 use super::{Checker, SECOND};
 use crate::fault::{Fault, FaultKind};
 use crate::history::History;
 use crate::network::KEEPALIVE_TIMEOUT;
-use crate::scene::{Job, Phase, Scene, StoreKind};
+use crate::scenario::{Job, Phase, Scenario, StoreKind};
 use std::ops::Range;
 use std::time::Duration;
 
 /// A part of a run, as if it were the whole.
 pub(super) struct PhaseView {
-    pub(super) scene: Scene,
+    pub(super) scenario: Scenario,
     pub(super) history: History,
-    /// The number of the first job in the whole scene.
+    /// The number of the first job in the whole scenario.
     pub(super) first_job: usize,
 }
 
 impl PhaseView {
     /// Returns the part before the calm phase, or `None` if the network stayed too slow for a job.
-    pub(super) fn before_calm(scene: &Scene, history: &History) -> Option<PhaseView> {
-        let mut view = PhaseView::new(scene, history, 0..first_calm_job(scene));
+    pub(super) fn before_calm(scenario: &Scenario, history: &History) -> Option<PhaseView> {
+        let mut view = PhaseView::new(scenario, history, 0..first_calm_job(scenario));
 
         // To a job whose TTL is too short for the network, the store is unavailable.
         for attempt in history
             .attempts
             .iter()
-            .filter(|attempt| is_too_slow_for(scene, &attempt.job))
+            .filter(|attempt| is_too_slow_for(scenario, &attempt.job))
         {
             let Job { host, start, .. } = attempt.job;
             let fast_since = history.fast_since?;
@@ -59,16 +59,20 @@ impl PhaseView {
 
         view.history
             .faults
-            .extend(failback_attempts(scene, &view.history));
+            .extend(failback_attempts(scenario, &view.history));
         Some(view)
     }
 
     /// Returns the calm phase, without the faults and interventions that could excuse a delay.
-    pub(super) fn calm(scene: &Scene, history: &History) -> PhaseView {
-        let mut view = PhaseView::new(scene, history, first_calm_job(scene)..scene.jobs.len());
+    pub(super) fn calm(scenario: &Scenario, history: &History) -> PhaseView {
+        let mut view = PhaseView::new(
+            scenario,
+            history,
+            first_calm_job(scenario)..scenario.jobs.len(),
+        );
 
         if history.fast_since.is_some() {
-            view.scene.round_trip = scene.fast_round_trip();
+            view.scenario.round_trip = scenario.fast_round_trip();
         }
         view.history.faults.clear();
         view.history.data_losses.clear();
@@ -76,10 +80,10 @@ impl PhaseView {
         view
     }
 
-    fn new(scene: &Scene, history: &History, jobs: Range<usize>) -> PhaseView {
-        let scene = Scene {
-            jobs: scene.jobs[jobs.clone()].to_vec(),
-            ..scene.clone()
+    fn new(scenario: &Scenario, history: &History, jobs: Range<usize>) -> PhaseView {
+        let scenario = Scenario {
+            jobs: scenario.jobs[jobs.clone()].to_vec(),
+            ..scenario.clone()
         };
 
         let mut history = history.clone();
@@ -91,7 +95,7 @@ impl PhaseView {
             .for_each(|hold| hold.job -= jobs.start);
 
         PhaseView {
-            scene,
+            scenario,
             history,
             first_job: jobs.start,
         }
@@ -101,10 +105,10 @@ impl PhaseView {
 /// Returns a short outage for each attempt of a fallback to move back to its first store. After a
 /// switch, its clients pause their new claims around each full minute of the database's clock,
 /// since the store can change only while none of them holds a lock.
-fn failback_attempts(scene: &Scene, history: &History) -> Vec<Fault> {
+fn failback_attempts(scenario: &Scenario, history: &History) -> Vec<Fault> {
     // Epochs start at 1, and each switch begins a new one.
     let has_switched =
-        scene.store.has_fallback() && history.holds.iter().any(|hold| hold.token.epoch() > 1);
+        scenario.store.has_fallback() && history.holds.iter().any(|hold| hold.token.epoch() > 1);
     if !has_switched {
         return Vec::new();
     }
@@ -119,13 +123,13 @@ fn failback_attempts(scene: &Scene, history: &History) -> Vec<Fault> {
         .collect()
 }
 
-fn first_calm_job(scene: &Scene) -> usize {
-    scene.jobs.partition_point(|job| job.phase < Phase::Calm)
+fn first_calm_job(scenario: &Scenario) -> usize {
+    scenario.jobs.partition_point(|job| job.phase < Phase::Calm)
 }
 
 /// When the last delayed message has arrived, and all clients have reconnected.
-pub(crate) fn end_of_faults(scene: &Scene, history: &History) -> Duration {
-    let checker = Checker::new(scene, history);
+pub(crate) fn end_of_faults(scenario: &Scenario, history: &History) -> Duration {
+    let checker = Checker::new(scenario, history);
     let ends = checker.faults().map(|fault| match fault.kind {
         FaultKind::DeadConnections => checker.end_of_messages(fault) + KEEPALIVE_TIMEOUT,
         _ => checker.end_of_messages(fault),
@@ -138,13 +142,13 @@ pub(crate) fn end_of_faults(scene: &Scene, history: &History) -> Duration {
 
 /// How long after the recovery phase the faults may still have an effect. A restarted Redlock
 /// server may not vote yet, and a fallback may not have moved back.
-pub(crate) fn settling_time(scene: &Scene, history: &History) -> Duration {
-    let checker = Checker::new(scene, history);
+pub(crate) fn settling_time(scenario: &Scenario, history: &History) -> Duration {
+    let checker = Checker::new(scenario, history);
     let had_faults = checker.faults().next().is_some() || history.fast_since.is_some();
 
     // The queue entries of dead waiters last for three heartbeats.
     checker.max_heartbeat * 3
-        + match scene.store {
+        + match scenario.store {
             StoreKind::Redlock if had_faults => QUARANTINE_DELAY,
             store if store.has_fallback() && had_faults => FAILBACK_DELAY,
             _ => SECOND,

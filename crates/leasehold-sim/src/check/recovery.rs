@@ -20,7 +20,7 @@ use super::{Checker, MAX_TIME, Period, SECOND, overlap};
 use crate::fault::{Fault, FaultKind};
 use crate::history::{AcquireOutcome, Attempt};
 use crate::redis;
-use crate::scene::{JobEnd, LockKind, StoreKind, lock_name};
+use crate::scenario::{JobEnd, LockKind, StoreKind, lock_name};
 use std::time::Duration;
 
 impl Checker<'_> {
@@ -31,7 +31,7 @@ impl Checker<'_> {
             .filter_map(|fault| Some(fault.from..self.end_of_recovery(attempt, fault)?))
             .collect();
 
-        if !has_time_for_conflicts(self.scene) {
+        if !has_time_for_conflicts(self.scenario) {
             periods.extend(
                 self.contenders(attempt)
                     .filter_map(|other| self.failed_release(attempt, other)),
@@ -43,7 +43,7 @@ impl Checker<'_> {
     /// The parts of the recovery periods in which the attempt's own requests may fail.
     pub(super) fn disturbed_periods(&self, attempt: &Attempt) -> impl Iterator<Item = Period> {
         // On Redlock, the votes that any fault leaves behind make a waiter repeat its rounds.
-        let is_redlock = self.scene.store == StoreKind::Redlock;
+        let is_redlock = self.scenario.store == StoreKind::Redlock;
         let own = self.faults().filter(move |fault| {
             (is_redlock || fault.affects(attempt.job.host)) && fault.kind != FaultKind::Crash
         });
@@ -70,7 +70,7 @@ impl Checker<'_> {
             (Impact::Disruption, FaultKind::DeleteRecord | FaultKind::Flush) => {
                 fault.from + heartbeat + self.slack()
             }
-            (_, FaultKind::SplitBrain) if self.scene.store == StoreKind::Sentinel => {
+            (_, FaultKind::SplitBrain) if self.scenario.store == StoreKind::Sentinel => {
                 fault.from + self.retry_time()
             }
             (
@@ -90,9 +90,13 @@ impl Checker<'_> {
 
     /// A failed shard of a Cluster affects only its own locks.
     fn is_on_other_shard(&self, attempt: &Attempt, fault: &Fault) -> bool {
-        let has_set = self.scene.jobs.iter().any(|job| job.kind == LockKind::Set);
+        let has_set = self
+            .scenario
+            .jobs
+            .iter()
+            .any(|job| job.kind == LockKind::Set);
 
-        self.scene.store == StoreKind::Cluster
+        self.scenario.store == StoreKind::Cluster
             && (fault.kind.is_in_store() || fault.kind == FaultKind::Unreachable)
             && fault.server != redis::initial_shard(&lock_name(attempt.job.lock))
             && !has_set
@@ -105,9 +109,9 @@ impl Checker<'_> {
     fn failed_release(&self, waiter: &Attempt, other: &Attempt) -> Option<Period> {
         let was_refused = other.job.timeout == Some(Duration::ZERO)
             && matches!(other.outcome, Some((_, AcquireOutcome::Busy)));
-        let has_conflicts = !self.scene.store.is_redis()
-            || self.scene.store.has_fallback()
-            || self.scene.jobs.iter().any(|job| !job.kind.is_mutex());
+        let has_conflicts = !self.scenario.store.is_redis()
+            || self.scenario.store.has_fallback()
+            || self.scenario.jobs.iter().any(|job| !job.kind.is_mutex());
 
         // A holder that has lost its lock waits only briefly for its release.
         let may_fail = has_conflicts || other.loss.is_some();
@@ -151,7 +155,7 @@ impl Checker<'_> {
         };
 
         // If the store has no clock, a waiter cannot time the leases of others during its fault.
-        let cannot_time_leases = !self.scene.store.has_clock() && is_hit(attempt);
+        let cannot_time_leases = !self.scenario.store.has_clock() && is_hit(attempt);
         let has_untimed_lease = |other: &Attempt| {
             other.started.is_some_and(|start| start < errors_end)
                 && fault.from < self.blocks_until(other, attempt.started)
@@ -202,7 +206,7 @@ impl Checker<'_> {
         // numbers are also from the manual's row "Redis dies, with a fallback".
         let noticed = attempt.started.unwrap_or_default().max(fault.from) + SECOND * 10;
         let ttl = self
-            .scene
+            .scenario
             .jobs
             .iter()
             .map(|job| job.options.ttl)
@@ -236,19 +240,19 @@ impl Checker<'_> {
         // A confirmed release is final, unless the store forgets it or an older request follows.
         let has_cleaned_up = attempt.is_release_confirmed
             && attempt.job.options.min_hold.is_zero()
-            && self.scene.store != StoreKind::Redlock
-            && !self.scene.store.has_fallback()
+            && self.scenario.store != StoreKind::Redlock
+            && !self.scenario.store.has_fallback()
             && !self.loses_data(fault)
             && fault.kind != FaultKind::DelayRequests;
 
         // A waiter also releases a grant that it cannot use, and that release can be lost too.
         let may_lose_release = fault.kind.is_failover() && self.loses_data(fault)
-            || self.scene.store == StoreKind::Redlock
+            || self.scenario.store == StoreKind::Redlock
                 && self.may_be_revoked(&attempt.job, &(fault.from..errors_end));
 
         // Such a fault removes the leftover too, except from the other servers of Redlock.
         let erases_lock = matches!(fault.kind, DeleteRecord | Flush | RestartEmpty)
-            && self.scene.store != StoreKind::Redlock;
+            && self.scenario.store != StoreKind::Redlock;
 
         if may_lose_release {
             max_blocking_time(&attempt.job)
@@ -271,7 +275,7 @@ impl Checker<'_> {
         lease: Duration,
     ) -> Duration {
         let expiry = self.expiry_seen_by(attempt.started, errors_end, lease);
-        if attempt.job.kind == LockKind::Set || self.scene.store == StoreKind::Redlock {
+        if attempt.job.kind == LockKind::Set || self.scenario.store == StoreKind::Redlock {
             return expiry;
         }
 
@@ -310,7 +314,7 @@ impl Checker<'_> {
     fn end_of_harmless_outage(&self, attempt: &Attempt, fault: &Fault) -> Option<Duration> {
         // An idle Cluster client notices only at its next request or slot refresh.
         let is_silent =
-            self.scene.store == StoreKind::Cluster && fault.kind == FaultKind::PrimaryVanishes;
+            self.scenario.store == StoreKind::Cluster && fault.kind == FaultKind::PrimaryVanishes;
         let stale_period = fault.until..fault.until + SLOT_REFRESH_INTERVAL;
         let started = attempt
             .started
@@ -328,7 +332,7 @@ impl Checker<'_> {
             // A client that keeps running retries its releases.
             let host = other.job.host;
             let lives_on =
-                !self.scene.hosts[host].is_one_shot && self.history.crashes[host].is_none();
+                !self.scenario.hosts[host].is_one_shot && self.history.crashes[host].is_none();
             let retries = lives_on && !matches!(other.job.end, JobEnd::Detach(_));
 
             !retries
@@ -340,13 +344,13 @@ impl Checker<'_> {
 
         // A Redlock server that misses a release keeps its vote, and such votes can add up.
         let longest_lease = self
-            .scene
+            .scenario
             .jobs
             .iter()
             .map(max_blocking_time)
             .max()
             .unwrap_or_default();
-        let fails_in_turn = self.scene.store == StoreKind::Redlock
+        let fails_in_turn = self.scenario.store == StoreKind::Redlock
             && self.faults().any(|other| {
                 other.kind == FaultKind::Unreachable
                     && other.server != fault.server
@@ -354,7 +358,7 @@ impl Checker<'_> {
                     && overlap(&(other.from..other.until + longest_lease), &period)
             });
 
-        let is_harmless = self.scene.store.has_clock()
+        let is_harmless = self.scenario.store.has_clock()
             && !fails_in_turn
             && !self.loses_data(fault)
             && !self.contenders(attempt).any(may_leave_claim);

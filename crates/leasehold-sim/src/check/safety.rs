@@ -3,7 +3,7 @@
 //! `jobs` calls the `on_` functions as a job acquires, works and releases. This file keeps a clone
 //! of each guard, so it can ask at any instant which holders believe that they hold a lock.
 //!
-//! A *job* is one acquire of a simulated client (a *host*), with its work and release. A *scene* is
+//! A *job* is one acquire of a simulated client (a *host*), with its work and release. A scenario is
 //! the whole run. `now()` is the simulation's *true* time, from which the clock of a host may
 //! drift.
 
@@ -11,7 +11,7 @@ use super::data_loss::is_excused;
 use super::{Guarantee, audit};
 use crate::executor::{self, now};
 use crate::history::{self, HoldRecord, report};
-use crate::scene::{LOCK_NAMES, LockKind, Scene, StoreKind, lock_index};
+use crate::scenario::{LOCK_NAMES, LockKind, Scenario, StoreKind, lock_index};
 use leasehold::{Guard, Instant};
 use std::cell::RefCell;
 use std::time::Duration;
@@ -47,9 +47,9 @@ pub(crate) fn finish() -> Vec<Guard> {
 }
 
 /// Records a new hold, and checks its lease, its token, and that it fits beside the other holds.
-pub(crate) fn on_grant(job: usize, scene: &Scene, guard: &Guard) {
-    let host = scene.jobs[job].host;
-    let kind = scene.jobs[job].kind;
+pub(crate) fn on_grant(job: usize, scenario: &Scenario, guard: &Guard) {
+    let host = scenario.jobs[job].host;
+    let kind = scenario.jobs[job].kind;
     // A process that was paused may receive a guard that has expired.
     if guard.remaining().is_zero() {
         return;
@@ -57,7 +57,7 @@ pub(crate) fn on_grant(job: usize, scene: &Scene, guard: &Guard) {
     let lock = lock_index(guard.resource().as_str());
     let claim = guard.claim();
     let deadline = executor::to_true_time(host, guard.deadline());
-    let requested = history::with(|history| history.earliest_request(scene, job, lock, claim));
+    let requested = history::with(|history| history.earliest_request(scenario, job, lock, claim));
     let token = guard.token();
     let granted = now();
     let record = HoldRecord {
@@ -71,10 +71,10 @@ pub(crate) fn on_grant(job: usize, scene: &Scene, guard: &Guard) {
         detached: None,
     };
     history::with(|history| history.holds.push(record));
-    audit::check_lease(scene, &record);
-    audit::check_token_is_counted(scene, &record);
+    audit::check_lease(scenario, &record);
+    audit::check_token_is_counted(scenario, &record);
     check_token(
-        scene,
+        scenario,
         PastGrant {
             record,
             is_exclusive: kind.is_exclusive(),
@@ -89,12 +89,12 @@ pub(crate) fn on_grant(job: usize, scene: &Scene, guard: &Guard) {
             guard,
             is_superseded: false,
         });
-        let capacity = history::with(|history| history.max_permits(scene, now()));
+        let capacity = history::with(|history| history.max_permits(scenario, now()));
         let same_lock = holds.iter_mut().filter(|hold| hold.record.lock == lock);
         let (mut held, expired): (Vec<_>, Vec<_>) = same_lock.partition(|hold| hold.is_held());
         // A holder whose lock the store has lost may overlap with others until it can notice that.
         held.retain(|OpenHold { record, .. }| {
-            !is_excused(scene, record.job, |checker| {
+            !is_excused(scenario, record.job, |checker| {
                 checker.may_be_stale(record, now())
             })
         });
@@ -125,7 +125,7 @@ pub(crate) fn on_grant(job: usize, scene: &Scene, guard: &Guard) {
 }
 
 /// Compares the holds of a job, or of all jobs, with what the store has.
-pub(crate) fn audit_holds(scene: &Scene, job: Option<usize>) {
+pub(crate) fn audit_holds(scenario: &Scenario, job: Option<usize>) {
     HOLDS.with_borrow(|holds| {
         for hold in holds
             .iter()
@@ -137,9 +137,9 @@ pub(crate) fn audit_holds(scene: &Scene, job: Option<usize>) {
             };
 
             if hold.is_held() {
-                audit::check_lease(scene, &record);
+                audit::check_lease(scenario, &record);
             } else if !hold.is_notified() {
-                audit::check_lock_delay(scene, &record);
+                audit::check_lock_delay(scenario, &record);
             }
         }
     });
@@ -248,9 +248,12 @@ impl OpenHold {
 
 /// Checks a grant's token against all earlier ones: those of its lock, and those of other locks if
 /// the store has one order for all.
-fn check_token(scene: &Scene, grant: PastGrant) {
+fn check_token(scenario: &Scenario, grant: PastGrant) {
     use StoreKind::{Bucket, BucketWithoutTimes, Cluster, Redlock};
-    let has_global_order = !matches!(scene.store, Bucket | BucketWithoutTimes | Cluster | Redlock);
+    let has_global_order = !matches!(
+        scenario.store,
+        Bucket | BucketWithoutTimes | Cluster | Redlock
+    );
     let new = &grant.record;
     let is_violation = |PastGrant {
                             record: old,
@@ -262,7 +265,7 @@ fn check_token(scene: &Scene, grant: PastGrant) {
         } else {
             has_global_order && old.granted < new.requested && old.token >= new.token
         };
-        is_out_of_order && !is_excused(scene, new.job, |checker| checker.excuses_token(old, new))
+        is_out_of_order && !is_excused(scenario, new.job, |checker| checker.excuses_token(old, new))
     };
     GRANTS.with_borrow_mut(|grants| {
         if let Some(PastGrant { record: old, .. }) = grants.iter().find(is_violation) {

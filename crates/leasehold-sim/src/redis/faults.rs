@@ -11,7 +11,7 @@ use super::{Deployment, ServerId, lock_key, with};
 use crate::executor::{now, sleep, sleep_until, with_random};
 use crate::fault::{Fault, FaultKind};
 use crate::history;
-use crate::scene::LOCK_NAMES;
+use crate::scenario::LOCK_NAMES;
 use std::time::Duration;
 
 /// How long after a failover the failed primary returns as a replica.

@@ -10,7 +10,7 @@ use crate::controls::Control;
 use crate::executor::{now, sleep};
 use crate::fault::{Fault, FaultKind};
 use crate::history::{self, InterventionRecord};
-use crate::scene::{Intervention, OperatorAction, lock_index};
+use crate::scenario::{Intervention, OperatorAction, lock_index};
 use leasehold_core::{ReleaseMode, ResourceName};
 use leasehold_wire::{Record, Space, release};
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub(crate) fn disarm() {
 }
 
 impl Interruption {
-    /// Returns `None` unless the commands contain the batch that the scene interrupts.
+    /// Returns `None` unless the commands contain the batch that the scenario interrupts.
     pub(super) fn plan(
         session: u64,
         host: usize,

@@ -4,7 +4,7 @@
 //! connects to them through `connection`. The functions in this file let the checkers look into the
 //! servers' keys without a request.
 //!
-//! A *scene* is one simulated run. On Redlock, each server *votes* for a claim by storing it in the
+//! On Redlock, each server *votes* for a claim by storing it in the
 //! lock's key, and a *ballot* is the number of a round of votes, which becomes the token.
 
 mod cluster;
@@ -23,7 +23,7 @@ pub(crate) use interruption::disarm;
 
 use crate::controls::Control;
 use crate::executor::{START_TIME, now};
-use crate::scene::{Scene, StoreKind};
+use crate::scenario::{Scenario, StoreKind};
 use crate::stores::{MAX_TTL, lease_in_record};
 use cluster::{SHARDS, Slots, slot_of};
 use connection::Session;
@@ -56,7 +56,7 @@ impl RedisModel {
     }
 }
 
-/// The servers of a scene, and their connections.
+/// The servers of a scenario, and their connections.
 #[derive(Default)]
 struct Deployment {
     /// Each server of Redlock is a shard without replicas.
@@ -66,7 +66,7 @@ struct Deployment {
     /// True for Redis 8.4, which releases an uncontended lock without a script.
     has_delex: bool,
     run_id_suffix: String,
-    /// See [`Scene::batch_interruption`]. `None` once it has happened.
+    /// See [`Scenario::batch_interruption`]. `None` once it has happened.
     batch_interruption: Option<Duration>,
     control: Option<Control>,
     sessions: BTreeMap<u64, Session>,
@@ -86,17 +86,17 @@ thread_local! {
     static DEPLOYMENT: RefCell<Deployment> = RefCell::default();
 }
 
-pub(crate) fn start(scene: &Scene) {
-    let replicas = if scene.store.has_replicas() { 2 } else { 0 };
+pub(crate) fn start(scenario: &Scenario) {
+    let replicas = if scenario.store.has_replicas() { 2 } else { 0 };
     DEPLOYMENT.set(Deployment {
-        shards: (0..shard_count(scene.store))
+        shards: (0..shard_count(scenario.store))
             .map(|_| Shard::new(replicas))
             .collect(),
-        slots: (scene.store == StoreKind::Cluster).then(Slots::default),
-        has_delex: scene.seed % 2 == 1,
-        run_id_suffix: scene.run_id_suffix.clone(),
-        batch_interruption: scene.batch_interruption,
-        control: scene.control,
+        slots: (scenario.store == StoreKind::Cluster).then(Slots::default),
+        has_delex: scenario.seed % 2 == 1,
+        run_id_suffix: scenario.run_id_suffix.clone(),
+        batch_interruption: scenario.batch_interruption,
+        control: scenario.control,
         ..Deployment::default()
     });
 }

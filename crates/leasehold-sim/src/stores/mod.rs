@@ -6,7 +6,7 @@ mod etcd;
 mod kubernetes;
 
 use crate::executor::{START_TIME, now};
-use crate::scene::{Scene, StoreKind};
+use crate::scenario::{Scenario, StoreKind};
 use crate::writes::Writes;
 use chrono::{DateTime, Utc};
 use leasehold::simulation::{NetworkRequest, NetworkResponse};
@@ -70,8 +70,8 @@ pub(crate) fn lease_in_record(text: &str, base_us: u64, claim: ClaimId) -> Optio
     Some(Duration::from_nanos(hold.lease_end.as_nanos()).saturating_sub(START_TIME))
 }
 
-pub(crate) fn new(scene: &Scene) -> Box<dyn Store> {
-    let kind = scene.store;
+pub(crate) fn new(scenario: &Scenario) -> Box<dyn Store> {
+    let kind = scenario.store;
     match kind {
         StoreKind::Etcd => Box::<etcd::Etcd>::default(),
         StoreKind::Bucket | StoreKind::BucketWithoutTimes => {
@@ -81,8 +81,8 @@ pub(crate) fn new(scene: &Scene) -> Box<dyn Store> {
         StoreKind::OldKubernetes => Box::new(kubernetes::ApiServer::new(24)),
         // Redis is simulated in its own module, but may fall back to a database.
         _ => Box::new(database::Databases::new(
-            scene.commit_latency,
-            scene.is_polled,
+            scenario.commit_latency,
+            scenario.is_polled,
         )),
     }
 }

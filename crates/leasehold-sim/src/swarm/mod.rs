@@ -1,9 +1,9 @@
-//! Swarm testing: gives a scene a random subset of the faults and options, and aims its faults.
+//! Swarm testing: gives a scenario a random subset of the faults and options, and aims its faults.
 //!
 //! With everything enabled, one fault hides another: a holder that has crashed cannot be fooled by
-//! a late reply. A scene in which a few kinds of fault occur several times finds rarer bugs.
+//! a late reply. A scenario in which a few kinds of fault occur several times finds rarer bugs.
 //!
-//! A *scene* describes one simulated run, and a *job* is one acquire in it. An *aimed* fault starts
+//! A *job* is one acquire. An *aimed* fault starts
 //! at the n-th request of a kind, such as the second renewal, instead of at a fixed time.
 
 mod workloads;
@@ -11,69 +11,69 @@ mod workloads;
 use crate::check;
 use crate::fault::{AimedFault, Effect, Fault, FaultKind, RequestKind};
 use crate::random::Random;
-use crate::scene::{Host, JobEnd, Scene, StoreKind};
+use crate::scenario::{Host, JobEnd, Scenario, StoreKind};
 use std::time::Duration;
 
-/// Enables one to four kinds of fault in a scene, and aims them at requests. A quarter of the
-/// scenes stay as they are, so that some have all kinds, and some have no fault.
-pub(crate) fn specialize(mut scene: Scene) -> Scene {
-    // The seed is scrambled, so that these choices are independent of the rest of the scene.
-    let random = &mut Random(scene.seed.rotate_left(32) ^ 0x5a5a);
-    scene.run_id_suffix = format!("{:x}", scene.seed);
+/// Enables one to four kinds of fault in a scenario, and aims them at requests. A quarter of the
+/// scenarios stay as they are, so that some have all kinds, and some have no fault.
+pub(crate) fn specialize(mut scenario: Scenario) -> Scenario {
+    // The seed is scrambled, so that these choices are independent of the rest of the scenario.
+    let random = &mut Random(scenario.seed.rotate_left(32) ^ 0x5a5a);
+    scenario.run_id_suffix = format!("{:x}", scenario.seed);
     if random.percent(25) {
-        return scene;
+        return scenario;
     }
 
     // A network that is too slow for the TTLs is a fault too, and hides most others.
-    if !check::has_time_for_conflicts(&scene) && random.percent(70) {
-        scene.round_trip = scene.fast_round_trip();
-        scene.commit_latency = scene.commit_latency.min(scene.round_trip / 5);
+    if !check::has_time_for_conflicts(&scenario) && random.percent(70) {
+        scenario.round_trip = scenario.fast_round_trip();
+        scenario.commit_latency = scenario.commit_latency.min(scenario.round_trip / 5);
     }
 
-    workloads::specialize(random, &mut scene);
+    workloads::specialize(random, &mut scenario);
 
-    let possible = possible_faults(&scene);
+    let possible = possible_faults(&scenario);
     let enabled: Vec<_> = (0..random.between(1, 4))
         .map(|_| random.pick(&possible))
         .collect();
 
     // Each fault of a disabled kind is replaced by an aimed one, whose request may never come.
-    let removed = scene
+    let removed = scenario
         .faults
         .extract_if(.., |fault| !enabled.contains(&fault.kind))
         .count();
     for _ in 0..removed.max(random.between(1, 3) as usize) {
         let kind = random.pick(&enabled);
-        add_aimed_fault(random, &mut scene, kind);
+        add_aimed_fault(random, &mut scenario, kind);
     }
 
-    if random.percent(if has_detach(&scene) { 50 } else { 10 }) {
-        add_aimed_revocation(random, &mut scene);
+    if random.percent(if has_detach(&scenario) { 50 } else { 10 }) {
+        add_aimed_revocation(random, &mut scenario);
     }
-    if scene.store == StoreKind::Sentinel && random.percent(50) {
-        let length = scene.jobs[0].options.ttl * 4;
-        scene
+    if scenario.store == StoreKind::Sentinel && random.percent(50) {
+        let length = scenario.jobs[0].options.ttl * 4;
+        scenario
             .faults
             .push(Fault::new(FaultKind::StaleSentinel, Duration::ZERO, length));
     }
     if random.percent(35) {
-        add_divergence(random, &mut scene);
+        add_divergence(random, &mut scenario);
     }
 
     let can_batch = matches!(
-        scene.store,
+        scenario.store,
         StoreKind::Redis | StoreKind::Sentinel | StoreKind::RedisFallback
     );
     if can_batch && random.percent(40) {
-        workloads::add_burst(random, &mut scene);
+        workloads::add_burst(random, &mut scenario);
     }
-    scene
+    scenario
 }
 
 /// Makes the servers disagree from an early grant on, so that later requests meet the difference.
-fn add_divergence(random: &mut Random, scene: &mut Scene) {
-    let can_fail_over = scene.store.has_replicas() && !migrates(scene);
-    let first = workloads::first_job(&mut scene.jobs);
+fn add_divergence(random: &mut Random, scenario: &mut Scenario) {
+    let can_fail_over = scenario.store.has_replicas() && !migrates(scenario);
+    let first = workloads::first_job(&mut scenario.jobs);
     let ttl = first.options.ttl;
     let at_grant = |nth, delay, effect| AimedFault {
         target: RequestKind::Grant,
@@ -82,11 +82,11 @@ fn add_divergence(random: &mut Random, scene: &mut Scene) {
         effect,
     };
 
-    if scene.store == StoreKind::Redlock {
+    if scenario.store == StoreKind::Redlock {
         // One server misses the grant, and the others then miss a renewal or the release.
         let length = random.pick(&[ttl / 20, ttl / 4]);
         first.work = first.work.max(ttl);
-        scene.aimed_faults.push(at_grant(
+        scenario.aimed_faults.push(at_grant(
             1,
             Duration::ZERO,
             Effect::RollingPartition(length),
@@ -98,10 +98,10 @@ fn add_divergence(random: &mut Random, scene: &mut Scene) {
         } else {
             (2, ttl / 4)
         };
-        let failover = Effect::OnAllShards(FaultKind::SplitBrain, scene.round_trip * 8);
+        let failover = Effect::OnAllShards(FaultKind::SplitBrain, scenario.round_trip * 8);
 
-        workloads::add_second_lock(random, scene);
-        scene.aimed_faults.extend([
+        workloads::add_second_lock(random, scenario);
+        scenario.aimed_faults.extend([
             at_grant(
                 nth,
                 Duration::ZERO,
@@ -112,27 +112,27 @@ fn add_divergence(random: &mut Random, scene: &mut Scene) {
     }
 }
 
-fn migrates(scene: &Scene) -> bool {
+fn migrates(scenario: &Scenario) -> bool {
     let is_migration =
         |aimed: &AimedFault| matches!(aimed.effect, Effect::Fault(FaultKind::MigrateSlot, _));
-    scene
+    scenario
         .faults
         .iter()
         .any(|fault| fault.kind == FaultKind::MigrateSlot)
-        || scene.aimed_faults.iter().any(is_migration)
+        || scenario.aimed_faults.iter().any(is_migration)
 }
 
-/// Returns the faults that the scene's store can have. A kind that is listed twice is twice as
+/// Returns the faults that the scenario's store can have. A kind that is listed twice is twice as
 /// likely.
-fn possible_faults(scene: &Scene) -> Vec<FaultKind> {
+fn possible_faults(scenario: &Scenario) -> Vec<FaultKind> {
     use FaultKind::{Crash, DeadConnections, DelayReplies, DelayRequests, DeleteRecord, Duplicate};
     use FaultKind::{Flush, ForgetScripts, LoseReplies, MigrateSlot, Partition, Pause};
     use FaultKind::{PrimaryKilled, PrimaryVanishes, ReplicationLag, Restart, RestartEmpty};
     use FaultKind::{SplitBrain, Throttle, Unavailable, Unreachable};
 
-    let of_store: &[FaultKind] = match scene.store {
+    let of_store: &[FaultKind] = match scenario.store {
         // A failover during a migration can lose keys that replicas have confirmed.
-        StoreKind::Cluster if migrates(scene) => {
+        StoreKind::Cluster if migrates(scenario) => {
             &[MigrateSlot, MigrateSlot, ForgetScripts, Restart]
         }
         StoreKind::Sentinel | StoreKind::Cluster => &[
@@ -177,11 +177,11 @@ fn possible_faults(scene: &Scene) -> Vec<FaultKind> {
 }
 
 /// Adds a fault of this kind, of a suitable length, that starts at a random request.
-fn add_aimed_fault(random: &mut Random, scene: &mut Scene, kind: FaultKind) {
+fn add_aimed_fault(random: &mut Random, scenario: &mut Scenario, kind: FaultKind) {
     use FaultKind::{Crash, DeadConnections, DelayReplies, DelayRequests, DeleteRecord, Duplicate};
     use FaultKind::{Flush, ForgetScripts, LoseReplies, Throttle, Unavailable, Unreachable};
 
-    let ttl = random.pick(&scene.jobs).options.ttl;
+    let ttl = random.pick(&scenario.jobs).options.ttl;
     // Brief, just under the outage that a holder must survive, or of any length up to two TTLs.
     let lengths = [
         random.up_to(ttl / 10),
@@ -194,8 +194,10 @@ fn add_aimed_fault(random: &mut Random, scene: &mut Scene, kind: FaultKind) {
     );
     let length = match kind {
         Crash | DeadConnections | DeleteRecord | Flush | ForgetScripts => Duration::ZERO,
-        _ if is_message_fault && random.percent(75) => scene.round_trip * random.pick(&[1, 1, 4]),
-        Unreachable | FaultKind::Restart if scene.store.has_fallback() => {
+        _ if is_message_fault && random.percent(75) => {
+            scenario.round_trip * random.pick(&[1, 1, 4])
+        }
+        Unreachable | FaultKind::Restart if scenario.store.has_fallback() => {
             random.up_to(Duration::from_secs(120))
         }
         _ => random.pick(&lengths),
@@ -210,7 +212,7 @@ fn add_aimed_fault(random: &mut Random, scene: &mut Scene, kind: FaultKind) {
         Effect::Fault
     };
     let plain = Effect::Fault(kind, length);
-    let effect = match (kind, scene.store) {
+    let effect = match (kind, scenario.store) {
         (Unreachable, StoreKind::Redlock) => {
             let rolling = Effect::RollingPartition(length / 2);
             random.pick(&[plain, Effect::CutOffFromMajority(length), rolling, rolling])
@@ -220,7 +222,7 @@ fn add_aimed_fault(random: &mut Random, scene: &mut Scene, kind: FaultKind) {
         _ => plain,
     };
 
-    let mut fault = aim(random, scene, effect);
+    let mut fault = aim(random, scenario, effect);
     if is_message_fault && random.percent(60) {
         fault.delay = Duration::ZERO;
     }
@@ -230,20 +232,20 @@ fn add_aimed_fault(random: &mut Random, scene: &mut Scene, kind: FaultKind) {
     if kind.is_failover() && random.percent(70) {
         fault.delay = random.pick(&[fault.delay, ttl / 4]);
         let effect = on_servers(FaultKind::ReplicationLag, fault.delay);
-        scene.aimed_faults.push(AimedFault {
+        scenario.aimed_faults.push(AimedFault {
             delay: Duration::ZERO,
             effect,
             ..fault
         });
     }
-    scene.aimed_faults.push(fault);
+    scenario.aimed_faults.push(fault);
 }
 
-fn add_aimed_revocation(random: &mut Random, scene: &mut Scene) {
-    let mut fault = aim(random, scene, Effect::Revoke(scene.hosts.len()));
-    if has_detach(scene) {
+fn add_aimed_revocation(random: &mut Random, scenario: &mut Scenario) {
+    let mut fault = aim(random, scenario, Effect::Revoke(scenario.hosts.len()));
+    if has_detach(scenario) {
         // While the hold is being detached, or afterwards.
-        let delay = random.pick(&[fault.delay, scene.round_trip * 8]);
+        let delay = random.pick(&[fault.delay, scenario.round_trip * 8]);
         fault = AimedFault {
             target: RequestKind::Detach,
             nth: 1,
@@ -252,21 +254,21 @@ fn add_aimed_revocation(random: &mut Random, scene: &mut Scene) {
         };
     }
 
-    scene.add_host(
+    scenario.add_host(
         Host {
             is_one_shot: true,
             ..Host::default()
         },
         [],
     );
-    scene.aimed_faults.push(fault);
+    scenario.aimed_faults.push(fault);
 }
 
 /// Chooses the request that triggers `effect`, and the delay after it.
-fn aim(random: &mut Random, scene: &Scene, effect: Effect) -> AimedFault {
+fn aim(random: &mut Random, scenario: &Scenario, effect: Effect) -> AimedFault {
     use RequestKind::{Confirmation, Detach, Grant, Release, Renewal, Withdrawal};
 
-    let rare = if has_detach(scene) {
+    let rare = if has_detach(scenario) {
         Detach
     } else {
         Withdrawal
@@ -281,8 +283,8 @@ fn aim(random: &mut Random, scene: &Scene, effect: Effect) -> AimedFault {
     // Before the request arrives, while its reply is on the way, or in one of the next round trips.
     let delays = [
         Duration::ZERO,
-        scene.round_trip * 2 / 3,
-        random.up_to(scene.round_trip * 4),
+        scenario.round_trip * 2 / 3,
+        random.up_to(scenario.round_trip * 4),
     ];
     AimedFault {
         target,
@@ -292,8 +294,8 @@ fn aim(random: &mut Random, scene: &Scene, effect: Effect) -> AimedFault {
     }
 }
 
-fn has_detach(scene: &Scene) -> bool {
-    scene
+fn has_detach(scenario: &Scenario) -> bool {
+    scenario
         .jobs
         .iter()
         .any(|job| matches!(job.end, JobEnd::Detach(_)))

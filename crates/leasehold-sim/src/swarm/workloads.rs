@@ -1,22 +1,22 @@
-//! The options and habits that a scene's clients may have.
+//! The options and habits that a scenario's clients may have.
 //!
 //! A *habit* is a pattern of use that random jobs rarely produce, such as cancelling an acquire
-//! just as it succeeds. Each one adds or changes jobs, in the percentage of scenes that is listed
+//! just as it succeeds. Each one adds or changes jobs, in the percentage of scenarios that is listed
 //! beside it. A *model* is an existing job from which the new ones take their host, lock and TTL.
 //!
-//! A *scene* describes one simulated run, a *host* is one of its clients, and a *job* is one
+//! A *host* is one client, and a *job* is one
 //! acquire with its work and release. Most jobs use lock 0 or 1, so `1 - lock` is the other lock.
 
 use crate::random::Random;
-use crate::scene::{Host, Job, JobEnd, LockKind, LockOptions, Scene};
+use crate::scenario::{Host, Job, JobEnd, LockKind, LockOptions, Scenario};
 use crate::stores::MAX_TTL;
 use std::time::Duration;
 
-type Habit = fn(&mut Random, &mut Scene);
+type Habit = fn(&mut Random, &mut Scenario);
 
-pub(super) fn specialize(random: &mut Random, scene: &mut Scene) {
-    choose_options(random, scene);
-    scene.keeps_handles = random.percent(70);
+pub(super) fn specialize(random: &mut Random, scenario: &mut Scenario) {
+    choose_options(random, scenario);
+    scenario.keeps_handles = random.percent(70);
 
     let habits: [(u64, Habit); 4] = [
         (45, add_second_lock),
@@ -26,13 +26,13 @@ pub(super) fn specialize(random: &mut Random, scene: &mut Scene) {
     ];
     for (percent, add) in habits {
         if random.percent(percent) {
-            add(random, scene);
+            add(random, scenario);
         }
     }
 }
 
 /// Switches each feature on or off for all jobs, or leaves it as it is.
-fn choose_options(random: &mut Random, scene: &mut Scene) {
+fn choose_options(random: &mut Random, scenario: &mut Scenario) {
     let features: [fn(&mut Job, bool); 6] = [
         |job, is_on| job.options.min_hold = job.options.ttl / 2 * u32::from(is_on),
         |job, is_on| job.options.lock_delay = job.options.ttl / 3 * u32::from(is_on),
@@ -42,17 +42,17 @@ fn choose_options(random: &mut Random, scene: &mut Scene) {
         |job, is_on| job.end = if is_on { JobEnd::Drop } else { JobEnd::Release },
     ];
 
-    // The cooldowns of many jobs would make a scene very long.
-    let is_small = scene.jobs.len() < 12;
+    // The cooldowns of many jobs would make a scenario very long.
+    let is_small = scenario.jobs.len() < 12;
     for switch in features {
         if random.percent(25) {
             let is_on = is_small && random.percent(35);
-            scene.jobs.iter_mut().for_each(|job| switch(job, is_on));
+            scenario.jobs.iter_mut().for_each(|job| switch(job, is_on));
         }
     }
 
-    if scene.store.has_replicas() && random.percent(30) {
-        scene
+    if scenario.store.has_replicas() && random.percent(30) {
+        scenario
             .jobs
             .iter_mut()
             .for_each(|job| job.options.is_durable = true);
@@ -60,10 +60,10 @@ fn choose_options(random: &mut Random, scene: &mut Scene) {
 
     // Faults can be *aimed* at a request, such as the first renewal. The first job usually gets its
     // lock, so let it work long enough to renew, or let it detach.
-    let first = first_job(&mut scene.jobs);
+    let first = first_job(&mut scenario.jobs);
     let ttl = first.options.ttl;
-    let can_detach =
-        !matches!(first.kind, LockKind::Set | LockKind::Downgrade) && !scene.store.has_fallback();
+    let can_detach = !matches!(first.kind, LockKind::Set | LockKind::Downgrade)
+        && !scenario.store.has_fallback();
     if random.percent(50) {
         first.work = first.work.max(ttl / 2 + random.up_to(ttl));
     } else if can_detach && random.percent(30) {
@@ -72,11 +72,11 @@ fn choose_options(random: &mut Random, scene: &mut Scene) {
 }
 
 /// The first holder's client also takes another lock again and again.
-pub(super) fn add_second_lock(random: &mut Random, scene: &mut Scene) {
-    let first = *first_job(&mut scene.jobs);
+pub(super) fn add_second_lock(random: &mut Random, scenario: &mut Scenario) {
+    let first = *first_job(&mut scenario.jobs);
     let job = Job {
         lock: 1 - first.lock,
-        ..short_job(scene, first)
+        ..short_job(scenario, first)
     };
     let period = first.options.ttl / random.pick(&[4, 8]);
 
@@ -84,7 +84,7 @@ pub(super) fn add_second_lock(random: &mut Random, scene: &mut Scene) {
         timeout: Some(period),
         ..job
     };
-    scene.jobs.extend((0..10).map(|number| Job {
+    scenario.jobs.extend((0..10).map(|number| Job {
         start: job.start + period * number,
         ..job
     }));
@@ -92,34 +92,34 @@ pub(super) fn add_second_lock(random: &mut Random, scene: &mut Scene) {
 
 /// One client takes several locks at the same instant, so its requests leave in batches. Another
 /// one wants the same locks a moment later.
-pub(super) fn add_burst(random: &mut Random, scene: &mut Scene) {
-    let first = *first_job(&mut scene.jobs);
+pub(super) fn add_burst(random: &mut Random, scenario: &mut Scenario) {
+    let first = *first_job(&mut scenario.jobs);
     let job = Job {
         timeout: Some(first.options.ttl / 4),
-        ..short_job(scene, first)
+        ..short_job(scenario, first)
     };
     let locks = 0..random.between(3, 6) as usize;
-    scene
+    scenario
         .jobs
         .extend(locks.clone().map(|lock| Job { lock, ..job }));
 
-    let start = job.start + random.up_to(scene.round_trip * 4);
-    scene.add_host(
+    let start = job.start + random.up_to(scenario.round_trip * 4);
+    scenario.add_host(
         Host::default(),
         locks.map(|lock| Job { lock, start, ..job }),
     );
 
     if random.percent(50) {
-        scene.batch_interruption = Some(random.up_to(scene.round_trip * 8 + job.work * 2));
+        scenario.batch_interruption = Some(random.up_to(scenario.round_trip * 8 + job.work * 2));
     }
 }
 
 /// A connected client gives up acquires in their first round trips, or just as they succeed.
-fn add_cancellations(random: &mut Random, scene: &mut Scene) {
-    let model = random.pick(&scene.jobs);
+fn add_cancellations(random: &mut Random, scenario: &mut Scenario) {
+    let model = random.pick(&scenario.jobs);
     let job = Job {
         kind: random.pick(&[model.kind, LockKind::Mutex]),
-        ..short_job(scene, model)
+        ..short_job(scenario, model)
     };
 
     let min_hold = random.pick(&[Duration::ZERO, model.options.ttl / 2]);
@@ -134,14 +134,14 @@ fn add_cancellations(random: &mut Random, scene: &mut Scene) {
             start: random.up_to(model.options.ttl * 2),
             ..job
         };
-        let timeout = Some(random.up_to(scene.round_trip * 2) + Duration::from_micros(1));
+        let timeout = Some(random.up_to(scenario.round_trip * 2) + Duration::from_micros(1));
 
         let early = Job {
             timeout,
             cancels: true,
             ..job
         };
-        scene.jobs.push(random.pick(&[
+        scenario.jobs.push(random.pick(&[
             early,
             early,
             Job {
@@ -153,9 +153,9 @@ fn add_cancellations(random: &mut Random, scene: &mut Scene) {
 }
 
 /// One client takes one mutex through handles that differ in a single option.
-fn add_changing_options(random: &mut Random, scene: &mut Scene) {
-    let model = random.pick(&scene.jobs);
-    let plain = short_job(scene, model);
+fn add_changing_options(random: &mut Random, scenario: &mut Scenario) {
+    let model = random.pick(&scenario.jobs);
+    let plain = short_job(scenario, model);
     let ttl = plain.options.ttl;
 
     let options = random.pick(&[
@@ -180,7 +180,7 @@ fn add_changing_options(random: &mut Random, scene: &mut Scene) {
         work,
         ..plain
     };
-    scene.jobs.extend([
+    scenario.jobs.extend([
         plain,
         changed,
         Job {
@@ -192,8 +192,8 @@ fn add_changing_options(random: &mut Random, scene: &mut Scene) {
 
 /// Makes all acquires non-blocking and crashes the first holder, so that no queue keeps its record
 /// alive. Meanwhile, a new client keeps taking the other lock.
-fn abandon_without_waiters(_: &mut Random, scene: &mut Scene) {
-    for job in &mut scene.jobs {
+fn abandon_without_waiters(_: &mut Random, scenario: &mut Scenario) {
+    for job in &mut scenario.jobs {
         *job = Job {
             timeout: Some(Duration::ZERO),
             cancels: false,
@@ -202,25 +202,25 @@ fn abandon_without_waiters(_: &mut Random, scene: &mut Scene) {
         };
     }
 
-    let first = first_job(&mut scene.jobs);
+    let first = first_job(&mut scenario.jobs);
     first.end = JobEnd::Crash;
     first.options.lock_delay = first.options.ttl.min(MAX_TTL / 3);
 
     let first = *first;
     let job = Job {
         lock: 1 - first.lock,
-        ..short_job(scene, first)
+        ..short_job(scenario, first)
     };
     let starts = (3..8).map(|number| first.start + first.work + first.options.ttl / 4 * number);
-    scene.add_host(
-        scene.hosts[first.host],
+    scenario.add_host(
+        scenario.hosts[first.host],
         starts.map(|start| Job { start, ..job }),
     );
 }
 
 /// Returns a brief hold of the model's lock as a mutex, and keeps the model's client connected.
-fn short_job(scene: &mut Scene, model: Job) -> Job {
-    scene.hosts[model.host].is_one_shot = false;
+fn short_job(scenario: &mut Scenario, model: Job) -> Job {
+    scenario.hosts[model.host].is_one_shot = false;
 
     let LockOptions {
         ttl, is_durable, ..
@@ -240,5 +240,5 @@ fn short_job(scene: &mut Scene, model: Job) -> Job {
 pub(super) fn first_job(jobs: &mut [Job]) -> &mut Job {
     jobs.iter_mut()
         .min_by_key(|job| job.start)
-        .expect("a scene has jobs")
+        .expect("a scenario has jobs")
 }

@@ -1,6 +1,6 @@
-//! Scenes with hundreds of clients.
+//! Scenarios with hundreds of clients.
 
-use leasehold_sim::{Campaign, CrowdFigures, Scene, Size, StoreKind, run};
+use leasehold_sim::{Campaign, CrowdFigures, Scenario, Size, StoreKind, run};
 use std::time::Duration;
 
 /// Every waiter is served, no holder loses its lock, and no hand-off takes over 10 s.
@@ -8,7 +8,7 @@ fn check_crowd(store: StoreKind, round_trip_ms: u64, waiters: u32, work_s: u64) 
     let round_trip = Duration::from_millis(round_trip_ms);
     let work = Duration::from_secs(work_s);
 
-    let history = run(&Scene::crowd(store, round_trip, waiters, work));
+    let history = run(&Scenario::crowd(store, round_trip, waiters, work));
 
     let figures = CrowdFigures::from_history(&history);
     assert_eq!(history.violations, [], "{figures:?}");
@@ -45,13 +45,13 @@ fn kubernetes_at_20_ms_serves_1000_waiters() {
 fn one_client_keeps_thousands_of_locks_with_slow_commits() {
     for (round_trip, commit) in [(1, 25), (100, 2)] {
         let [round_trip, commit] = [round_trip, commit].map(Duration::from_millis);
-        let scene = Scene::many_locks(3000, round_trip, commit);
+        let scenario = Scenario::many_locks(3000, round_trip, commit);
 
-        let history = run(&scene);
+        let history = run(&scenario);
 
         let figures = CrowdFigures::from_history(&history);
         assert_eq!(history.violations, []);
-        assert_eq!((figures.granted, figures.lost), (scene.jobs.len(), 0));
+        assert_eq!((figures.granted, figures.lost), (scenario.jobs.len(), 0));
     }
 }
 
@@ -59,13 +59,13 @@ fn one_client_keeps_thousands_of_locks_with_slow_commits() {
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
 fn renewal_backlog_loses_no_lock() {
-    let scene = Scene::many_locks(2000, Duration::from_millis(1), Duration::from_millis(400));
+    let scenario = Scenario::many_locks(2000, Duration::from_millis(1), Duration::from_millis(400));
 
-    let history = run(&scene);
+    let history = run(&scenario);
 
     let figures = CrowdFigures::from_history(&history);
     assert_eq!(history.violations, []);
-    assert_eq!((figures.granted, figures.lost), (scene.jobs.len(), 0));
+    assert_eq!((figures.granted, figures.lost), (scenario.jobs.len(), 0));
     // The hand-offs of the contended lock do not wait for the commits of the renewals.
     assert!(
         figures.longest_hand_off <= Duration::from_secs(1),
@@ -85,7 +85,7 @@ fn random_crowds_violate_no_guarantee() {
 
     if let Some((seed, violation)) = failures.first() {
         panic!(
-            "{} scenes failed\n{}",
+            "{} scenarios failed\n{}",
             failures.len(),
             campaign.report(*seed, violation)
         );

@@ -1,7 +1,7 @@
-//! Building blocks for scenes.
+//! Building blocks for scenarios.
 
 use leasehold_sim::{
-    Campaign, History, Host, Job, LockKind, Scene, Size, Timeline, generate, run, vary,
+    Campaign, History, Host, Job, LockKind, Scenario, Size, Timeline, generate, run, vary,
 };
 use std::time::Duration;
 
@@ -30,17 +30,17 @@ pub fn mutex(at_s: u32, work_s: u32) -> Job {
     Job::new(LockKind::Mutex, SECOND * at_s, SECOND * work_s)
 }
 
-pub fn run_checked(scene: &Scene) -> History {
-    let history = run(scene);
+pub fn run_checked(scenario: &Scenario) -> History {
+    let history = run(scenario);
     assert!(
         history.violations.is_empty(),
         "{}",
-        Timeline(scene, &history)
+        Timeline(scenario, &history)
     );
     history
 }
 
-/// The scene of a seed without aimed faults or a calm phase.
-pub fn timed_scene(seed: u64) -> Scene {
+/// The scenario of a seed without aimed faults or a calm phase.
+pub fn timed_scenario(seed: u64) -> Scenario {
     vary(generate(seed, Size::Small))
 }

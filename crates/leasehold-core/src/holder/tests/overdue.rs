@@ -101,7 +101,7 @@ fn late_release_is_not_repeated() {
 }
 
 #[test]
-fn claim_without_any_reply_is_repeated_in_the_end() {
+fn unanswered_claim_is_eventually_retried() {
     let mut sim = TimedHolder::waiting();
     sim.holder.await_every_reply();
     sim.now = sim.request().io_deadline;

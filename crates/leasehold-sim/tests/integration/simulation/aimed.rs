@@ -4,24 +4,24 @@ use crate::support::{CAMPAIGN, MS, SECOND, mutex, one_shot, run_checked};
 use leasehold::LossReason;
 use leasehold_sim::{
     AimedFault, Control, Effect, Fault, FaultKind, Guarantee, Host, Job, JobEnd, Phase,
-    RequestKind, Scene, StoreKind, run,
+    RequestKind, Scenario, StoreKind, run,
 };
 use std::time::Duration;
 
 /// A holder, a waiter and an idle operator.
-fn aimed_scene(store: StoreKind, target: RequestKind, nth: u32, effect: Effect) -> Scene {
-    let mut scene = Scene::new(store, MS * 10);
-    scene.add_host(Host::default(), [mutex(1, 60)]);
-    scene.add_host(Host::default(), [mutex(2, 1)]);
-    scene.add_host(one_shot(), []);
+fn aimed_scenario(store: StoreKind, target: RequestKind, nth: u32, effect: Effect) -> Scenario {
+    let mut scenario = Scenario::new(store, MS * 10);
+    scenario.add_host(Host::default(), [mutex(1, 60)]);
+    scenario.add_host(Host::default(), [mutex(2, 1)]);
+    scenario.add_host(one_shot(), []);
 
-    scene.aimed_faults.push(AimedFault {
+    scenario.aimed_faults.push(AimedFault {
         target,
         nth,
         delay: Duration::ZERO,
         effect,
     });
-    scene
+    scenario
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn fault_hits_the_host_and_moment_of_its_request() {
     ] {
         let crash = Effect::Fault(FaultKind::Crash, Duration::ZERO);
 
-        let history = run_checked(&aimed_scene(StoreKind::Redis, target, nth, crash));
+        let history = run_checked(&aimed_scenario(StoreKind::Redis, target, nth, crash));
 
         let at = history.crashes[host].unwrap();
         assert!(seconds.contains(&at.as_secs()), "{target:?} {nth}: {at:?}");
@@ -49,8 +49,8 @@ fn dead_connection_delays_acquire_but_loses_no_lock() {
     let effect = Effect::Fault(FaultKind::DeadConnections, Duration::ZERO);
 
     for store in [StoreKind::Database, StoreKind::Etcd, StoreKind::Redis] {
-        let at_grant = run_checked(&aimed_scene(store, RequestKind::Grant, 1, effect));
-        let at_renewal = run_checked(&aimed_scene(store, RequestKind::Renewal, 1, effect));
+        let at_grant = run_checked(&aimed_scenario(store, RequestKind::Grant, 1, effect));
+        let at_renewal = run_checked(&aimed_scenario(store, RequestKind::Renewal, 1, effect));
 
         assert!(
             at_grant.attempts[0].granted().unwrap() > SECOND * 2,
@@ -66,7 +66,7 @@ fn holder_notices_deleted_record() {
     let effect = Effect::Fault(FaultKind::DeleteRecord, Duration::ZERO);
 
     for store in [Bucket, Database, Etcd, Kubernetes, Redis] {
-        let history = run_checked(&aimed_scene(store, RequestKind::Renewal, 1, effect));
+        let history = run_checked(&aimed_scenario(store, RequestKind::Renewal, 1, effect));
 
         let (at, reason) = history.attempts[0].loss.unwrap();
         assert!(
@@ -82,7 +82,7 @@ fn redlock_holder_needs_a_majority_but_not_always_the_same() {
         (Effect::CutOffFromMajority(SECOND * 90), true),
         (Effect::RollingPartition(SECOND * 15), false),
     ] {
-        let history = run_checked(&aimed_scene(
+        let history = run_checked(&aimed_scenario(
             StoreKind::Redlock,
             RequestKind::Renewal,
             1,
@@ -96,11 +96,11 @@ fn redlock_holder_needs_a_majority_but_not_always_the_same() {
 #[test]
 fn revoked_detached_hold_cannot_be_renewed() {
     for store in [StoreKind::Database, StoreKind::Redis, StoreKind::Redlock] {
-        let mut scene = aimed_scene(store, RequestKind::Detach, 1, Effect::Revoke(2));
-        scene.jobs[0].end = JobEnd::Detach(SECOND * 5);
-        scene.aimed_faults[0].delay = SECOND;
+        let mut scenario = aimed_scenario(store, RequestKind::Detach, 1, Effect::Revoke(2));
+        scenario.jobs[0].end = JobEnd::Detach(SECOND * 5);
+        scenario.aimed_faults[0].delay = SECOND;
 
-        let history = run_checked(&scene);
+        let history = run_checked(&scenario);
 
         assert!(
             matches!(history.attempts[0].detached_renewal, Some((_, false))),
@@ -112,20 +112,20 @@ fn revoked_detached_hold_cannot_be_renewed() {
 #[test]
 fn stale_sentinel_is_outvoted() {
     let failover = Effect::Fault(FaultKind::PrimaryKilled, SECOND);
-    let mut scene = aimed_scene(StoreKind::Sentinel, RequestKind::Renewal, 1, failover);
-    scene.faults.push(Fault::new(
+    let mut scenario = aimed_scenario(StoreKind::Sentinel, RequestKind::Renewal, 1, failover);
+    scenario.faults.push(Fault::new(
         FaultKind::StaleSentinel,
         Duration::ZERO,
         SECOND * 600,
     ));
 
-    assert_eq!(run_checked(&scene).attempts[0].loss, None);
+    assert_eq!(run_checked(&scenario).attempts[0].loss, None);
 }
 
 #[test]
 fn calm_phase_checks_liveness_after_a_network_that_was_too_slow() {
-    let mut scene = Scene::new(StoreKind::Redis, MS * 900);
-    scene.add_host(
+    let mut scenario = Scenario::new(StoreKind::Redis, MS * 900);
+    scenario.add_host(
         Host::default(),
         [
             mutex(0, 1),
@@ -135,11 +135,11 @@ fn calm_phase_checks_liveness_after_a_network_that_was_too_slow() {
             },
         ],
     );
-    run_checked(&scene);
+    run_checked(&scenario);
 
-    let history = run(&Scene {
+    let history = run(&Scenario {
         control: Some(Control::ForgottenRenewal),
-        ..scene
+        ..scenario
     });
 
     assert!(
@@ -151,44 +151,44 @@ fn calm_phase_checks_liveness_after_a_network_that_was_too_slow() {
 }
 
 #[test]
-fn every_random_scene_ends_with_a_calm_phase() {
+fn every_random_scenario_ends_with_a_calm_phase() {
     assert!(
         super::SEEDS
             .into_iter()
-            .all(|seed| CAMPAIGN.scene(seed).jobs.last().unwrap().phase == Phase::Calm)
+            .all(|seed| CAMPAIGN.scenario(seed).jobs.last().unwrap().phase == Phase::Calm)
     );
 }
 
 /// The last client measured its round trip while that left room for only two waiters.
 #[test]
 fn waiter_joins_queue_once_network_is_fast_again() {
-    let mut scene = Scene::new(StoreKind::Bucket, MS * 700);
+    let mut scenario = Scenario::new(StoreKind::Bucket, MS * 700);
     let calm = |at, work| Job {
         phase: Phase::Calm,
         ..mutex(at, work)
     };
-    scene.add_host(Host::default(), [mutex(0, 5)]);
-    scene.add_host(Host::default(), [mutex(3, 0), calm(6, 0)]);
-    scene.add_host(
+    scenario.add_host(Host::default(), [mutex(0, 5)]);
+    scenario.add_host(Host::default(), [mutex(3, 0), calm(6, 0)]);
+    scenario.add_host(
         one_shot(),
         [calm(0, 11), calm(2, 0), calm(4, 0), calm(8, 0)],
     );
 
-    let attempts = run_checked(&scene).attempts;
+    let attempts = run_checked(&scenario).attempts;
 
     assert!(attempts[2].granted().unwrap() < attempts[6].granted().unwrap());
 }
 
 #[test]
 fn excused_share_counts_only_the_fault_and_its_recovery() {
-    let mut scene = Scene::new(StoreKind::Redis, MS);
-    scene.add_host(Host::default(), [mutex(0, 101)]);
-    scene.add_host(Host::default(), [mutex(1, 0)]);
-    assert!(run_checked(&scene).waiting.excused_percent() < 0.001);
+    let mut scenario = Scenario::new(StoreKind::Redis, MS);
+    scenario.add_host(Host::default(), [mutex(0, 101)]);
+    scenario.add_host(Host::default(), [mutex(1, 0)]);
+    assert!(run_checked(&scenario).waiting.excused_percent() < 0.001);
 
-    scene
+    scenario
         .faults
         .push(Fault::new(FaultKind::Partition, SECOND * 20, SECOND * 10));
 
-    assert!((13.0..14.0).contains(&run_checked(&scene).waiting.excused_percent()));
+    assert!((13.0..14.0).contains(&run_checked(&scenario).waiting.excused_percent()));
 }

@@ -2,7 +2,7 @@
 
 use crate::support::{MS, SECOND, mutex, run_checked};
 use leasehold_sim::{
-    Fault, FaultKind, Host, Job, LockKind, LockOptions, Scene, StoreKind, Timeline, run_traced,
+    Fault, FaultKind, Host, Job, LockKind, LockOptions, Scenario, StoreKind, Timeline, run_traced,
 };
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ const BUSY_TIME: Duration = Duration::from_millis(6300);
 const SURVIVABLE_OUTAGE: Duration = Duration::from_secs(18);
 
 /// One client's renewals take 70 % of the store's time, and then the store is away for a while.
-pub fn busy_scene(store: StoreKind, outage: Duration) -> Scene {
+pub fn busy_scenario(store: StoreKind, outage: Duration) -> Scenario {
     let servers = if store == StoreKind::Cluster { 3 } else { 1 };
     let locks = LOCKS * servers;
-    let mut scene = Scene {
+    let mut scenario = Scenario {
         service_time: BUSY_TIME / LOCKS,
-        ..Scene::new(store, MS)
+        ..Scenario::new(store, MS)
     };
 
     // With a lock delay, each renewal on Redis is a request of its own.
@@ -42,10 +42,10 @@ pub fn busy_scene(store: StoreKind, outage: Duration) -> Scene {
             ..job
         }
     };
-    scene.add_host(Host::default(), (0..locks).map(hold));
+    scenario.add_host(Host::default(), (0..locks).map(hold));
     let fault = Fault::new(FaultKind::Partition, SECOND * 45, outage);
-    scene.faults.push(fault);
-    scene
+    scenario.faults.push(fault);
+    scenario
 }
 
 fn assert_no_lock_is_lost(store: StoreKind) {
@@ -58,7 +58,7 @@ fn assert_no_lock_is_lost(store: StoreKind) {
     };
 
     for outage in [SECOND * 5, SECOND * 10, longest_outage] {
-        let history = leasehold_sim::run(&busy_scene(store, outage));
+        let history = leasehold_sim::run(&busy_scenario(store, outage));
 
         let attempts = history.attempts.iter();
         let kept = attempts.filter(|attempt| attempt.granted().is_some() && attempt.loss.is_none());
@@ -109,19 +109,19 @@ fn busy_kubernetes_loses_no_lock() {
 
 #[test]
 fn renewals_on_redis_share_a_script() {
-    let mut scene = Scene::new(StoreKind::Redis, MS);
+    let mut scenario = Scenario::new(StoreKind::Redis, MS);
     let holds = (0..50).map(|lock| Job {
         lock,
         ..mutex(1, 40)
     });
-    scene.add_host(Host::default(), holds);
-    scene.add_host(Host::default(), [mutex(5, 1)]);
+    scenario.add_host(Host::default(), holds);
+    scenario.add_host(Host::default(), [mutex(5, 1)]);
     let flush = Fault::new(FaultKind::ForgetScripts, SECOND * 15, Duration::ZERO);
-    scene.faults.push(flush);
+    scenario.faults.push(flush);
 
-    let history = run_checked(&scene);
+    let history = run_checked(&scenario);
 
-    let timeline = Timeline(&scene, &run_traced(&scene)).to_string();
+    let timeline = Timeline(&scenario, &run_traced(&scenario)).to_string();
     assert!(timeline.contains("renew_batch"));
     assert!(
         history

@@ -1,12 +1,12 @@
-//! Negative controls: each checker catches a deliberate bug, and passes the scene without it.
+//! Negative controls: each checker catches a deliberate bug, and passes the scenario without it.
 
-use super::busy::busy_scene;
+use super::busy::busy_scenario;
 use super::hot_lock::delayed_extension;
 use crate::support::{MS, SECOND, mutex, one_shot, run_checked};
 use clap::ValueEnum;
 use leasehold_sim::{
     Control, Fault, FaultKind, Guarantee, Host, Job, JobEnd, LockKind, LockOptions, OperatorAction,
-    Scene, StoreKind, run,
+    Scenario, StoreKind, run,
 };
 use std::time::Duration;
 
@@ -39,23 +39,23 @@ fn flush_excuses_no_later_hold() {
         (IgnoredResize, Guarantee::LoweredLimit),
         (EarlyExpiry, Guarantee::StoreKeepsLease),
     ] {
-        let scene = with_fault(scene_for(control, guarantee), FaultKind::Flush, 0, 0);
+        let scenario = with_fault(scenario_for(control, guarantee), FaultKind::Flush, 0, 0);
 
-        assert!(is_caught_in(&scene, control, guarantee), "{guarantee:?}");
+        assert!(is_caught_in(&scenario, control, guarantee), "{guarantee:?}");
     }
 }
 
 #[test]
 fn flush_excuses_two_holders_only_until_next_renewal() {
-    let scene = with_fault(
-        scene_of([mutex(1, 90), mutex(14, 1)]),
+    let scenario = with_fault(
+        scenario_of([mutex(1, 90), mutex(14, 1)]),
         FaultKind::Flush,
         2,
         0,
     );
 
     assert!(is_caught_in(
-        &scene,
+        &scenario,
         Control::FakedRenewal,
         Guarantee::Exclusion
     ));
@@ -63,10 +63,15 @@ fn flush_excuses_two_holders_only_until_next_renewal() {
 
 #[test]
 fn flush_excuses_no_lower_token() {
-    let scene = with_fault(scene_of([mutex(1, 5), mutex(2, 1)]), FaultKind::Flush, 3, 0);
+    let scenario = with_fault(
+        scenario_of([mutex(1, 5), mutex(2, 1)]),
+        FaultKind::Flush,
+        3,
+        0,
+    );
 
     assert!(is_caught_in(
-        &scene,
+        &scenario,
         Control::WrappingTokens,
         Guarantee::TokensRise
     ));
@@ -74,8 +79,8 @@ fn flush_excuses_no_lower_token() {
 
 #[test]
 fn tokens_of_one_client_are_compared_across_locks() {
-    let mut scene = scene_of([]);
-    scene.add_host(
+    let mut scenario = scenario_of([]);
+    scenario.add_host(
         Host::default(),
         (0..70).map(|at| Job {
             lock: at as usize,
@@ -84,7 +89,7 @@ fn tokens_of_one_client_are_compared_across_locks() {
     );
 
     assert!(is_caught_in(
-        &scene,
+        &scenario,
         Control::WrappingTokens,
         Guarantee::TokensRise
     ));
@@ -92,98 +97,98 @@ fn tokens_of_one_client_are_compared_across_locks() {
 
 #[test]
 fn redlock_restart_excuses_nothing_after_quarantine() {
-    let mut scene = Scene {
+    let mut scenario = Scenario {
         store: StoreKind::Redlock,
-        ..scene_of([])
+        ..scenario_of([])
     };
-    scene.add_host(Host::default(), [mutex(0, 0), mutex(5, 0), mutex(140, 60)]);
+    scenario.add_host(Host::default(), [mutex(0, 0), mutex(5, 0), mutex(140, 60)]);
     let restart = Fault::new(FaultKind::RestartEmpty, SECOND * 2, SECOND);
-    scene
+    scenario
         .faults
         .extend([0, 1].map(|server| Fault { server, ..restart }));
 
     assert!(is_caught_in(
-        &scene,
+        &scenario,
         Control::ForgottenRenewal,
         Guarantee::HolderKeepsLock
     ));
 }
 
 fn is_caught(control: Control, guarantee: Guarantee) -> bool {
-    is_caught_in(&scene_for(control, guarantee), control, guarantee)
+    is_caught_in(&scenario_for(control, guarantee), control, guarantee)
 }
 
-fn is_caught_in(scene: &Scene, control: Control, guarantee: Guarantee) -> bool {
-    let with_seed = |seed| Scene {
+fn is_caught_in(scenario: &Scenario, control: Control, guarantee: Guarantee) -> bool {
+    let with_seed = |seed| Scenario {
         seed,
         control: Some(control),
-        ..scene.clone()
+        ..scenario.clone()
     };
-    let catches = |scene: &Scene| {
-        run(scene)
+    let catches = |scenario: &Scenario| {
+        run(scenario)
             .violations
             .iter()
             .any(|violation| violation.guarantee == guarantee)
     };
-    let Some(scene) = (0..20).map(with_seed).find(catches) else {
+    let Some(scenario) = (0..20).map(with_seed).find(catches) else {
         return false;
     };
-    run_checked(&Scene {
+    run_checked(&Scenario {
         control: None,
-        ..scene
+        ..scenario
     });
     true
 }
 
 /// One-shot clients on one Redis server, each with one job.
-fn scene_of(jobs: impl IntoIterator<Item = Job>) -> Scene {
-    let mut scene = Scene::new(StoreKind::Redis, MS * 5);
+fn scenario_of(jobs: impl IntoIterator<Item = Job>) -> Scenario {
+    let mut scenario = Scenario::new(StoreKind::Redis, MS * 5);
     jobs.into_iter()
-        .for_each(|job| scene.add_host(one_shot(), [job]));
-    scene
+        .for_each(|job| scenario.add_host(one_shot(), [job]));
+    scenario
 }
 
-fn holder_and_waiter(holder: Job, change: impl FnOnce(&mut LockOptions)) -> Scene {
-    let mut scene = scene_of([holder, mutex(20, 1)]);
-    change(&mut scene.jobs[0].options);
-    scene
+fn holder_and_waiter(holder: Job, change: impl FnOnce(&mut LockOptions)) -> Scenario {
+    let mut scenario = scenario_of([holder, mutex(20, 1)]);
+    change(&mut scenario.jobs[0].options);
+    scenario
 }
 
-fn with_fault(mut scene: Scene, kind: FaultKind, from_s: u32, length_s: u32) -> Scene {
-    scene.faults.push(Fault {
+fn with_fault(mut scenario: Scenario, kind: FaultKind, from_s: u32, length_s: u32) -> Scenario {
+    scenario.faults.push(Fault {
         host: Some(0),
         ..Fault::new(kind, SECOND * from_s, SECOND * length_s)
     });
-    scene
+    scenario
 }
 
-fn with_operator(mut scene: Scene, action: OperatorAction) -> Scene {
-    scene.add_operator(SECOND * 10, action);
-    scene
+fn with_operator(mut scenario: Scenario, action: OperatorAction) -> Scenario {
+    scenario.add_operator(SECOND * 10, action);
+    scenario
 }
 
-fn semaphore(starts_s: [u32; 3]) -> Scene {
-    scene_of(starts_s.map(|at| Job {
+fn semaphore(starts_s: [u32; 3]) -> Scenario {
+    scenario_of(starts_s.map(|at| Job {
         kind: LockKind::Permits(1),
         ..mutex(at, 60)
     }))
 }
 
 /// While one client's batch is interrupted, another client takes and releases the same locks.
-fn interrupted_batch() -> Scene {
-    let mut scene = Scene {
+fn interrupted_batch() -> Scenario {
+    let mut scenario = Scenario {
         batch_interruption: Some(MS * 500),
-        ..scene_of([])
+        ..scenario_of([])
     };
 
     for start in [SECOND, SECOND + MS * 200] {
         let job = Job::new(LockKind::Mutex, start, MS * 10);
-        scene.add_host(Host::default(), (0..6).map(|lock| Job { lock, ..job }));
+        scenario.add_host(Host::default(), (0..6).map(|lock| Job { lock, ..job }));
     }
-    scene
+    scenario
 }
 
-fn scene_for(control: Control, guarantee: Guarantee) -> Scene {
+fn scenario_for(control: Control, guarantee: Guarantee) -> Scenario {
     let long_hold = || holder_and_waiter(mutex(1, 90), |_| {});
     let crashing = Job {
         end: JobEnd::Crash,
@@ -191,13 +196,13 @@ fn scene_for(control: Control, guarantee: Guarantee) -> Scene {
     };
     match (control, guarantee) {
         (Control::DeadlineFromReply, _) => {
-            let scene = holder_and_waiter(mutex(1, 90), |options| options.renews = false);
-            Scene {
+            let scenario = holder_and_waiter(mutex(1, 90), |options| options.renews = false);
+            Scenario {
                 store: StoreKind::Database,
-                ..with_fault(scene, FaultKind::DelayReplies, 0, 20)
+                ..with_fault(scenario, FaultKind::DelayReplies, 0, 20)
             }
         }
-        (Control::ReleaseWithoutOwnerCheck, _) => scene_of([
+        (Control::ReleaseWithoutOwnerCheck, _) => scenario_of([
             mutex(1, 90),
             Job {
                 timeout: Some(SECOND),
@@ -206,28 +211,28 @@ fn scene_for(control: Control, guarantee: Guarantee) -> Scene {
             mutex(5, 1),
         ]),
         (Control::EarlyToken | Control::SilentRevocation, _) => interrupted_batch(),
-        (Control::DiscardedLateRenewal, _) => busy_scene(StoreKind::Cluster, SECOND * 10),
+        (Control::DiscardedLateRenewal, _) => busy_scenario(StoreKind::Cluster, SECOND * 10),
         (Control::DeadlineFromWrongRequest, _) => delayed_extension(),
-        (Control::OverlongLease, _) => scene_of([crashing, mutex(5, 1)]),
-        (_, Guarantee::ArrivalOrder) => scene_of((1..9).map(|at| mutex(at, 9))),
-        (_, Guarantee::TokensRise) => Scene {
+        (Control::OverlongLease, _) => scenario_of([crashing, mutex(5, 1)]),
+        (_, Guarantee::ArrivalOrder) => scenario_of((1..9).map(|at| mutex(at, 9))),
+        (_, Guarantee::TokensRise) => Scenario {
             store: StoreKind::Database,
-            ..scene_of((1..9).map(|at| mutex(at, 0)))
+            ..scenario_of((1..9).map(|at| mutex(at, 0)))
         },
         (_, Guarantee::DataLossIsNoticed) => with_fault(long_hold(), FaultKind::Flush, 5, 0),
         (_, Guarantee::HolderSurvivesOutage) => {
             with_fault(long_hold(), FaultKind::Partition, 5, 15)
         }
         (_, Guarantee::BoundedOvertaking) => {
-            let mut scene = scene_of([Job {
+            let mut scenario = scenario_of([Job {
                 start: MS * 1200,
                 ..mutex(1, 1)
             }]);
-            scene.add_host(
+            scenario.add_host(
                 Host::default(),
                 [Job::new(LockKind::Mutex, SECOND, MS * 10); 100],
             );
-            scene
+            scenario
         }
         (_, Guarantee::MinHold) => {
             holder_and_waiter(mutex(1, 1), |options| options.min_hold = SECOND * 60)
@@ -245,18 +250,18 @@ fn scene_for(control: Control, guarantee: Guarantee) -> Scene {
         (_, Guarantee::RaisedLimit) => {
             with_operator(semaphore([1, 2, 3]), OperatorAction::Resize(3))
         }
-        (_, Guarantee::LoweredLimit) => Scene {
+        (_, Guarantee::LoweredLimit) => Scenario {
             permits: 3,
             ..with_operator(semaphore([1, 2, 20]), OperatorAction::Resize(2))
         },
         (_, Guarantee::Durability) => {
-            let scene = holder_and_waiter(mutex(1, 1), |options| options.is_durable = true);
-            Scene {
+            let scenario = holder_and_waiter(mutex(1, 1), |options| options.is_durable = true);
+            Scenario {
                 store: StoreKind::Sentinel,
-                ..with_fault(scene, FaultKind::ReplicationLag, 0, 5)
+                ..with_fault(scenario, FaultKind::ReplicationLag, 0, 5)
             }
         }
-        (_, Guarantee::ExpiryIsFinal) => scene_of([Job {
+        (_, Guarantee::ExpiryIsFinal) => scenario_of([Job {
             end: JobEnd::Detach(Duration::from_secs(35)),
             ..mutex(1, 1)
         }]),

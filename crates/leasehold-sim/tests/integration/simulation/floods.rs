@@ -2,7 +2,7 @@
 
 use crate::support::{MS, SECOND};
 use leasehold_sim::{
-    AcquireOutcome, Attempt, Control, Fault, FaultKind, History, Host, Job, LockKind, Scene,
+    AcquireOutcome, Attempt, Control, Fault, FaultKind, History, Host, Job, LockKind, Scenario,
     StoreKind, run_overloaded,
 };
 use std::time::Duration;
@@ -38,24 +38,24 @@ const BURST: Flood = Flood {
 };
 
 /// One client holds a few locks with the default options throughout the flood.
-fn flood_scene(store: StoreKind, flood: Flood) -> Scene {
-    let mut scene = Scene {
+fn flood_scenario(store: StoreKind, flood: Flood) -> Scenario {
+    let mut scenario = Scenario {
         service_time: service_time(store),
         serves_statements_singly: true,
-        ..Scene::new(store, MS)
+        ..Scenario::new(store, MS)
     };
     let hold = Job::new(LockKind::Mutex, SECOND, SECOND * 60);
-    scene.add_host(
+    scenario.add_host(
         Host::default(),
         (0..HELD_LOCKS).map(|lock| Job { lock, ..hold }),
     );
     for _ in 0..flood.other_clients {
-        scene.add_host(Host::default(), []);
+        scenario.add_host(Host::default(), []);
     }
 
     for task in 0..flood.tasks {
         let index = task as usize;
-        scene.jobs.push(Job {
+        scenario.jobs.push(Job {
             host: index
                 .checked_rem(flood.other_clients)
                 .map_or(0, |other| other + 1),
@@ -68,7 +68,7 @@ fn flood_scene(store: StoreKind, flood: Flood) -> Scene {
             )
         });
     }
-    scene
+    scenario
 }
 
 /// Gives each store a backlog of several request timeouts if it gets the whole flood at once.
@@ -118,7 +118,7 @@ fn assert_survives_floods(store: StoreKind) {
         tasks: CALM_SIZE * shards,
         ..BURST
     };
-    let calm_rate = throughput(&run_overloaded(&flood_scene(store, calm)));
+    let calm_rate = throughput(&run_overloaded(&flood_scenario(store, calm)));
     let steady = Flood {
         interval: SECOND.div_f64(calm_rate * 2.5),
         timeout: SECOND * 3,
@@ -130,7 +130,7 @@ fn assert_survives_floods(store: StoreKind) {
     };
 
     for flood in [BURST, steady, others] {
-        let history = run_overloaded(&flood_scene(store, flood));
+        let history = run_overloaded(&flood_scenario(store, flood));
 
         assert_eq!(judge(&history, calm_rate), Ok(()), "{flood:?}");
         assert_eq!(history.violations, [], "{flood:?}");
@@ -138,9 +138,9 @@ fn assert_survives_floods(store: StoreKind) {
 
     // A control wraps one engine, and so cannot have a fallback.
     if store != StoreKind::RedisFallback {
-        let control = Scene {
+        let control = Scenario {
             control: Some(Control::NoWindow),
-            ..flood_scene(store, others)
+            ..flood_scenario(store, others)
         };
         assert!(judge(&run_overloaded(&control), calm_rate).is_err());
     }
@@ -173,15 +173,15 @@ fn non_blocking_acquires_get_true_answers() {
         timeout: Duration::ZERO,
         ..BURST
     };
-    let mut scene = flood_scene(StoreKind::Redis, flood);
-    let last = *scene.jobs.last().unwrap();
-    scene.jobs.push(Job {
+    let mut scenario = flood_scenario(StoreKind::Redis, flood);
+    let last = *scenario.jobs.last().unwrap();
+    scenario.jobs.push(Job {
         lock: 0,
         start: last.start + MS,
         ..last
     });
 
-    let history = run_overloaded(&scene);
+    let history = run_overloaded(&scenario);
 
     let (for_held_lock, others) = flood_attempts(&history).split_last().unwrap();
     assert_eq!(count_grants(others), others.len());
@@ -197,12 +197,12 @@ fn non_blocking_acquires_fail_soon_in_an_outage() {
         timeout: Duration::ZERO,
         ..BURST
     };
-    let mut scene = flood_scene(StoreKind::Etcd, flood);
-    scene
+    let mut scenario = flood_scenario(StoreKind::Etcd, flood);
+    scenario
         .faults
         .push(Fault::new(FaultKind::Partition, FLOOD_START, SECOND * 15));
 
-    let history = run_overloaded(&scene);
+    let history = run_overloaded(&scenario);
 
     for attempt in flood_attempts(&history) {
         let (at, outcome) = attempt.outcome.as_ref().unwrap();
@@ -213,7 +213,7 @@ fn non_blocking_acquires_fail_soon_in_an_outage() {
 
 #[test]
 fn repeated_claims_leave_room_for_renewals_and_heartbeats() {
-    let mut scene = flood_scene(StoreKind::Redis, BURST);
+    let mut scenario = flood_scenario(StoreKind::Redis, BURST);
     // The first of these waiters would lose its position to the second without its heartbeats.
     let waiter = |at| Job {
         timeout: Some(SECOND * 100),
@@ -222,13 +222,13 @@ fn repeated_claims_leave_room_for_renewals_and_heartbeats() {
     let mut first = waiter(SECOND * 2);
     // With other options, it shares no claim with the holder in its client.
     first.options.ttl += SECOND;
-    scene.jobs.push(first);
-    scene.add_host(Host::default(), [waiter(SECOND * 3)]);
-    scene
+    scenario.jobs.push(first);
+    scenario.add_host(Host::default(), [waiter(SECOND * 3)]);
+    scenario
         .faults
         .push(Fault::new(FaultKind::Restart, FLOOD_START, SECOND));
 
-    let history = run_overloaded(&scene);
+    let history = run_overloaded(&scenario);
 
     let attempts = &history.attempts;
     assert_eq!(count_grants(attempts), attempts.len());
@@ -243,15 +243,15 @@ fn short_pause_fails_no_acquire_of_a_burst() {
         timeout: SECOND * 4,
         ..BURST
     };
-    let mut scene = Scene {
+    let mut scenario = Scenario {
         service_time: Duration::ZERO,
-        ..flood_scene(StoreKind::Redis, flood)
+        ..flood_scenario(StoreKind::Redis, flood)
     };
-    scene
+    scenario
         .faults
         .push(Fault::new(FaultKind::Partition, FLOOD_START, MS * 1500));
 
-    let history = run_overloaded(&scene);
+    let history = run_overloaded(&scenario);
 
     assert_eq!(count_grants(flood_attempts(&history)), FLOOD_SIZE as usize);
 }
@@ -263,15 +263,15 @@ fn prompt_grants_beside_dead_server(store: StoreKind) -> u32 {
         timeout: SECOND * 3,
         ..BURST
     };
-    let mut scene = Scene {
+    let mut scenario = Scenario {
         service_time: Duration::ZERO,
-        ..flood_scene(store, flood)
+        ..flood_scenario(store, flood)
     };
-    scene
+    scenario
         .faults
         .push(Fault::new(FaultKind::Unreachable, FLOOD_START, SECOND * 10));
 
-    let history = run_overloaded(&scene);
+    let history = run_overloaded(&scenario);
 
     let grants = flood_attempts(&history).iter().filter_map(Attempt::granted);
     grants.filter(|at| *at < FLOOD_START + SECOND).count() as u32

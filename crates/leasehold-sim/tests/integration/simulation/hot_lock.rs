@@ -1,7 +1,7 @@
 //! A mutex that changes hands quickly, so that the next waiter extends its queue entry.
 
 use crate::support::{MS, SECOND, run_checked};
-use leasehold_sim::{Fault, FaultKind, Host, Job, LockKind, LockOptions, Scene, StoreKind};
+use leasehold_sim::{Fault, FaultKind, Host, Job, LockKind, LockOptions, Scenario, StoreKind};
 use std::time::Duration;
 
 const ROUND_TRIP: Duration = Duration::from_millis(10);
@@ -20,43 +20,43 @@ const VICTIM: usize = 4;
 const EXTENDING_STORES: [StoreKind; 3] = [StoreKind::Redis, StoreKind::Database, StoreKind::Etcd];
 
 /// Each client takes the lock once, in the order of their indexes.
-fn sale(store: StoreKind, clients: u32, work: Duration) -> Scene {
-    let mut scene = Scene::new(store, ROUND_TRIP);
+fn sale(store: StoreKind, clients: u32, work: Duration) -> Scenario {
+    let mut scenario = Scenario::new(store, ROUND_TRIP);
     let opener = Job::new(LockKind::Mutex, SECOND / 2, OPENING - SECOND / 2);
-    scene.add_host(Host::default(), [opener]);
+    scenario.add_host(Host::default(), [opener]);
 
     for index in 1..clients {
         let start = SECOND + MS * 50 * index;
-        scene.add_host(Host::default(), [Job::new(LockKind::Mutex, start, work)]);
+        scenario.add_host(Host::default(), [Job::new(LockKind::Mutex, start, work)]);
     }
-    scene
+    scenario
 }
 
-fn polled_sale(clients: u32, work: Duration) -> Scene {
-    Scene {
+fn polled_sale(clients: u32, work: Duration) -> Scenario {
+    Scenario {
         is_polled: true,
         ..sale(StoreKind::Database, clients, work)
     }
 }
 
-fn with_fault(mut scene: Scene, host: usize, kind: FaultKind, from: Duration) -> Scene {
-    scene.faults.push(Fault {
+fn with_fault(mut scenario: Scenario, host: usize, kind: FaultKind, from: Duration) -> Scenario {
+    scenario.faults.push(Fault {
         host: Some(host),
         is_certain: true,
         ..Fault::new(kind, from, SECOND * 40)
     });
-    scene
+    scenario
 }
 
 /// The victim is granted the lock long before its extension reaches the server.
-pub fn delayed_extension() -> Scene {
-    let scene = sale(StoreKind::Redis, 8, SHORT_WORK);
-    with_fault(scene, VICTIM, FaultKind::DelayRequests, OPENING)
+pub fn delayed_extension() -> Scenario {
+    let scenario = sale(StoreKind::Redis, 8, SHORT_WORK);
+    with_fault(scenario, VICTIM, FaultKind::DelayRequests, OPENING)
 }
 
 /// The mean time between two holders once the lock is hot, in round trips. Also checks the order.
-fn idle_round_trips(scene: &Scene) -> f64 {
-    let attempts = run_checked(scene).attempts;
+fn idle_round_trips(scenario: &Scenario) -> f64 {
+    let attempts = run_checked(scenario).attempts;
     assert!(attempts.is_sorted_by_key(|attempt| attempt.granted()));
 
     let gaps: Vec<Duration> = attempts[FIRST_TO_EXTEND - 1..]
@@ -67,9 +67,11 @@ fn idle_round_trips(scene: &Scene) -> f64 {
 }
 
 /// How long after the crash of a waiter the client behind it gets the lock.
-fn recovery_time(scene: &Scene, waiter: usize, crash: Duration) -> Duration {
-    let scene = with_fault(scene.clone(), waiter, FaultKind::Crash, crash);
-    let granted = run_checked(&scene).attempts[waiter + 1].granted().unwrap();
+fn recovery_time(scenario: &Scenario, waiter: usize, crash: Duration) -> Duration {
+    let scenario = with_fault(scenario.clone(), waiter, FaultKind::Crash, crash);
+    let granted = run_checked(&scenario).attempts[waiter + 1]
+        .granted()
+        .unwrap();
     granted.saturating_sub(crash)
 }
 
@@ -84,8 +86,8 @@ fn detection_time(store: StoreKind) -> Duration {
     }
 }
 
-fn grant_time(scene: &Scene, client: usize) -> Duration {
-    run_checked(scene).attempts[client].granted().unwrap()
+fn grant_time(scenario: &Scenario, client: usize) -> Duration {
+    run_checked(scenario).attempts[client].granted().unwrap()
 }
 
 #[test]
@@ -125,12 +127,12 @@ fn polled_hand_off_takes_three_round_trips() {
 /// A fixed lease is always renewed first, which takes a read and a swap.
 #[test]
 fn release_after_a_renewal_needs_no_read() {
-    let mut scene = sale(StoreKind::Database, 8, SHORT_WORK);
-    for job in &mut scene.jobs {
+    let mut scenario = sale(StoreKind::Database, 8, SHORT_WORK);
+    for job in &mut scenario.jobs {
         job.options.renews = false;
     }
 
-    let idle = idle_round_trips(&scene);
+    let idle = idle_round_trips(&scenario);
 
     assert!((2.7..3.4).contains(&idle), "{idle}");
 }
@@ -138,20 +140,20 @@ fn release_after_a_renewal_needs_no_read() {
 #[test]
 fn other_grants_are_still_renewed() {
     let with_options = |change: fn(&mut LockOptions)| {
-        let mut scene = sale(StoreKind::Sentinel, 8, SHORT_WORK);
-        for job in &mut scene.jobs {
+        let mut scenario = sale(StoreKind::Sentinel, 8, SHORT_WORK);
+        for job in &mut scenario.jobs {
             change(&mut job.options);
         }
-        scene
+        scenario
     };
 
-    for (name, scene) in [
+    for (name, scenario) in [
         ("slow", sale(StoreKind::Redis, 8, MS * 300)),
         ("fallback", sale(StoreKind::RedisFallback, 8, SHORT_WORK)),
         ("fixed", with_options(|options| options.renews = false)),
         ("durable", with_options(|options| options.is_durable = true)),
     ] {
-        let idle = idle_round_trips(&scene);
+        let idle = idle_round_trips(&scenario);
 
         assert!(idle > 1.8, "{name}: {idle}");
     }
@@ -165,8 +167,8 @@ fn dead_waiter_blocks_for_a_ttl_only_once_it_is_next() {
 }
 
 fn crash_waiter_at_each_step(store: StoreKind) {
-    let scene = sale(store, 8, SHORT_WORK);
-    let notified = grant_time(&scene, VICTIM - 1);
+    let scenario = sale(store, 8, SHORT_WORK);
+    let notified = grant_time(&scenario, VICTIM - 1);
     let mut longest_while_waiting = Duration::ZERO;
 
     // From before the message, through the extension and the grant, to after the release.
@@ -175,7 +177,7 @@ fn crash_waiter_at_each_step(store: StoreKind) {
         let is_next = crash + ROUND_TRIP / 2 > notified;
         let limit = if is_next { SECOND * 30 } else { SECOND * 6 };
 
-        let recovery = recovery_time(&scene, VICTIM, crash);
+        let recovery = recovery_time(&scenario, VICTIM, crash);
 
         assert!(
             recovery < limit + detection_time(store),
@@ -194,10 +196,10 @@ fn crash_waiter_at_each_step(store: StoreKind) {
 #[test]
 fn dead_next_waiter_of_slow_lock_blocks_for_three_heartbeats() {
     for store in EXTENDING_STORES {
-        let scene = sale(store, 8, MS * 300);
-        let crash = grant_time(&scene, VICTIM - 1) + MS * 100;
+        let scenario = sale(store, 8, MS * 300);
+        let crash = grant_time(&scenario, VICTIM - 1) + MS * 100;
 
-        let recovery = recovery_time(&scene, VICTIM, crash);
+        let recovery = recovery_time(&scenario, VICTIM, crash);
 
         assert!(
             recovery < SECOND * 6 + detection_time(store),
@@ -216,20 +218,20 @@ fn fault_at_each_step_violates_no_guarantee() {
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
 fn fault_in_polled_hand_off_violates_no_guarantee() {
-    let mut scene = polled_sale(6, SHORT_WORK);
+    let mut scenario = polled_sale(6, SHORT_WORK);
     // A shorter TTL saves thousands of polls.
-    for job in &mut scene.jobs {
+    for job in &mut scenario.jobs {
         job.options.ttl = SECOND * 4;
     }
 
-    inject_faults_at_each_step(scene);
+    inject_faults_at_each_step(scenario);
 }
 
-fn inject_faults_at_each_step(mut scene: Scene) {
+fn inject_faults_at_each_step(mut scenario: Scenario) {
     use FaultKind::{Crash, DelayReplies, DelayRequests, Duplicate, LoseReplies, Partition, Pause};
-    scene.jobs[VICTIM].work = scene.jobs[VICTIM].options.ttl * 7 / 6;
-    let notified = grant_time(&scene, VICTIM - 1);
-    let granted = grant_time(&scene, VICTIM);
+    scenario.jobs[VICTIM].work = scenario.jobs[VICTIM].options.ttl * 7 / 6;
+    let notified = grant_time(&scenario, VICTIM - 1);
+    let granted = grant_time(&scenario, VICTIM);
 
     for kind in [
         Crash,
@@ -242,16 +244,16 @@ fn inject_faults_at_each_step(mut scene: Scene) {
     ] {
         for step in 0..8 {
             let from = notified - ROUND_TRIP + (granted - notified + ROUND_TRIP * 2) * step / 8;
-            run_checked(&with_fault(scene.clone(), VICTIM, kind, from));
+            run_checked(&with_fault(scenario.clone(), VICTIM, kind, from));
         }
     }
 }
 
 #[test]
 fn max_hold_ends_a_hold_that_began_without_renewal() {
-    let mut scene = sale(StoreKind::Redis, 6, SHORT_WORK);
-    scene.jobs[VICTIM].work = SECOND * 90;
-    scene.jobs[VICTIM].options.max_hold = Some(SECOND * 15);
+    let mut scenario = sale(StoreKind::Redis, 6, SHORT_WORK);
+    scenario.jobs[VICTIM].work = SECOND * 90;
+    scenario.jobs[VICTIM].options.max_hold = Some(SECOND * 15);
 
-    assert!(run_checked(&scene).attempts[VICTIM].loss.is_some());
+    assert!(run_checked(&scenario).attempts[VICTIM].loss.is_some());
 }

@@ -1,4 +1,4 @@
-//! Small scenes: random ones, and regression tests.
+//! Small scenarios: random ones, and regression tests.
 
 mod aimed;
 mod busy;
@@ -8,10 +8,10 @@ mod hot_lock;
 mod redis;
 
 use crate::support::{
-    CAMPAIGN, MS, SECOND, mutex, non_blocking, one_shot, run_checked, timed_scene,
+    CAMPAIGN, MS, SECOND, mutex, non_blocking, one_shot, run_checked, timed_scenario,
 };
 use leasehold_sim::{
-    Campaign, Control, Fault, FaultKind, Host, Job, JobEnd, LockKind, LockOptions, Scene,
+    Campaign, Control, Fault, FaultKind, Host, Job, JobEnd, LockKind, LockOptions, Scenario,
     SearchResult, Size, StoreKind, Timeline, generate, run, run_traced,
 };
 use std::ops::Range;
@@ -25,21 +25,23 @@ const FIRST_SEEDS: Range<u64> = 0..64;
 #[test]
 fn at_least_half_of_seeds_use_redis() {
     for seeds in [FIRST_SEEDS, SEEDS] {
-        let scenes = seeds.clone().map(|seed| CAMPAIGN.scene(seed));
-        let on_redis = scenes.filter(|scene| scene.store.is_redis()).count();
+        let scenarios = seeds.clone().map(|seed| CAMPAIGN.scenario(seed));
+        let on_redis = scenarios
+            .filter(|scenario| scenario.store.is_redis())
+            .count();
 
         assert!(on_redis * 2 >= seeds.count(), "{on_redis}");
     }
 }
 
 #[test]
-fn random_scenes_have_batches_and_interrupt_them() {
+fn random_scenarios_have_batches_and_interrupt_them() {
     for text in ["its batch is interrupted", "release_batch"] {
-        let scenes = SEEDS.map(|seed| CAMPAIGN.scene(seed));
-        let mut bursts = scenes.filter(|scene| scene.batch_interruption.is_some());
+        let scenarios = SEEDS.map(|seed| CAMPAIGN.scenario(seed));
+        let mut bursts = scenarios.filter(|scenario| scenario.batch_interruption.is_some());
 
         assert!(
-            bursts.any(|scene| Timeline(&scene, &run_traced(&scene))
+            bursts.any(|scenario| Timeline(&scenario, &run_traced(&scenario))
                 .to_string()
                 .contains(text)),
             "{text}"
@@ -48,17 +50,19 @@ fn random_scenes_have_batches_and_interrupt_them() {
 }
 
 #[test]
-fn random_scenes_violate_no_guarantee() {
+fn random_scenarios_violate_no_guarantee() {
     assert_seeds_pass(FIRST_SEEDS);
 }
 
-/// Simulates one scene on each store that the first seeds leave out.
+/// Simulates one scenario on each store that the first seeds leave out.
 #[test]
 fn rare_stores_violate_no_guarantee() {
-    let mut stores: Vec<StoreKind> = FIRST_SEEDS.map(|seed| CAMPAIGN.scene(seed).store).collect();
+    let mut stores: Vec<StoreKind> = FIRST_SEEDS
+        .map(|seed| CAMPAIGN.scenario(seed).store)
+        .collect();
 
     for seed in FIRST_SEEDS.end..SEEDS.end {
-        let store = CAMPAIGN.scene(seed).store;
+        let store = CAMPAIGN.scenario(seed).store;
         if !stores.contains(&store) {
             stores.push(store);
             assert_seeds_pass(seed..seed + 1);
@@ -68,7 +72,7 @@ fn rare_stores_violate_no_guarantee() {
 
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
-fn more_random_scenes_violate_no_guarantee() {
+fn more_random_scenarios_violate_no_guarantee() {
     assert_seeds_pass(FIRST_SEEDS.end..SEEDS.end);
 }
 
@@ -80,14 +84,14 @@ fn assert_seeds_pass(seeds: Range<u64>) {
 
     if let Some((seed, violation)) = failures.first() {
         panic!(
-            "{} scenes failed\n{}",
+            "{} scenarios failed\n{}",
             failures.len(),
             CAMPAIGN.report(*seed, violation)
         );
     }
 }
 
-/// A change to `generate.rs` gives these seeds other scenes. The fixed scenes below are stable.
+/// A change to `generate.rs` gives these seeds other scenarios. The fixed scenarios below are stable.
 #[test]
 fn seeds_that_found_bugs_pass() {
     let seeds = [
@@ -147,9 +151,9 @@ fn documented_delays_are_not_violations() {
     ];
 
     for (seed, store, delay) in seeds {
-        let scene = timed_scene(seed);
+        let scenario = timed_scenario(seed);
         assert_eq!(
-            (scene.store, run(&scene).violations),
+            (scenario.store, run(&scenario).violations),
             (store, vec![]),
             "{delay}"
         );
@@ -170,7 +174,7 @@ fn more_seeds_give_same_run() {
 fn assert_runs_repeat(seeds: u64) {
     let digests = move || {
         (0..seeds)
-            .map(|seed| run(&CAMPAIGN.scene(seed)).digest())
+            .map(|seed| run(&CAMPAIGN.scenario(seed)).digest())
             .collect::<Vec<_>>()
     };
 
@@ -188,11 +192,14 @@ fn failure_report_has_seed_and_shrunk_timeline() {
         ..CAMPAIGN
     };
     let (seed, violation) = (0..)
-        .filter(|seed| campaign.scene(*seed).jobs.len() > 3)
+        .filter(|seed| campaign.scenario(*seed).jobs.len() > 3)
         .find_map(|seed| {
             Some((
                 seed,
-                run(&campaign.scene(seed)).violations.into_iter().next()?,
+                run(&campaign.scenario(seed))
+                    .violations
+                    .into_iter()
+                    .next()?,
             ))
         })
         .unwrap();
@@ -213,7 +220,7 @@ fn failure_report_has_seed_and_shrunk_timeline() {
 /// The record of the first job expires with its `min_hold`, while the second job waits.
 #[test]
 fn timed_out_waiter_is_not_granted_later_record() {
-    let mut scene = Scene::new(StoreKind::Etcd, MS);
+    let mut scenario = Scenario::new(StoreKind::Etcd, MS);
     let options = LockOptions {
         min_hold: SECOND * 5,
         ..LockOptions::default()
@@ -223,12 +230,12 @@ fn timed_out_waiter_is_not_granted_later_record() {
         timeout: Some(SECOND),
         ..Job::new(LockKind::Mutex, at, MS * 10)
     };
-    scene.add_host(
+    scenario.add_host(
         one_shot(),
         [0, 5, 10, 20].map(|seconds| job(SECOND * seconds)),
     );
 
-    let history = run_checked(&scene);
+    let history = run_checked(&scenario);
 
     let granted: Vec<bool> = history
         .attempts
@@ -250,8 +257,8 @@ fn permit_granted_twice_to_one_claim_is_kept() {
         options,
         ..Job::new(LockKind::Permits(1), SECOND, SECOND * 30)
     };
-    let mut scene = Scene::new(StoreKind::Database, MS);
-    scene.add_host(
+    let mut scenario = Scenario::new(StoreKind::Database, MS);
+    scenario.add_host(
         Host::default(),
         [
             Job {
@@ -261,18 +268,18 @@ fn permit_granted_twice_to_one_claim_is_kept() {
             job,
         ],
     );
-    scene
+    scenario
         .faults
         .push(Fault::new(FaultKind::LoseReplies, SECOND, MS * 100));
-    scene
+    scenario
         .faults
         .push(Fault::new(FaultKind::Partition, MS * 1100, SECOND * 10));
     let mut double_grants = 0;
 
     for seed in 0..8 {
-        let history = run_traced(&Scene {
+        let history = run_traced(&Scenario {
             seed,
-            ..scene.clone()
+            ..scenario.clone()
         });
 
         assert_eq!(history.violations, [], "seed {seed}");
@@ -295,20 +302,20 @@ fn dead_reader_expires_despite_short_lived_readers() {
         (Kubernetes, 33),
         (OldKubernetes, 33),
     ] {
-        let mut scene = Scene::new(store, MS * 20);
+        let mut scenario = Scenario::new(store, MS * 20);
         let dead = Job {
             end: JobEnd::Crash,
             ..Job::new(LockKind::Read, Duration::ZERO, MS)
         };
-        scene.add_host(one_shot(), [dead]);
+        scenario.add_host(one_shot(), [dead]);
         for (kind, offset) in [(LockKind::Read, SECOND), (LockKind::Write, SECOND * 2)] {
-            scene.add_host(
+            scenario.add_host(
                 one_shot(),
                 (1..30).map(|n| non_blocking(kind, offset + SECOND * 2 * n)),
             );
         }
 
-        let history = run_checked(&scene);
+        let history = run_checked(&scenario);
 
         let writers = history
             .attempts
@@ -328,9 +335,9 @@ fn dead_reader_expires_despite_short_lived_readers() {
 #[test]
 fn rate_limit_admits_nearly_its_full_rate() {
     for store in [StoreKind::Etcd, StoreKind::Bucket, StoreKind::Kubernetes] {
-        let mut scene = Scene {
+        let mut scenario = Scenario {
             permits: 4,
-            ..Scene::new(store, MS * 5)
+            ..Scenario::new(store, MS * 5)
         };
         let options = LockOptions {
             min_hold: SECOND * 10,
@@ -340,9 +347,9 @@ fn rate_limit_admits_nearly_its_full_rate() {
             options,
             ..non_blocking(LockKind::Permits(1), MS * 500 * n)
         };
-        scene.add_host(one_shot(), (0..140).map(call));
+        scenario.add_host(one_shot(), (0..140).map(call));
 
-        let calls = run_checked(&scene)
+        let calls = run_checked(&scenario)
             .attempts
             .iter()
             .filter_map(|attempt| attempt.granted())
@@ -360,13 +367,13 @@ fn wrong_store_timestamps_never_expire_live_holder() {
     use StoreKind::{Bucket, BucketWithoutTimes, Kubernetes, OldKubernetes};
     for store in [Bucket, BucketWithoutTimes, Kubernetes, OldKubernetes] {
         for gateway_offset_s in [-45, 0, 45, 86_400] {
-            let mut scene = Scene::new(store, MS * 20);
-            scene.add_host(
+            let mut scenario = Scenario::new(store, MS * 20);
+            scenario.add_host(
                 one_shot(),
                 [Job::new(LockKind::Mutex, Duration::ZERO, SECOND * 90)],
             );
             let tries = (1..12).map(|n| non_blocking(LockKind::Mutex, SECOND * 7 * n));
-            scene.add_host(
+            scenario.add_host(
                 Host {
                     gateway_offset_s,
                     ..one_shot()
@@ -374,7 +381,7 @@ fn wrong_store_timestamps_never_expire_live_holder() {
                 tries,
             );
 
-            let history = run_checked(&scene);
+            let history = run_checked(&scenario);
 
             assert_eq!(
                 history
@@ -390,7 +397,7 @@ fn wrong_store_timestamps_never_expire_live_holder() {
 
 #[test]
 fn holder_keeps_lock_with_forty_waiters_on_slow_bucket() {
-    let history = run_checked(&Scene::crowd(StoreKind::Bucket, MS * 250, 40, SECOND));
+    let history = run_checked(&Scenario::crowd(StoreKind::Bucket, MS * 250, 40, SECOND));
 
     assert!(
         history
@@ -403,7 +410,7 @@ fn holder_keeps_lock_with_forty_waiters_on_slow_bucket() {
 #[test]
 fn queued_waiters_are_served_in_arrival_order() {
     for store in [StoreKind::Database, StoreKind::Etcd, StoreKind::Bucket] {
-        let history = run_checked(&Scene::crowd(store, MS * 10, 12, MS * 100));
+        let history = run_checked(&Scenario::crowd(store, MS * 10, 12, MS * 100));
 
         assert!(
             history
@@ -426,12 +433,12 @@ fn etcd_keeps_the_order_of_waiters_behind_a_long_lease() {
         },
         ..job
     };
-    let mut scene = Scene::new(StoreKind::Etcd, MS);
-    scene.add_host(Host::default(), [with_ttl(300, mutex(0, 60))]);
-    scene.add_host(Host::default(), [with_ttl(10, mutex(1, 1))]);
-    scene.add_host(Host::default(), [with_ttl(60, mutex(5, 1))]);
+    let mut scenario = Scenario::new(StoreKind::Etcd, MS);
+    scenario.add_host(Host::default(), [with_ttl(300, mutex(0, 60))]);
+    scenario.add_host(Host::default(), [with_ttl(10, mutex(1, 1))]);
+    scenario.add_host(Host::default(), [with_ttl(60, mutex(5, 1))]);
 
-    let attempts = run_checked(&scene).attempts;
+    let attempts = run_checked(&scenario).attempts;
 
     assert!(attempts[1].granted().unwrap() < attempts[2].granted().unwrap());
 }
@@ -441,22 +448,22 @@ fn etcd_keeps_the_order_of_waiters_behind_a_long_lease() {
 fn waiter_reconnects_soon_after_partition() {
     for store in [StoreKind::Database, StoreKind::Etcd] {
         for step in 0..24 {
-            let mut scene = Scene {
+            let mut scenario = Scenario {
                 seed: step.into(),
-                ..Scene::new(store, MS)
+                ..Scenario::new(store, MS)
             };
             let options = LockOptions {
                 ttl: SECOND,
                 ..LockOptions::default()
             };
-            scene.add_host(
+            scenario.add_host(
                 Host::default(),
                 [Job {
                     options,
                     ..mutex(0, 3)
                 }],
             );
-            scene.add_host(
+            scenario.add_host(
                 Host::default(),
                 [Job {
                     options,
@@ -468,12 +475,12 @@ fn waiter_reconnects_soon_after_partition() {
                 SECOND * 2,
                 SECOND * 5 + MS * 700 * step,
             );
-            scene.faults.push(Fault {
+            scenario.faults.push(Fault {
                 host: Some(1),
                 ..cut
             });
 
-            let delay = run_checked(&scene).attempts[1].granted().unwrap() - cut.until;
+            let delay = run_checked(&scenario).attempts[1].granted().unwrap() - cut.until;
 
             assert!(delay < MS * 1400, "{store:?} at step {step}: {delay:?}");
         }
@@ -483,27 +490,27 @@ fn waiter_reconnects_soon_after_partition() {
 #[test]
 fn holder_survives_partition_that_ends_while_it_reconnects() {
     for step in 0..24 {
-        let mut scene = Scene {
+        let mut scenario = Scenario {
             seed: step.into(),
-            ..Scene::new(StoreKind::Etcd, MS * 5)
+            ..Scenario::new(StoreKind::Etcd, MS * 5)
         };
         let options = LockOptions {
             ttl: SECOND * 10,
             ..LockOptions::default()
         };
-        scene.add_host(
+        scenario.add_host(
             Host::default(),
             [Job {
                 options,
                 ..mutex(0, 15)
             }],
         );
-        scene.faults.push(Fault::new(
+        scenario.faults.push(Fault::new(
             FaultKind::Partition,
             MS * 2900,
             SECOND * 3 + MS * 100 * step,
         ));
 
-        assert_eq!(run_checked(&scene).attempts[0].loss, None, "step {step}");
+        assert_eq!(run_checked(&scenario).attempts[0].loss, None, "step {step}");
     }
 }

@@ -1,11 +1,11 @@
-//! Fixed scenes on Redis, most of them repeated with different fault times.
+//! Fixed scenarios on Redis, most of them repeated with different fault times.
 
 use crate::support::{
-    CAMPAIGN, MS, SECOND, mutex, non_blocking, one_shot, run_checked, timed_scene,
+    CAMPAIGN, MS, SECOND, mutex, non_blocking, one_shot, run_checked, timed_scenario,
 };
 use leasehold_sim::{
     AcquireOutcome, AimedFault, Effect, Fault, FaultKind, Host, Job, LockKind, LockOptions,
-    RequestKind, Scene, StoreKind,
+    RequestKind, Scenario, StoreKind,
 };
 use std::time::Duration;
 
@@ -27,11 +27,11 @@ fn interrupted_request_leaves_no_hold_behind() {
         .flat_map(|job| [FaultKind::Restart, FaultKind::Partition].map(|kind| (job, kind)))
     {
         for step in 0..12 {
-            let mut scene = Scene {
+            let mut scenario = Scenario {
                 seed: step.into(),
-                ..Scene::new(StoreKind::Redis, MS * 10)
+                ..Scenario::new(StoreKind::Redis, MS * 10)
             };
-            scene.add_host(
+            scenario.add_host(
                 Host::default(),
                 [
                     mutex(0, 0),
@@ -41,13 +41,13 @@ fn interrupted_request_leaves_no_hold_behind() {
                     },
                 ],
             );
-            scene.add_host(one_shot(), [non_blocking(LockKind::Mutex, SECOND * 12)]);
-            scene
+            scenario.add_host(one_shot(), [non_blocking(LockKind::Mutex, SECOND * 12)]);
+            scenario
                 .faults
                 .push(Fault::new(kind, SECOND + MS * 3 * step, SECOND * 5));
 
             assert!(
-                run_checked(&scene).attempts[2].granted().is_some(),
+                run_checked(&scenario).attempts[2].granted().is_some(),
                 "{kind:?} at step {step}"
             );
         }
@@ -57,15 +57,15 @@ fn interrupted_request_leaves_no_hold_behind() {
 /// An odd seed gives a server that can release without a script.
 #[test]
 fn release_hands_off_lock_despite_lock_delay() {
-    let mut scene = Scene {
+    let mut scenario = Scenario {
         seed: 1,
-        ..Scene::new(StoreKind::Redis, MS)
+        ..Scenario::new(StoreKind::Redis, MS)
     };
     let options = LockOptions {
         lock_delay: SECOND,
         ..LockOptions::default()
     };
-    scene.add_host(
+    scenario.add_host(
         one_shot(),
         [
             Job {
@@ -76,7 +76,7 @@ fn release_hands_off_lock_despite_lock_delay() {
         ],
     );
 
-    let attempts = run_checked(&scene).attempts;
+    let attempts = run_checked(&scenario).attempts;
 
     assert!(attempts[1].granted().unwrap() < attempts[0].released.unwrap() + MS * 10);
 }
@@ -84,32 +84,34 @@ fn release_hands_off_lock_despite_lock_delay() {
 /// The release reaches the queue's server just after the first waiter got that server's vote.
 #[test]
 fn redlock_release_wakes_waiter_with_minority_of_votes() {
-    let scene = timed_scene(33_313);
-    assert_eq!(scene.store, StoreKind::Redlock);
+    let scenario = timed_scenario(33_313);
+    assert_eq!(scenario.store, StoreKind::Redlock);
 
-    run_checked(&scene);
+    run_checked(&scenario);
 }
 
 /// A slow client reaches the new primary, and a redirected write raises its token counter.
 #[test]
 fn failover_keeps_slow_clients_and_token_order() {
     for (seed, store) in [(18_884, StoreKind::Sentinel), (20_425, StoreKind::Cluster)] {
-        let scene = timed_scene(seed);
-        assert_eq!(scene.store, store);
+        let scenario = timed_scenario(seed);
+        assert_eq!(scenario.store, store);
 
-        run_checked(&scene);
+        run_checked(&scenario);
     }
 }
 
 #[test]
 fn redlock_serves_waiters_whichever_server_dies() {
     for server in 0..3 {
-        let mut scene = Scene::new(StoreKind::Redlock, MS * 5);
-        (0..5).for_each(|at| scene.add_host(one_shot(), [mutex(at, if at == 0 { 10 } else { 0 })]));
+        let mut scenario = Scenario::new(StoreKind::Redlock, MS * 5);
+        (0..5).for_each(|at| {
+            scenario.add_host(one_shot(), [mutex(at, if at == 0 { 10 } else { 0 })])
+        });
         let restart = Fault::new(FaultKind::Restart, SECOND * 8, SECOND * 600);
-        scene.faults.push(on_server(server, restart));
+        scenario.faults.push(on_server(server, restart));
 
-        let history = run_checked(&scene);
+        let history = run_checked(&scenario);
 
         assert!(
             history.end < SECOND * 13,
@@ -123,19 +125,19 @@ fn redlock_serves_waiters_whichever_server_dies() {
 #[test]
 fn redlock_server_that_lost_its_data_is_quarantined() {
     for kind in [FaultKind::Flush, FaultKind::RestartEmpty] {
-        let mut scene = Scene::new(StoreKind::Redlock, MS * 5);
-        scene.add_host(Host::default(), [mutex(0, 0), mutex(3, 60)]);
-        scene.add_host(Host::default(), [mutex(1, 0), mutex(7, 1)]);
+        let mut scenario = Scenario::new(StoreKind::Redlock, MS * 5);
+        scenario.add_host(Host::default(), [mutex(0, 0), mutex(3, 60)]);
+        scenario.add_host(Host::default(), [mutex(1, 0), mutex(7, 1)]);
         let outage = Fault {
             host: Some(0),
             ..Fault::new(FaultKind::Unreachable, SECOND * 2, SECOND * 60)
         };
-        scene.faults = vec![
+        scenario.faults = vec![
             on_server(2, outage),
             on_server(1, Fault::new(kind, SECOND * 5, MS)),
         ];
 
-        let history = run_checked(&scene);
+        let history = run_checked(&scenario);
 
         let lost = history.attempts[1].loss.unwrap().0;
         let granted = history.attempts[3].granted();
@@ -147,15 +149,15 @@ fn redlock_server_that_lost_its_data_is_quarantined() {
 #[test]
 fn redlock_server_flushed_during_setup_rejoins() {
     for step in 0..40 {
-        let mut scene = Scene::new(StoreKind::Redlock, MS * 10);
-        scene.add_host(one_shot(), [mutex(0, 1), mutex(5, 1)]);
-        scene.faults.push(on_server(
+        let mut scenario = Scenario::new(StoreKind::Redlock, MS * 10);
+        scenario.add_host(one_shot(), [mutex(0, 1), mutex(5, 1)]);
+        scenario.faults.push(on_server(
             1,
             Fault::new(FaultKind::Flush, MS * 10 * step, MS),
         ));
 
         assert!(
-            run_checked(&scene).attempts[1].granted().is_some(),
+            run_checked(&scenario).attempts[1].granted().is_some(),
             "step {step}"
         );
     }
@@ -163,30 +165,30 @@ fn redlock_server_flushed_during_setup_rejoins() {
 
 #[test]
 fn redlock_recovers_from_fast_rolling_restart() {
-    let mut scene = Scene::new(StoreKind::Redlock, MS * 5);
-    scene.add_host(Host::default(), [mutex(0, 1), mutex(40, 1)]);
+    let mut scenario = Scenario::new(StoreKind::Redlock, MS * 5);
+    scenario.add_host(Host::default(), [mutex(0, 1), mutex(40, 1)]);
     let restart =
         |server: u32| Fault::new(FaultKind::RestartEmpty, SECOND * 10 * (server + 1), SECOND);
-    scene
+    scenario
         .faults
         .extend((0..3).map(|server| on_server(server as usize, restart(server))));
 
-    assert!(run_checked(&scene).attempts[1].granted().is_some());
+    assert!(run_checked(&scenario).attempts[1].granted().is_some());
 }
 
 #[test]
 fn returning_redlock_server_votes_for_held_lock() {
     for kind in [FaultKind::Unreachable, FaultKind::RestartEmpty] {
-        let mut scene = Scene::new(StoreKind::Redlock, MS * 5);
-        scene.add_host(one_shot(), [mutex(0, 300)]);
-        scene
+        let mut scenario = Scenario::new(StoreKind::Redlock, MS * 5);
+        scenario.add_host(one_shot(), [mutex(0, 300)]);
+        scenario
             .faults
             .push(on_server(2, Fault::new(kind, SECOND, SECOND * 40)));
-        scene
+        scenario
             .faults
             .push(Fault::new(FaultKind::Restart, SECOND * 180, SECOND * 600));
 
-        assert_eq!(run_checked(&scene).attempts[0].loss, None, "{kind:?}");
+        assert_eq!(run_checked(&scenario).attempts[0].loss, None, "{kind:?}");
     }
 }
 
@@ -198,12 +200,12 @@ fn only_durable_lock_survives_lossy_failover() {
         (StoreKind::Cluster, LockKind::Write),
     ] {
         for is_durable in [true, false] {
-            let mut scene = Scene::new(store, MS * 5);
+            let mut scenario = Scenario::new(store, MS * 5);
             let options = LockOptions {
                 is_durable,
                 ..LockOptions::default()
             };
-            scene.add_host(
+            scenario.add_host(
                 one_shot(),
                 [Job {
                     kind,
@@ -211,12 +213,12 @@ fn only_durable_lock_survives_lossy_failover() {
                     ..mutex(1, 60)
                 }],
             );
-            scene.faults =
+            scenario.faults =
                 on_every_shard(store, FaultKind::ReplicationLag, Duration::ZERO, SECOND * 2);
             let kills = on_every_shard(store, FaultKind::PrimaryKilled, SECOND * 2, SECOND);
-            scene.faults.extend(kills);
+            scenario.faults.extend(kills);
 
-            let history = run_checked(&scene);
+            let history = run_checked(&scenario);
 
             assert_eq!(history.attempts[0].loss.is_none(), is_durable, "{store:?}");
         }
@@ -239,15 +241,15 @@ fn on_every_shard(
 #[test]
 fn new_primary_never_confirms_permit_of_old_primary() {
     for step in 0..60 {
-        let mut scene = Scene {
+        let mut scenario = Scenario {
             seed: step.into(),
-            ..Scene::new(StoreKind::Sentinel, MS * 10)
+            ..Scenario::new(StoreKind::Sentinel, MS * 10)
         };
         let options = LockOptions {
             is_durable: true,
             ..LockOptions::default()
         };
-        scene.add_host(
+        scenario.add_host(
             one_shot(),
             [Job {
                 kind: LockKind::Permits(1),
@@ -255,11 +257,11 @@ fn new_primary_never_confirms_permit_of_old_primary() {
                 ..mutex(0, 15)
             }],
         );
-        scene
+        scenario
             .faults
             .push(Fault::new(FaultKind::SplitBrain, MS * 5 * step, SECOND * 5));
 
-        assert_eq!(run_checked(&scene).attempts[0].loss, None);
+        assert_eq!(run_checked(&scenario).attempts[0].loss, None);
     }
 }
 
@@ -267,16 +269,16 @@ fn new_primary_never_confirms_permit_of_old_primary() {
 fn handed_off_lock_survives_15_s_failover() {
     for store in [StoreKind::Sentinel, StoreKind::Cluster] {
         for second in 0..12 {
-            let mut scene = Scene {
+            let mut scenario = Scenario {
                 seed: second.into(),
-                ..Scene::new(store, MS * 5)
+                ..Scenario::new(store, MS * 5)
             };
-            scene.add_host(one_shot(), [mutex(0, 5)]);
-            scene.add_host(one_shot(), [mutex(1, 60)]);
+            scenario.add_host(one_shot(), [mutex(0, 5)]);
+            scenario.add_host(one_shot(), [mutex(1, 60)]);
             let from = MS * 5200 + SECOND * second;
-            scene.faults = on_every_shard(store, FaultKind::PrimaryVanishes, from, SECOND * 15);
+            scenario.faults = on_every_shard(store, FaultKind::PrimaryVanishes, from, SECOND * 15);
 
-            assert_eq!(run_checked(&scene).attempts[1].loss, None, "{store:?}");
+            assert_eq!(run_checked(&scenario).attempts[1].loss, None, "{store:?}");
         }
     }
 }
@@ -284,27 +286,27 @@ fn handed_off_lock_survives_15_s_failover() {
 #[test]
 fn cluster_client_finds_new_primary_quickly() {
     for second in 1..12 {
-        let mut scene = Scene::new(StoreKind::Cluster, MS * 5);
+        let mut scenario = Scenario::new(StoreKind::Cluster, MS * 5);
         let options = LockOptions {
             ttl: SECOND * 10,
             ..LockOptions::default()
         };
-        scene.add_host(
+        scenario.add_host(
             one_shot(),
             [Job {
                 options,
                 ..mutex(0, 30)
             }],
         );
-        scene.faults = on_every_shard(
-            scene.store,
+        scenario.faults = on_every_shard(
+            scenario.store,
             FaultKind::PrimaryKilled,
             SECOND * second,
             SECOND * 2,
         );
 
         assert_eq!(
-            run_checked(&scene).attempts[0].loss,
+            run_checked(&scenario).attempts[0].loss,
             None,
             "failover at {second} s"
         );
@@ -314,21 +316,21 @@ fn cluster_client_finds_new_primary_quickly() {
 /// The old primary grants the lock, but has no replica left to confirm it.
 #[test]
 fn durable_waiter_finds_new_cluster_primary_quickly() {
-    let mut scene = Scene::new(StoreKind::Cluster, MS);
+    let mut scenario = Scenario::new(StoreKind::Cluster, MS);
     let options = LockOptions {
         is_durable: true,
         ..LockOptions::default()
     };
-    scene.add_host(
+    scenario.add_host(
         Host::default(),
         [0, 1].map(|at| Job {
             options,
             ..mutex(at, 0)
         }),
     );
-    scene.faults = on_every_shard(scene.store, FaultKind::SplitBrain, MS * 500, SECOND * 2);
+    scenario.faults = on_every_shard(scenario.store, FaultKind::SplitBrain, MS * 500, SECOND * 2);
 
-    let granted = run_checked(&scene).attempts[1].granted().unwrap();
+    let granted = run_checked(&scenario).attempts[1].granted().unwrap();
 
     assert!(granted < SECOND * 6, "{granted:?}");
 }
@@ -337,9 +339,9 @@ fn durable_waiter_finds_new_cluster_primary_quickly() {
 #[test]
 fn redlock_cooldown_ends_on_time_after_script_flush() {
     for seed in 0..24 {
-        let mut scene = Scene {
+        let mut scenario = Scenario {
             seed,
-            ..Scene::new(StoreKind::Redlock, MS)
+            ..Scenario::new(StoreKind::Redlock, MS)
         };
         let options = LockOptions {
             min_hold: SECOND * 5,
@@ -349,21 +351,21 @@ fn redlock_cooldown_ends_on_time_after_script_flush() {
             is_one_shot: seed % 2 == 0,
             ..Host::default()
         };
-        scene.add_host(
+        scenario.add_host(
             host,
             [Job {
                 options,
                 ..mutex(0, 1)
             }],
         );
-        scene.add_host(Host::default(), [mutex(2, 0)]);
-        scene.faults.push(Fault::new(
+        scenario.add_host(Host::default(), [mutex(2, 0)]);
+        scenario.faults.push(Fault::new(
             FaultKind::ForgetScripts,
             MS * 500,
             Duration::ZERO,
         ));
 
-        let granted = run_checked(&scene).attempts[1].granted().unwrap();
+        let granted = run_checked(&scenario).attempts[1].granted().unwrap();
 
         assert!(granted < MS * 5200, "seed {seed}: {granted:?}");
     }
@@ -372,9 +374,9 @@ fn redlock_cooldown_ends_on_time_after_script_flush() {
 #[test]
 fn exiting_redlock_client_releases_on_server_without_scripts() {
     for seed in 0..24 {
-        let mut scene = Scene {
+        let mut scenario = Scenario {
             seed,
-            ..Scene::new(StoreKind::Redlock, MS * 5)
+            ..Scenario::new(StoreKind::Redlock, MS * 5)
         };
         for job in [
             mutex(0, 3),
@@ -384,13 +386,13 @@ fn exiting_redlock_client_releases_on_server_without_scripts() {
             },
             mutex(12, 0),
         ] {
-            scene.add_host(one_shot(), [job]);
+            scenario.add_host(one_shot(), [job]);
         }
 
         // The first client's exit reloads every script that the second one's needs, but the release.
         let effect = Effect::Fault(FaultKind::ForgetScripts, Duration::ZERO);
-        let delay = scene.round_trip * 2 / 3;
-        scene.aimed_faults.push(AimedFault {
+        let delay = scenario.round_trip * 2 / 3;
+        scenario.aimed_faults.push(AimedFault {
             target: RequestKind::Release,
             nth: 1,
             delay,
@@ -398,7 +400,7 @@ fn exiting_redlock_client_releases_on_server_without_scripts() {
         });
 
         assert!(
-            run_checked(&scene).attempts[2].granted().is_some(),
+            run_checked(&scenario).attempts[2].granted().is_some(),
             "seed {seed}"
         );
     }
@@ -408,17 +410,17 @@ fn exiting_redlock_client_releases_on_server_without_scripts() {
 #[test]
 fn exiting_redlock_client_leaves_no_hold_of_the_gate() {
     for (server, seed) in (0..3).flat_map(|server| (0..8).map(move |seed| (server, seed))) {
-        let mut scene = Scene {
+        let mut scenario = Scenario {
             seed,
-            ..Scene::new(StoreKind::Redlock, MS * 60)
+            ..Scenario::new(StoreKind::Redlock, MS * 60)
         };
-        scene.add_host(Host::default(), [mutex(1, 7), mutex(12, 20)]);
-        scene.add_host(one_shot(), [mutex(3, 0)]);
-        scene.add_host(Host::default(), [non_blocking(LockKind::Mutex, SECOND * 5)]);
+        scenario.add_host(Host::default(), [mutex(1, 7), mutex(12, 20)]);
+        scenario.add_host(one_shot(), [mutex(3, 0)]);
+        scenario.add_host(Host::default(), [non_blocking(LockKind::Mutex, SECOND * 5)]);
         let flush = Fault::new(FaultKind::ForgetScripts, SECOND * 4, Duration::ZERO);
-        scene.faults.push(on_server(server, flush));
+        scenario.faults.push(on_server(server, flush));
 
-        run_checked(&scene);
+        run_checked(&scenario);
     }
 }
 
@@ -426,18 +428,18 @@ fn exiting_redlock_client_leaves_no_hold_of_the_gate() {
 #[test]
 fn withdrawn_redlock_votes_do_not_wake_the_first_waiter() {
     for server in 0..3 {
-        let mut scene = Scene::new(StoreKind::Redlock, MS * 5);
-        scene.add_host(Host::default(), [mutex(0, 0), mutex(2, 30)]);
-        scene.add_host(Host::default(), [mutex(3, 0)]);
+        let mut scenario = Scenario::new(StoreKind::Redlock, MS * 5);
+        scenario.add_host(Host::default(), [mutex(0, 0), mutex(2, 30)]);
+        scenario.add_host(Host::default(), [mutex(3, 0)]);
         let tries = (10..40).map(|step| non_blocking(LockKind::Mutex, MS * 500 * step));
-        scene.add_host(Host::default(), tries);
+        scenario.add_host(Host::default(), tries);
         let outage = Fault {
             host: Some(0),
             ..Fault::new(FaultKind::Unreachable, SECOND, SECOND * 60)
         };
-        scene.faults.push(on_server(server, outage));
+        scenario.faults.push(on_server(server, outage));
 
-        let waiter = &run_checked(&scene).attempts[2];
+        let waiter = &run_checked(&scenario).attempts[2];
 
         // It waits for 15 heartbeats, on three servers.
         assert!(waiter.requests < 15 * 3 * 3, "{}", waiter.requests);
@@ -447,20 +449,20 @@ fn withdrawn_redlock_votes_do_not_wake_the_first_waiter() {
 #[test]
 fn seeds_that_failed_on_redlock_pass() {
     for seed in [15_680, 17_159] {
-        let scene = CAMPAIGN.scene(seed);
-        assert_eq!(scene.store, StoreKind::Redlock);
+        let scenario = CAMPAIGN.scenario(seed);
+        assert_eq!(scenario.store, StoreKind::Redlock);
 
-        run_checked(&scene);
+        run_checked(&scenario);
     }
 }
 
 #[test]
 fn reader_behind_mutex_does_not_poll() {
-    let mut scene = Scene::new(StoreKind::Redis, MS);
-    scene.add_host(one_shot(), [mutex(0, 101)]);
-    scene.add_host(one_shot(), [Job::new(LockKind::Read, SECOND, MS)]);
+    let mut scenario = Scenario::new(StoreKind::Redis, MS);
+    scenario.add_host(one_shot(), [mutex(0, 101)]);
+    scenario.add_host(one_shot(), [Job::new(LockKind::Read, SECOND, MS)]);
 
-    let reader = &run_checked(&scene).attempts[1];
+    let reader = &run_checked(&scenario).attempts[1];
 
     assert!(
         reader.requests < 60,
@@ -473,7 +475,7 @@ fn reader_behind_mutex_does_not_poll() {
 #[test]
 fn free_durable_lock_is_never_reported_as_busy() {
     for step in 1..40 {
-        let mut scene = Scene::new(StoreKind::Sentinel, MS * 5);
+        let mut scenario = Scenario::new(StoreKind::Sentinel, MS * 5);
         let options = LockOptions {
             is_durable: true,
             renews: false,
@@ -483,7 +485,7 @@ fn free_durable_lock_is_never_reported_as_busy() {
             options,
             ..Job::new(LockKind::Read, at, MS)
         };
-        scene.add_host(
+        scenario.add_host(
             Host::default(),
             [
                 job(MS),
@@ -494,7 +496,7 @@ fn free_durable_lock_is_never_reported_as_busy() {
             ],
         );
 
-        let answer = run_checked(&scene).attempts[1].outcome.clone();
+        let answer = run_checked(&scenario).attempts[1].outcome.clone();
 
         assert!(
             !matches!(answer, Some((_, AcquireOutcome::Busy))),
@@ -506,7 +508,7 @@ fn free_durable_lock_is_never_reported_as_busy() {
 #[test]
 fn durable_waiter_reports_lag_and_blocks_no_other_client() {
     for kind in [LockKind::Mutex, LockKind::Write] {
-        let mut scene = Scene::new(StoreKind::Sentinel, MS);
+        let mut scenario = Scenario::new(StoreKind::Sentinel, MS);
         let options = LockOptions {
             is_durable: true,
             ..LockOptions::default()
@@ -517,7 +519,7 @@ fn durable_waiter_reports_lag_and_blocks_no_other_client() {
             timeout: Some(SECOND * 10),
             ..mutex(0, 0)
         };
-        scene.add_host(
+        scenario.add_host(
             Host::default(),
             [
                 durable,
@@ -528,17 +530,17 @@ fn durable_waiter_reports_lag_and_blocks_no_other_client() {
                 },
             ],
         );
-        scene.add_host(
+        scenario.add_host(
             Host::default(),
             (2..9).map(|at| non_blocking(kind, SECOND * at)),
         );
-        scene.faults.push(Fault::new(
+        scenario.faults.push(Fault::new(
             FaultKind::ReplicationLag,
             Duration::ZERO,
             SECOND * 15,
         ));
 
-        let attempts = run_checked(&scene).attempts;
+        let attempts = run_checked(&scenario).attempts;
 
         let Some((_, AcquireOutcome::Failed(error))) = &attempts[0].outcome else {
             panic!("{kind:?}: {:?}", attempts[0].outcome)
@@ -556,20 +558,20 @@ fn durable_waiter_reports_lag_and_blocks_no_other_client() {
 /// A burst of arrivals causes conflicts, while the holder's own client has two waiters.
 #[test]
 fn renewal_does_not_wait_for_backoff_of_its_own_waiters() {
-    let scene = timed_scene(9_254);
-    assert_eq!(scene.store, StoreKind::Sentinel);
+    let scenario = timed_scenario(9_254);
+    assert_eq!(scenario.store, StoreKind::Sentinel);
 
-    run_checked(&scene);
+    run_checked(&scenario);
 }
 
 /// After a flush, writers move from the queue of a mutex into a record, and their requests time out.
 #[test]
 fn claim_that_has_left_mutex_queue_does_not_return_to_it() {
-    let scene = CAMPAIGN.scene(9_483);
+    let scenario = CAMPAIGN.scenario(9_483);
     assert_eq!(
-        (scene.store, scene.round_trip),
+        (scenario.store, scenario.round_trip),
         (StoreKind::Redis, MS * 600)
     );
 
-    run_checked(&scene);
+    run_checked(&scenario);
 }

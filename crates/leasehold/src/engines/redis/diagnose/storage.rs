@@ -126,7 +126,7 @@ fn check_persistence(server: &Server) -> Option<Finding> {
     let finding = match server.config("save") {
         Some("") => Finding::danger(
             id,
-            "nothing is kept: a restart forgets all locks",
+            "persistence is off: a restart forgets all locks",
             "appendonly no, no save points",
         )
         .means(impact),

@@ -1,6 +1,6 @@
-//! A scene: everything that determines one run.
+//! A scenario: everything that determines one run.
 //!
-//! A scene is plain data, which `generate` draws from a seed or a test writes by hand. Its *hosts*
+//! A scenario is plain data, which `generate` draws from a seed or a test writes by hand. Its *hosts*
 //! are the clients, its *jobs* are their acquires, and its *interventions* are operators' requests.
 
 use crate::controls::Control;
@@ -8,9 +8,9 @@ use crate::executor::HostClock;
 use crate::fault::{AimedFault, Fault};
 use std::time::Duration;
 
-/// A store, its clients, their work and the faults. Equal scenes give equal runs.
+/// A store, its clients, their work and the faults. Equal scenarios give equal runs.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Scene {
+pub struct Scenario {
     /// Seeds the latencies, the task order and the clients' own random numbers.
     pub seed: u64,
     /// The store that keeps the locks.
@@ -96,7 +96,7 @@ pub struct Host {
 pub struct Job {
     /// The index of the job's host.
     pub host: usize,
-    /// The phase of the scene. The jobs of a scene are sorted by it.
+    /// The phase of the scenario. The jobs of a scenario are sorted by it.
     pub phase: Phase,
     /// When the job starts, counted from the start of its phase.
     pub start: Duration,
@@ -118,7 +118,7 @@ pub struct Job {
     pub options: LockOptions,
 }
 
-/// A part of a scene. It starts after the jobs of the previous one have ended.
+/// A part of a scenario. It starts after the jobs of the previous one have ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
     /// Faults happen, and the network may be too slow.
@@ -217,9 +217,9 @@ pub(crate) fn lock_index(name: &str) -> usize {
         .expect("a job's lock")
 }
 
-impl Scene {
-    /// Creates a scene without clients.
-    pub fn new(store: StoreKind, round_trip: Duration) -> Scene {
+impl Scenario {
+    /// Creates a scenario without clients.
+    pub fn new(store: StoreKind, round_trip: Duration) -> Scenario {
         let hosts = Vec::new();
         let jobs = Vec::new();
         let faults = Vec::new();
@@ -228,7 +228,7 @@ impl Scene {
         let permits = 2;
         let control = None;
         let interventions = Vec::new();
-        Scene {
+        Scenario {
             seed,
             store,
             round_trip,
@@ -295,10 +295,10 @@ impl Scene {
             && one.options == other.options
     }
 
-    /// Creates a scene in which five one-shot clients per second arrive at one mutex. The first one
+    /// Creates a scenario in which five one-shot clients per second arrive at one mutex. The first one
     /// holds it for 100 s, and each of the others for `work`.
-    pub fn crowd(store: StoreKind, round_trip: Duration, waiters: u32, work: Duration) -> Scene {
-        let mut scene = Scene::new(store, round_trip);
+    pub fn crowd(store: StoreKind, round_trip: Duration, waiters: u32, work: Duration) -> Scenario {
+        let mut scenario = Scenario::new(store, round_trip);
         for number in 0..=waiters {
             let work = if number == 0 {
                 Duration::from_secs(100)
@@ -308,7 +308,7 @@ impl Scene {
             let start = Duration::from_secs(10 * u64::from(number > 0))
                 + Duration::from_millis(200) * number;
             let job = Job::new(LockKind::Mutex, start, work);
-            scene.add_host(
+            scenario.add_host(
                 Host {
                     is_one_shot: true,
                     ..Host::default()
@@ -316,15 +316,15 @@ impl Scene {
                 [job],
             );
         }
-        scene
+        scenario
     }
 
-    /// Creates a scene in which one database client holds `locks` mutexes for 100 s. Meanwhile, it
+    /// Creates a scenario in which one database client holds `locks` mutexes for 100 s. Meanwhile, it
     /// competes with one-shot clients for the first lock.
-    pub fn many_locks(locks: usize, round_trip: Duration, commit_latency: Duration) -> Scene {
-        let mut scene = Scene {
+    pub fn many_locks(locks: usize, round_trip: Duration, commit_latency: Duration) -> Scenario {
+        let mut scenario = Scenario {
             commit_latency,
-            ..Scene::new(StoreKind::Database, round_trip)
+            ..Scenario::new(StoreKind::Database, round_trip)
         };
         let hold = Job::new(LockKind::Mutex, Duration::ZERO, Duration::from_secs(100));
         let holds = (LOCK_NAMES.len()..)
@@ -337,15 +337,15 @@ impl Scene {
                 Duration::from_secs(1),
             )
         };
-        scene.add_host(Host::default(), holds.chain((5..90).step_by(3).map(job)));
-        scene.add_host(
+        scenario.add_host(Host::default(), holds.chain((5..90).step_by(3).map(job)));
+        scenario.add_host(
             Host {
                 is_one_shot: true,
                 ..Host::default()
             },
             (5..90).step_by(3).map(job),
         );
-        scene
+        scenario
     }
 }
 
