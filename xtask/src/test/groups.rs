@@ -139,7 +139,7 @@ const EXCLUSIVE: [&str; 9] = [
     "faults",
     "performance",
     "many_locks",
-    "redis_list",
+    "redis/list",
     "redlock_speed",
     "rivals",
     VERIFY_RESTARTS,
@@ -224,13 +224,14 @@ impl Selection {
     /// Returns true if the test with this full name is selected. The filters of `cargo test`
     /// cannot distinguish the module `redis` from `conformance::redis`.
     pub fn selects(&self, target: Option<&str>, test: &str) -> bool {
-        let is_in_module = |(module, name): (&str, &str)| {
-            self.modules.iter().any(|selected| selected == module)
-                && (self.only.is_empty() || self.only.iter().any(|part| name.contains(part)))
+        let is_in_module = |module: &String| {
+            let Some(name) = test.strip_prefix(&format!("{module}::")) else {
+                return false;
+            };
+            (self.only.is_empty() || self.only.iter().any(|part| name.contains(part)))
                 && !self.skip.is_some_and(|skip| name.contains(skip))
         };
-        target == self.target
-            && (self.modules.is_empty() || test.split_once("::").is_some_and(is_in_module))
+        target == self.target && (self.modules.is_empty() || self.modules.iter().any(is_in_module))
     }
 }
 
@@ -289,7 +290,13 @@ pub fn all(root: &Path, long: bool, builds: bool) -> io::Result<Vec<Group>> {
     let short_modules = modules
         .iter()
         .filter(|name| !LONG_ONLY.contains(&name.as_str()));
-    groups.extend(short_modules.map(|name| Group::for_module(name)));
+    for name in short_modules {
+        if name == "redis" {
+            groups.extend(redis_groups());
+        } else {
+            groups.push(Group::for_module(name));
+        }
+    }
     groups.extend(SEPARATE_BINARIES.map(|name| Group::for_binary(name, Some(name))));
     for (name, server) in REDIS_VERSIONS {
         groups.extend(redis_version_groups(name, server, long));
@@ -325,14 +332,34 @@ pub fn all(root: &Path, long: bool, builds: bool) -> io::Result<Vec<Group>> {
     Ok(groups)
 }
 
+/// The tests of `list` fill the machine, so they are a group of their own.
+fn redis_groups() -> [Group; 2] {
+    let group = |name, tests| Group::new(name, Kind::Rust(tests), needs::of_rust_group(name));
+    let others = Selection {
+        skip: Some("list::"),
+        ..Selection::new(&["redis"])
+    };
+
+    [
+        group("redis", others),
+        group("redis/list", Selection::new(&["redis::list"])),
+    ]
+}
+
 /// Returns the groups that repeat the tests of Redis on another `server`.
 fn redis_version_groups(name: &str, server: Tool, long: bool) -> [Group; 2] {
     let modules = [
-        "redis",
-        "redis_batches",
-        "redis_faults",
-        "redis_list",
-        "redis_queue",
+        "redis::batches",
+        "redis::cleanup",
+        "redis::connections",
+        "redis::faults",
+        "redis::foreign_keys",
+        "redis::list",
+        "redis::permissions",
+        "redis::queue",
+        "redis::requests",
+        "redis::runtimes",
+        "redis::server_checks",
         "durable",
         "queue",
         "scripts",
@@ -579,7 +606,10 @@ mod tests {
         };
 
         assert!(runs(false, "durable::fsync_lock") && runs(false, "conformance::redis::a"));
-        assert!(!runs(false, "redis::a_unix_socket") && runs(true, "redis::a_unix_socket"));
+        assert!(
+            !runs(false, "redis::connections::a_unix_socket")
+                && runs(true, "redis::connections::a_unix_socket")
+        );
     }
 
     #[test]
@@ -591,7 +621,11 @@ mod tests {
 
         assert!(redis.selects(Some(INTEGRATION), "redis::a_lock_is_free"));
         assert!(!redis.selects(None, "redis::a_unit_test"));
-        for other in ["conformance::redis::a", "redis_list::a", "redis::a_cluster"] {
+        for other in [
+            "conformance::redis::a",
+            "redis_model::a",
+            "redis::a_cluster",
+        ] {
             assert!(!redis.selects(Some(INTEGRATION), other), "{other}");
         }
     }

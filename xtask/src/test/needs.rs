@@ -45,15 +45,14 @@ pub fn of_rust_group(name: &str) -> Needs {
     let parts: &[&[Tool]] = match name {
         "agent_detach" | "bench" | "cluster" | "commands_on_redis" | "cooldown_outage"
         | "durable" | "examples" | "faults" | "killed_clients" | "local_queue" | "lock_kinds"
-        | "metrics" | "performance" | "queue" | "quorum" | "record" | "redis"
-        | "redis_data_loss" | "redis_faults" | "redis_list" | "redis_model" | "redis_outages"
-        | "redis_queue" | "redis_races" | "redis_wire" | "redlock" | "redlock_quarantine"
-        | "redlock_speed" | "scripts" | "sentinel" | "serve" | "units" | "url_file" => &[&[Redis]],
-        "redis_batches" | "redis_tokens" | "registry" | "script_replies" | "agent_tickets"
-        | "compatibility" | "metrics_file" | "run" => &[&[Redis]],
+        | "metrics" | "performance" | "queue" | "quorum" | "record" | "redis/list"
+        | "redis_model" | "redlock" | "redlock_quarantine" | "redlock_speed" | "scripts"
+        | "sentinel" | "serve" | "units" | "url_file" => &[&[Redis]],
+        "registry" | "script_replies" | "agent_tickets" | "compatibility" | "metrics_file"
+        | "run" => &[&[Redis]],
         "common_mistakes" | "host_limits" => &[&[Redis, UserNamespaces]],
         "entrypoint" => &[&[UserNamespaces]],
-        "redis_services" => &[&[Redis, Lua]],
+        "redis" => &[&[Redis, Lua]],
         "page" => &[&[Redis, Chromium, Nginx]],
 
         "postgres" | "postgres_standby" => &[&[Postgres, Pgbouncer]],

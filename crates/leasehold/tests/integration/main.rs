@@ -72,26 +72,6 @@ mod records;
 #[cfg(feature = "_servers")]
 mod redis;
 #[cfg(feature = "_servers")]
-mod redis_batches;
-#[cfg(feature = "_servers")]
-mod redis_data_loss;
-#[cfg(feature = "_servers")]
-mod redis_faults;
-#[cfg(feature = "_servers")]
-mod redis_list;
-#[cfg(feature = "_servers")]
-mod redis_outages;
-#[cfg(feature = "_servers")]
-mod redis_queue;
-#[cfg(feature = "_servers")]
-mod redis_races;
-#[cfg(feature = "_servers")]
-mod redis_services;
-#[cfg(feature = "_servers")]
-mod redis_tokens;
-#[cfg(feature = "_servers")]
-mod redis_wire;
-#[cfg(feature = "_servers")]
 mod redlock;
 #[cfg(feature = "_servers")]
 mod redlock_quarantine;

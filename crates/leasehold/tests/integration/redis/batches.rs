@@ -1,5 +1,4 @@
 //! Claims, renewals and releases that share their commands behave like those that are sent alone.
-#![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
 use crate::support::redis_client::{Client, eventually};

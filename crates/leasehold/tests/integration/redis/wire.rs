@@ -1,7 +1,7 @@
 //! The replies and messages that the scripts produce on a Redis server, read from plain sockets.
 //!
 //! Only Linux's epoll tells in which order two sockets became readable.
-#![cfg(all(feature = "redis", target_os = "linux"))]
+#![cfg(target_os = "linux")]
 
 use crate::support::redis::RedisServer;
 use crate::support::redis_client::{Client, NO_COOLDOWN, eventually, long_terms, name};

@@ -1,5 +1,4 @@
 //! Redis loses a lock: the holder finds out at its next renewal, and tokens keep rising.
-#![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
 use leasehold::{Client, Guard, LossReason};

@@ -1,5 +1,4 @@
 //! Locks behind proxies and on compatible servers: they work, or the error says what to change.
-#![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
 use crate::support::redis_client::{self, TIMEOUT};

@@ -1,5 +1,4 @@
 //! Tokens keep rising when Redis loses its latest writes while all connections stay open.
-#![cfg(feature = "redis")]
 
 use crate::support::redis::{RedisServer, call_counts, count};
 use crate::support::redis_client;

@@ -1,7 +1,6 @@
 //! The queue of a lock on a Redis server, as its clients see it.
 //!
 //! The module `queue` of the tests of `leasehold-wire` covers the scripts in isolation.
-#![cfg(feature = "redis")]
 
 use crate::support::redis::{RedisServer, call_counts, count, residue};
 use crate::support::redis_client::{Client, long_terms, name};

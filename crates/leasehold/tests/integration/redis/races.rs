@@ -1,5 +1,4 @@
 //! Races between a blocked or stopping runtime, the driver thread and the server.
-#![cfg(feature = "redis")]
 
 use crate::support::redis::{RedisServer, residue};
 use crate::support::scenarios::until;

@@ -1,5 +1,4 @@
 //! The registry through which Redis clients list each other's locks, also with thousands of them.
-#![cfg(feature = "redis")]
 
 use crate::support::cluster::{RedisCluster, SHARDS};
 use crate::support::redis::{RedisServer, call_counts, call_script, count};

@@ -1,5 +1,4 @@
 //! The library while its Redis server fails: timely returns, correct recovery, and no leaked keys.
-#![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
 use crate::support::stopwatch::Stopwatch;

@@ -1,5 +1,4 @@
 //! The Redis engine under faults: full memory, replicas, proxies and blocked runtimes.
-#![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
 use crate::support::redis_client::{Client, NO_COOLDOWN, TIMEOUT, eventually, long_terms, name};
