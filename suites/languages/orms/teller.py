@@ -1,6 +1,6 @@
 """The Python teller. `tellers.py` describes its commands.
 
-Each data layer is a class with one method per scene, which may be asynchronous.
+Each data layer is a class with one method per scenario, which may be asynchronous.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ client = leasehold_lock.connect()
 
 
 @dataclass
-class SceneLocks:
-    """The manual's code always asks for the same lock, and gets that of the scene."""
+class ScenarioLocks:
+    """The manual's code always asks for the same lock, and gets that of the scenario."""
 
     names: list[str]
     ttl: float
@@ -51,11 +51,11 @@ def main() -> None:
 
 
 def play(runner: asyncio.Runner, layer: object, command: dict[str, Any]) -> None:
-    arguments = [SceneLocks(command["names"], command["ttl"])]
-    if command["scene"] == "pay":
+    arguments = [ScenarioLocks(command["names"], command["ttl"])]
+    if command["scenario"] == "pay":
         arguments.append(command["order"])
 
-    result = getattr(layer, command["scene"])(*arguments)
+    result = getattr(layer, command["scenario"])(*arguments)
     if inspect.iscoroutine(result):
         runner.run(result)  # on SIGINT, this cancels the task
 

@@ -1,6 +1,6 @@
 """Builds and drives the tellers, each of which is a process that uses one data layer.
 
-A teller reads one JSON command per line, with a `scene`, the `names` of its locks and their `ttl`:
+A teller reads one JSON command per line: a `scenario`, the `names` of its locks and their `ttl`.
 
 - `example` fences and withdraws 10, with the manual's code if it has some for this layer.
 - `pay` does so unless its `order` is paid.
@@ -147,13 +147,13 @@ class Teller:
             self._reports.put(line)
         self._reports.put(json.dumps({"outcome": "exited", "detail": ""}))
 
-    def play(self, scene: str, names: Sequence[str] = (LOCK,)) -> str:
-        """Return the outcome of a scene."""
-        self.begin(scene, names)
+    def play(self, scenario: str, names: Sequence[str] = (LOCK,)) -> str:
+        """Return the outcome of a scenario."""
+        self.begin(scenario, names)
         return self.outcome()
 
-    def begin(self, scene: str, names: Sequence[str] = (LOCK,), *, ttl: float = 60) -> None:
-        command = {"scene": scene, "names": list(names), "ttl": ttl, "order": ORDER}
+    def begin(self, scenario: str, names: Sequence[str] = (LOCK,), *, ttl: float = 60) -> None:
+        command = {"scenario": scenario, "names": list(names), "ttl": ttl, "order": ORDER}
         print(json.dumps(command), file=self._process.stdin, flush=True)
 
     def outcome(self) -> str:

@@ -1,6 +1,6 @@
-//! The scenes with Diesel.
+//! The scenarios with Diesel.
 
-use crate::commands::{BoxError, SAVEPOINT_ENDS, Scene};
+use crate::commands::{BoxError, SAVEPOINT_ENDS, Scenario};
 use diesel::{connection::SimpleConnection, prelude::*};
 use leasehold::{GuardSet as Guard, LockSet, fence::Dialect};
 use tokio::task::spawn_blocking;
@@ -12,19 +12,19 @@ diesel::table! {
     }
 }
 
-pub(crate) async fn play(scene: Scene, locks: LockSet, url: String) -> Result<(), BoxError> {
-    let work = async |guard| spawn_blocking(move || play_blocking(scene, &guard, &url)).await?;
+pub(crate) async fn play(scenario: Scenario, locks: LockSet, url: String) -> Result<(), BoxError> {
+    let work = async |guard| spawn_blocking(move || play_blocking(scenario, &guard, &url)).await?;
     locks.using(None, work).await
 }
 
-fn play_blocking(scene: Scene, guard: &Guard, url: &str) -> Result<(), BoxError> {
+fn play_blocking(scenario: Scenario, guard: &Guard, url: &str) -> Result<(), BoxError> {
     let mut database = PgConnection::establish(url)?;
 
-    match scene {
-        Scene::Example => transact(guard, &mut database),
-        Scene::Pay { order } => Err(format!("this layer cannot pay order {order}").into()),
-        Scene::Savepoints => database.transaction(|tx| withdraw_in_savepoints(guard, tx)),
-        Scene::Outside => {
+    match scenario {
+        Scenario::Example => transact(guard, &mut database),
+        Scenario::Pay { order } => Err(format!("this layer cannot pay order {order}").into()),
+        Scenario::Savepoints => database.transaction(|tx| withdraw_in_savepoints(guard, tx)),
+        Scenario::Outside => {
             Ok(guard.blocking_fence_with(Dialect::Postgres, |sql| database.batch_execute(sql))?)
         }
     }

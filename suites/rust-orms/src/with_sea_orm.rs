@@ -1,19 +1,19 @@
-//! The scenes with SeaORM.
+//! The scenarios with SeaORM.
 
-use crate::commands::{BoxError, READ, SAVEPOINT_ENDS, Scene, write_statement};
+use crate::commands::{BoxError, READ, SAVEPOINT_ENDS, Scenario, write_statement};
 use leasehold::{LockSet as Lock, fence::Dialect};
 use sea_orm::{
     ConnectionTrait, Database, DatabaseTransaction, DbConn, Statement, TransactionTrait,
 };
 
-pub(crate) async fn play(scene: Scene, lock: Lock, url: String) -> Result<(), BoxError> {
+pub(crate) async fn play(scenario: Scenario, lock: Lock, url: String) -> Result<(), BoxError> {
     let database = Database::connect(url).await?;
 
-    match scene {
-        Scene::Example => transact(&lock, &database).await,
-        Scene::Pay { order } => Err(format!("this layer cannot pay order {order}").into()),
-        Scene::Savepoints => withdraw_in_savepoints(&lock, &database).await,
-        Scene::Outside => {
+    match scenario {
+        Scenario::Example => transact(&lock, &database).await,
+        Scenario::Pay { order } => Err(format!("this layer cannot pay order {order}").into()),
+        Scenario::Savepoints => withdraw_in_savepoints(&lock, &database).await,
+        Scenario::Outside => {
             let guard = lock.acquire().await?;
             let execute = async |sql: String| database.execute_unprepared(&sql).await;
             Ok(guard.fence_with(Dialect::Postgres, execute).await?)

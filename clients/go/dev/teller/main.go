@@ -1,5 +1,5 @@
 // The Go teller, a test program that withdraws from an account under a lock and a fence, through
-// one database library. Each command names a scene.
+// one database library. Each command names a scenario.
 // suites/languages/orms/tellers.py describes the commands.
 package main
 
@@ -45,10 +45,10 @@ type server struct {
 var layers = map[string]func(server) layer{}
 
 type command struct {
-	Scene string
-	Names []string
-	TTL   float64
-	Order int
+	Scenario string
+	Names    []string
+	TTL      float64
+	Order    int
 }
 
 func main() {
@@ -132,7 +132,7 @@ func (l locker) Do(ctx context.Context, _ string, work func(context.Context, *le
 }
 
 func play(ctx context.Context, layer layer, client locker) error {
-	switch client.Scene {
+	switch client.Scenario {
 	case "example":
 		return layer.example(ctx, client)
 	case "pay":
@@ -146,7 +146,7 @@ func play(ctx context.Context, layer layer, client locker) error {
 			return layer.transaction(ctx, func(h handle) error { return withdrawInSavepoints(hold, h) })
 		})
 	}
-	return fmt.Errorf("unknown scene %s", client.Scene)
+	return fmt.Errorf("unknown scenario %s", client.Scenario)
 }
 
 func withdrawInSavepoints(hold *leasehold.Hold, h handle) error {

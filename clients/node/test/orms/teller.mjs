@@ -38,15 +38,15 @@ function outcomeOf(error) {
   return "failed";
 }
 
-async function play({ scene, names, ttl, order }) {
-  // The manual's code always asks for the same lock, and gets that of the scene.
+async function play({ scenario, names, ttl, order }) {
+  // The manual's code always asks for the same lock, and gets that of the scenario.
   const name = names.length === 1 ? names[0] : names;
   const underLock = (work) => client.using(name, { ttl: ttl * 1000 }, work);
   const locks = { using: (_name, work) => underLock(work) };
   const playWrapped = (wrap) =>
     layer.example({ using: (_name, work) => underLock((held) => work(wrapping(held, wrap))) });
 
-  switch (scene) {
+  switch (scenario) {
     case "example":
       return await layer.example(locks);
     case "pay":
@@ -74,7 +74,7 @@ async function play({ scene, names, ttl, order }) {
     case "concurrent":
       return await underLock(fenceConcurrently);
   }
-  throw new Error(`unknown scene ${scene}`);
+  throw new Error(`unknown scenario ${scenario}`);
 }
 
 /** Returns a lock that fences through a wrapper around the layer's function. */

@@ -20,8 +20,8 @@ pub(crate) fn write_statement(balance: i32) -> String {
 pub(crate) const SAVEPOINT_ENDS: [&str; 2] = ["RELEASE SAVEPOINT own", "ROLLBACK TO SAVEPOINT own"];
 
 #[derive(Deserialize)]
-#[serde(tag = "scene", rename_all = "lowercase")]
-pub(crate) enum Scene {
+#[serde(tag = "scenario", rename_all = "lowercase")]
+pub(crate) enum Scenario {
     Example,
     Pay { order: i64 },
     Savepoints,
@@ -31,7 +31,7 @@ pub(crate) enum Scene {
 #[derive(Deserialize)]
 struct Command {
     #[serde(flatten)]
-    scene: Scene,
+    scenario: Scenario,
     names: Vec<String>,
     ttl: f64,
 }
@@ -39,7 +39,7 @@ struct Command {
 /// Plays each command on the database at `url`. `E` is the error type of the layer's driver.
 pub(crate) async fn serve<E, F>(
     url: &str,
-    play: fn(Scene, LockSet, String) -> F,
+    play: fn(Scenario, LockSet, String) -> F,
 ) -> Result<(), BoxError>
 where
     E: Error + 'static,
@@ -54,7 +54,7 @@ where
 
         // Spawning proves that the manual's futures are `Send`, as a web framework requires.
         let mut interrupts = signal(SignalKind::interrupt())?;
-        let mut task = tokio::spawn(play(command.scene, locks, url.to_owned()));
+        let mut task = tokio::spawn(play(command.scenario, locks, url.to_owned()));
         let result = tokio::select! {
             result = &mut task => result?,
             _ = interrupts.recv() => {

@@ -1,4 +1,4 @@
-//! The Rust teller, whose commands `clients/python/tests/orms/tellers.py` describes.
+//! The Rust teller, whose commands `suites/languages/orms/tellers.py` describes.
 
 mod commands;
 mod with_rusqlite;

@@ -1,23 +1,23 @@
-//! The scenes with rusqlite.
+//! The scenarios with rusqlite.
 
-use crate::commands::{BoxError, SAVEPOINT_ENDS, Scene};
+use crate::commands::{BoxError, SAVEPOINT_ENDS, Scenario};
 use leasehold::{GuardSet as Guard, LockSet, fence::Dialect};
 use rusqlite::Connection;
 use tokio::task::spawn_blocking;
 
-pub(crate) async fn play(scene: Scene, locks: LockSet, url: String) -> Result<(), BoxError> {
-    let work = async |guard| spawn_blocking(move || play_blocking(scene, &guard, &url)).await?;
+pub(crate) async fn play(scenario: Scenario, locks: LockSet, url: String) -> Result<(), BoxError> {
+    let work = async |guard| spawn_blocking(move || play_blocking(scenario, &guard, &url)).await?;
     locks.using(None, work).await
 }
 
-fn play_blocking(scene: Scene, guard: &Guard, url: &str) -> Result<(), BoxError> {
+fn play_blocking(scenario: Scenario, guard: &Guard, url: &str) -> Result<(), BoxError> {
     let mut database = Connection::open(url.trim_start_matches("sqlite:///"))?;
 
-    match scene {
-        Scene::Example => transact(guard, &mut database),
-        Scene::Pay { order } => Err(format!("this layer cannot pay order {order}").into()),
-        Scene::Savepoints => withdraw_in_savepoints(guard, &mut database),
-        Scene::Outside => {
+    match scenario {
+        Scenario::Example => transact(guard, &mut database),
+        Scenario::Pay { order } => Err(format!("this layer cannot pay order {order}").into()),
+        Scenario::Savepoints => withdraw_in_savepoints(guard, &mut database),
+        Scenario::Outside => {
             Ok(guard.blocking_fence_with(Dialect::Sqlite, |sql| database.execute_batch(sql))?)
         }
     }

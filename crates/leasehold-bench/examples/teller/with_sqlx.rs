@@ -1,26 +1,26 @@
-//! The scenes with sqlx.
+//! The scenarios with sqlx.
 
-/// Defines a module with the scenes for one database.
-macro_rules! scenes {
+/// Defines a module with the scenarios for one database.
+macro_rules! scenarios {
     ($module:ident, $pool:ident, $connection:ident, $dialect:ident) => {
         pub(crate) mod $module {
-            use crate::commands::{BoxError, READ, SAVEPOINT_ENDS, Scene, write_statement};
+            use crate::commands::{BoxError, READ, SAVEPOINT_ENDS, Scenario, write_statement};
             use leasehold::{LockSet as Lock, fence::Dialect};
             use sqlx::{AssertSqlSafe, Executor, $connection, $pool};
 
             pub(crate) async fn play(
-                scene: Scene,
+                scenario: Scenario,
                 lock: Lock,
                 url: String,
             ) -> Result<(), BoxError> {
                 // The payment test expects a new connection for each command.
                 let pool = $pool::connect_lazy(&url)?;
 
-                match scene {
-                    Scene::Example => transact(&lock, &pool).await,
-                    Scene::Pay { order } => transact_with_key(&lock, &pool, order).await,
-                    Scene::Savepoints => withdraw_in_savepoints(&lock, &pool).await,
-                    Scene::Outside => {
+                match scenario {
+                    Scenario::Example => transact(&lock, &pool).await,
+                    Scenario::Pay { order } => transact_with_key(&lock, &pool, order).await,
+                    Scenario::Savepoints => withdraw_in_savepoints(&lock, &pool).await,
+                    Scenario::Outside => {
                         let guard = lock.acquire().await?;
                         let execute = |sql| pool.execute(AssertSqlSafe(sql));
                         Ok(guard.fence_with(Dialect::$dialect, execute).await?)
@@ -90,5 +90,5 @@ macro_rules! scenes {
     };
 }
 
-scenes!(postgres, PgPool, PgConnection, Postgres);
-scenes!(mysql, MySqlPool, MySqlConnection, MySql);
+scenarios!(postgres, PgPool, PgConnection, Postgres);
+scenarios!(mysql, MySqlPool, MySqlConnection, MySql);

@@ -1,18 +1,18 @@
-//! The scenes with tokio-postgres.
+//! The scenarios with tokio-postgres.
 
-use crate::commands::{BoxError, READ, SAVEPOINT_ENDS, Scene, write_statement};
+use crate::commands::{BoxError, READ, SAVEPOINT_ENDS, Scenario, write_statement};
 use leasehold::{LockSet as Lock, fence::Dialect};
 use tokio_postgres::{Client, NoTls, Transaction};
 
-pub(crate) async fn play(scene: Scene, lock: Lock, url: String) -> Result<(), BoxError> {
+pub(crate) async fn play(scenario: Scenario, lock: Lock, url: String) -> Result<(), BoxError> {
     let (mut database, connection) = tokio_postgres::connect(&url, NoTls).await?;
     tokio::spawn(connection);
 
-    match scene {
-        Scene::Example => transact(&lock, &mut database).await,
-        Scene::Pay { order } => Err(format!("this layer cannot pay order {order}").into()),
-        Scene::Savepoints => withdraw_in_savepoints(&lock, &mut database).await,
-        Scene::Outside => {
+    match scenario {
+        Scenario::Example => transact(&lock, &mut database).await,
+        Scenario::Pay { order } => Err(format!("this layer cannot pay order {order}").into()),
+        Scenario::Savepoints => withdraw_in_savepoints(&lock, &mut database).await,
+        Scenario::Outside => {
             let guard = lock.acquire().await?;
             let execute = async |sql: String| database.batch_execute(&sql).await;
             Ok(guard.fence_with(Dialect::Postgres, execute).await?)

@@ -9,7 +9,7 @@ import org.springframework.boot.autoconfigure.aop.AopAutoConfiguration;
 import org.springframework.boot.builder.SpringApplicationBuilder;
 import org.springframework.context.annotation.Import;
 
-/** The Spring program of the container tests. clients/python/tests/containers describes it. */
+/** The Spring program of the container tests. suites/languages/containers describes it. */
 @Import(Service.Job.class)
 @ImportAutoConfiguration({AopAutoConfiguration.class, LeaseholdAutoConfiguration.class})
 public class Service {

@@ -38,7 +38,7 @@ import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.transaction.annotation.EnableTransactionManagement;
 import org.springframework.transaction.annotation.Transactional;
 
-/** The Spring buyer of the sale. clients/python/tests/sale/buyers.py describes its commands. */
+/** The Spring buyer of the sale. suites/languages/sale/buyers.py describes its commands. */
 @EnableTransactionManagement
 @Import({Buyer.Shop.class, Buyer.BeforeTransaction.class})
 @ImportAutoConfiguration({AopAutoConfiguration.class, LeaseholdAutoConfiguration.class})
