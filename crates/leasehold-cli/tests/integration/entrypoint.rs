@@ -228,6 +228,17 @@ fn program_below_a_shell_gets_one_sigterm_and_finishes() {
 }
 
 #[test]
+fn subprocess_of_a_leftover_is_left_to_its_parent() {
+    let dir = TestDir::new();
+    let script = r#"sh -c '
+        trap "echo term >>log" TERM
+        (: >up; until test -e log; do sleep 0.05; done; sleep 0.5; echo finished >>log) &
+        wait; wait'; exit"#;
+
+    assert_program_finishes(&dir, entrypoint_with(&dir, &LONG_GRACE, script));
+}
+
+#[test]
 fn group_signal_reaches_a_program_below_a_trap() {
     let script = format!("trap : TERM; {GRACEFUL_PROGRAM}; exit");
 

@@ -20,6 +20,7 @@ use rustix::process::{
     Pid, Signal, WaitOptions, kill_process, kill_process_group, test_kill_process,
     test_kill_process_group, wait,
 };
+use std::collections::HashSet;
 use std::collections::VecDeque;
 use std::fs;
 use std::time::Duration;
@@ -36,28 +37,42 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(20);
 /// Agents keep serving meanwhile, and release the locks of each client that exits.
 pub fn terminate(forwarding: &Forwarding, grace: Duration) {
     let deadline = os::now() + grace;
+    let mut signalled = Vec::new();
 
-    // This happens only once, so it spares the commands that a signal handler starts.
-    send_sigterm(forwarding);
+    if !tree::is_visible() {
+        terminate_group(forwarding);
+    }
 
-    while reap_exited() && has_ordinary_processes(forwarding.command) && os::now() < deadline {
+    while reap_exited() && os::now() < deadline {
+        if tree::is_visible() {
+            terminate_orphans(forwarding, &mut signalled);
+        }
+        if !has_ordinary_processes(forwarding.command) {
+            return;
+        }
         init::wait_for_signal(Some(SEARCH_INTERVAL));
     }
 }
 
-/// Skips a group that already has the signal, since many programs abort their shutdown at a second
-/// one. A stopped process needs SIGCONT to handle it.
-fn send_sigterm(forwarding: &Forwarding) {
-    let group = forwarding.command;
-    if !tree::is_visible() {
-        if !forwarding.has_terminated_group {
-            let _ = kill_process_group(group, Signal::TERM);
-        }
-        let _ = kill_process_group(group, Signal::CONT);
-        return;
+/// A stopped process needs SIGCONT to handle the signal.
+fn terminate_group(forwarding: &Forwarding) {
+    if !forwarding.has_terminated_group {
+        let _ = kill_process_group(forwarding.command, Signal::TERM);
     }
+    let _ = kill_process_group(forwarding.command, Signal::CONT);
+}
 
-    for pid in ordinary_processes() {
+/// Signals each orphan once, since many programs abort their shutdown at a second SIGTERM. A process
+/// with a parent is left to that parent, which may forward the signal or still need its result.
+fn terminate_orphans(forwarding: &Forwarding, signalled: &mut Vec<Pid>) {
+    let group = forwarding.command;
+
+    for pid in find_roots() {
+        if signalled.contains(&pid) || DescendantKind::of(pid) != DescendantKind::Other {
+            continue;
+        }
+        signalled.push(pid);
+
         let has_signal = forwarding.has_terminated_group && is_in_group(pid, group);
         if !has_signal {
             send_or_warn(pid, libc::SIGTERM);
@@ -127,9 +142,7 @@ fn reap_exited() -> bool {
     }
 }
 
-/// Lists parents first, so that no script survives its child and starts its next command. Omits the
-/// children of agents, such as a credential plugin, which a release may need.
-fn find_descendants() -> Vec<Descendant> {
+fn find_roots() -> HashSet<Pid> {
     let mut roots = tree::children_of(os::own_pid());
     // Processes from `docker exec` are not our descendants. The kernel kills them too when we exit,
     // so kill them now, while their agents can still release their locks.
@@ -137,6 +150,13 @@ fn find_descendants() -> Vec<Descendant> {
         roots.extend(tree::started_from_outside());
     }
 
+    roots
+}
+
+/// Lists parents first, so that no script survives its child and starts its next command. Omits the
+/// children of agents, such as a credential plugin, which a release may need.
+fn find_descendants() -> Vec<Descendant> {
+    let roots = find_roots();
     let mut found = Vec::new();
     // The flag matters only for a keeper. It is true for an orphan whose `leasehold run` has
     // exited, and which this process or another keeper has adopted.
