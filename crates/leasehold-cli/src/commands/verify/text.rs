@@ -73,7 +73,7 @@ fn summary_rows(report: &Verification) -> Vec<[String; 2]> {
     if report.host_stalled_ms > 0 {
         let time = seconds(report.host_stalled_ms);
         let text = format!(
-            "the host was overloaded for {time}; locks lost: {}",
+            "the host was overloaded for {time}; excused losses: {}",
             losses.host
         );
         add("note", text);
@@ -81,7 +81,7 @@ fn summary_rows(report: &Verification) -> Vec<[String; 2]> {
     if report.store_unavailable_ms > 0 || losses.store > 0 {
         let time = seconds(report.store_unavailable_ms);
         let lost = losses.store;
-        let text = format!("the store was slow or unavailable for {time}; locks lost: {lost}");
+        let text = format!("the store was slow or unavailable for {time}; excused losses: {lost}");
         add("note", text);
     }
     for note in &report.notes {
