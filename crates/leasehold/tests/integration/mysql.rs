@@ -14,6 +14,10 @@ fn start_server() -> MysqlServer {
     server
 }
 
+fn app_url(server: &MysqlServer) -> String {
+    server.url("app")
+}
+
 fn proxy_url(proxy: &Proxy) -> String {
     format!("mysql://root@127.0.0.1:{}/app", proxy.port())
 }
@@ -125,19 +129,7 @@ fn killed_connections_keep_exclusion_and_leak_no_lock() {
     });
 }
 
-#[test]
-fn partitioned_holder_detects_loss_before_next_grant() {
-    let server = start_server();
-    let proxy = Proxy::for_port(server.port());
-    scenarios::isolate_holder(&server.url("app"), &proxy_url(&proxy), &proxy);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lock_survives_lost_renewal_reply() {
-    let server = start_server();
-    let proxy = Proxy::for_port(server.port());
-    scenarios::lose_reply(&server.url("app"), &proxy_url(&proxy), &proxy).await;
-}
+scenarios::connection_fault_tests!(start_server, app_url);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_connects_although_a_sweep_deletes_its_test_row() {

@@ -243,19 +243,7 @@ async fn holder_and_waiter_survive_lossless_failover() {
     scenarios::survive_restart(&server.url(), async || server.fail_over()).await;
 }
 
-#[test]
-fn partitioned_holder_detects_loss_before_next_grant() {
-    let server = PostgresServer::start();
-    let proxy = Proxy::for_port(server.port());
-    scenarios::isolate_holder(&server.url(), &proxy_url(&proxy), &proxy);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lock_survives_lost_renewal_reply() {
-    let server = PostgresServer::start();
-    let proxy = Proxy::for_port(server.port());
-    scenarios::lose_reply(&server.url(), &proxy_url(&proxy), &proxy).await;
-}
+scenarios::connection_fault_tests!(PostgresServer::start, PostgresServer::url);
 
 #[tokio::test]
 async fn full_disk_is_reported() {

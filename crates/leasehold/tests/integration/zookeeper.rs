@@ -123,28 +123,7 @@ fn cut_connections_keep_exclusion_and_leak_no_lock() {
     });
 }
 
-#[test]
-fn partitioned_holder_detects_loss_before_next_grant() {
-    let server = ZookeeperServer::start();
-    let proxy = Proxy::for_port(server.port());
-    scenarios::isolate_holder(
-        &server.url(),
-        &format!("zookeeper://127.0.0.1:{}", proxy.port()),
-        &proxy,
-    );
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lock_survives_lost_renewal_reply() {
-    let server = ZookeeperServer::start();
-    let proxy = Proxy::for_port(server.port());
-    scenarios::lose_reply(
-        &server.url(),
-        &format!("zookeeper://127.0.0.1:{}", proxy.port()),
-        &proxy,
-    )
-    .await;
-}
+scenarios::connection_fault_tests!(ZookeeperServer::start, ZookeeperServer::url);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hold_survives_session_expiry_and_server_restart() {

@@ -484,3 +484,35 @@ pub async fn sweep_old_names(url: &str, add: impl Fn(u32), count: impl Fn() -> u
     }
     panic!("{} of {before} records are left", count());
 }
+
+/// Defines the tests that disturb a holder's connection. `$start` starts a server, and `$url`
+/// returns its URL.
+#[cfg(feature = "_servers")]
+macro_rules! connection_fault_tests {
+    ($start:expr, $url:expr) => {
+        #[test]
+        fn partitioned_holder_detects_loss_before_next_grant() {
+            let server = $start();
+            let url = $url(&server);
+            let (proxy, proxy_url) = scenarios::proxy_for(&url, server.port());
+            scenarios::isolate_holder(&url, &proxy_url, &proxy);
+        }
+
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn lock_survives_lost_renewal_reply() {
+            let server = $start();
+            let url = $url(&server);
+            let (proxy, proxy_url) = scenarios::proxy_for(&url, server.port());
+            scenarios::lose_reply(&url, &proxy_url, &proxy).await;
+        }
+    };
+}
+#[cfg(feature = "_servers")]
+pub(crate) use connection_fault_tests;
+
+/// Starts a proxy for the server at `port`, and returns it with the URL that leads through it.
+pub fn proxy_for(url: &str, port: u16) -> (Proxy, String) {
+    let proxy = Proxy::for_port(port);
+    let proxy_url = url.replace(&format!(":{port}"), &format!(":{}", proxy.port()));
+    (proxy, proxy_url)
+}
