@@ -185,7 +185,6 @@ impl EventSender {
 
     /// Reports that a waiter is next in line for a hot lock, so that it extends its queue entry.
     /// This is not deferred, so it must not be called inside `Engine::send`.
-    #[cfg(any(feature = "redis", feature = "_simulation"))]
     pub(crate) fn next_in_line(&self, claim: ClaimId) {
         if let Some(handler) = &self.on_next_in_line {
             handler(claim);
