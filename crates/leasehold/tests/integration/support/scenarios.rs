@@ -219,7 +219,8 @@ pub fn isolate_holder(url: &str, proxy_url: &str, proxy: &Proxy) {
 
 /// The store executes a renewal, but the connection is reset before the reply. The lock stays held.
 pub async fn lose_reply(url: &str, proxy_url: &str, proxy: &Proxy) {
-    let label = "worker of the renewal";
+    // Only writes contain the label. MySQL may receive it in hex, where each `3` becomes `33`.
+    let label = "3333333333333333333333333333333333333333";
     let holder = Client::builder()
         .label(label.to_owned())
         .connect(proxy_url)
@@ -233,13 +234,7 @@ pub async fn lose_reply(url: &str, proxy_url: &str, proxy: &Proxy) {
         .acquire()
         .await
         .unwrap();
-    // Only write requests contain the label. MySQL receives it in hex.
-    if url.starts_with("mysql") {
-        let hex: String = label.bytes().map(|byte| format!("{byte:02x}")).collect();
-        proxy.lose_reply_to(hex.as_bytes());
-    } else {
-        proxy.lose_reply_to(label.as_bytes());
-    }
+    proxy.lose_reply_to(label.as_bytes());
     until("no renewal", async || proxy.has_lost_reply()).await;
     // Wait until the lease from that renewal would have expired.
     tokio::time::sleep(TTL * 3 / 2).await;
