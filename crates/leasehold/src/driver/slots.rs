@@ -16,7 +16,7 @@ use std::time::Duration;
 /// A claim's relation to the window.
 pub(super) struct ClaimSlot {
     state: SlotState,
-    /// When the acquire began for which the claim was started.
+    /// When the acquire began for which the claim was started, or when its lock was last blocked.
     began_at: Instant,
     /// The latest request, until its reply.
     unanswered: Option<(ReqNo, RequestTimes)>,
@@ -205,8 +205,17 @@ impl QueueStep<'_> {
     /// Frees the slot of a claim whose reply now waits for something other than the store's capacity.
     pub(super) fn on_parked(&mut self, claim: ClaimId, reason: Parked) {
         let now = self.now;
-        let slot = slot_of(&mut self.state.claims, claim);
-        let Some((_, times)) = slot.and_then(|slot| slot.unanswered.take()) else {
+        let Some(slot) = slot_of(&mut self.state.claims, claim) else {
+            return;
+        };
+
+        // A retry usually goes before new work. But a row can stay blocked for any time, and the
+        // retries for many such rows would then take every slot.
+        if reason == Parked::BehindWriters {
+            slot.began_at = now;
+        }
+
+        let Some((_, times)) = slot.unanswered.take() else {
             return;
         };
 

@@ -191,6 +191,31 @@ async fn blocked_rows_delay_no_other_claim(database: &Database) {
     assert!(acquired.unwrap().is_some());
 }
 
+#[tokio::test]
+async fn postgres_retries_for_blocked_rows_starve_no_claim() {
+    let database = Database::postgres();
+    let (proxy, url) = database.proxy();
+    let holder = Client::connect(&database.url()).await.unwrap();
+    let client = Client::connect(&url).await.unwrap();
+    let blocked = acquire_all(&mutexes(&holder, "blocked", 200)).await;
+    let _transaction = database.lock_rows(&blocked).await;
+    let waiters = mutexes(&client, "blocked", 200);
+    let free = client.mutex("free").unwrap();
+    proxy.set_delay(Duration::from_millis(40));
+
+    let later_acquire = async {
+        // Until then, the waits for the rows shrink the client's window to its minimum.
+        tokio::time::sleep(Duration::from_secs(7)).await;
+        free.acquire_timeout(Duration::from_secs(90)).await
+    };
+    let acquired = tokio::select! {
+        _ = acquire_all(&waiters) => panic!("the locks are held"),
+        acquired = later_acquire => acquired,
+    };
+
+    assert!(acquired.unwrap().is_some());
+}
+
 async fn lost_batch_reply_leaves_no_lock_behind(database: &Database) {
     let (proxy, url) = database.proxy();
     let client = Client::connect(&url).await.unwrap();
