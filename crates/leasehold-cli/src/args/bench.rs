@@ -106,7 +106,7 @@ With --verify, N processes of M buyers each sell a stock of K items under one lo
 reads the number of items left, waits 2 ms, sells the item with that number, and writes back that number minus one. Some processes are killed while one of \
 their buyers holds the lock; one is paused between its last check of the lock and its sale, until the lock has expired and others have sold. With Leasehold the stock compares the lock's \
 fencing token in the same step as the sale and refuses an older one (\"fenced\"); a second run without that check is shown for comparison, and does not affect the exit code. The other protocols have no token; they need a \
-redis:// URL, and redlock a redlock:// URL. A run ends at the first item that is sold twice.
+redis:// URL, and redlock a redlock:// URL. A run ends at the first item that is sold twice. The sale is a demonstration: to test your store and its failover, use `leasehold verify`.
 
 What it does to the store: it acquires and releases locks as fast as it can, so other users of the \
 store are slowed down meanwhile. Names begin with leasehold-bench: and a random number, and no other \
