@@ -225,7 +225,8 @@ export class Hold implements Held, Subscriber {
     const fencing = this.#fence(target, execute);
 
     // A driver's connection gets the fence before the caller's next query. The general form sends
-    // several statements, which that query could overtake.
+    // several statements, which that query could overtake. The client cannot see that query, so it
+    // only warns.
     if (typeof target !== "string") return fencing;
     return watchForAwait(fencing, () => {
       protocol.warnOnce(FENCE_NOT_AWAITED);

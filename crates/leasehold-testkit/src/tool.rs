@@ -55,7 +55,9 @@ impl Tool {
     /// Stops the current test if `cargo xtask test` does not provide this tool to its group.
     ///
     /// The runner reports the test as skipped if the machine lacks the tool, and as failed if the
-    /// group has not declared it. Without the runner, this does nothing.
+    /// group has not declared it. Without the runner, this does nothing. A list of tests per tool
+    /// would go stale, and skipping whole groups would leave a machine without servers little to
+    /// run.
     pub fn require(self) {
         let Ok(available) = env::var(AVAILABLE_ENV) else {
             return;

@@ -1,7 +1,8 @@
 """Delivers a listener's event on another thread, since the listener may block.
 
 Passing an event to a thread and waiting for it costs more than the lock. So an event stays on its
-event loop if no listener can block.
+event loop if no listener can block. Only our metrics qualify, and our spans if all span processors
+batch.
 """
 
 from __future__ import annotations

@@ -26,7 +26,8 @@ CHECK_TIMEOUT = 0.2
 LATE_CHECK_TIMEOUT = 2.0
 """The check timeout of a hold that is not refreshed, once that deadline has passed.
 
-Its caller does no work meanwhile, and only the agent knows whether the lock was renewed.
+Its caller does no work meanwhile, and only the agent knows whether the lock was renewed. With a
+shorter timeout, a busy host would lose healthy locks.
 """
 
 _MIN_REFRESH_INTERVAL = 0.01

@@ -6,7 +6,8 @@
 //!
 //! So the sets share a budget, which works like TCP's congestion window. Each wasted probe shrinks
 //! it by one, and each lock that a set keeps grows it by one. Apart from the initial budget, a
-//! client therefore never wastes more probes than its sets keep locks.
+//! client therefore never wastes more probes than its sets keep locks. Once the budget is used up,
+//! a set starts with one lock at a time, and doubles that with each free batch.
 
 use crate::runtime::Unpoisoned;
 use std::sync::Mutex;

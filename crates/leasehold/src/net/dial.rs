@@ -33,7 +33,8 @@ const KEEPALIVE_PROBES: u32 = 3;
 
 /// How long the system retransmits unacknowledged data before it drops the connection. This also
 /// applies after the socket was closed or its process was killed, so that an abandoned claim cannot
-/// reach the store when a partition heals. Only Linux has the option.
+/// reach the store when a partition heals. Only Linux has the option. The server never learns of
+/// such a drop, so clients also ask a database to end silent sessions.
 pub(crate) const RETRANSMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Resolves `host`, and keeps the system's order of addresses.

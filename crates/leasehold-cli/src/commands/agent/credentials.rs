@@ -5,7 +5,8 @@
 //! client's next one, which brings a fresh password or token.
 //!
 //! Pushing credentials on a timer would call the provider needlessly, and still be late after a
-//! rotation. A long poll also needs no new kind of message.
+//! rotation. A long poll also needs no new kind of message, and no thread that reads the client's
+//! other connections.
 
 use leasehold::Credentials;
 use std::error::Error as StdError;

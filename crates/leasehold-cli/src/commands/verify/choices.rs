@@ -15,7 +15,8 @@ pub enum Role {
     /// Makes attempts of every kind, and holds briefly.
     Contender,
     /// Tries once and holds briefly. Many of these at once make a client send its requests for
-    /// different locks in batches, which the run is meant to test.
+    /// different locks in batches, which the run is meant to test. Waiters would use up the time
+    /// without adding grants.
     Sprinter,
     /// Holds each lock for longer than its TTL, so it depends on renewals.
     LongHolder,

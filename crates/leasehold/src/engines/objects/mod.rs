@@ -500,7 +500,8 @@ impl RecordStore for Objects {
 
     /// Deletes objects whatever their version, since not every service has a conditional delete.
     /// That is safe because this store has no sweeps: only `Engine::discard` calls this, for a name
-    /// that is never used again.
+    /// that is never used again. Some S3-compatible services silently ignore the condition of a
+    /// delete.
     async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {
         for (name, _) in records {
             self.bucket

@@ -365,7 +365,8 @@ impl<D: BatchDatabase> Batcher<D> {
     }
 
     /// Yields while statements keep arriving, so that the tasks that the last batch has woken can
-    /// join the next one. A client with a single task expects no more, and does not yield.
+    /// join the next one. A client with a single task expects no more, and does not yield. A timer
+    /// would delay such a client.
     async fn gather(&self) {
         let mut last_size = 0;
         let mut idle_yields = 0;

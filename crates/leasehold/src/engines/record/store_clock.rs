@@ -4,7 +4,7 @@
 //! expired. The `Date` header may come from a proxy with a different clock, so it never expires a
 //! lease. It only suggests that a lease may have expired. The client then takes a *reading*: it has
 //! the store timestamp a write. The lease's expiry was computed from such a timestamp too, so both
-//! times come from the same clock.
+//! times come from the same clock. Waiting for a live holder costs no such writes.
 
 use super::leases::StoreTimes;
 use crate::error::{Error, ErrorKind};

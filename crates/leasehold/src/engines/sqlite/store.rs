@@ -68,7 +68,7 @@ enum TransactionMode {
 
 /// Why an attempt at a transaction failed.
 enum AttemptError {
-    /// Another process has the database locked.
+    /// Another process has the database locked. Nothing was changed, so a retry is safe.
     Busy,
     /// The path points to a different file than the open one.
     Replaced,

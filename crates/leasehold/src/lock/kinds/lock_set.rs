@@ -2,7 +2,8 @@
 //!
 //! An acquire has three steps. It waits for the first lock. It then *probes* the others, which
 //! means that it tries many of them at once without waiting, and keeps those before the first one
-//! that it does not get. Finally, it waits for each remaining lock in turn.
+//! that it does not get. Finally, it waits for each remaining lock in turn. So no lock is tried
+//! more than twice.
 //!
 //! The first lock is taken alone, so that it decides between two sets with the same names. If they
 //! probed all locks at once, each could get some, and give them back, at every attempt.
@@ -306,7 +307,8 @@ impl PartialLockSet {
                 WaitLimit::Forever => Duration::MAX,
                 WaitLimit::For(timeout) if !timeout.is_zero() => timeout,
                 // A set that does not wait does not probe. Two such sets could otherwise each take
-                // a lock of the other, and both give up.
+                // a lock of the other, and both give up. Polling a busy set would also take and
+                // release its other locks each time.
                 _ => break,
             };
 

@@ -23,7 +23,9 @@ const FIRST_WITH_SETTINGS: &str = "(SELECT $1 FROM set_config('lock_timeout', '1
 
 /// A condition that is always true, and takes an exclusive advisory lock. An application's
 /// transaction can check that it holds a lock (`holds.sql`), and takes the same advisory lock in
-/// shared mode. Advisory locks queue fairly, so overlapping checks cannot starve a renewal.
+/// shared mode. Advisory locks queue fairly, so overlapping checks cannot starve a renewal. An
+/// exclusive row lock in the check would hang a program with two open transactions. A check waits
+/// at most 500 ms for its turn, half of a write's lock timeout.
 const AWAIT_TURN: &str =
     "pg_advisory_xact_lock(hashtextextended('{schema} ' || {first}, 0)) IS NOT NULL";
 

@@ -166,6 +166,8 @@ impl Quorum {
                 Ok(RoundOutcome::TooLow) => None,
 
                 // Of the claims that split the votes, one retries while the others withdraw theirs.
+                // So if several clients call `try_acquire` on a free lock at once, one of them gets
+                // it.
                 Ok(RoundOutcome::Split {
                     insists: true,
                     rival,

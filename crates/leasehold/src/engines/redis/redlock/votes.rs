@@ -242,6 +242,7 @@ impl VoteRound {
 
         // While another claim holds the lock, withdrawing frees nothing, so no waiter is notified.
         // After a split vote the lock is free, and an ordinary release notifies the first waiter.
+        // If every withdrawal did, a crowd of new claims would make that waiter retry without end.
         let call = if let Some(RoundOutcome::Held(_)) = self.round.outcome() {
             quorum_withdraw(&keys, request.claim, self.ballot)
         } else {

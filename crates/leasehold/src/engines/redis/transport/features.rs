@@ -47,12 +47,14 @@ pub(crate) enum Product {
     Redis,
     /// Runs the commands of a pipeline in parallel, so it could draw a token before the `SET`.
     Dragonfly,
-    /// Breaks a subscribed connection if a script on that connection publishes to it.
+    /// Breaks a subscribed connection if a script on that connection publishes to it. This is
+    /// inferred from its source.
     Garnet,
 }
 
 impl Product {
-    /// Both products add a field with their own version to `HELLO` and to `INFO`.
+    /// Both products add a field with their own version to `HELLO` and to `INFO`. So the detection
+    /// needs no permission for `INFO`.
     pub(crate) fn detect(has_field: impl Fn(&str) -> bool) -> Product {
         if has_field("dragonfly_version") {
             Product::Dragonfly
