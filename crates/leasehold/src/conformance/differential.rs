@@ -146,6 +146,7 @@ impl Harness {
     async fn claim(&mut self, idx: usize) {
         // The reference always grants at a release, so claims queue only if the engine does so too.
         let wait = self.rng.below(4) > 0 && self.clients[0].capabilities().hand_off;
+        self.attempts[idx].attempt.terms.place_margin = self.heartbeat_interval(idx);
         let reply = self.attempts[idx].attempt.send_claim(wait).await;
         let outcome = self.reference_claim(idx, wait);
 
@@ -162,6 +163,22 @@ impl Harness {
         }
 
         self.expect_grants(outcome).await;
+    }
+
+    /// Unlike the reference, a store admits only as many waiters as it can serve heartbeats, though
+    /// at least two. So the later waiters announce an interval that even a slow store can serve.
+    fn heartbeat_interval(&self, idx: usize) -> Duration {
+        let attempt = &self.attempts[idx].attempt;
+        let waiters = self.table.inspect(self.now(), &attempt.resource).waiters;
+        let ahead = waiters
+            .iter()
+            .take_while(|waiter| waiter.claim != attempt.claim);
+
+        if ahead.count() < 2 {
+            terms().place_margin
+        } else {
+            terms().place_life / 4
+        }
     }
 
     fn reference_claim(&mut self, idx: usize, wait: bool) -> Outcome<ClaimReply> {

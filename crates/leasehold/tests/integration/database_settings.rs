@@ -6,6 +6,7 @@
 use crate::support::databases::Database;
 use crate::support::scenarios::assert_no_locks;
 use futures_util::{StreamExt, stream};
+use leasehold::conformance::differential::differential;
 use leasehold::conformance::{Pending, SUITES, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::{mysql, postgres};
@@ -137,6 +138,18 @@ mod mysql_server {
             "--innodb-autoinc-lock-mode=2",
         ],
     }
+}
+
+#[tokio::test]
+#[ignore = "run by `cargo xtask test --long`"]
+async fn slow_database_answers_as_the_reference() {
+    const SEED_WITH_LONG_QUEUE: u64 = 0x9d87_6b31_8278_2ff4;
+    let database = Database::pooled();
+    let (proxy, url) = database.proxy();
+    proxy.set_delay(Duration::from_millis(20));
+    let runtime = Runtime::with_thread("suites").unwrap();
+
+    differential(&Fixture { url, runtime }, SEED_WITH_LONG_QUEUE, 300).await;
 }
 
 async fn assert_locks_work(database: &Database) {
