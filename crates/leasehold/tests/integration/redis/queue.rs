@@ -115,9 +115,7 @@ async fn late_waiters_are_skipped_in_bounded_steps_and_keep_order() {
         let (holder, _) = client.hold("r").await;
         client.enqueue("r").await;
         server.query::<u64>(&["DEL", &queue_key()]);
-        for serial in 1..=waiters {
-            enqueue(&server, serial, 30_000_000, 90_000_000);
-        }
+        enqueue_late_waiters(&server, waiters);
         for key in [queue_key(), places_key()] {
             server.query::<()>(&["PEXPIRE", &key, "40000"]);
         }
@@ -275,15 +273,21 @@ async fn waiters_rejoin_evicted_queue() {
     }
 }
 
-/// Queues a claim whose entry has `remaining` µs left, and needs `margin` µs to be granted.
-fn enqueue(server: &RedisServer, serial: u64, remaining: u64, margin: u64) {
-    let id = ClaimId::new(1, serial).to_string();
-    let expiry = now_us(server) + remaining;
-    server.query::<u64>(&["RPUSH", &queue_key(), &id]);
-    server.query::<u64>(&[
-        "HSET",
-        &places_key(),
-        &id,
-        &format!("1 {expiry} {margin} 0 0"),
-    ]);
+/// Adds queue entries that have 30 s left, which is less than their margin of 90 s.
+fn enqueue_late_waiters(server: &RedisServer, waiters: u64) {
+    let ids: Vec<String> = (1..=waiters)
+        .map(|serial| ClaimId::new(1, serial).to_string())
+        .collect();
+    let entry = format!("1 {} 90000000 0 0", now_us(server) + 30_000_000);
+    let keys = keys();
+
+    // With a connection for each waiter, the first entries could expire on a slow machine.
+    let mut push = vec!["RPUSH", &keys.queue];
+    let mut set = vec!["HSET", &keys.places];
+    for id in &ids {
+        push.push(id);
+        set.extend([id.as_str(), &entry]);
+    }
+    server.query::<u64>(&push);
+    server.query::<u64>(&set);
 }
