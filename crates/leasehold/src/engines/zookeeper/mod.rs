@@ -8,6 +8,8 @@
 //! A record is the state of one lock as text. The second node is a client's *inbox*, into which
 //! other clients write its grants. No lock depends on a session. Each write returns the leader's
 //! time, which gives a record's age, and clients measure the leases from there (`LeaseTracker`).
+//! ZooKeeper deletes no record by itself, so without that age a non-blocking acquire could never
+//! take over from a dead holder.
 //!
 //! A node has two counters. Its *write number* derives from the ID of its last transaction, which
 //! increases across all nodes. The engine uses it as the record's version, and tokens count from
