@@ -62,10 +62,13 @@ impl Space {
 
     /// Spreads the keys over the slots of a Cluster. A prefix with a hash tag keeps them in one.
     pub fn on_cluster(self) -> Space {
-        Space {
-            is_sharded: hash_tag(&self.prefix).is_none(),
-            ..self
+        let is_sharded = hash_tag(&self.prefix).is_none();
+
+        // On a busy host, building the table could otherwise use up the first request's timeout.
+        if is_sharded {
+            LazyLock::force(&SLOT_TAGS);
         }
+        Space { is_sharded, ..self }
     }
 
     /// The slot of a resource's keys; `None` if all resources share their counter.
