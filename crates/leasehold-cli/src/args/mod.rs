@@ -118,7 +118,7 @@ pub struct StoreArgs {
     /// then gives no mutual exclusion between processes.
     #[arg(long, value_name = "URL")]
     pub fallback: Option<String>,
-    /// Print errors only
+    /// Print only errors, and warnings about a wrong or unreachable store
     #[arg(short, long)]
     pub quiet: bool,
 }
