@@ -183,6 +183,7 @@ async fn dead_shard_does_not_affect_locks_on_other_shards() {
     };
     // The registry is written once a second.
     tokio::time::sleep(Duration::from_secs(2)).await;
+    cluster.set_node_timeout(Duration::from_secs(1));
     cluster.nodes[dead].kill();
     let deadline = Instant::now() + ttl * 2;
     let mut min_remaining = ttl;
@@ -231,6 +232,7 @@ async fn waiter_is_granted_by_promoted_replica_after_failover() {
     }
     assert_eq!(cluster.nodes[0].query::<u32>(&["WAIT", "1", "5000"]), 1);
 
+    cluster.set_node_timeout(Duration::from_secs(1));
     cluster.nodes[0].kill();
     let replica = &cluster.nodes[SHARDS];
     while !replica
@@ -363,27 +365,26 @@ impl leasehold::conformance::Store for Fixture<'_> {
 }
 
 #[cfg(feature = "conformance")]
-#[test]
-fn cluster_passes_every_suite() {
-    let cluster = RedisCluster::start(0);
+#[tokio::test]
+async fn cluster_passes_every_suite() {
+    use futures_util::{StreamExt, stream};
 
-    std::thread::scope(|scope| {
-        for (name, suite) in leasehold::conformance::SUITES {
+    /// The suites mostly wait for leases to expire, but all at once would starve the servers.
+    const CONCURRENT_SUITES: usize = 4;
+
+    let cluster = &RedisCluster::start(0);
+
+    stream::iter(leasehold::conformance::SUITES)
+        .for_each_concurrent(CONCURRENT_SUITES, |(name, suite)| async move {
             let store = Fixture {
-                cluster: &cluster,
+                cluster,
                 prefix: format!("{name}:"),
                 runtime: leasehold::runtime::Runtime::with_thread("cluster").unwrap(),
             };
-            scope.spawn(move || {
-                let runtime = tokio::runtime::Builder::new_current_thread()
-                    .enable_all()
-                    .build()
-                    .unwrap();
-                println!("{name}");
-                runtime.block_on(suite(&store));
-            });
-        }
-    });
+            println!("{name}");
+            suite(&store).await;
+        })
+        .await;
 }
 
 #[cfg(feature = "diagnose")]

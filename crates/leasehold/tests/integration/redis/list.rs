@@ -132,10 +132,6 @@ async fn list_may_exceed_pubsub_output_buffer_limit() {
 async fn list_shows_50_000_locks_of_a_dead_cluster_shard() {
     const LOCKS: usize = 50_000;
     let mut cluster = RedisCluster::start(0);
-    // Otherwise the other nodes reject all commands a second after the kill.
-    for node in &cluster.nodes {
-        node.query::<()>(&["CONFIG", "SET", "cluster-node-timeout", "600000"]);
-    }
     let client = leasehold::Client::connect(&cluster.url()).await.unwrap();
     let _guard = client.mutex("a").unwrap().acquire().await.unwrap();
     let has_registry = |node: &RedisServer| node.keys().iter().any(|key| key.contains("clients"));

@@ -14,7 +14,9 @@ pub struct RedisCluster {
 pub const SHARDS: usize = 3;
 
 impl RedisCluster {
-    /// Starts three primaries with `replicas` replicas each. The node timeout is one second.
+    /// Starts three primaries with `replicas` replicas each.
+    ///
+    /// The nodes do not detect failures: on a busy host, a short pause would take the cluster down.
     pub fn start(replicas: usize) -> RedisCluster {
         let nodes: Vec<RedisServer> = (0..SHARDS * (1 + replicas))
             .map(|_| RedisCluster::start_node())
@@ -63,7 +65,18 @@ impl RedisCluster {
                 matches!(range, redis::Value::Array(fields) if fields.len() == 3 + replicas)
             })
         });
+
+        // A new node has a short timeout, which speeds up the gossip that forms the cluster.
+        cluster.set_node_timeout(Duration::from_secs(600));
         cluster
+    }
+
+    /// Sets how long a node may be silent before the others consider it dead.
+    pub fn set_node_timeout(&self, timeout: Duration) {
+        let millis = timeout.as_millis().to_string();
+        for node in &self.nodes {
+            node.query::<()>(&["CONFIG", "SET", "cluster-node-timeout", &millis]);
+        }
     }
 
     /// Starts a node that has not joined a cluster.
