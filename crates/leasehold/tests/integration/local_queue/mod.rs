@@ -1,6 +1,8 @@
 //! Tasks of one client share one claim in the store, and pass the lock on in a local queue.
 #![cfg(all(feature = "redis", feature = "sqlite"))]
 
+mod lost_claims;
+mod redis_requests;
 mod stress;
 
 use crate::support::stopwatch::Stopwatch;
@@ -102,6 +104,22 @@ async fn enqueue(lock: Mutex) -> JoinHandle<Guard> {
             Some(guard) => guard.unwrap(),
             None => acquire.await.unwrap(),
         }
+    });
+    queued_rx.await.unwrap();
+    task
+}
+
+/// Like [`enqueue`], for a task that waits at most `max_wait`.
+async fn enqueue_timeout(
+    lock: Mutex,
+    max_wait: Duration,
+) -> JoinHandle<Result<Option<Guard>, leasehold::Error>> {
+    let (queued_tx, queued_rx) = tokio::sync::oneshot::channel();
+    let task = tokio::spawn(async move {
+        let mut acquire = Box::pin(lock.acquire_timeout(max_wait));
+        assert!((&mut acquire).now_or_never().is_none());
+        queued_tx.send(()).unwrap();
+        acquire.await
     });
     queued_rx.await.unwrap();
     task
@@ -627,249 +645,4 @@ async fn connect_memory(store: &MemoryStore) -> Client {
     let engine = store.clone();
     let connect = |context: leasehold::engine::Context| async move { Ok(engine.engine(context)) };
     Client::builder().connect_with(connect).await.unwrap()
-}
-
-/// Like [`enqueue`], for a task that waits at most `max_wait`.
-async fn enqueue_timeout(
-    lock: Mutex,
-    max_wait: Duration,
-) -> JoinHandle<Result<Option<Guard>, leasehold::Error>> {
-    let (queued_tx, queued_rx) = tokio::sync::oneshot::channel();
-    let task = tokio::spawn(async move {
-        let mut acquire = Box::pin(lock.acquire_timeout(max_wait));
-        assert!((&mut acquire).now_or_never().is_none());
-        queued_tx.send(()).unwrap();
-        acquire.await
-    });
-    queued_rx.await.unwrap();
-    task
-}
-
-#[test]
-fn timeout_while_queue_claims_again_reports_busy() {
-    run_test(async {
-        let store = MemoryStore::new();
-        let one = connect_memory(&store).await;
-        // With `min_hold` or a short lease, the store gets a release and the queue a new claim.
-        let new_lock = || lock(&one).min_hold(MAX_WAIT);
-        let held = new_lock().acquire().await.unwrap();
-        let waiter = enqueue_timeout(new_lock(), Duration::from_millis(400)).await;
-
-        store.freeze();
-        drop(held);
-
-        assert!(
-            timeout(MAX_WAIT, waiter)
-                .await
-                .unwrap()
-                .unwrap()
-                .unwrap()
-                .is_none()
-        );
-        store.thaw();
-    });
-}
-
-#[test]
-fn timeout_while_store_is_down_reports_unavailable() {
-    run_test(async {
-        let store = MemoryStore::new();
-        let one = connect_memory(&store).await;
-        let short_lock = || lock(&one).ttl(Duration::from_secs(3));
-        let kind = |result: Result<Option<Guard>, leasehold::Error>| result.unwrap_err().kind();
-
-        // The lock is free, and the queue makes a new claim.
-        let held = short_lock().acquire().await.unwrap();
-        let waiter = enqueue_timeout(short_lock(), Duration::from_secs(5)).await;
-        store.freeze();
-        assert_eq!(
-            kind(timeout(MAX_WAIT, waiter).await.unwrap().unwrap()),
-            ErrorKind::Unavailable
-        );
-        store.thaw();
-        drop(held);
-
-        // The next task should get the lock, but the store issues no token for it.
-        let held = lock(&one).acquire().await.unwrap();
-        store.fail(Some(leasehold::Error::unavailable("the store is loading")));
-        let waiter = enqueue_timeout(lock(&one), Duration::from_secs(2)).await;
-        drop(held);
-        assert_eq!(
-            kind(timeout(MAX_WAIT, waiter).await.unwrap().unwrap()),
-            ErrorKind::Unavailable
-        );
-
-        // No task has had the lock yet.
-        let waiter = enqueue_timeout(
-            lock(&one).ttl(Duration::from_secs(20)),
-            Duration::from_millis(50),
-        )
-        .await;
-        assert_eq!(
-            kind(timeout(MAX_WAIT, waiter).await.unwrap().unwrap()),
-            ErrorKind::Unavailable
-        );
-        store.fail(None);
-    });
-}
-
-#[test]
-fn expired_hold_is_not_handed_off() {
-    run_test(async {
-        let store = MemoryStore::new();
-        let one = connect_memory(&store).await;
-        let short_lock = || lock(&one).ttl(Duration::from_secs(4));
-        let held = short_lock().acquire().await.unwrap();
-        let next = enqueue(short_lock()).await;
-
-        store.freeze();
-        timeout(MAX_WAIT, held.lost()).await.unwrap();
-        let lost_token = held.token();
-        assert!(!next.is_finished());
-
-        store.thaw();
-        assert_ne!(held.release().await.unwrap(), Released::Released);
-        let next = granted(next).await;
-        assert!(next.token() > lost_token && next.state() == GuardState::Held);
-
-        // If the lease expires in the store, the holder reports a loss and the queue continues.
-        let third = enqueue(short_lock()).await;
-        store.expire(&ResourceName::new("a").unwrap());
-        timeout(MAX_WAIT, next.lost()).await.unwrap();
-        assert!(granted(third).await.token() > next.token());
-    });
-}
-
-/// Counts the requests to a server, without those for registries and the library's own checks.
-fn count_requests(server: &crate::support::redis::RedisServer) -> u64 {
-    let stats: String = server.query(&["INFO", "commandstats"]);
-    let calls = |name: &str| {
-        let line = stats
-            .lines()
-            .find_map(|line| line.strip_prefix(&format!("cmdstat_{name}:calls=")))?;
-        line.split(',').next()?.parse::<u64>().ok()
-    };
-    ["exec", "evalsha", "eval"]
-        .into_iter()
-        .filter_map(calls)
-        .sum()
-}
-
-#[test]
-#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn sixteen_tasks_send_at_most_one_request_per_8_hand_offs() {
-    let server = crate::support::redis::RedisServer::start();
-    run_test(async {
-        let one = connect(&server.url()).await;
-        let before = count_requests(&server);
-
-        let tasks = (0..16).map(|_| {
-            let lock = lock(&one);
-            tokio::spawn(async move {
-                for _ in 0..250 {
-                    lock.acquire().await.unwrap().release().await.unwrap();
-                }
-            })
-        });
-        for task in tasks.collect::<Vec<_>>() {
-            timeout(MAX_WAIT, task).await.unwrap().unwrap();
-        }
-
-        let requests = count_requests(&server) - before;
-        // On a slow machine the last reply may be too old, so the lock is released in the store.
-        assert!(requests <= 4_000 / 8, "{requests} requests in 4000 cycles");
-    });
-}
-
-#[test]
-#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn tokens_rise_in_queue_when_store_loses_counter() {
-    let mut server = crate::support::redis::RedisServer::start();
-    let url = server.url();
-    run_test(async {
-        let one = connect(&url).await;
-        let other = connect(&url).await;
-        let counter = server
-            .keys()
-            .into_iter()
-            .find(|key| key.contains("counter") || key.contains("token"));
-
-        let mut last = 0;
-        for round in 0..3 {
-            let mut held = lock(&one).acquire().await.unwrap();
-            let mut queue = Vec::new();
-            for _ in 0..30 {
-                queue.push(enqueue(lock(&one)).await);
-            }
-            for next in queue {
-                match round {
-                    0 => {
-                        let _: i64 =
-                            server.query(&["DEL", counter.as_ref().expect("there is a counter")]);
-                    }
-                    1 => {
-                        let _: String = server.query(&["FLUSHALL"]);
-                    }
-                    _ => {}
-                }
-                assert!(held.token().as_u64() > last, "round {round}");
-                last = held.token().as_u64();
-                let _ = held.release().await;
-                held = granted(next).await;
-            }
-
-            for client in [&one, &other] {
-                assert!(held.token().as_u64() > last, "round {round}");
-                last = held.token().as_u64();
-                let _ = held.release().await;
-                held = timeout(MAX_WAIT, lock(client).acquire())
-                    .await
-                    .unwrap()
-                    .unwrap();
-            }
-
-            held.release().await.unwrap();
-            server.kill();
-            server.restart();
-        }
-    });
-}
-
-#[test]
-fn driver_resends_request_after_runtime_shutdown() {
-    // A request without a connection fails after two seconds.
-    let is_fast = delay_after_runtime_shutdown() < Duration::from_millis(1_500);
-    assert!(
-        is_fast,
-        "the second task waited for the reply to the dropped request"
-    );
-}
-
-/// Returns how long the second task waits after the first task's runtime has shut down and dropped
-/// their shared request.
-fn delay_after_runtime_shutdown() -> Duration {
-    let runtime = || {
-        tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .unwrap()
-    };
-    let first_runtime = runtime();
-    let second_runtime = runtime();
-    let store = MemoryStore::new();
-    let one = first_runtime.block_on(connect_memory(&store));
-    store.freeze();
-    // The first task's request is in flight, on behalf of the whole queue.
-    let first = first_runtime.block_on(enqueue(lock(&one)));
-    let second = second_runtime.block_on(enqueue(lock(&one)));
-    first_runtime.shutdown_timeout(MAX_WAIT);
-    assert!(first.is_finished());
-    store.thaw();
-    let start = Stopwatch::start();
-    second_runtime.block_on(async {
-        granted(second).await.release().await.unwrap();
-        await_empty(&one).await;
-    });
-    start.elapsed()
 }
