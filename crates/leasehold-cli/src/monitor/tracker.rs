@@ -322,7 +322,8 @@ impl Tracker {
             .saturating_sub(self.first_poll.unwrap_or(now))
             .min(period)
             .as_secs_f64();
-        let rate = |holds: f64| (holds / seconds.max(1.0) * 10.0).round() / 10.0;
+        // An empty sum of floats is -0.0, which would be printed with its sign.
+        let rate = |holds: f64| (holds.abs() / seconds.max(1.0) * 10.0).round() / 10.0;
         let polled =
             |changes: &VecDeque<(_, u32)>| changes.iter().map(|change| f64::from(change.1)).sum();
 
@@ -412,10 +413,10 @@ mod tests {
         ] {
             let tracker = tracker(&polls);
 
-            assert_eq!(
-                [tracker.lock(&name()).unwrap().rate, tracker.rate],
-                [per_second; 2]
-            );
+            for rate in [tracker.lock(&name()).unwrap().rate, tracker.rate] {
+                assert_eq!(rate, per_second);
+                assert!(rate.is_sign_positive(), "{rate}");
+            }
         }
     }
 

@@ -81,6 +81,7 @@ fn locks_and_waiters_are_shown_until_released() {
     let dir = TestDir::new();
     let mut terminal = Terminal::start(top(&dir));
     terminal.expect_text("no lock is held or waited for");
+    terminal.expect_text("0 held · 0 waiting · ≥0 hand-offs/s");
 
     acquire(&dir, "order:1");
     acquire(&dir, "order:2");
