@@ -2,6 +2,7 @@
 
 use crate::support::{TestDir, code, err, wait_for, wait_for_file};
 use leasehold_testkit::redis::RedisServer;
+use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 const WAIT_FOR_STOP: &str = "touch up; until test -e enough; do sleep 0.05; done";
@@ -80,7 +81,13 @@ fn run_and_agent_read_pipe_only_once() {
         read -r answer <&${COPROC[0]}; echo "$answer""#;
 
     let args = ["-c", script, env!("CARGO_BIN_EXE_leasehold"), &server.url()];
-    let output = Command::new("bash").args(args).output().unwrap();
+    // The agent leaves its process group, but its child from `<(…)` stays. So the agent's exit can
+    // orphan that group, which would wake the servers that other tests have frozen.
+    let output = Command::new("bash")
+        .args(args)
+        .process_group(0)
+        .output()
+        .unwrap();
 
     assert!(
         output.stdout.starts_with(br#"{"id":1,"version":2"#) && output.stderr.is_empty(),
