@@ -413,10 +413,10 @@ mod tests {
         ] {
             let tracker = tracker(&polls);
 
-            for rate in [tracker.lock(&name()).unwrap().rate, tracker.rate] {
-                assert_eq!(rate, per_second);
-                assert!(rate.is_sign_positive(), "{rate}");
-            }
+            assert_eq!(
+                [tracker.lock(&name()).unwrap().rate, tracker.rate],
+                [per_second; 2]
+            );
         }
     }
 

@@ -81,7 +81,6 @@ fn locks_and_waiters_are_shown_until_released() {
     let dir = TestDir::new();
     let mut terminal = Terminal::start(top(&dir));
     terminal.expect_text("no lock is held or waited for");
-    terminal.expect_text("0 held · 0 waiting · ≥0 hand-offs/s");
 
     acquire(&dir, "order:1");
     acquire(&dir, "order:2");
@@ -467,4 +466,15 @@ fn no_color_is_respected() {
 
     assert!(has_color(""));
     assert!(!has_color("1"));
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+fn rate_of_idle_redis_is_zero_without_sign() {
+    let dir = TestDir::new();
+    let server = Server::start(&dir, &[]);
+
+    let terminal = Terminal::start(with_server(&server, top(&dir)));
+
+    terminal.expect_text("0 held · 0 waiting · ≥0 hand-offs/s");
 }
