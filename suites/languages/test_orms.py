@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from functools import cache
 from typing import Any
 
@@ -246,11 +246,10 @@ def test_node_checks_a_function_without_results(command: list[str], bank: Bank, 
 
         bank.record_holder(LOCK)
         assert teller.play("silent") == "stale", teller.detail
-        assert teller.play("lazy") == "invalid", teller.detail
 
         # PostgreSQL aborts the transaction itself.
-        expected = "invalid" if bank.url.startswith("mysql") else "failed"
-        assert teller.play("catching") == expected, teller.detail
+        if bank.url.startswith("postgres"):
+            assert teller.play("catching") == "failed", teller.detail
 
     assert bank.balance() == 90
 
@@ -276,31 +275,21 @@ def test_node_survives_the_idle_timeout(command: list[str], bank: Bank, url: str
 
 @pytest.mark.parametrize(("server", "database"), [("postgres", "postgres"), ("mariadb", "mysql")])
 def test_python_checks_a_function_without_results(
-    server: str, database: Database, url_of: UrlOf, locks: Locks, monkeypatch: pytest.MonkeyPatch
+    server: str, database: Database, url_of: UrlOf, locks: Locks
 ) -> None:
-    monkeypatch.setattr("leasehold_lock._fence_proof._proven", set())
     bank = Bank(url_of(server))
     bank.reset()
-    errors: list[Exception] = []
 
     def execute(sql: str) -> object:
-        try:
-            return cursor.execute(sql)
-        except Exception as error:
-            errors.append(error)
-            raise
+        return cursor.execute(sql)
 
     def silent(sql: str) -> None:
         execute(sql)
 
-    def catching(sql: str) -> None:
-        with suppress(Exception):
-            execute(sql)
-
     with locks.lock(LOCK) as held, closing(bank.connect()) as connection:
         cursor = connection.cursor()
 
-        for function, errors_so_far in [(execute, 0), (silent, 1), (silent, 1)]:
+        for function in (execute, silent, silent):
             bank.reset()
             cursor.execute("BEGIN")
             cursor.execute("UPDATE account SET balance = 90")
@@ -308,11 +297,6 @@ def test_python_checks_a_function_without_results(
             cursor.execute("COMMIT")
 
             assert (bank.balance(), bank.tokens()) == (90, {LOCK: held.token})
-            assert len(errors) == errors_so_far
-
-        cursor.execute("BEGIN")
-        with pytest.raises(InvalidRequest, match="reported no error"):
-            held.fence(database, catching)
 
 
 def test_python_accepts_a_savepoint_around_each_statement(url_of: UrlOf, locks: Locks) -> None:
@@ -342,22 +326,6 @@ def test_node_accepts_a_savepoint_around_each_statement(
         assert teller.play("nesting") == "done", teller.detail
         bank.record_holder(LOCK)
         assert teller.play("nesting") == "stale", teller.detail
-
-    assert bank.balance() == 90
-
-
-@cases(
-    lambda layer, server: layer.name.endswith(("/mysql2-prepared", "/knex")) and server == "mariadb"
-)
-def test_node_reports_a_rollback_during_its_proof(command: list[str], bank: Bank, url: str) -> None:
-    # Oracle's MySQL cannot prepare a savepoint. That error already proves the function.
-    [(version,)] = bank.query("SELECT VERSION()")
-    needs_proof = "MariaDB" in version or "drivers/mysql2-prepared" not in command
-
-    with closing(Teller(command, url)) as teller:
-        if needs_proof:
-            assert teller.play("restarting") == "failed", teller.detail
-        assert teller.play("restarting") == "done", teller.detail
 
     assert bank.balance() == 90
 

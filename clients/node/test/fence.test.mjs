@@ -84,11 +84,16 @@ test("the general form rejects what cannot execute its statements", async () => 
   });
 });
 
+/** The shapes of `sql.raw` in Kysely and Drizzle. `orms` tries the libraries themselves. */
+const QUERIES = [{ isRawBuilder: true }, { queryChunks: [] }];
+
 test("the general form rejects a lazy function each time", async () => {
   await locks.using("builder", async (lock) => {
     for (const database of ["postgres", "mysql"]) {
-      for (const lazy of [async () => {}, async (sql) => ({ sql })]) {
-        await assert.rejects(lock.fence(database, lazy), /reported no error/);
+      for (const query of QUERIES) {
+        const lazy = async () => query;
+
+        await assert.rejects(lock.fence(database, lazy), /execute each statement/);
         await assert.rejects(lock.fence(database, lazy), { name: "InvalidRequestError" });
       }
     }

@@ -155,15 +155,13 @@ def test_a_drivers_error_from_before_the_fence_is_ignored(
 
 
 @pytest.mark.parametrize("kind", ["postgres", "mysql", "sqlite"])
-def test_a_function_that_executes_nothing_is_rejected(
-    locks: Locks, name: str, kind: Database
-) -> None:
-    async def without_await(sql: str) -> None:
-        pass
+def test_a_lazy_function_is_rejected(locks: Locks, name: str, kind: Database) -> None:
+    async def without_execute(sql: str) -> object:
+        return text(sql)
 
     async def main() -> None:
         async with locks.lock(name) as held:
-            for lazy in (text, text, str, without_await):
+            for lazy in (text, text, without_execute):
                 with pytest.raises(InvalidRequest, match="execute each statement"):
                     await held.fence(kind, lazy)
 
