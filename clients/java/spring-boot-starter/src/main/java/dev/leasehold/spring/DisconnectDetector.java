@@ -3,6 +3,7 @@ package dev.leasehold.spring;
 import dev.leasehold.Hold;
 import dev.leasehold.LockLostException;
 import dev.leasehold.LossReason;
+import dev.leasehold.spring.hibernate.JpaSession;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.SQLTimeoutException;

@@ -1,5 +1,6 @@
 package dev.leasehold.spring;
 
+import dev.leasehold.spring.hibernate.JpaSession;
 import org.hibernate.boot.Metadata;
 import org.hibernate.boot.spi.BootstrapContext;
 import org.hibernate.engine.spi.SessionFactoryImplementor;
@@ -10,9 +11,7 @@ import org.hibernate.service.spi.SessionFactoryServiceRegistry;
 public final class HibernateIntegrator implements Integrator {
   @Override
   public void integrate(Metadata model, BootstrapContext boot, SessionFactoryImplementor factory) {
-    if (JpaSession.HAS_HIBERNATE) {
-      HibernateListeners.install(factory);
-    }
+    JpaSession.watch(factory);
   }
 
   @Override

@@ -1,5 +1,6 @@
 package dev.leasehold.spring;
 
+import dev.leasehold.spring.hibernate.JpaSession;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.Map;

@@ -3,6 +3,7 @@ package dev.leasehold.spring;
 import dev.leasehold.Fence;
 import dev.leasehold.Hold;
 import dev.leasehold.LockLostException;
+import dev.leasehold.spring.hibernate.JpaSession;
 import java.lang.reflect.Method;
 import java.util.Collections;
 import java.util.HashSet;
@@ -186,7 +187,7 @@ final class LockedTransaction implements TransactionSynchronization {
     refresh(session, call, findings);
 
     if (isFirstFence) {
-      session.watchWrites(database);
+      session.jdbcListener().ifPresent(database::beforeStatement);
     }
     if (routing.isPresent()) {
       Routing.warn(findings);
@@ -238,7 +239,8 @@ final class LockedTransaction implements TransactionSynchronization {
    */
   private void refresh(JpaSession session, MethodInvocation call, Findings findings) {
     try {
-      session.refresh(call, findings);
+      session.refresh(
+          call, doubt -> findings.reportSuspicion(call.getMethod(), doubt), findings::advise);
     } catch (RuntimeException e) {
       rejection = e;
       throw e;

@@ -2,6 +2,7 @@ package dev.leasehold.spring;
 
 import dev.leasehold.Fence;
 import dev.leasehold.FenceTable;
+import dev.leasehold.spring.hibernate.JpaSession;
 import java.lang.reflect.Method;
 import java.sql.Connection;
 import java.util.List;

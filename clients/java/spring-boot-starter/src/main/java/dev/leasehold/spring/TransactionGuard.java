@@ -1,6 +1,7 @@
 package dev.leasehold.spring;
 
 import dev.leasehold.Hold;
+import dev.leasehold.spring.hibernate.JpaSession;
 import java.util.ArrayList;
 import java.util.List;
 import org.jspecify.annotations.Nullable;

@@ -1,4 +1,4 @@
-package dev.leasehold.spring;
+package dev.leasehold.spring.hibernate;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTimeoutPreemptively;

@@ -1,5 +1,7 @@
-package dev.leasehold.spring;
+package dev.leasehold.spring.hibernate;
 
+import java.util.Optional;
+import java.util.function.Consumer;
 import org.aopalliance.intercept.MethodInvocation;
 import org.jspecify.annotations.Nullable;
 import org.springframework.transaction.TransactionManager;
@@ -9,9 +11,10 @@ import org.springframework.util.ClassUtils;
 
 /**
  * What a fence needs from this thread's JPA session. Only Hibernate offers it, and without
- * Hibernate every method does nothing.
+ * Hibernate every method does nothing. It is public only for the starter, and is not part of the
+ * API.
  */
-interface JpaSession {
+public interface JpaSession {
   JpaSession NONE = new JpaSession() {};
 
   /**
@@ -31,6 +34,13 @@ interface JpaSession {
   /** Returns the session of a resource that Spring has bound to this thread. */
   static JpaSession ofResource(@Nullable Object resource) {
     return HAS_HIBERNATE ? HibernateSession.of(resource) : NONE;
+  }
+
+  /** Starts to record what the sessions of this {@code EntityManagerFactory} read and write. */
+  static void watch(Object factory) {
+    if (HAS_HIBERNATE) {
+      HibernateSession.watch(factory);
+    }
   }
 
   private static boolean isPresent(String className) {
@@ -54,11 +64,16 @@ interface JpaSession {
   /**
    * Takes over what other writers have changed in the session's entities. Reports what may still be
    * out of date, which includes the call's detached arguments.
+   *
+   * @param doubts receives each reason why data may be out of date
+   * @param advice receives a warning about the cost
    */
-  default void refresh(MethodInvocation call, Findings findings) {}
+  default void refresh(MethodInvocation call, Consumer<String> doubts, Consumer<String> advice) {}
 
-  /** Keeps a later refresh from taking this transaction's JDBC writes for another writer's. */
-  default void watchWrites(TransactionDatabase database) {}
+  /** Returns the callback that tells a later refresh about this transaction's JDBC statements. */
+  default Optional<Consumer<String>> jdbcListener() {
+    return Optional.empty();
+  }
 
   /** Adds a callback that runs before each statement of the session. */
   default void beforeStatement(Runnable callback) {}

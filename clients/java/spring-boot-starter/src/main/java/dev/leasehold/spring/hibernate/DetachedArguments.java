@@ -1,4 +1,4 @@
-package dev.leasehold.spring;
+package dev.leasehold.spring.hibernate;
 
 import java.util.ArrayList;
 import java.util.Arrays;

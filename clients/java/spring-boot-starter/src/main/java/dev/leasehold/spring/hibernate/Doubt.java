@@ -1,4 +1,4 @@
-package dev.leasehold.spring;
+package dev.leasehold.spring.hibernate;
 
 /** Why the starter cannot tell whether another writer has changed something, and the remedy. */
 enum Doubt {

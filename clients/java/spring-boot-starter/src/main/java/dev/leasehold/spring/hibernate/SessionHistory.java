@@ -1,4 +1,4 @@
-package dev.leasehold.spring;
+package dev.leasehold.spring.hibernate;
 
 import java.lang.ref.WeakReference;
 import java.util.ArrayList;

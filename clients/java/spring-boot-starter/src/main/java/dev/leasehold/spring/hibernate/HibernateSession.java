@@ -1,17 +1,21 @@
-package dev.leasehold.spring;
+package dev.leasehold.spring.hibernate;
 
 import jakarta.persistence.CacheRetrieveMode;
 import jakarta.persistence.EntityManager;
+import jakarta.persistence.EntityManagerFactory;
 import jakarta.persistence.PersistenceException;
 import jakarta.transaction.Synchronization;
 import java.lang.reflect.Method;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Optional;
+import java.util.function.Consumer;
 import org.aopalliance.intercept.MethodInvocation;
 import org.hibernate.CacheMode;
 import org.hibernate.SessionEventListener;
 import org.hibernate.StaleStateException;
 import org.hibernate.boot.spi.SessionFactoryOptions;
+import org.hibernate.engine.spi.SessionFactoryImplementor;
 import org.hibernate.engine.spi.SessionImplementor;
 import org.jspecify.annotations.Nullable;
 import org.springframework.orm.ObjectOptimisticLockingFailureException;
@@ -38,6 +42,11 @@ final class HibernateSession implements JpaSession {
 
   private HibernateSession(SessionImplementor session) {
     this.session = session;
+  }
+
+  static void watch(Object factory) {
+    HibernateListeners.install(
+        ((EntityManagerFactory) factory).unwrap(SessionFactoryImplementor.class));
   }
 
   static JpaSession of(@Nullable Object resource) {
@@ -120,32 +129,32 @@ final class HibernateSession implements JpaSession {
   }
 
   @Override
-  public void refresh(MethodInvocation call, Findings findings) {
+  public void refresh(MethodInvocation call, Consumer<String> doubts, Consumer<String> advice) {
     DetachedArguments arguments = new DetachedArguments(session, call.getArguments());
     if (arguments.isEmpty()
         && session.getPersistenceContextInternal().getNumberOfManagedEntities() == 0) {
       return;
     }
 
-    List<String> doubts = new ArrayList<>();
+    List<String> warnings = new ArrayList<>();
     try (StoredCopies copies = new StoredCopies(session)) {
-      doubts.addAll(arguments.doubts(copies));
-      doubts.addAll(new SessionRefresh(session, copies).run());
+      warnings.addAll(arguments.doubts(copies));
+      warnings.addAll(new SessionRefresh(session, copies).run());
     } catch (StaleStateException e) {
       throw new ObjectOptimisticLockingFailureException(String.valueOf(e.getMessage()), e);
     } catch (PersistenceException e) {
       throw new JpaSystemException(e);
     }
 
-    doubts.forEach(doubt -> findings.reportSuspicion(call.getMethod(), doubt));
-    warnIfCostly(call.getMethod(), findings);
+    warnings.forEach(doubts);
+    warnIfCostly(call.getMethod(), advice);
   }
 
-  private void warnIfCostly(Method method, Findings findings) {
+  private void warnIfCostly(Method method, Consumer<String> advice) {
     SessionHistory history = history();
 
     if (history.refreshes > 1 && history.refreshedEntities > MAX_REFRESHED_ENTITIES) {
-      findings.advise(
+      advice.accept(
           ("a request that calls %s has read more than %d entities again, since each fenced call"
                   + " reads the whole JPA session: pass IDs, and clear the EntityManager between"
                   + " the calls, or set spring.jpa.open-in-view=false")
@@ -154,8 +163,8 @@ final class HibernateSession implements JpaSession {
   }
 
   @Override
-  public void watchWrites(TransactionDatabase database) {
-    database.beforeStatement(sql -> SessionHistory.noteWrites(new SqlText(sql)));
+  public Optional<Consumer<String>> jdbcListener() {
+    return Optional.of(sql -> SessionHistory.noteWrites(new SqlText(sql)));
   }
 
   @Override
