@@ -38,8 +38,8 @@ pub use guarantee::{Guarantee, Violation};
 pub use history::{AcquireOutcome, Attempt, History, HostEvent};
 pub use redis::RedisModel;
 pub use scenario::{
-    Host, Intervention, Job, JobEnd, LockKind, LockOptions, OperatorAction, Phase, Scenario,
-    StoreKind,
+    Host, Intervention, Job, JobEnd, LatencyChange, LockKind, LockOptions, OperatorAction, Phase,
+    Scenario, StoreKind,
 };
 pub use shrink::shrink;
 pub use timeline::Timeline;

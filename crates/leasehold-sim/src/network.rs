@@ -349,6 +349,12 @@ fn notification_copies(route: Route) -> usize {
 
 impl Network {
     fn round_trip(&self) -> Duration {
+        if let Some(change) = self.scenario.latency_change
+            && now() >= change.at
+        {
+            return change.round_trip;
+        }
+
         let is_fast = history::with(|history| history.fast_since.is_some());
         if is_fast {
             self.scenario.fast_round_trip()

@@ -17,6 +17,8 @@ pub struct Scenario {
     pub store: StoreKind,
     /// The mean time from a request to its response.
     pub round_trip: Duration,
+    /// A later round trip. The commit latency changes in proportion.
+    pub latency_change: Option<LatencyChange>,
     /// The extra time that a database takes to commit. Batches skip rows that are being committed.
     pub commit_latency: Duration,
     /// How long a server is busy with each request for locks. It serves one at a time.
@@ -49,6 +51,15 @@ pub struct Scenario {
     pub interventions: Vec<Intervention>,
     /// A deliberate bug in every client.
     pub control: Option<Control>,
+}
+
+/// A store becomes slower or faster for a reason other than its load.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct LatencyChange {
+    /// When that happens.
+    pub at: Duration,
+    /// The mean round trip from then on.
+    pub round_trip: Duration,
 }
 
 /// A simulated store.
@@ -232,6 +243,7 @@ impl Scenario {
             seed,
             store,
             round_trip,
+            latency_change: None,
             commit_latency: Duration::ZERO,
             service_time: Duration::ZERO,
             serves_statements_singly: false,

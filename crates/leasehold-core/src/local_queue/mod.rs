@@ -348,6 +348,11 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         self.waiters.first()
     }
 
+    /// When the next waiting task times out.
+    pub fn next_deadline(&self) -> Instant {
+        self.waiters.next_deadline().unwrap_or(Instant::FAR)
+    }
+
     /// When the last waiting task times out.
     pub fn last_deadline(&self) -> Instant {
         self.waiters.last_deadline()

@@ -62,15 +62,15 @@ impl Driver {
             let next = self.windows.with(shard, now, |shard| {
                 let claim = shard.window.admit();
                 shard.is_admitting = claim.is_some();
-                Some((claim?, shard.window.min_time_left()))
+                claim
             });
-            let Some((claim, min_time_left)) = next else {
+            let Some(claim) = next else {
                 return;
             };
 
-            let is_accepted = self.queue_of(claim).is_some_and(|queue| {
-                self.step(&queue, |step| step.offer_slot(claim, min_time_left))
-            });
+            let is_accepted = self
+                .queue_of(claim)
+                .is_some_and(|queue| self.step(&queue, |step| step.offer_slot(claim)));
             if !is_accepted {
                 self.windows.with(shard, now, |shard| shard.window.free());
             }

@@ -4,20 +4,24 @@
 //! that has timed out keeps its slot for as long as the engine awaits it, and the withdrawal of an
 //! unanswered claim needs no second one.
 
-use super::queue::{ClaimEntry, QueueMode, QueueState, QueueStep};
+use super::Driver;
+use super::queue::{ClaimEntry, LockQueue, QueueMode, QueueState, QueueStep};
 use crate::engine::{Parked, Reply, is_success};
 use crate::error::Error;
 use crate::observers::observer::EventKind;
 use crate::runtime::CallerRuntime;
-use leasehold_core::window::{Position, RequestTimes, SlotRequest, Window};
+use leasehold_core::window::{Position, RequestTimes, SlotRequest, Urgency, Window};
 use leasehold_core::{ClaimId, Failed, Holder, Instant, ReqNo, Request, RequestError};
-use std::time::Duration;
+use rustc_hash::FxBuildHasher;
+use std::hash::BuildHasher;
 
 /// A claim's relation to the window.
 pub(super) struct ClaimSlot {
     state: SlotState,
     /// When the acquire began for which the claim was started, or when its lock was last blocked.
     began_at: Instant,
+    /// True once a request has waited behind other writers of its lock.
+    was_blocked: bool,
     /// The latest request, until its reply.
     unanswered: Option<(ReqNo, RequestTimes)>,
 }
@@ -31,6 +35,7 @@ enum SlotState {
 struct SlotWait {
     shard: u64,
     position: Position,
+    urgency: Urgency,
     /// The deadline of its tasks, if that was too near when its turn came.
     deferred_for: Option<Instant>,
     /// The runtime whose task awaits the reply, and whose connection the request may therefore use.
@@ -44,6 +49,7 @@ impl ClaimSlot {
         ClaimSlot {
             state: SlotState::Unneeded,
             began_at,
+            was_blocked: false,
             unanswered: None,
         }
     }
@@ -57,64 +63,122 @@ impl ClaimSlot {
     }
 }
 
+/// What decides whether and when the claims of a queue get their slots.
+struct SlotDemand<'a> {
+    driver: &'a Driver,
+    queue: &'a LockQueue,
+    now: Instant,
+    /// See [`QueueStep::awaited`].
+    awaited: bool,
+    /// When the first and the last of the queue's tasks time out.
+    next_deadline: Instant,
+    last_deadline: Instant,
+}
+
+impl SlotDemand<'_> {
+    /// True if the claim has a slot for this request. Otherwise it waits for one.
+    fn take_slot(&self, claim: ClaimId, slot: &mut ClaimSlot, kind: SlotRequest) -> bool {
+        let deadline = self.deadline_of(slot, kind);
+        let needs_position = match &mut slot.state {
+            SlotState::Unneeded => true,
+            SlotState::Taken { .. } => false,
+            SlotState::Awaited(wait) => !self.keep_waiting(wait, kind, deadline),
+        };
+
+        if needs_position {
+            slot.state = self.take_or_enqueue(claim, slot, kind);
+        }
+        matches!(slot.state, SlotState::Taken { .. })
+    }
+
+    /// A non-blocking acquire is due at once. So is a withdrawal, whose claim may block other clients.
+    fn deadline_of(&self, slot: &ClaimSlot, kind: SlotRequest) -> Instant {
+        if slot.was_blocked {
+            return Instant::FAR;
+        }
+        if kind == SlotRequest::Withdrawal || self.queue.mode == QueueMode::Once {
+            return slot.began_at;
+        }
+        self.next_deadline
+    }
+
+    /// Adapts a wait to the tasks that have joined or left. False if it has to start again.
+    fn keep_waiting(&self, wait: &mut SlotWait, kind: SlotRequest, deadline: Instant) -> bool {
+        let windows = &self.driver.windows;
+
+        // A deferred claim regains its position to withdraw, or for a task with more time.
+        if let Some(old_deadline) = wait.deferred_for
+            && (kind == SlotRequest::Withdrawal || old_deadline < self.last_deadline)
+        {
+            windows.with(wait.shard, self.now, |slots| {
+                slots.window.cancel(wait.position)
+            });
+            return false;
+        }
+
+        if deadline != wait.urgency.deadline {
+            wait.urgency.deadline = deadline;
+            windows.with(wait.shard, self.now, |slots| {
+                slots.window.set_urgency(wait.position, wait.urgency)
+            });
+        }
+        true
+    }
+
+    fn take_or_enqueue(&self, claim: ClaimId, slot: &ClaimSlot, kind: SlotRequest) -> SlotState {
+        let spec = &self.queue.spec;
+        let shard = self.driver.engine.shard_of(&spec.resource);
+
+        self.driver.windows.with(shard, self.now, |slots| {
+            if slots.try_take(self.now) {
+                return SlotState::Taken { shard };
+            }
+
+            let urgency = Urgency {
+                deadline: self.deadline_of(slot, kind),
+                lock: FxBuildHasher.hash_one(&spec.resource),
+            };
+            let position = slots.window.enqueue(claim, slot.began_at);
+            slots.window.set_urgency(position, urgency);
+
+            let is_non_blocking = kind == SlotRequest::Claim && self.queue.mode != QueueMode::Wait;
+            SlotState::Awaited(SlotWait {
+                shard,
+                position,
+                urgency,
+                deferred_for: None,
+                caller: if self.awaited {
+                    CallerRuntime::current()
+                } else {
+                    None
+                },
+                give_up_at: is_non_blocking.then(|| self.now + spec.policy.heartbeat_interval()),
+            })
+        })
+    }
+}
+
 impl QueueStep<'_> {
     /// Returns the next request that has a slot or needs none. The others start to wait for one.
     pub(super) fn poll_request(&mut self) -> Option<(ClaimId, Request)> {
-        let QueueStep {
-            driver,
-            queue,
-            now,
-            awaited,
-            ..
-        } = *self;
+        let now = self.now;
         let QueueState {
             machine, claims, ..
         } = &mut *self.state;
 
-        let deadline = machine.last_deadline();
+        let demand = SlotDemand {
+            driver: self.driver,
+            queue: self.queue,
+            now,
+            awaited: self.awaited,
+            next_deadline: machine.next_deadline(),
+            last_deadline: machine.last_deadline(),
+        };
+        // The claim of a resumed hold never reaches the store.
+        let is_resumed = self.queue.spec.resumed.is_some();
         let take_slot = |claim, kind| {
-            // The claim of a resumed hold never reaches the store.
-            let (Some(slot), None) = (slot_of(claims, claim), queue.spec.resumed) else {
-                return true;
-            };
-            match &slot.state {
-                SlotState::Unneeded => {}
-                SlotState::Taken { .. } => return true,
-                SlotState::Awaited(wait) => {
-                    // A deferred claim regains its position to withdraw, or for a task with more time.
-                    let is_withdrawal = kind == SlotRequest::Withdrawal;
-                    if !wait
-                        .deferred_for
-                        .is_some_and(|old| is_withdrawal || old < deadline)
-                    {
-                        return false;
-                    }
-                    let windows = &driver.windows;
-                    windows.with(wait.shard, now, |slots| slots.window.cancel(wait.position));
-                }
-            }
-
-            let shard = driver.engine.shard_of(&queue.spec.resource);
-            slot.state = driver.windows.with(shard, now, |slots| {
-                if slots.try_take(now) {
-                    return SlotState::Taken { shard };
-                }
-
-                let is_non_blocking = kind == SlotRequest::Claim && queue.mode != QueueMode::Wait;
-                SlotState::Awaited(SlotWait {
-                    shard,
-                    position: slots.window.enqueue(claim, slot.began_at),
-                    deferred_for: None,
-                    caller: if awaited {
-                        CallerRuntime::current()
-                    } else {
-                        None
-                    },
-                    give_up_at: is_non_blocking
-                        .then(|| now + queue.spec.policy.heartbeat_interval()),
-                })
-            });
-            matches!(slot.state, SlotState::Taken { .. })
+            is_resumed
+                || slot_of(claims, claim).is_none_or(|slot| demand.take_slot(claim, slot, kind))
         };
         let (claim, request) = machine.poll_request_with_slot(now, take_slot)?;
 
@@ -129,7 +193,7 @@ impl QueueStep<'_> {
     }
 
     /// Gives a waiting claim the slot that the window has taken for it. False if it has no use for it.
-    pub(super) fn offer_slot(&mut self, claim: ClaimId, min_time_left: Duration) -> bool {
+    pub(super) fn offer_slot(&mut self, claim: ClaimId) -> bool {
         // A task whose timeout is over must leave first, even if its timer is late.
         self.state.machine.tick(self.now);
 
@@ -143,14 +207,20 @@ impl QueueStep<'_> {
             return false;
         };
         let deadline = machine.last_deadline();
-        let is_short_of_time = wait.deferred_for.is_none() && deadline <= self.now + min_time_left;
+        let waited = self.now.since(slot.began_at);
+        let windows = &self.driver.windows;
+        let is_short_of_time = wait.deferred_for.is_none()
+            && windows.with(wait.shard, self.now, |slots| {
+                slots
+                    .window
+                    .is_short_of_time(waited, deadline.since(self.now))
+            });
 
         match machine.claim(claim).and_then(Holder::awaited_slot) {
             // A pushed grant or a late reply has made the request unnecessary.
             None => slot.state = SlotState::Unneeded,
             Some(SlotRequest::Claim) if is_short_of_time => {
                 wait.deferred_for = Some(deadline);
-                let windows = &self.driver.windows;
                 windows.with(wait.shard, self.now, |slots| {
                     slots.window.defer(claim, wait.position)
                 });
@@ -213,6 +283,7 @@ impl QueueStep<'_> {
         // retries for many such rows would then take every slot.
         if reason == Parked::BehindWriters {
             slot.began_at = now;
+            slot.was_blocked = true;
         }
 
         let Some((_, times)) = slot.unanswered.take() else {

@@ -136,3 +136,20 @@ async fn set_waits_for_no_slot_after_its_timeout() {
 
     assert!(result.unwrap().unwrap_err().is_overloaded());
 }
+
+#[tokio::test]
+async fn claims_that_end_without_a_reply_free_their_slots() {
+    let store = MemoryStore::new();
+    let client = connect(&store).await;
+    store.freeze();
+    for task in start_acquires(orders(&client).map(|lock| lock.ttl(TIMEOUT))).await {
+        task.abort();
+    }
+
+    // A withdrawal gives up after one TTL.
+    tokio::time::sleep(TIMEOUT * 4).await;
+    store.thaw();
+
+    let lock = client.mutex("a").unwrap();
+    assert!(lock.try_acquire().await.unwrap().is_some());
+}

@@ -2,8 +2,8 @@
 
 use crate::support::{MS, SECOND};
 use leasehold_sim::{
-    AcquireOutcome, Attempt, Control, Fault, FaultKind, History, Host, Job, LockKind, Scenario,
-    StoreKind, run_overloaded,
+    AcquireOutcome, AimedFault, Attempt, Control, Effect, Fault, FaultKind, History, Host, Job,
+    LockKind, RequestKind, Scenario, StoreKind, run_overloaded,
 };
 use std::time::Duration;
 
@@ -291,4 +291,81 @@ fn dead_redlock_server_takes_no_slot() {
         prompt_grants_beside_dead_server(StoreKind::Redlock),
         FLOOD_SIZE
     );
+}
+
+#[test]
+fn urgent_acquires_pass_a_batch() {
+    for store in [StoreKind::Redis, StoreKind::Database] {
+        for batch_timeout in [None, Some(BURST.timeout)] {
+            let mut scenario = flood_scenario(store, BURST);
+            let batch_end = scenario.jobs.len();
+            for job in &mut scenario.jobs {
+                job.timeout = batch_timeout;
+            }
+            for (seconds, timeout) in (3..12).zip([0, 2, 5].into_iter().cycle()) {
+                scenario.jobs.push(Job {
+                    lock: scenario.jobs.len(),
+                    timeout: Some(SECOND * timeout),
+                    ..Job::new(LockKind::Mutex, FLOOD_START + SECOND * seconds, MS)
+                });
+            }
+
+            let attempts = run_overloaded(&scenario).attempts;
+
+            assert_eq!(count_grants(&attempts), attempts.len(), "{store:?}");
+            for urgent in &attempts[batch_end..] {
+                let wait = urgent.granted().unwrap() - urgent.job.start;
+                assert!(wait < SECOND * 2, "{store:?}: {wait:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn urgent_acquires_do_not_starve_one_without_a_timeout() {
+    let overload = Flood {
+        tasks: FLOOD_SIZE * 2,
+        interval: MS * 12,
+        timeout: SECOND * 3,
+        ..BURST
+    };
+    let mut scenario = flood_scenario(StoreKind::Redis, overload);
+    let start = FLOOD_START + SECOND * 4;
+    scenario.jobs.push(Job {
+        lock: scenario.jobs.len(),
+        ..Job::new(LockKind::Mutex, start, MS)
+    });
+
+    let history = run_overloaded(&scenario);
+
+    let wait = history.attempts.last().unwrap().granted().unwrap() - start;
+    assert!(wait < overload.timeout + SECOND, "{wait:?}");
+}
+
+#[test]
+fn late_renewal_halves_the_first_wave_of_a_burst() {
+    let round_trip = MS * 100;
+    let burst_start = SECOND * 13;
+    let first_wave = |renewal_delay| {
+        let mut scenario = Scenario::new(StoreKind::Redis, round_trip);
+        let hold = Job::new(LockKind::Mutex, Duration::ZERO, SECOND * 15);
+        let burst = (1..100).map(|lock| Job {
+            lock,
+            ..Job::new(LockKind::Mutex, burst_start, MS)
+        });
+        scenario.add_host(Host::default(), burst.chain([hold]));
+        scenario.aimed_faults.push(AimedFault {
+            target: RequestKind::Renewal,
+            nth: 1,
+            delay: Duration::ZERO,
+            effect: Effect::Fault(FaultKind::Partition, renewal_delay),
+        });
+
+        let history = run_overloaded(&scenario);
+        let grants = history.attempts.iter().filter_map(Attempt::granted);
+        let first_round_trip = burst_start..burst_start + round_trip * 3 / 2;
+        grants.filter(|at| first_round_trip.contains(at)).count()
+    };
+
+    assert_eq!([first_wave(MS), first_wave(SECOND)], [64, 32]);
 }

@@ -5,6 +5,7 @@ mod busy;
 mod controls;
 mod floods;
 mod hot_lock;
+mod latency_changes;
 mod redis;
 
 use crate::support::{

@@ -4,21 +4,34 @@
 //! renewals of the locks that are held. So each claim request or withdrawal needs a *slot* until its
 //! reply, and the excess waits in the client, where a timeout costs the store nothing.
 //!
-//! The number of slots follows AIMD, as TCP's congestion window does, with delay as the signal. The
-//! fastest reply stands for the distance to the store, and the rest of a request's timeout is its
-//! *slack*. The window doubles per round trip while replies use almost none of their slack, grows by
-//! one slot while they use some, and is halved when they use too much.
+//! The number of slots adapts as TCP's congestion window does, with delay as the signal. The fastest
+//! reply stands for the *distance* to the store, and the rest of a request's timeout is its *slack*.
+//! The window doubles per round trip while replies use almost none of their slack, grows by an eighth
+//! while they use some, and is halved when they use too much.
+
+mod distance;
+mod queue;
+
+pub use queue::{Position, Urgency};
 
 use crate::claim::ClaimId;
 use crate::time::Instant;
 use alloc::collections::BTreeMap;
 use core::time::Duration;
+use distance::Distance;
+use queue::SlotQueue;
 
 /// Several clients can start with so many at once on a store that serves 200 requests per second.
 const INITIAL_SLOTS: usize = 64;
 
 /// Small enough that many clients together leave a slow store time for their renewals.
 const MIN_SLOTS: usize = 4;
+
+/// If replies stay late with so few slots, they do not wait behind this client's own claims.
+const SMALL_WINDOW: usize = 16;
+
+/// So many replies that are neither prompt nor late add one slot.
+const REPLIES_PER_SLOT: usize = 8;
 
 /// Bounds the backlog of a store that suddenly becomes slow.
 const MAX_SLOTS: usize = 4096;
@@ -61,27 +74,18 @@ pub struct RequestTimes {
     pub timeout: Duration,
 }
 
-/// A position among the claims that wait for a slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
-    began_at: Instant,
-    /// Orders claims that began at the same instant.
-    sequence: u64,
-}
-
 /// The slots of one client for one server, and the claims that wait for them.
 #[derive(Debug)]
 pub struct Window {
     slots: usize,
     taken: usize,
-    waiting: BTreeMap<Position, ClaimId>,
+    waiting: SlotQueue,
     /// The claims that had too little time left at their turn. They get the slots that no other
     /// claim wants, since the store may have become fast again.
     deferred: BTreeMap<Position, ClaimId>,
-    last_sequence: u64,
     /// The timely replies that count towards the next additional slot.
     credit: usize,
-    min_latency: Option<Duration>,
+    distance: Distance,
     /// An exponential moving average.
     mean_latency: Duration,
     reduced_at: Instant,
@@ -95,11 +99,10 @@ impl Window {
         Window {
             slots: INITIAL_SLOTS,
             taken: 0,
-            waiting: BTreeMap::new(),
+            waiting: SlotQueue::default(),
             deferred: BTreeMap::new(),
-            last_sequence: 0,
             credit: 0,
-            min_latency: None,
+            distance: Distance::new(now),
             mean_latency: Duration::ZERO,
             reduced_at: Instant::from_nanos(0),
             restart_at: now + RESTART_DELAY,
@@ -115,7 +118,7 @@ impl Window {
 
         if now >= self.restart_at {
             self.slots = INITIAL_SLOTS;
-            self.min_latency = None;
+            self.distance = Distance::new(now);
             self.restart_at = now + RESTART_DELAY;
         }
 
@@ -131,22 +134,20 @@ impl Window {
         self.taken -= 1;
     }
 
-    /// Makes a claim wait for a slot. Claims are served in the order in which their acquires began,
-    /// so a retry, a withdrawal and the next lock of a set go before new work.
+    /// Makes a claim wait for a slot. Equally urgent claims are served in the order in which their
+    /// acquires began, so a retry and the next lock of a set go before new work.
     pub fn enqueue(&mut self, claim: ClaimId, began_at: Instant) -> Position {
-        self.last_sequence += 1;
-        let position = Position {
-            began_at,
-            sequence: self.last_sequence,
-        };
+        self.waiting.push(claim, began_at)
+    }
 
-        self.waiting.insert(position, claim);
-        position
+    /// Lets a waiting claim pass the less urgent claims for other locks.
+    pub fn set_urgency(&mut self, position: Position, urgency: Urgency) {
+        self.waiting.set_urgency(position, urgency);
     }
 
     /// Removes a claim that no longer needs a slot, if it still waits.
     pub fn cancel(&mut self, position: Position) {
-        self.waiting.remove(&position);
+        self.waiting.remove(position);
         self.deferred.remove(&position);
     }
 
@@ -168,18 +169,16 @@ impl Window {
         group > 0 && self.taken + group <= self.slots
     }
 
-    /// Takes a free slot for the first waiting claim.
+    /// Takes a free slot for the next waiting claim.
     pub fn admit(&mut self) -> Option<ClaimId> {
         if self.taken >= self.slots || self.backlog() == 0 {
             return None;
         }
 
         self.taken += 1;
-        let first = self
-            .waiting
-            .pop_first()
-            .or_else(|| self.deferred.pop_first());
-        first.map(|(_, claim)| claim)
+        self.waiting
+            .pop()
+            .or_else(|| self.deferred.pop_first().map(|(_, claim)| claim))
     }
 
     /// The time that an acquire must have left to deserve a slot.
@@ -191,6 +190,17 @@ impl Window {
             return Duration::ZERO;
         }
         self.mean_latency * REPLIES_PER_ACQUIRE
+    }
+
+    /// True if an acquire that has `waited` so long deserves no slot with this `time_left`.
+    ///
+    /// An urgent acquire may have less than [`Window::min_time_left`] from the start. During the first
+    /// half of its timeout, it only needs the time for one reply.
+    pub fn is_short_of_time(&self, waited: Duration, time_left: Duration) -> bool {
+        if waited < time_left {
+            return time_left <= self.min_time_left() / REPLIES_PER_ACQUIRE;
+        }
+        time_left <= self.min_time_left()
     }
 
     /// When the store last executed a request that had a slot.
@@ -216,11 +226,15 @@ impl Window {
 
         // An error may come from the client itself, so a quick one says nothing about the store.
         if is_success {
-            self.min_latency = Some(self.min_latency.map_or(latency, |min| min.min(latency)));
+            self.distance.add_sample(now, latency);
             self.mean_latency = (self.mean_latency * 7 + latency) / 8;
         }
 
-        if latency > self.threshold(request, LATE_DIVISOR) {
+        if self.slots <= SMALL_WINDOW && latency > self.late_threshold(request) {
+            self.distance.forget_old_samples();
+        }
+
+        if latency > self.late_threshold(request) {
             self.reduce(now, request, self.slots.min(self.taken) / 2);
         } else if is_success {
             self.grow(now, latency <= self.threshold(request, PROMPT_DIVISOR));
@@ -229,13 +243,26 @@ impl Window {
 
     /// Adapts to the reply to a renewal. It had no slot, but claims must not keep it late.
     pub fn on_renewal_reply(&mut self, now: Instant, request: RequestTimes) {
-        if now.since(request.sent_at) > self.threshold(request, LATE_DIVISOR) {
+        if now.since(request.sent_at) > self.late_threshold(request) {
             self.reduce(now, request, self.slots / 2);
         }
     }
 
+    /// A database request also waits for the batch before it, however few claims there are. So a
+    /// reply from a slow store may take a few round trips, unless that brings it near its timeout.
+    fn late_threshold(&self, request: RequestTimes) -> Duration {
+        let threshold = self.threshold(request, LATE_DIVISOR);
+        // Object storage has such timeouts, and no batches.
+        if request.timeout > MAX_SLACK {
+            return threshold;
+        }
+
+        let behind_a_batch = (self.distance.estimate() * 3).min(request.timeout * 2 / 3);
+        threshold.max(behind_a_batch)
+    }
+
     fn threshold(&self, request: RequestTimes, divisor: u32) -> Duration {
-        let distance = self.min_latency.unwrap_or_default();
+        let distance = self.distance.estimate();
         distance + request.timeout.saturating_sub(distance).min(MAX_SLACK) / divisor
     }
 
@@ -249,7 +276,7 @@ impl Window {
         }
 
         self.credit += 1;
-        if is_prompt || self.credit >= self.slots {
+        if is_prompt || self.credit >= self.slots.min(REPLIES_PER_SLOT) {
             self.credit = 0;
             self.slots = MAX_SLOTS.min(self.slots + 1);
         }
@@ -387,5 +414,42 @@ mod tests {
         assert!(!window.try_take(START));
         let admitted: Vec<ClaimId> = core::iter::from_fn(|| window.admit()).collect();
         assert_eq!(admitted, [1, 3, 2].map(claim));
+    }
+
+    #[test]
+    fn cancelled_claim_that_was_deferred_blocks_no_other() {
+        let mut window = Window::new(START);
+        let position = window.enqueue(claim(1), START);
+        assert_eq!(window.admit(), Some(claim(1)));
+        window.defer(claim(1), position);
+        window.free();
+
+        window.cancel(position);
+
+        assert_eq!(take_all(&mut window, START), INITIAL_SLOTS);
+    }
+
+    /// Each client sees the others' backlog as a delay that its own window cannot shorten.
+    #[test]
+    fn fleet_does_not_take_its_own_backlog_for_distance() {
+        let service_time = MS * 5;
+        let mut windows: Vec<Window> = (0..32).map(|_| Window::new(START)).collect();
+        let mut in_flight = VecDeque::new();
+        let mut now = START;
+
+        for served in 0..24_000 {
+            let started_clients = 1 + served / 100;
+            for (client, window) in windows.iter_mut().enumerate().take(started_clients) {
+                in_flight.extend((0..take_all(window, now)).map(|_| (client, now)));
+            }
+
+            now = now + service_time;
+            let (client, sent_at) = in_flight.pop_front().unwrap();
+            windows[client].on_reply(now, sent(sent_at), true);
+            windows[client].free();
+
+            let has_settled = served > 8000;
+            assert!(!has_settled || now.since(sent_at) < TIMEOUT, "{served}");
+        }
     }
 }
