@@ -237,15 +237,7 @@ impl Checker {
             ClaimReply::Queued(_) => {
                 assert!(wait, "a non-blocking claim does not queue");
                 let left = waiter.expect("a queued claim waits").left;
-                let old = before
-                    .waiters
-                    .iter()
-                    .find(|entry| entry.claim == claim)
-                    .map_or(Duration::ZERO, |entry| entry.left);
-                assert!(
-                    left >= terms.place_life && left >= old,
-                    "a repeat never shortens an entry"
-                );
+                assert!(left >= terms.place_life, "an entry lasts as requested");
             }
             ClaimReply::Busy(blocker) => {
                 assert!(!wait && waiter.is_none());

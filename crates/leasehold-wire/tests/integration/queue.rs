@@ -253,11 +253,11 @@ fn waiter_is_listed_until_its_entry_expires() {
 }
 
 #[test]
-fn entry_expiry_and_request_number_never_decrease() {
+fn only_a_later_request_shortens_an_entry() {
     let short = 20 * SECOND_US;
     let long = 600 * SECOND_US;
 
-    for (number, remaining) in [(9, long), (9, short), (1, long), (1, short)] {
+    for (number, remaining) in [(9, long), (9, short), (2, long), (1, long), (1, short)] {
         let mut lock = Lock::held();
         let expiry = lock.insert_entry(1, (remaining, 5));
         lock.set_entry(1, &format!("{number} {expiry} 5 7 3"));
@@ -280,7 +280,7 @@ fn entry_expiry_and_request_number_never_decrease() {
 
         let new_expiry: u64 = new_expiry.parse().unwrap();
         assert!(
-            if remaining == long {
+            if remaining == long && number >= 2 {
                 new_expiry == expiry
             } else {
                 new_expiry >= min_expiry
