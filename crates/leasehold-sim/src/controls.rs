@@ -30,6 +30,8 @@ pub enum Control {
     DeadlineFromReply,
     /// A grant from the queue counts from the claim's latest request, not from the one it names.
     DeadlineFromWrongRequest,
+    /// A grant from the queue counts from an extension that a later request has ended.
+    DeadlineFromOlderRequest,
     /// A release also removes the holder that last blocked this client, without owning its claim.
     ReleaseWithoutOwnerCheck,
     /// A renewal is never sent.
@@ -103,9 +105,9 @@ impl Control {
             Control::ShortLease | Control::DiscardedLateRenewal => {
                 &[Guarantee::HolderSurvivesOutage]
             }
-            Control::EarlyExpiry | Control::DeadlineFromWrongRequest => {
-                &[Guarantee::StoreKeepsLease]
-            }
+            Control::EarlyExpiry
+            | Control::DeadlineFromWrongRequest
+            | Control::DeadlineFromOlderRequest => &[Guarantee::StoreKeepsLease],
             Control::FakedRelease => &[Guarantee::NothingLeftBehind],
             // No checker judges throughput, so the tests of floods catch this one.
             Control::NoWindow => &[],
@@ -118,8 +120,10 @@ impl Control {
 struct BugState {
     /// The send time and TTL of each claim's last request.
     last_requests: BTreeMap<ClaimId, (Duration, Duration)>,
-    /// The number of each claim's last request. Only `DeadlineFromWrongRequest` adds entries.
-    last_numbers: BTreeMap<ClaimId, ReqNo>,
+    /// The number of each claim's extension.
+    extensions: BTreeMap<ClaimId, ReqNo>,
+    /// The request that each claim's grant is made to name.
+    wrong_numbers: BTreeMap<ClaimId, ReqNo>,
     /// The *blocker*, the claim that held the lock, in this client's latest "queued" reply.
     last_blocker: Option<ClaimId>,
     /// When each renewal request times out. Only `DiscardedLateRenewal` adds entries.
@@ -177,7 +181,7 @@ const TOKEN_CYCLE_LEN: u64 = 61;
 /// Applies the bug to a reply or a pushed grant. Returns an extra event to send after it.
 fn corrupt_reply(bug: Control, state: &mut BugState, event: &mut Event) -> Option<Event> {
     if let Event::Granted(grant) = event
-        && let Some(number) = state.last_numbers.get(&grant.claim)
+        && let Some(number) = state.wrong_numbers.get(&grant.claim)
     {
         grant.bound = LeaseSpan::FromClaim(*number);
     }
@@ -246,8 +250,16 @@ impl Engine for BuggyEngine {
                 return Some(Reply::Renew(Ok(RenewReply::Renewed(renewed))));
             }
             (Control::DeadlineFromWrongRequest, Operation::Claim(_)) => {
-                let numbers = &mut lock(&self.state).last_numbers;
+                let numbers = &mut lock(&self.state).wrong_numbers;
                 numbers.insert(request.claim, request.number);
+            }
+            (Control::DeadlineFromOlderRequest, Operation::Claim(_)) => {
+                let mut state = lock(&self.state);
+                if request.terms.place_life == ttl {
+                    state.extensions.insert(request.claim, request.number);
+                } else if let Some(extension) = state.extensions.remove(&request.claim) {
+                    state.wrong_numbers.insert(request.claim, extension);
+                }
             }
             (Control::OverlongLease, _) => request.terms.ttl *= 5,
             (Control::EarlyExpiry, _) => request.terms.ttl = ttl * 9 / 10,

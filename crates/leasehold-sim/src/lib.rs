@@ -18,6 +18,7 @@ mod guarantee;
 mod history;
 mod jobs;
 mod network;
+mod old_version;
 mod random;
 mod redis;
 mod scenario;

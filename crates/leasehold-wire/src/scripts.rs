@@ -41,7 +41,8 @@
 //! An expired entry is never granted, and is removed when a grant passes it, at most 100 per call.
 //! Until then, a new request restores it at its old position, and the keys outlive the entries by
 //! one TTL. So a server pause that the holder survives does not reorder the queue. Requests that
-//! arrive out of order update one entry, which keeps the largest number and the latest expiry.
+//! arrive out of order update one entry, which keeps the largest number. Only a request with a
+//! larger number can shorten it.
 //!
 //! On a Cluster, a renewal declares only the lock's key, so it cannot grant. If it finds the lock
 //! free, the engine sends a release, which grants the lock to the next waiter.

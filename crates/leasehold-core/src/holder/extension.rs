@@ -11,7 +11,7 @@ use crate::policy::Durability;
 use crate::request::{Grant, LeaseSpan, LeaseTerms};
 use crate::time::Instant;
 
-/// A claim sends at most one extension. Its later requests are ordinary heartbeats.
+/// A claim sends at most one extension. Its next heartbeat shortens the entry again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Extension {
     NotRequested,

@@ -407,7 +407,7 @@ impl Record {
         self.places.retain(|entry| now < entry.end);
     }
 
-    /// Appends the claim to the queue, or refreshes its entry. Never shortens an entry's life.
+    /// Appends the claim to the queue, or refreshes its entry.
     fn enqueue(&mut self, now: Instant, request: &ClaimRequest) {
         let ClaimRequest {
             claim,
@@ -587,12 +587,15 @@ impl HoldEntry {
 impl QueueEntry {
     /// Applies a later request of the same claim.
     pub(super) fn refresh(&mut self, new: &QueueEntry) {
-        // A grant names this request number, and the waiter looks up when it sent that request. It
-        // remembers only its latest ones, so keep the newer number if an older request arrives
-        // late. The expiry counts from an arrival, so it is at least `place_life` after either send
-        // time.
-        self.no = self.no.max(new.no);
-        self.end = self.end.max(new.end);
+        // A grant names the entry's request number, and lasts for that request's `place_life` from
+        // its send time. So a later request may shorten the entry, which ends an extension. One
+        // that was overtaken must lower neither the number nor the expiry.
+        if new.no > self.no {
+            self.no = new.no;
+            self.end = new.end;
+        } else {
+            self.end = self.end.max(new.end);
+        }
         self.margin = new.margin;
         self.lock_delay = new.lock_delay;
         // Restore the requested permits. If 2 of 5 were resized to 2 of 2, the entry looked

@@ -237,7 +237,7 @@ impl Checker {
             ClaimReply::Queued(_) => {
                 assert!(wait, "a non-blocking claim does not queue");
                 let left = waiter.expect("a queued claim waits").left;
-                assert!(left >= terms.place_life, "an entry lasts as requested");
+                assert_eq!(left, terms.place_life, "an entry lasts as requested");
             }
             ClaimReply::Busy(blocker) => {
                 assert!(!wait && waiter.is_none());

@@ -33,6 +33,8 @@ pub(super) struct Session {
     /// True for the sentinel that `StaleSentinel` affects.
     pub(super) can_be_stale: bool,
     pub(super) channel: Option<String>,
+    /// See [`Host::is_old_version`](crate::Host::is_old_version).
+    pub(super) is_old_version: bool,
     /// True after `ASKING`.
     pub(super) is_asking: bool,
     /// The replication offset of the session's last write.
@@ -84,6 +86,7 @@ fn accept(route: Route, server: Option<ServerId>, can_be_stale: bool) -> DuplexS
         server,
         can_be_stale,
         channel: None,
+        is_old_version: network::is_old_version(route.host),
         is_asking: false,
         offset: 0,
         route,

@@ -74,8 +74,10 @@ if waits or not value then
   if last_request then
     -- An expired entry keeps its position until a grant passes it, so that a pause of the server
     -- does not shuffle the queue. An overtaken request lowers neither its number nor its expiry.
-    if tonumber(last_request) > tonumber(request) then request = last_request end
-    until_us = math.max(until_us, tonumber(last_until_us))
+    if tonumber(last_request) >= tonumber(request) then
+      request = last_request
+      until_us = math.max(until_us, tonumber(last_until_us))
+    end
   else
     -- A claim with a malformed entry rejoins at the back.
     if entry then call('LREM', QUEUE, '1', claim) end

@@ -283,7 +283,7 @@ fn only_a_later_request_shortens_an_entry() {
             if remaining == long && number >= 2 {
                 new_expiry == expiry
             } else {
-                new_expiry >= min_expiry
+                (min_expiry..min_expiry + 60 * SECOND_US as u64).contains(&new_expiry)
             },
             "{new_expiry} after {expiry}"
         );

@@ -56,8 +56,9 @@ pub type Reply = leasehold_core::Reply<Error>;
 /// **Clocks.** A lease expires only by the store's clock, or by a duration measured on a single
 /// client's clock, never by a client's wall clock. An engine never computes a deadline.
 ///
-/// **Idempotence.** Claims are idempotent per claim id: a repeated claim extends the lease or the
-/// queue entry and never shortens it. If the holder repeats its claim, it is granted again with a
+/// **Idempotence.** Claims are idempotent per claim id: a repeated claim extends the lease and
+/// never shortens it. A queue entry lasts at least as long as the request with the largest number
+/// asked for. If the holder repeats its claim, it is granted again with a
 /// new token and the full TTL. A claim whose id the record marks as released or revoked gets
 /// [`ClaimReply::Stale`]. A release is idempotent and also
 /// withdraws a waiter. A renewal never acquires a lock and never revives an expired lease.

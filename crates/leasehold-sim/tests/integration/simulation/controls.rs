@@ -1,7 +1,7 @@
 //! Negative controls: each checker catches a deliberate bug, and passes the scenario without it.
 
 use super::busy::busy_scenario;
-use super::hot_lock::delayed_extension;
+use super::hot_lock::{delayed_extension, extension_ended_just_before_grant};
 use crate::support::{MS, SECOND, mutex, one_shot, run_checked};
 use clap::ValueEnum;
 use leasehold_sim::{
@@ -213,6 +213,7 @@ fn scenario_for(control: Control, guarantee: Guarantee) -> Scenario {
         (Control::EarlyToken | Control::SilentRevocation, _) => interrupted_batch(),
         (Control::DiscardedLateRenewal, _) => busy_scenario(StoreKind::Cluster, SECOND * 10),
         (Control::DeadlineFromWrongRequest, _) => delayed_extension(),
+        (Control::DeadlineFromOlderRequest, _) => extension_ended_just_before_grant(),
         (Control::OverlongLease, _) => scenario_of([crashing, mutex(5, 1)]),
         (_, Guarantee::ArrivalOrder) => scenario_of((1..9).map(|at| mutex(at, 9))),
         (_, Guarantee::TokensRise) => Scenario {

@@ -1,7 +1,9 @@
 //! A mutex that changes hands quickly, so that the next waiter extends its queue entry.
 
 use crate::support::{MS, SECOND, run_checked};
-use leasehold_sim::{Fault, FaultKind, Host, Job, LockKind, LockOptions, Scenario, StoreKind};
+use leasehold_sim::{
+    Control, Fault, FaultKind, Host, Job, LockKind, LockOptions, Scenario, StoreKind, run,
+};
 use std::time::Duration;
 
 const ROUND_TRIP: Duration = Duration::from_millis(10);
@@ -256,4 +258,105 @@ fn max_hold_ends_a_hold_that_began_without_renewal() {
     scenario.jobs[VICTIM].options.max_hold = Some(SECOND * 15);
 
     assert!(run_checked(&scenario).attempts[VICTIM].loss.is_some());
+}
+
+/// The victim extends its entry, and then its predecessor works for so long.
+fn sale_that_cools_down(store: StoreKind, work: Duration) -> Scenario {
+    let mut scenario = sale(store, 6, SHORT_WORK);
+    scenario.jobs[VICTIM - 1].work = work;
+    scenario
+}
+
+#[test]
+fn extension_ends_with_the_next_heartbeat() {
+    let crash = OPENING + SECOND * 3;
+
+    for store in EXTENDING_STORES {
+        let mut scenario = sale_that_cools_down(store, SECOND * 4);
+        let recovery = recovery_time(&scenario, VICTIM, crash);
+
+        assert!(
+            recovery < SECOND * 6 + detection_time(store),
+            "{store:?}: {recovery:?}"
+        );
+
+        // The simulator has no old client for etcd.
+        if store != StoreKind::Etcd {
+            for host in &mut scenario.hosts {
+                host.is_old_version = true;
+            }
+            assert!(
+                recovery_time(&scenario, VICTIM, crash) > SECOND * 20,
+                "{store:?}"
+            );
+        }
+    }
+}
+
+/// Brief faults around the victim's extension, which make its next request follow at once or
+/// overtake it. The grant comes while the extension is recent, or just after a heartbeat.
+fn disturbed_extensions(store: StoreKind) -> Vec<Scenario> {
+    use FaultKind::{DelayReplies, DelayRequests, LoseReplies};
+    let mut scenarios = Vec::new();
+
+    for work in [MS * 200, MS * 2200] {
+        let scenario = sale_that_cools_down(store, work);
+        let notified = grant_time(&scenario, VICTIM - 1);
+
+        for kind in [LoseReplies, DelayRequests, DelayReplies] {
+            for step in 0..4 {
+                let from = notified - MS + MS * 2 * step;
+                let mut scenario = with_fault(scenario.clone(), VICTIM, kind, from);
+                scenario.faults[0].until = from + ROUND_TRIP;
+                scenario.seed = step.into();
+                scenarios.push(scenario);
+            }
+        }
+    }
+    scenarios
+}
+
+/// One of the disturbed extensions in which it matters which request a grant names.
+pub fn extension_ended_just_before_grant() -> Scenario {
+    let exposes_bug = |scenario: &Scenario| {
+        let control = Some(Control::DeadlineFromOlderRequest);
+        !run(&Scenario {
+            control,
+            ..scenario.clone()
+        })
+        .violations
+        .is_empty()
+    };
+    let mut scenarios = EXTENDING_STORES.into_iter().flat_map(disturbed_extensions);
+    scenarios.find(exposes_bug).unwrap()
+}
+
+#[test]
+fn no_deadline_rests_on_an_extension_that_has_ended() {
+    let scenarios = EXTENDING_STORES.into_iter().flat_map(disturbed_extensions);
+    let old_hosts = (VICTIM - 1..=VICTIM + 1).cycle();
+
+    for (mut scenario, old_host) in scenarios.zip(old_hosts) {
+        run_checked(&scenario);
+
+        if scenario.store != StoreKind::Etcd {
+            scenario.hosts[old_host].is_old_version = true;
+            run_checked(&scenario);
+        }
+    }
+}
+
+/// The record in which a waiter finds its grant is half a round trip old, which is more than a
+/// deadline's allowance for drift.
+#[test]
+fn polled_grant_is_stored_with_its_full_lease() {
+    let mut scenario = polled_sale(4, SHORT_WORK);
+    scenario.round_trip = MS * 80;
+    for job in &mut scenario.jobs {
+        job.options.ttl = SECOND * 2;
+    }
+
+    let attempts = run_checked(&scenario).attempts;
+
+    assert!(attempts.iter().all(|attempt| attempt.granted().is_some()));
 }
