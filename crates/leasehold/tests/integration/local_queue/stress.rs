@@ -274,7 +274,7 @@ fn shutdown_reports_outcome_of_every_attempt() {
 
 /// Records the events that end a hold, and whether each reports a release latency.
 #[derive(Default)]
-struct HoldEndings(std::sync::Mutex<Vec<(String, bool)>>);
+struct HoldEndings(std::sync::Mutex<Vec<(&'static str, bool)>>);
 
 impl Observer for HoldEndings {
     fn on_event(&self, event: &LockEvent) {
@@ -287,7 +287,7 @@ impl Observer for HoldEndings {
         self.0
             .lock()
             .unwrap()
-            .push((label.into(), event.release_latency().is_some()));
+            .push((label, event.release_latency().is_some()));
     }
 }
 
@@ -303,10 +303,24 @@ fn only_release_in_store_reports_latency() {
             .await
             .unwrap();
 
-        let held = lock(&one).acquire().await.unwrap();
-        let next = enqueue(lock(&one)).await;
-        held.release().await.unwrap();
-        granted(next).await.release().await.unwrap();
+        // After a stall of 50 ms the tenure is over, and the lock passes through the store instead.
+        let mut expected = Vec::new();
+        let mut was_handed_off = false;
+        while !was_handed_off {
+            let held = lock(&one).acquire().await.unwrap();
+            let claim = held.claim();
+            let next = enqueue(lock(&one)).await;
+            if expected.is_empty() {
+                sleep(Duration::from_millis(60)).await;
+            }
+            held.release().await.unwrap();
+
+            let next = granted(next).await;
+            was_handed_off = next.claim() == claim;
+            next.release().await.unwrap();
+            expected.extend([("released", !was_handed_off), ("released", true)]);
+        }
+        assert_eq!(expected[0], ("released", true));
 
         let fixed = lock(&one)
             .ttl(Duration::from_millis(400))
@@ -315,13 +329,7 @@ fn only_release_in_store_reports_latency() {
         lost.lost().await;
         drop(lost);
 
-        let expected = [
-            ("released", false),
-            ("released", true),
-            ("lost", false),
-            ("after loss", false),
-        ];
-        let expected = expected.map(|(label, has_latency)| (label.to_owned(), has_latency));
+        expected.extend([("lost", false), ("after loss", false)]);
         wait_for("the end of each hold", async || {
             *endings.0.lock().unwrap() == expected
         })
