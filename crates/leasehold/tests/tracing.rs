@@ -10,7 +10,7 @@
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::memory::MemoryStore;
 use leasehold::observers::Tracing;
-use leasehold::{Client, Error, LossReason, Renewal};
+use leasehold::{Client, Error, Guard, LossReason, Owner, Renewal};
 use std::cell::RefCell;
 use std::fmt::{Debug, Write};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -355,4 +355,47 @@ async fn fence_warns_only_if_the_lock_is_shared() {
         1,
         "{lines:#?}"
     );
+}
+
+#[tokio::test]
+async fn task_with_guard_and_end_token_causes_one_warning() {
+    let client = new_client(&MemoryStore::new()).await;
+
+    for name in ["escaped", "escaped again"] {
+        let lock = client.mutex(name).unwrap();
+        let work = async |guard: Guard| {
+            let task = guard
+                .end_token()
+                .run_until_cancelled_owned(async move { guard.lost().await });
+            Ok::<_, Error>(tokio::spawn(task))
+        };
+        let task = lock.using(None, work).await.unwrap();
+
+        assert!(lock.try_acquire().await.unwrap().is_none());
+        task.abort();
+    }
+
+    let events = EVENTS.lock().unwrap();
+    let warnings = events
+        .iter()
+        .filter(|line| line.starts_with("WARN `using` has returned"));
+    assert_eq!(warnings.count(), 1);
+    assert!(matches!(&client.warnings()[..], [only] if only.starts_with("escaped: `using`")));
+}
+
+#[tokio::test]
+async fn guard_or_end_token_alone_causes_no_warning() {
+    let client = new_client(&MemoryStore::new()).await;
+    let lock = client.mutex("not escaped").unwrap().owner(Owner::new());
+    let take_token = async |guard: Guard| Ok::<_, Error>(guard.end_token());
+
+    let ended = lock.using(None, take_token).await.unwrap();
+    let _outer = lock
+        .using(None, async |guard| Ok::<_, Error>(guard))
+        .await
+        .unwrap();
+    let reentered = lock.using(None, take_token).await.unwrap();
+
+    assert!(ended.is_cancelled() && !reentered.is_cancelled());
+    assert_eq!(client.warnings(), Vec::<String>::new());
 }

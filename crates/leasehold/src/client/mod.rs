@@ -257,11 +257,15 @@ impl Client {
     /// setting, an unverified certificate, or lock tables in several PostgreSQL schemas, whose
     /// clients do not exclude each other. Includes those of a fallback database. `leasehold doctor`
     /// runs more checks.
+    ///
+    /// One warning is added later, and logged with the `tracing` feature: when a guard outlives
+    /// [`Lock::using`], and so keeps its [end token](crate::Guard::end_token) from being cancelled.
     pub fn warnings(&self) -> Vec<String> {
         self.url_warnings
             .iter()
             .cloned()
             .chain(self.session.driver().engine().warnings())
+            .chain(self.session.escaped_guard_warning.get().cloned())
             .collect()
     }
 

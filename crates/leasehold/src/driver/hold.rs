@@ -172,6 +172,14 @@ impl ActiveHold {
         state.end_tokens.push(token.clone());
     }
 
+    /// True if a task may be waiting for the end of the hold.
+    pub(crate) fn has_end_token(&self) -> bool {
+        self.lock()
+            .end_tokens
+            .iter()
+            .any(|token| !token.is_cancelled())
+    }
+
     /// Cancels the end tokens. Call it before the step that releases: that step may already grant
     /// the lock to another client, and it cannot run wakers under the queue's mutex.
     pub(super) fn announce_release(&self) {

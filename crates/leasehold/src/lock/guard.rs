@@ -302,7 +302,8 @@ impl Guard {
 
     /// Returns a token that is cancelled when the hold ends: by a loss, a release, a drop, a detach
     /// or a shutdown. Give it to tasks that must stop with the hold. Do not also give them a clone
-    /// of the guard, which would keep the lock held.
+    /// of the guard, which would keep the lock held. [`Lock::using`](crate::Lock::using) then
+    /// [warns](crate::Client::warnings) once.
     ///
     /// # Guarantees
     /// A release cancels the token before any other task or client can acquire the lock. It does
@@ -393,6 +394,17 @@ impl Guard {
     /// Returns the state of the hold, which does not keep the lock held.
     pub(crate) fn active_hold(&self) -> Arc<ActiveHold> {
         Arc::clone(&self.hold.active)
+    }
+
+    pub(crate) fn has_clones(&self) -> bool {
+        Arc::strong_count(&self.hold) > 1
+    }
+
+    /// Warns if a task may wait for the end of the hold while its own clone prevents that.
+    pub(crate) fn warn_if_end_is_blocked(&self) {
+        if self.has_clones() && self.hold.active.has_end_token() {
+            self.hold.session.warn_about_escaped_guard(self.resource());
+        }
     }
 
     pub(crate) fn ended_error(&self) -> Error {

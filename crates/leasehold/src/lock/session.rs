@@ -31,6 +31,8 @@ pub(crate) struct ClientSession {
     /// For re-entrant acquires.
     holds_by_owner: Mutex<WeakMap<(Owner, ResourceName), SharedHold>>,
     pub(super) probe_budget: ProbeBudget,
+    /// Set for the first hold whose guard and end token have both outlived `using`.
+    pub(crate) escaped_guard_warning: OnceLock<String>,
     #[cfg(feature = "tracing")]
     pub(crate) held_by_task: crate::lock::self_wait::HeldByTask,
     #[cfg(feature = "tracing")]
@@ -78,6 +80,7 @@ impl ClientSession {
             read_only,
             holds_by_owner: Mutex::default(),
             probe_budget: ProbeBudget::new(),
+            escaped_guard_warning: OnceLock::new(),
             #[cfg(feature = "tracing")]
             held_by_task: Default::default(),
             #[cfg(feature = "tracing")]
@@ -119,6 +122,20 @@ impl ClientSession {
         (!cooldown.is_zero() && self.driver.engine().can_switch_stores()).then_some(
             "a minimum hold time or lock delay is lost when the fallback switches stores, so a scheduled job can run twice: if that matters, stop all clients and remove the fallback",
         )
+    }
+
+    /// Warns, once per client, that a task may keep this lock for ever.
+    pub(super) fn warn_about_escaped_guard(&self, resource: &ResourceName) {
+        let warning = "`using` has returned, but a clone of its guard keeps the lock held, so its end token is not cancelled: give the task `guard.fence()` instead of the guard, or await the task inside `using`";
+
+        if self
+            .escaped_guard_warning
+            .set(format!("{resource}: {warning}"))
+            .is_ok()
+        {
+            #[cfg(feature = "tracing")]
+            tracing::warn!(target: "leasehold", resource = resource.as_str(), "{warning}");
+        }
     }
 
     /// Acquires `lock`, or returns the hold that `owner` already has.
@@ -298,7 +315,7 @@ fn covers(held: PermitRequest, wanted: PermitRequest) -> bool {
 
 /// The hold that the clones of a guard share. Dropping it releases the lock.
 pub(crate) struct SharedHold {
-    session: Arc<ClientSession>,
+    pub(super) session: Arc<ClientSession>,
     pub(crate) active: Arc<ActiveHold>,
     pub(super) end_token: OnceLock<CancellationToken>,
     /// Prevents a second release on drop.

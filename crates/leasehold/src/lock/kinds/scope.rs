@@ -13,6 +13,8 @@ use std::time::Duration;
 /// Keeps the locks of one `using` call held, even if the work drops its own guard.
 pub(crate) struct HoldScope {
     guards: GuardSet,
+    /// True if its owner held a lock before, which then rightly outlasts this call.
+    is_reentrant: bool,
 }
 
 impl HoldScope {
@@ -27,7 +29,11 @@ impl HoldScope {
                 .ok_or_else(|| busy_error(locks))?,
             None => locks.acquire().await?,
         };
-        Ok(HoldScope { guards })
+        let is_reentrant = guards.guards().iter().any(Guard::has_clones);
+        Ok(HoldScope {
+            guards,
+            is_reentrant,
+        })
     }
 
     pub(crate) fn guards(&self) -> GuardSet {
@@ -41,7 +47,12 @@ impl HoldScope {
 
     /// Releases the locks. A loss replaces the work's value, but never its error.
     pub(crate) async fn exit<T, E: From<Error>>(self, result: Result<T, E>) -> Result<T, E> {
-        let releases = join_all(self.guards.into_guards().into_iter().map(release)).await;
+        let guards = self.guards.into_guards();
+        if !self.is_reentrant {
+            guards.iter().for_each(Guard::warn_if_end_is_blocked);
+        }
+
+        let releases = join_all(guards.into_iter().map(release)).await;
 
         let value = result?;
         releases.into_iter().collect::<Result<(), Error>>()?;
