@@ -19,3 +19,17 @@ fn entrypoint_reports_a_signal_as_a_shell_does() {
 
     assert_eq!(code(&output), 143);
 }
+
+#[test]
+fn entrypoint_takes_a_grace_period_and_the_options_of_tini() {
+    for options in [
+        "--grace 0s -g -s -w -p SIGTERM -e 7",
+        "--signal-group --subreaper --warn-on-reap --parent-death-signal TERM --success-exit 7",
+    ] {
+        let mut args = vec!["entrypoint"];
+        args.extend(options.split(' '));
+        args.extend(["--", "sh", "-c", "exit 7"]);
+
+        assert_eq!(code(&TestDir::new().output(&args)), 0, "{options}");
+    }
+}

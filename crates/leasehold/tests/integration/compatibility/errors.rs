@@ -75,3 +75,11 @@ fn errors_can_be_compared_and_observed() {
     assert!(matches!(what, What::RequestFailed(error) if error.kind() == ErrorKind::Unavailable));
     World::check_files().unwrap();
 }
+
+#[test]
+fn overload_has_its_own_error_flag_and_events() {
+    assert!(!Error::unavailable("down").is_overloaded());
+
+    let events = [What::SlotWaitStarted, What::SlotWaitEnded];
+    assert_eq!(format!("{events:?}"), "[SlotWaitStarted, SlotWaitEnded]");
+}
