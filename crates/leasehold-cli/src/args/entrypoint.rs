@@ -1,7 +1,7 @@
 //! The arguments of `leasehold entrypoint`.
 
 use super::parse_up_to_a_day;
-use clap::Args;
+use clap::{ArgAction, Args};
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -27,6 +27,9 @@ pub struct Entrypoint {
     /// Has no effect, since orphans are always adopted
     #[arg(short = 's', long)]
     pub subreaper: bool,
+    /// Has no effect; may be repeated
+    #[arg(short = 'v', long, action = ArgAction::Count)]
+    pub verbose: u8,
     /// The command and its arguments
     #[arg(required = true, trailing_var_arg = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
@@ -35,7 +38,8 @@ pub struct Entrypoint {
 const ENTRYPOINT_HELP: &str = "\
 An init process for Linux containers: it forwards signals to the command, reaps orphans, and gives \
 the command the terminal. When the command exits, the remaining processes get SIGTERM, and SIGKILL \
-after --grace. Agents then have up to 5 s to release their locks. It takes no lock itself. The short \
+after --grace. A dead program's locks pass on once its subprocesses are gone, and agents then have \
+up to 5 s to release them. It takes no lock itself. The short \
 options are those of tini.
 
 It sets LEASEHOLD_PROGRAM to its own path unless that is set, so that clients start their agent from \

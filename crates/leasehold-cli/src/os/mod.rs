@@ -4,6 +4,7 @@
 
 pub mod json_lines;
 pub mod peer;
+pub mod procfs;
 #[cfg_attr(unix, path = "unix/mod.rs")]
 #[cfg_attr(windows, path = "windows/mod.rs")]
 mod system;
@@ -22,6 +23,9 @@ pub fn new_runtime() -> io::Result<tokio::runtime::Runtime> {
     Runtime::check_files()?;
     Builder::new_current_thread().enable_all().build()
 }
+
+/// The process name of `leasehold entrypoint` once its command has exited.
+pub const EXITING_ENTRYPOINT_NAME: &str = "leasehold-exit";
 
 /// Is set for an agent that has restarted itself in the background.
 pub const DAEMON_VARIABLE: &str = "_LEASEHOLD_DAEMON";

@@ -251,20 +251,70 @@ fn group_signal_reaches_a_program_below_a_trap() {
     }
 }
 
-#[test]
-fn dead_programs_lock_is_free_during_the_grace_period() {
-    let dir = TestDir::new();
-    let script = format!(
-        "trap '' TERM; sleep 300 & echo $! >leftover; {HOLD_THROUGH_AGENT} touch up; exit 3"
-    );
+/// Starts a process that ignores SIGTERM.
+const STUBBORN_PROCESS: &str = "trap '' TERM; sleep 300 & echo $! >leftover;";
 
-    let mut init = dir.start_command("init", entrypoint_with(&dir, &LONG_GRACE, &script));
+/// Runs `script`, in which `sh holder` runs `setup`, acquires the lock and is killed.
+fn start_dying_holder(dir: &TestDir, script: &str, setup: &str) -> Process {
+    let holder = format!("{setup} {HOLD_THROUGH_AGENT} : >up; kill -KILL $$");
+    fs::write(dir.path("holder"), holder).unwrap();
+
+    let init = dir.start_command("init", entrypoint_with(dir, &LONG_GRACE, script));
     wait_for_file(&dir.path("up"));
+    init
+}
+
+#[test]
+fn dead_programs_lock_is_kept_until_its_subprocess_exits() {
+    let containers = ["exec sh holder", "sh holder; exit"].map(|script| {
+        let dir = TestDir::new();
+        (start_dying_holder(&dir, script, STUBBORN_PROCESS), dir)
+    });
+
+    std::thread::sleep(Duration::from_secs(3));
+
+    for (mut init, dir) in containers {
+        let was_free = is_free(&dir);
+        send_signal(read_pid(&dir, "leftover"), "KILL");
+
+        assert_eq!(init.wait().code(), Some(137));
+        assert!(!was_free && is_free(&dir));
+    }
+}
+
+#[test]
+fn dead_programs_lock_does_not_wait_for_an_older_process() {
+    let dir = TestDir::new();
+    let script = format!("{STUBBORN_PROCESS} sh holder; exit 3");
+
+    let mut init = start_dying_holder(&dir, &script, "");
 
     wait_for("the release", || is_free(&dir).then_some(()));
     assert!(!init.has_exited());
     send_signal(read_pid(&dir, "leftover"), "KILL");
     assert_eq!(init.wait().code(), Some(3));
+}
+
+#[test]
+fn dead_workers_lock_is_freed_while_the_command_runs() {
+    let dir = TestDir::new();
+
+    let mut init = start_dying_holder(&dir, "sh holder; exec sleep 300", "sleep 300 &");
+
+    wait_for("the release", || is_free(&dir).then_some(()));
+    init.signal("TERM");
+    assert_eq!(init.wait().code(), Some(143));
+}
+
+#[test]
+fn verbosity_of_tini_is_accepted() {
+    for options in [&["-v"][..], &["-vvv"], &["-sv", "-v"]] {
+        let output = entrypoint_with(&TestDir::new(), options, "exit 3")
+            .output()
+            .unwrap();
+
+        assert_eq!((code(&output), err(&output)), (3, String::new()));
+    }
 }
 
 #[test]

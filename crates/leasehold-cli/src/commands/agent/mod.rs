@@ -21,6 +21,7 @@ mod requests;
 mod responses;
 mod server;
 mod session;
+mod subprocesses;
 mod ticket;
 mod worker;
 

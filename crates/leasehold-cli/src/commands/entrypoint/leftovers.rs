@@ -12,6 +12,7 @@
 
 use super::forwarding::{Forwarding, send_or_warn};
 use crate::keeper::{self, standby, tree};
+use crate::os::procfs::{self, ProcessEntry};
 use crate::os::{self, init};
 use crate::output::stderr::print_message;
 use nix::unistd::{self, getpgid};
@@ -21,7 +22,6 @@ use rustix::process::{
     test_kill_process_group, wait,
 };
 use std::collections::{HashSet, VecDeque};
-use std::fs;
 use std::time::Duration;
 
 /// What the default grace period leaves of the 10 s after which `docker stop` sends SIGKILL.
@@ -33,8 +33,10 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(20);
 /// Sends SIGTERM to the ordinary processes, and waits up to `grace` for them to exit. Below a shell
 /// or `npm start`, the actual program is one of them.
 ///
-/// Agents keep serving meanwhile, and release the locks of each client that exits.
+/// Agents keep serving meanwhile. This process's name tells them that a dead client's subprocesses
+/// are about to be terminated, so they keep its locks until then.
 pub fn terminate(forwarding: &Forwarding, grace: Duration) {
+    os::set_process_name(os::EXITING_ENTRYPOINT_NAME);
     let deadline = os::now() + grace;
     let mut signalled = Vec::new();
 
@@ -213,20 +215,16 @@ enum DescendantKind {
 
 impl DescendantKind {
     fn of(pid: Pid) -> DescendantKind {
-        let read = |name: &str| {
-            let bytes = fs::read(format!("/proc/{}/{name}", pid.as_raw_nonzero()));
-            String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
-        };
-        DescendantKind::identify(read("comm").trim_end(), &read("cmdline"))
+        match ProcessEntry::read(pid.as_raw_nonzero().get()) {
+            Some(process) => DescendantKind::identify(&process.name, &process.subcommand()),
+            None => DescendantKind::Other,
+        }
     }
 
-    /// An agent sets its process name before it takes a lock, whatever its file is called.
-    fn identify(process_name: &str, command_line: &str) -> DescendantKind {
-        let has_agent_name = matches!(process_name, "leasehold" | "leasehold-agent");
-
-        match command_line.split('\0').nth(1) {
-            Some("agent") if has_agent_name => DescendantKind::Agent,
-            Some(keeper::SUBCOMMAND | standby::SUBCOMMAND) => DescendantKind::Keeper,
+    fn identify(process_name: &str, subcommand: &str) -> DescendantKind {
+        match subcommand {
+            keeper::SUBCOMMAND | standby::SUBCOMMAND => DescendantKind::Keeper,
+            _ if procfs::is_agent(process_name, subcommand) => DescendantKind::Agent,
             _ => DescendantKind::Other,
         }
     }
@@ -238,18 +236,18 @@ mod tests {
 
     #[test]
     fn only_our_own_agents_and_keepers_are_spared() {
-        for (name, command_line, kind) in [
-            ("leasehold", "/proc/self/fd/3\0agent\0--quiet\0", Agent),
-            ("leasehold-agent", "/bin/locks\0agent\0", Agent),
-            ("exe", "leasehold\0__keeper\0", Keeper),
-            ("exe", "leasehold\0__standby\0", Keeper),
-            ("consul", "consul\0agent\0", Other),
-            ("leasehold", "leasehold\0run\0agent\0", Other),
+        for (name, subcommand, kind) in [
+            ("leasehold", "agent", Agent),
+            ("leasehold-agent", "agent", Agent),
+            ("exe", "__keeper", Keeper),
+            ("exe", "__standby", Keeper),
+            ("consul", "agent", Other),
+            ("leasehold", "run", Other),
             ("leasehold", "", Other),
         ] {
-            let found = DescendantKind::identify(name, command_line);
+            let found = DescendantKind::identify(name, subcommand);
 
-            assert_eq!(found, kind, "{command_line:?}");
+            assert_eq!(found, kind, "{subcommand:?}");
         }
     }
 }

@@ -30,6 +30,7 @@ use super::responses::{
     AsString, BusyResponse, CapacityMismatch, ChangeEvent, CredentialsResponse, GrantResponse,
     LeaseResponse, LossEvent, ResumedLock, StoreResponse,
 };
+use super::subprocesses::Subprocesses;
 use super::worker::HoldEnd;
 use crate::os::now;
 use crate::os::peer::ClientConnection;
@@ -98,6 +99,7 @@ impl Session {
             ..
         } = client;
         let (outbox, write) = Outbox::new(output);
+        let subprocesses = peer.pid.and_then(Subprocesses::of);
 
         let work = async move {
             let mut input = RequestReader::new(input);
@@ -117,7 +119,7 @@ impl Session {
                 }
 
                 session.refresh_task.take().inspect(AbortHandle::abort);
-                session.close().await;
+                session.close(subprocesses).await;
                 clients.check_in(session.link.key());
             }
         };
@@ -570,7 +572,7 @@ impl Session {
     }
 
     /// Cancels the waits and watches of a disconnected client, and abandons its holds.
-    async fn close(&self) {
+    async fn close(&self, subprocesses: Option<Subprocesses>) {
         let mut holds = Vec::new();
         for claim in self.claims.take().into_claims() {
             match claim {
@@ -580,6 +582,9 @@ impl Session {
         }
 
         if !holds.is_empty() {
+            if let Some(subprocesses) = subprocesses {
+                subprocesses.wait_for_exit().await;
+            }
             abandon_all(holds, self.client()).await;
         }
 

@@ -1,0 +1,68 @@
+//! Describes other processes from `/proc`. Without it, no process is found.
+
+use std::fs;
+
+/// A process at the time when it was read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProcessEntry {
+    /// Its ID.
+    pub pid: i32,
+    /// 0 if the parent is outside of this PID namespace.
+    pub parent: i32,
+    /// The name that `ps` shows.
+    pub name: String,
+    /// In clock ticks since the boot.
+    pub started_at: u64,
+    /// True if it has exited, and its parent has yet to reap it.
+    pub is_zombie: bool,
+}
+
+impl ProcessEntry {
+    /// `None` if there is no such process.
+    pub fn read(pid: i32) -> Option<ProcessEntry> {
+        // The name may contain any character, so count from the last parenthesis.
+        let stat = read_file(pid, "stat");
+        let (head, tail) = stat.rsplit_once(") ")?;
+        let fields: Vec<&str> = tail.split(' ').collect();
+
+        Some(ProcessEntry {
+            pid,
+            parent: fields.get(1)?.parse().ok()?,
+            name: head.split_once('(')?.1.to_owned(),
+            started_at: fields.get(19)?.parse().ok()?,
+            is_zombie: fields[0] == "Z",
+        })
+    }
+
+    /// Reads all processes.
+    pub fn all() -> impl Iterator<Item = ProcessEntry> {
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        entries.filter_map(|entry| ProcessEntry::read(entry.file_name().to_str()?.parse().ok()?))
+    }
+
+    /// Reads it again. `None` if it has exited, even if another process now has its ID.
+    pub fn refresh(&self) -> Option<ProcessEntry> {
+        let current = ProcessEntry::read(self.pid)?;
+        (current.started_at == self.started_at && !current.is_zombie).then_some(current)
+    }
+
+    /// Reads its first argument.
+    pub fn subcommand(&self) -> String {
+        let command_line = read_file(self.pid, "cmdline");
+        command_line
+            .split('\0')
+            .nth(1)
+            .unwrap_or_default()
+            .to_owned()
+    }
+}
+
+/// An agent sets its process name before it takes a lock, whatever its file is called.
+pub fn is_agent(process_name: &str, subcommand: &str) -> bool {
+    matches!(process_name, "leasehold" | "leasehold-agent") && subcommand == "agent"
+}
+
+fn read_file(pid: i32, name: &str) -> String {
+    let bytes = fs::read(format!("/proc/{pid}/{name}"));
+    String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
+}
