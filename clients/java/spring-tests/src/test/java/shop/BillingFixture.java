@@ -120,6 +120,10 @@ abstract class BillingFixture {
     return entities.createQuery(text, type).getResultList();
   }
 
+  void update(String statement) {
+    entities.createQuery(statement).executeUpdate();
+  }
+
   /** Loads each of the customer's collections. */
   static List<Object> collectionsOf(Customer customer) {
     List<Object> collections =

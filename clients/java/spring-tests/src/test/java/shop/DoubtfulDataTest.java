@@ -61,14 +61,13 @@ class DoubtfulDataTest extends BillingFixture {
   }
 
   @Test
-  void anEntityThatABulkUpdateHasBypassedIsRejected() throws Throwable {
+  void anEntityThatABulkDeleteHasBypassedIsRejected() throws Throwable {
     shop.request(
         () -> {
-          invoice(1);
-          scopes.inTransaction(
-              () -> entities.createQuery("update invoice set cents = 1").executeUpdate());
+          Invoice invoice = invoice(1);
+          scopes.inTransaction(() -> update("delete from invoice"));
 
-          assertRejected(1, "Invoice.cents");
+          assertRejected(invoice, "own writes");
         });
   }
 

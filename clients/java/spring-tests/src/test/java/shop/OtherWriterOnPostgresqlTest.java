@@ -34,6 +34,7 @@ class OtherWriterOnPostgresqlTest extends OtherWriterTest {
         () -> {
           scopes.fenced(() -> entities.persist(visit));
           otherHost.update("update visit set fee = ?", new BigDecimal(stored));
+          visit.fee = BigDecimal.TEN;
           scopes.fenced(() -> {});
         });
   }

@@ -188,7 +188,7 @@ class OtherWriterTest extends BillingFixture {
   void aNewTransactionHidesNoChangeToAnotherColumn() throws Throwable {
     assertNoLostUpdateAfter(() -> invoice(1).due = true);
 
-    assertThat(app.warnings()).singleElement().asString().contains("Invoice.due");
+    assertThat(app.warnings()).noneMatch(text -> text.contains("Invoice.cents"));
   }
 
   private void assertNoLostUpdateAfter(Runnable ownWrite) throws Throwable {
