@@ -1,4 +1,4 @@
-// Compatibility tests for fenced values. `orms/compatibility.mjs` fences transactions.
+// Compatibility tests for fences. `orms/compatibility.mjs` has those that need a database.
 // A change that breaks them breaks users' programs, so they never lose an assertion.
 
 import assert from "node:assert/strict";
@@ -20,4 +20,13 @@ test("a fenced value rejects an older holder", async (t) => {
 
   assert.equal(await newer.get(), "1");
   await assert.rejects(older.set(2), { name: "LostError", reason: "stale", lock: "a" });
+});
+
+test("a fence's function may be a test double with a result", async () => {
+  await locks.using("double", async (lock) => {
+    for (const result of [[], 1, { rows: [] }, { rowCount: 1 }, { affectedRows: 1 }]) {
+      await assert.doesNotReject(lock.fence("postgres", async () => result));
+      await assert.doesNotReject(lock.fence("mysql", async () => result));
+    }
+  });
 });

@@ -114,3 +114,14 @@ test("an election", async () => {
 
   await leaders.return();
 });
+
+test("a release aborts the end signal, but not the signal", async () => {
+  const held = await locks.acquire("ending", { ttl: HOUR });
+  const { signal, endSignal } = held;
+  assert(endSignal instanceof AbortSignal && !endSignal.aborted);
+
+  await held.release();
+
+  assert.deepEqual([endSignal.aborted, signal.aborted], [true, false]);
+  assert.equal(endSignal.reason.reason, "released");
+});

@@ -7,11 +7,14 @@ from __future__ import annotations
 
 import sqlite3
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 import redis
+from sqlalchemy import text
 
 from leasehold_lock import (
+    Database,
     Fence,
     InvalidRequest,
     Locks,
@@ -107,3 +110,31 @@ def test_one_call_fences_a_transaction(locks: Locks, name: str, form: str) -> No
         with pytest.raises(Lost) as rejection:
             older.fence(*target)
         assert rejection.value.reason == "stale"
+
+
+@pytest.mark.parametrize("kind", ["postgres", "mysql"])
+def test_a_function_may_be_a_double_but_not_lazy(locks: Locks, name: str, kind: Database) -> None:
+    with locks.lock(name) as held:
+        held.fence(kind, Mock())
+        held.fence(kind, lambda _sql: 1)
+
+        with pytest.raises(InvalidRequest):
+            held.fence(kind, text)
+
+
+def test_a_function_may_wrap_errors_without_a_cause(locks: Locks, name: str) -> None:
+    def execute(sql: str) -> None:
+        try:
+            database.execute(sql)
+        except sqlite3.Error:
+            raise RuntimeError("the query failed")  # noqa: B904
+
+    with locks.lock(name) as older:
+        pass
+
+    with locks.lock(name) as newer, closing(sqlite3.connect(":memory:")) as database:
+        database.execute(newer.fence().sql(name).create_table)
+        newer.fence("sqlite", execute)
+
+        with pytest.raises(Lost):
+            older.fence("sqlite", execute)

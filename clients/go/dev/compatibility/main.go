@@ -44,6 +44,17 @@ func main() {
 	must(postgres.Exec("DROP TABLE leasehold_fence"))
 	check(mariadb, leasehold.MySQLFenceTable, inTransaction(mariadb, throughFunction(leasehold.MySQL)))
 	check(postgres, leasehold.PostgresFenceTable, inTransaction(postgres, throughFunction(leasehold.Postgres)))
+
+	want(inTransaction(postgres, withColumnPrivileges)(released(client.Lock(ctx, "b"))), nil)
+}
+
+// withColumnPrivileges fences as a role that has no privilege on the whole table.
+func withColumnPrivileges(hold *leasehold.Hold, ctx context.Context, tx leasehold.Tx) error {
+	must(tx.ExecContext(ctx, "CREATE ROLE go_clerk"))
+	must(tx.ExecContext(ctx, "GRANT ALL (resource, token, claim) ON leasehold_fence TO go_clerk"))
+	must(tx.ExecContext(ctx, "SET LOCAL ROLE go_clerk"))
+
+	return hold.FencePostgres(ctx, tx)
 }
 
 func throughFunction(database leasehold.Database) func(*leasehold.Hold, context.Context, leasehold.Tx) error {
