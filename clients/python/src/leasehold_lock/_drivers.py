@@ -130,15 +130,23 @@ def _is_in_transaction(connection: Any) -> bool:
     return False
 
 
-def reports_written_row(result: object) -> bool:
-    """Return whether it is what a driver, or a mock of one, returns after it has written a row."""
-    if is_mock(result):
-        return True
+def row_count(result: object) -> int:
+    """Return how many rows a driver's result reports for a fence's write, or -1 if unknown."""
     if isinstance(result, str):
-        return result == "INSERT 0 1"  # asyncpg returns the server's status
+        return 1 if result == "INSERT 0 1" else -1  # asyncpg returns the server's status
 
     count = getattr(result, "rowcount", result)
-    return type(count) is int and count > 0
+    return count if type(count) is int else -1
+
+
+def is_lazy_query(result: object) -> bool:
+    """Return whether it is an ORM's query that has no result yet."""
+    if _is_instance(result, "peewee.BaseQuery"):
+        return getattr(result, "_cursor_wrapper", None) is None
+    if _is_instance(result, "django.db.models.query.RawQuerySet"):
+        return getattr(result, "_result_cache", None) is None
+
+    return _is_instance(result, "peewee.SQL", "sqlalchemy.sql.ClauseElement")
 
 
 def is_mock(value: object) -> bool:

@@ -20,7 +20,7 @@ from ._coroutines import OptionalCoroutine
 from ._drivers import Database, Execute, Transaction
 from ._errors import InvalidRequest
 from ._fence import Fence
-from ._fence_proof import proven_fence_steps
+from ._fence_results import checked_fence_steps
 from ._fence_steps import Steps, fence_steps
 from ._hold import Hold
 
@@ -30,6 +30,8 @@ Fences = Mapping[str, Fence]
 
 def fence_connection(hold: Hold, fences: Fences, connection: object) -> Awaitable[None]:
     """Fence through a driver or an ORM. A synchronous one has finished when this returns."""
+    hold.has_fenced = True
+
     if drivers.is_async(connection):
         return _must_be_awaited(hold, partial(_fence_async, connection, fences))
 
@@ -45,7 +47,9 @@ def fence_with(hold: Hold, fences: Fences, database: Any, execute: Execute) -> A
     if not callable(execute):
         raise InvalidRequest(f"execute must be a function, got {type(execute).__name__}")
 
-    steps = proven_fence_steps(Transaction(database, execute), fences)
+    steps = checked_fence_steps(Transaction(database, execute), fences, is_repeat=hold.has_fenced)
+    hold.has_fenced = True
+
     if (pending := _run(steps, execute)) is not None:
         return _must_be_awaited(hold, partial(_run_async, steps, execute, pending))
     return OptionalCoroutine(_do_nothing)

@@ -2,6 +2,9 @@
 
 Each function that returns `Steps` is a generator of SQL statements. `_fence_call` executes them,
 with or without asyncio, and passes each result or error back in at the `yield`.
+
+Some checks for a transaction need a statement that fails, and the caller's function may react to
+that with a rollback. So each such check also finds out whether the transaction outlasts an error.
 """
 
 from __future__ import annotations
@@ -11,9 +14,10 @@ import sys
 from collections.abc import Generator, Mapping
 from typing import TypeVar
 
-from ._drivers import Database, Transaction, reports_written_row
+from ._drivers import Database, Transaction
 from ._errors import InvalidRequest, LockError, Lost
 from ._fence import MYSQL_WRITE, WRITE, Fence
+from ._protocol import warn_once
 
 T = TypeVar("T")
 
@@ -29,16 +33,25 @@ Python makes it the `__context__` of every new error, although it says nothing a
 _NO_TRANSACTION = (
     "a fence protects only its own transaction: begin one first, on the connection that you fence"
 )
-_NO_SQLITE_TRANSACTION = (
-    f"{_NO_TRANSACTION}. A function must also execute each statement and raise its errors"
+_NO_TRANSACTION_OR_WRONG_FUNCTION = (
+    f"{_NO_TRANSACTION}. A function must also execute each statement, and raise its errors "
+    "without rolling back"
+)
+_ROLLED_BACK = (
+    "the function that was passed to fence() rolled back after an error that the check for a "
+    "transaction expects, which undid any earlier writes and fences of that transaction: raise "
+    "errors without rolling back, or pass the driver's connection"
 )
 _NO_TABLE = "the table leasehold_fence is missing: create it as the fencing guide shows"
 
+_SQLITE_EMPTY_WRITE = "UPDATE leasehold_fence SET token = token WHERE 0"
+"""A driver that begins transactions implicitly does so before a write."""
 
-def fence_steps(transaction: Transaction, fences: Mapping[str, Fence]) -> Steps[bool]:
+
+def fence_steps(transaction: Transaction, fences: Mapping[str, Fence]) -> Steps[list[object]]:
     """Check that a transaction is open, and write the fences in order.
 
-    Return whether an error or the row counts have proven that the statements were executed.
+    Return the results of the writes, or none if an error has shown that statements are executed.
     """
     handled = sys.exc_info()[1]
     has_reported_error = False
@@ -59,7 +72,7 @@ def fence_steps(transaction: Transaction, fences: Mapping[str, Fence]) -> Steps[
             raise InvalidRequest(_NO_TABLE) from error
         raise
 
-    return has_reported_error or all(map(reports_written_row, results))
+    return [] if has_reported_error else results
 
 
 def _require_transaction(database: Database, handled: Handled) -> Steps[bool]:
@@ -93,29 +106,41 @@ def _require_postgres_transaction(handled: Handled) -> Steps[bool]:
 
 
 def _confirm_postgres_transaction(handled: Handled) -> Steps[None]:
+    if (yield from _keeps_cursor(handled, across_error=True)):
+        return
+
+    if not (yield from _keeps_cursor(handled, across_error=False)):
+        raise InvalidRequest(_NO_TRANSACTION_OR_WRONG_FUNCTION)
+    warn_once(_ROLLED_BACK)
+
+
+def _keeps_cursor(handled: Handled, *, across_error: bool) -> Steps[bool]:
     try:
         # A cursor outlasts a savepoint, but not a transaction.
         yield "DECLARE leasehold_probe CURSOR FOR SELECT 1"
+        if across_error:
+            yield from _succeeds("RELEASE SAVEPOINT leasehold_probe")
         yield "CLOSE leasehold_probe"
     except Exception as error:
-        if _mentions(error, "34000", handled):  # no such cursor
-            raise InvalidRequest(_NO_TRANSACTION) from error
+        if _mentions(error, "34000|25P01", handled):  # no such cursor, or no transaction
+            return False
         raise
+    return True
 
 
 def _require_mysql_transaction(handled: Handled) -> Steps[bool]:
-    try:
-        # A savepoint outlasts its statement only in a transaction.
-        yield "SAVEPOINT leasehold_probe"
-        yield "RELEASE SAVEPOINT leasehold_probe"
-    except Exception:
-        pass  # inside this block, Python would overwrite the `__context__` of a later error
-    else:
+    # A savepoint outlasts its statement only in a transaction.
+    if (yield from _keeps_savepoint()):
         return False
 
     # Either no transaction is open, or the driver prepares its statements, which MySQL cannot do
-    # for these two. A second test tells which.
+    # for a savepoint. A second test tells which.
     yield from _confirm_mysql_transaction(handled)
+
+    # That test ended with an error. After a rollback, only autocommit off begins a new transaction.
+    if not (yield from _is_in_mysql_transaction(handled)):
+        yield from _confirm_mysql_transaction(handled)
+        warn_once(_ROLLED_BACK)
     return True
 
 
@@ -123,31 +148,79 @@ def _confirm_mysql_transaction(handled: Handled) -> Steps[None]:
     # With autocommit off, this begins the transaction.
     yield "DO (SELECT 1 FROM leasehold_fence WHERE FALSE)"
 
+    if not (yield from _is_in_mysql_transaction(handled)):
+        raise InvalidRequest(_NO_TRANSACTION_OR_WRONG_FUNCTION)
+
+
+def _is_in_mysql_transaction(handled: Handled) -> Steps[bool]:
     try:
         # MySQL rejects this with error 1568 inside a transaction, so success means that none is
         # open.
         yield "SET TRANSACTION READ WRITE"
     except Exception as error:
-        if not _mentions(error, r"\b1568\b|transaction is in progress", handled):
-            raise
-    else:
-        raise InvalidRequest(_NO_TRANSACTION)
+        if _mentions(error, r"\b1568\b|transaction is in progress", handled):
+            return True
+        raise
+    return False
 
 
 def _require_sqlite_transaction(handled: Handled) -> Steps[bool]:
-    # A driver that begins transactions implicitly does so before a write.
-    yield "UPDATE leasehold_fence SET token = token WHERE 0"
+    outlasts_error = yield from _keeps_sqlite_savepoint_across_error(handled)
 
+    # SQLite also allows a savepoint outside a transaction, so that takes a test of its own.
+    yield from _confirm_sqlite_transaction(handled)
+    if outlasts_error:
+        return True
+
+    if (yield from _keeps_savepoint()):
+        warn_once(_ROLLED_BACK)
+        return True
+
+    # A savepoint is lost even without an error. Either the function wraps each statement in its
+    # own, or the last error has ended the outermost transaction, and it now commits each statement.
+    yield from _confirm_sqlite_transaction(handled)
+    return True
+
+
+def _keeps_sqlite_savepoint_across_error(handled: Handled) -> Steps[bool]:
+    yield _SQLITE_EMPTY_WRITE
+    if not (yield from _succeeds("SAVEPOINT leasehold_probe")):
+        return False
+
+    yield from _require_begin_to_fail(handled)
+    return (yield from _succeeds("RELEASE SAVEPOINT leasehold_probe"))
+
+
+def _confirm_sqlite_transaction(handled: Handled) -> Steps[None]:
+    yield _SQLITE_EMPTY_WRITE
+    yield from _require_begin_to_fail(handled)
+
+
+def _require_begin_to_fail(handled: Handled) -> Steps[None]:
     try:
         # SQLite rejects this inside a transaction, so success means that none was open.
         yield "BEGIN"
     except Exception as error:
-        if not _mentions(error, "within a transaction", handled):
-            raise
-        return True
-    else:
-        yield "ROLLBACK"
-        raise InvalidRequest(_NO_SQLITE_TRANSACTION)
+        if _mentions(error, "within a transaction", handled):
+            return
+        raise
+
+    yield from _succeeds("ROLLBACK")  # the function may have committed already
+    raise InvalidRequest(_NO_TRANSACTION_OR_WRONG_FUNCTION)
+
+
+def _keeps_savepoint() -> Steps[bool]:
+    if not (yield from _succeeds("SAVEPOINT leasehold_probe")):
+        return False
+    return (yield from _succeeds("RELEASE SAVEPOINT leasehold_probe"))
+
+
+def _succeeds(statement: str) -> Steps[bool]:
+    try:
+        yield statement
+    except Exception:
+        return False
+    return True
 
 
 def _write(database: Database, name: str, fence: Fence, handled: Handled) -> Steps[object]:

@@ -89,8 +89,9 @@ class BaseHeld:
         back. Otherwise newer holders wait until the transaction ends. Raise `InvalidRequest`
         outside a transaction, and for a reader or a holder of only some permits.
 
-        A function should return its driver's cursor or row count. Otherwise it gets one statement
-        that must fail, at its first use. If it reports no error, raise `InvalidRequest`.
+        A function should return its driver's cursor or row count. Otherwise a warning is logged
+        once, or `InvalidRequest` is raised if it returns a lazy query. It should not roll back
+        after an error, since the check for a transaction may use statements that fail.
 
         Without an argument, return the token and the claim in one value, for a resource that
         compares them itself. Of several locks, they are those of the first name.

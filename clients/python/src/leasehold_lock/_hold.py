@@ -61,6 +61,8 @@ class Hold(Lease):
     """Whether the last of those threads is to release it."""
     unawaited_fences = 0
     """How many asynchronous calls of `fence` have not begun to run."""
+    has_fenced = False
+    """Whether `fence` has been called for a transaction, so that its row may be up to date."""
     informed: tuple[int, ...] = ()
     """The ids of the tasks that have already got `Lost`, so that the loss does not cancel them."""
     report: Report | None = None

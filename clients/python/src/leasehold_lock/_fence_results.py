@@ -1,0 +1,57 @@
+"""Judges by its results whether the function in `held.fence(database, function)` executes SQL.
+
+A lazy query builder, or a wrapper without its `await`, reports no error and would let every stale
+holder pass. A statement that must fail would expose it, but would also break correct functions:
+those that roll back after an error, that report errors late, or that are test doubles.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Mapping
+
+from ._drivers import Execute, Transaction, is_lazy_query, is_mock, row_count
+from ._errors import InvalidRequest
+from ._fence import Fence
+from ._fence_steps import Steps, fence_steps
+from ._protocol import warn_once
+
+_LAZY_RESULT = (
+    "the function that was passed to fence() returned a query or a generator instead of a result: "
+    "execute each statement, as with Peewee's execute_sql and not raw, and return the row count"
+)
+_NO_ROW_COUNT = (
+    "the function that was passed to fence() reported no written row, so it may have executed "
+    "nothing: execute each statement, await it if the driver is async, do not catch its errors, "
+    "and return the cursor or the row count. A test double can return 1"
+)
+
+
+def checked_fence_steps(
+    transaction: Transaction, fences: Mapping[str, Fence], *, is_repeat: bool
+) -> Steps[None]:
+    """Do what `fence_steps` does, reject a lazy function, and warn about a doubtful one."""
+    execute = transaction.execute
+    results = yield from fence_steps(transaction, fences)
+    if is_mock(execute):
+        return
+
+    # The `execute` of some cursors returns nothing, and leaves the count in the cursor.
+    cursor = getattr(execute, "__self__", None)
+    # MySQL does not count a row that an earlier fence of this hold has given the same values.
+    min_count = 0 if is_repeat and transaction.database == "mysql" else 1
+
+    for result in results:
+        if is_mock(result) or row_count(cursor if result is None else result) >= min_count:
+            continue
+
+        if is_lazy_query(result) or _is_own_generator(result, execute):
+            raise InvalidRequest(_LAZY_RESULT)
+        warn_once(_NO_ROW_COUNT)
+
+
+def _is_own_generator(result: object, execute: Execute) -> bool:
+    """Return whether the function's body never ran. Any other generator may yield a result."""
+    if inspect.isgenerator(result):
+        return inspect.isgeneratorfunction(execute)
+    return inspect.isasyncgenfunction(execute)
