@@ -60,8 +60,9 @@ export interface Held extends AsyncDisposable {
    *
    *     await lock.fence("postgres", (sql) => trx.raw(sql));
    *
-   * The function should resolve with its library's result. Otherwise it may get a statement that
-   * must fail. If it reports no error, the fence rejects with an `InvalidRequestError`.
+   * The function should resolve with its library's result. Otherwise the fence warns once, or
+   * rejects with an `InvalidRequestError` if it gets a lazy query. The function should not roll back
+   * after an error, since the check for a transaction may use statements that fail.
    */
   fence(database: Database, execute: ExecuteSql): Promise<void>;
   /**

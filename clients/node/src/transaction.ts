@@ -1,9 +1,10 @@
 // Reaches the caller's SQL transaction through any library, and checks that there is one.
 
+import { setImmediate } from "node:timers";
 import { InvalidRequestError } from "./errors.js";
 import { invalid } from "./options.js";
-import { isResponse, observe, requireErrorReport } from "./proof.js";
 import { warnOnce } from "./protocol.js";
+import { checkResult } from "./results.js";
 
 /** MariaDB counts as `mysql`. */
 export type Database = "postgres" | "mysql";
@@ -40,9 +41,12 @@ const MYSQL_IN_TRANSACTION = 1;
 
 const NO_TRANSACTION = "a fence protects only its own transaction: begin one first";
 
-const NO_RESULT =
-  "the function that was passed to fence() resolved with nothing, so its statement may not have run " +
-  "or may have failed: return the promise of your library, and do not catch its errors";
+const NO_TRANSACTION_OR_ROLLED_BACK = `${NO_TRANSACTION}, and do not let the function roll back after an error`;
+
+const ROLLED_BACK =
+  "the function that was passed to fence() rolled back after an error that the check for a " +
+  "transaction expects, which undid any earlier writes and fences of that transaction: pass " +
+  "errors on without rolling back";
 
 /** @internal Takes the arguments of `fence`. */
 export function transactionOf(target: unknown, execute: unknown): Transaction {
@@ -67,49 +71,35 @@ export function transactionOf(target: unknown, execute: unknown): Transaction {
   );
 }
 
-/**
- * The source text of each function that has reported an error, since each transaction has a new
- * closure.
- */
-const provenSources = new Set<string>();
-
 function generalTransaction(database: Database, callback: ExecuteSql): Transaction {
-  const source = String(callback);
   const call = requiringPromise(callback);
   const isInTransaction = database === "mysql" ? isInMysqlTransaction : isInPostgresTransaction;
   let hasReportedError = false;
+
+  let hasWaited = false;
+  setImmediate(() => (hasWaited = true));
 
   async function execute(sql: string): Promise<unknown> {
     try {
       return await call(sql);
     } catch (error) {
-      if (error instanceof InvalidRequestError) throw error;
-
       hasReportedError = true;
-      // All bound functions have the same text, so it identifies none of them.
-      if (!source.includes("[native code]")) provenSources.add(source);
       throw error;
     }
   }
 
   async function probe(): Promise<void> {
-    if (!(await isInTransaction(execute))) throw new InvalidRequestError(NO_TRANSACTION);
+    if (!(await isInTransaction(execute))) {
+      throw new InvalidRequestError(NO_TRANSACTION_OR_ROLLED_BACK);
+    }
   }
 
   async function write(sql: string): Promise<void> {
-    const { result, hasWaited } = await observe(() => execute(sql));
-    if (isResponse(result) || hasReportedError) return;
+    const result = await execute(sql);
 
-    // postgres.js rolls back after any error, even one that was caught. A function that has waited
-    // for I/O may be a correct use of it, so it must not get a statement that fails.
-    if (hasWaited && database === "postgres") {
-      if (result === undefined) warnOnce(NO_RESULT);
-      return;
-    }
-
-    if (hasWaited && provenSources.has(source)) return;
-
-    await requireErrorReport(execute, { abortsOnError: database === "postgres" });
+    // An error of the probe has already shown that the function executes its statements.
+    if (hasReportedError) return;
+    checkResult(result, { hasWaited, abortsOnError: database === "postgres" });
   }
 
   return { database, probe, write };
@@ -163,7 +153,8 @@ function requiringPromise(execute: (sql: string) => unknown): ExecuteSql {
   };
 }
 
-// These probes change no row, and take no snapshot on MySQL.
+// These probes change no row, and take no snapshot on MySQL. If one of their statements fails, the
+// caller's function may roll back, so they then find out whether the transaction outlasts an error.
 
 async function isInPostgresTransaction(execute: ExecuteSql): Promise<boolean> {
   try {
@@ -180,13 +171,25 @@ async function isInPostgresTransaction(execute: ExecuteSql): Promise<boolean> {
 }
 
 async function confirmPostgresTransaction(execute: ExecuteSql): Promise<boolean> {
+  if (await keepsCursor(execute, { acrossError: true })) return true;
+  if (!(await keepsCursor(execute, { acrossError: false }))) return false;
+
+  warnOnce(ROLLED_BACK);
+  return true;
+}
+
+async function keepsCursor(
+  execute: ExecuteSql,
+  { acrossError }: { acrossError: boolean },
+): Promise<boolean> {
   try {
     // A cursor outlasts a savepoint, but not a transaction.
     await execute("DECLARE leasehold_probe CURSOR FOR SELECT 1");
+    if (acrossError) await Promise.allSettled([execute("RELEASE SAVEPOINT leasehold_probe")]);
     await execute("CLOSE leasehold_probe");
     return true;
   } catch (error) {
-    if (mentions(error, /34000/)) return false; // no such cursor
+    if (mentions(error, /34000|25P01/)) return false; // no such cursor, or no transaction
     throw error;
   }
 }
@@ -208,9 +211,24 @@ async function isInMysqlTransaction(execute: ExecuteSql): Promise<boolean> {
 }
 
 async function confirmMysqlTransaction(execute: ExecuteSql): Promise<boolean> {
+  if (!(await joinMysqlTransaction(execute))) return false;
+
+  // That test ended with an error. After a rollback, only autocommit off begins a new transaction.
+  if (await isMysqlTransactionOpen(execute)) return true;
+  if (!(await joinMysqlTransaction(execute))) return false;
+
+  warnOnce(ROLLED_BACK);
+  return true;
+}
+
+/** Resolves with whether a statement on the fence's table runs in a transaction. */
+async function joinMysqlTransaction(execute: ExecuteSql): Promise<boolean> {
   // With autocommit off, this begins the transaction.
   await execute("DO (SELECT 1 FROM leasehold_fence WHERE FALSE)");
+  return await isMysqlTransactionOpen(execute);
+}
 
+async function isMysqlTransactionOpen(execute: ExecuteSql): Promise<boolean> {
   try {
     // MySQL rejects this inside a transaction, so success means that none is open.
     await execute("SET TRANSACTION READ WRITE");

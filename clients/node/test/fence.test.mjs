@@ -116,6 +116,28 @@ test("the general form warns of a function that resolves with nothing", async ()
   assert.match((await warned)[0].message, /resolved with nothing/);
 });
 
+test("a function may return the query that it has executed", async () => {
+  await locks.using("executed", async (lock) => {
+    for (const query of QUERIES) {
+      await assert.doesNotReject(lock.fence("mysql", () => yieldTurn(query)));
+    }
+  });
+});
+
+test("a test double without a result is accepted", async () => {
+  await locks.using("recording", async (lock) => {
+    for (const database of ["postgres", "mysql"]) {
+      const statements = [];
+
+      await lock.fence(database, async (sql) => {
+        statements.push(sql);
+      });
+
+      assert.match(statements.at(-1), /^INSERT INTO leasehold_fence/);
+    }
+  });
+});
+
 test("the general form warns only if it is not awaited", async () => {
   const warnings = [];
   const collect = (warning) => warnings.push(warning.message);

@@ -4,7 +4,8 @@
 // - `example(locks)`, the code of the manual;
 // - `transaction(work)` and `savepoint(handle, work)`, which pass a handle to `work`;
 // - `fence(lock, handle)` and `withdraw(handle)`;
-// - `outside`, a handle that is in no transaction.
+// - `outside`, a handle that is in no transaction;
+// - `build(sql)`, if the library has queries that an `await` does not execute.
 
 import { createInterface } from "node:readline";
 import { connect, InvalidRequestError } from "leasehold-lock";
@@ -14,7 +15,11 @@ console.log = console.error;
 
 const [file, url] = process.argv.slice(2);
 const { open } = await import(`./${file}.mjs`);
-const layer = await open(url, url.startsWith("postgres") ? "postgres" : "mysql");
+const database = url.startsWith("postgres") ? "postgres" : "mysql";
+const layer = await open(url, database);
+
+let warnings = "";
+process.on("warning", (warning) => (warnings += `${warning.message}\n`));
 
 const client = connect();
 const commands = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
@@ -29,7 +34,7 @@ for await (const line of commands) {
 }
 
 function report(outcome, detail = "") {
-  process.stdout.write(`${JSON.stringify({ outcome, detail })}\n`);
+  process.stdout.write(`${JSON.stringify({ outcome, detail, warnings })}\n`);
 }
 
 function outcomeOf(error) {
@@ -45,6 +50,7 @@ async function play({ scenario, names, ttl, order }) {
   const locks = { using: (_name, work) => underLock(work) };
   const playWrapped = (wrap) =>
     layer.example({ using: (_name, work) => underLock((held) => work(wrapping(held, wrap))) });
+  const playAroundFence = (wrap) => underLock((lock) => withdrawAroundFence(lock, wrap));
 
   switch (scenario) {
     case "example":
@@ -65,12 +71,22 @@ async function play({ scenario, names, ttl, order }) {
       });
     case "lazy":
       return await playWrapped((execute) => async (sql) => ({ execute: () => execute(sql) }));
+    case "building":
+      return await playWrapped(() => async (sql) => layer.build(sql));
     case "catching":
       return await playWrapped((execute) => (sql) => execute(sql).then(null, () => {}));
     case "nesting":
       return await playWrapped(nesting);
-    case "restarting":
-      return await playWrapped(restarting);
+    case "rolling back":
+      return await playAroundFence(rollingBack);
+    case "without savepoints":
+      return await playAroundFence(withoutSavepoints);
+    case "rolling back without savepoints":
+      return await playAroundFence((execute) => withoutSavepoints(rollingBack(execute)));
+    case "nesting and restarting":
+      return await playAroundFence((execute) =>
+        rollingBack(nesting(execute), () => execute("ROLLBACK AND CHAIN")),
+      );
     case "concurrent":
       return await underLock(fenceConcurrently);
   }
@@ -96,16 +112,34 @@ function nesting(execute) {
   };
 }
 
-/** Acts like a function that rolls back after an error while autocommit is off. */
-function restarting(execute) {
+function rollingBack(execute, rollBack = () => execute("ROLLBACK")) {
   return async (sql) => {
     try {
       await execute(sql);
     } catch (error) {
-      await execute("ROLLBACK AND CHAIN");
+      await rollBack();
       throw error;
     }
   };
+}
+
+/** Acts like prepared statements on Oracle's MySQL. */
+function withoutSavepoints(execute) {
+  return async (sql) => {
+    if (sql.includes("SAVEPOINT")) throw new Error("cannot prepare a savepoint");
+    return await execute(sql);
+  };
+}
+
+/** Withdraws before and after a fence through a driver, so that the balance shows a rollback. */
+async function withdrawAroundFence(lock, wrap) {
+  await layer.transaction(async (connection) => {
+    const execute = wrap((sql) => connection.query(sql));
+
+    await layer.withdraw(connection);
+    await lock.fence(database, execute);
+    await layer.withdraw(connection);
+  });
 }
 
 /** Returns a lock that waits for the test after its fence. */

@@ -29,5 +29,6 @@ export function open(url, database) {
     fence: (lock, tx) => lock.fence(database, (statement) => tx.execute(sql.raw(statement))),
     withdraw,
     outside: db,
+    build: (statement) => sql.raw(statement),
   };
 }

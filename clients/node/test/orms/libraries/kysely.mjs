@@ -29,5 +29,6 @@ export function open(url, database) {
     fence: (lock, trx) => lock.fence(database, (statement) => sql.raw(statement).execute(trx)),
     withdraw,
     outside: db,
+    build: (statement) => sql.raw(statement),
   };
 }
