@@ -36,6 +36,7 @@ type Client struct {
 
 	hasSeenStore atomic.Bool
 	warnOnce     sync.Once
+	rollbackOnce sync.Once
 	closeOnce    sync.Once
 }
 

@@ -94,18 +94,29 @@ func withContext[Result any](ctx context.Context, exec func(context.Context, str
 //
 // At its first use, a function also gets one statement that must fail. If it reports no error, it
 // executes nothing or hides errors, and the result is [ErrInvalid].
+//
+// The function should not roll back after an error. If it does, Fence fails, or logs a warning if it
+// could fence a new transaction instead.
 func (h *Hold) Fence(database Database, exec ExecFunc) error {
-	if err := h.fence(database, exec); err != nil {
+	hasReportedError := false
+	err := h.fence(database, func(statement string) error {
+		err := exec(statement)
+		hasReportedError = hasReportedError || err != nil
+		return err
+	})
+
+	// An error during the check for a transaction has already shown that the function reports errors.
+	if err != nil || hasReportedError {
 		return err
 	}
-	return requireErrorReports(database, exec)
+	return h.requireErrorReports(database, exec)
 }
 
 func (h *Hold) fence(database Database, exec ExecFunc) error {
 	if err := h.requireExclusive(); err != nil {
 		return err
 	}
-	if err := requireTransaction(database, exec); err != nil {
+	if err := h.requireTransaction(database, exec); err != nil {
 		return explainMissingTable(err)
 	}
 

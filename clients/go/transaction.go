@@ -3,6 +3,9 @@ package leasehold
 // This file has the checks that go with a SQL fence: that a transaction is open, and that the
 // caller's ExecFunc reports errors. Outside a transaction, or with hidden errors, a fence would
 // succeed and protect nothing.
+//
+// Some of their statements are meant to fail, and an ExecFunc may react to that with a rollback. So
+// the checks also find out whether the transaction outlasts an error.
 
 import (
 	"errors"
@@ -24,16 +27,17 @@ const (
 // An ExecFunc executes a statement without parameters in your transaction, and returns its error.
 type ExecFunc func(sql string) error
 
-var errNoTransaction = errorf(ErrInvalid, "a fence protects only its own transaction: begin one first")
+var errNoTransaction = errorf(ErrInvalid,
+	"a fence protects only its own transaction: begin one first, and do not let an ExecFunc roll back after an error")
 
 // requireTransaction asks the server, since a statement such as MySQL's CREATE TABLE ends even a sql.Tx
 // unnoticed. Its statements change no row and take no snapshot.
-func requireTransaction(database Database, exec ExecFunc) error {
+func (h *Hold) requireTransaction(database Database, exec ExecFunc) error {
 	switch database {
 	case Postgres:
 		return requirePostgresTransaction(exec)
 	case MySQL:
-		return requireMySQLTransaction(exec)
+		return h.requireMySQLTransaction(exec)
 	}
 	return errorf(ErrInvalid, "invalid database %q: expected %q or %q", database, Postgres, MySQL)
 }
@@ -52,7 +56,7 @@ func requirePostgresTransaction(exec ExecFunc) error {
 	return exec("RELEASE SAVEPOINT leasehold_probe")
 }
 
-func requireMySQLTransaction(exec ExecFunc) error {
+func (h *Hold) requireMySQLTransaction(exec ExecFunc) error {
 	// A savepoint outlasts its statement only in a transaction.
 	if exec("SAVEPOINT leasehold_probe") == nil && exec("RELEASE SAVEPOINT leasehold_probe") == nil {
 		return nil
@@ -61,15 +65,36 @@ func requireMySQLTransaction(exec ExecFunc) error {
 	// A failure does not prove that no transaction is open. The driver may prepare its statements,
 	// which MySQL cannot do for these two, or a concurrent fence in this transaction may have
 	// released the savepoint.
-	return confirmMySQLTransaction(exec)
+	return h.confirmMySQLTransaction(exec)
 }
 
-func confirmMySQLTransaction(exec ExecFunc) error {
+func (h *Hold) confirmMySQLTransaction(exec ExecFunc) error {
+	if err := joinMySQLTransaction(exec); err != nil {
+		return err
+	}
+
+	// That test ended with an error. After a rollback, only autocommit off begins a new transaction.
+	if err := requireOpenMySQLTransaction(exec); !errors.Is(err, errNoTransaction) {
+		return err
+	}
+	if err := joinMySQLTransaction(exec); err != nil {
+		return err
+	}
+
+	h.client.warnOfRollback()
+	return nil
+}
+
+// joinMySQLTransaction fails unless a statement on the fence's table runs in a transaction.
+func joinMySQLTransaction(exec ExecFunc) error {
 	// With autocommit off, this begins the transaction.
 	if err := exec("DO (SELECT 1 FROM leasehold_fence WHERE FALSE)"); err != nil {
 		return err
 	}
+	return requireOpenMySQLTransaction(exec)
+}
 
+func requireOpenMySQLTransaction(exec ExecFunc) error {
 	// MySQL rejects this inside a transaction, so success means that none is open.
 	err := exec("SET TRANSACTION READ WRITE")
 	switch {
@@ -90,32 +115,54 @@ var errNoErrorReports = errorf(ErrInvalid,
 var reportingFuncs sync.Map
 
 // requireErrorReports rejects a function with which a stale holder would pass unnoticed.
-func requireErrorReports(database Database, exec ExecFunc) error {
+func (h *Hold) requireErrorReports(database Database, exec ExecFunc) error {
 	code := reflect.ValueOf(exec).Pointer()
 	if _, ok := reportingFuncs.Load(code); ok {
 		return nil
 	}
 
-	// On PostgreSQL, an error aborts everything since the last savepoint.
-	if database == Postgres {
-		if err := exec("SAVEPOINT leasehold_probe"); err != nil {
-			return err
-		}
+	if err := exec("SAVEPOINT leasehold_probe"); err != nil {
+		return err
 	}
 	// No savepoint has this name, so the statement must fail.
 	failure := exec("RELEASE SAVEPOINT leasehold_expects_this_error")
-	if database == Postgres {
-		err := errors.Join(exec("ROLLBACK TO SAVEPOINT leasehold_probe"), exec("RELEASE SAVEPOINT leasehold_probe"))
-		if err != nil {
-			return err
-		}
+	if failure != nil {
+		reportingFuncs.Store(code, struct{}{})
 	}
 
+	if err := h.resumeAfterError(database, exec); err != nil {
+		return err
+	}
 	if failure == nil {
 		return errNoErrorReports
 	}
-	reportingFuncs.Store(code, struct{}{})
 	return nil
+}
+
+// resumeAfterError releases the savepoint from before a failed statement. It succeeds only if a fenced
+// transaction is open afterwards.
+func (h *Hold) resumeAfterError(database Database, exec ExecFunc) error {
+	// On PostgreSQL, an error aborts everything since the last savepoint.
+	if database == Postgres {
+		return errors.Join(exec("ROLLBACK TO SAVEPOINT leasehold_probe"), exec("RELEASE SAVEPOINT leasehold_probe"))
+	}
+	if exec("RELEASE SAVEPOINT leasehold_probe") == nil {
+		return nil
+	}
+
+	// The function has rolled back, which also undid the fence.
+	if err := h.fence(database, exec); err != nil {
+		return err
+	}
+	h.client.warnOfRollback()
+	return nil
+}
+
+func (c *Client) warnOfRollback() {
+	c.rollbackOnce.Do(func() {
+		c.log().Warn("leasehold: the function that was passed to Fence rolled back after an error that its checks expect, " +
+			"which undid any earlier writes and fences of that transaction; return errors without rolling back")
+	})
 }
 
 // mentions searches the messages and the SQLSTATE of an error and of those that it wraps, since the drivers

@@ -8,6 +8,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
+	"log"
 	"net/url"
 	"os"
 	"os/signal"
@@ -55,6 +57,9 @@ func main() {
 	layer := layers[os.Args[1]](serverAt(os.Args[2]))
 	client := must(leasehold.Connect(os.Getenv("LEASEHOLD_URL")))
 
+	var warnings warningLog
+	log.SetOutput(io.MultiWriter(os.Stderr, &warnings))
+
 	interrupts := make(chan os.Signal, 1)
 	signal.Notify(interrupts, os.Interrupt)
 
@@ -77,7 +82,7 @@ func main() {
 		err := play(ctx, layer, locker{client, next})
 		cancel()
 
-		report := map[string]string{"outcome": outcomeOf(err), "detail": fmt.Sprint(err)}
+		report := map[string]string{"outcome": outcomeOf(err), "detail": fmt.Sprint(err), "warnings": warnings.String()}
 		fmt.Printf("%s\n", must(json.Marshal(report)))
 	}
 }
@@ -145,6 +150,12 @@ func play(ctx context.Context, layer layer, client locker) error {
 		return client.Do(ctx, "", func(ctx context.Context, hold *leasehold.Hold) error {
 			return layer.transaction(ctx, func(h handle) error { return withdrawInSavepoints(hold, h) })
 		})
+	case "rolling back":
+		return withdrawAroundFence(ctx, layer, client, rollingBack)
+	case "without savepoints":
+		return withdrawAroundFence(ctx, layer, client, withoutSavepoints)
+	case "rolling back without savepoints":
+		return withdrawAroundFence(ctx, layer, client, rollingBack, withoutSavepoints)
 	}
 	return fmt.Errorf("unknown scenario %s", client.Scenario)
 }
