@@ -4,16 +4,24 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import cache
 from typing import Any
 
 import psycopg
 import pytest
 
-from leasehold_lock import Database, InvalidRequest, Locks
+from leasehold_lock import Database, Held, InvalidRequest, Locks, Lost, _protocol
 from orms.bank import LARGEST_TOKEN, Bank
-from orms.layers import LAYERS, Layer
+from orms.layers import (
+    DATABASE_SQL,
+    IMPLICIT_DATABASE_SQL,
+    IMPLICIT_MYSQL2,
+    LAYERS,
+    MYSQL2,
+    PG,
+    Layer,
+)
 from orms.tellers import LOCK, Programs, Teller
 from testkit.conditions import eventually
 from testkit.databases import mariadb_server, pgbouncer_server, postgres_server
@@ -36,6 +44,9 @@ NODE_LAYERS_WITH_A_FUNCTION = (
     "/postgres-js",
     "/prisma",
 )
+
+FUNCTION_WARNING = "the function that was passed to"
+"""How each client begins a warning about the function of a fence."""
 
 UrlOf = Callable[[str], str]
 
@@ -92,6 +103,15 @@ def bank(case: tuple[Layer, str], url_of: UrlOf) -> Bank:
 def command(case: tuple[Layer, str], programs: Programs, bank: Bank) -> list[str]:
     layer, _ = case
     return programs.command(layer, bank.url)
+
+
+@pytest.fixture
+def held(locks: Locks) -> Iterator[Held]:
+    """Hold the lock in this process, which has logged no warning yet."""
+    _protocol.warn_once.cache_clear()
+
+    with locks.lock(LOCK) as held:
+        yield held
 
 
 def a_holder_withdraws_in_each_of_its_holds(teller: Teller, bank: Bank) -> None:
@@ -216,6 +236,8 @@ def test_a_layer_plays_every_scenario(
                 bank.reset()
                 scenario(teller, bank)
 
+    assert FUNCTION_WARNING not in teller.warnings
+
 
 @cases(lambda _layer, server: server == "postgres")
 def test_privileges_on_columns_are_enough(command: list[str], bank: Bank, url: str) -> None:
@@ -328,6 +350,205 @@ def test_node_accepts_a_savepoint_around_each_statement(
         assert teller.play("nesting") == "stale", teller.detail
 
     assert bank.balance() == 90
+
+
+@cases(lambda layer, _server: layer.name.endswith(("/kysely", "/drizzle")))
+def test_node_rejects_a_lazy_query(command: list[str], bank: Bank, url: str) -> None:
+    with closing(Teller(command, url)) as teller:
+        assert teller.play("building") == "invalid", teller.detail
+
+    assert bank.balance() == 100
+
+
+@pytest.mark.parametrize("scenario", ["lazy", "catching"])
+@cases(
+    lambda layer, server: layer.name.endswith(("/mysql2-prepared", "/knex")) and server == "mariadb"
+)
+def test_node_warns_once_of_a_doubtful_function(
+    command: list[str], bank: Bank, url: str, scenario: str
+) -> None:
+    bank.record_holder(LOCK)
+
+    with closing(Teller(command, url)) as teller:
+        assert teller.play(scenario) == "done", teller.detail
+        assert teller.play(scenario) == "done", teller.detail
+
+    assert teller.warnings.count("may not have run") == 1
+
+
+def scenario_on(layer: Layer, server: str, scenario: str) -> Any:
+    """Return a case that also runs without `--long`, and its scenario."""
+    name = f"{layer.language}-{layer.name}-{server}-{scenario}"
+    return pytest.param((layer, server), scenario, id=name)
+
+
+@pytest.mark.parametrize(
+    ("case", "scenario"),
+    [
+        scenario_on(MYSQL2, "mariadb", "rolling back"),
+        scenario_on(MYSQL2, "mariadb", "without savepoints"),
+        scenario_on(DATABASE_SQL, "mariadb", "without savepoints"),
+    ],
+)
+def test_a_fence_keeps_earlier_writes(
+    command: list[str], bank: Bank, url: str, scenario: str
+) -> None:
+    with closing(Teller(command, url)) as teller:
+        assert teller.play(scenario) == "done", teller.detail
+
+    assert (bank.balance(), list(bank.tokens())) == (80, [LOCK])
+    assert "rolled back" not in teller.warnings
+
+
+@pytest.mark.parametrize(
+    ("case", "scenario"),
+    [
+        scenario_on(MYSQL2, "mariadb", "rolling back without savepoints"),
+        scenario_on(DATABASE_SQL, "mariadb", "rolling back without savepoints"),
+        scenario_on(DATABASE_SQL, "mariadb", "rolling back"),
+    ],
+)
+def test_a_rollback_that_leaves_no_transaction_is_an_error(
+    command: list[str], bank: Bank, url: str, scenario: str
+) -> None:
+    with closing(Teller(command, url)) as teller:
+        assert teller.play(scenario) == "invalid", teller.detail
+
+    assert (bank.balance(), bank.tokens()) == (100, {})
+
+
+@pytest.mark.parametrize(
+    ("case", "scenario"),
+    [
+        scenario_on(PG, "postgres", "nesting and restarting"),
+        scenario_on(IMPLICIT_MYSQL2, "mariadb", "rolling back without savepoints"),
+        scenario_on(IMPLICIT_DATABASE_SQL, "mariadb", "rolling back without savepoints"),
+        scenario_on(IMPLICIT_DATABASE_SQL, "mariadb", "rolling back"),
+    ],
+)
+def test_a_rollback_before_a_new_transaction_gets_a_warning(
+    command: list[str], bank: Bank, url: str, scenario: str
+) -> None:
+    with closing(Teller(command, url)) as teller:
+        assert teller.play(scenario) == "done", teller.detail
+        assert (bank.balance(), list(bank.tokens())) == (90, [LOCK])
+
+        bank.record_holder(LOCK)
+        assert teller.play(scenario) == "stale", teller.detail
+
+    assert teller.warnings.count("rolled back") == 1
+
+
+def rolling_back(execute: Callable[[str], object], connection: Any) -> Callable[[str], None]:
+    def execute_or_roll_back(sql: str) -> None:
+        try:
+            execute(sql)
+        except Exception:
+            connection.rollback()
+            raise
+
+    return execute_or_roll_back
+
+
+@pytest.mark.parametrize(("server", "database"), [("postgres", "postgres"), ("mariadb", "mysql")])
+def test_python_accepts_a_function_that_rolls_back(
+    server: str, database: Database, url_of: UrlOf, held: Held
+) -> None:
+    bank = Bank(url_of(server))
+    bank.reset()
+
+    with closing(bank.connect()) as connection:
+        cursor = connection.cursor()
+        cursor.execute("BEGIN")
+        cursor.execute("UPDATE account SET balance = 90")
+        held.fence(database, rolling_back(cursor.execute, connection))
+        cursor.execute("COMMIT")
+
+    assert (bank.balance(), bank.tokens()) == (90, {LOCK: held.token})
+
+
+def test_python_fences_in_a_pipeline(url_of: UrlOf, held: Held) -> None:
+    bank = Bank(url_of("postgres"))
+    bank.reset()
+
+    def withdraw() -> None:
+        with psycopg.connect(bank.url) as connection, connection.pipeline():
+            held.fence("postgres", connection.execute)
+            connection.execute("UPDATE account SET balance = balance - 10")
+
+    withdraw()
+    bank.record_holder(LOCK)
+
+    # The error is the driver's own if it arrives after the fence has returned.
+    with pytest.raises((psycopg.errors.CheckViolation, Lost)):
+        withdraw()
+    assert bank.balance() == 90
+
+
+def test_python_warns_of_hidden_errors_on_mariadb(
+    url_of: UrlOf, held: Held, caplog: pytest.LogCaptureFixture
+) -> None:
+    bank = Bank(url_of("mariadb"))
+    bank.reset()
+    bank.record_holder(LOCK)
+
+    def catching(sql: str) -> object:
+        with suppress(Exception):
+            cursor.execute(sql)
+        return cursor
+
+    with closing(bank.connect()) as connection:
+        cursor = connection.cursor()
+        cursor.execute("BEGIN")
+        held.fence("mysql", catching)
+
+    assert "do not catch its errors" in caplog.text
+
+
+def test_python_reports_a_rollback_on_mariadb(
+    url_of: UrlOf, held: Held, caplog: pytest.LogCaptureFixture
+) -> None:
+    bank = Bank(url_of("mariadb"))
+    bank.reset()
+
+    def execute(sql: str) -> None:
+        if "SAVEPOINT" in sql:
+            raise NotImplementedError("Oracle's MySQL cannot prepare a savepoint")
+        rolling_back(connection.cursor().execute, connection)(sql)
+
+    with closing(bank.connect()) as connection:
+        connection.begin()
+        with pytest.raises(InvalidRequest, match="without rolling back"):
+            held.fence("mysql", execute)
+        assert bank.tokens() == {}
+
+        connection.autocommit(False)
+        held.fence("mysql", execute)
+        connection.commit()
+
+    assert "rolled back" in caplog.text
+    assert bank.tokens() == {LOCK: held.token}
+
+
+def test_python_reports_a_rollback_on_postgres(
+    url_of: UrlOf, held: Held, caplog: pytest.LogCaptureFixture
+) -> None:
+    bank = Bank(url_of("postgres"))
+    bank.reset()
+
+    def nesting(sql: str) -> None:
+        connection.execute("SELECT 1")  # without autocommit, this begins a transaction
+        with connection.transaction():
+            connection.execute(sql)
+
+    with psycopg.connect(bank.url) as connection:
+        held.fence("postgres", nesting)
+        assert FUNCTION_WARNING not in caplog.text
+
+        held.fence("postgres", rolling_back(nesting, connection))
+
+    assert "rolled back" in caplog.text
+    assert bank.tokens() == {LOCK: held.token}
 
 
 @pytest.mark.parametrize("language", ["node", "go"])

@@ -141,10 +141,10 @@ class PreparedPyMySql(PyMySql):
     """MySQL cannot prepare a savepoint."""
 
     def fence(self, held: Held, connection: Any) -> None:
-        def execute(statement: str) -> None:
+        def execute(statement: str) -> object:
             with connection.cursor() as cursor:
                 cursor.execute("PREPARE own FROM %s", [statement])
-                cursor.execute("EXECUTE own")
+                return cursor.execute("EXECUTE own")
 
         held.fence("mysql", execute)
 

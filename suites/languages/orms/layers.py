@@ -31,7 +31,10 @@ DJANGO = Layer("python", "with_django:Django", POOLED + MARIADB + SQLITE, POSTGR
 ASYNC_DJANGO = Layer("python", "with_django:AsyncDjango", POSTGRES + MARIADB)
 ASYNC_SQLALCHEMY = Layer("python", "with_sqlalchemy:WithAsyncSession", POSTGRES + MARIADB + SQLITE)
 PG = Layer("node", "drivers/pg", POOLED, POSTGRES)
+MYSQL2 = Layer("node", "drivers/mysql2", MARIADB, checks_after_writing=True)
+IMPLICIT_MYSQL2 = Layer("node", "drivers/mysql2-implicit", MARIADB, checks_after_writing=True)
 DATABASE_SQL = Layer("go", "sql", POSTGRES + MARIADB, POSTGRES + MARIADB)
+IMPLICIT_DATABASE_SQL = Layer("go", "implicit", MARIADB)
 GORM = Layer("go", "gorm", POSTGRES + MARIADB)
 SQLX = Layer("go", "sqlx", POSTGRES + MARIADB)
 BUN = Layer("go", "bun", POOLED + MARIADB)
@@ -63,8 +66,8 @@ LAYERS = [
     ASYNC_SQLALCHEMY,
     Layer("python", "with_sqlalchemy:WithAsyncConnection", POSTGRES + MARIADB),
     PG,
-    Layer("node", "drivers/mysql2", MARIADB, checks_after_writing=True),
-    Layer("node", "drivers/mysql2-implicit", MARIADB, checks_after_writing=True),
+    MYSQL2,
+    IMPLICIT_MYSQL2,
     Layer("node", "drivers/mysql2-prepared", MARIADB, MARIADB),
     Layer("node", "libraries/pg-old", POOLED),
     Layer("node", "libraries/mariadb", MARIADB, checks_after_writing=True),
@@ -78,7 +81,7 @@ LAYERS = [
     DATABASE_SQL,
     Layer("go", "sql-unnamed", ("pgbouncer",)),
     Layer("go", "pgx", POSTGRES),
-    Layer("go", "implicit", MARIADB),
+    IMPLICIT_DATABASE_SQL,
     GORM,
     Layer("go", "gorm-translated", POSTGRES + MARIADB),
     SQLX,

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import io
 import json
+import logging
 import pkgutil
 import signal
 import sys
@@ -16,6 +18,7 @@ from typing import Any
 
 import leasehold_lock
 from leasehold_lock import InvalidRequest, Lock, Lost
+from leasehold_lock._protocol import log
 
 client = leasehold_lock.connect()
 
@@ -38,6 +41,10 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)
     layer = pkgutil.resolve_name(f"orms.{sys.argv[1]}")()
 
+    warnings = io.StringIO()
+    for stream in (warnings, sys.stderr):
+        log.addHandler(logging.StreamHandler(stream))
+
     # The loop also runs between two commands, as in a service.
     with asyncio.Runner() as runner:
         while line := runner.run(asyncio.to_thread(sys.stdin.readline)):
@@ -47,6 +54,7 @@ def main() -> None:
             except (Exception, KeyboardInterrupt) as error:
                 report = {"outcome": outcome_of(error), "detail": repr(error)}
 
+            report["warnings"] = warnings.getvalue()
             print(json.dumps(report), flush=True)
 
 

@@ -9,11 +9,14 @@ A teller reads one JSON command per line: a `scenario`, the `names` of its locks
 - `concurrent`, in Node.js, runs two fences at once, and withdraws.
 - `silent`, `lazy` and `catching`, in Node.js, are `example` with a function that returns no result,
   executes nothing, or hides its errors. In `nesting`, it wraps each statement in a savepoint, and
-  in `restarting`, it begins a new transaction after an error.
+  in `building`, it returns its library's lazy query.
+- `rolling back`, `without savepoints` and `rolling back without savepoints`, in Node.js and Go,
+  withdraw before and after a fence whose function rolls back after an error, cannot prepare a
+  savepoint, or both. In Node's `nesting and restarting`, it also begins a new transaction.
 - `idle`, in Node.js, is `example`, but reports `idle` after the fence, and waits for a line.
 
 It then reports the `outcome`: `done`, `stale`, `lost`, `invalid` or `failed`. Except in Node.js,
-SIGINT cancels the command.
+SIGINT cancels the command. Except in Rust, the report has all `warnings` so far.
 """
 
 from __future__ import annotations
@@ -128,6 +131,8 @@ class Teller:
     def __init__(self, command: list[str], store_url: str) -> None:
         self.detail = ""
         """The error of its last command."""
+        self.warnings = ""
+        """What its client has logged since the start."""
 
         self._process = subprocess.Popen(
             command,
@@ -161,6 +166,7 @@ class Teller:
         report = json.loads(self._reports.get(timeout=RESPONSE_TIMEOUT))
 
         self.detail = report["detail"]
+        self.warnings = report.get("warnings", "")
         return str(report["outcome"])
 
     def cancel(self) -> None:
