@@ -68,6 +68,8 @@ final class Billing {
     long charged;
     Address address;
     @Transient long shipping;
+    @Transient long credit;
+    @Transient String cachedSummary;
 
     @OneToMany(mappedBy = "customer")
     @OrderBy("id")
@@ -93,6 +95,8 @@ final class Billing {
     @PostLoad
     void setDefaults() {
       shipping = 500;
+      credit = 1000 - charged;
+      cachedSummary = null;
       CALLBACKS.add("loaded " + id);
     }
 

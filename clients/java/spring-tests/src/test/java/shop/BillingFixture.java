@@ -140,6 +140,19 @@ abstract class BillingFixture {
     return collections;
   }
 
+  void fencedById(Runnable body) {
+    fencedWith(1L, body);
+  }
+
+  void fencedWith(Object argument, Runnable body) {
+    Scopes.BODY.set(body);
+    try {
+      scopes.fencedWith(argument);
+    } finally {
+      Scopes.BODY.remove();
+    }
+  }
+
   void inNewTransaction(Runnable work) {
     TransactionTemplate template =
         new TransactionTemplate(app.bean(PlatformTransactionManager.class));

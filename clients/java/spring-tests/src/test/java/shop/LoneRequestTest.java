@@ -7,31 +7,34 @@ import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
-import java.util.Set;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.DynamicTest;
 import org.junit.jupiter.api.TestFactory;
 
-/** Without another writer, a request has the same outcome with the fence on and off. */
+/**
+ * Without another writer, a request has the same outcome with the fence on and off, except that it
+ * sees the columns that it has written.
+ */
 class LoneRequestTest extends RequestShapes {
   private record Outcome(String response, List<String> callbacks, List<String> rows) {}
 
-  /** The fence shows these requests their own writes, which their entities otherwise lack. */
-  private static final Set<String> CORRECTED =
-      Set.of(
+  /** The responses of the requests that, without the fence, would miss their own writes. */
+  private static final Map<String, String> CORRECTED =
+      Map.of(
           "values that the database chooses or rounds",
-          "a loop that updates in bulk",
-          "a loop that runs native SQL",
-          "a loop that runs plain JDBC",
-          "a loop that moves in a new transaction",
-          "a loop that uses a new transaction");
+              "[1.005, 2026-01-01T10:00:00.123456789+02:00, 7, 2.02, 0]",
+          "a loop that updates in bulk", "[[503, 403, 103], false]",
+          "a loop that runs native SQL", "[[1, 1, 1], false]",
+          "a loop that runs plain JDBC", "[[1, 1, 1], false]",
+          "a loop that moves in a new transaction", "[[500, 400, 100], false]",
+          "a loop that uses a new transaction", "[[501, 401, 101], false]");
 
   @TestFactory
   Stream<DynamicTest> theFenceChangesNothing() {
     return shapes().stream()
-        .filter(shape -> !CORRECTED.contains(shape.name()))
+        .filter(shape -> !CORRECTED.containsKey(shape.name()))
         .map(shape -> dynamicTest(shape.name(), () -> compare(shape)));
   }
 
@@ -40,6 +43,19 @@ class LoneRequestTest extends RequestShapes {
     Outcome fenced = run(scopes::fenced, shape.controller());
 
     assertThat(fenced).as(shape.name()).isEqualTo(unfenced);
+  }
+
+  @TestFactory
+  Stream<DynamicTest> aRequestSeesItsOwnWrites() {
+    return shapes().stream()
+        .filter(shape -> CORRECTED.containsKey(shape.name()))
+        .map(shape -> dynamicTest(shape.name(), () -> assertCorrected(shape)));
+  }
+
+  private void assertCorrected(Shape shape) throws Throwable {
+    Outcome fenced = run(scopes::fenced, shape.controller());
+
+    assertThat(fenced.response()).as(shape.name()).isEqualTo(CORRECTED.get(shape.name()));
   }
 
   private Outcome run(Consumer<Runnable> service, Supplier<Object> controller) throws Throwable {

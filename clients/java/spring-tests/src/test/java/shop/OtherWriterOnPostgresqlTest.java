@@ -15,7 +15,22 @@ class OtherWriterOnPostgresqlTest extends OtherWriterTest {
   }
 
   @Test
-  void aChangeThatResemblesRoundingCausesAWarning() throws Throwable {
+  void aChangeThatResemblesRoundingIsTakenOver() throws Throwable {
+    otherHost.execute("alter table visit alter column fee type numeric");
+    Billing.Visit visit = new Billing.Visit();
+    visit.fee = new BigDecimal("0.40");
+
+    shop.request(
+        () -> {
+          scopes.fenced(() -> entities.persist(visit));
+          otherHost.execute("update visit set fee = 0");
+
+          scopes.fenced(() -> assertThat(visit.fee).isZero());
+        });
+  }
+
+  @Test
+  void apparentRoundingOfAModifiedValueCausesAWarning() throws Throwable {
     otherHost.execute("alter table visit alter column fee type numeric");
 
     replaceFeeElsewhere("1.00", "1");

@@ -188,7 +188,7 @@ class OtherWriterTest extends BillingFixture {
   void aNewTransactionHidesNoChangeToAnotherColumn() throws Throwable {
     assertNoLostUpdateAfter(() -> invoice(1).due = true);
 
-    assertThat(app.warnings()).noneMatch(text -> text.contains("Invoice.cents"));
+    assertThat(app.warnings()).isEmpty();
   }
 
   private void assertNoLostUpdateAfter(Runnable ownWrite) throws Throwable {
@@ -239,6 +239,21 @@ class OtherWriterTest extends BillingFixture {
 
     assertThat(stored("select sum(cents) from rate where country = 'se'")).isEqualTo(150);
     assertThat(app.warnings()).singleElement().asString().contains("clear the EntityManager");
+  }
+
+  @Test
+  void filteredCollectionsCostNoStatementUnlessUsed() throws Throwable {
+    insertMany("insert into customer (id, charged) values (?, 0)", 150);
+
+    shop.request(
+        () -> {
+          query(
+              "from customer c left join fetch c.card left join fetch c.invoices i where i is null",
+              Customer.class);
+
+          // One for the customers, and one for their invoices.
+          assertThat(countStatements(() -> fencedById(() -> {}))).isEqualTo(2);
+        });
   }
 
   @Test

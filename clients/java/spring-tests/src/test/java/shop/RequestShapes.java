@@ -44,6 +44,7 @@ abstract class RequestShapes extends BillingFixture {
         new Shape("a filtered fetch join", () -> charge(customerWithDueInvoices())),
         new Shape("a filtered and a lazy collection of one role", this::chargeAfterLazyLoad),
         new Shape("a filtered eager collection", this::listSomeMembers),
+        new Shape("an unrelated count", this::chargeAfterCounting),
         new Shape("a session filter", this::chargeWithSessionFilter),
         new Shape("a collection that is filtered in memory", this::chargeAfterRemovingInMemory),
         new Shape("an assigned collection", this::chargeAssignedInvoices),
@@ -166,6 +167,13 @@ abstract class RequestShapes extends BillingFixture {
 
     service.accept(() -> {});
     return club.members.size();
+  }
+
+  private Object chargeAfterCounting() {
+    query("from customer c join fetch c.invoices", Customer.class);
+    query("select count(*) from customer c join c.invoices i where i.due", Long.class);
+
+    return charge(customer());
   }
 
   private Object chargeWithSessionFilter() {

@@ -8,6 +8,11 @@ import org.springframework.transaction.event.TransactionalEventListener;
 
 /** Runs work in each combination of lock, fence and transaction. */
 class Scopes {
+  /**
+   * The body of {@link #fencedWith}. As an argument, it would pass the entities that it captures.
+   */
+  static final ThreadLocal<Runnable> BODY = ThreadLocal.withInitial(() -> () -> {});
+
   @Locked(name = "a", fence = true)
   @Transactional
   public void fenced(Runnable work) {
@@ -75,7 +80,9 @@ class Scopes {
 
   @Locked(name = "a", fence = true)
   @Transactional
-  public void fencedWith(Object argument) {}
+  public void fencedWith(Object argument) {
+    BODY.get().run();
+  }
 
   @TransactionalEventListener
   public void afterCommit(Runnable event) {

@@ -7,7 +7,12 @@ import org.hibernate.engine.spi.SessionFactoryImplementor;
 import org.hibernate.integrator.spi.Integrator;
 import org.hibernate.service.spi.SessionFactoryServiceRegistry;
 
-/** Hibernate finds this class by itself. It is public only for that, and is not part of the API. */
+/**
+ * Lets the starter watch a session factory from its creation on.
+ *
+ * @deprecated the starter watches each factory by itself once it finds a fenced method
+ */
+@Deprecated(since = "0.7.0")
 public final class HibernateIntegrator implements Integrator {
   @Override
   public void integrate(Metadata model, BootstrapContext boot, SessionFactoryImplementor factory) {

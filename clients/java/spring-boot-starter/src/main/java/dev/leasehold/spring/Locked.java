@@ -59,8 +59,8 @@ public @interface Locked {
    * <p>The method needs a read-write transaction on PostgreSQL, MySQL, MariaDB or H2 that begins
    * under the lock, and the table {@code leasehold_fence}. A stale holder rolls back with a {@code
    * LockLostException}, as does one whose connection ends before the commit. After the fence,
-   * Hibernate's entities take over what other writers have changed, and its caches are bypassed. A
-   * loss that is found after the commit is only logged.
+   * Hibernate's entities have the database's values, and its caches are bypassed. A loss that is
+   * found after the commit is only logged.
    *
    * @return false to rely on the lock alone
    */

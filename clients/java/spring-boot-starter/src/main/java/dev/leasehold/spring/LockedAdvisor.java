@@ -1,6 +1,7 @@
 package dev.leasehold.spring;
 
 import dev.leasehold.Leasehold;
+import dev.leasehold.spring.hibernate.JpaSession;
 import java.lang.reflect.Method;
 import java.lang.reflect.Proxy;
 import java.util.Map;
@@ -85,6 +86,7 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
       LockedMethod parsed = new LockedMethod(method, defaults, streams.get(), beans);
       if (parsed.isFenced) {
         beans.getBean(FenceSchema.class).initialize();
+        JpaSession.watchAll(beans);
       }
 
       methods.put(method, parsed);

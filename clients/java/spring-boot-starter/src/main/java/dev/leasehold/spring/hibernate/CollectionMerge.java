@@ -1,34 +1,28 @@
 package dev.leasehold.spring.hibernate;
 
-import java.util.ArrayDeque;
+import dev.leasehold.spring.hibernate.CollectionRows.Row;
 import java.util.ArrayList;
-import java.util.Collection;
 import java.util.Collections;
-import java.util.Deque;
 import java.util.HashSet;
-import java.util.Iterator;
 import java.util.List;
-import java.util.Map;
 import java.util.Set;
 import org.hibernate.Hibernate;
 import org.hibernate.collection.spi.PersistentCollection;
 import org.hibernate.engine.spi.CollectionEntry;
 import org.hibernate.engine.spi.EntityKey;
 import org.hibernate.persister.collection.CollectionPersister;
-import org.hibernate.type.CollectionType;
 import org.hibernate.type.EntityType;
 import org.hibernate.type.Type;
 import org.jspecify.annotations.Nullable;
-import org.springframework.util.ObjectUtils;
 
 /**
  * Replaces a loaded collection if another writer has changed it. Updating it in place would break a
  * caller that iterates over it.
+ *
+ * <p>If the request may have caused the difference, a method with plain arguments gets a {@link
+ * StandIn}, and a method that is given entities keeps the collection.
  */
 final class CollectionMerge {
-  /** An element, with its map key or list position if the database stores one. */
-  private record Row(@Nullable Object index, @Nullable Object element) {}
-
   private final SessionRefresh refresh;
   private final ManagedEntity owner;
 
@@ -39,7 +33,7 @@ final class CollectionMerge {
   private final PersistentCollection<?> stored;
   private final CollectionEntry entry;
   private final CollectionPersister role;
-  private final CollectionType type;
+  private final CollectionRows rows;
   private final Type elementType;
 
   CollectionMerge(
@@ -55,17 +49,38 @@ final class CollectionMerge {
     this.stored = stored;
     this.entry = refresh.context.getCollectionEntry(own);
     this.role = entry.getLoadedPersister();
-    this.type = typeOf(role);
-    this.elementType = type.getElementType(refresh.session.getFactory());
+    this.rows = new CollectionRows(refresh.session, role);
+    this.elementType = rows.elementType;
   }
 
   PersistentCollection<?> stored() {
     return stored;
   }
 
+  /** An unloaded collection needs no merge, unless the application's own one hides it. */
+  boolean isNeeded() {
+    return own.wasInitialized() || isHiddenFromMethod();
+  }
+
+  private boolean isHiddenFromMethod() {
+    return role.isInverse()
+        && !isEmbedded()
+        && !owner.hasValue(property, own)
+        && rows.canCopyChanges(own)
+        && refresh.arguments.arePlain();
+  }
+
   void merge() {
+    if (isHiddenFromMethod()) {
+      installStandIn();
+      return;
+    }
+
     SessionRefresh.Writer writer = findWriter();
     if (writer == SessionRefresh.Writer.THIS_REQUEST && !needsRehash()) {
+      if (mayMisleadMethod() && canStandIn()) {
+        installStandIn();
+      }
       return;
     }
 
@@ -73,26 +88,60 @@ final class CollectionMerge {
     if (doubt == null) {
       replace();
     } else {
-      owner.doubts.add(doubt.about(role.getRole()));
+      mergeInDoubt(doubt);
     }
+  }
+
+  /** Even a complete result of a filtered query may have members that no longer pass the filter. */
+  private boolean mayMisleadMethod() {
+    boolean differs = !rows.isSame(rows.snapshotOf(own), rows.of(stored), /* mayBeRounded= */ true);
+    return differs || refresh.history.mayBeFiltered(entry, tables());
+  }
+
+  private void mergeInDoubt(Doubt doubt) {
+    boolean hasStoredMembers =
+        owner.hasValue(property, own)
+            && rows.isSame(rows.of(own), rows.of(stored), /* mayBeRounded= */ false);
+
+    if (hasStoredMembers && needsRehash() && !rows.isModified(own)) {
+      replace();
+    } else if (canStandIn()) {
+      installStandIn();
+    } else if (!refresh.arguments.arePlain() || !isSupported()) {
+      owner.doubts.add(doubt.about(role.getRole()));
+    } else if (!hasStoredMembers || !role.isInverse()) {
+      // The unflushed change does more than repeat what the members' own rows say.
+      throw ManagedEntity.conflict(role.getRole());
+    }
+  }
+
+  private boolean canStandIn() {
+    return refresh.arguments.arePlain()
+        && isSupported()
+        && owner.hasValue(property, own)
+        && (rows.canCopyChanges(own) || !rows.isModified(own));
+  }
+
+  private void installStandIn() {
+    StandIn.install(refresh, owner, property, own, stored);
   }
 
   /** An unchanged collection counts as the request's own. */
   private SessionRefresh.Writer findWriter() {
-    List<Row> earlier = snapshotRows();
-    List<Row> current = rowsOf(stored.getValue());
+    List<Row> earlier = rows.snapshotOf(own);
+    List<Row> current = rows.of(stored);
     boolean wasFlushed = refresh.history.wasFlushed(entry);
 
     // In these collections, the members' own rows decide who belongs.
     if (elementType.isEntityType() && (role.isInverse() || role.isOneToMany())) {
-      Set<EntityKey> earlierKeys = keysOf(earlier);
-      Set<EntityKey> currentKeys = keysOf(current);
+      Set<EntityKey> earlierKeys = rows.keysOf(earlier);
+      Set<EntityKey> currentKeys = rows.keysOf(current);
       if (!earlierKeys.equals(currentKeys)) {
         return refresh.writerOf(earlierKeys, currentKeys, wasFlushed && role.isInverse());
       }
     }
 
-    if (isSame(earlier, current, /* mayBeRounded= */ wasFlushed)) {
+    if (rows.isSame(earlier, current, /* mayBeRounded= */ wasFlushed)) {
       return SessionRefresh.Writer.THIS_REQUEST;
     }
 
@@ -109,11 +158,11 @@ final class CollectionMerge {
                 member.getAssociatedEntityPersister(refresh.session.getFactory())));
   }
 
-  /** A set no longer finds a member whose hash code another writer has changed. */
+  /** A set no longer finds a member whose hash code has changed. */
   private boolean needsRehash() {
     return elementType.isEntityType()
         && own instanceof Set<?> set
-        && !Collections.disjoint(refresh.changedElsewhere, refresh.keysOf(set))
+        && !Collections.disjoint(refresh.updated, refresh.columns.keysOf(set))
         && !set.containsAll(new ArrayList<>(set));
   }
 
@@ -128,12 +177,18 @@ final class CollectionMerge {
     if (isAssigned || !refresh.history.directWritesSince(owner.note, tables).isEmpty()) {
       return Doubt.OWN_WRITE;
     }
+    return isSupported() ? null : Doubt.UNSUPPORTED;
+  }
 
-    boolean isEmbedded = !owner.persister.getPropertyTypes()[property].isCollectionType();
+  private boolean isSupported() {
     boolean isComparable =
-        rowsOf(stored.getValue()).stream()
+        rows.of(stored).stream()
             .allMatch(row -> refresh.columns.isComparable(elementType, row.element()));
-    return isEmbedded || role.isArray() || !isComparable ? Doubt.UNSUPPORTED : null;
+    return !isEmbedded() && !role.isArray() && isComparable;
+  }
+
+  private boolean isEmbedded() {
+    return !owner.persister.getPropertyTypes()[property].isCollectionType();
   }
 
   private Set<String> tables() {
@@ -150,108 +205,15 @@ final class CollectionMerge {
     return tables;
   }
 
-  @SuppressWarnings("ReferenceEquality")
   private void replace() {
-    if (isModified() || owner.persister.getValue(owner.instance, property) != own) {
+    if (rows.isModified(own) || !owner.hasValue(property, own)) {
       throw ManagedEntity.conflict(role.getRole());
     }
 
-    owner.discard(own);
-    owner.rejectFlushIf(this::isModified, role.getRole());
+    owner.rejectFlushIf(() -> rows.isModified(own), role.getRole());
 
     // Load it now, since a view may read it after a rollback has cleared the session.
-    Object current =
-        type.getCollection(entry.getLoadedKey(), refresh.session, owner.instance, false);
-    Hibernate.initialize(current);
-
-    owner.persister.setValue(owner.instance, property, current);
-    owner.loaded[property] = current;
-    owner.hasChanged = true;
-  }
-
-  /** The flag misses changes inside of an element, and those that bypass Hibernate's wrapper. */
-  private boolean isModified() {
-    return own.isDirty()
-        || !isSame(snapshotRows(), rowsOf(own.getValue()), /* mayBeRounded= */ false);
-  }
-
-  /** Returns the rows that the session has last read or written. */
-  private List<Row> snapshotRows() {
-    Object snapshot = own.getStoredSnapshot();
-
-    // An immutable collection has no snapshot, and that of a set is a map.
-    if (snapshot == null) {
-      return rowsOf(own.getValue());
-    }
-    if (snapshot instanceof Map<?, ?> map && !(own instanceof Map)) {
-      return rowsOf(map.values());
-    }
-    return rowsOf(snapshot);
-  }
-
-  private List<Row> rowsOf(Object content) {
-    List<Row> rows = new ArrayList<>();
-    if (content instanceof Map<?, ?> map) {
-      map.forEach((key, element) -> rows.add(new Row(key, element)));
-      return rows;
-    }
-
-    Object[] elements =
-        content instanceof Collection<?> all ? all.toArray() : ObjectUtils.toObjectArray(content);
-    for (int i = 0; i < elements.length; i++) {
-      rows.add(new Row(role.hasIndex() ? i : null, elements[i]));
-    }
-    return rows;
-  }
-
-  private Set<EntityKey> keysOf(List<Row> rows) {
-    return refresh.keysOf(rows.stream().map(Row::element).toList());
-  }
-
-  private boolean isSame(List<Row> earlier, List<Row> current, boolean mayBeRounded) {
-    // A fetch join can repeat the entities in a list.
-    if (elementType.isEntityType() && !role.hasIndex()) {
-      return keysOf(earlier).equals(keysOf(current));
-    }
-
-    // Hibernate stores no row for a null element.
-    Deque<Row> unmatched = new ArrayDeque<>(current);
-    unmatched.removeIf(row -> row.element() == null);
-
-    for (Row row : earlier) {
-      if (row.element() != null && !removeMatch(unmatched, row, mayBeRounded)) {
-        return false;
-      }
-    }
-    return unmatched.isEmpty();
-  }
-
-  private boolean removeMatch(Deque<Row> candidates, Row row, boolean mayBeRounded) {
-    Iterator<Row> iterator = candidates.iterator();
-
-    while (iterator.hasNext()) {
-      if (matches(row, iterator.next(), mayBeRounded)) {
-        iterator.remove();
-        return true;
-      }
-    }
-    return false;
-  }
-
-  @SuppressWarnings({"deprecation", "removal"}) // the mapping model offers no Type
-  private boolean matches(Row earlier, Row current, boolean mayBeRounded) {
-    ColumnValues columns = refresh.columns;
-    if (role.hasIndex() && !columns.isSame(role.getIndexType(), earlier.index(), current.index())) {
-      return false;
-    }
-
-    return mayBeRounded
-        ? columns.isStoredAs(elementType, earlier.element(), current.element())
-        : columns.isSame(elementType, earlier.element(), current.element());
-  }
-
-  @SuppressWarnings({"deprecation", "removal"}) // the mapping model offers no Type
-  private static CollectionType typeOf(CollectionPersister role) {
-    return role.getCollectionType();
+    Hibernate.initialize(owner.replaceCollection(property, own));
+    owner.isChangedElsewhere = true;
   }
 }

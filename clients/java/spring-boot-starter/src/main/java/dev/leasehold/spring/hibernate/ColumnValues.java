@@ -13,12 +13,14 @@ import java.time.temporal.ChronoField;
 import java.time.temporal.ChronoUnit;
 import java.time.temporal.Temporal;
 import java.util.Arrays;
+import java.util.Collection;
 import java.util.Date;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Objects;
 import java.util.Set;
 import java.util.function.BiPredicate;
+import java.util.stream.Collectors;
 import java.util.stream.IntStream;
 import org.hibernate.engine.spi.EntityKey;
 import org.hibernate.engine.spi.SessionImplementor;
@@ -64,6 +66,23 @@ final class ColumnValues {
   /** Also allows for differences that another writer could cause just as well. */
   boolean mayBeStoredAs(Type type, @Nullable Object written, @Nullable Object stored) {
     return matches(type, written, stored, ColumnValues::mayBeNormalized);
+  }
+
+  /**
+   * Returns whether two writers that both make this change want it only once, as with a status. Two
+   * that both lower a stock from 100 to 99 do not.
+   */
+  static boolean isIdempotentChange(Type type, @Nullable Object before, @Nullable Object after) {
+    if (after instanceof String text) {
+      return !isJson(text);
+    }
+    if (after instanceof Temporal || after instanceof Date) {
+      return before == null;
+    }
+    return after == null
+        || after instanceof Boolean
+        || after instanceof Enum
+        || type.isEntityType();
   }
 
   /** Returns the columns that an update has changed. An unknown value counts as changed. */
@@ -115,6 +134,14 @@ final class ColumnValues {
     EntityPersister type = session.getEntityPersister(null, entity);
     Object id = type.getIdentifier(entity, session);
     return id == null ? null : new EntityKey(id, type);
+  }
+
+  Set<EntityKey> keysOf(Collection<?> entities) {
+    return entities.stream()
+        .filter(Objects::nonNull)
+        .map(this::keyOf)
+        .filter(Objects::nonNull)
+        .collect(Collectors.toCollection(HashSet::new));
   }
 
   /** An embedded value is null if all of its columns are. */

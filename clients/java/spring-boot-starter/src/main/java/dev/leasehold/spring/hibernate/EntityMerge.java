@@ -12,10 +12,6 @@ import org.hibernate.engine.spi.CollectionKey;
 import org.hibernate.engine.spi.EntityEntry;
 import org.hibernate.engine.spi.EntityKey;
 import org.hibernate.engine.spi.SessionImplementor;
-import org.hibernate.event.spi.EventSource;
-import org.hibernate.event.spi.EventType;
-import org.hibernate.event.spi.PostLoadEvent;
-import org.hibernate.event.spi.PostLoadEventListener;
 import org.hibernate.metamodel.mapping.SelectableMapping;
 import org.hibernate.persister.collection.CollectionPersister;
 import org.hibernate.persister.entity.EntityPersister;
@@ -26,7 +22,7 @@ import org.hibernate.type.Type;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Takes over the properties of one entity that another writer has changed.
+ * Gives the properties of one entity the database's values.
  *
  * <p>The session keeps the optimistic-locking version that it has read. The caller may have checked
  * that version against the one that its user saw, so a write must still fail.
@@ -40,6 +36,10 @@ final class EntityMerge {
   private final Type[] types;
   private final Object copy;
   private final Object[] stored;
+  private final PostLoad postLoad;
+
+  /** Whether the callbacks must run for a value that the request may have written itself. */
+  private boolean isChangedInDoubt;
 
   EntityMerge(SessionRefresh refresh, ManagedEntity entity, Object copy) {
     this.refresh = refresh;
@@ -49,6 +49,7 @@ final class EntityMerge {
     this.persister = entity.persister;
     this.types = persister.getPropertyTypes();
     this.copy = copy;
+    this.postLoad = new PostLoad(session, entity);
 
     EntityEntry entry = refresh.copies.session.getPersistenceContextInternal().getEntry(copy);
     this.stored = ManagedEntity.loadedState(session, copy, entry);
@@ -77,13 +78,78 @@ final class EntityMerge {
     }
 
     Doubt doubt = doubtAbout(property);
-    if (doubt != null) {
+    if (doubt == null) {
+      takeOver(property);
+      entity.isChangedElsewhere = true;
+      refresh.changedElsewhere.add(entity.entry.getEntityKey());
+    } else if (doubt == Doubt.OWN_WRITE && entity.isModified(property)) {
+      mergeUnflushedChange(property);
+    } else if (doubt == Doubt.OWN_WRITE) {
+      takeOverInDoubt(property);
+    } else if (doubt == Doubt.NATIVE_QUERY && refresh.arguments.arePlain()) {
+      takeOverForTransaction(property);
+    } else {
       leave(property, doubt);
+    }
+  }
+
+  /** Handles a modified property whose column the request may have written itself. */
+  private void mergeUnflushedChange(int property) {
+    Type type = types[property];
+    Object earlier = entity.loaded[property];
+    Object value = entity.valueOf(property);
+
+    boolean mayBeRounded =
+        entity.note.isWritten() && columns.mayBeStoredAs(type, earlier, stored[property]);
+    if (mayBeRounded || !persister.getPropertyUpdateability()[property]) {
+      leave(property, Doubt.OWN_WRITE);
       return;
     }
 
+    // Applications repeat a bulk update in memory, so that the entity shows its result.
+    boolean repeatsWrite =
+        columns.isStoredAs(type, value, stored[property])
+            && ColumnValues.isIdempotentChange(type, earlier, value);
+    if (!repeatsWrite) {
+      throw ManagedEntity.conflict(entity.nameOf(property));
+    }
+
+    // If the method goes back to the earlier value, Hibernate must still see a change.
+    entity.keepsDifference = true;
+    refresh.hooks.beforeFlush(
+        () -> {
+          if (columns.isSame(type, earlier, entity.valueOf(property))) {
+            entity.loaded[property] = value;
+          }
+        });
+  }
+
+  private void takeOverInDoubt(int property) {
+    // A new entity has had no callback, and the database's defaults are no reason for one.
+    if (entity.note.isLoaded || !mayDifferOnceWritten(property)) {
+      postLoad.recordOldResults();
+      isChangedInDoubt = true;
+    }
+
     takeOver(property);
-    refresh.changedElsewhere.add(entity.entry.getEntityKey());
+  }
+
+  /** The caller gets its value back, unless the method has changed the stored one. */
+  private void takeOverForTransaction(int property) {
+    Object original = entity.valueOf(property);
+    Object earlier = entity.loaded[property];
+
+    assignStored(property);
+    entity.keepsDifference = true;
+
+    Object assigned = entity.loaded[property];
+    refresh.hooks.afterTransaction(
+        () -> {
+          if (columns.isSame(types[property], assigned, entity.valueOf(property))) {
+            persister.setValue(entity.instance, property, original);
+            entity.setLoadedValue(property, earlier);
+          }
+        });
   }
 
   private boolean isAlwaysDirty(int property) {
@@ -93,7 +159,7 @@ final class EntityMerge {
       return false;
     }
 
-    Object value = persister.getValue(entity.instance, property);
+    Object value = entity.valueOf(property);
     return !entity.isModified(property) && type.isDirty(entity.loaded[property], value, session);
   }
 
@@ -164,8 +230,7 @@ final class EntityMerge {
     for (int i = 0; i < types.length; i++) {
       if (types[i] instanceof OneToOneType type
           && entity.isLoaded(i)
-          && ManagedEntity.isFetched(stored[i])
-          && differs(i)) {
+          && ManagedEntity.isFetched(stored[i])) {
         mergeInverseReference(i, type);
       }
     }
@@ -173,7 +238,11 @@ final class EntityMerge {
 
   private void mergeInverseReference(int property, OneToOneType type) {
     // A flush does not record a change of this side alone in the loaded state.
-    if (columns.isSame(type, persister.getValue(entity.instance, property), stored[property])) {
+    Object value = entity.valueOf(property);
+    if (value != null && refresh.isDeleted(value)) {
+      entity.loaded[property] = value;
+    }
+    if (!differs(property) || columns.isSame(type, value, stored[property])) {
       return;
     }
 
@@ -182,14 +251,18 @@ final class EntityMerge {
     boolean hasDirectWrites = !refresh.history.directWritesSince(entity.note, tables).isEmpty();
     SessionRefresh.Writer writer =
         refresh.writerOf(
-            refresh.keysOf(Collections.singleton(entity.loaded[property])),
-            refresh.keysOf(Collections.singleton(stored[property])),
+            columns.keysOf(Collections.singleton(entity.loaded[property])),
+            columns.keysOf(Collections.singleton(stored[property])),
             entity.note.isWritten());
 
-    if (hasDirectWrites || writer == SessionRefresh.Writer.UNKNOWN) {
-      leave(property, Doubt.OWN_WRITE);
-    } else if (writer == SessionRefresh.Writer.ANOTHER) {
+    boolean isInDoubt = hasDirectWrites || writer == SessionRefresh.Writer.UNKNOWN;
+    if (!isInDoubt && writer == SessionRefresh.Writer.ANOTHER) {
       takeOver(property);
+      entity.isChangedElsewhere = true;
+    } else if (refresh.arguments.arePlain() && (isInDoubt || !entity.isModified(property))) {
+      takeOverForTransaction(property);
+    } else if (isInDoubt) {
+      leave(property, Doubt.OWN_WRITE);
     }
   }
 
@@ -198,21 +271,28 @@ final class EntityMerge {
   }
 
   private void takeOver(int property) {
+    Type type = types[property];
+    Object earlier = entity.loaded[property];
+    Object replaced = entity.valueOf(property);
+
+    assignStored(property);
+    refresh.updated.add(entity.entry.getEntityKey());
+
+    if (type.isMutable()) {
+      // The check lasts as long as the session, so it must not keep this refresh's copies alive.
+      ColumnValues values = columns;
+      entity.rejectFlushIf(() -> !values.isSame(type, earlier, replaced), entity.nameOf(property));
+    }
+  }
+
+  private void assignStored(int property) {
     if (entity.isModified(property)) {
       throw ManagedEntity.conflict(entity.nameOf(property));
     }
 
-    Type type = types[property];
-    if (type.isMutable()) {
-      Object earlier = entity.loaded[property];
-      Object replaced = persister.getValue(entity.instance, property);
-      entity.rejectFlushIf(() -> !columns.isSame(type, earlier, replaced), entity.nameOf(property));
-    }
-
-    Object value = adopt(type, stored[property]);
+    Object value = adopt(types[property], stored[property]);
     persister.setValue(entity.instance, property, value);
-    entity.loaded[property] = type.deepCopy(value, session.getFactory());
-    entity.hasChanged = true;
+    entity.loaded[property] = types[property].deepCopy(value, session.getFactory());
   }
 
   /** Returns a value that refers to the application's entities instead of their copies. */
@@ -237,7 +317,7 @@ final class EntityMerge {
     for (int i = 0; i < types.length; i++) {
       addCollections(collections, i, types[i]);
     }
-    return collections;
+    return collections.stream().filter(CollectionMerge::isNeeded).toList();
   }
 
   private void addCollections(List<CollectionMerge> collections, int property, Type type) {
@@ -249,7 +329,7 @@ final class EntityMerge {
       PersistentCollection<?> own = find(role, entity.instance, session);
       PersistentCollection<?> current = find(role, copy, refresh.copies.session);
 
-      if (own != null && own.wasInitialized() && current != null) {
+      if (own != null && current != null) {
         collections.add(new CollectionMerge(refresh, entity, property, own, current));
       }
     }
@@ -268,18 +348,14 @@ final class EntityMerge {
   }
 
   void finish() {
-    if (entity.doubts.isEmpty()) {
+    if (entity.doubts.isEmpty() && !entity.keepsDifference) {
       refresh.history.noteMatch(entity.note);
     }
 
-    // A callback derives transient fields from the new values. It expects a freshly loaded entity.
-    if (entity.hasChanged && !entity.isModified()) {
-      PostLoadEvent event = new PostLoadEvent((EventSource) session);
-      event.setEntity(entity.instance).setId(entity.entry.getId()).setPersister(persister);
-
-      HibernateListeners.registryOf(session.getFactory())
-          .getEventListenerGroup(EventType.POST_LOAD)
-          .fireEventOnEachListener(event, PostLoadEventListener::onPostLoad);
+    if (entity.isChangedElsewhere) {
+      postLoad.run();
+    } else if (isChangedInDoubt) {
+      postLoad.runWithoutDefaults();
     }
   }
 }

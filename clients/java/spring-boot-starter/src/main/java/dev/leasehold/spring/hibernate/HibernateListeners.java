@@ -1,7 +1,11 @@
 package dev.leasehold.spring.hibernate;
 
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.List;
+import java.util.Set;
+import java.util.WeakHashMap;
+import java.util.function.Consumer;
 import org.hibernate.boot.internal.SessionFactoryOptionsBuilder;
 import org.hibernate.engine.spi.SessionFactoryImplementor;
 import org.hibernate.event.service.spi.EventListenerGroup;
@@ -22,10 +26,17 @@ import org.hibernate.resource.jdbc.spi.StatementInspector;
 
 /** Passes Hibernate's statements and events on to each session's {@link SessionHistory}. */
 final class HibernateListeners {
+  /** The registries identify the factories, which Spring may have wrapped in a proxy. */
+  private static final Set<EventListenerRegistry> WATCHED =
+      Collections.newSetFromMap(new WeakHashMap<>());
+
   private HibernateListeners() {}
 
-  static void install(SessionFactoryImplementor factory) {
+  static synchronized void install(SessionFactoryImplementor factory) {
     EventListenerRegistry registry = registryOf(factory);
+    if (!WATCHED.add(registry)) {
+      return;
+    }
 
     watchStatements(factory);
     watchLoads(registry.getEventListenerGroup(EventType.POST_LOAD));
@@ -40,13 +51,14 @@ final class HibernateListeners {
   /** Hibernate has no event for a query or a bulk update, and only one statement inspector. */
   private static void watchStatements(SessionFactoryImplementor factory) {
     if (!(factory.getSessionFactoryOptions() instanceof SessionFactoryOptionsBuilder options)) {
-      return;
+      throw new IncompatibleClassChangeError(
+          "the factory has no " + SessionFactoryOptionsBuilder.class);
     }
 
     StatementInspector configured = options.getStatementInspector();
     options.applyStatementInspector(
         sql -> {
-          SessionHistory.noteStatement(sql);
+          Internals.attempt(() -> SessionHistory.noteStatement(sql));
           return configured == null ? sql : configured.inspect(sql);
         });
   }
@@ -55,15 +67,18 @@ final class HibernateListeners {
   private static void watchLoads(EventListenerGroup<PostLoadEventListener> group) {
     List<PostLoadEventListener> listeners = new ArrayList<>();
     group.fireEventOnEachListener(listeners, (listener, list) -> list.add(listener));
-    group.clearListeners();
 
-    group.appendListener(
+    PostLoadEventListener wrapper =
         event -> {
-          if (!StoredCopies.owns(event.getSession())) {
-            SessionHistory.of(event.getSession()).noteLoad(event.getEntity());
+          if (!StoredCopies.isReading() || !StoredCopies.owns(event.getSession())) {
+            Internals.attempt(
+                () -> SessionHistory.of(event.getSession()).noteLoad(event.getEntity()));
             listeners.forEach(listener -> listener.onPostLoad(event));
           }
-        });
+        };
+
+    group.clearListeners();
+    group.appendListener(wrapper);
   }
 
   private static void watchWrites(EventListenerRegistry registry) {
@@ -78,13 +93,13 @@ final class HibernateListeners {
   private static void watchCollections(EventListenerRegistry registry) {
     registry
         .getEventListenerGroup(EventType.INIT_COLLECTION)
-        .appendListener(HibernateListeners::noteLazyLoad);
+        .appendListener(event -> Internals.attempt(() -> noteLazyLoad(event)));
     registry
         .getEventListenerGroup(EventType.POST_COLLECTION_UPDATE)
-        .appendListener(HibernateListeners::noteCollectionWrite);
+        .appendListener(event -> Internals.attempt(() -> noteCollectionWrite(event)));
     registry
         .getEventListenerGroup(EventType.POST_COLLECTION_RECREATE)
-        .appendListener(HibernateListeners::noteCollectionWrite);
+        .appendListener(event -> Internals.attempt(() -> noteCollectionWrite(event)));
   }
 
   private static void noteLazyLoad(AbstractCollectionEvent event) {
@@ -107,26 +122,30 @@ final class HibernateListeners {
           PostUpdateEventListener {
     @Override
     public boolean onPreInsert(PreInsertEvent event) {
-      SessionHistory.managing(event.getEntity()).forEach(history -> history.setInserting(true));
+      notifyHistories(event.getEntity(), history -> history.setInserting(true));
       return false;
     }
 
     @Override
     public void onPostInsert(PostInsertEvent event) {
-      SessionHistory.managing(event.getEntity()).forEach(history -> history.setInserting(false));
+      notifyHistories(event.getEntity(), history -> history.setInserting(false));
     }
 
     @Override
     public boolean onPreUpdate(PreUpdateEvent event) {
-      SessionHistory.managing(event.getEntity()).forEach(SessionHistory::beginUpdate);
+      notifyHistories(event.getEntity(), SessionHistory::beginUpdate);
       return false;
     }
 
     @Override
     public void onPostUpdate(PostUpdateEvent event) {
-      for (SessionHistory history : SessionHistory.managing(event.getEntity())) {
-        history.noteUpdate(event.getEntity(), event.getOldState(), event.getState());
-      }
+      notifyHistories(
+          event.getEntity(),
+          history -> history.noteUpdate(event.getEntity(), event.getOldState(), event.getState()));
+    }
+
+    private static void notifyHistories(Object entity, Consumer<SessionHistory> note) {
+      Internals.attempt(() -> SessionHistory.managing(entity).forEach(note));
     }
 
     @Override

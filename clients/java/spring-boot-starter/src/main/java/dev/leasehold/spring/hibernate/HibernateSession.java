@@ -18,6 +18,8 @@ import org.hibernate.boot.spi.SessionFactoryOptions;
 import org.hibernate.engine.spi.SessionFactoryImplementor;
 import org.hibernate.engine.spi.SessionImplementor;
 import org.jspecify.annotations.Nullable;
+import org.springframework.beans.BeansException;
+import org.springframework.beans.factory.BeanFactory;
 import org.springframework.orm.ObjectOptimisticLockingFailureException;
 import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.orm.jpa.JpaSystemException;
@@ -44,9 +46,26 @@ final class HibernateSession implements JpaSession {
     this.session = session;
   }
 
+  static void watchAll(BeanFactory beans) {
+    try {
+      beans.getBeanProvider(EntityManagerFactory.class).forEach(HibernateSession::watch);
+    } catch (BeansException notAvailableYet) {
+      // The first fenced call watches the factory of its session.
+    }
+  }
+
   static void watch(Object factory) {
-    HibernateListeners.install(
-        ((EntityManagerFactory) factory).unwrap(SessionFactoryImplementor.class));
+    SessionFactoryImplementor hibernate;
+    try {
+      hibernate = ((EntityManagerFactory) factory).unwrap(SessionFactoryImplementor.class);
+    } catch (RuntimeException otherProviderOrScope) {
+      return;
+    }
+
+    // A mock unwraps to null.
+    if (hibernate != null) {
+      Internals.attempt(() -> HibernateListeners.install(hibernate));
+    }
   }
 
   static JpaSession of(@Nullable Object resource) {
@@ -130,16 +149,32 @@ final class HibernateSession implements JpaSession {
 
   @Override
   public void refresh(MethodInvocation call, Consumer<String> doubts, Consumer<String> advice) {
-    DetachedArguments arguments = new DetachedArguments(session, call.getArguments());
-    if (arguments.isEmpty()
-        && session.getPersistenceContextInternal().getNumberOfManagedEntities() == 0) {
+    // Start-up misses a factory that is no bean.
+    watch(session.getEntityManagerFactory());
+
+    if (hasEntities()) {
+      Internals.require(() -> compareWithDatabase(call, doubts, advice));
+    } else {
+      Internals.attempt(() -> compareWithDatabase(call, doubts, advice));
+    }
+  }
+
+  /** Uses no internals, since an empty session must work with every version. */
+  private boolean hasEntities() {
+    return session.getStatistics().getEntityCount() > 0;
+  }
+
+  private void compareWithDatabase(
+      MethodInvocation call, Consumer<String> doubts, Consumer<String> advice) {
+    CallArguments arguments = new CallArguments(session, call.getArguments());
+    if (!arguments.hasDetachedEntities() && !hasEntities()) {
       return;
     }
 
     List<String> warnings = new ArrayList<>();
     try (StoredCopies copies = new StoredCopies(session)) {
       warnings.addAll(arguments.doubts(copies));
-      warnings.addAll(new SessionRefresh(session, copies).run());
+      warnings.addAll(new SessionRefresh(session, copies, arguments).run());
     } catch (StaleStateException e) {
       throw new ObjectOptimisticLockingFailureException(String.valueOf(e.getMessage()), e);
     } catch (PersistenceException e) {
@@ -164,7 +199,7 @@ final class HibernateSession implements JpaSession {
 
   @Override
   public Optional<Consumer<String>> jdbcListener() {
-    return Optional.of(sql -> SessionHistory.noteWrites(new SqlText(sql)));
+    return Optional.of(sql -> Internals.attempt(() -> SessionHistory.noteWrites(new SqlText(sql))));
   }
 
   @Override

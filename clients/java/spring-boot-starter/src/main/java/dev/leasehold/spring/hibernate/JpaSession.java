@@ -4,6 +4,7 @@ import java.util.Optional;
 import java.util.function.Consumer;
 import org.aopalliance.intercept.MethodInvocation;
 import org.jspecify.annotations.Nullable;
+import org.springframework.beans.factory.BeanFactory;
 import org.springframework.transaction.TransactionManager;
 import org.springframework.transaction.support.ResourceTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
@@ -17,13 +18,9 @@ import org.springframework.util.ClassUtils;
 public interface JpaSession {
   JpaSession NONE = new JpaSession() {};
 
-  /**
-   * {@code TableDetails} is the newest class of Hibernate that the starter uses, so a version
-   * without it counts as absent.
-   */
   boolean HAS_HIBERNATE =
       isPresent("org.springframework.orm.jpa.EntityManagerHolder")
-          && isPresent("org.hibernate.metamodel.mapping.TableDetails");
+          && isPresent("org.hibernate.Session");
 
   static JpaSession of(TransactionManager manager) {
     return HAS_HIBERNATE && manager instanceof ResourceTransactionManager resources
@@ -34,6 +31,13 @@ public interface JpaSession {
   /** Returns the session of a resource that Spring has bound to this thread. */
   static JpaSession ofResource(@Nullable Object resource) {
     return HAS_HIBERNATE ? HibernateSession.of(resource) : NONE;
+  }
+
+  /** Watches each factory. Only a fenced method calls for that, since it costs time and memory. */
+  static void watchAll(BeanFactory beans) {
+    if (HAS_HIBERNATE) {
+      HibernateSession.watchAll(beans);
+    }
   }
 
   /** Starts to record what the sessions of this {@code EntityManagerFactory} read and write. */
@@ -62,8 +66,8 @@ public interface JpaSession {
   default void bypassCaches() {}
 
   /**
-   * Takes over what other writers have changed in the session's entities. Reports what may still be
-   * out of date, which includes the call's detached arguments.
+   * Gives the session's entities the database's values. Reports what may still be out of date,
+   * which includes the call's detached arguments.
    *
    * @param doubts receives each reason why data may be out of date
    * @param advice receives a warning about the cost

@@ -4,11 +4,11 @@ import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.LinkedHashSet;
 import java.util.List;
+import java.util.Objects;
 import java.util.Set;
 import java.util.function.BooleanSupplier;
 import java.util.stream.Collectors;
 import java.util.stream.IntStream;
-import org.hibernate.SessionEventListener;
 import org.hibernate.StaleStateException;
 import org.hibernate.bytecode.enhance.spi.LazyPropertyInitializer;
 import org.hibernate.collection.spi.PersistentCollection;
@@ -20,6 +20,7 @@ import org.hibernate.engine.spi.SessionImplementor;
 import org.hibernate.metamodel.mapping.Restrictable;
 import org.hibernate.persister.entity.EntityPersister;
 import org.hibernate.property.access.internal.PropertyAccessStrategyBackRefImpl;
+import org.hibernate.type.CollectionType;
 import org.hibernate.type.CompositeType;
 import org.hibernate.type.Type;
 import org.jspecify.annotations.Nullable;
@@ -39,8 +40,11 @@ final class ManagedEntity {
   /** Warnings about what was left as it is. */
   final Set<String> doubts = new LinkedHashSet<>();
 
-  /** Whether a change of another writer was taken over. */
-  boolean hasChanged;
+  /** Whether a change was taken over that only another writer can have made. */
+  boolean isChangedElsewhere;
+
+  /** Whether the entity may still differ from the database after the transaction. */
+  boolean keepsDifference;
 
   private final SessionImplementor session;
   private final PersistenceContext context;
@@ -120,6 +124,21 @@ final class ManagedEntity {
     return persister.getEntityName() + "." + persister.getPropertyNames()[property];
   }
 
+  @Nullable Object valueOf(int property) {
+    return persister.getValue(instance, property);
+  }
+
+  @SuppressWarnings("ReferenceEquality")
+  boolean hasValue(int property, @Nullable Object value) {
+    return valueOf(property) == value;
+  }
+
+  /** Works after a flush too, which gives the entity another array than {@code loaded}. */
+  void setLoadedValue(int property, @Nullable Object value) {
+    Object[] state = Objects.requireNonNullElse(entry.getLoadedState(), loaded);
+    state[property] = value;
+  }
+
   /** Returns whether the application has changed a property, apart from collections. */
   boolean isModified() {
     return IntStream.range(0, loaded.length).anyMatch(this::isModified);
@@ -153,12 +172,25 @@ final class ManagedEntity {
     collections().forEach(this::discard);
   }
 
+  /** Gives the entity a collection that is not loaded yet, as a new session would. */
+  PersistentCollection<?> replaceCollection(int property, PersistentCollection<?> old) {
+    Internals.forgetLoadedProperties(entry);
+    CollectionEntry known = context.getCollectionEntry(old);
+    discard(old);
+
+    CollectionType type = CollectionRows.typeOf(known.getLoadedPersister());
+    Object unloaded = type.getCollection(known.getLoadedKey(), session, instance, false);
+    persister.setValue(instance, property, unloaded);
+    loaded[property] = unloaded;
+    return (PersistentCollection<?>) unloaded;
+  }
+
   /** Removes a collection from the session. */
   @SuppressWarnings("ReferenceEquality")
   void discard(PersistentCollection<?> collection) {
     CollectionEntry known = context.removeCollectionEntry(collection);
     collection.unsetSession(session);
-    if (known == null) {
+    if (known == null || known.getLoadedPersister() == null) {
       return;
     }
 
@@ -168,32 +200,14 @@ final class ManagedEntity {
     }
   }
 
-  /**
-   * The caller may still have an object that Hibernate no longer saves. A change to it must fail
-   * rather than vanish, also in a later transaction of the session.
-   */
   void rejectFlushIf(BooleanSupplier isModified, String subject) {
-    session.addEventListeners(
-        new SessionEventListener() {
-          @Override
-          public void partialFlushStart() {
-            flushStart();
-          }
-
-          @Override
-          public void flushStart() {
-            // After a rollback has cleared the session, the entity no longer matters.
-            if (context.getEntry(instance) != null && isModified.getAsBoolean()) {
-              throw conflict(subject);
-            }
-          }
-        });
+    SessionHistory.of(session).hooks.rejectFlushIf(instance, isModified, subject);
   }
 
   static StaleStateException conflict(String subject) {
     return new StaleStateException(
         subject
-            + " was changed both by another transaction and by this request: pass the ID, and load"
-            + " and modify the entity inside the fenced method");
+            + " was changed both in the database and in this request's session: pass the ID,"
+            + " and load and modify the entity inside the fenced method");
   }
 }

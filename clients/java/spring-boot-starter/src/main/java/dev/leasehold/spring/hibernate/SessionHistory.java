@@ -95,6 +95,8 @@ final class SessionHistory implements SessionEventListener {
     }
   }
 
+  final SessionHooks hooks;
+
   private final SessionImplementor session;
 
   // The keys are weak, so that what the application evicts can be collected.
@@ -120,6 +122,7 @@ final class SessionHistory implements SessionEventListener {
 
   private SessionHistory(SessionImplementor session) {
     this.session = session;
+    this.hooks = new SessionHooks(context());
   }
 
   static SessionHistory of(SessionImplementor session) {
@@ -134,7 +137,7 @@ final class SessionHistory implements SessionEventListener {
     SessionHistory history = known == null ? null : known.get();
     if (history == null) {
       history = new SessionHistory(session);
-      session.addEventListeners(history);
+      session.addEventListeners(history, history.hooks);
       BY_SESSION.put(session, new WeakReference<>(history));
     }
 
@@ -293,7 +296,21 @@ final class SessionHistory implements SessionEventListener {
 
   void noteCollectionWrite(Object owner, PersistentCollection<?> collection) {
     noteOf(context().getEntry(owner)).isUpdated = true;
-    flushed.add(context().getCollectionEntry(collection));
+    noteFlush(context().getCollectionEntry(collection));
+  }
+
+  void noteFlush(CollectionEntry collection) {
+    flushed.add(collection);
+  }
+
+  /** A collection that returns to the session gets a new entry. */
+  void noteReattachment(CollectionEntry earlier, CollectionEntry current) {
+    if (lazilyLoaded.remove(earlier)) {
+      lazilyLoaded.add(current);
+    }
+    if (flushed.remove(earlier)) {
+      flushed.add(current);
+    }
   }
 
   /** Notes that nothing that the request has done so far has made the entity differ. */

@@ -1,16 +1,13 @@
 package dev.leasehold.spring.hibernate;
 
 import java.util.ArrayList;
-import java.util.Collection;
 import java.util.Comparator;
 import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
-import java.util.Objects;
 import java.util.Set;
-import java.util.stream.Collectors;
 import org.hibernate.Hibernate;
 import org.hibernate.LockMode;
 import org.hibernate.collection.spi.PersistentCollection;
@@ -26,9 +23,11 @@ import org.jspecify.annotations.Nullable;
  * Brings a session up to date after a fence, since what it has read earlier may lack the previous
  * holder's writes.
  *
- * <p>It compares each entity with a copy from the database, and takes over only what another writer
- * has changed. If the {@link SessionHistory} shows that the request may have caused a difference
- * itself, the application's objects stay as they are, and the result is a {@link Doubt}.
+ * <p>It compares each entity with a copy from the database, and each column takes the stored value.
+ * If the {@link SessionHistory} shows that the request may have filtered or written a collection or
+ * deleted a row, the method's arguments decide. A method that is given only plain data loads what
+ * it uses, and must see what is stored. One that is given entities keeps them, with a {@link
+ * Doubt}.
  *
  * <p>Clearing the session would silently drop changes to an entity that the caller has passed in.
  * JPA's {@code refresh} cascades to modified entities, detaches collections that the caller still
@@ -42,6 +41,8 @@ final class SessionRefresh {
   final SessionImplementor session;
   final PersistenceContext context;
   final SessionHistory history;
+  final SessionHooks hooks;
+  final CallArguments arguments;
   final ColumnValues columns;
   final StoredCopies copies;
   final Set<String> warnings = new LinkedHashSet<>();
@@ -49,13 +50,18 @@ final class SessionRefresh {
   /** The entities whose row another writer has updated or deleted. */
   final Set<EntityKey> changedElsewhere = new HashSet<>();
 
+  /** The entities that have taken over a column, whoever has written it. */
+  final Set<EntityKey> updated = new HashSet<>();
+
   /** The session's entities from before the refresh, which may load further ones. */
   private final Map<EntityKey, ManagedEntity> entities = new LinkedHashMap<>();
 
-  SessionRefresh(SessionImplementor session, StoredCopies copies) {
+  SessionRefresh(SessionImplementor session, StoredCopies copies, CallArguments arguments) {
     this.session = session;
     this.context = session.getPersistenceContextInternal();
     this.history = SessionHistory.of(session);
+    this.hooks = history.hooks;
+    this.arguments = arguments;
     this.columns = new ColumnValues(session);
     this.copies = copies;
   }
@@ -135,7 +141,7 @@ final class SessionRefresh {
   private void mergeDeletion(ManagedEntity entity) {
     String name = entity.persister.getEntityName();
     Doubt doubt = doubtAboutDeletion(entity);
-    if (doubt != null) {
+    if (doubt != null && !arguments.arePlain()) {
       entity.doubts.add(doubt.about(name));
       return;
     }
@@ -144,7 +150,9 @@ final class SessionRefresh {
     EntityKey key = entity.entry.getEntityKey();
     context.removeProxy(key);
     context.removeEntity(key);
-    changedElsewhere.add(key);
+    if (doubt == null) {
+      changedElsewhere.add(key);
+    }
 
     // After a soft delete, Hibernate's update would succeed.
     entity.rejectFlushIf(() -> entity.isModified() || entity.hasModifiedCollection(), name);
@@ -167,6 +175,12 @@ final class SessionRefresh {
 
     boolean mayBeView = !entity.persister.isMutable();
     return mayBeView && history.hasWrittenSince(note) ? Doubt.OWN_WRITE : null;
+  }
+
+  /** Returns whether this refresh has found the entity's row missing. */
+  boolean isDeleted(Object entity) {
+    EntityKey key = columns.keyOf(entity);
+    return entities.containsKey(key) && context.getEntity(key) == null;
   }
 
   /** Who has changed an association. If several have, the last of these counts. */
@@ -208,13 +222,5 @@ final class SessionRefresh {
       return Writer.THIS_REQUEST;
     }
     return isEdited || member.note.isWritten() ? Writer.UNKNOWN : Writer.ANOTHER;
-  }
-
-  Set<EntityKey> keysOf(Collection<?> members) {
-    return members.stream()
-        .filter(Objects::nonNull)
-        .map(columns::keyOf)
-        .filter(Objects::nonNull)
-        .collect(Collectors.toSet());
   }
 }

@@ -9,7 +9,7 @@ import org.jspecify.annotations.Nullable;
 
 /**
  * Finds the tables and columns in a statement. It is no parser, and errs towards too many, which
- * leads to a warning. All names are in lower case, without quotes or qualifier.
+ * leads to a {@link Doubt}. All names are in lower case, without quotes or qualifier.
  */
 final class SqlText {
   /** In a {@link Write}, stands for every table or column. */

@@ -1,0 +1,63 @@
+package dev.leasehold.spring.hibernate;
+
+import java.util.regex.Pattern;
+import org.hibernate.Version;
+import org.hibernate.engine.spi.EntityEntry;
+import org.jspecify.annotations.Nullable;
+import org.springframework.util.ClassUtils;
+
+/**
+ * Runs the code that uses Hibernate's internals, which any version may change. Once they have
+ * proved to differ, each fenced call with loaded entities fails, and all other work continues.
+ */
+final class Internals {
+  /** The annotation is part of the API since Hibernate 6.6. */
+  private static final boolean REMEMBERS_LOADED_PROPERTIES =
+      ClassUtils.isPresent(
+          "org.hibernate.annotations.ConcreteProxy", Version.class.getClassLoader());
+
+  private static final Pattern HIBERNATE_CLASS = Pattern.compile("org[./]hibernate[./]");
+
+  private static volatile @Nullable LinkageError mismatch;
+
+  private Internals() {}
+
+  /** Runs a step without which a fenced method could use old data. */
+  static void require(Runnable step) {
+    attempt(step);
+
+    if (mismatch != null) {
+      throw new IllegalStateException(
+          ("fence = true cannot bring loaded entities up to date on Hibernate %s: set"
+                  + " spring.jpa.open-in-view=false and load them inside the fenced method, or use"
+                  + " a version of Leasehold that supports this Hibernate")
+              .formatted(Version.getVersionString()),
+          mismatch);
+    }
+  }
+
+  /** Runs a step whose failure matters only to a later {@link #require}. */
+  @SuppressWarnings("StaticAssignmentOfThrowable") // it is only the cause of later exceptions
+  static void attempt(Runnable step) {
+    if (mismatch != null) {
+      return;
+    }
+
+    try {
+      step.run();
+    } catch (LinkageError e) {
+      // A step also runs the application's converters and callbacks, whose errors are its own.
+      if (!HIBERNATE_CLASS.matcher(e + " " + e.getCause()).find()) {
+        throw e;
+      }
+      mismatch = e;
+    }
+  }
+
+  /** Since Hibernate 6.6, a fetch join skips a property that it remembers having loaded. */
+  static void forgetLoadedProperties(EntityEntry entry) {
+    if (REMEMBERS_LOADED_PROPERTIES) {
+      entry.setMaybeLazySet(null);
+    }
+  }
+}

@@ -1,0 +1,180 @@
+package dev.leasehold.spring.hibernate;
+
+import java.util.ArrayList;
+import java.util.Collection;
+import java.util.List;
+import java.util.Map;
+import org.hibernate.FlushMode;
+import org.hibernate.Hibernate;
+import org.hibernate.collection.spi.PersistentCollection;
+import org.hibernate.engine.spi.CollectionEntry;
+import org.hibernate.engine.spi.PersistenceContext;
+import org.hibernate.persister.collection.CollectionPersister;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * Replaces a collection that the request has filtered or written, for one fenced transaction.
+ *
+ * <p>The method gets an unloaded collection, as in a new session, so it sees the stored members or
+ * the result of its own fetch join. Afterwards the caller, which may be iterating over its own
+ * collection, gets that back with the method's additions and removals.
+ */
+final class StandIn {
+  private final SessionRefresh refresh;
+  private final PersistenceContext context;
+  private final ManagedEntity owner;
+  private final int property;
+  private final CollectionPersister role;
+  private final CollectionRows rows;
+
+  /** The session's collection from before the fence. */
+  private final PersistentCollection<?> own;
+
+  private final CollectionEntry ownEntry;
+
+  /** The caller's collection. It is {@code own}, unless the caller has assigned another. */
+  private final @Nullable Object original;
+
+  private final PersistentCollection<?> stored;
+  private final PersistentCollection<?> replacement;
+
+  /** Whether a change to the replacement has reached a flush. */
+  private boolean isChanged;
+
+  private StandIn(
+      SessionRefresh refresh,
+      ManagedEntity owner,
+      int property,
+      PersistentCollection<?> own,
+      PersistentCollection<?> stored) {
+    this.refresh = refresh;
+    this.context = refresh.context;
+    this.owner = owner;
+    this.property = property;
+    this.own = own;
+    this.ownEntry = context.getCollectionEntry(own);
+    this.role = ownEntry.getLoadedPersister();
+    this.rows = new CollectionRows(refresh.session, role);
+    this.original = owner.valueOf(property);
+    this.stored = stored;
+    this.replacement = owner.replaceCollection(property, own);
+  }
+
+  static void install(
+      SessionRefresh refresh,
+      ManagedEntity owner,
+      int property,
+      PersistentCollection<?> own,
+      PersistentCollection<?> stored) {
+    StandIn standIn = new StandIn(refresh, owner, property, own, stored);
+    owner.keepsDifference = true;
+
+    standIn.excludeFromBatches();
+    standIn.takeUnflushedChanges();
+    refresh.hooks.beforeFlush(standIn::noteChanges);
+    refresh.hooks.afterTransaction(standIn::giveBack);
+  }
+
+  /** Loading another owner's collection must not fill this one ahead of the method's query. */
+  private void excludeFromBatches() {
+    context
+        .getBatchFetchQueue()
+        .removeBatchLoadableCollection(context.getCollectionEntry(replacement));
+  }
+
+  private void takeUnflushedChanges() {
+    if (isReassigned()) {
+      // Assigning an inverse collection stores nothing, except for new members by a cascade.
+      List<?> members = original instanceof Collection<?> all ? new ArrayList<>(all) : List.of();
+      List<?> known = members.stream().filter(context::isEntryFor).toList();
+      rows.copyChanges(known, members, replacement);
+    } else if (rows.isModified(own)) {
+      rows.copyChanges(rows.snapshotMembers(own), (Collection<?>) own, replacement);
+      markOwnSaved();
+    }
+  }
+
+  @SuppressWarnings("ReferenceEquality")
+  private boolean isReassigned() {
+    return original != own;
+  }
+
+  private void noteChanges() {
+    if (context.getCollectionEntry(replacement) == null) {
+      return;
+    }
+    if (!isReassigned() && rows.isModified(own)) {
+      throw ManagedEntity.conflict(role.getRole());
+    }
+
+    if (rows.isModified(replacement)) {
+      // Hibernate adds to some collections without loading them.
+      Hibernate.initialize(replacement);
+      isChanged = true;
+    }
+  }
+
+  private void giveBack() {
+    if (mustStay()) {
+      owner.rejectFlushIf(() -> rows.isModified(own), role.getRole());
+      return;
+    }
+
+    if (isChanged && !isReassigned()) {
+      rows.copyChanges((Collection<?>) stored, (Collection<?>) replacement, own);
+      markOwnSaved();
+    }
+    owner.persister.setValue(owner.instance, property, original);
+
+    // After an assignment, the next flush drops the replacement as it would have dropped `own`.
+    if (!isReassigned()) {
+      retireReplacement();
+      reattachOwn();
+    }
+  }
+
+  /** Returns whether the caller's collection cannot take the transaction's changes. */
+  private boolean mustStay() {
+    boolean awaitsFlush =
+        replacement.isDirty() && refresh.session.getHibernateFlushMode() == FlushMode.MANUAL;
+    boolean canCopy = !isReassigned() && rows.canCopyChanges(own);
+
+    return !owner.hasValue(property, replacement) || awaitsFlush || (isChanged && !canCopy);
+  }
+
+  /** The method may have returned the replacement, so it must stay readable without a session. */
+  @SuppressWarnings("unchecked")
+  private void retireReplacement() {
+    owner.discard(replacement);
+
+    if (!replacement.wasInitialized()) {
+      replacement.initializeEmptyCollection(role);
+      if (own instanceof Map<?, ?> map) {
+        ((Map<Object, Object>) replacement).putAll(map);
+      } else {
+        ((Collection<Object>) replacement).addAll((Collection<?>) own);
+      }
+      replacement.clearDirty();
+    }
+    owner.rejectFlushIf(replacement::isDirty, role.getRole());
+  }
+
+  private void reattachOwn() {
+    if (!context.isEntryFor(owner.instance)) {
+      return;
+    }
+
+    owner.setLoadedValue(property, own);
+    own.setCurrentSession(refresh.session);
+    context.addInitializedDetachedCollection(role, own);
+
+    refresh.history.noteReattachment(ownEntry, context.getCollectionEntry(own));
+  }
+
+  /** The replacement saves the changes, so Hibernate must not save them again. */
+  private void markOwnSaved() {
+    own.setSnapshot(own.getKey(), role.getRole(), own.getSnapshot(role));
+    own.clearDirty();
+    refresh.history.noteFlush(ownEntry);
+  }
+}

@@ -1,0 +1,62 @@
+package shop;
+
+import jakarta.persistence.ElementCollection;
+import jakarta.persistence.Entity;
+import jakarta.persistence.EntityManagerFactory;
+import jakarta.persistence.Id;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import javax.sql.DataSource;
+import org.hibernate.resource.jdbc.spi.StatementInspector;
+import org.springframework.context.annotation.Bean;
+import org.springframework.jdbc.datasource.SimpleDriverDataSource;
+import org.springframework.orm.jpa.JpaTransactionManager;
+import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
+import org.springframework.orm.jpa.persistenceunit.PersistenceManagedTypes;
+import org.springframework.orm.jpa.vendor.HibernateJpaVendorAdapter;
+import org.springframework.transaction.annotation.EnableTransactionManagement;
+
+/** JPA with one entity and no web server, for tests that need an application of their own. */
+@EnableTransactionManagement
+class SmallJpaApp {
+  static final StatementInspector INSPECTOR = sql -> sql;
+
+  @Entity(name = "shelf")
+  static class Shelf {
+    @Id long id;
+    long stock;
+    @ElementCollection Set<String> labels;
+  }
+
+  static App start(Class<?> service, String... properties) {
+    return App.start(List.of(SmallJpaApp.class, service), properties);
+  }
+
+  @Bean
+  DataSource dataSource() throws Exception {
+    return new SimpleDriverDataSource(new org.h2.Driver(), Database.H2.create());
+  }
+
+  @Bean
+  LocalContainerEntityManagerFactoryBean entityManagerFactory(DataSource source) {
+    var factory = new LocalContainerEntityManagerFactoryBean();
+    factory.setDataSource(source);
+    factory.setJpaVendorAdapter(new HibernateJpaVendorAdapter());
+    factory.setManagedTypes(PersistenceManagedTypes.of(Shelf.class.getName()));
+    factory.setJpaPropertyMap(
+        Map.of(
+            "hibernate.hbm2ddl.auto",
+            "create",
+            "hibernate.cache.use_second_level_cache",
+            "false",
+            "hibernate.session_factory.statement_inspector",
+            INSPECTOR));
+    return factory;
+  }
+
+  @Bean
+  JpaTransactionManager transactionManager(EntityManagerFactory factory) {
+    return new JpaTransactionManager(factory);
+  }
+}
