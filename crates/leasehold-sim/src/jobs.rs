@@ -25,7 +25,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, oneshot};
 
 /// Starts a task for each job, fault and intervention.
 pub(crate) fn start(scenario: &Rc<Scenario>) {
@@ -59,6 +59,8 @@ pub(crate) fn start(scenario: &Rc<Scenario>) {
 }
 
 fn start_jobs(scenario: &Rc<Scenario>, phase: Phase, clients: &Rc<[OnceCell<Client>]>) {
+    let mut last_job_end = None;
+
     for (index, job) in scenario
         .jobs
         .iter()
@@ -76,7 +78,19 @@ fn start_jobs(scenario: &Rc<Scenario>, phase: Phase, clients: &Rc<[OnceCell<Clie
             index,
             job,
         };
-        executor::spawn(Some(job.host), task.run(Rc::clone(clients)));
+        let clients = Rc::clone(clients);
+        let (report_end, end) = oneshot::channel();
+        let previous_end = last_job_end.replace(end);
+
+        executor::spawn(Some(job.host), async move {
+            if let Some(end) = previous_end
+                && job.follows_previous
+            {
+                let _ = end.await;
+            }
+            task.run(clients).await;
+            let _ = report_end.send(());
+        });
     }
 }
 

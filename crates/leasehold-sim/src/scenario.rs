@@ -113,6 +113,8 @@ pub struct Job {
     pub phase: Phase,
     /// When the job starts, counted from the start of its phase.
     pub start: Duration,
+    /// True if the job also waits for the end of the one before it, as the rounds of a loop do.
+    pub follows_previous: bool,
     /// The index of the lock.
     pub lock: usize,
     /// The kind of lock.
@@ -407,6 +409,7 @@ impl Job {
             host: 0,
             phase: Phase::Faults,
             start,
+            follows_previous: false,
             lock: 0,
             kind,
             timeout: None,

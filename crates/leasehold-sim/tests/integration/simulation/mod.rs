@@ -7,6 +7,7 @@ mod floods;
 mod hot_lock;
 mod latency_changes;
 mod redis;
+mod workloads;
 
 use crate::support::{
     CAMPAIGN, MS, SECOND, mutex, non_blocking, one_shot, run_checked, timed_scenario,
