@@ -6,10 +6,11 @@
 
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
-use crate::engines::record::batch::{BatchDatabase, BatchError, Batcher, Scheduler};
-use crate::engines::record::batch_statement::{self as batch, StatementKind};
-use crate::engines::record::link::{IoTask, Link, Opener};
-use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
+use crate::engines::record::claims::Claims;
+use crate::engines::record::store::{Change, RecordStore, Scheduler, Stored, Write};
+use crate::engines::record::support::batch::{BatchDatabase, BatchError, Batcher};
+use crate::engines::record::support::batch_statement::{self as batch, StatementKind};
+use crate::engines::record::support::link::{IoTask, Link, Opener};
 use crate::error::Error;
 use crate::runtime::hooks::{NetworkResponse, SimulatedPool};
 use leasehold_core::{Instant, ResourceName};
@@ -287,7 +288,7 @@ impl RecordStore for SimulatedDatabase {
         self.batcher.database.is_notified.load(Ordering::Relaxed)
     }
 
-    fn scheduler(&self) -> Option<&Scheduler> {
+    fn scheduler(&self) -> Option<&dyn Scheduler> {
         Some(&self.batcher.scheduler)
     }
 

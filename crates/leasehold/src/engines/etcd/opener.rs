@@ -6,9 +6,9 @@
 use super::messages::{WatchEvent, WatchResponse};
 use super::session::{EtcdChannel, Session, status_cause, to_error};
 use super::write_number;
-use crate::engines::record::link::{IoTask, Opener};
-use crate::engines::record::servers::{Servers, host_and_port};
-use crate::engines::record::store::Claims;
+use crate::engines::record::claims::Claims;
+use crate::engines::record::support::link::{IoTask, Opener};
+use crate::engines::record::support::servers::{Servers, host_and_port};
 use crate::error::Error;
 use crate::net::dial;
 use crate::runtime::Runtime;

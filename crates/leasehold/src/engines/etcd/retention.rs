@@ -6,7 +6,7 @@ use super::messages::{
 };
 use super::session::{Session, to_error};
 use super::{Etcd, value_text};
-use crate::engines::record::leases::Retention;
+use crate::engines::record::support::leases::Retention;
 use crate::error::Error;
 use futures_util::future::join_all;
 use leasehold_core::{Instant, ResourceName};

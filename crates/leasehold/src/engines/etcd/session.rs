@@ -3,7 +3,7 @@
 use super::messages::{
     AuthenticateRequest, AuthenticateResponse, RangeRequest, WatchRequest, WatchResponse,
 };
-use crate::engines::record::servers::Login;
+use crate::engines::record::support::servers::Login;
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
 use futures_util::{StreamExt, stream};

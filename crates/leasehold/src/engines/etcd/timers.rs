@@ -8,7 +8,7 @@
 //! each grant and renewal can move the record to a later one, so a dead reader's hold would never
 //! expire while short-lived readers come and go. A client that extends the record's life therefore
 //! starts a timer for the other holders. For each, it adds a
-//! [stamp](crate::engines::record::stamps) to the record: a line that says how long before that
+//! [stamp](crate::engines::record::support::stamps) to the record: a line that says how long before that
 //! timer the hold expires. No client revokes a timer or keeps it alive.
 //!
 //! The record's own etcd lease cannot serve as a timer, since its client revokes it on exit once
@@ -17,9 +17,9 @@
 use super::messages::{LeaseRequest, RangeRequest, RequestOp};
 use super::retention::{MIN_DELETE_DELAY, grant_lease, time_to_live};
 use super::{Etcd, put};
-use crate::engines::record::leases;
-use crate::engines::record::stamps::{self, Stamp};
 use crate::engines::record::store::{Stored, TIME_ZERO};
+use crate::engines::record::support::leases;
+use crate::engines::record::support::stamps::{self, Stamp};
 use crate::error::Error;
 use futures_util::future::{join, join_all};
 use leasehold_core::table::Record;

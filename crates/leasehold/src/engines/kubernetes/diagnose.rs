@@ -4,7 +4,7 @@ use super::api::{Api, ApiResponse};
 use super::cluster::{self, Cluster};
 use super::{Kubernetes, dry_run_create, timestamps_updates};
 use crate::engines::record::store::RecordStore;
-use crate::engines::record::store_clock;
+use crate::engines::record::support::store_clock;
 use crate::error::{Error, ErrorKind};
 use crate::finding::Finding;
 use crate::finding::text::quoted;

@@ -6,8 +6,8 @@
 
 use super::TOKENS_PER_WRITE;
 use crate::engine::Inspection;
+use crate::engines::record::store::text;
 use crate::engines::record::store::{Stored, TIME_ZERO};
-use crate::engines::record::text;
 use crate::net::http;
 use chrono::{DateTime, SecondsFormat, Utc};
 use leasehold_core::table::Record;

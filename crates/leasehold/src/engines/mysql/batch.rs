@@ -16,9 +16,10 @@ use super::outcome::Outcome;
 use super::put::{self, Texts};
 use super::session::{QueryResult, ScriptError, Session};
 use super::{TOKENS_PER_WRITE, WRITABLE, column, errors, parse_row, select_sql};
-use crate::engines::record::batch::BatchError;
-use crate::engines::record::batch_statement::{Statement, StatementKind};
-use crate::engines::record::store::{Claims, Stored, Write};
+use crate::engines::record::claims::Claims;
+use crate::engines::record::store::{Stored, Write};
+use crate::engines::record::support::batch::BatchError;
+use crate::engines::record::support::batch_statement::{Statement, StatementKind};
 use crate::error::Error;
 use leasehold_core::ResourceName;
 use mysql_async::Row;
@@ -52,7 +53,7 @@ pub(super) async fn execute_alone(
 }
 
 /// Returns a result for each statement, or `None` if it was skipped and must be retried: see
-/// [`BatchDatabase::execute_batch`](crate::engines::record::batch::BatchDatabase::execute_batch).
+/// [`BatchDatabase::execute_batch`](crate::engines::record::support::batch::BatchDatabase::execute_batch).
 pub(super) async fn execute(
     session: &Session,
     statements: &[&Statement],

@@ -4,7 +4,7 @@
 //! file reads MySQL's own options, and leaves the rest to the driver.
 
 use super::SCHEMA;
-use crate::engines::record::statements::one_line;
+use crate::engines::record::support::statements::one_line;
 use crate::error::Error;
 use crate::net::Verify;
 use crate::url::settings::{StoreUrl, decode, format_address, host_and_port};

@@ -1,6 +1,6 @@
 //! Fills the templates of a script, which cannot have parameters.
 
-use crate::engines::record::batch_statement::Statement;
+use crate::engines::record::support::batch_statement::Statement;
 
 /// Strips the comments from a statement, and substitutes its placeholders.
 pub(super) fn fill(template: &str, values: &[(&str, &str)]) -> String {

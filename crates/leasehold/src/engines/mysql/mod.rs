@@ -26,12 +26,11 @@ mod socket;
 
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
-use crate::engines::record::batch::{
-    BatchDatabase, BatchError, Batcher, MAX_BATCH_SIZE, Scheduler,
-};
-use crate::engines::record::batch_statement::{Statement, StatementKind};
-use crate::engines::record::link::{IoTask, Link, Opener};
-use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
+use crate::engines::record::claims::Claims;
+use crate::engines::record::store::{Change, RecordStore, Scheduler, Stored, Write};
+use crate::engines::record::support::batch::{BatchDatabase, BatchError, Batcher, MAX_BATCH_SIZE};
+use crate::engines::record::support::batch_statement::{Statement, StatementKind};
+use crate::engines::record::support::link::{IoTask, Link, Opener};
 use crate::error::Error;
 use crate::net::dial;
 use crate::runtime::Runtime;
@@ -246,7 +245,7 @@ impl RecordStore for Mysql {
         false
     }
 
-    fn scheduler(&self) -> Option<&Scheduler> {
+    fn scheduler(&self) -> Option<&dyn Scheduler> {
         Some(&self.batcher.scheduler)
     }
 

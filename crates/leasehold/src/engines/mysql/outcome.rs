@@ -8,9 +8,10 @@
 //! replaces the version that was read. A record's `token_base` is the version of its last write
 //! other than an append.
 
-use crate::engines::record::batch_statement::{Statement, StatementKind};
-use crate::engines::record::store::{Claims, Stored, TIME_ZERO, Write};
-use crate::engines::record::text;
+use crate::engines::record::claims::Claims;
+use crate::engines::record::store::text;
+use crate::engines::record::store::{Stored, TIME_ZERO, Write};
+use crate::engines::record::support::batch_statement::{Statement, StatementKind};
 use leasehold_core::table::{HoldEntry, Record};
 use rustc_hash::FxHashMap;
 

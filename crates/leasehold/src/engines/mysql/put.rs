@@ -16,8 +16,8 @@
 
 use super::literals::{fill, literal, name_list};
 use super::{NOW, TOKENS_PER_WRITE, WRITABLE};
-use crate::engines::record::batch_statement::{Statement, StatementKind};
 use crate::engines::record::store::Change;
+use crate::engines::record::support::batch_statement::{Statement, StatementKind};
 use rustc_hash::FxHashMap;
 
 /// Selects the log of the last write.

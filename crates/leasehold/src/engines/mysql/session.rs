@@ -2,7 +2,7 @@
 
 use super::errors;
 use super::settings::ServerSettings;
-use crate::engines::record::link::IoTask;
+use crate::engines::record::support::link::IoTask;
 use crate::error::Error;
 use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::Instant;

@@ -3,7 +3,7 @@
 use super::Objects;
 use super::config::Bucket;
 use crate::engines::record::store::RecordStore;
-use crate::engines::record::store_clock;
+use crate::engines::record::support::store_clock;
 use crate::error::Error;
 use crate::finding::Finding;
 use crate::runtime::Runtime;

@@ -25,11 +25,11 @@ mod transport;
 
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
-use crate::engines::record::admission::QueueLimit;
-use crate::engines::record::leases::{self, LeaseTracker};
-use crate::engines::record::name_encoding::encode_name;
-use crate::engines::record::store::{Change, Claims, Polling, RecordStore, Stored, Write};
-use crate::engines::record::store_clock::StoreClock;
+use crate::engines::record::claims::Claims;
+use crate::engines::record::store::{Change, Polling, QueueLimit, RecordStore, Stored, Write};
+use crate::engines::record::support::leases::{self, LeaseTracker};
+use crate::engines::record::support::name_encoding::encode_name;
+use crate::engines::record::support::store_clock::StoreClock;
 use crate::error::{Error, ErrorKind};
 use crate::net::http;
 use crate::runtime::{Runtime, Unpoisoned};

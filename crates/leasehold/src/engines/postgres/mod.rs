@@ -21,10 +21,11 @@ mod tls;
 
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
-use crate::engines::record::batch::{Batcher, MAX_BATCH_SIZE, Scheduler};
-use crate::engines::record::batch_statement::Statement;
-use crate::engines::record::link::{IoTask, Opener, drive};
-use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
+use crate::engines::record::claims::Claims;
+use crate::engines::record::store::{Change, RecordStore, Scheduler, Stored, Write};
+use crate::engines::record::support::batch::{Batcher, MAX_BATCH_SIZE};
+use crate::engines::record::support::batch_statement::Statement;
+use crate::engines::record::support::link::{IoTask, Opener, drive};
 use crate::error::Error;
 use crate::net::dial;
 use crate::runtime::Runtime;
@@ -171,7 +172,7 @@ impl RecordStore for Postgres {
         self.batcher.database.is_direct.load(Ordering::Acquire)
     }
 
-    fn scheduler(&self) -> Option<&Scheduler> {
+    fn scheduler(&self) -> Option<&dyn Scheduler> {
         Some(&self.batcher.scheduler)
     }
 

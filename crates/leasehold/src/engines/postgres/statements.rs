@@ -6,10 +6,10 @@
 //! load. The parameters and columns are described in the files under `sql/`.
 
 use super::{PgOpener, Session, error_codes, errors, sql};
-use crate::engines::record::batch::{BatchDatabase, BatchError};
-use crate::engines::record::batch_statement::{Statement, StatementKind};
-use crate::engines::record::link::Link;
 use crate::engines::record::store::{Stored, Write};
+use crate::engines::record::support::batch::{BatchDatabase, BatchError};
+use crate::engines::record::support::batch_statement::{Statement, StatementKind};
+use crate::engines::record::support::link::Link;
 use crate::error::{Error, ErrorKind};
 use leasehold_core::{Instant, ResourceName};
 use rustc_hash::FxHashMap;

@@ -23,9 +23,10 @@ mod session;
 use crate::engine::changes::NextChange;
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
-use crate::engines::record::leases::{self, LeaseTracker, StoreTimes};
-use crate::engines::record::link::Link;
-use crate::engines::record::store::{Change, Claims, Notification, RecordStore, Stored, Write};
+use crate::engines::record::claims::Claims;
+use crate::engines::record::store::{Change, Notification, RecordStore, Stored, Write};
+use crate::engines::record::support::leases::{self, LeaseTracker, StoreTimes};
+use crate::engines::record::support::link::Link;
 use crate::error::Error;
 use crate::runtime::{Runtime, Unpoisoned};
 use crate::url::CredentialSource;
@@ -104,7 +105,7 @@ pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error>
     )?;
     Ok(format!(
         "{} {}",
-        crate::engines::record::link::Opener::endpoint(&opener),
+        crate::engines::record::support::link::Opener::endpoint(&opener),
         opener.root
     ))
 }

@@ -218,7 +218,7 @@ impl Http {
 
     /// Returns a lower bound of the server's time from the last `Date` header, or this host's time
     /// if there was none. The header may come from a proxy: see
-    /// [`StoreClock`](crate::engines::record::store_clock::StoreClock).
+    /// [`StoreClock`](crate::engines::record::support::store_clock::StoreClock).
     pub(crate) fn server_time(&self) -> Instant {
         let date = self
             .state

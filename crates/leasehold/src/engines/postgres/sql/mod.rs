@@ -5,7 +5,7 @@
 //! is empty if the lock is free. A release leaves an empty row, so that the next claim draws its
 //! version while it holds the row lock.
 
-use crate::engines::record::statements::one_line;
+use crate::engines::record::support::statements::one_line;
 use tokio_postgres::types::Type;
 
 /// The server's time. The statement's start time would be wrong: it may have waited for the row.

@@ -6,7 +6,7 @@
 
 use super::locks::Locks;
 use crate::engine::{Parked, Request};
-use crate::engines::record::durable::lost_before_durable;
+use crate::engines::record::lost_before_durable;
 use crate::engines::redis::transport::confirmations::OnConfirmed;
 use crate::engines::redis::transport::servers::Servers;
 use crate::error::Error;

@@ -14,8 +14,9 @@
 use super::locks::{Locks, reject, to_blocker};
 use crate::engine::{Context, Engine, Event, Inspection, Operation, Reply, Request};
 use crate::engines::record::RecordEngine;
-use crate::engines::record::store::{Change, Claims, Notification, RecordStore, Stored, Write};
-use crate::engines::record::text;
+use crate::engines::record::claims::Claims;
+use crate::engines::record::store::text;
+use crate::engines::record::store::{Change, Notification, RecordStore, Stored, Write};
 use crate::engines::redis::transport::connection::Connection;
 use crate::engines::redis::transport::node::IO_TIMEOUT;
 use crate::error::Error;

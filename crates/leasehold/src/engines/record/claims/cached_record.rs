@@ -7,7 +7,7 @@
 //! leases are checked against the lower one, and the client's own start at the upper one, so no
 //! lease expires early.
 
-use super::store::Stored;
+use crate::engines::record::store::Stored;
 use leasehold_core::Instant;
 use std::time::Duration;
 
@@ -16,12 +16,12 @@ const MAX_CACHE_AGE: Duration = Duration::from_secs(1);
 
 /// A record to apply requests to, with a lower and an upper bound on the store's time.
 #[derive(Clone, Debug)]
-pub(super) struct CachedRecord {
-    pub(super) stored: Stored,
+pub(crate) struct CachedRecord {
+    pub(crate) stored: Stored,
     /// How far the store's clock may be ahead of `stored.now`. New leases are extended by this
     /// much, so that they do not expire early. It is zero for a record that was just read: a holder
     /// counts its lease from when it made its request, which was before that read.
-    pub(super) slack: Duration,
+    pub(crate) slack: Duration,
     /// The last time that the store reported.
     reported_time: Instant,
     /// When the request that reported that time was sent, and when its reply arrived, by the
@@ -30,7 +30,7 @@ pub(super) struct CachedRecord {
 }
 
 impl CachedRecord {
-    pub(super) fn from_reply(stored: Stored, request_window: (Instant, Instant)) -> CachedRecord {
+    pub(crate) fn from_reply(stored: Stored, request_window: (Instant, Instant)) -> CachedRecord {
         CachedRecord {
             reported_time: stored.now,
             slack: Duration::ZERO,
@@ -41,7 +41,7 @@ impl CachedRecord {
 
     /// Returns the record that this client has written to replace this one. Its tokens count from
     /// the new version, and its times from the `now` that the rules were applied at.
-    pub(super) fn after_write(self, version: u64, text: String) -> CachedRecord {
+    pub(crate) fn after_write(self, version: u64, text: String) -> CachedRecord {
         let token_base = version;
         let time_base = self.stored.now;
         let now = self.stored.now;
@@ -57,14 +57,14 @@ impl CachedRecord {
     }
 
     /// True if the store's time can still be extrapolated.
-    pub(super) fn is_fresh(&self, now: Instant) -> bool {
+    pub(crate) fn is_fresh(&self, now: Instant) -> bool {
         now.since(self.request_window.1) < MAX_CACHE_AGE
     }
 
     /// Returns the record as of `now` on the client's clock, or `None` if it is too old.
     /// `stored.now` is never later than the store's time, so that no other client's lease expires
     /// early.
-    pub(super) fn extrapolate(mut self, now: Instant) -> Option<CachedRecord> {
+    pub(crate) fn extrapolate(mut self, now: Instant) -> Option<CachedRecord> {
         if !self.is_fresh(now) {
             return None;
         }

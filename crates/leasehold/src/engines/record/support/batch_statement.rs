@@ -4,11 +4,11 @@
 //! free lock, and a *swap* replaces the version that was read. The SQL stores queue these
 //! statements, so that many can share one commit.
 
-use super::store::{Change, Notification};
+use crate::engines::record::store::{Change, Notification};
 use leasehold_core::{Instant, ResourceName};
 use std::time::Duration;
 
-/// A call of [`RecordStore`](super::store::RecordStore) that owns its arguments.
+/// A call of [`RecordStore`](crate::engines::record::store::RecordStore) that owns its arguments.
 #[derive(Debug)]
 pub(crate) struct Statement {
     pub(crate) name: ResourceName,

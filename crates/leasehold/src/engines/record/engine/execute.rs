@@ -10,40 +10,24 @@
 //! compare-and-swap) while no other client has written. On Redis, a claim for permits that finds a
 //! plain mutex waits in that mutex's queue, the *foreign queue*, and not in a record.
 
-use super::admission::RttEstimator;
 use super::apply::to_reply;
-use super::cached_record::CachedRecord;
-use super::hand_off::is_extension;
-use super::store::{Change, Claims, RecordStore, Stored, TIME_ZERO, Write};
-use super::text::{self, ClientLines};
-use super::uncontended::UncontendedHold;
-use crate::engine::{Inspection, Operation, Reply, Request};
+use super::locks::{Locks, MAX_APPENDED};
+use super::write_path::{ClaimFacts, WritePath};
+use crate::engine::{Operation, Reply, Request};
+use crate::engines::record::claims::{CachedRecord, ForeignQueue, UncontendedHold};
+use crate::engines::record::store::text::{self, ClientLines};
+use crate::engines::record::store::{Change, RecordStore, Stored, TIME_ZERO, Write};
 use crate::error::Error;
-use crate::runtime::Runtime;
 use leasehold_core::table::{ClaimRequest, Outcome, Record, RecordReply, RenewRequest, Tokens};
 use leasehold_core::{
     ClaimId, ClaimOptions, ClaimReply, Instant, ReleaseMode, ReleaseReply, RenewReply, ResourceName,
 };
-use std::borrow::Cow;
 use std::slice::from_ref;
 use std::time::Duration;
-
-/// A record with more appended requests than this is compacted by rewriting it.
-pub(super) const MAX_APPENDED: usize = 64;
 
 /// After this many conflicts, requests are sent one by one. Each claim then appends its queue
 /// entry, which cannot conflict.
 const MAX_CONFLICTS: usize = 3;
-
-/// The locks of one client in one store.
-pub(super) struct Locks<S> {
-    pub(super) store: S,
-    pub(super) runtime: Runtime,
-    pub(super) claims: Claims,
-    /// The line that describes this client in a record.
-    pub(super) client_line: String,
-    pub(super) rtt: RttEstimator,
-}
 
 impl<S: RecordStore> Locks<S> {
     /// Executes requests for one lock in order. Returns the replies to a non-empty prefix of them.
@@ -102,16 +86,6 @@ impl<S: RecordStore> Locks<S> {
         or_errors(result, from_ref(request), S::NAME)
     }
 
-    /// Returns this client's line in the record of a lock, with the labels of its claims there.
-    pub(super) fn own_line(&self, name: &ResourceName) -> Cow<'_, str> {
-        let labelled = self
-            .claims
-            .events
-            .labels()
-            .append_for_resource(name, &self.client_line);
-        labelled.map_or(Cow::Borrowed(&self.client_line), Cow::Owned)
-    }
-
     /// True if the claim of this request may wait in the queue of another engine.
     fn is_in_foreign_queue(&self, request: &Request) -> bool {
         !matches!(request.operation, Operation::Renew { .. })
@@ -119,16 +93,7 @@ impl<S: RecordStore> Locks<S> {
                 .claims
                 .open()
                 .get(&request.claim)
-                .is_some_and(|open| open.in_foreign_queue)
-    }
-
-    /// See [`RecordStore::send_to_foreign_queue`].
-    pub(super) async fn send_foreign(&self, request: &Request) -> Result<Option<Reply>, Error> {
-        let reply = self.store.send_to_foreign_queue(request).await?;
-        if let Some(open) = self.claims.open().get_mut(&request.claim) {
-            open.blocked_by_foreign = reply.is_some();
-        }
-        Ok(reply)
+                .is_some_and(|open| open.foreign_queue != ForeignQueue::Absent)
     }
 
     /// Applies one request, and retries after each conflict.
@@ -160,20 +125,17 @@ impl<S: RecordStore> Locks<S> {
         // is *outside the queue*: it has no entry to refresh, so it never counts as idle below.
         let last = self.claims.open().get_mut(&claim).and_then(|open| {
             let last = open.requested_at.replace(now);
-            if open.outside_queue { None } else { last }
+            if open.is_outside_queue() { None } else { last }
         });
 
-        // A claim's first request goes to `create`. So does the heartbeat of an idle waiter, whose
-        // previous request is more than half a heartbeat interval (`place_margin`) old: the store
-        // appends it in one round trip. A waiter that polls for its grant must not append, since
-        // each append makes the swaps of other clients conflict. An extension is appended with any
-        // TTL, since a claim sends only one.
-        let is_idle = last.is_some_and(|last| now.since(last) * 2 > terms.place_margin);
-        let must_rewrite = self.must_store_place(request, now);
-        let is_heartbeat =
-            terms.ttl <= S::MAX_APPEND_TTL && self.store.notifies() && options.wait && is_idle;
-        let appends = options.first || (!must_rewrite && (is_heartbeat || is_extension(request)));
-        if !appends {
+        let facts = ClaimFacts {
+            options,
+            terms,
+            idle_for: last.map(|last| now.since(last)),
+            must_store_place: self.must_store_place(request, now),
+            store_appends_heartbeats: terms.ttl <= S::MAX_APPEND_TTL && self.store.notifies(),
+        };
+        if facts.write_path() == WritePath::Swap {
             return self.apply_one(request, None).await;
         }
 
@@ -302,7 +264,7 @@ impl<S: RecordStore> Locks<S> {
             .claims
             .open()
             .get(&claim)
-            .and_then(|open| open.uncontended.clone());
+            .and_then(|open| open.uncontended().cloned());
         let renewed = cached
             .as_ref()
             .and_then(|cached| cached.renew(sent_at, &renewal));
@@ -345,27 +307,23 @@ impl<S: RecordStore> Locks<S> {
     async fn release(&self, request: &Request, mode: ReleaseMode) -> Result<Vec<Reply>, Error> {
         let claim = request.claim;
         let sent_at = self.runtime.now();
-        let open = self
-            .claims
-            .open()
-            .get_mut(&claim)
-            .map(|open| (open.uncontended.take(), open.lost_reply));
 
         // If a request of this claim got no reply, it may still be in flight. `apply` then makes
         // sure that the release is ordered after it, so the cached record is not used.
-        let cached = match open {
-            Some((cached, lost_reply)) if !lost_reply => cached,
-            _ => None,
-        };
+        let cached_version = self.claims.open().get_mut(&claim).and_then(|open| {
+            let version = open.uncontended()?.version;
+            open.set_uncontended(None);
+            (!open.lost_reply).then_some(version)
+        });
 
         // Only a holder's own release without a cooldown (`keep`) leaves the record empty. All
         // other modes need the core's rules.
         let (
-            Some(UncontendedHold { version, .. }),
+            Some(version),
             ReleaseMode::Own {
                 keep: Duration::ZERO,
             },
-        ) = (cached, mode)
+        ) = (cached_version, mode)
         else {
             return self.apply_one(request, None).await;
         };
@@ -390,14 +348,9 @@ impl<S: RecordStore> Locks<S> {
         }
     }
 
-    pub(super) fn inspect(&self, name: ResourceName, stored: &Stored) -> Result<Inspection, Error> {
-        let likely = self.store.with_likely_ends(&name, stored);
-        text::inspect(name, likely.as_ref().unwrap_or(stored))
-    }
-
     fn cache_hold(&self, claim: ClaimId, cached: Option<UncontendedHold>) {
         if let Some(open) = self.claims.open().get_mut(&claim) {
-            open.uncontended = cached;
+            open.set_uncontended(cached);
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! While the record has the version that this client wrote, one round trip renews or releases it.
 
-use super::store::TIME_ZERO;
+use crate::engines::record::store::TIME_ZERO;
 use leasehold_core::Instant;
 use leasehold_core::table::{Outcome, Record, RenewRequest, Tokens};
 use leasehold_core::{RenewReply, Renewed};
@@ -11,18 +11,18 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub(crate) struct UncontendedHold {
     /// The version that this client wrote.
-    pub(super) version: u64,
+    pub(crate) version: u64,
     /// Its times count from [`TIME_ZERO`].
     record: Record,
     /// When the write was sent, by this client's clock. The store executed it later.
     sent_at: Instant,
     /// The duration of the lease, counted from `sent_at`.
-    pub(super) ttl: Duration,
+    pub(crate) ttl: Duration,
 }
 
 impl UncontendedHold {
     /// Caches a successful write. The times in `text` count from that write.
-    pub(super) fn new(
+    pub(crate) fn new(
         text: &str,
         version: u64,
         sent_at: Instant,
@@ -39,7 +39,7 @@ impl UncontendedHold {
 
     /// Returns the renewed record, and the instant that its times count from. `None` if the lease
     /// may have expired, in which case the store's clock decides.
-    pub(super) fn renew(
+    pub(crate) fn renew(
         &self,
         now: Instant,
         request: &RenewRequest,

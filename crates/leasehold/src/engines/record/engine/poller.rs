@@ -14,11 +14,11 @@
 //! A *foreign* holder, such as another library's lock, has the lock without a record. The store
 //! then returns it as the `blocker`, with the version `FOREIGN_VERSION`.
 
-use super::cached_record::CachedRecord;
 use super::locks::Locks;
-use super::store::{Polling, RecordStore, Stored};
-use super::text;
 use crate::engine::Event;
+use crate::engines::record::claims::CachedRecord;
+use crate::engines::record::store::text;
+use crate::engines::record::store::{Polling, RecordStore, Stored};
 use crate::runtime::Unpoisoned;
 use futures_util::future::{Either, select};
 use leasehold_core::table::Record;

@@ -13,8 +13,9 @@
 use super::batch_queue::{Class, MAX_BATCH_BYTES, Pending, Queue, Response, Role};
 use super::batch_statement::Statement;
 use super::link::{Link, Links, MAX_CONNECTIONS, Opener};
-use super::store::{Claims, Stored, Write};
 use crate::engine::Parked;
+use crate::engines::record::claims::Claims;
+use crate::engines::record::store::{Scheduler, Stored, Write};
 use crate::error::Error;
 use crate::runtime::{Runtime, Unpoisoned};
 use futures_util::future::{Either, select};
@@ -100,27 +101,23 @@ impl From<Error> for BatchError {
     }
 }
 
-/// The part of a [`Batcher`] that the engine controls: it gives renewals priority, and reports
-/// timeouts.
+/// The part of a [`Batcher`] that the engine controls.
 #[derive(Debug)]
-pub(crate) struct Scheduler {
+pub(crate) struct BatchScheduler {
     queue: Mutex<Queue>,
     request_timed_out: Notify,
 }
 
-impl Scheduler {
-    /// Sets whether the next statements for a lock have priority over all others.
-    pub(super) fn set_renewing(&self, name: &ResourceName, is_renewing: bool) {
+impl Scheduler for BatchScheduler {
+    fn set_renewing(&self, name: &ResourceName, is_renewing: bool) {
         self.queue.locked().set_renewing(name, is_renewing);
     }
 
-    /// Gives a lock's queued statements priority, since a renewal is waiting behind them.
-    pub(super) fn promote(&self, name: &ResourceName) {
+    fn promote(&self, name: &ResourceName) {
         self.queue.locked().promote(name);
     }
 
-    /// Replaces each connection that does not respond soon.
-    pub(crate) fn check_connections(&self) {
+    fn check_connections(&self) {
         self.request_timed_out.notify_waiters();
     }
 }
@@ -128,7 +125,7 @@ impl Scheduler {
 /// Sends one client's statements to a database.
 pub(crate) struct Batcher<D: BatchDatabase> {
     pub(crate) database: Arc<D>,
-    pub(crate) scheduler: Scheduler,
+    pub(crate) scheduler: BatchScheduler,
     links: Links<D>,
     claims: Claims,
     runtime: Runtime,
@@ -149,7 +146,7 @@ impl<D: BatchDatabase> Batcher<D> {
         );
 
         let queue = Mutex::new(Queue::new(D::CREATES_CAN_BLOCK));
-        let scheduler = Scheduler {
+        let scheduler = BatchScheduler {
             queue,
             request_timed_out: Notify::new(),
         };

@@ -10,78 +10,12 @@
 //! interval.
 
 use super::locks::Locks;
-use super::store::{OpenClaim, RecordStore};
 use crate::engine::{Operation, Request};
-use crate::runtime::Unpoisoned;
+use crate::engines::record::store::RecordStore;
 use leasehold_core::Instant;
 use leasehold_core::table::Record;
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::time::Duration;
-
-/// How many waiters a store admits to the queue of one lock.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct QueueLimit {
-    /// One waiter is admitted per this many round trips in a heartbeat interval.
-    pub(crate) trips_per_waiter: u32,
-    pub(crate) max_len: usize,
-}
-
-impl QueueLimit {
-    /// For databases. A record has about 170 bytes for each waiter.
-    pub(crate) const DATABASE: QueueLimit = QueueLimit {
-        trips_per_waiter: 4,
-        max_len: 1000,
-    };
-
-    /// For stores where a conflict costs a new connection, or each write is sent to all waiters.
-    pub(crate) const HTTP: QueueLimit = QueueLimit {
-        trips_per_waiter: 8,
-        max_len: 32,
-    };
-
-    /// Returns how many waiters the queue admits with this round-trip time and heartbeat interval.
-    fn len_for(self, rtt: Duration, heartbeat: Duration) -> usize {
-        let trips_in = |duration: Duration| duration.as_micros() / rtt.as_micros().max(1);
-        // If 400 round trips fit into a heartbeat interval (5 ms each in an interval of 2 s), a
-        // holder has enough attempts to renew even if the queue is busy.
-        if trips_in(heartbeat) >= 400 {
-            return self.max_len;
-        }
-
-        // A short TTL has a short heartbeat interval, which would leave room for no waiter. Admit 2
-        // to 8 anyway, so that a few waiters keep their order.
-        let min_len = trips_in(Duration::from_secs(1)).clamp(2, 8);
-        (trips_in(heartbeat / self.trips_per_waiter).max(min_len) as usize).min(self.max_len)
-    }
-}
-
-/// Estimates the round-trip time (RTT) to the store. Holds the estimate and the number of samples.
-#[derive(Debug, Default)]
-pub(crate) struct RttEstimator(Mutex<(Duration, u32)>);
-
-impl RttEstimator {
-    /// The estimate falls at once but rises slowly, since one slow request means little.
-    pub(crate) fn add_sample(&self, sample: Duration) {
-        let (estimate, samples) = &mut *self.0.locked();
-        *estimate = if *samples == 0 {
-            sample
-        } else {
-            sample.min(*estimate + *estimate / 16)
-        };
-        *samples = samples.saturating_add(1);
-    }
-
-    /// Lowers the estimate to the duration of a call that may have taken several round trips.
-    pub(crate) fn add_upper_bound(&self, bound: Duration) {
-        let (estimate, _) = &mut *self.0.locked();
-        *estimate = bound.min(*estimate);
-    }
-
-    fn estimate(&self) -> Duration {
-        self.0.locked().0
-    }
-}
 
 impl<S: RecordStore> Locks<S> {
     /// Returns how many waiters the queue admits.
@@ -96,7 +30,8 @@ impl<S: RecordStore> Locks<S> {
     /// True if the caller should read the record again to measure the RTT: the queue looks too full
     /// for this waiter, but the limit rests on fewer than three samples.
     pub(crate) fn needs_sample(&self, record: &Record, request: &Request) -> bool {
-        let (rtt, samples) = *self.rtt.0.locked();
+        let rtt = self.rtt.estimate();
+        let samples = self.rtt.samples();
         let limit = if samples == 0 {
             // Without a sample, assume the shortest queue that `len_for` allows.
             2
@@ -122,8 +57,9 @@ impl<S: RecordStore> Locks<S> {
         if is_in_queue(record, now, request) {
             // A queued waiter stays until half as many again as the limit are ahead of it, so that
             // it does not lose its entry just because the RTT estimate has risen a little.
-            open.outside_queue = ahead >= (limit + limit / 2).min(S::QUEUE_LIMIT.max_len);
-            return !open.outside_queue;
+            let may_stay = ahead < (limit + limit / 2).min(S::QUEUE_LIMIT.max_len);
+            open.set_admitted(may_stay);
+            return may_stay;
         }
 
         // The tasks of one client must not keep all other clients out. So a full queue still admits
@@ -145,10 +81,13 @@ impl<S: RecordStore> Locks<S> {
         let heartbeat = request.terms.place_margin.as_micros().max(1);
         let slowness = self.rtt.estimate().as_micros() * 384 / heartbeat;
         let halvings = slowness.clamp(1, 8).ilog2() as usize + 6 * ahead.min(limit) / limit;
-        let may_join = !open.outside_queue || self.runtime.random().is_multiple_of(1 << halvings);
+        let may_join =
+            !open.is_outside_queue() || self.runtime.random().is_multiple_of(1 << halvings);
 
         let is_admitted = has_room && may_join;
-        open.outside_queue |= !is_admitted;
+        if !is_admitted {
+            open.set_admitted(false);
+        }
         is_admitted
     }
 
@@ -163,21 +102,20 @@ impl<S: RecordStore> Locks<S> {
     pub(crate) fn should_back_off(&self, requests: &[Request], record: &Record) -> bool {
         let holds = |request: &Request| record.holds.iter().any(|hold| hold.claim == request.claim);
         let is_claim = |request: &Request| matches!(request.operation, Operation::Claim(_));
-        let renews = |open: &OpenClaim| open.is_renewing && open.name == requests[0].resource;
 
         requests
             .iter()
             .all(|request| is_claim(request) && !holds(request))
             && !self.is_out_of_time(&requests[0])
-            && !self.claims.open().values().any(renews)
+            && !self.claims.locks().is_renewing(&requests[0].resource)
     }
 
     /// Records whether a claim's renewal is pending. Ignores other requests.
     pub(crate) fn set_renewing(&self, request: &Request, is_renewing: bool) {
-        if matches!(request.operation, Operation::Renew { .. })
-            && let Some(open) = self.claims.open().get_mut(&request.claim)
-        {
-            open.is_renewing = is_renewing;
+        if matches!(request.operation, Operation::Renew { .. }) {
+            self.claims
+                .locks()
+                .set_renewing(&request.resource, request.claim, is_renewing);
         }
     }
 
@@ -203,20 +141,4 @@ pub(crate) fn is_in_queue(record: &Record, now: Instant, request: &Request) -> b
         .places
         .iter()
         .any(|entry| entry.claim == request.claim && now < entry.end)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn queue_limits_at_default_ttl_match_documentation() {
-        let lengths = |limit: QueueLimit, heartbeat| {
-            let ms = Duration::from_millis;
-            [5, 20, 60, 250].map(|rtt| limit.len_for(ms(rtt), ms(heartbeat)))
-        };
-
-        assert_eq!(lengths(QueueLimit::DATABASE, 2000), [1000, 25, 8, 4]);
-        assert_eq!(lengths(QueueLimit::HTTP, 7500), [32, 32, 15, 4]);
-    }
 }

@@ -4,8 +4,8 @@
 //! page of the store's records if a sweep is due, and the next sweep continues after that page.
 
 use super::locks::Locks;
-use super::store::{RecordStore, Stored};
-use super::text;
+use crate::engines::record::store::text;
+use crate::engines::record::store::{RecordStore, Stored};
 use crate::error::Error;
 use crate::runtime::Unpoisoned;
 use leasehold_core::table::Tokens;

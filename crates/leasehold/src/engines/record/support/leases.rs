@@ -20,8 +20,8 @@
 //! earlier expiry than the holder.
 
 use super::stamps::{self, Stamp};
-use super::store::{Stored, TIME_ZERO};
-use super::text::{self, ClientLines};
+use crate::engines::record::store::text::{self, ClientLines};
+use crate::engines::record::store::{Stored, TIME_ZERO};
 use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::table::{HoldState, LeaseId, Record};
 use leasehold_core::{ClaimId, Instant, ResourceName};

@@ -5,9 +5,9 @@
 //! a failover, the server that confirms a grant may not be the one that made it. So `confirm` looks
 //! the claim up in the *durable record*: the record as the store has replicated or synced it.
 
-use super::store::{RecordStore, Stored};
-use super::text;
 use crate::engine::{Operation, Reply, Request};
+use crate::engines::record::store::text;
+use crate::engines::record::store::{RecordStore, Stored};
 use crate::error::Error;
 use leasehold_core::table::HoldState;
 use leasehold_core::{ClaimId, ClaimReply, LeaseSpan, RenewReply, RequestError, Token};

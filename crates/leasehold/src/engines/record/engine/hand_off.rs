@@ -11,10 +11,10 @@
 //! A waiter that polls never extends its entry. MySQL can show a grant to a reader before a
 //! semi-synchronous replica has it, so the waiter must confirm the grant with a write of its own.
 
-use super::cached_record::CachedRecord;
 use super::locks::Locks;
-use super::store::{Notification, RecordStore};
 use crate::engine::{Operation, Request};
+use crate::engines::record::claims::{CachedRecord, OpenClaim, Stage};
+use crate::engines::record::store::{Notification, RecordStore};
 use leasehold_core::table::Record;
 use leasehold_core::{ClaimId, ReleaseMode, ResourceName};
 use std::time::Duration;
@@ -29,7 +29,7 @@ impl<S: RecordStore> Locks<S> {
         if S::HAS_CHEAP_CONFLICTS
             && let Some(open) = self.claims.open().get_mut(&holder)
         {
-            open.last_record = Some(Box::new(record));
+            open.set_contended_record(record);
         }
     }
 
@@ -39,7 +39,7 @@ impl<S: RecordStore> Locks<S> {
             return None;
         };
         let mut claims = self.claims.open();
-        let record = claims.get_mut(&request.claim)?.last_record.take()?;
+        let record = claims.get_mut(&request.claim)?.take_contended_record()?;
         let record = record.extrapolate(self.runtime.now())?;
 
         // The slack lengthens each lease or cooldown that the request starts. On etcd, even a
@@ -60,7 +60,7 @@ impl<S: RecordStore> Locks<S> {
         let has_record = |claim| {
             claims
                 .get(&claim)
-                .is_some_and(|open| open.last_record.is_some())
+                .is_some_and(OpenClaim::has_contended_record)
         };
         self.claims.locks().claims_of(name).any(has_record)
     }
@@ -76,17 +76,14 @@ impl<S: RecordStore> Locks<S> {
             return None;
         }
 
-        let granted_at = self.claims.open().get(&request.claim)?.pushed_at?;
-        let is_hot = self.runtime.now().since(granted_at) <= request.terms.max_extension_age();
+        let Stage::Granted { pushed_at } = self.claims.open().get(&request.claim)?.stage else {
+            return None;
+        };
+        let is_hot = self.runtime.now().since(pushed_at?) <= request.terms.max_extension_age();
         let next = record.places.first()?;
         if !is_hot || next.asked.is_some() {
             return None;
         }
         Some(Notification::next_in_line(next.claim))
     }
-}
-
-/// True if a waiter's request makes its queue entry last a full TTL.
-pub(super) fn is_extension(request: &Request) -> bool {
-    request.terms.place_life == request.terms.ttl
 }

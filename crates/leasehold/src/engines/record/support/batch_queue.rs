@@ -9,7 +9,7 @@
 
 use super::batch_statement::{Statement, StatementKind};
 use super::link::MAX_CONNECTIONS;
-use super::store::Write;
+use crate::engines::record::store::Write;
 use crate::error::Error;
 use leasehold_core::ResourceName;
 use rustc_hash::{FxHashMap, FxHashSet};

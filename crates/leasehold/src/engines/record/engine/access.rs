@@ -7,8 +7,8 @@
 //! those lines.
 
 use super::locks::{Locks, MAX_APPENDED};
-use super::store::{Change, RecordStore, TIME_ZERO, Write};
-use super::text::parse_error;
+use crate::engines::record::store::text::parse_error;
+use crate::engines::record::store::{Change, RecordStore, TIME_ZERO, Write};
 use crate::error::Error;
 use leasehold_core::ResourceName;
 use leasehold_core::access::{AccessOperation, AccessRecord, AccessReply, AccessRequest};

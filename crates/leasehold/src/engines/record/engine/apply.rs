@@ -12,11 +12,11 @@
 //!   returns that holder as the `blocker`. The queue behind such a mutex is the *foreign queue*.
 
 use super::admission::{is_in_queue, is_waiting_claim};
-use super::cached_record::CachedRecord;
 use super::locks::Locks;
-use super::store::{Change, Notification, RecordStore, Stored, Write};
-use super::text::{self, ClientLines};
 use crate::engine::{Operation, Reply, Request};
+use crate::engines::record::claims::{CachedRecord, ForeignQueue};
+use crate::engines::record::store::text::{self, ClientLines};
+use crate::engines::record::store::{Change, Notification, RecordStore, Stored, Write};
 use crate::error::Error;
 use leasehold_core::table::{Outcome, Record, RecordReply, RecordRequest, Tokens};
 use leasehold_core::{
@@ -221,17 +221,17 @@ impl<S: RecordStore> Locks<S> {
     async fn enqueue_foreign(&self, request: &Request, blocker: Blocker) -> Result<Reply, Error> {
         if let Some(open) = self.claims.open().get_mut(&request.claim) {
             // Set before the claim is sent, so that a release always follows it to that queue.
-            open.in_foreign_queue = true;
+            open.foreign_queue = ForeignQueue::Joined;
         }
 
         if let Some(reply) = self.send_foreign(request).await? {
             return Ok(reply);
         }
 
-        // The claim may have got its turn in the foreign queue. Without this flag, the engine would
-        // take the `Queued` below for an entry in the record, and clear `in_foreign_queue`.
+        // The claim may have got its turn in the foreign queue. The engine must not take the
+        // `Queued` below for an entry in the record.
         if let Some(open) = self.claims.open().get_mut(&request.claim) {
-            open.blocked_by_foreign = true;
+            open.on_foreign_reply();
         }
 
         // The lock was released in the meantime, so the claim retries soon.

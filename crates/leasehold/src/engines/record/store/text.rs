@@ -3,7 +3,7 @@
 //! The core formats and parses the holders and waiters. The client lines add who they are, for
 //! `inspect` and `list`; each write copies those of the other clients unchanged.
 
-use super::store::Stored;
+use super::stored::Stored;
 use crate::engine::labels::StoredClient;
 use crate::engine::{ClaimInfo, ClientInfo, Inspection};
 use crate::error::Error;

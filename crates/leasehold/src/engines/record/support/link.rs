@@ -3,7 +3,7 @@
 //! A store provides an `Opener`, which makes one connection. A `Link` runs it in a background task,
 //! hands out the current session, and opens a new one whenever the connection ends.
 
-use super::store::Claims;
+use crate::engines::record::claims::Claims;
 use crate::error::Error;
 use crate::net::dial;
 use crate::runtime::Runtime;

@@ -11,50 +11,71 @@ pub(crate) struct OpenLocks(HashMap<ResourceName, OpenLock>);
 #[derive(Debug, Default)]
 struct OpenLock {
     claims: FxHashSet<ClaimId>,
+    /// The claims whose renewals are queued or under way.
+    renewing: FxHashSet<ClaimId>,
     cached: Option<CachedRecord>,
 }
 
 impl OpenLocks {
-    pub(super) fn add_claim(&mut self, name: &ResourceName, claim: ClaimId) {
+    pub(crate) fn add_claim(&mut self, name: &ResourceName, claim: ClaimId) {
         self.0.entry(name.clone()).or_default().claims.insert(claim);
     }
 
-    pub(super) fn remove_claim(&mut self, name: &ResourceName, claim: ClaimId) {
+    pub(crate) fn remove_claim(&mut self, name: &ResourceName, claim: ClaimId) {
         let Some(lock) = self.0.get_mut(name) else {
             return;
         };
 
         lock.claims.remove(&claim);
+        lock.renewing.remove(&claim);
         if lock.claims.is_empty() {
             self.0.remove(name);
         }
     }
 
-    pub(super) fn claims_of(&self, name: &ResourceName) -> impl Iterator<Item = ClaimId> {
+    pub(crate) fn claims_of(&self, name: &ResourceName) -> impl Iterator<Item = ClaimId> {
         let lock = self.0.get(name);
         lock.into_iter().flat_map(|lock| &lock.claims).copied()
     }
 
+    pub(crate) fn set_renewing(&mut self, name: &ResourceName, claim: ClaimId, is_renewing: bool) {
+        let Some(lock) = self.0.get_mut(name) else {
+            return;
+        };
+
+        if is_renewing && lock.claims.contains(&claim) {
+            lock.renewing.insert(claim);
+        } else {
+            lock.renewing.remove(&claim);
+        }
+    }
+
+    pub(crate) fn is_renewing(&self, name: &ResourceName) -> bool {
+        self.0
+            .get(name)
+            .is_some_and(|lock| !lock.renewing.is_empty())
+    }
+
     /// Caches the record of a lock, if this client has a claim for it.
-    pub(super) fn cache(&mut self, name: &ResourceName, cached: CachedRecord) {
+    pub(crate) fn cache(&mut self, name: &ResourceName, cached: CachedRecord) {
         if let Some(lock) = self.0.get_mut(name) {
             lock.cached = Some(cached);
         }
     }
 
     /// True if the next [`OpenLocks::take_fresh`] returns a record.
-    pub(super) fn is_cached(&self, name: &ResourceName, now: Instant) -> bool {
+    pub(crate) fn is_cached(&self, name: &ResourceName, now: Instant) -> bool {
         let cached = self.0.get(name).and_then(|lock| lock.cached.as_ref());
         cached.is_some_and(|cached| cached.is_fresh(now))
     }
 
     /// Takes the cached record. If another client has written since, the next write conflicts.
-    pub(super) fn take_fresh(&mut self, name: &ResourceName, now: Instant) -> Option<CachedRecord> {
+    pub(crate) fn take_fresh(&mut self, name: &ResourceName, now: Instant) -> Option<CachedRecord> {
         self.0.get_mut(name)?.cached.take()?.extrapolate(now)
     }
 
     /// True if the client has claims for more than one name.
-    pub(super) fn has_multiple(&self) -> bool {
+    pub(crate) fn has_multiple(&self) -> bool {
         self.0.len() > 1
     }
 }

@@ -1,0 +1,123 @@
+//! A client's open claims, which the engine keeps, and to which a store delivers notifications.
+
+mod cached_record;
+mod open_claim;
+mod open_locks;
+mod uncontended;
+
+pub(crate) use cached_record::CachedRecord;
+pub(crate) use open_claim::{ForeignQueue, OpenClaim, Stage};
+pub(crate) use uncontended::UncontendedHold;
+
+use super::store::Notification;
+use crate::engine::{Event, EventSender};
+use crate::runtime::{Runtime, Unpoisoned};
+use leasehold_core::{ClaimId, ResourceName};
+use open_locks::OpenLocks;
+use rustc_hash::FxHashMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// This client's open claims, and the sender for their events. Clones share the same state.
+#[derive(Clone, Debug)]
+pub(crate) struct Claims {
+    pub(crate) events: EventSender,
+    runtime: Runtime,
+    open: Arc<Mutex<FxHashMap<ClaimId, OpenClaim>>>,
+    locks: Arc<Mutex<OpenLocks>>,
+}
+
+impl Claims {
+    pub(crate) fn new(events: EventSender, runtime: &Runtime) -> Claims {
+        Claims {
+            events,
+            runtime: runtime.clone(),
+            open: Arc::default(),
+            locks: Arc::default(),
+        }
+    }
+
+    /// Registers a claim, unless it is already registered.
+    pub(crate) fn register(&self, claim: ClaimId, name: &ResourceName) {
+        self.open().entry(claim).or_insert_with(|| {
+            self.locks().add_claim(name, claim);
+            OpenClaim::new(name.clone())
+        });
+    }
+
+    /// Removes a claim, and returns the name of its lock.
+    pub(crate) fn remove(&self, claim: ClaimId) -> Option<ResourceName> {
+        let mut open = self.open();
+        let removed = open.remove(&claim)?;
+        self.locks().remove_claim(&removed.name, claim);
+        Some(removed.name)
+    }
+
+    /// Records that a claim has neither an entry nor its turn in the foreign queue.
+    pub(crate) fn on_left_foreign_queue(&self, claim: ClaimId) {
+        if let Some(open) = self.open().get_mut(&claim) {
+            open.foreign_queue = ForeignQueue::Absent;
+        }
+    }
+
+    pub(crate) fn contains(&self, claim: ClaimId) -> bool {
+        self.open().contains_key(&claim)
+    }
+
+    /// True for an open claim that has not been reported as granted.
+    pub(crate) fn awaits_grant(&self, claim: ClaimId) -> bool {
+        self.open()
+            .get(&claim)
+            .is_some_and(|open| !open.is_granted())
+    }
+
+    pub(crate) fn holds_any_lock(&self) -> bool {
+        self.open().values().any(OpenClaim::is_granted)
+    }
+
+    pub(crate) fn locks(&self) -> MutexGuard<'_, OpenLocks> {
+        self.locks.locked()
+    }
+
+    pub(crate) fn open(&self) -> MutexGuard<'_, FxHashMap<ClaimId, OpenClaim>> {
+        self.open.locked()
+    }
+
+    pub(crate) fn on_notification(&self, message: &str) {
+        if let Some(claim) = Notification::parse_next_in_line(message) {
+            return self.events.next_in_line(claim);
+        }
+        let Some(event) = Notification::parse(message) else {
+            return;
+        };
+
+        // After an extension, no reply follows that would report this grant.
+        if let Event::Granted(grant) = &event
+            && let Some(open) = self.open().get_mut(&grant.claim)
+        {
+            open.stage = Stage::Granted {
+                pushed_at: Some(self.runtime.now()),
+            };
+        }
+        self.events.send(event);
+    }
+
+    /// Handles one write's notifications for this client. Each line ends with a token offset.
+    pub(crate) fn on_notifications(&self, lines: &str, version: u64) {
+        for line in lines.lines() {
+            if let Some((message, offset)) = line.rsplit_once(' ')
+                && let Ok(offset) = offset.parse::<u64>()
+            {
+                self.on_notification(&format!("{message} {}", version.saturating_add(offset)));
+            }
+        }
+    }
+
+    /// Makes all claims repeat their requests, since notifications may have been missed.
+    pub(crate) fn on_reconnect(&self) {
+        // Collect first: an event may end a claim, which locks the map.
+        let claims: Vec<ClaimId> = self.open().keys().copied().collect();
+        claims
+            .into_iter()
+            .for_each(|claim| self.events.send(Event::AskAgain(claim)));
+    }
+}

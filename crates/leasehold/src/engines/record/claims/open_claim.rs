@@ -1,0 +1,127 @@
+//! What the engine remembers about a claim between its requests.
+
+use super::cached_record::CachedRecord;
+use super::uncontended::UncontendedHold;
+use leasehold_core::{Instant, ResourceName};
+
+#[derive(Debug)]
+pub(crate) struct OpenClaim {
+    pub(super) name: ResourceName,
+    pub(crate) stage: Stage,
+    pub(crate) foreign_queue: ForeignQueue,
+    known_record: Option<KnownRecord>,
+    /// When its last claim request started, unless that request's outcome is unknown.
+    pub(crate) requested_at: Option<Instant>,
+    /// Set while its position in the queue depends on its first appended request, which may expire.
+    /// It has the record's token base, which changes when the record is rewritten, and the time at
+    /// which that request was sent.
+    pub(crate) first_append: Option<(u64, Instant)>,
+    /// True if one of its requests got no reply, and may still be executed.
+    pub(crate) lost_reply: bool,
+}
+
+/// How far a claim has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// It is new, or has a queue entry.
+    Queueing,
+    /// It found the queue full, and so refreshes no queue entry.
+    OutsideQueue,
+    /// `pushed_at` is when a notification of the grant arrived.
+    Granted { pushed_at: Option<Instant> },
+}
+
+/// A claim's relation to the queue of another engine, whose client holds the lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ForeignQueue {
+    Absent,
+    /// It may have an entry, or its turn, there.
+    Joined,
+    /// Like `Joined`, and the reply to its current request comes from there.
+    Replied,
+}
+
+/// The record from which a holder's next write can start without a read.
+#[derive(Debug)]
+enum KnownRecord {
+    /// It has written a record in which it is the only claim.
+    Uncontended(UncontendedHold),
+    /// It has seen its hold in a record that other claims have wanted too.
+    Contended(Box<CachedRecord>),
+}
+
+impl OpenClaim {
+    pub(super) fn new(name: ResourceName) -> OpenClaim {
+        OpenClaim {
+            name,
+            stage: Stage::Queueing,
+            foreign_queue: ForeignQueue::Absent,
+            known_record: None,
+            requested_at: None,
+            first_append: None,
+            lost_reply: false,
+        }
+    }
+
+    pub(crate) fn is_granted(&self) -> bool {
+        matches!(self.stage, Stage::Granted { .. })
+    }
+
+    pub(crate) fn mark_granted(&mut self) {
+        if !self.is_granted() {
+            self.stage = Stage::Granted { pushed_at: None };
+        }
+    }
+
+    pub(crate) fn is_outside_queue(&self) -> bool {
+        self.stage == Stage::OutsideQueue
+    }
+
+    /// Records whether a waiter may have a queue entry.
+    pub(crate) fn set_admitted(&mut self, is_admitted: bool) {
+        self.stage = match self.stage {
+            Stage::Granted { .. } => return,
+            _ if is_admitted => Stage::Queueing,
+            _ => Stage::OutsideQueue,
+        };
+    }
+
+    /// Keeps a claim that is in the foreign queue there after its current reply.
+    pub(crate) fn on_foreign_reply(&mut self) {
+        if self.foreign_queue == ForeignQueue::Joined {
+            self.foreign_queue = ForeignQueue::Replied;
+        }
+    }
+
+    pub(crate) fn uncontended(&self) -> Option<&UncontendedHold> {
+        match &self.known_record {
+            Some(KnownRecord::Uncontended(hold)) => Some(hold),
+            _ => None,
+        }
+    }
+
+    /// `None` leaves a contended record in place.
+    pub(crate) fn set_uncontended(&mut self, hold: Option<UncontendedHold>) {
+        if hold.is_some() || !self.has_contended_record() {
+            self.known_record = hold.map(KnownRecord::Uncontended);
+        }
+    }
+
+    pub(crate) fn has_contended_record(&self) -> bool {
+        matches!(self.known_record, Some(KnownRecord::Contended(_)))
+    }
+
+    pub(crate) fn set_contended_record(&mut self, record: CachedRecord) {
+        self.known_record = Some(KnownRecord::Contended(Box::new(record)));
+    }
+
+    pub(crate) fn take_contended_record(&mut self) -> Option<CachedRecord> {
+        match self.known_record.take() {
+            Some(KnownRecord::Contended(record)) => Some(*record),
+            other => {
+                self.known_record = other;
+                None
+            }
+        }
+    }
+}

@@ -1,0 +1,588 @@
+//! The engine, which turns requests into reads and writes of records.
+//!
+//! This file queues the requests, runs one task per lock that executes them in order, enforces
+//! their deadlines, and sends the replies. `execute` has the reads and writes. Terms:
+//!
+//! - A store has a *backlog* if it has just executed a request, but slowly. An overdue request is
+//!   then probably queued in the store, and not lost on a dead connection.
+//! - Only the SQL stores have a *scheduler*. It batches statements, sends renewals first, and
+//!   checks its own connections.
+//! - A *foreign* holder is one that keeps no record, such as a plain Redis mutex. A claim that it
+//!   blocks may wait in that mutex's queue, the *foreign queue*.
+
+mod access;
+mod admission;
+mod apply;
+mod backlog;
+mod durable;
+mod execute;
+mod follow;
+mod hand_off;
+mod locks;
+mod poller;
+mod rtt;
+mod sweep;
+mod write_path;
+
+pub(crate) use durable::lost_before_durable;
+
+use crate::engine::{
+    Capabilities, ClaimInfo, Context, Engine, EngineFuture, Inspection, Operation, Parked, Reach,
+    Reply, Request, cannot_arbitrate, is_success,
+};
+use crate::engines::record::claims::{Claims, ForeignQueue};
+use crate::engines::record::store::{RecordStore, text};
+use crate::error::Error;
+use crate::runtime::Unpoisoned;
+use admission::is_waiting_claim;
+use backlog::Backlog;
+use leasehold_core::access::{AccessReply, AccessRequest};
+use leasehold_core::{
+    ClaimId, ClaimReply, Durability, Instant, RenewReply, RequestError, ResourceName,
+};
+use locks::Locks;
+use poller::Poller;
+use std::collections::HashMap;
+use std::fmt;
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use sweep::Sweeper;
+use tokio::sync::Notify;
+
+/// One client's engine for a [`RecordStore`].
+pub(crate) struct RecordEngine<S: RecordStore> {
+    shared: Arc<Shared<S>>,
+}
+
+struct Shared<S> {
+    locks: Locks<S>,
+    queues: Mutex<Queues>,
+    /// Wakes [`Engine::close`] when the last request has completed.
+    idle: Notify,
+    /// Deletes the records of locks that are no longer used.
+    sweeper: Sweeper,
+    /// Polls for the grants of waiters that the store does not notify.
+    poller: Poller,
+    backlog: Backlog,
+    /// True while a probe checks whether the connection still responds.
+    is_probing: AtomicBool,
+}
+
+/// How long the store may take to respond to a probe, or to the cleanup on close.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The maximum number of requests for one lock that are sent together.
+const MAX_COALESCED: usize = 64;
+
+/// Pending requests by lock name, in submission order. A name is present while a task serves it.
+#[derive(Default)]
+struct Queues {
+    by_name: HashMap<ResourceName, Vec<Request>>,
+    closing: bool,
+}
+
+impl<S: RecordStore> RecordEngine<S> {
+    /// Starts an engine on `store`, which must deliver its notifications to `claims`.
+    pub(crate) fn start(store: S, context: &Context, claims: Claims) -> Arc<dyn Engine> {
+        let client_line = text::client_line(context.client, context.client_info());
+        let locks = Locks {
+            store,
+            runtime: context.runtime().clone(),
+            claims,
+            client_line,
+            rtt: Default::default(),
+        };
+
+        let queues = Mutex::default();
+        let idle = Notify::new();
+        let sweeper = Sweeper::default();
+        let poller = Poller::default();
+        let shared = Shared {
+            locks,
+            queues,
+            idle,
+            sweeper,
+            poller,
+            backlog: Backlog::default(),
+            is_probing: Default::default(),
+        };
+
+        Arc::new(RecordEngine {
+            shared: Arc::new(shared),
+        })
+    }
+
+    /// Runs `op` on the driver's thread, where the connections live.
+    fn run<T, F>(&self, deadline: Instant, op: impl FnOnce(Arc<Shared<S>>) -> F) -> EngineFuture<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        let runtime = self.shared.locks.runtime.clone();
+        let future = op(Arc::clone(&self.shared));
+        let task = self.shared.locks.runtime.spawn_with_output(async move {
+            let result = runtime
+                .timeout_at(deadline, future)
+                .await
+                .unwrap_or_else(|| Err(Error::unanswered()));
+            result.map_err(|error| error.after_connect().with_engine(S::NAME))
+        });
+
+        Box::pin(async { task.await.unwrap_or_else(|| Err(closed_error::<S>())) })
+    }
+}
+
+impl<S: RecordStore> Engine for RecordEngine<S> {
+    fn capabilities(&self) -> Capabilities {
+        let push = self.shared.locks.store.notifies();
+        let one_token_order = S::ONE_TOKEN_ORDER;
+        let max_heartbeat = S::MAX_HEARTBEAT_INTERVAL;
+        let with_queue = Capabilities::with_queue(S::NAME, Reach::Network);
+        Capabilities {
+            permits: true,
+            push,
+            one_token_order,
+            longest_beat: max_heartbeat,
+            keeps_free_locks: S::KEEPS_FREE_LOCKS,
+            ..with_queue
+        }
+    }
+
+    fn send(&self, request: Request) -> Option<Reply> {
+        let mut queues = self.shared.queues.locked();
+        if queues.closing {
+            return Some(request.refuse(closed_error::<S>()));
+        }
+
+        if matches!(request.operation, Operation::Claim(_)) {
+            self.shared
+                .locks
+                .claims
+                .register(request.claim, &request.resource);
+        }
+        self.shared.locks.set_renewing(&request, true);
+
+        // One task serves each name, which keeps the requests for a lock in order.
+        if let Some(queue) = queues.by_name.get_mut(&request.resource) {
+            if let Some(scheduler) = self.shared.locks.store.scheduler()
+                && is_renewal(&request)
+            {
+                scheduler.promote(&request.resource);
+            }
+
+            // These claims share one write, which is slow if many clients contend for the record.
+            if is_waiting_claim(&request) && queue.iter().any(is_waiting_claim) {
+                let events = &self.shared.locks.claims.events;
+                events.park(request.claim, Parked::BehindWriters);
+            }
+
+            queue.push(request);
+            return None;
+        }
+
+        let name = request.resource.clone();
+        queues.by_name.insert(name.clone(), vec![request]);
+        drop(queues);
+
+        self.shared
+            .locks
+            .runtime
+            .spawn(Arc::clone(&self.shared).process_queue(name));
+        None
+    }
+
+    fn replies_to_every_request(&self) -> bool {
+        true
+    }
+
+    fn forget(&self, claim: ClaimId) {
+        if let Some(name) = self.shared.locks.claims.remove(claim) {
+            self.shared.poller.remove_waiter(claim, &name);
+        }
+    }
+
+    fn inspect(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<Inspection> {
+        self.run(deadline, |shared| async move {
+            let stored = shared.locks.store.load(&resource).await?;
+            shared.locks.inspect(resource, &stored)
+        })
+    }
+
+    fn watch(&self, resource: ResourceName, previous: Inspection) -> EngineFuture<Inspection> {
+        let shared = Arc::clone(&self.shared);
+        Box::pin(async move { follow::watch_holders(&shared.locks, resource, previous).await })
+    }
+
+    fn list(&self, deadline: Instant) -> EngineFuture<Vec<Inspection>> {
+        self.run(deadline, |shared| async move {
+            let mut inspections = Vec::new();
+            let mut after = String::new();
+            loop {
+                let records = shared.locks.store.list(&after).await?;
+                let Some((last, _)) = records.last() else {
+                    break;
+                };
+                after.clone_from(last);
+
+                for (name, stored) in records.iter().filter(|(_, stored)| !stored.text.is_empty()) {
+                    // No Leasehold client writes an invalid name.
+                    let Ok(name) = ResourceName::stored(name) else {
+                        continue;
+                    };
+                    let lock = shared.locks.inspect(name.clone(), stored);
+                    inspections.push(lock.unwrap_or_else(|error| unreadable_lock(name, &error)));
+                }
+            }
+
+            inspections.retain(|lock| !lock.holders.is_empty() || !lock.waiters.is_empty());
+            inspections.sort_by(|one, other| one.resource.cmp(&other.resource));
+            Ok(inspections)
+        })
+    }
+
+    fn resize(
+        &self,
+        resource: ResourceName,
+        permits: u32,
+        deadline: Instant,
+    ) -> EngineFuture<Option<u32>> {
+        self.run(deadline, move |shared| async move {
+            shared.locks.resize(&resource, permits).await
+        })
+    }
+
+    fn discard(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<()> {
+        self.run(deadline, |shared| async move {
+            sweep::discard(&shared.locks, &resource).await
+        })
+    }
+
+    fn transaction_check(&self) -> Option<String> {
+        self.shared.locks.store.transaction_check()
+    }
+
+    fn location(&self, deadline: Instant) -> EngineFuture<String> {
+        self.run(deadline, |shared| async move {
+            shared.locks.store.location().await
+        })
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        self.shared.locks.store.warnings()
+    }
+
+    fn lock_warning(&self, resource: &ResourceName) -> Option<String> {
+        self.shared.locks.store.lock_warning(resource)
+    }
+
+    fn access(&self, request: AccessRequest, deadline: Instant) -> EngineFuture<AccessReply> {
+        if !S::CAN_ARBITRATE_FALLBACK {
+            return cannot_arbitrate(S::NAME);
+        }
+        // `run` gets no deadline, because a timeout must also make the store check its connection.
+        // This client may send no other request that would detect a dead connection for a long
+        // time.
+        self.run(Instant::FAR, move |shared| async move {
+            let runtime = &shared.locks.runtime;
+            let locks = &shared.locks;
+            let result = runtime.timeout_at(deadline, locks.access(request)).await;
+            result.unwrap_or_else(|| {
+                locks.store.on_timeout(&ResourceName::reserved("access"));
+                Err(Error::unanswered())
+            })
+        })
+    }
+
+    fn close(&self) -> EngineFuture<()> {
+        self.shared.queues.locked().closing = true;
+        let shared = Arc::clone(&self.shared);
+
+        Box::pin(async move {
+            loop {
+                // Register before the check, so that a wake-up between the two is not lost.
+                let idle = shared.idle.notified();
+                if shared.queues.locked().by_name.is_empty() {
+                    break;
+                }
+                idle.await;
+            }
+
+            let runtime = shared.locks.runtime.clone();
+            // The cleanup runs on the driver's thread, where the connections live.
+            let closing = runtime.clone().spawn_with_output(async move {
+                runtime
+                    .timeout_at(
+                        runtime.now() + RESPONSE_TIMEOUT,
+                        shared.locks.store.clean_up(),
+                    )
+                    .await;
+                shared.locks.store.close();
+            });
+            // If that thread is gone, so are the connections.
+            closing.await;
+            Ok(())
+        })
+    }
+}
+
+impl<S: RecordStore> Shared<S> {
+    /// Serves the requests for one name until none is left. Requests that arrive while others are
+    /// in flight are sent together.
+    async fn process_queue(self: Arc<Self>, name: ResourceName) {
+        let mut requests = Vec::new();
+        while self.take_requests(&name, &mut requests) {
+            let replies = self.execute(&requests).await;
+            for (request, reply) in requests.drain(..replies.len()).zip(replies) {
+                self.confirm_and_reply(request, reply);
+            }
+        }
+
+        self.idle.notify_waiters();
+
+        // A sweep would occupy the connection while other clients wait for the release.
+        if !self.locks.holds_contended(&name) {
+            self.sweeper.run(&self.locks, &name).await;
+        }
+    }
+
+    /// Adds the newly submitted requests for `name`. Returns false if there is none to execute.
+    fn take_requests(&self, name: &ResourceName, requests: &mut Vec<Request>) -> bool {
+        let mut queues = self.queues.locked();
+        if let Some(queue) = queues.by_name.get_mut(name) {
+            requests.append(queue);
+        }
+
+        // The name is removed under the mutex that `send` takes, so a new request is either seen
+        // here or starts a new task.
+        if requests.is_empty() {
+            queues.by_name.remove(name);
+        }
+
+        if let Some(scheduler) = self.locks.store.scheduler() {
+            scheduler.set_renewing(name, requests.iter().any(is_renewal));
+        }
+
+        !requests.is_empty()
+    }
+
+    /// Executes requests for one name. Returns the replies to a non-empty prefix of them.
+    async fn execute(self: &Arc<Self>, requests: &[Request]) -> Vec<Reply> {
+        let runtime = &self.locks.runtime;
+        let first = &requests[0];
+        let now = runtime.now();
+        if now >= first.deadline {
+            let expired = Error::unavailable("the request timed out before it was sent");
+            return vec![first.refuse(expired.with_engine(S::NAME))];
+        }
+
+        let in_time = requests
+            .iter()
+            .take(MAX_COALESCED)
+            .take_while(|next| now < next.deadline);
+        let requests = &requests[..in_time.count()];
+
+        // The requests share a write, so the most urgent one must not cancel it for the others.
+        let deadline = requests
+            .iter()
+            .map(|request| request.deadline)
+            .max()
+            .unwrap_or(now);
+
+        let mut execution = pin!(self.locks.execute(requests));
+        let mut replies = runtime.timeout_at(deadline, execution.as_mut()).await;
+        if replies.is_none() && requests.iter().any(is_renewal) {
+            // A late renewal is still awaited while the store works through a backlog. But the
+            // store's progress may be on other connections while this one is dead. So the wait ends
+            // after a third of the TTL, which leaves time to retry.
+            let give_up_at = now + first.terms.ttl / 3;
+            replies = self.await_late_renewal(execution, give_up_at).await;
+        }
+
+        let Some(replies) = replies else {
+            self.probe_connection(first.resource.clone());
+            let timed_out = Error::unanswered().with_engine(S::NAME);
+            return requests
+                .iter()
+                .map(|request| request.refuse(timed_out.clone()))
+                .collect();
+        };
+
+        if replies.first().is_some_and(is_success) {
+            let finished_at = runtime.now();
+            // `place_margin` is the heartbeat interval. A success that took half of it shows a
+            // backlog.
+            let timeout = first.terms.place_margin;
+            self.backlog
+                .on_success(finished_at, finished_at.since(now), timeout);
+        }
+        replies
+    }
+
+    /// Keeps waiting while the store works through a backlog. The renewal counts even if it is late,
+    /// and a repeat would only lengthen the backlog.
+    async fn await_late_renewal(
+        &self,
+        mut execution: Pin<&mut impl Future<Output = Vec<Reply>>>,
+        give_up_at: Instant,
+    ) -> Option<Vec<Reply>> {
+        let runtime = &self.locks.runtime;
+
+        while runtime.now() < give_up_at {
+            let until = self.backlog.wait_until(runtime.now())?;
+            // The store's progress may be on another connection, so check that this one responds.
+            if let Some(scheduler) = self.locks.store.scheduler() {
+                scheduler.check_connections();
+            }
+
+            if let Some(replies) = runtime.timeout_at(until, execution.as_mut()).await {
+                return Some(replies);
+            }
+        }
+
+        None
+    }
+
+    /// Sends a reply, once a grant is as durable as the request requires.
+    fn confirm_and_reply(self: &Arc<Self>, request: Request, reply: Reply) {
+        self.locks.set_renewing(&request, false);
+        if request.durability == Durability::Server || !is_grant(&reply) {
+            return self.reply(request, reply);
+        }
+
+        // The confirmation runs in its own task, so that it does not delay this lock's next
+        // request.
+        let shared = Arc::clone(self);
+        self.locks.runtime.spawn(async move {
+            let reply = durable::confirm(&shared.locks.store, &request, reply).await;
+            shared.reply(request, reply);
+        });
+    }
+
+    /// Updates the claim's state from its reply, starts or stops polling for it, and sends the
+    /// reply.
+    fn reply(self: &Arc<Self>, request: Request, reply: Reply) {
+        let mut is_notified = self.locks.store.notifies();
+        if let Some(open) = self.locks.claims.open().get_mut(&request.claim) {
+            if matches!(&reply, Reply::Claim(Err(error)) if error.outcome_unknown()) {
+                // The request may still be executed, so the claim's release must be ordered after
+                // it (`lost_reply`). Without `requested_at`, the claim's next request rewrites the
+                // record instead of appending to it. Otherwise, on a store that is too slow to
+                // reply, all clients would keep appending, and none would compact the record.
+                open.lost_reply = true;
+                open.requested_at = None;
+            }
+            if is_grant(&reply) {
+                open.mark_granted();
+            }
+
+            // A claim in the foreign queue is notified only if the holder is a Leasehold mutex,
+            // which the reply shows by naming its claim. The release of another library's lock
+            // sends no notification.
+            let is_from_foreign_queue = open.foreign_queue == ForeignQueue::Replied;
+            let is_behind_claim =
+                matches!(&reply, Reply::Claim(Ok(ClaimReply::Queued(other))) if other.by.is_some());
+            is_notified &= !is_from_foreign_queue || is_behind_claim;
+
+            // A claim that the record has granted or queued is no longer in the foreign queue.
+            let is_in_record = matches!(
+                &reply,
+                Reply::Claim(Ok(ClaimReply::Granted(_) | ClaimReply::Queued(_)))
+            );
+            if is_from_foreign_queue {
+                open.foreign_queue = ForeignQueue::Joined;
+            } else if is_in_record {
+                open.foreign_queue = ForeignQueue::Absent;
+            }
+        }
+
+        // Poll for a waiter's grant if no notification will report it.
+        let is_waiting = matches!(reply, Reply::Claim(Ok(ClaimReply::Queued(_))));
+        if is_notified || !is_waiting {
+            self.poller.remove_waiter(request.claim, &request.resource);
+        } else if self.poller.add_waiter(request.claim, &request.resource) {
+            let shared = Arc::clone(self);
+            self.locks
+                .runtime
+                .spawn(async move { shared.poller.run(&shared.locks).await });
+        }
+
+        self.locks.claims.events.send(request.reply_event(reply));
+    }
+}
+
+impl<S: RecordStore> Shared<S> {
+    /// Closes the connection unless it responds soon. One timeout is not enough to close it: other
+    /// locks use it too, and the request may only have had too little time.
+    fn probe_connection(self: &Arc<Self>, name: ResourceName) {
+        if let Some(scheduler) = self.locks.store.scheduler() {
+            return scheduler.check_connections();
+        }
+
+        let shared = Arc::clone(self);
+        self.locks.runtime.spawn(async move {
+            let Shared {
+                locks,
+                backlog,
+                is_probing,
+                ..
+            } = &*shared;
+
+            // In a backlog, the probe would time out although the connection works.
+            let is_busy = || backlog.wait_until(locks.runtime.now()).is_some();
+            if is_busy() || is_probing.swap(true, Ordering::AcqRel) {
+                return;
+            }
+
+            let deadline = locks.runtime.now() + RESPONSE_TIMEOUT;
+            let probe = locks.runtime.timeout_at(deadline, locks.store.load(&name));
+            if probe.await.is_none() && !is_busy() {
+                locks.store.on_timeout(&name);
+            }
+
+            is_probing.store(false, Ordering::Release);
+        });
+    }
+}
+
+impl<S: RecordStore> Drop for RecordEngine<S> {
+    fn drop(&mut self) {
+        self.shared.locks.store.close();
+    }
+}
+
+impl<S: RecordStore> fmt::Debug for RecordEngine<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RecordEngine")
+            .field("store", &S::NAME)
+            .finish_non_exhaustive()
+    }
+}
+
+fn is_renewal(request: &Request) -> bool {
+    matches!(request.operation, Operation::Renew { .. })
+}
+
+fn is_grant(reply: &Reply) -> bool {
+    matches!(
+        reply,
+        Reply::Claim(Ok(ClaimReply::Granted(_))) | Reply::Renew(Ok(RenewReply::Renewed(_)))
+    )
+}
+
+/// How `list` shows a record that this version cannot read.
+fn unreadable_lock(name: ResourceName, error: &Error) -> Inspection {
+    let holder = ClaimInfo {
+        foreign: Some(error.to_string()),
+        ..ClaimInfo::default()
+    };
+    Inspection {
+        holders: vec![holder],
+        ..Inspection::free(name)
+    }
+}
+
+fn closed_error<S: RecordStore>() -> Error {
+    Error::unavailable("the connection was closed").with_engine(S::NAME)
+}

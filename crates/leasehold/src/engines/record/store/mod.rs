@@ -1,0 +1,281 @@
+//! What the engine requires of a store: compare-and-swap on one small value.
+//!
+//! A record's text is relative to the write that stored it: its times are offsets from a *time
+//! base*, and the tokens that it issues are offsets from the write's version. So a client can build
+//! the text before the store has assigned either.
+//!
+//! A holder "of another engine", or *foreign* holder, has the lock without a record: a plain Redis
+//! mutex, another library's lock, or another program's Kubernetes Lease.
+
+mod notification;
+mod queue_limit;
+mod stored;
+pub(crate) mod text;
+
+pub(crate) use notification::Notification;
+pub(crate) use queue_limit::QueueLimit;
+pub(crate) use stored::{Stored, TIME_ZERO};
+
+use crate::engine::changes::NextChange;
+use crate::engine::{Reply, Request};
+use crate::error::Error;
+use leasehold_core::{HoldPolicy, Instant, ResourceName};
+use std::time::Duration;
+
+/// A store of records. A record is the state of one lock as text, and is empty if the lock is free.
+pub(crate) trait RecordStore: Send + Sync + 'static {
+    /// The engine's name, for errors.
+    const NAME: &'static str;
+
+    /// How often a client scans for unused records to remove. `None` if it need not do so.
+    const SWEEP_INTERVAL: Option<Duration> = Some(Duration::from_secs(1));
+
+    /// True if the store can keep the [access record](leasehold_core::access) of a fallback: it
+    /// returns its own time with each record, and keeps a record until it is removed.
+    const CAN_ARBITRATE_FALLBACK: bool = false;
+
+    /// [`create`](RecordStore::create) replaces this marker with a value that changes when the
+    /// server fails over, and so may have lost writes. Empty if the store cannot detect that.
+    const TIMELINE_MARKER: &'static str = "";
+
+    /// The maximum TTL of a waiter that appends its heartbeats with
+    /// [`create`](RecordStore::create). Zero if the store cannot append.
+    const MAX_APPEND_TTL: Duration = Duration::MAX;
+
+    /// True if an appended request may expire after its TTL, even though the record remains.
+    const APPENDS_EXPIRE: bool = false;
+
+    /// True if the response to a failed swap has the current record, and waiters append their
+    /// requests. Hand-offs then take fewer round trips.
+    const HAS_CHEAP_CONFLICTS: bool = false;
+
+    /// True if tokens increase across all locks, and not only from grant to grant of one lock.
+    const ONE_TOKEN_ORDER: bool = true;
+
+    /// True if claims that are blocked by a client of another engine wait in that engine's queue,
+    /// the *foreign queue*: see [`RecordStore::send_to_foreign_queue`].
+    const HAS_FOREIGN_QUEUE: bool = false;
+
+    /// True if the store never deletes the record of a free lock: see
+    /// [`Capabilities::keeps_free_locks`](crate::engine::Capabilities::keeps_free_locks).
+    const KEEPS_FREE_LOCKS: bool = false;
+
+    /// See [`crate::engine::Capabilities::max_heartbeat_interval`].
+    const MAX_HEARTBEAT_INTERVAL: Duration = HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL;
+
+    /// How often waiters poll for their grants, if the store does not notify them.
+    const POLLING: Polling = Polling {
+        base: Duration::from_millis(10),
+        max: Duration::from_millis(500),
+        backoff: false,
+    };
+
+    /// The maximum number of records in one poll. The other records that are due are polled next.
+    const MAX_POLL_SIZE: usize = usize::MAX;
+
+    /// How many waiters may queue for one lock. Each adds writes that compete with the renewals.
+    const QUEUE_LIMIT: QueueLimit = QueueLimit::DATABASE;
+
+    /// Returns the record with the probable ends of its leases, for display. Only a store whose
+    /// clients know just an upper bound on each end needs this.
+    fn with_likely_ends(&self, _: &ResourceName, _: &Stored) -> Option<Stored> {
+        None
+    }
+
+    /// Completes when [`RecordStore::load_changed`] has a new result, if the store can detect that.
+    fn wait_for_push(&self) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
+
+    /// See [`Engine::transaction_check`](crate::engine::Engine::transaction_check).
+    fn transaction_check(&self) -> Option<String> {
+        None
+    }
+
+    /// See [`Engine::location`](crate::engine::Engine::location).
+    fn location(&self) -> impl Future<Output = Result<String, Error>> + Send {
+        std::future::ready(Ok(Self::NAME.to_owned()))
+    }
+
+    /// See [`Engine::warnings`](crate::engine::Engine::warnings).
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// See [`Engine::lock_warning`](crate::engine::Engine::lock_warning).
+    fn lock_warning(&self, _: &ResourceName) -> Option<String> {
+        None
+    }
+
+    /// The scheduler of a store that commits the writes of many records at once.
+    fn scheduler(&self) -> Option<&dyn Scheduler> {
+        None
+    }
+
+    /// True if the store allows only about one write per second to a record.
+    fn limits_writes(&self) -> bool {
+        false
+    }
+
+    /// True if the store delivers notifications. Otherwise waiters poll for their grants.
+    fn notifies(&self) -> bool;
+
+    /// Writes `text` if the lock is free; its times count from this write. Otherwise appends the
+    /// queue entry `entry` to the record as the line `+OFFSET entry`, where `OFFSET` is the time
+    /// since the record's time base. If `entry` is empty or the store cannot append, that case is a
+    /// conflict.
+    ///
+    /// An empty `text` leaves a free lock free. It serves as a read that is ordered after all
+    /// writes that the store has already received.
+    fn create(
+        &self,
+        name: &ResourceName,
+        text: &str,
+        entry: &str,
+    ) -> impl Future<Output = Result<Write, Error>> + Send;
+
+    /// Writes a new text if the record still has the version that was read. A missing record is a
+    /// conflict: another client may have held the lock since it was deleted.
+    fn swap(
+        &self,
+        name: &ResourceName,
+        change: Change<'_>,
+    ) -> impl Future<Output = Result<Write, Error>> + Send;
+
+    /// Sends a claim or a release to the foreign queue, where the claim waits for its turn. `None`
+    /// if the request continues to the record: it is the claim's turn, or it is not queued there.
+    fn send_to_foreign_queue(
+        &self,
+        _: &Request,
+    ) -> impl Future<Output = Result<Option<Reply>, Error>> + Send {
+        async { Ok(None) }
+    }
+
+    /// Reads the record for a request, in a state that is as durable as the request requires.
+    fn load_durable(
+        &self,
+        request: &Request,
+    ) -> impl Future<Output = Result<Stored, Error>> + Send {
+        self.load(&request.resource)
+    }
+
+    fn load(&self, name: &ResourceName) -> impl Future<Output = Result<Stored, Error>> + Send;
+
+    /// Subscribes to the next change of a record, whichever client makes it.
+    fn subscribe(
+        &self,
+        _: &ResourceName,
+    ) -> impl Future<Output = Result<NextChange, Error>> + Send {
+        async {
+            Err(Error::unsupported(
+                "this store does not notify its clients of changes",
+            ))
+        }
+    }
+
+    /// Reads the next page of records after `after` in name order, including free ones. The page is
+    /// empty if there are no more.
+    fn list(
+        &self,
+        after: &str,
+    ) -> impl Future<Output = Result<Vec<(String, Stored)>, Error>> + Send;
+
+    /// Reads the records that no longer have the given versions. Used by waiters that poll.
+    fn load_changed(
+        &self,
+        versions: &[(ResourceName, u64)],
+    ) -> impl Future<Output = Result<Vec<(ResourceName, Stored)>, Error>> + Send {
+        async move {
+            let mut changed = Vec::new();
+            for (name, version) in versions {
+                let stored = self.load(name).await?;
+                if stored.version != *version {
+                    changed.push((name.clone(), stored));
+                }
+            }
+
+            Ok(changed)
+        }
+    }
+
+    /// Removes the free records that still have the given versions. Does nothing in a store that
+    /// keeps no record of a free lock. A store without [sweeps](RecordStore::SWEEP_INTERVAL) may
+    /// ignore the versions.
+    fn remove(&self, _records: &[(&str, u64)]) -> impl Future<Output = Result<(), Error>> + Send {
+        async { Ok(()) }
+    }
+
+    /// Called when a request has timed out: the connection may be dead.
+    fn on_timeout(&self, name: &ResourceName);
+
+    /// Frees what the store keeps for this client only. Called before [`RecordStore::close`].
+    fn clean_up(&self) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
+    fn close(&self);
+}
+
+/// How the engine controls a store's batches: it gives renewals priority, and reports timeouts.
+pub(crate) trait Scheduler: Sync {
+    /// Sets whether the next statements for a lock have priority over all others.
+    fn set_renewing(&self, name: &ResourceName, is_renewing: bool);
+
+    /// Gives a lock's queued statements priority, since a renewal is waiting behind them.
+    fn promote(&self, name: &ResourceName);
+
+    /// Replaces each connection that does not respond soon.
+    fn check_connections(&self);
+}
+
+/// How often waiters poll a record.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Polling {
+    /// The interval of the first waiter in the queue. That of the n-th is n times as long.
+    pub(crate) base: Duration,
+    /// The maximum interval.
+    pub(crate) max: Duration,
+    /// True if each poll that finds no change doubles the interval.
+    pub(crate) backoff: bool,
+}
+
+/// The result of a write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Write {
+    /// The write succeeded with this version. Its tokens count from that number.
+    Done(u64),
+    /// The lock is not free. The queue entry was appended, and this record includes it.
+    Appended(Stored),
+    /// Another client wrote first. Nothing was written, and this is the current record.
+    Conflict(Stored),
+}
+
+/// A new text for a record.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Change<'a> {
+    /// The version that was read.
+    pub(crate) version: u64,
+    /// The store's time that the times in `text` count from. `None` means the time of this write.
+    pub(crate) time_base: Option<Instant>,
+    /// The write must fail once this much time has passed since the record's old `time_base`.
+    /// A store without a clock ignores this, since its clients measure the leases.
+    pub(crate) valid_for: Duration,
+    pub(crate) text: &'a str,
+    /// Sent in the same commit.
+    pub(crate) notifications: &'a [Notification],
+}
+
+impl<'a> Change<'a> {
+    pub(crate) const NO_LIMIT: Duration = Duration::from_secs(1 << 40);
+
+    /// A change without an expiry or notifications, whose times count from its write.
+    pub(crate) fn new(version: u64, text: &'a str) -> Change<'a> {
+        Change {
+            version,
+            time_base: None,
+            valid_for: Change::NO_LIMIT,
+            text,
+            notifications: &[],
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! The length of the queue that leaves a holder room for its renewals.
+
+use std::time::Duration;
+
+/// How many waiters a store admits to the queue of one lock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct QueueLimit {
+    /// One waiter is admitted per this many round trips in a heartbeat interval.
+    pub(crate) trips_per_waiter: u32,
+    pub(crate) max_len: usize,
+}
+
+impl QueueLimit {
+    /// For databases. A record has about 170 bytes for each waiter.
+    pub(crate) const DATABASE: QueueLimit = QueueLimit {
+        trips_per_waiter: 4,
+        max_len: 1000,
+    };
+
+    /// For stores where a conflict costs a new connection, or each write is sent to all waiters.
+    pub(crate) const HTTP: QueueLimit = QueueLimit {
+        trips_per_waiter: 8,
+        max_len: 32,
+    };
+
+    /// Returns how many waiters the queue admits with this round-trip time and heartbeat interval.
+    pub(crate) fn len_for(self, rtt: Duration, heartbeat: Duration) -> usize {
+        let trips_in = |duration: Duration| duration.as_micros() / rtt.as_micros().max(1);
+        // If 400 round trips fit into a heartbeat interval (5 ms each in an interval of 2 s), a
+        // holder has enough attempts to renew even if the queue is busy.
+        if trips_in(heartbeat) >= 400 {
+            return self.max_len;
+        }
+
+        // A short TTL has a short heartbeat interval, which would leave room for no waiter. Admit 2
+        // to 8 anyway, so that a few waiters keep their order.
+        let min_len = trips_in(Duration::from_secs(1)).clamp(2, 8);
+        (trips_in(heartbeat / self.trips_per_waiter).max(min_len) as usize).min(self.max_len)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn queue_limits_at_default_ttl_match_documentation() {
+        let lengths = |limit: QueueLimit, heartbeat| {
+            let ms = Duration::from_millis;
+            [5, 20, 60, 250].map(|rtt| limit.len_for(ms(rtt), ms(heartbeat)))
+        };
+
+        assert_eq!(lengths(QueueLimit::DATABASE, 2000), [1000, 25, 8, 4]);
+        assert_eq!(lengths(QueueLimit::HTTP, 7500), [32, 32, 15, 4]);
+    }
+}
