@@ -88,6 +88,7 @@ fn simulate(scenario: &Scenario, is_traced: bool) -> History {
         send: network::send,
         connect: redis::connect,
         on_request,
+        is_old_version: network::is_old_version,
     };
     executor::start(
         scenario.seed,

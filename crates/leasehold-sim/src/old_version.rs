@@ -1,7 +1,7 @@
-//! Makes a client act as version 0.6.0, which never shortens a queue entry.
+//! Makes a client act as version 0.6.0, which edits no record and never shortens a queue entry.
 //!
 //! The simulator runs only the current library. So Redis runs such a client's scripts with the old
-//! rule, and a database shows it each record as the old rule would read it.
+//! rule, and a database shows it each record as the old rule would read it. A hook turns edits off.
 
 use leasehold::simulation::{NetworkResponse, Row};
 use leasehold_core::Instant;

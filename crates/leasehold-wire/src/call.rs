@@ -6,8 +6,8 @@
 
 use crate::keys::{Keys, Space};
 use crate::scripts::{
-    CLAIM, DETACH, FORGET, INSPECT, RAISE, RECORD_CREATE, REGISTRY, RELEASE, RELEASE_BATCH, RENEW,
-    RENEW_BATCH, Script,
+    CLAIM, DETACH, FORGET, INSPECT, RAISE, RECORD_CREATE, RECORD_EDIT, REGISTRY, RELEASE,
+    RELEASE_BATCH, RENEW, RENEW_BATCH, Script,
 };
 use leasehold_core::{ClaimId, ClaimOptions, LeaseTerms, ReleaseMode, ResourceName, Token};
 use std::time::Duration;
@@ -38,10 +38,10 @@ impl Call {
     #[must_use]
     pub fn declaring_all_keys(mut self) -> Call {
         // These are the positions of the queue and the counter in `renew`, and of the queue in
-        // `record::create`.
+        // `record::create` and `record::edit`.
         let key_args = match self.script.name {
             name if name == RENEW.name => 3..5,
-            name if name == RECORD_CREATE.name => 4..5,
+            name if name == RECORD_CREATE.name || name == RECORD_EDIT.name => 4..5,
             _ => return self,
         };
 

@@ -1,15 +1,16 @@
 //! The record of a lock with several permits, which is stored in the lock's key.
 //!
-//! Semaphores and read-write locks on Redis use it. The client applies the locking rules to the
-//! record's text, and the two scripts only store it: `create` for a free lock, and `swap` to
-//! replace a record by compare-and-swap. Each write gets a *write number* from the token counter,
+//! Semaphores and read-write locks on Redis use it. `edit` executes the ordinary requests. For all
+//! others, the client applies the rules to the record's text, and stores it by `create` for a free
+//! lock, or else by `swap`, a compare-and-swap. Each write gets a *write number* from the token counter,
 //! which is both the record's version and the first token that the write may issue. The times in
 //! the text are offsets from its *base time*, an instant on the server's clock.
 
 use crate::call::{Call, ceil_micros, ceil_millis};
 use crate::keys::Keys;
 use crate::reply::{Malformed, Reply, malformed, parse_pttl};
-use crate::scripts::{RECORD_CREATE, RECORD_SWAP};
+use crate::scripts::{RECORD_CREATE, RECORD_EDIT, RECORD_SWAP};
+use leasehold_core::table::Edit;
 use std::time::Duration;
 
 /// A new record for a free lock, and the queue entry to append if a record already exists.
@@ -39,6 +40,46 @@ pub fn create(keys: Keys, new: NewRecord<'_>) -> Call {
 
     Call {
         script: &RECORD_CREATE,
+        keys: vec![keys.lock, keys.counter],
+        args,
+    }
+}
+
+/// Executes an edit, whose record for a free lock lives for `new_life`.
+pub fn edit(keys: Keys, edit: &Edit, new_life: Duration) -> Call {
+    let mut args = vec![
+        edit.new_record.clone(),
+        edit.capacity.to_string(),
+        ceil_millis(new_life).to_string(),
+        edit.min_free()
+            .map(|permits| permits.to_string())
+            .unwrap_or_default(),
+        keys.queue,
+        keys.channels,
+        edit.client_line.clone(),
+        ceil_micros(edit.pause).to_string(),
+    ];
+
+    for line in &edit.lines {
+        let terms = line.terms;
+        let [ttl, life, margin, delay] = [
+            terms.ttl,
+            terms.place_life,
+            terms.place_margin,
+            terms.lock_delay,
+        ]
+        .map(ceil_micros);
+        args.push(format!(
+            "{} {} {} {} {ttl} {life} {margin} {delay}",
+            line.action.as_str(),
+            line.claim,
+            line.permits,
+            line.no.0
+        ));
+    }
+
+    Call {
+        script: &RECORD_EDIT,
         keys: vec![keys.lock, keys.counter],
         args,
     }
@@ -109,7 +150,7 @@ pub fn swap<'a>(
 pub enum RecordOutcome {
     /// The write succeeded with this number, which is also its first token.
     Done(u64),
-    /// The queue entry was appended.
+    /// The queue entry was appended, or the edit was executed.
     Appended(FoundRecord),
     /// Nothing was written.
     Found(FoundRecord),
@@ -127,7 +168,7 @@ pub struct FoundRecord {
 }
 
 impl RecordOutcome {
-    /// Reads the reply of either script.
+    /// Reads the reply of any of these scripts.
     ///
     /// # Errors
     /// [`Malformed`].

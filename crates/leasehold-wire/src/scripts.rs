@@ -95,7 +95,10 @@ pub(crate) static INSPECT: Script = script!("inspect");
 pub(crate) static REGISTRY: Script = script!("registry");
 pub(crate) static DETACH: Script = script!("detach");
 pub(crate) static FORGET: Script = script!("forget");
-pub(crate) static RECORD_CREATE: Script = script!("record_create", after "value", "record");
+pub(crate) static RECORD_CREATE: Script =
+    script!("record_create", after "value", "record", "record_new");
+pub(crate) static RECORD_EDIT: Script =
+    script!("record_edit", after "value", "record", "record_new");
 pub(crate) static RECORD_SWAP: Script = script!("record_swap", after "value", "record");
 pub(crate) static QUORUM_VOTE: Script = script!("quorum_vote", after "value");
 pub(crate) static QUORUM_RELEASE: Script = script!("quorum_release", after "value");
@@ -106,7 +109,8 @@ pub(crate) static PROBE_PUBLISH: Script = script!("probe_publish");
 
 /// Returns all scripts, for preloading.
 pub fn scripts() -> impl Iterator<Item = &'static Script> {
-    ALL.into_iter().chain([&RELEASE_BATCH, &RENEW_BATCH])
+    ALL.into_iter()
+        .chain([&RELEASE_BATCH, &RENEW_BATCH, &RECORD_EDIT])
 }
 
 /// The scripts of version 0.3.0. The length is part of this public type and cannot change, so newer

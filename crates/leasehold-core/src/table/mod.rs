@@ -8,6 +8,7 @@
 //! *number* of a write, a version that the server assigns. The client learns that number only after
 //! the write, so `Tokens` can issue *pending* tokens, which are resolved once it is known.
 
+mod edit;
 mod mixed_kinds;
 mod record;
 #[cfg(test)]
@@ -28,6 +29,7 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::time::Duration;
 
+pub use edit::{Edit, EditAction, EditState, LineEdit};
 pub use record::{HoldEntry, LeaseId, QueueEntry, Record};
 pub use text::TextError;
 

@@ -223,13 +223,13 @@ impl Record {
             .iter()
             .any(|hold| hold.claim == request.claim && hold.is_terminated())
         {
-            return Outcome::new(ClaimReply::Stale, self.promote(now, tokens, None));
+            return Outcome::new(ClaimReply::Stale, self.promote(now, tokens, &[]));
         }
 
         if let Some(hold) = self.live_hold(now, request.claim) {
             // It has no queue entry: the entry became the hold, and a live holder gets no new one.
             let grant = hold.grant_again(now, request, tokens);
-            return Outcome::new(ClaimReply::Granted(grant), self.promote(now, tokens, None));
+            return Outcome::new(ClaimReply::Granted(grant), self.promote(now, tokens, &[]));
         }
 
         if self.is_idle() {
@@ -238,7 +238,7 @@ impl Record {
 
         // Even a non-blocking claim joins the queue, so that it cannot overtake an eligible waiter.
         self.enqueue(now, request);
-        let mut grants = self.promote(now, tokens, Some(request));
+        let mut grants = self.promote(now, tokens, core::slice::from_ref(request));
         if let Some(index) = grants.iter().position(|grant| grant.claim == request.claim) {
             let grant = grants.remove(index);
             return Outcome::new(ClaimReply::Granted(grant), grants);
@@ -250,7 +250,7 @@ impl Record {
 
         self.places.retain(|entry| entry.claim != request.claim);
         // The removed claim may have blocked smaller ones behind it.
-        grants.extend(self.promote(now, tokens, None));
+        grants.extend(self.promote(now, tokens, &[]));
         Outcome::new(ClaimReply::Busy(self.blocker(now)), grants)
     }
 
@@ -278,7 +278,7 @@ impl Record {
             _ => None,
         };
 
-        let grants = self.promote(now, tokens, None);
+        let grants = self.promote(now, tokens, &[]);
 
         let renewed = |block| Renewed {
             bound: LeaseSpan::FromSend(renewal.terms.ttl),
@@ -318,7 +318,7 @@ impl Record {
                 .for_each(HoldEntry::revoke),
             ReleaseMode::RevokeNow => self.holds.retain(|hold| hold.claim != claim),
         }
-        let grants = self.promote(now, tokens, None);
+        let grants = self.promote(now, tokens, &[]);
 
         // The lock counts as taken only if one hold has all of its permits.
         let is_taken = self.holds.iter().any(|hold| hold.permits >= self.capacity);
@@ -354,7 +354,7 @@ impl Record {
         // A read-write lock is fixed too: all clients assume the same capacity.
         let is_fixed = |capacity: u32| capacity < 2 || capacity == PermitRequest::READERS;
         if self.is_idle() || is_fixed(before) || is_fixed(capacity) {
-            return Outcome::new(None, self.promote(now, tokens, None));
+            return Outcome::new(None, self.promote(now, tokens, &[]));
         }
 
         // Exclusive claims get all of the new permits. The others keep their count, up to the new
@@ -366,7 +366,7 @@ impl Record {
         }
         self.capacity = capacity;
 
-        Outcome::new(Some(before), self.promote(now, tokens, None))
+        Outcome::new(Some(before), self.promote(now, tokens, &[]))
     }
 
     /// Ends every lease at `now`, as if it had expired.
@@ -380,7 +380,7 @@ impl Record {
     /// Removes expired leases and entries, and grants to the longest prefix of the queue that fits.
     pub fn settle(&mut self, now: Instant, tokens: &mut Tokens) -> Vec<Grant> {
         self.expire(now);
-        self.promote(now, tokens, None)
+        self.promote(now, tokens, &[])
     }
 
     /// The holders and waiters whose time has not expired.
@@ -408,7 +408,7 @@ impl Record {
     }
 
     /// Appends the claim to the queue, or refreshes its entry.
-    fn enqueue(&mut self, now: Instant, request: &ClaimRequest) {
+    pub(super) fn enqueue(&mut self, now: Instant, request: &ClaimRequest) {
         let ClaimRequest {
             claim,
             want,
@@ -433,15 +433,16 @@ impl Record {
         }
     }
 
-    /// Grants to the longest prefix of the queue that fits. `caller` receives its grant in the
-    /// reply, so it gets the full TTL and needs no margin.
-    fn promote(
+    /// Grants to the longest prefix of the queue that fits. `callers` receive their grants in
+    /// their replies, so they get the full TTL and need no margin.
+    pub(super) fn promote(
         &mut self,
         now: Instant,
         tokens: &mut Tokens,
-        caller: Option<&ClaimRequest>,
+        callers: &[ClaimRequest],
     ) -> Vec<Grant> {
-        let request_of = |entry: &QueueEntry| caller.filter(|request| request.claim == entry.claim);
+        let request_of =
+            |entry: &QueueEntry| callers.iter().find(|request| request.claim == entry.claim);
         let is_eligible = |entry: &QueueEntry| {
             request_of(entry).is_some() || entry.end.since(now) >= entry.margin
         };
@@ -493,14 +494,14 @@ impl Record {
     }
 
     /// The claim's hold, unless it expired. In its `lock_delay`, the owner is like any other claim.
-    fn live_hold(&mut self, now: Instant, claim: ClaimId) -> Option<&mut HoldEntry> {
+    pub(super) fn live_hold(&mut self, now: Instant, claim: ClaimId) -> Option<&mut HoldEntry> {
         self.holds
             .iter_mut()
             .find(|hold| hold.claim == claim && now < hold.lease_end)
     }
 
     /// The hold that expires first, since that is when a waiter should retry.
-    fn blocker(&self, now: Instant) -> Blocker {
+    pub fn blocker(&self, now: Instant) -> Blocker {
         let next = self.holds.iter().min_by_key(|hold| hold.end());
         Blocker {
             by: next.map(|hold| hold.claim),
@@ -524,7 +525,7 @@ impl HoldEntry {
         matches!(self.state(), HoldState::Cooldown | HoldState::Revoked)
     }
 
-    fn extend_lease(&mut self, lease_end: Instant, lock_delay: Duration) {
+    pub(super) fn extend_lease(&mut self, lease_end: Instant, lock_delay: Duration) {
         self.lease_end = self.lease_end.max(lease_end);
         // Count a change even if the expiry stays the same. On a store without a clock, another
         // client may have measured an earlier expiry, and only a new `LeaseId` makes it start over.
@@ -532,7 +533,12 @@ impl HoldEntry {
         self.lock_delay = self.lock_delay.max(lock_delay);
     }
 
-    fn grant_again(&mut self, now: Instant, request: &ClaimRequest, tokens: &mut Tokens) -> Grant {
+    pub(super) fn grant_again(
+        &mut self,
+        now: Instant,
+        request: &ClaimRequest,
+        tokens: &mut Tokens,
+    ) -> Grant {
         self.extend_lease(now + request.terms.ttl, request.terms.lock_delay);
         self.token = tokens.next();
         Grant {

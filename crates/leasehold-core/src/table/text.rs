@@ -7,6 +7,8 @@
 //! +OFFSET CAPACITY CLAIM PERMITS NUMBER LIFE MARGIN DELAY
 //! ```
 //!
+//! The first line has three more fields while the record is open to [edits](super::Edit).
+//!
 //! A waiter for another kind of lock than the one in use ends its line with the permits
 //! and capacity that it requested. A leading `?` [hides](Record::hides_note) them from earlier
 //! versions, which skip them unless they start with a number.
@@ -321,7 +323,7 @@ impl Fields<'_> {
 
 /// Returns the microseconds from `base` to `instant`, negative if `instant` is earlier. `since`
 /// saturates, so one of the two terms is zero.
-fn offset(instant: Instant, base: Instant) -> i64 {
+pub(super) fn offset(instant: Instant, base: Instant) -> i64 {
     let micros = |duration: Duration| i64::try_from(duration.as_micros()).unwrap_or(i64::MAX);
     micros(instant.since(base)) - micros(base.since(instant))
 }

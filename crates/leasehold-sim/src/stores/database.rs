@@ -11,7 +11,9 @@ use super::{DATABASE_URL, Store, Subscriber, Writes, lease_in_record, ok, subscr
 use crate::executor::{START_TIME, now};
 use leasehold::simulation::{NetworkRequest, NetworkResponse, Row, RowOutcome, Statement};
 use leasehold::{ClaimId, Instant, ResourceName};
+use leasehold_core::LeaseSpan;
 use leasehold_core::access::AccessRecord;
+use leasehold_core::table::{Edit, Record, Tokens};
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
@@ -31,6 +33,8 @@ pub(super) struct Databases {
 
 #[derive(Default)]
 struct Database {
+    /// True if it rejects each edit that involves a waiter, as MySQL does.
+    edits_only_holders: bool,
     rows: BTreeMap<String, Row>,
     /// When the last write of each row started. The row is locked until that write commits.
     written_at: BTreeMap<String, Duration>,
@@ -60,6 +64,7 @@ impl Store for Databases {
 
     fn execute(&mut self, request: &NetworkRequest) -> NetworkResponse {
         let database = self.by_url.entry(request.target.clone()).or_default();
+        database.edits_only_holders = self.is_polled;
         let version = database.version;
         self.has_committed = false;
         let statement = serde_json::from_slice(&request.body).expect("the client sends statements");
@@ -191,6 +196,10 @@ impl Database {
                 );
                 (name, outcome)
             }
+            Statement::Edit { name, edit } => {
+                let outcome = self.edit(&name, edit).unwrap_or_default();
+                (name, outcome)
+            }
             Statement::Load { name } => (name, RowOutcome::Unchanged),
             other => panic!("{other:?} is not a single-record statement"),
         };
@@ -244,6 +253,39 @@ impl Database {
             }
         }
         RowOutcome::Replaced
+    }
+
+    /// `None` if it rejects the edit.
+    fn edit(&mut self, name: &str, edit: Edit) -> Option<RowOutcome> {
+        let Some(row) = self.rows.get_mut(name).filter(|row| !row.text.is_empty()) else {
+            return (!edit.new_record.is_empty()).then(|| self.create(name, edit.new_record, ""));
+        };
+        let [base, now] =
+            [row.time_base?, now_us()].map(|micros| Instant::from_nanos(micros * 1000));
+        if self.edits_only_holders && !edit.needs_no_queue(&Record::read(&row.text, base, 1).ok()?)
+        {
+            return None;
+        }
+
+        let mut tokens = Tokens::after(self.version + TOKENS_PER_WRITE);
+        let edited = edit.apply(&row.text, base, row.token_base, now, &mut tokens)?;
+        self.writes.count(true);
+        self.version = tokens.last().next_multiple_of(TOKENS_PER_WRITE);
+        row.version = self.version;
+        row.text = edited.reply;
+        if row.text.is_empty() {
+            row.time_base = Some(now_us());
+        }
+
+        for grant in edited.grants {
+            if let Some(listener) = self.listeners.get(&grant.claim.client())
+                && let LeaseSpan::FromClaim(number) = grant.bound
+            {
+                let _ =
+                    listener.send(format!("g {} {} {}", grant.claim, number.0, grant.token).into());
+            }
+        }
+        Some(RowOutcome::Appended)
     }
 
     fn replace(&mut self, row: Row) {

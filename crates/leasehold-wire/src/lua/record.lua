@@ -3,14 +3,13 @@ local WRITTEN = 1
 local APPENDED = 2
 local CONFLICT = 3 -- Another client has written first, or holds the lock.
 
+local TOKENS_PER_WRITE = 16
 local LOCK = KEYS[1]
 local COUNTER = KEYS[2]
 local call = redis.call
 
 -- Reserves the tokens of one write, and returns the first, which is the write's number.
 local function next_write(now_us)
-  local TOKENS_PER_WRITE = 16
-
   local write = call('INCRBY', COUNTER, TOKENS_PER_WRITE) - TOKENS_PER_WRITE + 1
   if write >= now_us then return write end
 

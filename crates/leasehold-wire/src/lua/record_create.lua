@@ -5,16 +5,10 @@
 -- returns {WRITTEN, write}, with 0 if the lock stays free;
 --         {APPENDED or CONFLICT, left_ms, value, now_us}
 -- O(record).
--- Runs after value.lua and record.lua. The formats are explained in scripts.rs.
-local MAX_NOTIFIED = 100
+-- Runs after value.lua, record.lua and record_new.lua. The formats are explained in scripts.rs.
 local new_record = ARGV[1]
 local entry = ARGV[2]
-local record_life_ms = ARGV[3]
 local entry_life_ms = tonumber(ARGV[4])
-local channel_prefix = ARGV[6]
-
--- While a Cluster moves the slot, this key may be on another server, so it is not in KEYS there.
-local QUEUE = ARGV[5]
 
 local value = call('GET', LOCK)
 local time = call('TIME')
@@ -30,20 +24,9 @@ if value and (not record or entry == '') then
   return { CONFLICT, call('PTTL', LOCK), value, now_us }
 end
 
+if not value then return create_record(now_us) end
+
 local write = next_write(now_us)
-if not value then
-  value = RECORD .. string.format('%.0f %.0f %.0f\n', write, write, now_us) .. new_record
-  call('SET', LOCK, value, 'PX', record_life_ms)
-
-  -- The claims in the mutex queue now have to join the record. Those that are not notified find it
-  -- with their next request.
-  for _, claim in ipairs(redis.pcall('LRANGE', QUEUE, '0', MAX_NOTIFIED - 1)) do
-    local client = string.sub(claim, 1, CLIENT_ID_LENGTH)
-    redis.pcall('PUBLISH', channel_prefix .. client, 'again ' .. claim)
-  end
-  return { WRITTEN, write }
-end
-
 value = RECORD .. string.format('%.0f %s %s\n', write, token_base, base_us) .. record
 value = value .. string.format('+%.0f ', now_us - base_us) .. entry
 

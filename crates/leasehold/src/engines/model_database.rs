@@ -7,18 +7,20 @@
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
-use crate::engines::record::store::{Change, RecordStore, Scheduler, Stored, Write};
+use crate::engines::record::store::{Change, EditSupport, RecordStore, Scheduler, Stored, Write};
 use crate::engines::record::support::batch::{BatchDatabase, BatchError, Batcher};
 use crate::engines::record::support::batch_statement::{self as batch, StatementKind};
 use crate::engines::record::support::link::{IoTask, Link, Opener};
 use crate::error::Error;
 use crate::runtime::hooks::{NetworkResponse, SimulatedPool};
-use leasehold_core::{Instant, ResourceName};
-use serde::{Deserialize, Serialize};
+use leasehold_core::table::{Edit, EditAction, LineEdit};
+use leasehold_core::{Instant, LeaseTerms, ReqNo, ResourceName};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::future::pending;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 /// A statement of `postgres/sql`, with its parameters. Times are microseconds.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -40,6 +42,11 @@ pub enum Statement {
         valid_for: u64,
         notifications: Vec<(u64, String, u64)>,
     },
+    Edit {
+        name: String,
+        #[serde(with = "SerializedEdit")]
+        edit: Edit,
+    },
     Load {
         name: String,
     },
@@ -51,6 +58,65 @@ pub enum Statement {
     Remove {
         records: Vec<(String, u64)>,
     },
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Edit")]
+struct SerializedEdit {
+    capacity: u32,
+    #[serde(
+        serialize_with = "serialize_lines",
+        deserialize_with = "deserialize_lines"
+    )]
+    lines: Vec<LineEdit>,
+    pause: Duration,
+    client_line: String,
+    new_record: String,
+}
+
+fn serialize_lines<S: Serializer>(lines: &[LineEdit], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(lines.iter().map(|line| {
+        let terms = line.terms;
+        let durations = [
+            terms.ttl,
+            terms.lock_delay,
+            terms.place_life,
+            terms.place_margin,
+        ];
+        (
+            line.action.as_str(),
+            line.claim.to_string(),
+            line.permits,
+            line.no.0,
+            durations,
+        )
+    }))
+}
+
+fn deserialize_lines<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Vec<LineEdit>, D::Error> {
+    use EditAction::{Join, Leave, Renew, Repeat, Try};
+    type Fields = (String, String, u32, u32, [Duration; 4]);
+
+    let mut lines = Vec::new();
+    for (action, claim, permits, number, durations) in Vec::<Fields>::deserialize(deserializer)? {
+        let mut actions = [Join, Try, Repeat, Renew, Leave].into_iter();
+        let [ttl, lock_delay, place_life, place_margin] = durations;
+        lines.push(LineEdit {
+            action: actions
+                .find(|known| known.as_str() == action)
+                .expect("this file wrote it"),
+            claim: claim.parse().expect("this file wrote it"),
+            permits,
+            no: ReqNo(number),
+            terms: LeaseTerms {
+                ttl,
+                lock_delay,
+                place_life,
+                place_margin,
+            },
+        });
+    }
+    Ok(lines)
 }
 
 /// What a statement did to its row.
@@ -204,7 +270,11 @@ fn to_serializable(statement: &batch::Statement) -> Statement {
     let time_base = statement.time_base_micros();
     let notifications = statement.notifications.iter();
 
-    match statement.kind {
+    match &statement.kind {
+        StatementKind::Edit(edit) => Statement::Edit {
+            name,
+            edit: Edit::clone(edit),
+        },
         StatementKind::Load => Statement::Load { name },
         StatementKind::Create => Statement::Create {
             name,
@@ -302,6 +372,23 @@ impl RecordStore for SimulatedDatabase {
         self.batcher
             .execute(batch::Statement::swap(name, change))
             .await
+    }
+
+    fn edit_support(&self) -> EditSupport {
+        if self.notifies() {
+            EditSupport::HoldersAndWaiters
+        } else {
+            EditSupport::Holders
+        }
+    }
+
+    async fn edit(
+        &self,
+        name: &ResourceName,
+        edit: &Edit,
+        max_delay: Duration,
+    ) -> Result<Option<Write>, Error> {
+        self.batcher.edit(name, edit, max_delay).await
     }
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {

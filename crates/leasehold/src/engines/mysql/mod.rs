@@ -12,6 +12,7 @@ mod config;
 mod database;
 #[cfg(feature = "diagnose")]
 pub(crate) mod diagnose;
+mod edit;
 mod error_codes;
 mod errors;
 mod literals;
@@ -27,7 +28,7 @@ mod socket;
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
-use crate::engines::record::store::{Change, RecordStore, Scheduler, Stored, Write};
+use crate::engines::record::store::{Change, EditSupport, RecordStore, Scheduler, Stored, Write};
 use crate::engines::record::support::batch::{BatchDatabase, BatchError, Batcher, MAX_BATCH_SIZE};
 use crate::engines::record::support::batch_statement::{Statement, StatementKind};
 use crate::engines::record::support::link::{IoTask, Link, Opener};
@@ -36,6 +37,7 @@ use crate::net::dial;
 use crate::runtime::Runtime;
 use crate::url::CredentialSource;
 use config::Target;
+use leasehold_core::table::Edit;
 use leasehold_core::{Instant, ResourceName};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error as MyError, OptsBuilder, Row, Value, from_row_opt};
@@ -45,6 +47,7 @@ use settings::{AUTOINC_REMEDY, AUTOINC_RISK, ServerSettings};
 use std::io::ErrorKind as IoErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 /// Connects to the database at `url`: `mysql://[user[:password]@]host[:port]/database`, or
 /// `mysql+tls://…` (also `?ca=FILE`, `?cert=FILE&key=FILE`).
@@ -167,6 +170,9 @@ impl BatchDatabase for MysqlOpener {
                 .await?;
         }
 
+        if let StatementKind::Edit(edit) = &statement.kind {
+            return edit::execute(&session, &statement.name, edit).await;
+        }
         if session.settings.returns_writes {
             return lone_write::execute(&session, statement, &self.claims).await;
         }
@@ -257,6 +263,19 @@ impl RecordStore for Mysql {
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
         self.batcher.execute(Statement::swap(name, change)).await
+    }
+
+    fn edit_support(&self) -> EditSupport {
+        EditSupport::Holders
+    }
+
+    async fn edit(
+        &self,
+        name: &ResourceName,
+        edit: &Edit,
+        max_delay: Duration,
+    ) -> Result<Option<Write>, Error> {
+        self.batcher.edit(name, edit, max_delay).await
     }
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {

@@ -56,11 +56,14 @@ impl Texts {
 
 /// Returns the statements that execute `writes` in one commit.
 pub(super) fn script(writes: &[&Statement], texts: Texts) -> [String; 2] {
-    let begin = fill(
+    [begin_sql(), put_sql(writes, texts)]
+}
+
+pub(super) fn begin_sql() -> String {
+    fill(
         include_str!("sql/begin_batch.sql"),
         &[("{writable}", WRITABLE), ("{now}", NOW)],
-    );
-    [begin, put_sql(writes, texts)]
+    )
 }
 
 fn put_sql(writes: &[&Statement], texts: Texts) -> String {

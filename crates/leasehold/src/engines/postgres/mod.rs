@@ -10,6 +10,7 @@
 mod config;
 #[cfg(feature = "diagnose")]
 pub(crate) mod diagnose;
+mod edit;
 mod error_codes;
 mod errors;
 mod location;
@@ -22,7 +23,7 @@ mod tls;
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
-use crate::engines::record::store::{Change, RecordStore, Scheduler, Stored, Write};
+use crate::engines::record::store::{Change, EditSupport, RecordStore, Scheduler, Stored, Write};
 use crate::engines::record::support::batch::{Batcher, MAX_BATCH_SIZE};
 use crate::engines::record::support::batch_statement::Statement;
 use crate::engines::record::support::link::{IoTask, Opener, drive};
@@ -35,6 +36,7 @@ use futures_util::StreamExt;
 use futures_util::future::{poll_fn, try_join_all};
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::ResourceName;
+use leasehold_core::table::Edit;
 use statements::{notify_channel, parse_row};
 use std::cmp::Reverse;
 use std::net::SocketAddr;
@@ -184,6 +186,19 @@ impl RecordStore for Postgres {
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
         self.batcher.execute(Statement::swap(name, change)).await
+    }
+
+    fn edit_support(&self) -> EditSupport {
+        EditSupport::HoldersAndWaiters
+    }
+
+    async fn edit(
+        &self,
+        name: &ResourceName,
+        edit: &Edit,
+        max_delay: Duration,
+    ) -> Result<Option<Write>, Error> {
+        self.batcher.edit(name, edit, max_delay).await
     }
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {

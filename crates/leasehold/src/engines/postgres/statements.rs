@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering;
 use tokio_postgres::Row;
 use tokio_postgres::types::ToSql;
 
-type Values<'a> = &'a [&'a (dyn ToSql + Sync)];
+pub(super) type Values<'a> = &'a [&'a (dyn ToSql + Sync)];
 
 impl BatchDatabase for PgOpener {
     /// A client of a fallback puts a marker into its entry, to be replaced by the server's
@@ -31,7 +31,8 @@ impl BatchDatabase for PgOpener {
     }
 
     async fn execute(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
-        match statement.kind {
+        match &statement.kind {
+            StatementKind::Edit(edit) => self.edit(link, &statement.name, edit).await,
             StatementKind::Load => self.load(link, statement).await,
             StatementKind::Create => self.create(link, statement).await,
             StatementKind::Swap => self.swap(link, statement).await,
@@ -283,7 +284,7 @@ pub(super) fn notify_channel(client: u64) -> String {
 /// `d` (done), `a` (appended), `c` (conflict) or `s` (seen without the row lock).
 fn batch_result(statement: &Statement, row: Option<&(u8, Stored)>) -> Option<Write> {
     let (outcome, stored) = row.cloned().unwrap_or_else(|| (b's', Stored::absent()));
-    match (outcome, statement.kind) {
+    match (outcome, &statement.kind) {
         (b'd', _) => Some(Write::Done(stored.version)),
         (b'a', _) => Some(Write::Appended(stored)),
         (b'c', _) | (_, StatementKind::Load) => Some(Write::Conflict(stored)),

@@ -43,6 +43,7 @@ pub(super) const REMOVE: usize = 4;
 pub(super) const CREATE_WITH_TIMELINE: usize = 5;
 pub(super) const BATCH: usize = 6;
 pub(super) const LOAD_MANY: usize = 7;
+pub(super) const EDIT: usize = 8;
 
 /// [`CREATE_WITH_TIMELINE`] replaces this with the timeline. No record contains it otherwise.
 pub(super) const TIMELINE_MARKER: &str = "\u{1}";
@@ -77,6 +78,25 @@ const BATCH_TYPES: [Type; 10] = [
     Type::INT8_ARRAY,
 ];
 
+const EDIT_TYPES: [Type; 16] = [
+    Type::TEXT,
+    Type::TEXT,
+    Type::INT8,
+    Type::INT8,
+    Type::TEXT,
+    Type::TEXT,
+    Type::INT8,
+    Type::TEXT,
+    Type::TEXT_ARRAY,
+    Type::TEXT_ARRAY,
+    Type::TEXT_ARRAY,
+    Type::INT8_ARRAY,
+    Type::INT8_ARRAY,
+    Type::INT8_ARRAY,
+    Type::INT8_ARRAY,
+    Type::INT8_ARRAY,
+];
+
 #[cfg(feature = "diagnose")]
 pub(super) const SETTINGS: &str = include_str!("settings.sql");
 
@@ -84,9 +104,9 @@ pub(super) const SETTINGS: &str = include_str!("settings.sql");
 #[derive(Clone, Debug)]
 pub(super) struct Sql {
     /// Each statement with its parameter types, indexed by [`CREATE`] and so on.
-    pub(super) statements: [(String, Vec<Type>); 8],
+    pub(super) statements: [(String, Vec<Type>); 9],
     /// The variants of these statements for a session behind a pooler.
-    pub(super) unprepared: [String; 8],
+    pub(super) unprepared: [String; 9],
     /// Advances the token sequence to the server's clock.
     pub(super) raise_sequence: String,
     /// Fails unless a claim holds its lock.
@@ -130,6 +150,7 @@ impl Sql {
                 ),
                 (fill(include_str!("batch.sql")), BATCH_TYPES.to_vec()),
                 (fill(include_str!("load_many.sql")), vec![Type::TEXT_ARRAY]),
+                (fill(include_str!("edit.sql")), EDIT_TYPES.to_vec()),
             ]
         };
 

@@ -12,7 +12,7 @@ pub(crate) use uncontended::UncontendedHold;
 use super::store::Notification;
 use crate::engine::{Event, EventSender};
 use crate::runtime::{Runtime, Unpoisoned};
-use leasehold_core::{ClaimId, ResourceName};
+use leasehold_core::{ClaimId, PermitRequest, ResourceName};
 use open_locks::OpenLocks;
 use rustc_hash::FxHashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -37,10 +37,10 @@ impl Claims {
     }
 
     /// Registers a claim, unless it is already registered.
-    pub(crate) fn register(&self, claim: ClaimId, name: &ResourceName) {
+    pub(crate) fn register(&self, claim: ClaimId, name: &ResourceName, want: PermitRequest) {
         self.open().entry(claim).or_insert_with(|| {
             self.locks().add_claim(name, claim);
-            OpenClaim::new(name.clone())
+            OpenClaim::new(name.clone(), want)
         });
     }
 

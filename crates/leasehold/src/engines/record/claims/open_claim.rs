@@ -2,11 +2,12 @@
 
 use super::cached_record::CachedRecord;
 use super::uncontended::UncontendedHold;
-use leasehold_core::{Instant, ResourceName};
+use leasehold_core::{Instant, PermitRequest, ResourceName};
 
 #[derive(Debug)]
 pub(crate) struct OpenClaim {
     pub(super) name: ResourceName,
+    pub(crate) want: PermitRequest,
     pub(crate) stage: Stage,
     pub(crate) foreign_queue: ForeignQueue,
     known_record: Option<KnownRecord>,
@@ -51,9 +52,10 @@ enum KnownRecord {
 }
 
 impl OpenClaim {
-    pub(super) fn new(name: ResourceName) -> OpenClaim {
+    pub(super) fn new(name: ResourceName, want: PermitRequest) -> OpenClaim {
         OpenClaim {
             name,
+            want,
             stage: Stage::Queueing,
             foreign_queue: ForeignQueue::Absent,
             known_record: None,

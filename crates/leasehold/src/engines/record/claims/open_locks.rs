@@ -56,17 +56,23 @@ impl OpenLocks {
             .is_some_and(|lock| !lock.renewing.is_empty())
     }
 
-    /// Caches the record of a lock, if this client has a claim for it.
+    /// Caches the record of a lock, if this client has a claim for it and it is in use.
     pub(crate) fn cache(&mut self, name: &ResourceName, cached: CachedRecord) {
         if let Some(lock) = self.0.get_mut(name) {
-            lock.cached = Some(cached);
+            lock.cached = (!cached.stored.text.is_empty()).then_some(cached);
         }
     }
 
-    /// True if the next [`OpenLocks::take_fresh`] returns a record.
-    pub(crate) fn is_cached(&self, name: &ResourceName, now: Instant) -> bool {
-        let cached = self.0.get(name).and_then(|lock| lock.cached.as_ref());
-        cached.is_some_and(|cached| cached.is_fresh(now))
+    pub(crate) fn forget_record(&mut self, name: &ResourceName) {
+        if let Some(lock) = self.0.get_mut(name) {
+            lock.cached = None;
+        }
+    }
+
+    /// The record from which the next [`OpenLocks::take_fresh`] starts.
+    pub(crate) fn cached(&self, name: &ResourceName, now: Instant) -> Option<&CachedRecord> {
+        let cached = self.0.get(name)?.cached.as_ref();
+        cached.filter(|cached| cached.is_fresh(now))
     }
 
     /// Takes the cached record. If another client has written since, the next write conflicts.

@@ -4,14 +4,14 @@
 //! succeeds only if no other write arrives during its round trip, and each queued waiter writes
 //! once per heartbeat. So the queue admits only as many waiters as the measured round-trip time
 //! (RTT) allows. The others wait outside the queue: they read once per heartbeat, and are
-//! unordered.
+//! unordered. Edits do not compete, so a queue that the store edits always has the maximum length.
 //!
 //! A record's `places` are its queue entries, and a request's `place_margin` is its heartbeat
 //! interval.
 
 use super::locks::Locks;
 use crate::engine::{Operation, Request};
-use crate::engines::record::store::RecordStore;
+use crate::engines::record::store::{EditSupport, RecordStore, Stored};
 use leasehold_core::Instant;
 use leasehold_core::table::Record;
 use std::collections::BTreeSet;
@@ -43,10 +43,26 @@ impl<S: RecordStore> Locks<S> {
         samples < 3 && is_waiting_claim(request) && record.places.len() >= limit && has_time
     }
 
+    /// True if waiters refresh their entries by edits, at least after the record's next swap.
+    pub(super) fn has_edited_queue(&self, record: &Record, stored: &Stored) -> bool {
+        self.edit_support == EditSupport::HoldersAndWaiters
+            && self.may_open(record, stored.now, &stored.text)
+    }
+
     /// True if a waiting claim may join the queue, or refresh its entry.
-    pub(crate) fn admits(&self, record: &Record, now: Instant, request: &Request) -> bool {
+    pub(crate) fn admits(
+        &self,
+        record: &Record,
+        now: Instant,
+        request: &Request,
+        is_edited: bool,
+    ) -> bool {
         let claim = request.claim;
-        let limit = self.queue_limit(request);
+        let limit = if is_edited {
+            S::QUEUE_LIMIT.max_len
+        } else {
+            self.queue_limit(request)
+        };
         let ahead = record.waiters_before(now, claim);
 
         let mut claims = self.claims.open();

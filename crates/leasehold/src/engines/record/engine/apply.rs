@@ -12,10 +12,11 @@
 //!   returns that holder as the `blocker`. The queue behind such a mutex is the *foreign queue*.
 
 use super::admission::{is_in_queue, is_waiting_claim};
+use super::edits::{EditOutcome, prefers_swap};
 use super::locks::Locks;
 use crate::engine::{Operation, Reply, Request};
 use crate::engines::record::claims::{CachedRecord, ForeignQueue};
-use crate::engines::record::store::text::{self, ClientLines};
+use crate::engines::record::store::text;
 use crate::engines::record::store::{Change, Notification, RecordStore, Stored, Write};
 use crate::error::Error;
 use leasehold_core::table::{Outcome, Record, RecordReply, RecordRequest, Tokens};
@@ -23,6 +24,7 @@ use leasehold_core::{
     Blocker, ClaimId, ClaimReply, Grant, Instant, LeaseSpan, ReleaseMode, ReleaseReply, RenewReply,
     ResourceName,
 };
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 impl<S: RecordStore> Locks<S> {
@@ -40,8 +42,15 @@ impl<S: RecordStore> Locks<S> {
             None => self.cached_or_load(requests).await?,
         };
 
+        let deadline = requests[0].deadline;
         let mut has_conflicted = false;
+        let mut must_pause = false;
         for attempt in 0..max_attempts {
+            cached = self.wait_while_paused(name, cached, deadline).await?;
+            if std::mem::take(&mut must_pause) {
+                cached = self.pause_edits(name, cached, deadline).await?;
+            }
+
             if let Some(blocker) = cached.stored.blocker {
                 // A claim is its own blocker when its turn in the foreign queue has come: it then
                 // holds the lock as a plain mutex. Only the first request can be such a claim,
@@ -67,7 +76,8 @@ impl<S: RecordStore> Locks<S> {
             // Each waiter's heartbeats compete with the holder's writes, so a slower store admits
             // fewer waiters (see `admission`). Before turning this one away on too few samples of
             // the round-trip time, take another with a read.
-            if self.needs_sample(&before, &requests[0]) {
+            let is_edited = self.has_edited_queue(&before, &cached.stored);
+            if !is_edited && self.needs_sample(&before, &requests[0]) {
                 cached = self.load(name).await?;
                 continue;
             }
@@ -75,7 +85,7 @@ impl<S: RecordStore> Locks<S> {
             let update = Update::new(before.clone(), requests, &cached, |record, request| {
                 // A waiter that has no time for another conflict gets its reply without a write.
                 let gives_up = has_conflicted && self.is_out_of_time(request);
-                self.admits(record, cached.stored.now, request) && !gives_up
+                self.admits(record, cached.stored.now, request, is_edited) && !gives_up
             });
 
             // The requests have changed nothing, so there is nothing to write.
@@ -92,40 +102,34 @@ impl<S: RecordStore> Locks<S> {
                 continue;
             }
 
-            let text = self.encode(name, &update.record, &cached.stored);
-            let sent_at = self.runtime.now();
-            let mut messages = to_notifications(&update.grants, &update.revoked);
-            messages.extend(update.to_retry.iter().copied().map(Notification::retry));
-            if !update.grants.is_empty() {
-                messages.extend(self.notify_next_in_line(&requests[0], &update.record));
-            }
-
-            match self.write(name, &cached.stored, &text, &messages).await? {
-                Write::Done(version) => {
-                    self.rtt.add_sample(self.runtime.now().since(sent_at));
-
-                    // Version 0 means that this write created the record. That one cannot be
-                    // cached: its times count from the write, and the client does not know the
-                    // store's time of that write.
-                    if cached.stored.version != 0 {
-                        self.cache_record(name, &update.record, cached.after_write(version, text));
+            let mut needs_swap = false;
+            if self.is_open(&cached.stored)
+                && (has_conflicted || !prefers_swap(requests, &cached.stored))
+            {
+                match self.edit_record(requests, &before).await? {
+                    EditOutcome::Executed(replies) => return Ok(replies),
+                    EditOutcome::Rejected(current)
+                        if current.stored.version != cached.stored.version =>
+                    {
+                        cached = current;
+                        continue;
                     }
-
-                    if update.has_more_grants {
-                        // If this fails, the waiters' own requests make the remaining grants.
-                        let _ = self.grant_remaining(name).await;
-                    }
-                    return Ok(self.make_replies(update, requests, version));
-                }
-                // Only a `create` with a queue entry appends, and this file passes none. So here
-                // and below, `Appended` just carries the current record, like `Conflict`.
-                Write::Appended(stored) | Write::Conflict(stored) => {
-                    cached = CachedRecord::from_reply(stored, (sent_at, self.runtime.now()));
+                    // An edit that found no free connection waits for one after the first conflict.
+                    EditOutcome::NotSent => needs_swap = has_conflicted,
+                    EditOutcome::Rejected(_) | EditOutcome::Unsupported => needs_swap = true,
                 }
             }
+
+            cached = match self.store_update(requests, update, cached).await? {
+                ControlFlow::Break(replies) => return Ok(replies),
+                ControlFlow::Continue(current) => current,
+            };
 
             has_conflicted = true;
-            if self.should_back_off(requests, &before) {
+            if self.is_open(&cached.stored) {
+                self.contention.on_conflict(name, self.runtime.now());
+                must_pause = needs_swap;
+            } else if attempt + 1 < max_attempts && self.should_back_off(requests, &before) {
                 self.runtime
                     .sleep(self.backoff(attempt, &requests[0]))
                     .await;
@@ -137,19 +141,54 @@ impl<S: RecordStore> Locks<S> {
         Ok(Vec::new())
     }
 
+    /// Replaces `cached` by the updated record. Ends with the replies, or continues with the current
+    /// record after a conflict.
+    async fn store_update(
+        &self,
+        requests: &[Request],
+        update: Update,
+        cached: CachedRecord,
+    ) -> Result<ControlFlow<Vec<Reply>, CachedRecord>, Error> {
+        let name = &requests[0].resource;
+        let text = self.encode(name, &update.record, cached.stored.now, &cached.stored.text);
+        let mut messages = to_notifications(&update.grants, &update.revoked);
+        messages.extend(update.to_retry.iter().copied().map(Notification::retry));
+        if !update.grants.is_empty() {
+            messages.extend(self.notify_next_in_line(&requests[0], &update.record));
+        }
+
+        let sent_at = self.runtime.now();
+        let version = match self.write(name, &cached.stored, &text, &messages).await? {
+            Write::Done(version) => version,
+            // Only a `create` with a queue entry appends, and this file passes none. So here and
+            // below, `Appended` just carries the current record, like `Conflict`.
+            Write::Appended(stored) | Write::Conflict(stored) => {
+                let current = CachedRecord::from_reply(stored, (sent_at, self.runtime.now()));
+                return Ok(ControlFlow::Continue(current));
+            }
+        };
+        self.rtt.add_sample(self.runtime.now().since(sent_at));
+
+        // Version 0 means that this write created the record. That one cannot be cached: its times
+        // count from the write, and the client does not know the store's time of that write.
+        if cached.stored.version != 0 {
+            self.cache_record(name, &update.record, cached.after_write(version, text));
+        }
+
+        if update.has_more_grants {
+            // If this fails, the waiters' own requests make the remaining grants.
+            let _ = self.grant_remaining(name).await;
+        }
+        Ok(ControlFlow::Break(
+            self.make_replies(update, requests, version),
+        ))
+    }
+
     async fn cached_or_load(&self, requests: &[Request]) -> Result<CachedRecord, Error> {
         let name = &requests[0].resource;
         let sent_at = self.runtime.now();
-        let may_overtake_claim = requests.iter().any(|request| {
-            matches!(request.operation, Operation::Release(_))
-                && self
-                    .claims
-                    .open()
-                    .get(&request.claim)
-                    .is_some_and(|open| open.lost_reply)
-        });
 
-        if may_overtake_claim {
+        if self.may_overtake_claim(requests) {
             // An earlier request of this claim got no reply, and may still be in flight on a lost
             // connection. A read could miss it, and the release would then find nothing to remove.
             // A `create` with an empty text and an empty queue entry acquires nothing, but is
@@ -169,17 +208,6 @@ impl<S: RecordStore> Locks<S> {
             Some(cached) => Ok(cached),
             None => self.load(name).await,
         }
-    }
-
-    async fn load(&self, name: &ResourceName) -> Result<CachedRecord, Error> {
-        let sent_at = self.runtime.now();
-        let stored = self.store.load(name).await?;
-        self.rtt.add_sample(self.runtime.now().since(sent_at));
-
-        Ok(CachedRecord::from_reply(
-            stored,
-            (sent_at, self.runtime.now()),
-        ))
     }
 
     /// All claims share a record with several permits, since they write often. That of a mutex
@@ -273,7 +301,8 @@ impl<S: RecordStore> Locks<S> {
                 return Ok(reply);
             }
 
-            let text = self.encode(name, &record, &stored);
+            let text = self.encode(name, &record, stored.now, &stored.text);
+            let sent_at = self.runtime.now();
             match self
                 .write(name, &stored, &text, &to_notifications(&grants, &[]))
                 .await?
@@ -284,6 +313,13 @@ impl<S: RecordStore> Locks<S> {
                     return Ok(reply);
                 }
                 Write::Appended(current) | Write::Conflict(current) => stored = current,
+            }
+
+            if self.is_open(&stored) {
+                let now = self.runtime.now();
+                self.rtt.add_sample(now.since(sent_at));
+                let current = CachedRecord::from_reply(stored, (sent_at, now));
+                stored = self.pause_edits(name, current, Instant::FAR).await?.stored;
             }
         }
     }
@@ -298,21 +334,12 @@ impl<S: RecordStore> Locks<S> {
                 return Ok(());
             }
 
-            let text = self.encode(name, &record, &stored);
+            let text = self.encode(name, &record, stored.now, &stored.text);
 
             // After a success or a conflict, the next read shows what is left to grant.
             self.write(name, &stored, &text, &to_notifications(&grants, &[]))
                 .await?;
         }
-    }
-
-    /// Returns the text of a record that is to replace `stored`.
-    fn encode(&self, name: &ResourceName, record: &Record, stored: &Stored) -> String {
-        text::write(
-            record,
-            stored.now,
-            &ClientLines::new(&stored.text, &self.own_line(name)),
-        )
     }
 
     /// Replaces the record that was read.

@@ -1,6 +1,7 @@
 //! Executes claims, renewals and releases.
 //!
-//! An uncontended mutex takes one round trip per request. All else goes through [`Locks::apply`].
+//! An uncontended mutex takes one round trip per request. So does a shared lock in a store with
+//! [`edits`](super::edits). All else goes through [`Locks::apply`].
 //!
 //! Two kinds of write are cheaper than reading and swapping a record. A *create* writes the record
 //! of a free lock. If the lock is not free, a store may instead *append* the waiter's request to
@@ -10,17 +11,19 @@
 //! compare-and-swap) while no other client has written. On Redis, a claim for permits that finds a
 //! plain mutex waits in that mutex's queue, the *foreign queue*, and not in a record.
 
+use super::admission::is_waiting_claim;
 use super::apply::to_reply;
+use super::edits::EditOutcome;
 use super::locks::{Locks, MAX_APPENDED};
 use super::write_path::{ClaimFacts, WritePath};
 use crate::engine::{Operation, Reply, Request};
 use crate::engines::record::claims::{CachedRecord, ForeignQueue, UncontendedHold};
-use crate::engines::record::store::text::{self, ClientLines};
+use crate::engines::record::store::text;
 use crate::engines::record::store::{Change, RecordStore, Stored, TIME_ZERO, Write};
 use crate::error::Error;
 use leasehold_core::table::{ClaimRequest, Outcome, Record, RecordReply, RenewRequest, Tokens};
 use leasehold_core::{
-    ClaimId, ClaimOptions, ClaimReply, Instant, ReleaseMode, ReleaseReply, RenewReply, ResourceName,
+    ClaimOptions, ClaimReply, Instant, ReleaseMode, ReleaseReply, RenewReply, ResourceName,
 };
 use std::slice::from_ref;
 use std::time::Duration;
@@ -53,15 +56,9 @@ impl<S: RecordStore> Locks<S> {
             position => &requests[..position.unwrap_or(requests.len())],
         };
 
-        // Several requests share one write, and a cached record saves the read.
-        let name = &requests[0].resource;
-        let is_cached = self.claims.locks().is_cached(name, self.runtime.now());
-        if is_cached || requests.len() > 1 {
-            match self.apply(requests, None, MAX_CONFLICTS).await {
-                // There were too many conflicts, so the first request continues alone below.
-                Ok(replies) if replies.is_empty() => {}
-                result => return or_errors(result, requests, S::NAME),
-            }
+        match self.execute_together(requests).await {
+            Ok(replies) if replies.is_empty() => {}
+            result => return or_errors(result, requests, S::NAME),
         }
 
         let request = &requests[0];
@@ -84,6 +81,56 @@ impl<S: RecordStore> Locks<S> {
         };
 
         or_errors(result, from_ref(request), S::NAME)
+    }
+
+    /// Tries an edit, or one swap for all requests. Returns no reply if the first request should
+    /// continue alone, as after too many conflicts.
+    async fn execute_together(&self, requests: &[Request]) -> Result<Vec<Reply>, Error> {
+        let name = &requests[0].resource;
+
+        match self.edit_blindly(requests).await? {
+            EditOutcome::Executed(replies) => Ok(replies),
+            EditOutcome::Rejected(current) => {
+                self.claims.locks().forget_record(name);
+                self.cache_hold(requests[0].claim, None);
+                let attempts = self.attempts_after_rejection(requests, &current.stored)?;
+                self.apply(requests, Some(current), attempts).await
+            }
+            EditOutcome::Unsupported | EditOutcome::NotSent => {
+                // Several requests share one write, and a cached record saves the read.
+                let is_cached = self
+                    .claims
+                    .locks()
+                    .cached(name, self.runtime.now())
+                    .is_some();
+                if is_cached || requests.len() > 1 {
+                    return self.apply(requests, None, MAX_CONFLICTS).await;
+                }
+                Ok(Vec::new())
+            }
+        }
+    }
+
+    /// A lone waiter appends its request to a record that stays closed, since that cannot conflict.
+    /// But where a swap would open the record, appends would only keep it closed.
+    fn attempts_after_rejection(
+        &self,
+        requests: &[Request],
+        stored: &Stored,
+    ) -> Result<usize, Error> {
+        let [request] = requests else {
+            return Ok(MAX_CONFLICTS);
+        };
+        if !is_waiting_claim(request) {
+            return Ok(usize::MAX);
+        }
+
+        let record = text::read(stored)?;
+        if self.may_open(&record, stored.now, &stored.text) {
+            return Ok(MAX_CONFLICTS);
+        }
+        // Without a queue, the claim is probably granted, which needs a swap in any case.
+        Ok(usize::from(record.places.is_empty()))
     }
 
     /// True if the claim of this request may wait in the queue of another engine.
@@ -201,7 +248,7 @@ impl<S: RecordStore> Locks<S> {
         let Outcome { reply, .. } = record.claim(TIME_ZERO, params, &mut Tokens::of_next_write());
 
         let line = self.own_line(name);
-        let text = text::write(&record, TIME_ZERO, &ClientLines::new("", &line));
+        let text = self.encode(name, &record, TIME_ZERO, "");
         let entry = if params.ask.wait {
             // The client's line is appended only once, with the claim's first request.
             Record::place_line(params) + if params.ask.first { &line } else { "" }
@@ -229,17 +276,17 @@ impl<S: RecordStore> Locks<S> {
         stored: &Stored,
     ) -> Result<Option<ClaimReply>, Error> {
         let mut record = text::read(stored)?;
-        let needs_compaction = stored
-            .text
-            .lines()
-            .filter(|line| line.starts_with('+'))
-            .count()
-            > MAX_APPENDED;
+        let needs_compaction = text::count_lines(&stored.text, '+') > MAX_APPENDED;
 
         // A waiter beyond the queue limit does not compact the record. It will not refresh its
         // entry either, which then expires. `knows_waiter` is false if the appended line is not
         // enough for other clients to serve this waiter.
-        let is_admitted = self.admits(&record, stored.now, request);
+        let is_admitted = self.admits(
+            &record,
+            stored.now,
+            request,
+            self.has_edited_queue(&record, stored),
+        );
         let must_compact = needs_compaction && is_admitted;
         if must_compact || !record.knows_waiter(params.claim, params.want) {
             return Ok(None);
@@ -275,7 +322,7 @@ impl<S: RecordStore> Locks<S> {
             return self.apply_one(request, None).await;
         };
 
-        let text = text::write(&record, base, &ClientLines::new("", &self.own_line(name)));
+        let text = self.encode(name, &record, base, "");
 
         // The write may be delayed. A store with a clock rejects it once the lease has expired.
         let version = *version;
@@ -345,12 +392,6 @@ impl<S: RecordStore> Locks<S> {
             Write::Appended(stored) | Write::Conflict(stored) => {
                 self.apply_one(request, Some((stored, sent_at))).await
             }
-        }
-    }
-
-    fn cache_hold(&self, claim: ClaimId, cached: Option<UncontendedHold>) {
-        if let Some(open) = self.claims.open().get_mut(&claim) {
-            open.set_uncontended(cached);
         }
     }
 }

@@ -1,12 +1,15 @@
 //! The state that all parts of one client's engine share.
 
+use super::contention::Contention;
 use super::rtt::RttEstimator;
-use crate::engine::{Inspection, Reply, Request};
-use crate::engines::record::claims::Claims;
-use crate::engines::record::store::{RecordStore, Stored, text};
+use crate::engine::{Context, Inspection, Operation, Reply, Request};
+use crate::engines::record::claims::{CachedRecord, Claims, UncontendedHold};
+use crate::engines::record::store::text::{self, ClientLines};
+use crate::engines::record::store::{EditSupport, RecordStore, Stored};
 use crate::error::Error;
 use crate::runtime::Runtime;
-use leasehold_core::ResourceName;
+use leasehold_core::table::Record;
+use leasehold_core::{ClaimId, Instant, ResourceName};
 use std::borrow::Cow;
 
 /// A record with more appended requests than this is compacted by rewriting it.
@@ -20,9 +23,56 @@ pub(super) struct Locks<S> {
     /// The line that describes this client in a record.
     pub(super) client_line: String,
     pub(super) rtt: RttEstimator,
+    pub(super) edit_support: EditSupport,
+    pub(super) contention: Contention,
 }
 
 impl<S: RecordStore> Locks<S> {
+    pub(super) fn new(store: S, context: &Context, claims: Claims) -> Locks<S> {
+        let edit_support = edit_support_of(&store);
+        let client_line = if edit_support == EditSupport::None {
+            text::client_line(context.client, context.client_info())
+        } else {
+            text::editing_client_line(context.client, context.client_info())
+        };
+
+        Locks {
+            store,
+            runtime: context.runtime().clone(),
+            claims,
+            client_line,
+            rtt: RttEstimator::default(),
+            edit_support,
+            contention: Contention::default(),
+        }
+    }
+
+    /// Returns the text of a record that is to replace `old_text`. Its times count from `now`.
+    pub(super) fn encode(
+        &self,
+        name: &ResourceName,
+        record: &Record,
+        now: Instant,
+        old_text: &str,
+    ) -> String {
+        let own_line = self.own_line(name);
+        let mut text = text::write(record, now, &ClientLines::new(old_text, &own_line));
+        if self.may_open(record, now, &text) {
+            record.open_to_edits(now, &mut text);
+        }
+        text
+    }
+
+    /// True if this record, whose clients `text` describes, may be opened to edits.
+    pub(super) fn may_open(&self, record: &Record, now: Instant, text: &str) -> bool {
+        let is_supported = match self.edit_support {
+            EditSupport::None => false,
+            EditSupport::Holders => record.places.is_empty(),
+            EditSupport::HoldersAndWaiters => true,
+        };
+        is_supported && record.is_editable(now) && ClientLines::new(text, "").all_edit(record)
+    }
+
     /// Returns this client's line in the record of a lock, with the labels of its claims there.
     pub(super) fn own_line(&self, name: &ResourceName) -> Cow<'_, str> {
         let labelled = self
@@ -44,8 +94,45 @@ impl<S: RecordStore> Locks<S> {
         Ok(reply)
     }
 
+    pub(super) fn cache_hold(&self, claim: ClaimId, cached: Option<UncontendedHold>) {
+        if let Some(open) = self.claims.open().get_mut(&claim) {
+            open.set_uncontended(cached);
+        }
+    }
+
+    pub(super) async fn load(&self, name: &ResourceName) -> Result<CachedRecord, Error> {
+        let sent_at = self.runtime.now();
+        let stored = self.store.load(name).await?;
+        self.rtt.add_sample(self.runtime.now().since(sent_at));
+
+        Ok(CachedRecord::from_reply(
+            stored,
+            (sent_at, self.runtime.now()),
+        ))
+    }
+
+    /// True if one of these is a release whose claim may still have a request in flight.
+    pub(super) fn may_overtake_claim(&self, requests: &[Request]) -> bool {
+        requests.iter().any(|request| {
+            matches!(request.operation, Operation::Release(_))
+                && self
+                    .claims
+                    .open()
+                    .get(&request.claim)
+                    .is_some_and(|open| open.lost_reply)
+        })
+    }
+
     pub(super) fn inspect(&self, name: ResourceName, stored: &Stored) -> Result<Inspection, Error> {
         let likely = self.store.with_likely_ends(&name, stored);
         text::inspect(name, likely.as_ref().unwrap_or(stored))
     }
+}
+
+fn edit_support_of(store: &impl RecordStore) -> EditSupport {
+    #[cfg(feature = "_simulation")]
+    if crate::runtime::hooks::current().is_some_and(|simulator| simulator.is_old_version()) {
+        return EditSupport::None;
+    }
+    store.edit_support()
 }

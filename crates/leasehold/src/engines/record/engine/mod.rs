@@ -14,7 +14,10 @@ mod access;
 mod admission;
 mod apply;
 mod backlog;
+mod contention;
 mod durable;
+mod edit_plan;
+mod edits;
 mod execute;
 mod follow;
 mod hand_off;
@@ -31,7 +34,7 @@ use crate::engine::{
     Reply, Request, cannot_arbitrate, is_success,
 };
 use crate::engines::record::claims::{Claims, ForeignQueue};
-use crate::engines::record::store::{RecordStore, text};
+use crate::engines::record::store::RecordStore;
 use crate::error::Error;
 use crate::runtime::Unpoisoned;
 use admission::is_waiting_claim;
@@ -86,15 +89,7 @@ struct Queues {
 impl<S: RecordStore> RecordEngine<S> {
     /// Starts an engine on `store`, which must deliver its notifications to `claims`.
     pub(crate) fn start(store: S, context: &Context, claims: Claims) -> Arc<dyn Engine> {
-        let client_line = text::client_line(context.client, context.client_info());
-        let locks = Locks {
-            store,
-            runtime: context.runtime().clone(),
-            claims,
-            client_line,
-            rtt: Default::default(),
-        };
-
+        let locks = Locks::new(store, context, claims);
         let queues = Mutex::default();
         let idle = Notify::new();
         let sweeper = Sweeper::default();
@@ -160,7 +155,7 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
             self.shared
                 .locks
                 .claims
-                .register(request.claim, &request.resource);
+                .register(request.claim, &request.resource, request.want);
         }
         self.shared.locks.set_renewing(&request, true);
 

@@ -19,6 +19,7 @@ pub(crate) use stored::{Stored, TIME_ZERO};
 use crate::engine::changes::NextChange;
 use crate::engine::{Reply, Request};
 use crate::error::Error;
+use leasehold_core::table::Edit;
 use leasehold_core::{HoldPolicy, Instant, ResourceName};
 use std::time::Duration;
 
@@ -142,6 +143,25 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         change: Change<'_>,
     ) -> impl Future<Output = Result<Write, Error>> + Send;
 
+    /// Which edits the store executes.
+    fn edit_support(&self) -> EditSupport {
+        EditSupport::None
+    }
+
+    /// Does what [`Edit::apply`] does, and notifies the waiters that it grants to. Returns
+    /// [`Write::Done`] for a free lock, and [`Write::Conflict`] if the store has rejected the edit,
+    /// which it may do with any.
+    ///
+    /// `None` if nothing was sent, because no connection was free for it within `max_delay`.
+    fn edit(
+        &self,
+        _: &ResourceName,
+        _: &Edit,
+        _max_delay: Duration,
+    ) -> impl Future<Output = Result<Option<Write>, Error>> + Send {
+        async { Ok(None) }
+    }
+
     /// Sends a claim or a release to the foreign queue, where the claim waits for its turn. `None`
     /// if the request continues to the record: it is the claim's turn, or it is not queued there.
     fn send_to_foreign_queue(
@@ -216,6 +236,15 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     fn close(&self);
 }
 
+/// The lines of a record that a store can edit in place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EditSupport {
+    None,
+    /// Only while no claim waits.
+    Holders,
+    HoldersAndWaiters,
+}
+
 /// How the engine controls a store's batches: it gives renewals priority, and reports timeouts.
 pub(crate) trait Scheduler: Sync {
     /// Sets whether the next statements for a lock have priority over all others.
@@ -244,10 +273,23 @@ pub(crate) struct Polling {
 pub(crate) enum Write {
     /// The write succeeded with this version. Its tokens count from that number.
     Done(u64),
-    /// The lock is not free. The queue entry was appended, and this record includes it.
+    /// The lock is not free. This record includes the appended queue entry, or the edit.
     Appended(Stored),
     /// Another client wrote first. Nothing was written, and this is the current record.
     Conflict(Stored),
+}
+
+impl Write {
+    /// The result of an edit, for a store that always returns the record.
+    pub(crate) fn of_edit(edit: &Edit, has_written: bool, stored: Stored) -> Write {
+        if !has_written {
+            return Write::Conflict(stored);
+        }
+        if stored.version == stored.token_base && stored.text == edit.new_record {
+            return Write::Done(stored.version);
+        }
+        Write::Appended(stored)
+    }
 }
 
 /// A new text for a record.

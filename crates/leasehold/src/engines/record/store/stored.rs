@@ -1,5 +1,6 @@
 //! A record with the version and the times that its store has assigned.
 
+use leasehold_core::table::EditState;
 use leasehold_core::{Blocker, Instant};
 
 /// A record as read from the store.
@@ -7,7 +8,7 @@ use leasehold_core::{Blocker, Instant};
 pub(crate) struct Stored {
     /// Increases with each write. 0 if the store has no such record.
     pub(crate) version: u64,
-    /// The version that the text's tokens count from: that of the last write other than an append.
+    /// The version that the text's tokens count from: that of the last write of the whole text.
     pub(crate) token_base: u64,
     /// The store's time that the times in the text count from.
     pub(crate) time_base: Instant,
@@ -26,6 +27,10 @@ pub(crate) const TIME_ZERO: Instant = Instant::from_nanos(1 << 60);
 impl Stored {
     /// The version while a client of another engine holds the lock.
     pub(crate) const FOREIGN_VERSION: u64 = u64::MAX;
+
+    pub(crate) fn edit_state(&self) -> EditState {
+        EditState::of(&self.text, self.time_base, self.now)
+    }
 
     pub(crate) fn absent() -> Stored {
         let version = 0;

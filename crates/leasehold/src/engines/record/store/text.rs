@@ -19,6 +19,14 @@ pub(crate) fn client_line(client: u64, info: &ClientInfo) -> String {
     format!("i {client:016x} {json}\n")
 }
 
+/// Starts the JSON of a client that edits. Earlier versions ignore the field.
+const EDITS_MARK: &str = r#"{"edits":1,"#;
+
+/// Like [`client_line`], for a client that edits records, and whose swaps pause the edits of others.
+pub(crate) fn editing_client_line(client: u64, info: &ClientInfo) -> String {
+    client_line(client, info).replacen('{', EDITS_MARK, 1)
+}
+
 /// Parses a stored record.
 ///
 /// # Errors
@@ -68,6 +76,19 @@ impl<'a> ClientLines<'a> {
                 .collect(),
         )
     }
+
+    /// False if the record names a client whose swaps would never succeed among edits.
+    pub(crate) fn all_edit(&self, record: &Record) -> bool {
+        record.clients().iter().all(|client| {
+            let line = self.0.get(client).and_then(|line| read_line(line));
+            line.is_some_and(|(_, json)| json.starts_with(EDITS_MARK))
+        })
+    }
+}
+
+/// Counts the lines that start with `kind`.
+pub(crate) fn count_lines(text: &str, kind: char) -> usize {
+    text.lines().filter(|line| line.starts_with(kind)).count()
 }
 
 fn read_line(line: &str) -> Option<(u64, &str)> {

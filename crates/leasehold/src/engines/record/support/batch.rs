@@ -11,7 +11,7 @@
 //! uses several locks, and connection 2 only for a database in which creates can block.
 
 use super::batch_queue::{Class, MAX_BATCH_BYTES, Pending, Queue, Response, Role};
-use super::batch_statement::Statement;
+use super::batch_statement::{Statement, StatementKind};
 use super::link::{Link, Links, MAX_CONNECTIONS, Opener};
 use crate::engine::Parked;
 use crate::engines::record::claims::Claims;
@@ -19,6 +19,7 @@ use crate::engines::record::store::{Scheduler, Stored, Write};
 use crate::error::Error;
 use crate::runtime::{Runtime, Unpoisoned};
 use futures_util::future::{Either, select};
+use leasehold_core::table::Edit;
 use leasehold_core::{RequestError, ResourceName};
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -127,6 +128,7 @@ pub(crate) struct Batcher<D: BatchDatabase> {
     pub(crate) database: Arc<D>,
     pub(crate) scheduler: BatchScheduler,
     links: Links<D>,
+    batch_ended: Notify,
     claims: Claims,
     runtime: Runtime,
 }
@@ -157,6 +159,7 @@ impl<D: BatchDatabase> Batcher<D> {
             database: first,
             scheduler,
             links,
+            batch_ended: Notify::new(),
             claims,
             runtime,
         })
@@ -243,6 +246,50 @@ impl<D: BatchDatabase> Batcher<D> {
         }
     }
 
+    /// Executes an edit as the solo statement, since the row of a busy lock is nearly always locked.
+    /// See [`RecordStore::edit`](crate::engines::record::store::RecordStore::edit).
+    pub(crate) async fn edit(
+        self: &Arc<Self>,
+        name: &ResourceName,
+        edit: &Edit,
+        max_delay: Duration,
+    ) -> Result<Option<Write>, Error> {
+        // Only an edit that may wait is worth a new connection, or one that batches could use.
+        let has_connection = if max_delay.is_zero() {
+            self.roles().iter().any(|role| role.may_wait) && self.scheduler.queue.locked().is_idle()
+        } else {
+            self.can_wait()
+        };
+        if !has_connection {
+            return Ok(None);
+        }
+
+        let deadline = self.runtime.now() + max_delay;
+        let (reply, response) = oneshot::channel();
+        let mut pending = Pending {
+            statement: Statement::edit(name, edit),
+            reply,
+            max_batch_size: 1,
+        };
+        loop {
+            let batch_ended = self.batch_ended.notified();
+            let Some(unsent) = self.scheduler.queue.locked().push_solo(pending) else {
+                break;
+            };
+            if self.runtime.now() >= deadline {
+                return Ok(None);
+            }
+            pending = unsent;
+            self.runtime.timeout_at(deadline, batch_ended).await;
+        }
+
+        self.dispatch();
+        match response.await.map_err(|_| Error::unanswered())? {
+            Response::Executed(result) => result.map(Some),
+            Response::Skipped(_) => Ok(None),
+        }
+    }
+
     /// Keeps the claims for a locked row from filling the client's window.
     fn park_claims(&self, name: &ResourceName) {
         for claim in self.claims.locks().claims_of(name) {
@@ -315,7 +362,11 @@ impl<D: BatchDatabase> Batcher<D> {
         if !roles.iter().any(|role| role.may_wait)
             && let Some(pending) = queue.take_solo()
         {
-            queue.push(pending);
+            if matches!(pending.statement.kind, StatementKind::Edit(_)) {
+                let _ = pending.reply.send(Response::Skipped(pending.statement));
+            } else {
+                queue.push(pending);
+            }
         }
 
         // The main connection is last, so that it stays free for renewals.
@@ -352,6 +403,7 @@ impl<D: BatchDatabase> Batcher<D> {
                 Err(error) => Err(BatchError::Failed(error)),
             };
             self.finish(connection, batch, results);
+            self.batch_ended.notify_waiters();
         } else if role == reserved_role {
             // Any remaining statements wait for a write of the same lock that is in flight, and are
             // dispatched when it ends. Dispatching now would only start this task again.

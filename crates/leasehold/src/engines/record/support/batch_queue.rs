@@ -218,6 +218,11 @@ impl Queue {
         Some(self.queued()).filter(|queued| *queued < self.expected_size && !has_renewals)
     }
 
+    /// True if no statement is queued, and no write is in flight.
+    pub(super) fn is_idle(&self) -> bool {
+        self.queued() == 0 && self.writing.is_empty()
+    }
+
     fn queued(&self) -> usize {
         self.by_class.iter().map(VecDeque::len).sum()
     }

@@ -5,6 +5,7 @@
 //! statements, so that many can share one commit.
 
 use crate::engines::record::store::{Change, Notification};
+use leasehold_core::table::Edit;
 use leasehold_core::{Instant, ResourceName};
 use std::time::Duration;
 
@@ -26,11 +27,13 @@ pub(crate) struct Statement {
 }
 
 /// The method of `RecordStore` that a statement stands for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum StatementKind {
     Load,
     Create,
     Swap,
+    /// Never part of a batch.
+    Edit(Box<Edit>),
 }
 
 impl Statement {
@@ -48,6 +51,13 @@ impl Statement {
             kind,
             entry,
             ..Statement::swap(name, Change::new(0, text))
+        }
+    }
+
+    pub(super) fn edit(name: &ResourceName, edit: &Edit) -> Statement {
+        Statement {
+            kind: StatementKind::Edit(Box::new(edit.clone())),
+            ..Statement::load(name)
         }
     }
 

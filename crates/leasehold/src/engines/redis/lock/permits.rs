@@ -1,7 +1,7 @@
 //! Locks with several permits: the record engine, with each record in its lock's key.
 //!
 //! A *record* is a text with all holders and waiters of a semaphore or a read-write lock. The
-//! record engine reads it, applies the locking rules, and writes it back by compare-and-swap.
+//! record engine lets a script edit it, or applies the rules itself and writes by compare-and-swap.
 //!
 //! A mutex keeps its own key format, which is cheaper for the server. A mutex claim that finds a
 //! record joins it, as a claim for all permits. Claims for permits that find a mutex wait in the
@@ -16,17 +16,20 @@ use crate::engine::{Context, Engine, Event, Inspection, Operation, Reply, Reques
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
 use crate::engines::record::store::text;
-use crate::engines::record::store::{Change, Notification, RecordStore, Stored, Write};
+use crate::engines::record::store::{
+    Change, EditSupport, Notification, RecordStore, Stored, Write,
+};
 use crate::engines::redis::transport::connection::Connection;
 use crate::engines::redis::transport::node::IO_TIMEOUT;
 use crate::error::Error;
-use leasehold_core::table::{Record, Tokens};
+use leasehold_core::table::{Edit, Record, Tokens};
 use leasehold_core::{
     Blocker, ClaimId, ClaimOptions, ClaimReply, Durability, Grant, Instant, PermitRequest,
     ReleaseMode, ReleaseReply, ResourceName,
 };
 use leasehold_wire::record::{
-    FoundRecord, NewRecord, RecordMessage, RecordOutcome, RecordSwap, RecordValue, create, swap,
+    self, FoundRecord, NewRecord, RecordMessage, RecordOutcome, RecordSwap, RecordValue, create,
+    swap,
 };
 use leasehold_wire::{
     Call, ClaimOutcome, HoldState, Malformed, Record as LockValue, ReleaseOutcome,
@@ -284,15 +287,14 @@ impl RedisRecords {
             .map_err(|error| error.into_error(&locks.space))
     }
 
-    /// Calls a script that writes `text` as the lock's record, and checks the tokens that the write
-    /// has drawn. An empty text grants nothing, so it needs no check.
+    /// Calls a script that writes the lock's record, and checks the tokens that the write has drawn.
     async fn write(
         &self,
         name: &ResourceName,
-        text: &str,
+        may_grant: bool,
         call: impl FnOnce(&Locks) -> Call + Send,
     ) -> Result<RecordOutcome, Error> {
-        if text.is_empty() {
+        if !may_grant {
             return self.call(name, call, RecordOutcome::read).await;
         }
 
@@ -301,7 +303,14 @@ impl RedisRecords {
         let seen = locks.seen_token(name);
         let outcome = self.call(name, call, RecordOutcome::read).await?;
 
-        let RecordOutcome::Done(first) = outcome else {
+        let write_number = match &outcome {
+            RecordOutcome::Done(write) => Some(*write),
+            RecordOutcome::Appended(found) => {
+                RecordValue::read(&found.value).map(|value| value.write)
+            }
+            RecordOutcome::Found(_) => None,
+        };
+        let Some(first) = write_number else {
             return Ok(outcome);
         };
         if locks
@@ -421,12 +430,7 @@ impl RecordStore for RedisRecords {
         };
 
         let call = |locks: &Locks| create(locks.space.keys(name), new);
-        let outcome = self.write(name, text, call).await?;
-        Ok(match outcome {
-            RecordOutcome::Done(write) => Write::Done(write),
-            RecordOutcome::Appended(found) => Write::Appended(to_stored(found)),
-            RecordOutcome::Found(found) => Write::Conflict(to_stored(found)),
-        })
+        Ok(to_write(self.write(name, !text.is_empty(), call).await?))
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
@@ -453,13 +457,7 @@ impl RecordStore for RedisRecords {
         });
 
         let call = |locks: &Locks| swap(locks.space.keys(name), new, messages);
-        let outcome = self.write(name, text, call).await?;
-        Ok(match outcome {
-            RecordOutcome::Done(write) => Write::Done(write),
-            RecordOutcome::Appended(found) | RecordOutcome::Found(found) => {
-                Write::Conflict(to_stored(found))
-            }
-        })
+        Ok(to_write(self.write(name, !text.is_empty(), call).await?))
     }
 
     async fn send_to_foreign_queue(&self, request: &Request) -> Result<Option<Reply>, Error> {
@@ -496,6 +494,22 @@ impl RecordStore for RedisRecords {
         })
     }
 
+    fn edit_support(&self) -> EditSupport {
+        EditSupport::HoldersAndWaiters
+    }
+
+    async fn edit(
+        &self,
+        name: &ResourceName,
+        edit: &Edit,
+        _: Duration,
+    ) -> Result<Option<Write>, Error> {
+        let life = record_ttl(&edit.new_record);
+        let call = |locks: &Locks| record::edit(locks.space.keys(name), edit, life);
+        let may_grant = edit.lines.iter().any(|line| line.action.is_claim());
+        Ok(Some(to_write(self.write(name, may_grant, call).await?)))
+    }
+
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
         match self.create(name, "", "").await? {
             Write::Done(_) => Ok(Stored::absent()),
@@ -530,6 +544,14 @@ fn record_ttl(text: &str) -> Duration {
         .map(|hold| hold.lease_end + hold.lock_delay);
     let ends = holds.chain(record.places.iter().map(|entry| entry.end));
     ends.max().map_or(Duration::ZERO, |end| end.since(BASE))
+}
+
+fn to_write(outcome: RecordOutcome) -> Write {
+    match outcome {
+        RecordOutcome::Done(write) => Write::Done(write),
+        RecordOutcome::Appended(found) => Write::Appended(to_stored(found)),
+        RecordOutcome::Found(found) => Write::Conflict(to_stored(found)),
+    }
 }
 
 fn to_stored(found: FoundRecord) -> Stored {

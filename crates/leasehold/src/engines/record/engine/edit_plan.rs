@@ -1,0 +1,94 @@
+//! Converts requests to the lines of an edit, and the edited record to their replies.
+
+use crate::engine::{Operation, Reply, Request};
+use leasehold_core::table::{EditAction, HoldState, LineEdit, Record, Tokens};
+use leasehold_core::{
+    ClaimReply, Grant, Instant, LeaseSpan, ReleaseMode, ReleaseReply, RenewReply, Renewed,
+};
+use std::time::Duration;
+
+/// `permits` are those of the claim's line, if it has one. `None` if the request needs a swap.
+pub(super) fn line_of(request: &Request, capacity: u32, permits: Option<u32>) -> Option<LineEdit> {
+    let wanted = request.want.permits_of(capacity);
+    let mut no = request.number;
+
+    let action = match (request.operation, permits) {
+        (Operation::Claim(options), _) if !request.want.is_other_kind(capacity) => {
+            no = options.no;
+            match permits {
+                None if options.first && options.wait => EditAction::Join,
+                None if options.first => EditAction::Try,
+                Some(permits) if permits == wanted && options.wait => EditAction::Repeat,
+                _ => return None,
+            }
+        }
+        (
+            Operation::Renew {
+                detached: false,
+                tokens: 0,
+            },
+            Some(held),
+        ) if held <= wanted => EditAction::Renew,
+        (
+            Operation::Release(ReleaseMode::Own {
+                keep: Duration::ZERO,
+            }),
+            Some(_),
+        ) => EditAction::Leave,
+        _ => return None,
+    };
+
+    Some(LineEdit {
+        action,
+        claim: request.claim,
+        permits: permits.unwrap_or(wanted),
+        no,
+        terms: request.terms,
+    })
+}
+
+/// Returns the longest prefix of these lines that can share an edit.
+pub(super) fn combine(candidates: impl Iterator<Item = LineEdit>) -> Vec<LineEdit> {
+    let mut lines: Vec<LineEdit> = Vec::new();
+    let mut tokens = 0;
+
+    for line in candidates {
+        // A store grants only once, so a non-blocking claim would hold up a smaller one behind it.
+        let is_in_the_way = |earlier: &LineEdit| {
+            earlier.claim == line.claim
+                || earlier.action == EditAction::Try && earlier.permits > line.permits
+        };
+        tokens += u32::from(line.action.is_claim());
+
+        if tokens > Tokens::PER_WRITE || lines.iter().any(is_in_the_way) {
+            break;
+        }
+        lines.push(line);
+    }
+    lines
+}
+
+/// A grant or a renewal counts only if the record that the store has returned names the claim.
+pub(super) fn reply_to(line: &LineEdit, edited: &Record, now: Instant) -> Reply {
+    let mut holds = edited.holds.iter();
+    let hold = holds.find(|hold| hold.claim == line.claim && hold.state() == HoldState::Live);
+    let bound = LeaseSpan::FromSend(line.terms.ttl);
+
+    match (line.action, hold) {
+        (EditAction::Leave, _) => Reply::Release(Ok(ReleaseReply::Released)),
+        (EditAction::Renew, None) => Reply::Renew(Ok(RenewReply::Lost)),
+        (EditAction::Renew, Some(_)) => Reply::Renew(Ok(RenewReply::Renewed(Renewed {
+            bound,
+            block: None,
+            others_wait: !edited.places.is_empty(),
+        }))),
+        (_, Some(hold)) => Reply::Claim(Ok(ClaimReply::Granted(Grant {
+            claim: line.claim,
+            token: hold.token,
+            spare: 0,
+            bound,
+        }))),
+        (EditAction::Try, None) => Reply::Claim(Ok(ClaimReply::Busy(edited.blocker(now)))),
+        (_, None) => Reply::Claim(Ok(ClaimReply::Queued(edited.blocker(now)))),
+    }
+}

@@ -1,0 +1,303 @@
+//! Sends the ordinary requests for a shared lock as [edits](Edit), which cannot conflict.
+//!
+//! A request is first sent as a *blind* edit, without a read. If the store rejects that, it returns
+//! the record, from which `apply` either plans a better edit or swaps. No swap could succeed among
+//! a fleet's edits, so after a conflict it *pauses* them.
+
+use super::edit_plan;
+use super::locks::Locks;
+use crate::engine::{Operation, Reply, Request};
+use crate::engines::record::claims::{CachedRecord, ForeignQueue, OpenClaim, UncontendedHold};
+use crate::engines::record::store::{EditSupport, RecordStore, Stored, TIME_ZERO, Write, text};
+use crate::error::Error;
+use leasehold_core::table::{Edit, EditAction, EditState, LineEdit, Record, Tokens};
+use leasehold_core::{ClaimReply, Instant, ResourceName};
+use std::time::Duration;
+
+/// For how many round trips the edit of a contended lock waits for a connection.
+const MAX_DELAY_ROUND_TRIPS: u32 = 8;
+
+/// A pause ends with its client's swap. These limit the delay if that client dies first.
+const PAUSE_ROUND_TRIPS: u32 = 4;
+const MIN_PAUSE_TIMEOUT: Duration = Duration::from_millis(100);
+const MAX_PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The shortest time between two reads of a paused record.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+pub(super) enum EditOutcome {
+    /// The replies to a non-empty prefix of the requests.
+    Executed(Vec<Reply>),
+    /// Nothing was written, and this is the current record.
+    Rejected(CachedRecord),
+    /// The first request needs a swap.
+    Unsupported,
+    /// An edit is unlikely to succeed, or no connection was free for it.
+    NotSent,
+}
+
+impl<S: RecordStore> Locks<S> {
+    /// Tries an edit without reading the record.
+    pub(super) async fn edit_blindly(&self, requests: &[Request]) -> Result<EditOutcome, Error> {
+        let Some(capacity) = self.likely_capacity(requests) else {
+            return Ok(EditOutcome::NotSent);
+        };
+
+        let lines = {
+            let claims = self.claims.open();
+            let line_of =
+                |request: &Request| self.blind_line(request, claims.get(&request.claim)?, capacity);
+            edit_plan::combine(requests.iter().map_while(line_of))
+        };
+        let edit = self.new_edit(&requests[0].resource, capacity, lines);
+        self.send_edit(requests, edit).await
+    }
+
+    /// `None` if the record is unlikely to take an edit, or a swap is better.
+    fn likely_capacity(&self, requests: &[Request]) -> Option<u32> {
+        if self.edit_support == EditSupport::None {
+            return None;
+        }
+        let wanted = self.claims.open().get(&requests[0].claim)?.want.capacity();
+        if wanted == 1 || self.may_overtake_claim(requests) {
+            return None;
+        }
+
+        let locks = self.claims.locks();
+        let Some(cached) = locks.cached(&requests[0].resource, self.runtime.now()) else {
+            return Some(wanted);
+        };
+        let EditState::Open { capacity, .. } = cached.stored.edit_state() else {
+            return None;
+        };
+
+        let has_room = text::count_lines(&cached.stored.text, 'w') < S::QUEUE_LIMIT.max_len;
+        (has_room && !prefers_swap(requests, &cached.stored)).then_some(capacity)
+    }
+
+    fn blind_line(&self, request: &Request, open: &OpenClaim, capacity: u32) -> Option<LineEdit> {
+        let is_new = matches!(request.operation, Operation::Claim(options) if options.first);
+        let permits = (!is_new).then(|| open.want.permits_of(capacity));
+        let line = edit_plan::line_of(request, capacity, permits)?;
+
+        let is_promising = match line.action {
+            // A lone holder's swap is as fast, and keeps the record open for another TTL.
+            EditAction::Renew => open.uncontended().is_none(),
+            _ if open.foreign_queue != ForeignQueue::Absent => false,
+            EditAction::Repeat => {
+                self.edit_support == EditSupport::HoldersAndWaiters && !open.is_outside_queue()
+            }
+            _ => true,
+        };
+        is_promising.then_some(line)
+    }
+
+    /// Tries an edit of an open record that was read.
+    pub(super) async fn edit_record(
+        &self,
+        requests: &[Request],
+        record: &Record,
+    ) -> Result<EditOutcome, Error> {
+        let has_room = record.places.len() < S::QUEUE_LIMIT.max_len;
+        let line_of = |request: &Request| {
+            let line =
+                edit_plan::line_of(request, record.capacity, record.permits_of(request.claim))?;
+            (line.matches(record) && (has_room || line.action != EditAction::Join)).then_some(line)
+        };
+
+        let lines = edit_plan::combine(requests.iter().map_while(line_of));
+        let edit = self.new_edit(&requests[0].resource, record.capacity, lines);
+        if self.edit_support == EditSupport::Holders && !edit.needs_no_queue(record) {
+            return Ok(EditOutcome::Unsupported);
+        }
+        self.send_edit(requests, edit).await
+    }
+
+    fn new_edit(&self, name: &ResourceName, capacity: u32, lines: Vec<LineEdit>) -> Edit {
+        Edit {
+            capacity,
+            lines,
+            client_line: self.own_line(name).into_owned(),
+            ..Edit::default()
+        }
+    }
+
+    /// Sends an edit whose lines stand for a prefix of `requests`.
+    async fn send_edit(&self, requests: &[Request], mut edit: Edit) -> Result<EditOutcome, Error> {
+        if edit.lines.is_empty() {
+            return Ok(EditOutcome::Unsupported);
+        }
+        let name = &requests[0].resource;
+        edit.new_record = self.new_record(requests, &edit).unwrap_or_default();
+
+        let sent_at = self.runtime.now();
+        let Some(write) = self
+            .store
+            .edit(name, &edit, self.max_edit_delay(name))
+            .await?
+        else {
+            return Ok(EditOutcome::NotSent);
+        };
+        let request_window = (sent_at, self.runtime.now());
+        self.rtt.add_sample(request_window.1.since(sent_at));
+
+        let replies = match write {
+            Write::Conflict(stored) => {
+                return Ok(EditOutcome::Rejected(CachedRecord::from_reply(
+                    stored,
+                    request_window,
+                )));
+            }
+            Write::Appended(stored) => {
+                let replies = self.on_edited(requests, &edit.lines, &stored, sent_at)?;
+                let cached = CachedRecord::from_reply(stored, request_window);
+                self.claims.locks().cache(name, cached);
+                replies
+            }
+            Write::Done(version) => {
+                let stored = Stored {
+                    version,
+                    token_base: version,
+                    text: edit.new_record,
+                    ..Stored::absent()
+                };
+                let replies = self.on_edited(requests, &edit.lines, &stored, sent_at)?;
+                self.claims.locks().forget_record(name);
+                if let [only] = edit.lines[..] {
+                    let hold = UncontendedHold::new(&stored.text, version, sent_at, only.terms.ttl);
+                    self.cache_hold(only.claim, hold);
+                }
+                replies
+            }
+        };
+        Ok(EditOutcome::Executed(replies))
+    }
+
+    /// The record that these requests make of a free lock, if they are new claims of one kind.
+    fn new_record(&self, requests: &[Request], edit: &Edit) -> Option<String> {
+        let mut record = Record::default();
+        let mut tokens = Tokens::of_next_write();
+
+        for (line, request) in edit.lines.iter().zip(requests) {
+            if !line.action.is_new() || request.want.capacity() != edit.capacity {
+                return None;
+            }
+            record.claim(TIME_ZERO, &line.to_claim(edit.capacity)?, &mut tokens);
+        }
+
+        // MySQL reads the record back later, when another client may have granted to a waiter.
+        if self.edit_support == EditSupport::Holders && !record.places.is_empty() {
+            return None;
+        }
+        Some(self.encode(&requests[0].resource, &record, TIME_ZERO, ""))
+    }
+
+    /// An edit needs a commit of its own. That is worth a wait only where swaps fail, which can
+    /// share theirs with other locks.
+    fn max_edit_delay(&self, name: &ResourceName) -> Duration {
+        if self.contention.is_contended(name, self.runtime.now()) {
+            return self.rtt.estimate() * MAX_DELAY_ROUND_TRIPS;
+        }
+        Duration::ZERO
+    }
+
+    /// Updates the claims of an executed edit, and returns their replies.
+    fn on_edited(
+        &self,
+        requests: &[Request],
+        lines: &[LineEdit],
+        stored: &Stored,
+        sent_at: Instant,
+    ) -> Result<Vec<Reply>, Error> {
+        let record = text::read(stored).map_err(Error::with_unknown_outcome)?;
+        let mut replies = Vec::with_capacity(lines.len());
+
+        for (line, request) in lines.iter().zip(requests) {
+            let reply = edit_plan::reply_to(line, &record, stored.now);
+
+            if let Some(open) = self.claims.open().get_mut(&line.claim) {
+                open.set_uncontended(None);
+                if matches!(reply, Reply::Claim(Ok(ClaimReply::Queued(_)))) {
+                    open.requested_at = Some(sent_at);
+                    open.set_admitted(
+                        record.waiters_before(stored.now, line.claim) < S::QUEUE_LIMIT.max_len,
+                    );
+                }
+            }
+            if matches!(request.operation, Operation::Claim(options) if options.first)
+                && let Some(capacity) = record.other_capacity(request.want)
+            {
+                self.claims.events.capacity(line.claim, capacity);
+            }
+            replies.push(reply);
+        }
+        Ok(replies)
+    }
+
+    /// True if other clients may edit this record, and this one can too.
+    pub(super) fn is_open(&self, stored: &Stored) -> bool {
+        self.edit_support != EditSupport::None
+            && matches!(stored.edit_state(), EditState::Open { .. })
+    }
+
+    /// Stops the edits of an open record until its next swap. Returns the record to swap.
+    pub(super) async fn pause_edits(
+        &self,
+        name: &ResourceName,
+        mut cached: CachedRecord,
+        deadline: Instant,
+    ) -> Result<CachedRecord, Error> {
+        let pause =
+            (self.rtt.estimate() * PAUSE_ROUND_TRIPS).clamp(MIN_PAUSE_TIMEOUT, MAX_PAUSE_TIMEOUT);
+
+        while let EditState::Open { capacity, .. } = cached.stored.edit_state() {
+            let edit = Edit {
+                pause,
+                ..self.new_edit(name, capacity, Vec::new())
+            };
+            let sent_at = self.runtime.now();
+            let write = self.store.edit(name, &edit, pause).await?;
+            let request_window = (sent_at, self.runtime.now());
+
+            match write {
+                Some(Write::Appended(paused)) => {
+                    return Ok(CachedRecord::from_reply(paused, request_window));
+                }
+                Some(Write::Conflict(stored)) if stored.version != cached.stored.version => {
+                    let current = CachedRecord::from_reply(stored, request_window);
+                    cached = self.wait_while_paused(name, current, deadline).await?;
+                }
+                _ => break,
+            }
+        }
+        Ok(cached)
+    }
+
+    /// Leaves a paused record to the client that has paused it, for at most half of the time left.
+    pub(super) async fn wait_while_paused(
+        &self,
+        name: &ResourceName,
+        mut cached: CachedRecord,
+        deadline: Instant,
+    ) -> Result<CachedRecord, Error> {
+        let is_paused =
+            |cached: &CachedRecord| matches!(cached.stored.edit_state(), EditState::Paused(_));
+        if self.edit_support == EditSupport::None || !is_paused(&cached) {
+            return Ok(cached);
+        }
+
+        let now = self.runtime.now();
+        let give_up_at = now + deadline.since(now) / 2;
+        while is_paused(&cached) && self.runtime.now() + self.rtt.estimate() < give_up_at {
+            self.runtime.sleep(MIN_POLL_INTERVAL).await;
+            cached = self.load(name).await?;
+        }
+        Ok(cached)
+    }
+}
+
+/// A client that has the lock to itself needs no edits, and one swap for many requests costs the
+/// store less.
+pub(super) fn prefers_swap(requests: &[Request], stored: &Stored) -> bool {
+    requests.len() > 1 && text::count_lines(&stored.text, 'i') == 1
+}
