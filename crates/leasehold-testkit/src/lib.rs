@@ -8,6 +8,8 @@ pub mod child;
 pub mod clock;
 #[cfg(feature = "redis-client")]
 pub mod crowd;
+#[cfg(feature = "edits")]
+pub mod edits;
 pub mod etcd;
 pub mod fake_bucket;
 pub mod galera;

@@ -47,7 +47,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         | "durable" | "examples" | "faults" | "killed_clients" | "local_queue" | "lock_kinds"
         | "metrics" | "performance" | "queue" | "quorum" | "record" | "redis/list"
         | "redis_model" | "redlock" | "redlock_quarantine" | "redlock_speed" | "scripts"
-        | "sentinel" | "serve" | "units" | "url_file" => &[&[Redis]],
+        | "sentinel" | "serve" | "edits" | "url_file" => &[&[Redis]],
         "registry" | "script_replies" | "agent_tickets" | "compatibility" | "metrics_file"
         | "run" => &[&[Redis]],
         "common_mistakes" | "host_limits" => &[&[Redis, UserNamespaces]],
@@ -61,7 +61,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         "galera" => &[&[Mariadb, Galera]],
         "cross_process" | "nested" | "shared_store" => &[&[Redis, Postgres]],
         "databases" => &[&SQL],
-        "fence" | "lock_sets" => &[&SQL, &[Redis]],
+        "fence" | "lock_sets" | "units" => &[&SQL, &[Redis]],
         "group_commit" | "transactions" => &[&SQL, &[Pgbouncer]],
         "many_locks" => &[&SQL, &[Pgbouncer, Redis]],
         "database_errors" | "database_limits" | "database_settings" => &[&SQL, &[Pgbouncer]],

@@ -1,5 +1,6 @@
 //! The integration tests of `leasehold-wire`, as one binary. Each module is a group of `cargo xtask test`.
 
+mod edits;
 mod queue;
 mod quorum;
 mod record;

@@ -3,6 +3,7 @@
 mod aimed;
 mod busy;
 mod controls;
+mod edits;
 mod floods;
 mod hot_lock;
 mod latency_changes;

@@ -240,3 +240,26 @@ fn field(text: &str, position: u32) -> String {
 fn number(text: &str, position: u32) -> String {
     format!("CAST({} AS SIGNED)", field(text, position))
 }
+
+#[cfg(test)]
+#[cfg(all(unix, feature = "_servers"))]
+mod tests {
+    use super::super::open_store;
+    use crate::engines::record::store::tests::assert_edits_as_the_core_does;
+    use leasehold_testkit::mysql::MysqlServer;
+
+    #[tokio::test]
+    async fn statement_edits_as_the_core_does() {
+        let server = MysqlServer::start();
+        server.query("CREATE DATABASE IF NOT EXISTS edits");
+        let url = server.url("edits");
+
+        assert_edits_as_the_core_does(async |context| {
+            open_store(&url, Default::default(), context)
+                .await
+                .unwrap()
+                .0
+        })
+        .await;
+    }
+}

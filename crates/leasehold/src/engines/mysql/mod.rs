@@ -68,6 +68,15 @@ pub(crate) async fn connect_with_credentials(
     credentials: CredentialSource,
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
+    let (store, claims) = open_store(url, credentials, &context).await?;
+    Ok(RecordEngine::start(store, &context, claims))
+}
+
+async fn open_store(
+    url: &str,
+    credentials: CredentialSource,
+    context: &Context,
+) -> Result<(Mysql, Claims), Error> {
     let target = Target::parse(url).map_err(|error| error.with_engine(Mysql::NAME))?;
     let target = Target {
         credentials,
@@ -89,7 +98,7 @@ pub(crate) async fn connect_with_credentials(
         .await
         .map_err(|error| error.with_engine(Mysql::NAME))?;
 
-    Ok(RecordEngine::start(store, &context, claims))
+    Ok((store, claims))
 }
 
 /// Returns the server and database that a URL resolves to, without connecting.

@@ -64,3 +64,25 @@ fn start_of(line: &LineEdit) -> String {
 fn micros(duration: Duration) -> i64 {
     i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
 }
+
+#[cfg(test)]
+#[cfg(all(unix, feature = "_servers"))]
+mod tests {
+    use super::super::open_store;
+    use crate::engines::record::store::tests::assert_edits_as_the_core_does;
+    use leasehold_testkit::postgres::PostgresServer;
+
+    #[tokio::test]
+    async fn statement_edits_as_the_core_does() {
+        let server = PostgresServer::start();
+        let url = server.url();
+
+        assert_edits_as_the_core_does(async |context| {
+            open_store(&url, Default::default(), context)
+                .await
+                .unwrap()
+                .0
+        })
+        .await;
+    }
+}

@@ -70,6 +70,15 @@ pub(crate) async fn connect_with_credentials(
     credentials: CredentialSource,
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
+    let (store, claims) = open_store(url, credentials, &context).await?;
+    Ok(RecordEngine::start(store, &context, claims))
+}
+
+async fn open_store(
+    url: &str,
+    credentials: CredentialSource,
+    context: &Context,
+) -> Result<(Postgres, Claims), Error> {
     let mut target = Target::parse(url).map_err(|error| error.with_engine(Postgres::NAME))?;
     target.credentials = credentials;
     let target = Arc::new(target);
@@ -107,7 +116,7 @@ pub(crate) async fn connect_with_credentials(
         .await
         .map_err(|error| error.with_engine(Postgres::NAME))?;
 
-    Ok(RecordEngine::start(store, &context, claims))
+    Ok((store, claims))
 }
 
 /// Returns the servers and databases that a URL resolves to, without connecting.

@@ -10,6 +10,8 @@
 mod notification;
 mod queue_limit;
 mod stored;
+#[cfg(all(test, unix, feature = "_servers"))]
+pub(crate) mod tests;
 pub(crate) mod text;
 
 pub(crate) use notification::Notification;

@@ -1,0 +1,208 @@
+//! Edits of shared locks take one round trip, survive faults, and starve no swap.
+
+use super::workloads::{ROUND_TRIP, START, WORK, Workload, stores};
+use crate::support::{MS, SECOND, run_checked};
+use leasehold_sim::{
+    Fault, FaultKind, History, Host, Job, JobEnd, LockKind, OperatorAction, Scenario,
+    run_overloaded,
+};
+use std::time::Duration;
+
+const CLIENTS: u32 = 32;
+
+/// When the fleet is at full speed.
+const RUSH: Duration = Duration::from_millis(1200);
+
+/// Adds a client with one job, and returns the run in which that job is the last.
+fn run_with(mut scenario: Scenario, host: Host, job: Job) -> History {
+    scenario.add_host(host, [job]);
+    let history = run_overloaded(&scenario);
+    assert_eq!(history.violations, []);
+    history
+}
+
+#[test]
+fn free_permit_and_release_take_one_round_trip_each() {
+    for store in stores() {
+        for workload in [Workload::Readers, Workload::NonBlockingPermits] {
+            let history = run_checked(&workload.on(store.clone(), 8, 4));
+
+            for attempt in history
+                .attempts
+                .iter()
+                .filter(|attempt| attempt.job.follows_previous)
+            {
+                let acquire = attempt.granted().unwrap() - attempt.started.unwrap();
+                let release = attempt.finished.unwrap() - attempt.released.unwrap();
+                assert!(acquire.max(release) < ROUND_TRIP * 3 / 2, "{attempt:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn writer_waits_only_for_the_readers_ahead_of_it() {
+    for store in stores() {
+        // Where waiters poll, each reader ahead of the writer leaves by a swap.
+        let round_trips = if store.is_polled { 2 * CLIENTS } else { 5 };
+        let scenario = Workload::Readers.on(store, CLIENTS, 12);
+
+        let history = run_with(
+            scenario,
+            Host::default(),
+            Job::new(LockKind::Write, RUSH, WORK),
+        );
+
+        let (writer, readers) = history.attempts.split_last().unwrap();
+        let wait = writer.granted().unwrap() - writer.started.unwrap();
+        assert!(wait < WORK + ROUND_TRIP * round_trips, "{wait:?}");
+
+        let queued = writer.started.unwrap() + ROUND_TRIP * 4;
+        let later = readers
+            .iter()
+            .filter(|reader| reader.started > Some(queued));
+        assert!(later.map(|reader| reader.granted()).min().unwrap() > writer.released);
+    }
+}
+
+#[test]
+fn old_reader_keeps_its_lock_among_editing_readers() {
+    let mut job = Job::new(LockKind::Read, RUSH, SECOND * 2);
+    job.options.ttl = SECOND * 3 / 2;
+    let old = Host {
+        is_old_version: true,
+        ..Host::default()
+    };
+
+    for store in stores() {
+        let history = run_with(Workload::Readers.on(store, 24, 20), old, job);
+
+        assert!(
+            history
+                .attempts
+                .iter()
+                .all(|attempt| attempt.is_release_confirmed)
+        );
+        // Only swaps can have kept the fleet busy for so long.
+        assert!(
+            history
+                .attempts
+                .iter()
+                .filter(|attempt| attempt.granted() > Some(RUSH + job.work))
+                .count()
+                > 24
+        );
+    }
+}
+
+#[test]
+fn requests_that_need_a_swap_get_their_turn() {
+    let reader = Job::new(LockKind::Read, RUSH, WORK);
+    let mut with_cooldown = reader;
+    with_cooldown.options.min_hold = MS * 50;
+
+    for store in stores() {
+        for job in [
+            with_cooldown,
+            Job {
+                end: JobEnd::Detach(MS),
+                ..reader
+            },
+        ] {
+            let scenario = Workload::Readers.on(store.clone(), CLIENTS, 25);
+
+            let history = run_with(scenario, Host::default(), job);
+
+            let attempt = history.attempts.last().unwrap();
+            let swapped = match &attempt.detached_renewal {
+                Some((period, _)) => period.start,
+                None => attempt.finished.unwrap(),
+            };
+            assert!(
+                attempt.is_release_confirmed && swapped < RUSH + MS * 150,
+                "{attempt:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn operators_get_their_turn() {
+    for store in stores() {
+        for action in [OperatorAction::Resize(100), OperatorAction::Revoke] {
+            let mut scenario = Workload::NonBlockingPermits.on(store.clone(), CLIENTS, 25);
+            scenario.add_operator(RUSH, action);
+            let long_hold = Job::new(LockKind::Permits(3), START / 2, SECOND * 2);
+
+            let history = run_with(scenario, Host::default(), long_hold);
+
+            let result = history
+                .events
+                .iter()
+                .find(|event| event.text.ends_with("Ok(true)"));
+            assert!(result.unwrap().at < RUSH + MS * 400, "{result:?}");
+        }
+    }
+}
+
+#[test]
+fn dead_holders_permits_return_to_a_busy_semaphore() {
+    let mut dying = Job::new(LockKind::Permits(6), START / 2, MS);
+    dying.end = JobEnd::Crash;
+    dying.options.ttl = SECOND;
+
+    for store in stores() {
+        let history = run_with(
+            Workload::FullSemaphore.on(store, 16, 10),
+            Host::default(),
+            dying,
+        );
+
+        let holders_at = |at| {
+            let attempts = history.attempts.iter();
+            attempts
+                .filter(|attempt| attempt.granted() <= Some(at) && Some(at) < attempt.released)
+                .count()
+        };
+        let expiry = dying.start + dying.options.ttl;
+        assert!(
+            (0..200)
+                .map(|ms| holders_at(expiry + MS * ms))
+                .any(|holders| holders > 2)
+        );
+    }
+}
+
+#[test]
+fn fault_at_each_step_violates_no_guarantee() {
+    use FaultKind::{Crash, DelayReplies, DelayRequests, Duplicate, LoseReplies, Partition, Pause};
+
+    for store in stores() {
+        let mut scenario = Workload::FullSemaphore.on(store, 4, 3);
+        for job in &mut scenario.jobs {
+            job.options.ttl = SECOND * 2;
+        }
+        // From the second acquire of the first client, through its wait, to the end of its release.
+        let victim = run_checked(&scenario).attempts.swap_remove(1);
+        let steps = (0..).map(|step| victim.started.unwrap() + ROUND_TRIP / 2 * step);
+
+        for from in steps.take_while(|from| Some(*from) < victim.finished) {
+            for kind in [
+                Crash,
+                DelayReplies,
+                DelayRequests,
+                Duplicate,
+                LoseReplies,
+                Partition,
+                Pause,
+            ] {
+                scenario.faults = vec![Fault {
+                    host: Some(0),
+                    is_certain: true,
+                    ..Fault::new(kind, from, SECOND * 3)
+                }];
+                run_checked(&scenario);
+            }
+        }
+    }
+}

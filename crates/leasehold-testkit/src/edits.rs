@@ -1,0 +1,249 @@
+//! Random edits of random records, and the comparison of a store's results with the core's.
+//!
+//! All times are whole hours, so that the time that a test takes changes no result.
+
+use leasehold_core::table::{Edit, EditAction, LineEdit, Record, Tokens};
+use leasehold_core::{ClaimId, Instant, LeaseSpan, LeaseTerms, ReqNo};
+use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// The client that sends the edits.
+pub const CLIENT: u64 = 1;
+
+/// How long before the edit a record's time base must be.
+pub const AGE: Duration = Duration::from_secs(2 * 3600);
+
+/// The time base with which the core reads the records.
+pub const BASE: Instant = Instant::from_nanos(1 << 60);
+
+/// A record that is in use, and an edit that it may or may not accept.
+#[derive(Clone, Debug)]
+pub struct EditCase {
+    /// The value of `LEASEHOLD_SEED` that replays it.
+    pub seed: u64,
+    /// The record.
+    pub text: String,
+    /// The edit.
+    pub edit: Edit,
+}
+
+/// Returns so many cases, from the seed in `LEASEHOLD_SEED`.
+pub fn cases(count: usize) -> impl Iterator<Item = EditCase> {
+    let seed = std::env::var("LEASEHOLD_SEED")
+        .ok()
+        .and_then(|seed| seed.parse().ok())
+        .unwrap_or(1);
+    let mut random = Random { seed, draws: 0 };
+    std::iter::repeat_with(move || random.case()).take(count)
+}
+
+impl EditCase {
+    /// The record, as the write with this number has stored it.
+    pub fn record(&self, write: u64) -> Record {
+        Record::read(&self.text, BASE, write).expect("the record is valid")
+    }
+
+    /// Checks the text that a store has made of the record, or `None` if it has rejected the edit.
+    /// Returns the messages that the store must have sent.
+    ///
+    /// # Panics
+    /// If the core has another result.
+    pub fn check(&self, write: u64, edited: Option<&str>) -> Vec<String> {
+        let first_token = write + u64::from(Tokens::PER_WRITE);
+        let now = BASE + AGE + Duration::from_micros(1);
+        let expected = self.edit.apply(
+            &self.text,
+            BASE,
+            write,
+            now,
+            &mut Tokens::after(first_token),
+        );
+
+        let expected_lines = expected
+            .as_ref()
+            .map(|outcome| normalize(&outcome.reply, write));
+        assert_eq!(
+            edited.map(|text| normalize(text, write)),
+            expected_lines,
+            "{self:#?}"
+        );
+        let (Some(expected), Some(edited)) = (expected, edited) else {
+            return Vec::new();
+        };
+
+        let holds = Record::read(edited, BASE, write)
+            .expect("it was compared")
+            .holds;
+        let tokens: BTreeSet<_> = holds.iter().map(|hold| hold.token).collect();
+        let new_holds = holds.iter().filter(|hold| hold.since >= BASE + AGE);
+        assert!(
+            tokens.len() == holds.len() && new_holds.is_sorted_by_key(|hold| hold.token),
+            "{edited}"
+        );
+
+        let mut messages = Vec::new();
+        for grant in expected.grants {
+            let hold = holds
+                .iter()
+                .find(|hold| hold.claim == grant.claim)
+                .expect("it was compared");
+            if let LeaseSpan::FromClaim(ReqNo(number)) = grant.bound {
+                messages.push(format!("g {} {number} {}", grant.claim, hold.token));
+            }
+        }
+        messages
+    }
+}
+
+/// Groups the lines by their kind, rounds times to hours, and hides the values of new tokens.
+fn normalize(text: &str, write: u64) -> Vec<String> {
+    const TOKEN_FIELD: usize = 3;
+    let hour_us = HOUR.as_micros() as u64;
+
+    let normalize_line = |line: &str| {
+        let fields = line
+            .split(' ')
+            .enumerate()
+            .map(|(index, field)| match field.parse::<u64>() {
+                Ok(token) if line.starts_with('h') && index == TOKEN_FIELD => {
+                    match token.checked_sub(write) {
+                        Some(offset) if offset >= Tokens::PER_WRITE.into() => "new".to_owned(),
+                        Some(offset) => format!("+{offset}"),
+                        None => field.to_owned(),
+                    }
+                }
+                Ok(micros) if index > 2 && micros >= hour_us => format!("{}h", micros / hour_us),
+                _ => field.to_owned(),
+            });
+        fields.collect::<Vec<_>>().join(" ")
+    };
+
+    let mut lines: Vec<String> = text.split('\n').map(normalize_line).collect();
+    lines.sort_by_key(|line| line.chars().next());
+    lines
+}
+
+struct Random {
+    seed: u64,
+    draws: u64,
+}
+
+impl Random {
+    fn below(&mut self, bound: usize) -> usize {
+        self.draws += 1;
+        let mut hasher = DefaultHasher::new();
+        (self.seed, self.draws).hash(&mut hasher);
+        hasher.finish() as usize % bound
+    }
+
+    fn pick<T: Copy>(&mut self, values: &[T]) -> T {
+        values[self.below(values.len())]
+    }
+
+    fn is_rare(&mut self) -> bool {
+        self.below(25) == 0
+    }
+
+    fn micros(&mut self, hours: &[u32]) -> u128 {
+        (HOUR * self.pick(hours)).as_micros()
+    }
+
+    fn case(&mut self) -> EditCase {
+        let capacity = self.pick(&[2, 3, 5, 65536]);
+        let mut text = self.record(capacity);
+        let record = Record::read(&text, BASE, 1).expect("the record is valid");
+        if !self.is_rare() {
+            record.open_to_edits(BASE, &mut text);
+        }
+        for client in record.clients() {
+            text += &format!("i {client:016x} {{\"program\":\"old\"}}\n");
+        }
+        if self.is_rare() {
+            text += &format!("+0 {capacity} {} 1 1 1 1 0\n", ClaimId::new(9, 9));
+        }
+
+        let mut lines: Vec<LineEdit> = Vec::new();
+        for _ in 0..self.pick(&[0, 1, 1, 1, 2, 3, 5]) {
+            let line = self.line(&record);
+            if lines.iter().all(|other| other.claim != line.claim) {
+                lines.push(line);
+            }
+        }
+
+        let edit = Edit {
+            capacity: capacity + u32::from(self.is_rare()),
+            pause: HOUR * u32::from(lines.is_empty()),
+            lines,
+            client_line: format!(
+                "i {CLIENT:016x} {{\"label\":\"é %1 \\1 $2 '{{name}}' \\nh \"}}\n"
+            ),
+            new_record: String::new(),
+        };
+        EditCase {
+            seed: self.seed,
+            text,
+            edit,
+        }
+    }
+
+    fn record(&mut self, capacity: u32) -> String {
+        let mut text = format!("1 {capacity}\n");
+        let holders = self.pick(&[1, 1, 2, 3]);
+        let waiters = self.pick(&[0, 0, 0, 1, 2, 4, 24]);
+
+        for index in 0..holders + waiters {
+            let claim = ClaimId::new(self.pick(&[CLIENT, CLIENT, 2]), index);
+            let permits = if index < 6 { self.permits(capacity) } else { 1 };
+            let since = self.micros(&[0, 1]);
+            let has_expired = index == 0 && self.is_rare();
+            let end = self.micros(if has_expired { &[1] } else { &[3, 5, 6, 8] });
+            let delay = self.micros(&[0, 0, 2]);
+            let number = self.pick(&[1, 9, 10]);
+
+            text += &if index < holders {
+                format!("h {claim} {permits} +{index} {since} {end} {delay} l {number}\n")
+            } else {
+                let margin = self.micros(&[0, 2]);
+                format!("w {claim} {permits} {number} {since} {end} {margin} {delay}\n")
+            };
+        }
+        text
+    }
+
+    fn permits(&mut self, capacity: u32) -> u32 {
+        self.pick(&[1, 1, 1, 1, 2, capacity])
+    }
+
+    fn line(&mut self, record: &Record) -> LineEdit {
+        use EditAction::{Join, Leave, Renew, Repeat, Try};
+        let action = self.pick(&[Join, Try, Repeat, Renew, Leave, Leave]);
+
+        let holders = record.holds.iter().map(|hold| hold.claim);
+        let waiters = record.places.iter().map(|entry| entry.claim).take(2);
+        let claim = if action.is_new() == self.is_rare() {
+            self.pick(&holders.chain(waiters).collect::<Vec<_>>())
+        } else {
+            ClaimId::new(CLIENT, 100 + self.draws)
+        };
+        let permits = match record.permits_of(claim) {
+            Some(permits) if !self.is_rare() => permits,
+            _ => self.permits(record.capacity),
+        };
+
+        LineEdit {
+            action,
+            claim,
+            permits,
+            no: ReqNo(self.pick(&[1, 9, 10, 11])),
+            terms: LeaseTerms {
+                ttl: HOUR * self.pick(&[2, 5, 20]),
+                lock_delay: HOUR * self.pick(&[0, 1, 3]),
+                place_life: HOUR * self.pick(&[1, 4, 15]),
+                place_margin: HOUR * self.pick(&[0, 1]),
+            },
+        }
+    }
+}
