@@ -16,7 +16,7 @@ use crate::system::{self, Conditions};
 use crate::{Error, Options};
 use languages::Language;
 use leasehold_testkit::process::{TempFolder, wait_until};
-use plan::{Case, Comparison, Contender, MAX_LOCKS};
+use plan::{Case, Comparison, Contender, LockKind, MAX_LOCKS};
 use results::{CaseRuns, Measurement};
 use sample::Sample;
 use std::os::unix::net::UnixStream;
@@ -39,7 +39,7 @@ pub fn measure(comparison: &Comparison, options: &Options) -> Result<Measurement
         .transpose()?;
 
     let mut command = comparison.language.worker()?;
-    if comparison.language == Language::Rust {
+    if matches!(comparison.language, Language::Rust | Language::Java) {
         command.args([
             comparison.hold.as_micros().to_string(),
             options.workers.to_string(),
@@ -62,8 +62,7 @@ pub fn measure(comparison: &Comparison, options: &Options) -> Result<Measurement
         options,
     };
     if let Some(duration) = comparison.language.jit_warmup() {
-        let processes = comparison.cases.iter().map(|case| case.processes).max();
-        race.warm_up_jit(&store.url, processes.unwrap_or(1), duration)?;
+        race.warm_up_jit(&store.url, &comparison.cases, duration)?;
     }
 
     let mut cases = Vec::new();
@@ -100,16 +99,21 @@ struct Race<'a> {
 
 impl Race<'_> {
     /// Exercises the code for both free and busy locks. Few callers leave CPU time to the compiler.
-    fn warm_up_jit(
-        &mut self,
-        url: &str,
-        processes: usize,
-        duration: Duration,
-    ) -> Result<(), Error> {
-        for (case, share) in [
-            (Case::one_lock(processes, 2), 0.3),
-            (Case::own_locks(4), 0.7),
-        ] {
+    fn warm_up_jit(&mut self, url: &str, cases: &[Case], duration: Duration) -> Result<(), Error> {
+        let processes = cases.iter().map(|case| case.processes).max().unwrap_or(1);
+        let workloads = if cases[0].kind == LockKind::Mutex {
+            vec![
+                (Case::one_lock(processes, 2), 0.3),
+                (Case::own_locks(4), 0.7),
+            ]
+        } else {
+            cases
+                .iter()
+                .map(|case| (*case, 1.0 / cases.len() as f64))
+                .collect()
+        };
+
+        for (case, share) in workloads {
             let duration = duration.mul_f64(share);
             self.run_round(0, url, Case { duration, ..case })?;
         }

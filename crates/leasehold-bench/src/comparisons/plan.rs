@@ -1,6 +1,6 @@
 //! What the comparisons measure, and the project's targets for them.
 //!
-//! The durations are chosen so that the benchmark page takes about eight minutes.
+//! The durations are chosen so that the benchmark page takes about ten minutes.
 
 use super::languages::Language;
 use super::stores::{Commits, Store};
@@ -12,6 +12,13 @@ const SALE_DELAY: Duration = Duration::from_millis(4);
 const SALE_HOLD: Duration = Duration::from_millis(2);
 /// The processes of each sale, and its milliseconds. A longer queue needs longer to go round.
 const SALE_SIZES: [(usize, u64); 3] = [(2, 800), (8, 1_600), (32, 3_000)];
+
+const SHARED_HOLD: Duration = Duration::from_millis(20);
+
+/// Workers take the lock of this name as a read lock.
+pub const READ_LOCK: &str = "readers";
+/// Workers take a lock whose name is this and a number as a semaphore with so many permits.
+pub const SEMAPHORE_PREFIX: &str = "permits:";
 
 /// A round trip within one data centre.
 const CLIENT_DELAY: Duration = Duration::from_micros(500);
@@ -27,7 +34,7 @@ pub struct Comparison {
     pub commits: Commits,
     pub language: Language,
     pub peers: Vec<Contender>,
-    /// How long each caller holds its lock. Only the Rust worker supports this.
+    /// How long each caller holds its lock. Only the Rust and Java workers support this.
     pub hold: Duration,
     pub shares_agent: bool,
     pub cases: Vec<Case>,
@@ -41,10 +48,21 @@ pub struct Case {
     pub callers: usize,
     /// True if all callers share one lock. Otherwise each has its own, and there is one process.
     pub one_lock: bool,
+    #[serde(default)]
+    pub kind: LockKind,
     /// What the proxy adds to a round trip. Without it, clients connect directly.
     pub delay: Option<Duration>,
     pub duration: Duration,
     pub target: Option<Target>,
+}
+
+/// Only the Rust and Java workers have the shared kinds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LockKind {
+    #[default]
+    Mutex,
+    Readers,
+    Permits(usize),
 }
 
 /// A goal for Leasehold. Ratios refer to the first peer.
@@ -73,7 +91,7 @@ pub enum Contender {
 /// The comparisons of the benchmark page.
 pub fn on_page() -> Vec<Comparison> {
     use Contender::{AdvisoryLock, GetLock, LockService, LuaQueue, PolledKey, PolledTable};
-    vec![
+    let mut all = vec![
         sale(Store::Redis, &[PolledKey, LuaQueue], 1.5),
         sale(Store::Postgres, &[PolledTable, AdvisoryLock], 3.5),
         sale(Store::Mariadb, &[PolledTable, GetLock], 4.5),
@@ -87,6 +105,48 @@ pub fn on_page() -> Vec<Comparison> {
         durable(Store::Postgres, AdvisoryLock, Some(0.5)),
         durable(Store::Mariadb, GetLock, None),
         durable(Store::Etcd, LockService, None),
+    ];
+    all.extend(shared_locks());
+    all
+}
+
+fn shared_locks() -> [Comparison; 7] {
+    let readers = Case {
+        kind: LockKind::Readers,
+        delay: Some(SALE_DELAY),
+        duration: Duration::from_secs(2),
+        ..Case::one_lock(32, 1)
+    };
+    let permits = Case {
+        kind: LockKind::Permits(10),
+        ..readers
+    };
+    // So many JVMs would measure little but their compilers.
+    let in_jvms = [readers, permits].map(|case| Case {
+        processes: 4,
+        callers: 8,
+        ..case
+    });
+
+    let shared = |name: &str, store, peers: &[Contender], cases: &[Case]| Comparison {
+        hold: SHARED_HOLD,
+        ..Comparison::new(&format!("shared/{name}"), store, peers, cases)
+    };
+    let advisory = &[Contender::AdvisoryLock];
+    [
+        shared("redis", Store::Redis, &[], &[readers, permits]),
+        Comparison {
+            language: Language::Java,
+            ..shared("java", Store::Redis, &[Contender::Library], &in_jvms)
+        },
+        shared("postgres-readers", Store::Postgres, advisory, &[readers]),
+        Comparison {
+            commits: Commits::Flushed,
+            ..shared("postgres-flushed", Store::Postgres, advisory, &[readers])
+        },
+        shared("postgres-permits", Store::Postgres, &[], &[permits]),
+        shared("mariadb", Store::Mariadb, &[], &[readers, permits]),
+        shared("etcd", Store::Etcd, &[], &[readers]),
     ]
 }
 
@@ -194,6 +254,7 @@ impl Case {
             processes,
             callers,
             one_lock: true,
+            kind: LockKind::Mutex,
             delay: None,
             duration: Duration::from_millis(600),
             target: None,
@@ -215,6 +276,15 @@ impl Case {
     }
 
     pub fn label(&self) -> String {
+        let size = format!("{} × {}", self.processes, self.callers);
+        match self.kind {
+            LockKind::Mutex => self.mutex_label(),
+            LockKind::Readers => format!("{size} readers"),
+            LockKind::Permits(permits) => format!("{size} callers, {permits} permits"),
+        }
+    }
+
+    fn mutex_label(&self) -> String {
         match (self.processes, self.callers) {
             (1, 1) => "1 caller".into(),
             (1, callers) if self.one_lock => format!("{callers} callers, one lock"),
@@ -225,7 +295,11 @@ impl Case {
 
     /// Returns the lock of each caller in a process.
     pub fn names(&self) -> Vec<String> {
-        let name = |caller| format!("item:{}", if self.one_lock { 0 } else { caller });
+        let name = |caller| match self.kind {
+            LockKind::Mutex => format!("item:{}", if self.one_lock { 0 } else { caller }),
+            LockKind::Readers => READ_LOCK.to_owned(),
+            LockKind::Permits(permits) => format!("{SEMAPHORE_PREFIX}{permits}"),
+        };
         (0..self.callers).map(name).collect()
     }
 }

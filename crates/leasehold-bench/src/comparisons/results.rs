@@ -1,7 +1,7 @@
 //! The saved results of a comparison, their statistics, and their table for the terminal.
 
 use super::languages::Language;
-use super::plan::{Case, Target};
+use super::plan::{Case, LockKind, Target};
 use super::sample::Sample;
 use super::stores::Store;
 use crate::stats::median;
@@ -67,7 +67,7 @@ impl CaseRuns {
             table::ratio(if contender == OURS { &[] } else { &ratios }),
             table::time(self.median(contender, |sample| sample.longest_wait)),
         ];
-        if self.case.one_lock {
+        if self.case.one_lock && self.case.kind == LockKind::Mutex {
             let figures = [
                 self.idle_round_trips(contender),
                 self.median(contender, |sample| sample.hand_offs),

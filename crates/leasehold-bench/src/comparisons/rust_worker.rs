@@ -1,12 +1,12 @@
 //! The Rust worker of the comparisons. `workers` describes its protocol.
 
-use super::plan::Contender;
+use super::plan::{Contender, READ_LOCK, SEMAPHORE_PREFIX};
 use crate::contenders::{Locker, USUAL_POLL_INTERVAL, bare, fifo, ours};
 #[cfg(feature = "rivals")]
 use crate::contenders::{etcd_lock::EtcdLock, sql::SqlLock};
 use crate::worker::new_runtime;
 use crate::{Error, clock};
-use leasehold::{Client, ErrorKind};
+use leasehold::{Client, ErrorKind, Lock};
 use std::collections::HashMap;
 use std::time::Duration;
 use std::{env, io, thread};
@@ -52,7 +52,10 @@ async fn connect(
     match contender {
         Contender::Leasehold => {
             let client = Client::connect(url).await?;
-            each(names, async |name| Ok(ours::Ours::new(client.mutex(name)?))).await
+            each(names, async |name| {
+                Ok(ours::Ours::new(lock_of(&client, name)?))
+            })
+            .await
         }
         Contender::Library => Ok(Box::new(
             bare::connect(url, names, bare::POLL_INTERVAL).await?,
@@ -66,6 +69,10 @@ async fn connect(
             each(names, async |name| SqlLock::in_table(url, name).await).await
         }
         #[cfg(feature = "rivals")]
+        Contender::AdvisoryLock if names[0] == READ_LOCK => {
+            each(names, async |name| SqlLock::shared(url, name).await).await
+        }
+        #[cfg(feature = "rivals")]
         Contender::AdvisoryLock | Contender::GetLock => {
             each(names, async |name| SqlLock::native(url, name).await).await
         }
@@ -76,6 +83,14 @@ async fn connect(
         #[cfg(not(feature = "rivals"))]
         _ => Err("built without the feature `rivals`".into()),
     }
+}
+
+fn lock_of(client: &Client, name: &str) -> Result<Lock, Error> {
+    Ok(match name.strip_prefix(SEMAPHORE_PREFIX) {
+        Some(permits) => client.semaphore(name, permits.parse()?)?,
+        None if name == READ_LOCK => client.rw_lock(name)?.read(),
+        None => client.mutex(name)?,
+    })
 }
 
 async fn each<L: Locker>(

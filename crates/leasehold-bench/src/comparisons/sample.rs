@@ -1,6 +1,6 @@
 //! Checks the holds of one run, and reduces them to its figures.
 
-use super::plan::Case;
+use super::plan::{Case, LockKind};
 use crate::record::Record;
 use crate::stats::jain_index;
 use crate::{Error, check};
@@ -31,7 +31,7 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// Fails if two holds of a lock overlap, or its tokens do not increase.
+    /// Fails if a lock has too many holders, or a mutex's tokens do not increase.
     pub fn from_holds(callers: &[Vec<Hold>], case: &Case) -> Result<Sample, Error> {
         let by_caller: Vec<Vec<Record>> = (0..)
             .zip(callers)
@@ -47,8 +47,7 @@ impl Sample {
         };
         if let Some(violation) = locks
             .iter()
-            .flat_map(|holds| check::find_violations(holds))
-            .next()
+            .find_map(|holds| find_violation(holds, case.kind))
         {
             return Err(format!("VIOLATION: {violation}").into());
         }
@@ -85,6 +84,25 @@ impl Sample {
     }
 }
 
+fn find_violation(holds: &[Record], kind: LockKind) -> Option<String> {
+    match kind {
+        LockKind::Mutex => check::find_violations(holds)
+            .first()
+            .map(ToString::to_string),
+        LockKind::Readers => None,
+        LockKind::Permits(permits) => {
+            let holders_at = |at| {
+                holds
+                    .iter()
+                    .filter(|hold| (hold.start..hold.end).contains(&at))
+                    .count()
+            };
+            let most = holds.iter().map(|hold| holders_at(hold.start)).max()?;
+            (most > permits).then(|| format!("{most} holders shared {permits} permits"))
+        }
+    }
+}
+
 fn to_records(task: u64, holds: &[Hold]) -> Vec<Record> {
     let to_record = |hold: &Hold| Record {
         task,
@@ -114,6 +132,18 @@ mod tests {
 
         assert!(error.to_string().contains("overlapped"));
         assert!(sample(response, Case::own_locks(2)).is_ok());
+    }
+
+    #[test]
+    fn more_holders_than_permits_fail() {
+        let response = "[[[0, 10, 30]], [[0, 20, 40]], [[0, 25, 50]]]";
+        let with_permits = |permits| Case {
+            kind: LockKind::Permits(permits),
+            ..Case::one_lock(3, 1)
+        };
+
+        assert!(sample(response, with_permits(2)).is_err());
+        assert!(sample(response, with_permits(3)).is_ok());
     }
 
     #[test]

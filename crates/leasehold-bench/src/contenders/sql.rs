@@ -14,6 +14,10 @@ const ADVISORY_LOCK: [&str; 2] = [
     "SELECT pg_advisory_lock(hashtext($1))",
     "SELECT pg_advisory_unlock(hashtext($1))",
 ];
+const SHARED_ADVISORY_LOCK: [&str; 2] = [
+    "SELECT pg_advisory_lock_shared(hashtext($1))",
+    "SELECT pg_advisory_unlock_shared(hashtext($1))",
+];
 const GET_LOCK: [&str; 2] = ["DO GET_LOCK(?, 600)", "DO RELEASE_LOCK(?)"];
 const LOCK_TABLE: [&str; 2] = [
     include_str!("../sql/table_acquire.sql"),
@@ -37,6 +41,15 @@ impl SqlLock {
         };
         Ok(SqlLock {
             session: Session::open(url, statements).await?,
+            name: name.to_owned(),
+            is_polled: false,
+        })
+    }
+
+    /// A shared advisory lock.
+    pub async fn shared(url: &str, name: &str) -> Result<SqlLock, Error> {
+        Ok(SqlLock {
+            session: Session::open(url, SHARED_ADVISORY_LOCK).await?,
             name: name.to_owned(),
             is_polled: false,
         })

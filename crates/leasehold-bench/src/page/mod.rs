@@ -44,6 +44,7 @@ fn render(all: &[Measurement]) -> String {
             }),
         ),
         ("{sale}", sale_table(&sales)),
+        ("{shared}", shared_table(&named(all, "shared/"))),
         ("{clients}", client_table(&named(all, "clients/"))),
         ("{durable}", durable_table(&named(all, "durable/"))),
         (
@@ -151,6 +152,37 @@ fn sale_table(sales: &[&Measurement]) -> String {
                     two_digits(runs.median(index, |sample| sample.longest_wait) / 1e6)
                 }),
             ]);
+        }
+    }
+    table::render(&rows)
+}
+
+fn shared_table(comparisons: &[&Measurement]) -> String {
+    let mut rows = header(&[
+        "Store: processes × callers",
+        "Leasehold, holds/s",
+        "Other lock",
+        "Its holds/s",
+        "Ratio",
+    ]);
+    for one in comparisons {
+        let commits = if one.name.ends_with("flushed") {
+            ", flushed commits"
+        } else {
+            ""
+        };
+
+        for runs in &one.cases {
+            let rate = |contender| two_digits(runs.median(contender, |sample| sample.holds));
+            let mut row = vec![
+                format!("{}{commits}: {}", one.store.label(), runs.case.label()),
+                rate(OURS),
+            ];
+            row.extend(match one.contenders.get(FIRST_PEER) {
+                Some(peer) => [peer.clone(), rate(FIRST_PEER), ratio_with_range(runs)],
+                None => Default::default(),
+            });
+            rows.push(row);
         }
     }
     table::render(&rows)
@@ -278,7 +310,7 @@ mod tests {
 
         assert!(page.contains("which is 2.0 times the rate"), "{page}");
         assert_eq!(page.matches("2.0 / 2.0 / 2.0").count(), 7);
-        assert_eq!(page.matches("2.0 (0.50–3.0)").count(), 39);
+        assert_eq!(page.matches("2.0 (0.50–3.0)").count(), 43);
         assert!(!page.contains('{'), "{page}");
     }
 

@@ -2,6 +2,7 @@ package dev.leasehold.bench;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import dev.leasehold.LeaseSemaphore;
 import dev.leasehold.Leasehold;
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
@@ -13,9 +14,12 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Lock;
 import java.util.function.Function;
 import org.redisson.Redisson;
+import org.redisson.api.RSemaphore;
+import org.redisson.api.RedissonClient;
 import org.redisson.config.Config;
 
 /**
@@ -23,13 +27,26 @@ import org.redisson.config.Config;
  * of both. The protocol is described in crates/leasehold-bench/src/comparisons/workers.rs.
  */
 final class Worker {
+  private static final String READ_LOCK = "readers";
+  private static final String SEMAPHORE_PREFIX = "permits:";
+
   private final ExecutorService pool = Executors.newCachedThreadPool();
-  private final Map<String, Function<String, Lock>> clients = new HashMap<>();
+  private final Map<String, Function<String, Locker>> clients = new HashMap<>();
+  private final long holdMicros;
+
+  /** Any kind of lock. Closing the result releases it. */
+  private interface Locker {
+    AutoCloseable acquire() throws InterruptedException;
+  }
+
+  private Worker(long holdMicros) {
+    this.holdMicros = holdMicros;
+  }
 
   public static void main(String[] args) throws Exception {
     System.out.println("Redisson " + Redisson.class.getPackage().getImplementationVersion());
 
-    Worker worker = new Worker();
+    Worker worker = new Worker(Long.parseLong(args[0]));
     BufferedReader commands = new BufferedReader(new InputStreamReader(System.in, UTF_8));
     try {
       for (String line; (line = commands.readLine()) != null; ) {
@@ -44,12 +61,12 @@ final class Worker {
   }
 
   private String run(String[] command) throws Exception {
-    Function<String, Lock> client =
+    Function<String, Locker> client =
         clients.computeIfAbsent(command[0] + command[1], key -> connect(command[0], command[1]));
     long end = System.nanoTime() + Long.parseLong(command[2]) * 1_000_000;
     List<Callable<List<List<Long>>>> loops = new ArrayList<>();
     for (int i = 3; i < command.length; i++) {
-      Lock lock = client.apply(command[i]);
+      Locker lock = client.apply(command[i]);
       loops.add(() -> cycleUntil(end, lock));
     }
 
@@ -62,25 +79,69 @@ final class Worker {
     return callers.toString();
   }
 
-  private static List<List<Long>> cycleUntil(long end, Lock lock) {
+  private List<List<Long>> cycleUntil(long end, Locker lock) throws Exception {
     List<List<Long>> holds = new ArrayList<>();
     for (long requested = System.nanoTime(); end - requested > 0; requested = System.nanoTime()) {
-      lock.lock();
+      AutoCloseable held = lock.acquire();
       try {
-        holds.add(List.of(requested, System.nanoTime(), System.nanoTime()));
+        long granted = System.nanoTime();
+        TimeUnit.MICROSECONDS.sleep(holdMicros);
+        holds.add(List.of(requested, granted, System.nanoTime()));
       } finally {
-        lock.unlock();
+        held.close();
       }
     }
     return holds;
   }
 
-  private static Function<String, Lock> connect(String contender, String url) {
+  private static Function<String, Locker> connect(String contender, String url) {
     if (contender.equals("leasehold")) {
-      return Leasehold.connect(url)::getLock;
+      Leasehold client = Leasehold.connect(url);
+      return name -> leaseholdLock(client, name);
     }
     Config config = new Config();
     config.useSingleServer().setAddress(url);
-    return Redisson.create(config)::getLock;
+    RedissonClient client = Redisson.create(config);
+    return name -> redissonLock(client, name);
+  }
+
+  private static Locker leaseholdLock(Leasehold client, String name) {
+    if (name.startsWith(SEMAPHORE_PREFIX)) {
+      LeaseSemaphore semaphore = client.getSemaphore(name, permitsOf(name));
+      return () -> {
+        semaphore.acquire();
+        return semaphore::release;
+      };
+    }
+    if (name.equals(READ_LOCK)) {
+      return lockerOf(client.getReadWriteLock(name).readLock());
+    }
+    return lockerOf(client.getLock(name));
+  }
+
+  private static Locker redissonLock(RedissonClient client, String name) {
+    if (name.startsWith(SEMAPHORE_PREFIX)) {
+      RSemaphore semaphore = client.getSemaphore(name);
+      semaphore.trySetPermits(permitsOf(name));
+      return () -> {
+        semaphore.acquire();
+        return semaphore::release;
+      };
+    }
+    if (name.equals(READ_LOCK)) {
+      return lockerOf(client.getReadWriteLock(name).readLock());
+    }
+    return lockerOf(client.getLock(name));
+  }
+
+  private static int permitsOf(String name) {
+    return Integer.parseInt(name.substring(SEMAPHORE_PREFIX.length()));
+  }
+
+  private static Locker lockerOf(Lock lock) {
+    return () -> {
+      lock.lock();
+      return lock::unlock;
+    };
   }
 }
