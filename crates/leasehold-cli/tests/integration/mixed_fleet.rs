@@ -4,10 +4,12 @@ use crate::support::agent::Agent;
 use crate::support::server::Server;
 use crate::support::{TestDir, wait_for, wait_for_file};
 use leasehold_testkit::postgres::PostgresServer;
+use leasehold_testkit::proxy::Proxy;
 use serde_json::json;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
+use std::time::Duration;
 
 const NEW_BINARY: &str = env!("CARGO_BIN_EXE_leasehold");
 
@@ -97,7 +99,8 @@ release!(v0_5_0 in "LEASEHOLD_RELEASE_91735851":
     #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
     nested_run_joins_across_versions,
     semaphore_keeps_limit_after_old_reader_or_mutex,
-    ticket_has_one_worker_across_versions
+    ticket_has_one_worker_across_versions,
+    versions_share_a_busy_semaphore
 );
 
 release!(v0_6_0 in "LEASEHOLD_RELEASE_3511202B":
@@ -110,7 +113,8 @@ release!(v0_6_0 in "LEASEHOLD_RELEASE_3511202B":
     #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
     nested_run_joins_across_versions,
     semaphore_keeps_limit_after_old_reader_or_mutex,
-    ticket_has_one_worker_across_versions
+    ticket_has_one_worker_across_versions,
+    versions_share_a_busy_semaphore
 );
 
 fn versions_take_turns_on_redis(old: &str) {
@@ -211,6 +215,67 @@ fn semaphore_keeps_limit_after_old_reader_or_mutex(old: &str) {
             assert!(runs.iter_mut().all(|run| run.wait().success()));
         }
     }
+}
+
+fn versions_share_a_busy_semaphore(old: &str) {
+    let dir = TestDir::new();
+    let redis = Server::start(&dir, &[]);
+    let postgres = PostgresServer::start();
+    let mysql = leasehold_testkit::mysql::MysqlServer::start();
+    mysql.query("CREATE DATABASE IF NOT EXISTS leasehold");
+
+    for (url, port) in [
+        (redis.url(), redis.port()),
+        (postgres.url(), postgres.port()),
+        (mysql.url("leasehold"), mysql.port()),
+    ] {
+        // A longer round trip makes the old client's swaps the likeliest to fail.
+        let proxy = Proxy::for_port(port);
+        proxy.set_delay(Duration::from_millis(2));
+        let distant_url = url.replace(&format!(":{port}"), &format!(":{}", proxy.port()));
+
+        let old_agent = Agent::start_program(old, &dir, &distant_url);
+        let new_agents = [(); 8].map(|()| Agent::start(&dir, &url));
+        share_semaphore(old_agent, new_agents);
+    }
+}
+
+/// The old client comes and goes, and once holds its permit for longer than the TTL.
+fn share_semaphore(mut old_agent: Agent, new_agents: impl IntoIterator<Item = Agent>) {
+    const PERMITS: usize = 4;
+    const TTL: Duration = Duration::from_secs(8);
+    const WORK: Duration = Duration::from_millis(20);
+
+    let holders = AtomicUsize::new(0);
+    let hold = &|agent: &mut Agent, work| {
+        let grant =
+            agent.acquire(json!({"name": "a", "permits": [1, PERMITS], "ttl_ms": TTL.as_millis()}));
+        assert!(holders.fetch_add(1, Ordering::SeqCst) < PERMITS);
+        thread::sleep(work);
+        holders.fetch_sub(1, Ordering::SeqCst);
+        assert!(agent.release(&grant), "a permit was lost");
+    };
+
+    let is_over = &AtomicBool::new(false);
+    thread::scope(|scope| {
+        for mut agent in new_agents {
+            scope.spawn(move || {
+                while !is_over.load(Ordering::Relaxed) {
+                    hold(&mut agent, WORK);
+                }
+            });
+        }
+
+        let old_client = scope.spawn(move || {
+            for work in [WORK, WORK, TTL + TTL / 4, WORK] {
+                thread::sleep(WORK * 10);
+                hold(&mut old_agent, work);
+            }
+        });
+        let result = old_client.join();
+        is_over.store(true, Ordering::Relaxed);
+        result.unwrap();
+    });
 }
 
 fn nested_run_joins_across_versions(old: &str) {
