@@ -96,6 +96,23 @@ fn old_reader_keeps_its_lock_among_editing_readers() {
 }
 
 #[test]
+fn old_non_blocking_reader_gets_in_among_editing_readers() {
+    let job = Job {
+        timeout: Some(Duration::ZERO),
+        ..Job::new(LockKind::Read, RUSH, MS)
+    };
+    let old = Host {
+        is_old_version: true,
+        ..Host::default()
+    };
+    let [redis, ..] = stores();
+
+    let history = run_with(Workload::Readers.on(redis, CLIENTS, 80), old, job);
+
+    assert!(history.attempts.last().unwrap().is_release_confirmed);
+}
+
+#[test]
 fn requests_that_need_a_swap_get_their_turn() {
     let reader = Job::new(LockKind::Read, RUSH, WORK);
     let mut with_cooldown = reader;

@@ -1,8 +1,7 @@
 //! Sends the ordinary requests for a shared lock as [edits](Edit), which cannot conflict.
 //!
 //! A request is first sent as a *blind* edit, without a read. If the store rejects that, it returns
-//! the record, from which `apply` either plans a better edit or swaps. No swap could succeed among
-//! a fleet's edits, so after a conflict it *pauses* them.
+//! the record, from which `apply` either plans a better edit or swaps.
 
 use super::edit_plan;
 use super::locks::Locks;
@@ -16,14 +15,6 @@ use std::time::Duration;
 
 /// For how many round trips the edit of a contended lock waits for a connection.
 const MAX_DELAY_ROUND_TRIPS: u32 = 8;
-
-/// A pause ends with its client's swap. These limit the delay if that client dies first.
-const PAUSE_ROUND_TRIPS: u32 = 4;
-const MIN_PAUSE_TIMEOUT: Duration = Duration::from_millis(100);
-const MAX_PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The shortest time between two reads of a paused record.
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 pub(super) enum EditOutcome {
     /// The replies to a non-empty prefix of the requests.
@@ -113,7 +104,12 @@ impl<S: RecordStore> Locks<S> {
         self.send_edit(requests, edit).await
     }
 
-    fn new_edit(&self, name: &ResourceName, capacity: u32, lines: Vec<LineEdit>) -> Edit {
+    pub(super) fn new_edit(
+        &self,
+        name: &ResourceName,
+        capacity: u32,
+        lines: Vec<LineEdit>,
+    ) -> Edit {
         Edit {
             capacity,
             lines,
@@ -149,7 +145,10 @@ impl<S: RecordStore> Locks<S> {
                 )));
             }
             Write::Appended(stored) => {
-                let replies = self.on_edited(requests, &edit.lines, &stored, sent_at)?;
+                let record = text::read(&stored).map_err(Error::with_unknown_outcome)?;
+                let replies = self.on_edited(requests, &edit.lines, &record, stored.now, sent_at);
+                self.leave_gap(name, &record, &stored).await;
+
                 let cached = CachedRecord::from_reply(stored, request_window);
                 self.claims.locks().cache(name, cached);
                 replies
@@ -161,7 +160,8 @@ impl<S: RecordStore> Locks<S> {
                     text: edit.new_record,
                     ..Stored::absent()
                 };
-                let replies = self.on_edited(requests, &edit.lines, &stored, sent_at)?;
+                let record = text::read(&stored).map_err(Error::with_unknown_outcome)?;
+                let replies = self.on_edited(requests, &edit.lines, &record, stored.now, sent_at);
                 self.claims.locks().forget_record(name);
                 if let [only] = edit.lines[..] {
                     let hold = UncontendedHold::new(&stored.text, version, sent_at, only.terms.ttl);
@@ -206,21 +206,21 @@ impl<S: RecordStore> Locks<S> {
         &self,
         requests: &[Request],
         lines: &[LineEdit],
-        stored: &Stored,
+        record: &Record,
+        store_now: Instant,
         sent_at: Instant,
-    ) -> Result<Vec<Reply>, Error> {
-        let record = text::read(stored).map_err(Error::with_unknown_outcome)?;
+    ) -> Vec<Reply> {
         let mut replies = Vec::with_capacity(lines.len());
 
         for (line, request) in lines.iter().zip(requests) {
-            let reply = edit_plan::reply_to(line, &record, stored.now);
+            let reply = edit_plan::reply_to(line, record, store_now);
 
             if let Some(open) = self.claims.open().get_mut(&line.claim) {
                 open.set_uncontended(None);
                 if matches!(reply, Reply::Claim(Ok(ClaimReply::Queued(_)))) {
                     open.requested_at = Some(sent_at);
                     open.set_admitted(
-                        record.waiters_before(stored.now, line.claim) < S::QUEUE_LIMIT.max_len,
+                        record.waiters_before(store_now, line.claim) < S::QUEUE_LIMIT.max_len,
                     );
                 }
             }
@@ -231,68 +231,13 @@ impl<S: RecordStore> Locks<S> {
             }
             replies.push(reply);
         }
-        Ok(replies)
+        replies
     }
 
     /// True if other clients may edit this record, and this one can too.
     pub(super) fn is_open(&self, stored: &Stored) -> bool {
         self.edit_support != EditSupport::None
             && matches!(stored.edit_state(), EditState::Open { .. })
-    }
-
-    /// Stops the edits of an open record until its next swap. Returns the record to swap.
-    pub(super) async fn pause_edits(
-        &self,
-        name: &ResourceName,
-        mut cached: CachedRecord,
-        deadline: Instant,
-    ) -> Result<CachedRecord, Error> {
-        let pause =
-            (self.rtt.estimate() * PAUSE_ROUND_TRIPS).clamp(MIN_PAUSE_TIMEOUT, MAX_PAUSE_TIMEOUT);
-
-        while let EditState::Open { capacity, .. } = cached.stored.edit_state() {
-            let edit = Edit {
-                pause,
-                ..self.new_edit(name, capacity, Vec::new())
-            };
-            let sent_at = self.runtime.now();
-            let write = self.store.edit(name, &edit, pause).await?;
-            let request_window = (sent_at, self.runtime.now());
-
-            match write {
-                Some(Write::Appended(paused)) => {
-                    return Ok(CachedRecord::from_reply(paused, request_window));
-                }
-                Some(Write::Conflict(stored)) if stored.version != cached.stored.version => {
-                    let current = CachedRecord::from_reply(stored, request_window);
-                    cached = self.wait_while_paused(name, current, deadline).await?;
-                }
-                _ => break,
-            }
-        }
-        Ok(cached)
-    }
-
-    /// Leaves a paused record to the client that has paused it, for at most half of the time left.
-    pub(super) async fn wait_while_paused(
-        &self,
-        name: &ResourceName,
-        mut cached: CachedRecord,
-        deadline: Instant,
-    ) -> Result<CachedRecord, Error> {
-        let is_paused =
-            |cached: &CachedRecord| matches!(cached.stored.edit_state(), EditState::Paused(_));
-        if self.edit_support == EditSupport::None || !is_paused(&cached) {
-            return Ok(cached);
-        }
-
-        let now = self.runtime.now();
-        let give_up_at = now + deadline.since(now) / 2;
-        while is_paused(&cached) && self.runtime.now() + self.rtt.estimate() < give_up_at {
-            self.runtime.sleep(MIN_POLL_INTERVAL).await;
-            cached = self.load(name).await?;
-        }
-        Ok(cached)
     }
 }
 

@@ -22,6 +22,7 @@ mod execute;
 mod follow;
 mod hand_off;
 mod locks;
+mod pauses;
 mod poller;
 mod rtt;
 mod sweep;

@@ -1,0 +1,116 @@
+//! Pauses the edits of a record, among which no swap could succeed.
+//!
+//! A client that needs a swap pauses them itself. One of version 0.6.0 or earlier cannot, and closes
+//! the record only once it holds or waits. Its non-blocking claims and force-releases leave no trace
+//! while they fail, so a very busy record also gets a *gap* for them: a pause without a swap.
+
+use super::locks::Locks;
+use crate::engines::record::claims::CachedRecord;
+use crate::engines::record::store::{EditSupport, RecordStore, Stored, Write};
+use crate::error::Error;
+use leasehold_core::table::{Edit, EditState, Record};
+use leasehold_core::{Instant, ResourceName};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A pause ends with its client's swap. These limit the delay if that client dies first.
+const PAUSE_ROUND_TRIPS: u32 = 4;
+const MIN_PAUSE_TIMEOUT: Duration = Duration::from_millis(100);
+const MAX_PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The shortest time between two reads of a paused record.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The longest delay between two attempts of an old client near its store.
+const OLD_BACKOFF_LIMIT: Duration = Duration::from_millis(16);
+
+/// The time between two gaps, in lengths of a gap. That is about half of a request's timeout.
+const GAP_SPACING: u32 = 36;
+
+/// A record is very busy if the claims of so many clients have arrived within two round trips.
+const BUSY_CLIENTS: usize = 4;
+
+impl<S: RecordStore> Locks<S> {
+    /// Stops the edits of an open record until its next swap. Returns the record to swap.
+    pub(super) async fn pause_edits(
+        &self,
+        name: &ResourceName,
+        mut cached: CachedRecord,
+        deadline: Instant,
+    ) -> Result<CachedRecord, Error> {
+        let pause =
+            (self.rtt.estimate() * PAUSE_ROUND_TRIPS).clamp(MIN_PAUSE_TIMEOUT, MAX_PAUSE_TIMEOUT);
+
+        while let EditState::Open { capacity, .. } = cached.stored.edit_state() {
+            let edit = Edit {
+                pause,
+                ..self.new_edit(name, capacity, Vec::new())
+            };
+            let sent_at = self.runtime.now();
+            let write = self.store.edit(name, &edit, pause).await?;
+            let request_window = (sent_at, self.runtime.now());
+
+            match write {
+                Some(Write::Appended(paused)) => {
+                    return Ok(CachedRecord::from_reply(paused, request_window));
+                }
+                Some(Write::Conflict(stored)) if stored.version != cached.stored.version => {
+                    let current = CachedRecord::from_reply(stored, request_window);
+                    cached = self.wait_while_paused(name, current, deadline).await?;
+                }
+                _ => break,
+            }
+        }
+        Ok(cached)
+    }
+
+    /// Leaves a paused record to the client that has paused it, for at most half of the time left.
+    pub(super) async fn wait_while_paused(
+        &self,
+        name: &ResourceName,
+        mut cached: CachedRecord,
+        deadline: Instant,
+    ) -> Result<CachedRecord, Error> {
+        let is_paused =
+            |cached: &CachedRecord| matches!(cached.stored.edit_state(), EditState::Paused(_));
+        if self.edit_support == EditSupport::None || !is_paused(&cached) {
+            return Ok(cached);
+        }
+
+        let now = self.runtime.now();
+        let give_up_at = now + deadline.since(now) / 2;
+        while is_paused(&cached) && self.runtime.now() + self.rtt.estimate() < give_up_at {
+            self.runtime.sleep(MIN_POLL_INTERVAL).await;
+            cached = self.load(name).await?;
+        }
+        Ok(cached)
+    }
+
+    /// Starts a gap if the edited record is very busy, and was not swapped for a long time.
+    pub(super) async fn leave_gap(&self, name: &ResourceName, record: &Record, stored: &Stored) {
+        let read_and_swap = self.rtt.estimate() * 2;
+        let gap = OLD_BACKOFF_LIMIT + read_and_swap;
+        if stored.now.since(stored.time_base) < gap * GAP_SPACING {
+            return;
+        }
+
+        let holds = record.holds.iter().map(|hold| (hold.claim, hold.since));
+        let entries = record.places.iter().map(|entry| (entry.claim, entry.since));
+        let recent = holds
+            .chain(entries)
+            .filter(|(_, since)| stored.now.since(*since) < read_and_swap);
+        let clients: BTreeSet<u64> = recent.map(|(claim, _)| claim.client()).collect();
+
+        if clients.len() >= BUSY_CLIENTS {
+            // If this fails, the next edit tries again.
+            let edit = Edit {
+                pause: gap,
+                ..self.new_edit(name, record.capacity, Vec::new())
+            };
+            let pause = self.store.edit(name, &edit, Duration::ZERO);
+            self.runtime
+                .timeout_at(self.runtime.now() + gap, pause)
+                .await;
+        }
+    }
+}
