@@ -11,6 +11,7 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.BooleanSupplier;
 import org.junit.jupiter.api.DynamicTest;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.TestFactory;
 import org.springframework.dao.OptimisticLockingFailureException;
 import shop.Billing.Club;
@@ -20,6 +21,7 @@ import shop.Billing.Customer;
  * At each step of each request, a second writer commits just before the fence of a method that
  * loads by ID. The method must see that write, or fail. A warning is not enough.
  */
+@Tag("slow")
 class SecondWriterTest extends RequestShapes {
   private record Write(String sql, BooleanSupplier isSeen) {}
 
