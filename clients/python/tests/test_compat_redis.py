@@ -244,7 +244,7 @@ def test_a_token_of_the_caller_gets_a_warning(client: Client, name: str) -> None
     with pytest.warns(RuntimeWarning, match="ignores `token`"):
         lock.acquire(token="job-1")
 
-    other.local.token = b"job-1"
+    other.local.token = b"job-2"
     with pytest.warns(RuntimeWarning, match="another process"), pytest.raises(LockNotOwnedError):
         other.release()
 
