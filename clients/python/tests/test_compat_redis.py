@@ -25,6 +25,7 @@ from redis.retry import Retry
 
 from conformance.ports import free_port
 from conftest import LIMIT, SHORT_TTL, Start, eventually, has_exited
+from drop_in import STYLES, Application
 from leasehold_lock.compat.redis import Lock, url_of
 
 Client = redis.Redis
@@ -185,7 +186,7 @@ def test_unreleased_locks_whose_keys_are_deleted_need_no_descriptors(
 
 
 def test_the_extend_script_of_redbeat_replaces_the_time(client: Client, name: str) -> None:
-    lock = Lock(client, name, timeout=600)
+    lock: Any = Lock(client, name, timeout=600)
     lock.lua_extend = client.register_script("return redis.call('pexpire', KEYS[1], ARGV[2])")
     lock.acquire()
 
@@ -274,6 +275,61 @@ def test_django_redis_takes_the_client_class(start: Start, url: str, name: str) 
         with cache.lock({name!r}) as lock: say(lock.fence > 0, lock.locked())
     """)
     child.says("True True")
+
+
+def test_install_reaches_clients_that_libraries_create(start: Start, url: str, name: str) -> None:
+    child = start(f"""
+        import redis, redis.asyncio
+        from leasehold_lock.compat.redis import install
+        client = redis.StrictRedis.from_url({url!r})
+        async_client = redis.asyncio.Redis.from_url({url!r})
+        install()
+        with client.lock({name!r}) as lock: say(lock.fence > 0)
+        say(type(redis.RedisCluster.lock(client, "a")).__module__)
+        say(type(async_client.lock("a")).__module__)
+        say(type(redis.asyncio.RedisCluster.from_url({url!r}).lock("a")).__module__)
+        say(type(client.lock("a", lock_class=redis.lock.Lock)).__module__)
+    """)
+
+    child.says("True")
+    child.says("leasehold_lock.compat.redis")
+    child.says("leasehold_lock.compat.redis_asyncio")
+    child.says("leasehold_lock.compat.redis_asyncio")
+    child.says("redis.lock")
+
+
+@pytest.mark.filterwarnings("ignore:.*uses redis-py's own lock:RuntimeWarning")
+@pytest.mark.parametrize("style", STYLES)
+def test_only_invalid_names_get_the_lock_of_redis_py(client: Client, url: str, style: str) -> None:
+    invalid = ["", "x" * 513, "é" * 257, "a\n", "a\x85", b"\xff"]
+    valid = [" ", "x" * 512, "é" * 256, "a\xa0\u200b", "{}a}", "é".encode()]
+
+    with Application(style, int(url.split(":")[-1])) as app:
+        key: Any
+        for key in invalid + valid:
+            lock = app.lock(key, timeout=600, thread_local=False)
+
+            assert app.call(lock.acquire)
+            assert (lock.fence is None) == (key in invalid)
+            assert not client.lock(key).acquire(blocking=False)
+            assert app.call(lock.extend, 60)
+            assert app.call(lock.reacquire)
+            assert app.call(lock.owned)
+            app.call(lock.release)
+            assert not client.exists(key)
+
+
+def test_invalid_names_get_one_warning(start: Start, url: str) -> None:
+    child = start(f"""
+        import redis, warnings
+        from leasehold_lock.compat.redis import Lock
+        with warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as seen:
+            for size in (513, 514):
+                with Lock(redis.Redis.from_url({url!r}), "x" * size): pass
+        say([warning.filename for warning in seen])
+    """)
+
+    child.says("['<string>']")
 
 
 def test_the_client_of_redis_py_names_the_store() -> None:

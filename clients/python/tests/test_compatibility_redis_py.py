@@ -5,17 +5,20 @@ A change that breaks them breaks users' programs, so they never lose an assertio
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from typing import Any
 
 import pytest
 import redis
+import redis.asyncio
 from redis.exceptions import LockNotOwnedError
 
 from compatibility import HOUR
-from conftest import LIMIT
+from conftest import LIMIT, Start
 from leasehold_lock.compat.redis import Lock as RedisLock
 from leasehold_lock.compat.redis import Redis, url_of
+from leasehold_lock.compat.redis_asyncio import Lock as AsyncLock
 
 
 @pytest.mark.filterwarnings("ignore:.*ignores `token`:RuntimeWarning")
@@ -58,3 +61,29 @@ def test_a_redis_client_that_returns_our_lock(url: str, name: str) -> None:
     with Redis.from_url(url) as client, client.lock(name, timeout=3600) as lock:
         assert isinstance(lock, RedisLock)
         assert lock.fence
+
+
+def test_the_lock_for_redis_asyncio(url: str, name: str) -> None:
+    async def main() -> None:
+        async with redis.asyncio.Redis.from_url(url) as client:
+            async with client.lock(name, timeout=HOUR, lock_class=AsyncLock) as lock:
+                assert isinstance(lock, AsyncLock)
+                assert lock.fence
+                assert await lock.owned()
+                assert await lock.extend(60)
+                assert await lock.reacquire()
+                assert not await AsyncLock(redis=client, name=name).acquire(blocking=False)
+            assert not await lock.locked()
+
+    asyncio.run(main())
+
+
+def test_install_makes_our_lock_the_default(start: Start, url: str) -> None:
+    child = start(f"""
+        import redis
+        from leasehold_lock.compat.redis import Lock, install
+        install()
+        say(isinstance(redis.Redis.from_url({url!r}).lock("a"), Lock))
+    """)
+
+    child.says("True")

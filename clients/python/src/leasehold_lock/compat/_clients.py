@@ -1,0 +1,140 @@
+"""Reads from a client of redis-py which kind it is, and how the agent can reach its server."""
+
+from __future__ import annotations
+
+import inspect
+from typing import Any
+from urllib.parse import quote
+
+from redis.connection import SSLConnection
+
+_TLS_FILE_OPTIONS = {"ca": "ssl_ca_certs", "cert": "ssl_certfile", "key": "ssl_keyfile"}
+"""The options for TLS in a URL, and those of redis-py."""
+
+
+def is_async(client: object) -> bool:
+    """Return whether a client certainly belongs to `redis.asyncio`."""
+    modules = ("redis.asyncio.client", "redis.asyncio.cluster")
+    return any(kind.__module__ in modules for kind in _bases(type(client)))
+
+
+def is_blocking(client: object) -> bool:
+    """Return whether a client certainly blocks. A wrapper is neither blocking nor async."""
+    modules = ("redis.client", "redis.cluster")
+    # The clients of asyncio inherit from abstract classes in these modules.
+    has_base = any(kind.__module__ in modules for kind in _bases(type(client)))
+    return has_base and not is_async(client)
+
+
+def is_fake(client: object) -> bool:
+    """Return whether a client belongs to fakeredis, whose data no agent can reach."""
+    pool = getattr(client, "connection_pool", None)
+    kinds = (*_bases(type(client)), *_bases(getattr(pool, "connection_class", None)))
+    return any(kind.__module__.startswith("fakeredis") for kind in kinds)
+
+
+def encode(client: Any, value: object) -> bytes:
+    """Return the bytes that a client sends for a name or a token."""
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+
+    options = options_of(client)
+    encoding = options.get("encoding", "utf-8")
+    return str(value).encode(encoding, options.get("encoding_errors", "strict"))
+
+
+def options_of(client: Any) -> dict[str, Any]:
+    """Return the options with which a client of redis-py connects."""
+    owner = client.nodes_manager if hasattr(client, "nodes_manager") else client.connection_pool
+    options: dict[str, Any] = owner.connection_kwargs
+    return options
+
+
+def url_of(client: Any) -> str:
+    """Return the URL of the server that a client of redis-py uses, without a prefix for locks."""
+    if hasattr(client, "nodes_manager"):
+        nodes = client.nodes_manager
+        hosts = [_address(node.host, node.port) for node in nodes.startup_nodes.values()]
+        options = nodes.connection_kwargs
+        if _inherits(options.get("connection_class"), "SSLConnection"):
+            options = {**options, "ssl": True}
+        return _url("+cluster", hosts, options, "")
+
+    pool = client.connection_pool
+    options = pool.connection_kwargs
+    if _inherits(pool.connection_class, "SSLConnection"):
+        options = {**options, "ssl": True}
+    database = options.get("db") or 0
+
+    if hasattr(pool, "sentinel_manager"):
+        sentinels = [
+            each.connection_pool.connection_kwargs for each in pool.sentinel_manager.sentinels
+        ]
+        hosts = [_address(sentinel["host"], sentinel["port"]) for sentinel in sentinels]
+        url = _url("+sentinel", hosts, options, f"{pool.service_name}/{database}")
+        return url + _login("sentinel_", sentinels[0])
+
+    if _inherits(pool.connection_class, "UnixDomainSocketConnection"):
+        query = f"db={database}{_login('', options)}&prefix="
+        return f"redis+unix://{quote(options['path'])}?{query}"
+
+    host = _address(options.get("host", "localhost"), options.get("port", 6379))
+    return _url("", [host], options, str(database))
+
+
+def _inherits(kind: object, name: str) -> bool:
+    """Compare by name, since `redis` and `redis.asyncio` each have a class of that name."""
+    return any(base.__name__ == name for base in _bases(kind))
+
+
+def _bases(kind: object) -> tuple[type, ...]:
+    return getattr(kind, "__mro__", ())
+
+
+def _address(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def _url(kind: str, hosts: list[str], options: dict[str, Any], path: str) -> str:
+    user, password = _credentials(options)
+    login = f"{user}:{password}@" if password else ""
+    has_tls = options.get("ssl") or False
+    query = "prefix="  # an empty prefix gives a lock the same key as in redis-py
+    for key, option in _TLS_FILE_OPTIONS.items():
+        if has_tls and options.get(option):
+            query += f"&{key}={quote(options[option])}"
+    query += _opt_out(options) if has_tls else ""
+    return f"redis{'s' * has_tls}{kind}://{login}{','.join(hosts)}/{path}?{query}"
+
+
+def _opt_out(options: dict[str, Any]) -> str:
+    """Return the URL option that turns off a TLS check, if the application itself has done so."""
+    if options.get("ssl_cert_reqs", "required") in (None, 0, "none"):
+        return "&ssl_cert_reqs=none"
+
+    # `Redis()` passes on all its defaults, and `from_url` passes on none. Before redis-py 6,
+    # `ssl_check_hostname` was false by default, so a false value from `Redis()` need not be the
+    # application's choice. The client of asyncio has no `ssl_ocsp_context`.
+    has_defaults = "ssl_ocsp_context" in options or all(
+        option in options for option in ("ssl_ca_data", *_TLS_FILE_OPTIONS.values())
+    )
+    default = inspect.signature(SSLConnection).parameters.get("ssl_check_hostname")
+    is_written = not has_defaults or (default is not None and default.default is True)
+    is_off = options.get("ssl_check_hostname") is False
+    return "&ssl_check_hostname=false" if is_off and is_written else ""
+
+
+def _login(prefix: str, options: dict[str, Any]) -> str:
+    """Return the credentials as options of a URL."""
+    names = zip(("user", "password"), _credentials(options), strict=True)
+    return "".join(f"&{prefix}{name}={value}" for name, value in names if value)
+
+
+def _credentials(options: dict[str, Any]) -> tuple[str, str]:
+    provider = options.get("credential_provider")
+    if provider:
+        user, password = ("", *provider.get_credentials())[-2:]
+    else:
+        user = options.get("username")
+        password = options.get("password")
+    return quote(user or "", safe=""), quote(password or "", safe="")

@@ -1,0 +1,207 @@
+"""The locks for redis-py that this process holds, and what their holders can do with them.
+
+As in redis-py, the key decides who owns a lock. The agent queues for the key, and deletes it at the
+lock's timeout or when the process exits. The agent's lease may expire in an outage that an extended
+key survives, so the loss of a `Hold` need not end its `Grant`.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+from weakref import WeakValueDictionary
+
+from redis import exceptions
+
+from .._connection import Call
+from .._errors import Unavailable
+from .._hold import Hold
+from .._lease import LOST
+from .._protocol import RESPONSE_TIMEOUT, encode, now
+from . import _scripts as scripts
+from ._transports import Transport
+
+LOCK_DELAY_MS = 1
+"""The lock delay of every request, for two effects that any delay has.
+
+The agent makes no local hand-offs, so each grant has a value of its own, and each waiter asks Redis
+itself. And a waiter does not change the key's value, so that value can serve as redis-py's token.
+"""
+
+_SWEEP_INTERVAL = 10.0
+"""The shortest time between two searches for expired grants, in seconds."""
+
+_grants: dict[bytes, Grant] = {}
+"""The grants by their values. As with redis-py, a lock stays held if its object is dropped."""
+
+_latest: WeakValueDictionary[tuple[str, bytes], Grant] = WeakValueDictionary()
+"""The last grant of each URL and key."""
+
+_next_sweep = 0.0
+
+
+class Token(bytes):
+    """The value of the key, with the grant that it stands for."""
+
+    grant: Grant
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return bytes, (bytes(self),)
+
+
+class Grant:
+    """One successful `acquire`."""
+
+    def __init__(self, hold: Hold, alias: bytes | None) -> None:
+        self.hold = hold
+        self.key = hold.name.encode()
+        self.value = f"{hold.grant_message['claim']}+{LOCK_DELAY_MS}".encode()
+        self.alias = alias
+        """The token that the application has chosen."""
+
+        self._is_releasing = False
+        self._can_retry_release = False
+        self._earliest_end = max(hold.deadline, hold.request.sent + hold.max_hold)
+        """The agent does not enforce the timeout before this instant."""
+
+        hold.logs_loss = False  # expiry is a normal end of such a lock
+        hold.can_free = False  # `release` deletes the key itself
+
+    def register(self, url: str) -> Token:
+        """Keep the grant until it is over. Return its token."""
+        _grants[self.value] = self
+        _latest[url, self.key] = self
+        self.hold.listen(self._on_lost)
+
+        token = Token(self.value)
+        token.grant = self
+        return token
+
+    def _on_lost(self) -> None:
+        # After an outage or the agent's death, the key may still be ours, and a release would admit
+        # a second holder. Others also wait for a revoked holder until it releases.
+        if self.hold.reason not in ("expired", "agent", "revoked"):
+            self.forget()
+
+    def forget(self) -> None:
+        """End the grant without waiting. If Redis is down, the agent deletes the key later."""
+        self.hold.abandon()
+        _grants.pop(self.value, None)
+
+    def mark_deleted(self) -> None:
+        """End a grant whose key is gone. The agent then grants the lock to the next waiter."""
+        if not self._is_releasing:
+            self.hold.report_loss("store", "its key was deleted")
+            self.forget()
+
+    async def is_owned(self, transport: Transport) -> bool:
+        """Return whether the key is this grant's, and is not about to be deleted."""
+        return await transport.evaluate(scripts.HAS_VALUE, self.value) and self._is_open()
+
+    def _is_open(self) -> bool:
+        return not (self._is_releasing or self.hold.is_closed) and now() < self.hold.ends()
+
+    async def release(self, transport: Transport) -> bool:
+        """Release the lock, also on an error or a cancellation. Return whether it was owned."""
+        if self._can_retry_release:
+            await transport.evaluate(scripts.DELETE, self.value)
+            self._can_retry_release = False
+            return True
+
+        was_owned = self._is_open()
+        try:
+            # Ask first: if the agent cannot confirm its release, it retries in the background, and
+            # a missing key no longer shows whether the lock was lost.
+            was_owned = await self.is_owned(transport)
+            self._is_releasing = True
+            await transport.release(self.hold)
+
+            if not self._is_release_confirmed():
+                await transport.evaluate(scripts.DELETE, self.value)
+            return was_owned
+        except BaseException:
+            self._can_retry_release = was_owned
+            raise
+        finally:
+            self.forget()
+
+    def _is_release_confirmed(self) -> bool:
+        call = self.hold.ending
+        if call is None or call.response is None or self.hold.state is LOST:
+            return False
+        return not call.response.get("warnings")
+
+    async def extend(self, transport: Transport, duration: float, *, replace: bool) -> bool:
+        """Add seconds to the time left, or replace it. Return whether the lock is owned."""
+        # Like redis-py, ignore an extension that would leave no time.
+        if not (self._is_open() and 0 < self._time_left_after(duration, replace) < math.inf):
+            return await self.is_owned(transport)
+
+        # The key itself must last that long, since an outage stops the agent's renewals. They never
+        # shorten it.
+        script = scripts.SET_EXPIRY if replace else scripts.DELAY_EXPIRY
+        if not await transport.evaluate(script, self.value, math.ceil(duration * 1000)):
+            return False
+        return self._is_open() and await self._move_timeout(transport, duration, replace)
+
+    def _time_left_after(self, duration: float, replace: bool) -> float:
+        return duration if replace else duration + self.hold.ends() - now()
+
+    async def _move_timeout(self, transport: Transport, duration: float, replace: bool) -> bool:
+        """Tell the agent when to delete the key. `Hold.change` would skip an expired lease."""
+        hold = self.hold
+        connection = hold.connection
+
+        # Under the mutex, concurrent extensions add up, and reach the agent in that order.
+        with connection.mutex:
+            left = max(self._time_left_after(duration, replace), 0.0)
+            call = Call(connection, RESPONSE_TIMEOUT, hold)
+            fields = encode({"hold": hold.id, "max_hold_ms": math.ceil(left * 1000)})
+            connection.send(call, "check", fields)
+            hold.reset_max_hold(left, call.sent)
+            old_end = self._earliest_end
+            self._earliest_end = min(old_end, call.sent + left)
+
+        await transport.wait(call)
+        try:
+            response = call.result()
+        except Unavailable as error:
+            raise exceptions.ConnectionError(str(error)) from error
+
+        # For an expired lease, the response is always 0. Only the clock then shows whether the
+        # agent has read the request before the old timeout.
+        is_in_time = response["for_ms"] > 0 or now() < old_end
+        if is_in_time:
+            self._earliest_end = hold.ends()
+        return is_in_time and not hold.is_closed
+
+
+def find(key: bytes, token: bytes) -> list[Grant]:
+    """Return the grants that a stored token may stand for. An alias can recur on another server."""
+    return [
+        grant
+        for grant in list(_grants.values())
+        if grant.key == key
+        and token in (grant.value, grant.alias)
+        and grant.hold.connection.is_ours()
+    ]
+
+
+def find_latest(url: str, key: bytes) -> Grant | None:
+    """Return this process's last grant of a lock, unless it is over."""
+    grant = _latest.get((url, key))
+    if grant and not grant.hold.is_closed and grant.hold.connection.is_ours():
+        return grant
+    return None
+
+
+def sweep() -> None:
+    """Forget the grants whose timeout passed unreported, after an outage or in a closed loop."""
+    global _next_sweep
+    if now() < _next_sweep:
+        return
+
+    _next_sweep = now() + _SWEEP_INTERVAL
+    for grant in list(_grants.values()):
+        if grant.hold.ends() + _SWEEP_INTERVAL < now():
+            grant.forget()

@@ -1,0 +1,29 @@
+"""The scripts that the application's own client runs on a lock's key, KEYS[1]. Each is O(1).
+
+Even a read is a script, since a Cluster client may send a plain `GET` to a replica that lags.
+"""
+
+HAS_VALUE = "return redis.call('GET', KEYS[1]) == ARGV[1] and 1 or 0"
+"""Returns 1 if the key has the value ARGV[1]."""
+
+DELETE = """\
+if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end
+return redis.call('DEL', KEYS[1])"""
+"""Deletes the key if it has the value ARGV[1]. Returns 1 if it did."""
+
+SET_EXPIRY = """\
+if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end
+return redis.call('PEXPIRE', KEYS[1], ARGV[2])"""
+"""Lets the key expire in ARGV[2] ms if it has the value ARGV[1]. Returns 1 if it has."""
+
+DELAY_EXPIRY = """\
+if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end
+local left_ms = redis.call('PTTL', KEYS[1]) + ARGV[2]
+return redis.call('PEXPIRE', KEYS[1], string.format('%.0f', left_ms))"""
+"""Lets the key expire ARGV[2] ms later if it has the value ARGV[1]. Returns 1 if it has."""
+
+PROBE = """\
+local exists = redis.call('EXISTS', KEYS[1])
+local failure = redis.pcall('SET', KEYS[1], '', exists == 1 and 'NX' or 'XX')
+return failure or exists"""
+"""Returns 1 if the key exists. Its `SET` never writes, but fails whenever redis-py's would."""

@@ -1,0 +1,100 @@
+"""The two ways in which a lock for redis-py waits: by blocking its thread, or in asyncio.
+
+An operation talks both to the agent and to the application's Redis client, whose results and errors
+a `Flow` could not receive. So it is written once as a coroutine, which awaits only its transport.
+`BlockingTransport` never suspends, so `complete` runs such a coroutine without an event loop.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Coroutine
+from concurrent.futures import Future
+from typing import Any, TypeVar
+
+from .._connection import Call, Connection
+from .._held import release, release_async
+from .._hold import Hold
+from .._pool import Pool
+from .._tasks import run_async
+from .._threads import Flow, run
+from ._clients import encode
+
+T = TypeVar("T")
+
+Step = Call | float | Future[None]
+"""What a flow waits for: a response, a number of seconds, or a future."""
+
+
+class Transport(ABC):
+    """Reaches the agent, and one key in Redis."""
+
+    def __init__(self, client: Any, name: object) -> None:
+        self.client = client
+        self.key = encode(client, name)
+
+    @abstractmethod
+    def connect(self, pool: Pool) -> Connection:
+        """Return a connection to the agent."""
+
+    @abstractmethod
+    async def wait(self, step: Step) -> None:
+        """Wait for one step of a flow."""
+
+    @abstractmethod
+    async def release(self, hold: Hold) -> None:
+        """Release a hold through the agent."""
+
+    @abstractmethod
+    async def evaluate(self, script: str, *arguments: bytes | int) -> bool:
+        """Run a script on the key, with the retries and the errors of the application's client.
+
+        Like redis-py and the agent, it uses `EVALSHA`: an ACL may deny `EVAL`.
+        """
+
+
+class BlockingTransport(Transport):
+    """The transport for threads and greenlets."""
+
+    def connect(self, pool: Pool) -> Connection:
+        # One connection for all: many programs never release their locks, and let them expire.
+        return pool.shared()
+
+    async def wait(self, step: Step) -> None:
+        run(_as_flow(step))
+
+    async def release(self, hold: Hold) -> None:
+        release(hold)
+
+    async def evaluate(self, script: str, *arguments: bytes | int) -> bool:
+        return bool(self.client.register_script(script)([self.key], arguments))
+
+
+class AsyncTransport(Transport):
+    """The transport for the tasks of asyncio."""
+
+    def connect(self, pool: Pool) -> Connection:
+        return pool.for_task()
+
+    async def wait(self, step: Step) -> None:
+        await run_async(_as_flow(step))
+
+    async def release(self, hold: Hold) -> None:
+        await release_async(hold, hold.begin_release())
+
+    async def evaluate(self, script: str, *arguments: bytes | int) -> bool:
+        return bool(await self.client.register_script(script)([self.key], arguments))
+
+
+def complete(operation: Coroutine[Any, Any, T]) -> T:
+    """Run an operation on a `BlockingTransport`."""
+    try:
+        operation.send(None)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    raise AssertionError("a blocking operation has awaited something other than its transport")
+
+
+def _as_flow(step: Step) -> Flow[None]:
+    yield step

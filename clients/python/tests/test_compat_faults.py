@@ -1,0 +1,146 @@
+"""The locks for redis-py under contention, outages and lagging replicas."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+from redis.exceptions import LockNotOwnedError, OutOfMemoryError
+
+import leasehold_lock
+from conftest import LIMIT, SHORT_TTL, eventually
+from drop_in import STYLES, Application, Server
+from leasehold_lock.compat.redis import Lock, url_of
+
+DAY = 86_400
+
+
+@pytest.fixture
+def server(tmp_path: Path) -> Iterator[Server]:
+    with Server(tmp_path) as server:
+        yield server
+
+
+@pytest.fixture(params=STYLES)
+def app(request: pytest.FixtureRequest, server: Server) -> Iterator[Application]:
+    with Application(request.param, server.port) as app:
+        yield app
+
+
+def test_callers_share_one_lock_object(app: Application) -> None:
+    lock = app.lock("a", thread_local=False, blocking_timeout=LIMIT)
+    fences = []
+
+    def work(_: int) -> None:
+        assert app.call(lock.acquire)
+        fences.append(lock.fence)
+        app.call(lock.release)
+
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(work, range(60)))
+
+    assert len(fences) == 60
+    assert fences == sorted(set(fences))
+
+
+def test_a_waiter_keeps_its_place_and_the_keys_value(server: Server) -> None:
+    holder = Lock(server.admin, "a")
+    waiter = Lock(server.admin, "a", blocking_timeout=LIMIT)
+    assert holder.acquire()
+
+    with leasehold_lock.connect(url_of(server.admin)) as locks, ThreadPoolExecutor() as threads:
+        wait = threads.submit(waiter.acquire)
+        eventually(server.count_waiters)
+        claim = locks.inspect("a").waiters[0].claim
+
+        time.sleep(1.6)  # the waiter checks for an outage several times
+
+        assert server.admin.get("a") == holder.local.token
+        holder.release()
+        assert wait.result()
+        assert locks.inspect("a").holders[0].claim == claim
+
+
+def test_a_stale_read_releases_no_lock(server: Server) -> None:
+    class ReadsFromReplica(redis.Redis):
+        def get(self, name: Any) -> Any:
+            return None
+
+    with ReadsFromReplica("127.0.0.1", server.port) as client, Lock(client, "a") as holder:
+        assert not Lock(client, "a").acquire(blocking=False)
+        assert holder.owned()
+
+
+def test_an_extended_lock_survives_a_long_outage(server: Server) -> None:
+    lock = Lock(server.admin, "a", timeout=SHORT_TTL)
+    assert lock.acquire()
+    assert lock.extend(600)
+
+    with server.down():
+        time.sleep(SHORT_TTL + 0.1)
+
+    assert not Lock(server.admin, "a").acquire(blocking_timeout=2.5)
+    assert lock.owned()
+    assert lock.extend(600)
+    assert server.admin.ttl("a") > 900
+    lock.release()
+    assert not lock.locked()
+
+
+@pytest.mark.parametrize(("timeout", "ttl"), [(None, DAY), (600, 600), (7 * DAY, 7 * DAY)])
+def test_the_key_needs_no_renewal(server: Server, timeout: int | None, ttl: int) -> None:
+    with Lock(server.admin, "a", timeout=timeout):
+        assert ttl - LIMIT < server.admin.ttl("a") <= ttl
+
+
+def test_an_endless_wait_reports_an_outage(app: Application, server: Server) -> None:
+    lock = app.lock("a")
+    assert app.call(lock.acquire)
+    app.call(lock.release)
+
+    with server.full(), pytest.raises(OutOfMemoryError):
+        app.call(lock.acquire)
+    with server.down(), pytest.raises(redis.ConnectionError):
+        app.call(lock.acquire)
+
+
+def test_a_failed_release_takes_effect_later(app: Application, server: Server) -> None:
+    lock = app.lock("a")
+    assert app.call(lock.acquire)
+
+    with server.down(), pytest.raises(redis.ConnectionError):
+        app.call(lock.release)
+
+    assert not app.call(lock.owned)
+    successor = app.lock("a")
+    assert app.call(successor.acquire, blocking_timeout=LIMIT)
+    app.call(lock.release)
+    assert app.call(successor.owned)
+
+
+@pytest.mark.filterwarnings("ignore:leasehold_lock.compat:RuntimeWarning")
+def test_a_token_releases_only_its_own_lock(server: Server) -> None:
+    with redis.Redis("127.0.0.1", server.port, db=1) as other_database:
+        others = [Lock(other_database, "a"), Lock(server.admin, "b")]
+        for lock in (*others, Lock(server.admin, "a")):
+            assert lock.acquire(token="job")
+
+        Lock(server.admin, "a").do_release("job")
+        with pytest.raises(LockNotOwnedError):
+            Lock(server.admin, "a").do_release("job")
+
+        assert not server.admin.exists("a")
+        assert all(lock.owned() for lock in others)
+
+
+def test_a_lock_needs_no_permission_for_eval(server: Server) -> None:
+    server.admin.execute_command("ACL", "SETUSER", "default", "-eval")
+
+    with Lock(server.admin, "a", timeout=600) as lock:
+        assert lock.extend(60)
+        assert not Lock(server.admin, "a").acquire(blocking=False)
