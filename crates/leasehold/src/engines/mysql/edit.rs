@@ -3,9 +3,11 @@
 //! A statement cannot loop over a record's lines here, so it cannot grant to waiters. For holders,
 //! a fixed number of replacements is enough. Each reads its old line from the unchanged `body`.
 
-use super::literals::{fill, literal};
+use super::literals::{bind_values, fill, inline_values, integer, literal, text};
 use super::session::{ScriptError, Session};
-use super::{TOKENS_PER_WRITE, column, errors, parse_row, put, select_sql};
+use super::{
+    NOW, TOKENS_PER_WRITE, WRITABLE, column, errors, lone_write, parse_row, put, select_sql,
+};
 use crate::engines::record::store::{Stored, Write};
 use crate::error::Error;
 use leasehold_core::ResourceName;
@@ -25,14 +27,50 @@ pub(super) async fn execute(
     name: &ResourceName,
     edit: &Edit,
 ) -> Result<Write, Error> {
+    // Each combination of several requests would be another statement to prepare.
+    let (log, stored) = if session.settings.returns_writes && edit.lines.len() <= 1 {
+        run_prepared(session, name, edit).await?
+    } else {
+        run_script(session, name, edit).await?
+    };
+
+    // The log stays empty if the row is new.
+    let has_written = log == "1" || log.is_empty() && !edit.new_record.is_empty();
+    Ok(Write::of_edit(edit, has_written, stored))
+}
+
+/// Returns the log and the record from one statement, as `lone_write` does.
+async fn run_prepared(
+    session: &Session,
+    name: &ResourceName,
+    edit: &Edit,
+) -> Result<(String, Stored), Error> {
+    let time_base = format!("IF({WRITABLE}, {NOW}, NULL) + LENGTH(@leasehold_log := '')");
+    let template = edit_sql(name, edit, &time_base) + include_str!("sql/returning.sql");
+    let (sql, values) = bind_values(&fill(&template, &[("@leasehold_now", NOW), ("{now}", NOW)]));
+
+    let rows = match session.run(&sql, values).await {
+        Err(error) if errors::is_too_large(&error) => return reject(session, name).await,
+        result => result?.rows,
+    };
+    let (log, stored) = lone_write::read_returned(session, name, rows.first())
+        .await
+        .map_err(Error::with_unknown_outcome)?;
+    Ok((log, stored.ok_or_else(deleted_error)?))
+}
+
+/// Returns the log and the record.
+async fn run_script(
+    session: &Session,
+    name: &ResourceName,
+    edit: &Edit,
+) -> Result<(String, Stored), Error> {
     const READ_INDEX: usize = 2;
 
-    let name = literal(name.as_str());
-    let read = select_sql(&format!("name = {name}"));
     let script = vec![
         put::begin_sql(),
-        edit_sql(&name, edit),
-        read.clone(),
+        inline_values(&edit_sql(name, edit, "@leasehold_now")),
+        select_sql(&format!("name = {}", literal(name.as_str()))),
         put::READ_LOG.to_owned(),
     ];
 
@@ -41,17 +79,8 @@ pub(super) async fn execute(
         Err(ScriptError { index, error }) if index >= READ_INDEX => {
             return Err(error.with_unknown_outcome());
         }
-        // The engine then swaps, which needs less room.
         Err(ScriptError { error, .. }) if errors::is_too_large(&error) => {
-            let results = session
-                .run_script(vec![read])
-                .await
-                .map_err(|failure| failure.error)?;
-            let stored = results[0]
-                .rows
-                .first()
-                .map_or(Ok(Stored::absent()), parse_row)?;
-            return Ok(Write::Conflict(stored));
+            return reject(session, name).await;
         }
         Err(ScriptError { error, .. }) => return Err(error),
     };
@@ -60,21 +89,31 @@ pub(super) async fn execute(
         results[READ_INDEX].rows.first(),
         results[READ_INDEX + 1].rows.first(),
     ) else {
-        return Err(Error::unavailable("the lock's row was deleted").with_unknown_outcome());
+        return Err(deleted_error());
     };
-    let has_written = match column::<String>(log, 0)?.as_str() {
-        "" => !edit.new_record.is_empty(),
-        log => log == "1",
-    };
-    Ok(Write::of_edit(edit, has_written, parse_row(record)?))
+    Ok((column(log, 0)?, parse_row(record)?))
 }
 
-fn edit_sql(name: &str, edit: &Edit) -> String {
-    let is_open = format!("body LIKE '1 {} e %'", edit.capacity);
+/// The result of an edit that is too large to send. The engine then swaps, which needs less room.
+async fn reject(session: &Session, name: &ResourceName) -> Result<(String, Stored), Error> {
+    let stored = lone_write::load(session, name).await?;
+    Ok(("0".to_owned(), stored.unwrap_or_else(Stored::absent)))
+}
+
+fn deleted_error() -> Error {
+    Error::unavailable("the lock's row was deleted").with_unknown_outcome()
+}
+
+fn edit_sql(name: &ResourceName, edit: &Edit, time_base: &str) -> String {
+    let is_open = format!(
+        "LOCATE({}, {HEADER}) = 1",
+        text(&format!("1 {} e ", edit.capacity))
+    );
     let values = [
-        ("{name}", name),
+        ("{time_base}", time_base),
+        ("{name}", &text(name.as_str())),
         ("{is_open}", &is_open),
-        ("{new_record}", &literal(&edit.new_record)),
+        ("{new_record}", &text(&edit.new_record)),
         ("{may_edit}", &may_edit(edit)),
         ("{edited}", &edited_record(edit)),
     ];
@@ -82,7 +121,7 @@ fn edit_sql(name: &str, edit: &Edit) -> String {
 }
 
 fn may_edit(edit: &Edit) -> String {
-    let lacks = |text: &str| format!("LOCATE({}, body) = 0", literal(text));
+    let lacks = |value: &str| format!("LOCATE({}, body) = 0", text(value));
     let mut conditions = vec![
         format!("{ELAPSED} < {}", number(HEADER, OPEN_UNTIL_FIELD)),
         lacks("\n+"),
@@ -106,12 +145,12 @@ fn free_permits(edit: &Edit) -> String {
     format!(
         "({} - ({}))",
         number(HEADER, FREE_PERMITS_FIELD),
-        edit.added_permits()
+        integer(edit.added_permits())
     )
 }
 
 fn edited_record(edit: &Edit) -> String {
-    let client_start = literal(&format!("\ni {} ", edit.client()));
+    let client_start = text(&format!("\ni {} ", edit.client()));
     let mut old_lines = format!("SUBSTRING(body, LOCATE({NEWLINE}, body))");
     old_lines = replace_line(&old_lines, &client_start, "''");
 
@@ -136,7 +175,7 @@ fn edited_record(edit: &Edit) -> String {
     format!(
         "IF({} = {}, '', CONCAT({}, {old_lines}, {new_lines}{}))",
         free_permits(edit),
-        edit.capacity,
+        integer(edit.capacity),
         new_header(edit),
         client_line(edit)
     )
@@ -151,13 +190,16 @@ fn new_header(edit: &Edit) -> String {
 
     let mut until = number(HEADER, OPEN_UNTIL_FIELD);
     if let Some(shortest) = staying.map(|line| line.terms.ttl).chain(pause).min() {
-        until = format!("LEAST({until}, {ELAPSED} + {})", shortest.as_micros());
+        until = format!(
+            "LEAST({until}, {ELAPSED} + {})",
+            integer(shortest.as_micros())
+        );
     }
 
     let state = if pause.is_some() { 'p' } else { 'e' };
     format!(
-        "CONCAT_WS(' ', '1 {} {state}', {until}, {})",
-        edit.capacity,
+        "CONCAT_WS(' ', 1, {}, '{state}', {until}, {})",
+        integer(edit.capacity),
         free_permits(edit)
     )
 }
@@ -169,11 +211,10 @@ fn new_hold(line: &LineEdit, token: &str) -> String {
         terms,
         ..
     } = line;
-    let ttl = terms.ttl.as_micros();
-    let delay = terms.lock_delay.as_micros();
-    format!(
-        "CONCAT_WS(' ', 'h {claim} {permits}', {token}, {ELAPSED}, {ELAPSED} + {ttl}, '{delay} l 0')"
-    )
+    let start = text(&format!("h {claim} {permits}"));
+    let ttl = integer(terms.ttl.as_micros());
+    let delay = integer(terms.lock_delay.as_micros());
+    format!("CONCAT_WS(' ', {start}, {token}, {ELAPSED}, {ELAPSED} + {ttl}, {delay}, 'l 0')")
 }
 
 fn extended_hold(line: &LineEdit, token: &str) -> String {
@@ -184,12 +225,12 @@ fn extended_hold(line: &LineEdit, token: &str) -> String {
     let end = format!(
         "GREATEST({}, {ELAPSED} + {})",
         number(&old, 3),
-        line.terms.ttl.as_micros()
+        integer(line.terms.ttl.as_micros())
     );
     let delay = format!(
         "GREATEST({}, {})",
         number(&old, 4),
-        line.terms.lock_delay.as_micros()
+        integer(line.terms.lock_delay.as_micros())
     );
     let changes = number(&old, 6);
     format!("CONCAT({start}, CONCAT_WS(' ', {token}, {since}, {end}, {delay}, 'l', {changes} + 1))")
@@ -197,7 +238,7 @@ fn extended_hold(line: &LineEdit, token: &str) -> String {
 
 /// Yields the client's line if it holds afterwards.
 fn client_line(edit: &Edit) -> String {
-    let line = literal(&edit.client_line);
+    let line = text(&edit.client_line);
     let own_lines = || {
         edit.lines
             .iter()
@@ -208,7 +249,7 @@ fn client_line(edit: &Edit) -> String {
     }
 
     // This is the whole text unless more holds start like that than leave.
-    let start = literal(&format!("\nh {}", edit.client()));
+    let start = text(&format!("\nh {}", edit.client()));
     let before_remaining_hold = format!(
         "SUBSTRING_INDEX(body, {start}, {})",
         own_lines().count() + 1
@@ -218,27 +259,27 @@ fn client_line(edit: &Edit) -> String {
 
 /// The start of a holder's line, from the newline before it up to its token.
 fn start_of(line: &LineEdit) -> String {
-    literal(&format!("\nh {} {} ", line.claim, line.permits))
+    text(&format!("\nh {} {} ", line.claim, line.permits))
 }
 
 fn rest_of_line(start: &str) -> String {
     format!("SUBSTRING_INDEX(SUBSTRING_INDEX(body, {start}, -1), {NEWLINE}, 1)")
 }
 
-fn replace_line(text: &str, start: &str, replacement: &str) -> String {
+fn replace_line(value: &str, start: &str, replacement: &str) -> String {
     format!(
-        "REPLACE({text}, CONCAT({start}, {}), {replacement})",
+        "REPLACE({value}, CONCAT({start}, {}), {replacement})",
         rest_of_line(start)
     )
 }
 
 /// Fields count from 1.
-fn field(text: &str, position: u32) -> String {
-    format!("SUBSTRING_INDEX(SUBSTRING_INDEX({text}, ' ', {position}), ' ', -1)")
+fn field(value: &str, position: u32) -> String {
+    format!("SUBSTRING_INDEX(SUBSTRING_INDEX({value}, ' ', {position}), ' ', -1)")
 }
 
-fn number(text: &str, position: u32) -> String {
-    format!("CAST({} AS SIGNED)", field(text, position))
+fn number(value: &str, position: u32) -> String {
+    format!("CAST({} AS SIGNED)", field(value, position))
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
 //! Fills the templates of a script, which cannot have parameters.
 
 use crate::engines::record::support::batch_statement::Statement;
+use mysql_async::Value;
+use std::fmt::Display;
 
 /// Strips the comments from a statement, and substitutes its placeholders.
 pub(super) fn fill(template: &str, values: &[(&str, &str)]) -> String {
@@ -32,4 +34,40 @@ pub(super) fn literal(text: &str) -> String {
         literal.extend([digit(byte >> 4), digit(byte & 15)]);
     }
     literal + "'"
+}
+
+/// Encloses each value of SQL that may become either a script or a prepared statement.
+const VALUE_MARK: char = '`';
+
+/// A text for [`inline_values`] or [`bind_values`].
+pub(super) fn text(value: &str) -> String {
+    format!("{VALUE_MARK}{}{VALUE_MARK}", literal(value))
+}
+
+/// An integer for [`inline_values`] or [`bind_values`].
+pub(super) fn integer(value: impl Display) -> String {
+    format!("{VALUE_MARK}{value}{VALUE_MARK}")
+}
+
+pub(super) fn inline_values(sql: &str) -> String {
+    sql.replace(VALUE_MARK, "")
+}
+
+/// Returns the statement with placeholders, and their values.
+pub(super) fn bind_values(sql: &str) -> (String, Vec<Value>) {
+    let mut statement = String::new();
+    let mut values = Vec::new();
+
+    for (index, part) in sql.split(VALUE_MARK).enumerate() {
+        if index.is_multiple_of(2) {
+            statement += part;
+        } else if let Some(digits) = part.strip_prefix("X'") {
+            statement += "UNHEX(?)";
+            values.push(digits.trim_end_matches('\'').into());
+        } else {
+            statement += "CAST(? AS SIGNED)";
+            values.push(part.into());
+        }
+    }
+    (statement, values)
 }

@@ -10,9 +10,10 @@ use super::put::{self, SAME_FORMAT};
 use super::session::Session;
 use super::{NOW, TOKENS_PER_WRITE, WRITABLE, column, parse_row, select_sql};
 use crate::engines::record::claims::Claims;
-use crate::engines::record::store::Write;
+use crate::engines::record::store::{Stored, Write};
 use crate::engines::record::support::batch_statement::{Statement, StatementKind};
 use crate::error::Error;
+use leasehold_core::ResourceName;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error as MyError, Row, Value};
 use rustc_hash::FxHashMap;
@@ -102,21 +103,38 @@ async fn read_outcome(
     write: &Statement,
     row: Option<&Row>,
 ) -> Result<Outcome, Error> {
-    let unreported = || Error::unexpected_reply("the server did not report a write");
-    let row = row.ok_or_else(unreported)?;
-    let log = put::parse_log(&column::<String>(row, 5)?).ok_or_else(unreported)?;
+    let (log, record) = read_returned(session, &write.name, row).await?;
+    let log = put::parse_log(&log).ok_or_else(unreported_error)?;
 
-    let name = write.name.as_str();
+    let name = write.name.as_str().to_owned();
+    let records = FxHashMap::from_iter(record.map(|record| (name, record)));
+    Ok(Outcome { log, records })
+}
+
+/// Reads the log and the record from the row of `returning.sql`.
+pub(super) async fn read_returned(
+    session: &Session,
+    name: &ResourceName,
+    row: Option<&Row>,
+) -> Result<(String, Option<Stored>), Error> {
+    let row = row.ok_or_else(unreported_error)?;
+
     let is_too_large = row.as_ref(3) == Some(&Value::NULL);
     let record = if is_too_large {
-        let read = session
-            .run(&select_sql("name = ?"), vec![name.into()])
-            .await?;
-        read.rows.first().map(parse_row).transpose()?
+        load(session, name).await?
     } else {
         Some(parse_row(row)?)
     };
+    Ok((column(row, 5)?, record))
+}
 
-    let records = FxHashMap::from_iter(record.map(|record| (name.to_owned(), record)));
-    Ok(Outcome { log, records })
+pub(super) async fn load(session: &Session, name: &ResourceName) -> Result<Option<Stored>, Error> {
+    let read = session
+        .run(&select_sql("name = ?"), vec![name.as_str().into()])
+        .await?;
+    read.rows.first().map(parse_row).transpose()
+}
+
+fn unreported_error() -> Error {
+    Error::unexpected_reply("the server did not report a write")
 }
