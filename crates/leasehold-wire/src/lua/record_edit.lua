@@ -5,7 +5,7 @@
 --         8 pause_us; then for each request: "action claim permits number ttl_us life_us margin_us
 --         delay_us"
 -- returns {WRITTEN, write} for a free lock; {APPENDED (edited) or CONFLICT, left_ms, value, now_us}
--- O(record) per request or grant.
+-- O(record) per request.
 -- Runs after value.lua, record.lua and record_new.lua. The core's table/edit.rs has the rules.
 local FIRST_REQUEST = 9
 local HEADER = '^=%d+ (%d+) (%d+)\n1 (%d+) e (%d+) (%-?%d+)()\n'
@@ -33,8 +33,10 @@ open_until, free = tonumber(open_until), tonumber(free)
 
 local function find_line(prefix, from) return (string.find(lines, '\n' .. prefix, from, true)) end
 
+local function line_end(start) return find_line('', start + 1) or #lines + 1 end
+
 local function replace_line(start, line)
-  lines = string.sub(lines, 1, start - 1) .. line .. string.sub(lines, find_line('', start + 1) or #lines + 1)
+  lines = string.sub(lines, 1, start - 1) .. line .. string.sub(lines, line_end(start))
 end
 
 if now >= open_until or free < min_free or find_line('+') then return rejection end
@@ -100,17 +102,17 @@ for _, r in ipairs(requests) do
   end
 end
 
-local grants = {}
+-- A writer's release can grant to a thousand readers, so the text is joined only once.
+local grants, kept, new_holds = {}, {}, {}
+local kept_from = 1
 local start = find_line('w ')
 while start do
   local claim, permits, number, _, ends, margin, delay = match(lines, WAITER, start)
   local r = request_of[claim]
 
-  if not r and ends - now < tonumber(margin) then
-    start = start + 1
-  elseif tonumber(permits) > free then
-    break
-  else
+  if r or ends - now >= tonumber(margin) then
+    if tonumber(permits) > free then break end
+
     local token = next_token()
     if r then
       ends, r.holds = now + r.ttl, true
@@ -119,11 +121,13 @@ while start do
     end
 
     free = free - permits
-    replace_line(start, '')
-    lines = lines .. hold_line(claim, permits, token, now, ends, delay, 0)
+    table.insert(new_holds, hold_line(claim, permits, token, now, ends, delay, 0))
+    table.insert(kept, string.sub(lines, kept_from, start - 1))
+    kept_from = line_end(start)
   end
-  start = find_line('w ', start)
+  start = find_line('w ', start + 1)
 end
+lines = table.concat(kept) .. string.sub(lines, kept_from) .. table.concat(new_holds)
 
 for _, r in ipairs(requests) do
   if r.holds then
