@@ -27,6 +27,9 @@ use leasehold_core::{
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+/// Up to so many failed attempts, swaps in a batch are cheaper than a wait for an edit.
+const CONTENDED_ATTEMPTS: usize = 4;
+
 impl<S: RecordStore> Locks<S> {
     /// Applies requests for one lock in order and in one write, as many as that write has tokens
     /// for. Returns their replies, or none if `max_attempts` attempts did not succeed.
@@ -103,6 +106,7 @@ impl<S: RecordStore> Locks<S> {
             }
 
             let mut needs_swap = false;
+            let mut lacks_connection = false;
             if self.is_open(&cached.stored)
                 && (has_conflicted || !prefers_swap(requests, &cached.stored))
             {
@@ -114,8 +118,7 @@ impl<S: RecordStore> Locks<S> {
                         cached = current;
                         continue;
                     }
-                    // An edit that found no free connection waits for one after the first conflict.
-                    EditOutcome::NotSent => needs_swap = has_conflicted,
+                    EditOutcome::NotSent => lacks_connection = true,
                     EditOutcome::Rejected(_) | EditOutcome::Unsupported => needs_swap = true,
                 }
             }
@@ -126,8 +129,13 @@ impl<S: RecordStore> Locks<S> {
             };
 
             has_conflicted = true;
-            if self.is_open(&cached.stored) {
-                self.contention.on_conflict(name, self.runtime.now());
+            let is_open = self.is_open(&cached.stored);
+            if is_open && attempt + 1 >= CONTENDED_ATTEMPTS {
+                self.contention
+                    .on_conflict(name, self.runtime.now(), self.rtt.estimate());
+            }
+
+            if is_open && !lacks_connection {
                 must_pause = needs_swap;
             } else if attempt + 1 < max_attempts && self.should_back_off(requests, &before) {
                 self.runtime
@@ -318,6 +326,7 @@ impl<S: RecordStore> Locks<S> {
             if self.is_open(&stored) {
                 let now = self.runtime.now();
                 self.rtt.add_sample(now.since(sent_at));
+                self.contention.on_conflict(name, now, self.rtt.estimate());
                 let current = CachedRecord::from_reply(stored, (sent_at, now));
                 stored = self.pause_edits(name, current, Instant::FAR).await?.stored;
             }

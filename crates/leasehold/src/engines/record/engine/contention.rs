@@ -1,4 +1,4 @@
-//! Remembers the shared locks on which a swap has recently failed.
+//! Remembers the shared locks on which swaps have recently failed several times in a row.
 
 use crate::runtime::Unpoisoned;
 use leasehold_core::{Instant, ResourceName};
@@ -6,7 +6,11 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
 
-const MAX_LOCKS: usize = 16;
+/// A database executes the edits of one client in turn, so more locks are better off in batches.
+const MAX_LOCKS: usize = 3;
+
+/// For how many round trips the edit of a contended lock waits for a connection.
+pub(super) const MAX_DELAY_ROUND_TRIPS: u32 = 3;
 
 const CONFLICT_TTL: Duration = Duration::from_secs(5);
 
@@ -15,9 +19,16 @@ const CONFLICT_TTL: Duration = Duration::from_secs(5);
 pub(super) struct Contention(Mutex<VecDeque<(ResourceName, Instant)>>);
 
 impl Contention {
-    pub(super) fn on_conflict(&self, name: &ResourceName, now: Instant) {
+    /// Replaces no lock that is still waiting for its edit, so that a failed batch is retried as one.
+    pub(super) fn on_conflict(&self, name: &ResourceName, now: Instant, round_trip: Duration) {
         let mut conflicts = self.0.locked();
         conflicts.retain(|(other, _)| other != name);
+        if let Some((_, oldest)) = conflicts.get(MAX_LOCKS - 1)
+            && now.since(*oldest) < round_trip * MAX_DELAY_ROUND_TRIPS
+        {
+            return;
+        }
+
         conflicts.push_front((name.clone(), now));
         conflicts.truncate(MAX_LOCKS);
     }

@@ -3,6 +3,7 @@
 //! A request is first sent as a *blind* edit, without a read. If the store rejects that, it returns
 //! the record, from which `apply` either plans a better edit or swaps.
 
+use super::contention::MAX_DELAY_ROUND_TRIPS;
 use super::edit_plan;
 use super::locks::Locks;
 use crate::engine::{Operation, Reply, Request};
@@ -12,9 +13,6 @@ use crate::error::Error;
 use leasehold_core::table::{Edit, EditAction, EditState, LineEdit, Record, Tokens};
 use leasehold_core::{ClaimReply, Instant, ResourceName};
 use std::time::Duration;
-
-/// For how many round trips the edit of a contended lock waits for a connection.
-const MAX_DELAY_ROUND_TRIPS: u32 = 8;
 
 pub(super) enum EditOutcome {
     /// The replies to a non-empty prefix of the requests.
@@ -194,7 +192,7 @@ impl<S: RecordStore> Locks<S> {
 
     /// An edit needs a commit of its own. That is worth a wait only where swaps fail, which can
     /// share theirs with other locks.
-    fn max_edit_delay(&self, name: &ResourceName) -> Duration {
+    pub(super) fn max_edit_delay(&self, name: &ResourceName) -> Duration {
         if self.contention.is_contended(name, self.runtime.now()) {
             return self.rtt.estimate() * MAX_DELAY_ROUND_TRIPS;
         }

@@ -18,8 +18,8 @@ const PAUSE_ROUND_TRIPS: u32 = 4;
 const MIN_PAUSE_TIMEOUT: Duration = Duration::from_millis(100);
 const MAX_PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The shortest time between two reads of a paused record.
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The time between two reads of a paused record.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The longest delay between two attempts of an old client near its store.
 const OLD_BACKOFF_LIMIT: Duration = Duration::from_millis(16);
@@ -47,7 +47,10 @@ impl<S: RecordStore> Locks<S> {
                 ..self.new_edit(name, capacity, Vec::new())
             };
             let sent_at = self.runtime.now();
-            let write = self.store.edit(name, &edit, pause).await?;
+            let write = self
+                .store
+                .edit(name, &edit, self.max_edit_delay(name))
+                .await?;
             let request_window = (sent_at, self.runtime.now());
 
             match write {
@@ -71,16 +74,23 @@ impl<S: RecordStore> Locks<S> {
         mut cached: CachedRecord,
         deadline: Instant,
     ) -> Result<CachedRecord, Error> {
-        let is_paused =
-            |cached: &CachedRecord| matches!(cached.stored.edit_state(), EditState::Paused(_));
-        if self.edit_support == EditSupport::None || !is_paused(&cached) {
+        if self.edit_support == EditSupport::None {
             return Ok(cached);
         }
 
         let now = self.runtime.now();
         let give_up_at = now + deadline.since(now) / 2;
-        while is_paused(&cached) && self.runtime.now() + self.rtt.estimate() < give_up_at {
-            self.runtime.sleep(MIN_POLL_INTERVAL).await;
+        while let EditState::Paused(end) = cached.stored.edit_state()
+            && self.runtime.now() + self.rtt.estimate() < give_up_at
+        {
+            // A pause that ends so soon is a gap, which rarely ends early.
+            let time_left = end
+                .since(cached.stored.now)
+                .saturating_sub(self.rtt.estimate());
+            let is_gap = time_left <= OLD_BACKOFF_LIMIT * 2;
+            self.runtime
+                .sleep(if is_gap { time_left } else { POLL_INTERVAL })
+                .await;
             cached = self.load(name).await?;
         }
         Ok(cached)

@@ -256,7 +256,9 @@ impl<D: BatchDatabase> Batcher<D> {
     ) -> Result<Option<Write>, Error> {
         // Only an edit that may wait is worth a new connection, or one that batches could use.
         let has_connection = if max_delay.is_zero() {
-            self.roles().iter().any(|role| role.may_wait) && self.scheduler.queue.locked().is_idle()
+            let has_many = self.claims.locks().has_multiple();
+            self.roles().iter().any(|role| role.may_wait)
+                && (!has_many || self.scheduler.queue.locked().is_idle())
         } else {
             self.can_wait()
         };

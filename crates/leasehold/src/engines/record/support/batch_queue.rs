@@ -218,9 +218,9 @@ impl Queue {
         Some(self.queued()).filter(|queued| *queued < self.expected_size && !has_renewals)
     }
 
-    /// True if no statement is queued, and no write is in flight.
+    /// True if no statement is queued or being written, and recent ones came one at a time.
     pub(super) fn is_idle(&self) -> bool {
-        self.queued() == 0 && self.writing.is_empty()
+        self.queued() == 0 && self.writing.is_empty() && self.expected_size <= 1
     }
 
     fn queued(&self) -> usize {
