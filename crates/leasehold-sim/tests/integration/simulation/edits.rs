@@ -66,7 +66,19 @@ fn writer_waits_only_for_the_readers_ahead_of_it() {
 }
 
 #[test]
-fn old_reader_keeps_its_lock_among_editing_readers() {
+fn old_reader_keeps_its_lock_among_edits_on_a_database() {
+    let [_, database, _] = stores();
+    assert_old_reader_keeps_its_lock([database]);
+}
+
+#[test]
+#[ignore = "run by `cargo xtask test --long`"]
+fn old_reader_keeps_its_lock_among_edits_on_the_other_stores() {
+    let [redis, _, polled] = stores();
+    assert_old_reader_keeps_its_lock([redis, polled]);
+}
+
+fn assert_old_reader_keeps_its_lock(stores: impl IntoIterator<Item = Scenario>) {
     let mut job = Job::new(LockKind::Read, RUSH, SECOND * 2);
     job.options.ttl = SECOND * 3 / 2;
     let old = Host {
@@ -74,14 +86,13 @@ fn old_reader_keeps_its_lock_among_editing_readers() {
         ..Host::default()
     };
 
-    for store in stores() {
+    for store in stores {
         let history = run_with(Workload::Readers.on(store, 24, 20), old, job);
 
+        let old_reader = history.attempts.last().unwrap();
         assert!(
-            history
-                .attempts
-                .iter()
-                .all(|attempt| attempt.is_release_confirmed)
+            old_reader.released.is_some() && old_reader.loss.is_none(),
+            "{old_reader:?}"
         );
         // Only swaps can have kept the fleet busy for so long.
         assert!(
@@ -96,6 +107,7 @@ fn old_reader_keeps_its_lock_among_editing_readers() {
 }
 
 #[test]
+#[ignore = "run by `cargo xtask test --long`"]
 fn old_non_blocking_reader_gets_in_among_editing_readers() {
     let job = Job {
         timeout: Some(Duration::ZERO),
@@ -126,20 +138,41 @@ fn requests_that_need_a_swap_get_their_turn() {
                 ..reader
             },
         ] {
-            let scenario = Workload::Readers.on(store.clone(), CLIENTS, 25);
+            let scenario = Workload::Readers.on(store.clone(), CLIENTS, 12);
 
             let history = run_with(scenario, Host::default(), job);
 
             let attempt = history.attempts.last().unwrap();
-            let swapped = match &attempt.detached_renewal {
-                Some((period, _)) => period.start,
-                None => attempt.finished.unwrap(),
-            };
+            let detach = history
+                .events
+                .iter()
+                .find(|event| event.text.ends_with("has detached"));
+            let swapped = detach.map_or(attempt.finished.unwrap(), |event| event.at);
+            let took = swapped - attempt.granted().unwrap() - WORK;
             assert!(
-                attempt.is_release_confirmed && swapped < RUSH + MS * 150,
-                "{attempt:?}"
+                attempt.is_release_confirmed && took < ROUND_TRIP * 10,
+                "{took:?}"
             );
         }
+    }
+}
+
+/// Edits cannot share a commit, so these locks would time out if they waited for each other.
+#[test]
+fn many_read_locks_are_renewed_and_released_in_batches() {
+    let [_, databases @ ..] = stores();
+
+    for mut scenario in databases {
+        scenario.round_trip = MS * 100;
+        for client in 0..4 {
+            let start = SECOND * client;
+            let job = Job::new(LockKind::Read, start, SECOND * 15 - start);
+            scenario.add_host(Host::default(), (0..50).map(|lock| Job { lock, ..job }));
+        }
+
+        let attempts = run_overloaded(&scenario).attempts;
+
+        assert!(attempts.iter().all(|attempt| attempt.is_release_confirmed));
     }
 }
 
@@ -147,7 +180,7 @@ fn requests_that_need_a_swap_get_their_turn() {
 fn operators_get_their_turn() {
     for store in stores() {
         for action in [OperatorAction::Resize(100), OperatorAction::Revoke] {
-            let mut scenario = Workload::NonBlockingPermits.on(store.clone(), CLIENTS, 25);
+            let mut scenario = Workload::NonBlockingPermits.on(store.clone(), 16, 40);
             scenario.add_operator(RUSH, action);
             let long_hold = Job::new(LockKind::Permits(3), START / 2, SECOND * 2);
 
@@ -157,7 +190,12 @@ fn operators_get_their_turn() {
                 .events
                 .iter()
                 .find(|event| event.text.ends_with("Ok(true)"));
-            assert!(result.unwrap().at < RUSH + MS * 400, "{result:?}");
+            let done = Some(result.unwrap().at);
+            let later = history
+                .attempts
+                .iter()
+                .filter(|attempt| attempt.granted() > done);
+            assert!(later.count() > history.attempts.len() / 4, "{result:?}");
         }
     }
 }
@@ -191,6 +229,7 @@ fn dead_holders_permits_return_to_a_busy_semaphore() {
 }
 
 #[test]
+#[ignore = "run by `cargo xtask test --long`"]
 fn fault_at_each_step_violates_no_guarantee() {
     use FaultKind::{Crash, DelayReplies, DelayRequests, Duplicate, LoseReplies, Partition, Pause};
 

@@ -38,13 +38,13 @@ use Workload::*;
 /// waiters, and on one that they poll.
 #[rustfmt::skip]
 const FLOORS: [(Workload, [[u32; 2]; 3]); 7] = [
-    (HotMutex,            [[1, 1], [1, 1], [1, 1]]),
-    (Readers,             [[1, 1], [1, 1], [1, 1]]),
-    (ReadersAndWriters,   [[1, 1], [1, 1], [1, 1]]),
-    (FullSemaphore,       [[1, 1], [1, 1], [1, 1]]),
-    (NonBlockingPermits,  [[1, 1], [1, 1], [1, 1]]),
-    (OverloadedSemaphore, [[1, 1], [1, 1], [1, 1]]),
-    (OverlappingSets,     [[1, 1], [1, 1], [1, 1]]),
+    (HotMutex,            [[ 38,  38], [ 32,  32], [ 26,  26]]),
+    (Readers,             [[125, 800], [125, 920], [125, 920]]),
+    (ReadersAndWriters,   [[ 95, 210], [ 95, 220], [ 75,  55]]),
+    (FullSemaphore,       [[ 62, 460], [ 62, 490], [ 45,  75]]),
+    (NonBlockingPermits,  [[125, 800], [125, 920], [125, 920]]),
+    (OverloadedSemaphore, [[ 35,  35], [ 35,  35], [  5,   5]]),
+    (OverlappingSets,     [[ 34,  36], [ 28,  29], [ 25,  27]]),
 ];
 
 /// The stores of [`FLOORS`], without clients.
