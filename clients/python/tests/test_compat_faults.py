@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import signal
+import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +15,7 @@ import redis
 from redis.exceptions import LockNotOwnedError, OutOfMemoryError
 
 import leasehold_lock
-from conftest import LIMIT, SHORT_TTL, eventually
+from conftest import LIMIT, SHORT_TTL, Start, eventually
 from drop_in import STYLES, Application, Server
 from leasehold_lock.compat.redis import Lock, url_of
 
@@ -144,3 +146,25 @@ def test_a_lock_needs_no_permission_for_eval(server: Server) -> None:
     with Lock(server.admin, "a", timeout=600) as lock:
         assert lock.extend(60)
         assert not Lock(server.admin, "a").acquire(blocking=False)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs SIGSTOP")
+def test_an_extended_lock_outlasts_a_stop(server: Server, start: Start) -> None:
+    child = start(f"""
+        import redis
+        from leasehold_lock.compat.redis import Lock
+        with Lock(redis.Redis("127.0.0.1", {server.port}), "a", timeout={SHORT_TTL}) as lock:
+            lock.extend(600)
+            say("extended")
+            os.kill(os.getpid(), signal.SIGSTOP)
+        say("released")
+    """)
+    child.says("extended")
+
+    try:
+        assert not server.admin.lock("a").acquire(blocking_timeout=SHORT_TTL + 3)
+    finally:
+        child.kill(signal.SIGCONT)
+
+    child.says("released")
+    assert not server.admin.exists("a")

@@ -162,6 +162,11 @@ class Grant:
             old_end = self._earliest_end
             self._earliest_end = min(old_end, call.sent + left)
 
+            # The agent would release the lock once this process is stopped for one TTL, which the
+            # extension may exceed. An older agent rejects the field, hence the separate request.
+            fields = encode({"hold": hold.id, "keep_when_stopped": True})
+            connection.send(Call(connection, RESPONSE_TIMEOUT), "check", fields)
+
         await transport.wait(call)
         try:
             response = call.result()

@@ -41,6 +41,7 @@ pub struct AgentHold {
     /// When the client was last sent the time left on this hold.
     last_check: Instant,
     is_loss_reported: bool,
+    is_kept_when_stopped: bool,
 }
 
 /// The result of a client's release.
@@ -104,6 +105,7 @@ impl AgentHold {
             client_deadline: granted_at,
             last_check: granted_at,
             is_loss_reported: false,
+            is_kept_when_stopped: false,
             request,
             worker: None,
         }
@@ -160,6 +162,11 @@ impl AgentHold {
         }
     }
 
+    /// Lets the hold outlast any stop of the client's process.
+    pub fn keep_when_stopped(&mut self) {
+        self.is_kept_when_stopped = true;
+    }
+
     /// Replaces `min_hold_ms`, counted from now.
     ///
     /// # Errors
@@ -213,7 +220,7 @@ impl AgentHold {
             return Some(HoldLoss::MaxHold);
         }
 
-        if now.since(last_running) > self.request.ttl() {
+        if !self.is_kept_when_stopped && now.since(last_running) > self.request.ttl() {
             return Some(HoldLoss::Stopped);
         }
 

@@ -166,6 +166,9 @@ pub struct CheckRequest {
     pub max_hold_ms: Option<u64>,
     /// Replaces the hold's `min_hold_ms`, counted from now.
     pub min_hold_ms: Option<u64>,
+    /// From now on, the hold outlasts any stop of the client's process.
+    #[serde(default)]
+    pub keep_when_stopped: bool,
 }
 
 /// A `check` of protocol version 1, which ignores `min_hold_ms` like any other unknown field.
@@ -312,7 +315,7 @@ impl AgentVerb {
             (AgentVerb::Acquire, 1) => &ACQUIRE_FIELDS[..ACQUIRE_FIELDS.len() - 1],
             (AgentVerb::Hello, _) | (_, 1) => return None,
             (AgentVerb::Acquire, _) => &ACQUIRE_FIELDS,
-            (AgentVerb::Check, _) => &["hold", "max_hold_ms", "min_hold_ms"],
+            (AgentVerb::Check, _) => &["hold", "max_hold_ms", "min_hold_ms", "keep_when_stopped"],
             (AgentVerb::Downgrade, _) => &["hold"],
             (AgentVerb::Release, _) => &["hold", "done"],
             (AgentVerb::Detach, _) => &["hold", "ttl_ms"],
@@ -372,6 +375,7 @@ impl<'a> RequestHead<'a> {
                     hold,
                     max_hold_ms,
                     min_hold_ms: None,
+                    keep_when_stopped: false,
                 })
             }
             AgentVerb::Check => AgentRequest::Check(serde_json::from_slice(line)?),

@@ -368,6 +368,9 @@ impl Session {
             if let Some(ms) = req.max_hold_ms {
                 hold.set_max_hold(Duration::from_millis(ms));
             }
+            if req.keep_when_stopped {
+                hold.keep_when_stopped();
+            }
 
             Ok(self.time_left(req.hold, hold, read_at))
         });
@@ -444,6 +447,7 @@ impl Session {
                         hold,
                         max_hold_ms: None,
                         min_hold_ms: None,
+                        keep_when_stopped: false,
                     };
                     session.check(id, &req, read_at);
                 }
