@@ -55,6 +55,7 @@ class Waiter:
         self._pool = _locks(self._url, provider and provider.get_credentials)._pool
 
         self._deadline = now() + wait
+        self._reconnect_deadline = now() + max(wait, _RECONNECT_TIMEOUT)
 
     async def acquire(self, sleep: float) -> bool:
         """Store a token in the lock. Return whether it was granted in time."""
@@ -189,7 +190,7 @@ class Waiter:
         await self._probe()
 
         # Without a deadline, the agent fails only if it has never reached the server.
-        has_time = now() < self._deadline + _RECONNECT_TIMEOUT < math.inf
+        has_time = now() < self._reconnect_deadline < math.inf
         if isinstance(error, NoAgent) or not has_time:
             raise exceptions.ConnectionError(str(error)) from error
         await self._transport.wait(_RECONNECT_DELAY)
