@@ -128,7 +128,7 @@ pub async fn a_waiters_repeat_keeps_its_place(store: &dyn Store) {
     assert_clean(store, &client, &resource).await;
 }
 
-/// A repeat with a shorter lifetime does not shorten the queue entry's.
+/// A repeat with a shorter lifetime does not shorten the queue entry of a request that overtook it.
 pub async fn a_waiters_repeat_never_shortens_its_place(store: &dyn Store) {
     let Some(mut client) = TestClient::new_if(store, |caps| caps.queue).await else {
         return;
@@ -140,8 +140,9 @@ pub async fn a_waiters_repeat_never_shortens_its_place(store: &dyn Store) {
     holder.expect_granted().await;
     waiter.expect_queued().await;
 
-    waiter.terms = short_terms();
+    let mut overtaken = waiter.delay_next_request().with(short_terms());
     waiter.expect_queued().await;
+    overtaken.expect_queued().await;
     store.world().sleep(SHORT_TTL * 2).await;
 
     holder.expect_released().await;

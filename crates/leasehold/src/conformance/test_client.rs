@@ -258,6 +258,18 @@ impl Attempt {
         ReqNo(self.req_no)
     }
 
+    /// Skips a request number, and returns a copy of the claim that can send that request later.
+    pub(super) fn delay_next_request(&mut self) -> Attempt {
+        let delayed = Attempt {
+            engine: self.engine.clone(),
+            timer: self.timer.clone(),
+            resource: self.resource.clone(),
+            ..*self
+        };
+        self.req_no += 1;
+        delayed
+    }
+
     fn new_request(&self, operation: Operation) -> Request {
         let request = Request::new(self.resource.clone(), self.claim, self.terms, operation);
         Request {
