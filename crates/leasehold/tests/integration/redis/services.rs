@@ -310,6 +310,11 @@ async fn every_script_runs_on_lua_5_4() {
     assert_eq!(client.renew_together(&holds).await, [Some(true); 8]);
     client.release_together(&holds).await;
 
+    // Ordinary claims edit a record, whereas a resize reads and swaps it.
+    let client = Client::connect(&services[0].url()).await.unwrap();
+    let _permit = client.semaphore("c", 2).unwrap().acquire().await.unwrap();
+    assert_eq!(client.resize("c", 3).await.unwrap(), Some(2));
+
     for script in leasehold_wire::scripts() {
         assert!(services[0].has_executed(script.source), "{}", script.name);
     }
