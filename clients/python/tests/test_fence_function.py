@@ -225,3 +225,18 @@ def test_an_unfinished_write_does_not_disturb_the_check(
 
     assert (count_rows(database, "debit"), count_rows(database, "leasehold_fence")) == (2, 1)
     assert "fence()" not in caplog.text
+
+
+def test_a_function_may_return_the_query_that_it_has_executed(held: Held) -> None:
+    statements = []
+
+    def execute(sql: str) -> object:
+        if "expects_this_error" in sql:
+            raise RuntimeError("no such savepoint")
+        statements.append(sql)
+        return peewee.SQL(sql)
+
+    held.fence("postgres", execute)
+
+    assert "ROLLBACK TO SAVEPOINT leasehold_proof" in statements
+    assert "leasehold_fence" in statements[-1]

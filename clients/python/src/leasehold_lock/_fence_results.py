@@ -2,7 +2,8 @@
 
 A lazy query builder, or a wrapper without its `await`, reports no error and would let every stale
 holder pass. A statement that must fail would expose it, but would also break correct functions:
-those that roll back after an error, that report errors late, or that are test doubles.
+those that roll back after an error, that report errors late, or that are test doubles. So only a
+function that would otherwise be rejected gets one.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from collections.abc import Mapping
 from ._drivers import Execute, Transaction, is_lazy_query, is_mock, row_count
 from ._errors import InvalidRequest
 from ._fence import Fence
-from ._fence_steps import Steps, fence_steps
+from ._fence_steps import Steps, fence_steps, succeeds
 from ._protocol import warn_once
 
 _LAZY_RESULT = (
@@ -46,8 +47,22 @@ def checked_fence_steps(
             continue
 
         if is_lazy_query(result) or _is_own_generator(result, execute):
-            raise InvalidRequest(_LAZY_RESULT)
+            yield from _require_error_report()
+            # The function may have reacted to that error with a rollback, which undoes the fence.
+            yield from fence_steps(transaction, fences)
+            return
         warn_once(_NO_ROW_COUNT)
+
+
+def _require_error_report() -> Steps[None]:
+    """Reject the function, unless it executes the query that it returns."""
+    yield "SAVEPOINT leasehold_proof"
+    if (yield from succeeds("RELEASE SAVEPOINT leasehold_expects_this_error")):
+        raise InvalidRequest(_LAZY_RESULT)
+
+    # This fails if the function has rolled back, so that no earlier write is lost silently.
+    yield "ROLLBACK TO SAVEPOINT leasehold_proof"
+    yield "RELEASE SAVEPOINT leasehold_proof"
 
 
 def _is_own_generator(result: object, execute: Execute) -> bool:

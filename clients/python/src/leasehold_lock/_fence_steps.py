@@ -119,7 +119,7 @@ def _keeps_cursor(handled: Handled, *, across_error: bool) -> Steps[bool]:
         # A cursor outlasts a savepoint, but not a transaction.
         yield "DECLARE leasehold_probe CURSOR FOR SELECT 1"
         if across_error:
-            yield from _succeeds("RELEASE SAVEPOINT leasehold_probe")
+            yield from succeeds("RELEASE SAVEPOINT leasehold_probe")
         yield "CLOSE leasehold_probe"
     except Exception as error:
         if _mentions(error, "34000|25P01", handled):  # no such cursor, or no transaction
@@ -184,11 +184,11 @@ def _require_sqlite_transaction(handled: Handled) -> Steps[bool]:
 
 def _keeps_sqlite_savepoint_across_error(handled: Handled) -> Steps[bool]:
     yield _SQLITE_EMPTY_WRITE
-    if not (yield from _succeeds("SAVEPOINT leasehold_probe")):
+    if not (yield from succeeds("SAVEPOINT leasehold_probe")):
         return False
 
     yield from _require_begin_to_fail(handled)
-    return (yield from _succeeds("RELEASE SAVEPOINT leasehold_probe"))
+    return (yield from succeeds("RELEASE SAVEPOINT leasehold_probe"))
 
 
 def _confirm_sqlite_transaction(handled: Handled) -> Steps[None]:
@@ -205,17 +205,18 @@ def _require_begin_to_fail(handled: Handled) -> Steps[None]:
             return
         raise
 
-    yield from _succeeds("ROLLBACK")  # the function may have committed already
+    yield from succeeds("ROLLBACK")  # the function may have committed already
     raise InvalidRequest(_NO_TRANSACTION_OR_WRONG_FUNCTION)
 
 
 def _keeps_savepoint() -> Steps[bool]:
-    if not (yield from _succeeds("SAVEPOINT leasehold_probe")):
+    if not (yield from succeeds("SAVEPOINT leasehold_probe")):
         return False
-    return (yield from _succeeds("RELEASE SAVEPOINT leasehold_probe"))
+    return (yield from succeeds("RELEASE SAVEPOINT leasehold_probe"))
 
 
-def _succeeds(statement: str) -> Steps[bool]:
+def succeeds(statement: str) -> Steps[bool]:
+    """Execute a statement, and return whether it raised no error."""
     try:
         yield statement
     except Exception:
