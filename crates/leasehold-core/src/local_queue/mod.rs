@@ -15,16 +15,19 @@
 //! claim thus waits at most one tenure per claim ahead of it: [`TENURE_LIMIT`] plus the hold in
 //! progress.
 //!
+//! The tasks of a semaphore share several claims instead: see [`LocalQueue::with_pool`].
+//!
 //! The driver calls a method for each input. It then polls [`LocalQueue::needs_claim`],
 //! [`LocalQueue::poll_request`] and [`LocalQueue::poll_event`] until none has anything left, and
 //! calls [`LocalQueue::tick`] at the time that [`LocalQueue::poll_wake`] returns.
 //!
 //! Invariants, for any order of events:
-//! - only one claim at a time requests the lock, and none while no task waits;
+//! - no more claims request the lock than tasks wait, and only one unless they form a pool;
 //! - the lock goes to the task that has waited longest;
 //! - each task is notified once, and never after it has left;
 //! - only the task that holds the lock can hand it off, and only within the tenure.
 
+mod pool;
 #[cfg(test)]
 mod tests;
 mod waiters;
@@ -40,6 +43,7 @@ use crate::window::SlotRequest;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
+use pool::Pool;
 pub use waiters::Ticket;
 use waiters::Waiters;
 
@@ -96,7 +100,9 @@ pub enum QueueEvent<T, E> {
 pub struct LocalQueue<T, E> {
     options: QueueOptions,
     waiters: Waiters<T>,
+    /// Stays `Idle` in a queue with a pool.
     stage: Stage,
+    pool: Option<Pool>,
     /// The shared claim, and earlier ones that may still exist in the store.
     claims: Vec<Holder<E>>,
     /// How many claims in a row got a grant that had expired or was revoked before a task had it.
@@ -136,6 +142,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             options,
             waiters: Waiters::default(),
             stage: Stage::Idle,
+            pool: None,
             // A holder is large, and most queues never have a second one.
             claims: Vec::with_capacity(1),
             late_grants: 0,
@@ -158,7 +165,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         let ticket = self.waiters.push(task, deadline);
 
         match self.stage {
-            Stage::Idle => self.stage = Stage::NeedsClaim,
+            Stage::Idle if self.pool.is_none() => self.stage = Stage::NeedsClaim,
             Stage::Held(..) if is_first => self.prepare_hand_off(now),
             _ => {}
         }
@@ -169,7 +176,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
     /// Removes a task that stops waiting. `None` if it was already notified of its result.
     pub fn leave(&mut self, now: Instant, ticket: Ticket) -> Option<T> {
         let task = self.waiters.remove(ticket);
-        self.withdraw_if_no_waiters(now);
+        self.withdraw_unneeded_claims(now);
         task
     }
 
@@ -182,12 +189,15 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             });
         }
 
-        self.withdraw_if_no_waiters(now);
+        self.withdraw_unneeded_claims(now);
     }
 
     /// True if tasks wait without a claim. The driver must then call [`LocalQueue::start_claim`].
     pub fn needs_claim(&self) -> bool {
-        self.stage == Stage::NeedsClaim
+        match &self.pool {
+            Some(pool) => pool.needs_claim(self.waiters.len()),
+            None => self.stage == Stage::NeedsClaim,
+        }
     }
 
     /// Starts the claim that the waiting tasks share. Its id must be unused; `seed` is for jitter.
@@ -212,7 +222,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             full_ttl,
             // Each hand-off needs a new fencing token, so the store reserves spare ones with the
             // grant. A single task would waste them.
-            spare: if self.waiters.len() > 1 {
+            spare: if self.pool.is_none() && self.waiters.len() > 1 {
                 MAX_HAND_OFFS
             } else {
                 0
@@ -226,7 +236,16 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             holder.await_every_reply();
         }
         self.claims.push(holder);
-        self.stage = Stage::Waiting(claim, None);
+
+        match &mut self.pool {
+            Some(pool) => pool.add(claim, self.waiters.last_ticket()),
+            None => self.stage = Stage::Waiting(claim, None),
+        }
+    }
+
+    /// The unfinished claims, oldest first.
+    pub fn claims(&self) -> &[Holder<E>] {
+        &self.claims
     }
 
     /// The claim with this id, unless it has finished.
@@ -304,13 +323,15 @@ impl<T, E: RequestError> LocalQueue<T, E> {
                     why: reason.clone(),
                 });
             }
-            self.withdraw_if_no_waiters(now);
+            self.withdraw_unneeded_claims(now);
         }
 
-        // In reverse, because finished claims are removed.
+        // In reverse, because finished claims are removed. In a pool, one failure can end several.
         for index in (0..self.claims.len()).rev() {
-            self.claims[index].handle(now, Input::Tick);
-            self.drain_events(now, index);
+            if let Some(holder) = self.claims.get_mut(index) {
+                holder.handle(now, Input::Tick);
+                self.drain_events(now, index);
+            }
         }
     }
 
@@ -335,8 +356,12 @@ impl<T, E: RequestError> LocalQueue<T, E> {
 
     /// How many tasks wait because their claim has no slot.
     pub fn tasks_without_slot(&self) -> usize {
-        // Only the newest claim can still request the lock.
-        if self.claims.last().and_then(Holder::awaited_slot) == Some(SlotRequest::Claim) {
+        let next = match &self.pool {
+            Some(_) => self.next_claim(),
+            // Only the newest claim can still request the lock.
+            None => self.claims.last(),
+        };
+        if next.and_then(Holder::awaited_slot) == Some(SlotRequest::Claim) {
             self.waiters.len()
         } else {
             0
@@ -397,6 +422,15 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             self.claims.remove(index);
         }
 
+        if self.pool.is_some() {
+            if !is_shareable {
+                self.on_pooled_claim_ended(now, claim, failed);
+            } else if let Some(token) = granted {
+                self.grant_from_pool(claim, token);
+            }
+            return;
+        }
+
         // An earlier claim that is still ending does not affect the waiting tasks.
         if self.stage.claim() != Some(claim) {
             return;
@@ -411,7 +445,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
 
     fn grant(&mut self, now: Instant, claim: ClaimId, token: Token) {
         let Some(task) = self.waiters.pop() else {
-            return self.withdraw_if_no_waiters(now);
+            return self.withdraw_unneeded_claims(now);
         };
 
         let tenure = match self.stage {
@@ -439,7 +473,10 @@ impl<T, E: RequestError> LocalQueue<T, E> {
     fn on_claim_ended(&mut self, now: Instant, failed: Option<Failed<E>>, expired: bool) {
         self.was_held = matches!(self.stage, Stage::Held(..)) && !expired;
         self.stage = Stage::NeedsClaim;
+        self.on_claim_failed(now, failed);
+    }
 
+    fn on_claim_failed(&mut self, now: Instant, failed: Option<Failed<E>>) {
         match failed {
             // A new claim may be granted in time, so the tasks keep waiting.
             Some(Failed::GrantTooLate) if self.options.waits => self.late_grants += 1,
@@ -447,10 +484,11 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             None => {}
         }
 
-        self.withdraw_if_no_waiters(now);
+        self.withdraw_unneeded_claims(now);
     }
 
-    fn withdraw_if_no_waiters(&mut self, now: Instant) {
+    fn withdraw_unneeded_claims(&mut self, now: Instant) {
+        self.trim_pool(now);
         if !self.waiters.is_empty() {
             return;
         }
@@ -504,9 +542,17 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         (!is_over).then_some(tenure)
     }
 
+    /// The claim through which the first waiting task would get the lock.
+    fn next_claim(&self) -> Option<&Holder<E>> {
+        match &self.pool {
+            Some(pool) => self.claim(pool.oldest_claim()?),
+            None => self.claim(self.stage.claim()?),
+        }
+    }
+
     /// Why the waiting tasks don't hold the lock.
     fn failure_reason(&self) -> Failed<E> {
-        let holder = self.stage.claim().and_then(|claim| self.claim(claim));
+        let holder = self.next_claim();
         if let Some(reason) = holder.and_then(Holder::failure_reason) {
             return reason;
         }

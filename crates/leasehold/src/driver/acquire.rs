@@ -1,10 +1,12 @@
 //! Acquiring and releasing: a task joins a local queue, and leaves it when its future is dropped.
 //!
 //! A `LockSpec` describes what the task wants, and selects its `LockQueue`. Tasks that wait for a
-//! mutex usually share a queue, and with it one claim in the store. Any other acquire gets a queue
-//! of its own. The task receives its hold, or the failure, through a oneshot channel.
+//! mutex usually share a queue, and with it one claim in the store. Those of an overloaded semaphore
+//! share a queue with a pool of claims. Any other acquire gets a queue of its own. The task receives
+//! its hold, or the failure, through a oneshot channel.
 
 use super::hold::{ActiveHold, HoldState, to_release_result};
+use super::overload::SemaphoreWait;
 use super::queue::{AcquireResult, LockQueue, QueueMode};
 use super::{Driver, ResumedHold, shutdown_error};
 use crate::error::Error;
@@ -25,12 +27,18 @@ pub(crate) struct LockSpec {
     pub(crate) policy: HoldPolicy,
     /// True if an acquire returns only once the full TTL is in force.
     pub(crate) full_ttl: bool,
-    /// False if each acquire makes its own claim. Locks other than mutexes always do.
+    /// False if each acquire makes its own claim. Read-write locks always do.
     pub(crate) use_local_queue: bool,
     /// Shown instead of the client's label.
     pub(crate) label: Option<Arc<str>>,
     /// A hold that another client has acquired, to keep renewing instead of making a new claim.
     pub(crate) resumed: Option<ResumedHold>,
+}
+
+impl LockSpec {
+    pub(super) fn is_semaphore(&self) -> bool {
+        !matches!(self.permits.capacity(), 1 | PermitRequest::READERS)
+    }
 }
 
 /// A reusable [`LockSpec`] that caches its queue and the result of its policy check.
@@ -112,11 +120,19 @@ impl Driver {
             WaitLimit::For(timeout) => (QueueMode::Wait, self.runtime.now() + timeout),
             WaitLimit::Forever => (QueueMode::Wait, Instant::FAR),
         };
-        let waits = mode == QueueMode::Wait;
+        let may_share = mode == QueueMode::Wait && lock.use_local_queue;
+        let shared_queue = || lock.queue.get_or_init(|| self.shared_queue(lock));
 
-        // Tasks that share a claim hold the lock in turn, which is only correct for a mutex.
-        let queue = if waits && lock.use_local_queue && lock.permits == PermitRequest::MUTEX {
-            lock.queue.get_or_init(|| self.shared_queue(lock)).clone()
+        let mut semaphore_wait = None;
+        if may_share && lock.is_semaphore() {
+            semaphore_wait = Some(SemaphoreWait::begin(self, shared_queue()));
+        }
+        let is_shared = match &semaphore_wait {
+            Some(wait) => wait.is_pooled(),
+            None => may_share && lock.permits == PermitRequest::MUTEX,
+        };
+        let queue = if is_shared {
+            Arc::clone(shared_queue())
         } else {
             LockQueue::new(lock.spec.clone(), mode, self)
         };
@@ -127,7 +143,12 @@ impl Driver {
             self.step(&pending.queue, |step| step.fail_if_without_slot());
         }
 
-        match pending.wait().await {
+        let result = pending.wait().await;
+        if let Some(wait) = semaphore_wait {
+            wait.end(result.is_ok());
+        }
+
+        match result {
             Ok(hold) => Ok(Some(hold)),
             Err(Failed::Held(_)) => Ok(None),
             Err(Failed::Error(error)) => Err(error.with_resource(&lock.resource)),
@@ -142,7 +163,7 @@ impl Driver {
     fn shared_queue(&self, spec: &LockSpec) -> Arc<LockQueue> {
         let mut queues = self.queues.locked();
         queues.get(spec).unwrap_or_else(|| {
-            let queue = LockQueue::new(spec.clone(), QueueMode::Wait, self);
+            let queue = LockQueue::shared(spec.clone(), self);
             queues.insert(spec.clone(), &queue);
             queue
         })

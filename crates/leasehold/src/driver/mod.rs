@@ -14,6 +14,7 @@ mod callbacks;
 mod deadlines;
 mod hold;
 mod observers;
+mod overload;
 mod queue;
 mod renew;
 mod resume;

@@ -7,10 +7,12 @@
 //!
 //! The tasks of a queue share one claim, and hold the lock through it in turn. Each gets an
 //! `ActiveHold` of its own, which its guard reads. A queue can have several claims, because earlier
-//! ones may still be releasing. A *tick* gives the machine the current time and no other input.
+//! ones may still be releasing, or because it is the pool of a semaphore. A *tick* gives the machine
+//! the current time and no other input.
 
 use super::acquire::LockSpec;
 use super::hold::{self, ActiveHold, LossCallback};
+use super::overload::OverloadDetector;
 use super::slots::ClaimSlot;
 use super::timers::TimerKey;
 use super::{Driver, callbacks, deadlines, shutdown_error};
@@ -58,6 +60,8 @@ pub(super) struct QueueState {
     last_claim: Option<ClaimId>,
     /// How many tasks wait for a slot, as far as the observers know.
     pub(super) tasks_without_slot: usize,
+    /// In the pool of a semaphore, this also counts the tasks that wait outside it.
+    pub(super) overload: OverloadDetector,
     /// The next tick on the driver thread, for all timers of the state machine.
     driver_timer: Option<TimerKey>,
     /// The next tick on the deadline thread, for the expiry of the lease.
@@ -112,6 +116,23 @@ pub(super) struct DeferredEffects {
 
 impl LockQueue {
     pub(super) fn new(spec: LockSpec, mode: QueueMode, driver: &Driver) -> Arc<LockQueue> {
+        LockQueue::with_machine(spec, mode, driver, LocalQueue::new)
+    }
+
+    /// Creates a queue for any number of waiting tasks.
+    pub(super) fn shared(spec: LockSpec, driver: &Driver) -> Arc<LockQueue> {
+        if spec.is_semaphore() {
+            return LockQueue::with_machine(spec, QueueMode::Wait, driver, LocalQueue::with_pool);
+        }
+        LockQueue::new(spec, QueueMode::Wait, driver)
+    }
+
+    fn with_machine(
+        spec: LockSpec,
+        mode: QueueMode,
+        driver: &Driver,
+        new_machine: fn(QueueOptions) -> LocalQueue<WaitingTask, Error>,
+    ) -> Arc<LockQueue> {
         let options = QueueOptions {
             want: spec.permits,
             policy: spec.policy,
@@ -119,7 +140,7 @@ impl LockQueue {
             waits: mode == QueueMode::Wait,
             full_ttl: spec.full_ttl,
         };
-        let mut machine = LocalQueue::new(options);
+        let mut machine = new_machine(options);
         if driver.engine.replies_to_every_request() {
             machine.await_every_reply();
         }
@@ -129,6 +150,7 @@ impl LockQueue {
             claims: Vec::new(),
             last_claim: None,
             tasks_without_slot: 0,
+            overload: OverloadDetector::default(),
             driver_timer: None,
             deadline_timer: None,
         };
@@ -628,13 +650,17 @@ impl QueueStep<'_> {
         let QueueState {
             machine, claims, ..
         } = &mut *self.state;
-        let mut near_max_hold = None;
+        let mut near_max_hold = Vec::new();
 
-        // Skip released claims: they do not change, and an outage can leave thousands of them.
-        for claim in claims.iter_mut().filter(|claim| !claim.is_ending) {
-            let Some(holder) = machine.claim(claim.id) else {
+        // Both lists are in the same order, and each holder has an entry.
+        let mut entries = claims.iter_mut();
+        for holder in machine.claims() {
+            let entry = entries.find(|entry| entry.id == holder.claim());
+            let claim = entry.expect("a claim's entry outlives its holder");
+            // Released claims do not change.
+            if claim.is_ending {
                 continue;
-            };
+            }
 
             if holder.is_ending() {
                 claim.is_ending = true;
@@ -649,11 +675,11 @@ impl QueueStep<'_> {
                 claim.near_max_hold = None;
             }
             if claim.near_max_hold.take_if(|at| *at <= self.now).is_some() {
-                near_max_hold = Some(claim.id);
+                near_max_hold.push(claim.id);
             }
         }
 
-        if let Some(claim) = near_max_hold {
+        for claim in near_max_hold {
             self.report_claim(claim, EventKind::NearMaxHold);
         }
     }

@@ -7,6 +7,7 @@ mod edits;
 mod floods;
 mod hot_lock;
 mod latency_changes;
+mod overloaded_semaphore;
 mod redis;
 mod workloads;
 
