@@ -90,12 +90,9 @@ fn script_edits_as_the_core_does() {
             let hours = (time_left(&record).as_secs() / HOUR.as_secs()) as i64;
 
             assert!(value.write > WRITE && value.token_base == WRITE);
-            assert!(
-                record
-                    .holds
-                    .iter()
-                    .all(|hold| hold.token.counter() <= counter)
-            );
+            let tokens = record.holds.iter().map(|hold| hold.token.counter());
+            let last_reserved = value.write + u64::from(Tokens::PER_WRITE) - 1;
+            assert_eq!(counter, tokens.fold(last_reserved, u64::max));
             assert!(connection.hours_left(&keys().lock) >= hours, "{case:#?}");
         }
     }
