@@ -16,6 +16,7 @@ Needs Go, Java and Maven for redsync and Redisson. LEASEHOLD_PROGRAM names the p
 
 import argparse
 import os
+import re
 import selectors
 import shutil
 import signal
@@ -25,6 +26,7 @@ import sys
 import tempfile
 import time
 from dataclasses import dataclass
+from importlib import metadata
 from pathlib import Path
 
 import redis
@@ -53,12 +55,22 @@ def holders(build: Path) -> dict[str, list[str]]:
     subprocess.run(["go", "build", "-mod=mod", "-o", "holder", "."], cwd=go, check=True)
     shutil.copytree(HERE / "redisson", java)
     subprocess.run(["mvn", "-q", "dependency:copy-dependencies"], cwd=java, check=True)
+
+    leasehold = version_in(ROOT / "Cargo.toml", r'(?m)^version = "(.+)"')
+    redsync = version_in(go / "go.mod", r"redsync/v4 v(\S+)")
+    redisson = version_in(java / "pom.xml", r"redisson</artifactId>\s*<version>(.+)</version>")
+    class_path = java / "target/dependency/*"
     return {
-        "Leasehold": [sys.executable, str(HERE / "with_leasehold.py")],
-        "redis-py": [sys.executable, str(HERE / "with_redis_py.py")],
-        "redsync": [str(go / "holder")],
-        "Redisson": ["java", "-cp", str(java / "target/dependency/*"), str(java / "Holder.java")],
+        f"Leasehold {leasehold}": [sys.executable, str(HERE / "with_leasehold.py")],
+        f"redis-py {metadata.version('redis')}": [sys.executable, str(HERE / "with_redis_py.py")],
+        f"redsync {redsync}": [str(go / "holder")],
+        f"Redisson {redisson}": ["java", "-cp", str(class_path), str(java / "Holder.java")],
     }
+
+
+def version_in(manifest: Path, pattern: str) -> str:
+    """Return what the pattern's group first matches in a manifest."""
+    return str(re.findall(pattern, manifest.read_text())[0])
 
 
 def measure(library: str, holder: list[str], ttl: float) -> Result:
@@ -124,9 +136,9 @@ def next_word(process: subprocess.Popen[bytes], seconds: float) -> str:
 
 def picture(results: list[Result], ttl: float) -> str:
     """Draw until when each holder works: green under its lease, red after that."""
-    left, scale = 100, 620 / max(result.told for result in results)
+    left, scale = 130, 560 / max(result.told for result in results)
     height = 60 + 40 * len(results)
-    title = f"Redis freezes: how long does the holder work on? (ttl {ttl:.0f} s)"
+    title = f"Redis freezes: how long does the holder keep working? (TTL {ttl:.0f} s)"
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 920 {height}" '
         f'font-family="system-ui, sans-serif" font-size="13" role="img" aria-label="{title}">',
@@ -136,7 +148,7 @@ def picture(results: list[Result], ttl: float) -> str:
     for row, result in enumerate(results):
         top, end = 36 + 40 * row, min(result.told, result.lease_ends)
         late = result.told - end
-        says = f"told after {result.told:.1f} s" + (f", {late:.1f} s late" if late > 0.05 else "")
+        says = f"stops after {result.told:.1f} s" + (f", {late:.1f} s late" if late > 0.05 else "")
         parts += [
             text((10, top + 18), result.library),
             bar((left, top), end * scale, "in-time"),

@@ -8,8 +8,8 @@ use std::path::PathBuf;
 /// The folder with the latest results.
 pub struct Archive {
     folder: PathBuf,
-    /// Where the benchmark page goes.
-    pub manual: PathBuf,
+    /// The repository's root, or the folder that gets the drafts of its documents.
+    pub root: PathBuf,
 }
 
 impl Archive {
@@ -19,12 +19,8 @@ impl Archive {
         let folder = system::in_target(if is_draft { "bench/draft" } else { "bench" });
         fs::create_dir_all(&folder)?;
 
-        let manual = if is_draft {
-            folder.clone()
-        } else {
-            "docs".into()
-        };
-        Ok(Archive { folder, manual })
+        let root = if is_draft { folder.clone() } else { ".".into() };
+        Ok(Archive { folder, root })
     }
 
     /// Prints `text`, and saves it.

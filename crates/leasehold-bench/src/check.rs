@@ -1,6 +1,19 @@
 //! The safety check of every run: holds of one lock must not overlap, and tokens must increase.
 
-use crate::record::Record;
+/// One hold. Instants are nanoseconds of the host's clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Record {
+    /// The index of the task in its process.
+    pub task: u64,
+    /// Before the request.
+    pub queued: u64,
+    /// After the grant.
+    pub start: u64,
+    /// Before the release.
+    pub end: u64,
+    /// The fencing token, or 0 if there is none.
+    pub token: u64,
+}
 
 /// Checks the holds of one lock by all processes. `holds` must be sorted by start time.
 pub fn find_violations(holds: &[Record]) -> Vec<String> {

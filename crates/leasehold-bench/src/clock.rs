@@ -1,7 +1,6 @@
 //! The clock that all processes of a run share: `CLOCK_BOOTTIME`, in nanoseconds.
 
 use rustix::time::{ClockId, clock_gettime};
-use std::time::Duration;
 
 /// Nanoseconds since boot.
 pub fn now() -> u64 {
@@ -11,16 +10,6 @@ pub fn now() -> u64 {
 /// The CPU time of this process, in nanoseconds.
 pub fn cpu_time() -> u64 {
     read_nanos(ClockId::ProcessCPUTime)
-}
-
-/// The CPU time of this thread, in nanoseconds.
-pub fn thread_cpu_time() -> u64 {
-    read_nanos(ClockId::ThreadCPUTime)
-}
-
-/// Blocks the thread until `deadline`.
-pub fn sleep_until(deadline: u64) {
-    std::thread::sleep(Duration::from_nanos(deadline.saturating_sub(now())));
 }
 
 fn read_nanos(clock: ClockId) -> u64 {

@@ -8,7 +8,8 @@ pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// Measures Leasehold against other locks on private servers. Run it in the repository's root.
 ///
-/// By default, it measures what the benchmark page shows, and writes that page.
+/// By default, it measures what the benchmark page shows, and writes that page and the READMEs'
+/// figures.
 #[derive(Debug, Parser)]
 #[command(name = "leasehold-bench")]
 pub struct Options {
@@ -16,7 +17,7 @@ pub struct Options {
     #[arg(long)]
     pub quick: bool,
     /// Runs only the benchmarks with this text in their name, such as `sale/redis` or
-    /// `1-tasks/ours`; may be given more than once. The page keeps the saved results of the others.
+    /// `held-locks`; may be given more than once. The page keeps the saved results of the others.
     #[arg(long, value_name = "PATTERN")]
     pub only: Vec<String>,
     /// Also runs the benchmarks that the page does not show.
@@ -34,7 +35,7 @@ pub struct Options {
     /// Threads of each client process's tokio runtime.
     #[arg(long, value_name = "N", default_value_t = 2)]
     pub workers: usize,
-    /// How often each contender runs; by default 3 in a comparison like the page's, and otherwise 5.
+    /// How often each contender runs; by default 3.
     #[arg(long, value_name = "N")]
     pub repeat: Option<NonZeroUsize>,
 }
@@ -44,12 +45,6 @@ impl Options {
     pub fn rounds(&self) -> usize {
         self.repeat
             .map_or(if self.quick { 1 } else { 3 }, NonZeroUsize::get)
-    }
-
-    /// How often each contender of a group or section runs.
-    pub fn repeats(&self) -> usize {
-        self.repeat
-            .map_or(if self.quick { 1 } else { 5 }, NonZeroUsize::get)
     }
 
     /// Returns true if the options select the benchmark `name`. The default selects none by name.

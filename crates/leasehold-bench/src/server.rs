@@ -1,10 +1,8 @@
 //! A private redis-server on a free loopback port, and its statistics. It exits with this process.
 
 use crate::Error;
-use crate::placement::{self, Placement};
 use leasehold_testkit::redis::RedisServer;
-use redis::{Connection, FromRedisValue};
-use std::collections::HashMap;
+use redis::Connection;
 
 /// A redis-server without persistence, which is killed on drop.
 pub struct Server {
@@ -28,56 +26,20 @@ impl Server {
         self.process.port()
     }
 
-    /// Stops the process without closing its connections.
-    pub fn freeze(&self) {
-        self.process.freeze();
+    /// Returns the server's CPU time, in seconds.
+    pub fn cpu_seconds(&mut self) -> Result<f64, Error> {
+        let user: f64 = self.info("cpu", "used_cpu_user")?.parse()?;
+        let system: f64 = self.info("cpu", "used_cpu_sys")?.parse()?;
+        Ok(user + system)
     }
 
-    /// Pins the server to its CPU in `placement`.
-    pub fn pin(&self, placement: Placement) -> Result<(), Error> {
-        Ok(placement::pin(self.process.pid(), placement.server_cpu())?)
-    }
-
-    /// Returns the server's CPU time, in nanoseconds.
-    pub fn cpu_time(&self) -> Result<u64, Error> {
-        Ok(placement::cpu_time(self.process.pid())?)
-    }
-
-    /// Sends one command on the control connection.
-    pub fn query<T: FromRedisValue>(&mut self, args: &[&str]) -> Result<T, Error> {
-        let mut command = redis::cmd(args[0]);
-        for arg in &args[1..] {
-            command.arg(arg);
-        }
-        Ok(command.query(&mut self.control)?)
-    }
-
-    pub fn connection(&mut self) -> &mut Connection {
-        &mut self.control
-    }
-
-    /// Deletes all data, and resets all counters.
-    pub fn reset(&mut self) -> Result<(), Error> {
-        self.query::<()>(&["FLUSHALL"])?;
-        self.query(&["CONFIG", "RESETSTAT"])
-    }
-
-    /// Returns how often each command was called since the last reset, by clients or by scripts.
-    pub fn command_counts(&mut self) -> Result<HashMap<String, u64>, Error> {
-        let stats: String = self.query(&["INFO", "commandstats"])?;
-        let line = |line: &str| {
-            let (name, rest) = line
-                .trim()
-                .strip_prefix("cmdstat_")?
-                .split_once(":calls=")?;
-            Some((name.to_owned(), rest.split(',').next()?.parse().ok()?))
-        };
-        Ok(stats.lines().filter_map(line).collect())
+    pub fn used_bytes(&mut self) -> Result<f64, Error> {
+        Ok(self.info("memory", "used_memory")?.parse()?)
     }
 
     /// Returns one field of `INFO section`.
     pub fn info(&mut self, section: &str, field: &str) -> Result<String, Error> {
-        let text: String = self.query(&["INFO", section])?;
+        let text: String = redis::cmd("INFO").arg(section).query(&mut self.control)?;
         let mut lines = text.lines().filter_map(|line| line.trim().split_once(':'));
         let found = lines
             .find(|(name, _)| *name == field)

@@ -1,72 +1,14 @@
 //! Runs the selected benchmarks one after another, and prints the results.
 //!
-//! The *comparisons* come first, and fill the benchmark page. A *group* looks closer at the Rust
-//! library on Redis: it pins its *contenders* (lock implementations) to CPUs, and counts their
-//! requests. A *section* is any other measurement, with its own table. A missed target is only
-//! printed, but a safety violation fails the run.
+//! A missed target is only printed, but a safety violation fails the run.
 
 use crate::archive::Archive;
 use crate::comparisons::plan::{self, Comparison};
-use crate::contenders::Kind;
-use crate::groups::{self, Group, GroupRuns};
-use crate::run::{Outcome, run as run_once};
-use crate::sections;
-use crate::server::Server;
 use crate::table::Section;
-use crate::thresholds::{self, Check};
-use crate::{Error, Options, comparisons, page, table};
-use std::collections::BTreeMap;
-use std::fmt;
-use std::panic;
+use crate::targets::{self, Check};
+use crate::{Error, Options, comparisons, held_locks, page, table};
+use std::panic::{self, UnwindSafe};
 use std::time::Instant;
-
-/// Everything that was measured.
-#[derive(Clone, Debug, Default)]
-pub struct Results {
-    pub groups: Vec<GroupRuns>,
-    pub sections: Vec<Section>,
-}
-
-impl Results {
-    pub fn checks(&self) -> Vec<Check> {
-        let sections = self
-            .sections
-            .iter()
-            .flat_map(|section| section.checks.clone());
-        self.groups
-            .iter()
-            .flat_map(thresholds::check_group)
-            .chain(sections)
-            .collect()
-    }
-
-    fn violations(&self) -> Vec<String> {
-        let sections = self
-            .sections
-            .iter()
-            .flat_map(|section| section.violations.clone());
-        self.groups
-            .iter()
-            .flat_map(summarize_violations)
-            .chain(sections)
-            .collect()
-    }
-}
-
-struct Stopwatch(Instant);
-
-impl Stopwatch {
-    fn start(name: &str) -> Stopwatch {
-        eprintln!("measuring {name}");
-        Stopwatch(Instant::now())
-    }
-}
-
-impl fmt::Display for Stopwatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "took {:.1} s", self.0.elapsed().as_secs_f64())
-    }
-}
 
 /// Runs the benchmarks that `options` select. Returns true if none failed or was unsafe.
 pub fn run(options: &Options) -> Result<bool, Error> {
@@ -79,7 +21,10 @@ pub fn run(options: &Options) -> Result<bool, Error> {
             .filter(|one| options.is_selected(&one.name)),
     );
 
-    let names = selected_names(&comparisons, options);
+    let mut names: Vec<&str> = comparisons.iter().map(|one| one.name.as_str()).collect();
+    if options.is_selected(held_locks::NAME) {
+        names.push(held_locks::NAME);
+    }
     if names.is_empty() {
         return Err("--only matches no benchmark; --list names them".into());
     }
@@ -98,30 +43,21 @@ pub fn run(options: &Options) -> Result<bool, Error> {
         return write_page(&archive);
     }
 
-    let mut results = Results::default();
-    let mut failures = Vec::new();
-    for comparison in &comparisons {
-        match run_comparison(comparison, options, &archive) {
-            Ok(section) => results.sections.push(section),
-            Err(error) => failures.push(format!("FAILED {}: {error}", comparison.name)),
-        }
+    let mut report = Report::default();
+    if options.is_selected(held_locks::NAME) {
+        report.add(held_locks::NAME, &archive, || held_locks::measure(options))?;
     }
-    if let Err(error) = run_groups_and_sections(&mut results, options, &archive) {
-        failures.push(format!("FAILED {error}"));
+    for comparison in &comparisons {
+        report.add(&comparison.name, &archive, || {
+            compare(comparison, options, &archive)
+        })?;
     }
 
-    let checks = results.checks();
-    if !checks.is_empty() {
-        archive.report("targets", &format!("\n{}", thresholds::render(&checks)))?;
+    if !report.checks.is_empty() {
+        archive.report("targets", &format!("\n{}", targets::render(&report.checks)))?;
     }
-    failures.extend(
-        results
-            .violations()
-            .iter()
-            .map(|violation| format!("VIOLATION {violation}")),
-    );
-    if !failures.is_empty() {
-        println!("{}", failures.join("\n"));
+    if !report.failures.is_empty() {
+        println!("{}", report.failures.join("\n"));
         return Ok(false);
     }
 
@@ -131,73 +67,51 @@ pub fn run(options: &Options) -> Result<bool, Error> {
     Ok(true)
 }
 
-fn selected_names(comparisons: &[Comparison], options: &Options) -> Vec<String> {
-    let mut names: Vec<String> = comparisons.iter().map(|one| one.name.clone()).collect();
-    for group in selected_groups(options) {
-        names.extend(group.contenders.iter().map(|kind| group.full_name(*kind)));
-    }
-    let sections = sections::ALL.iter().map(|(name, _)| name.to_string());
-    names.extend(sections.filter(|name| options.is_selected(name)));
-    names
+/// What is printed after the last benchmark.
+#[derive(Default)]
+struct Report {
+    checks: Vec<Check>,
+    failures: Vec<String>,
 }
 
-fn run_comparison(
+impl Report {
+    /// Runs one benchmark, and prints its table.
+    fn add(
+        &mut self,
+        name: &str,
+        archive: &Archive,
+        measure: impl FnOnce() -> Result<Section, Error> + UnwindSafe,
+    ) -> Result<(), Error> {
+        eprintln!("measuring {name}");
+        let started = Instant::now();
+        // An earlier result must not stand in for one that fails now.
+        archive.remove(name)?;
+
+        // The testkit panics if a server is missing, which should not stop the other benchmarks.
+        match panic::catch_unwind(measure).unwrap_or_else(|_| Err("see the panic above".into())) {
+            Ok(section) => {
+                let text = format!(
+                    "{}took {:.1?}\n",
+                    table::section(&section),
+                    started.elapsed()
+                );
+                archive.report(name, &text)?;
+                self.checks.extend(section.checks);
+            }
+            Err(error) => self.failures.push(format!("FAILED {name}: {error}")),
+        }
+        Ok(())
+    }
+}
+
+fn compare(
     comparison: &Comparison,
     options: &Options,
     archive: &Archive,
 ) -> Result<Section, Error> {
-    let stopwatch = Stopwatch::start(&comparison.name);
-    // An earlier result must not stand in for one that fails now.
-    archive.remove(&comparison.name)?;
-
-    // The testkit panics if a server is missing, which should not stop the other comparisons.
-    let measured = panic::catch_unwind(|| comparisons::measure(comparison, options));
-    let measurement = measured.map_err(|_| "see the panic above")??;
-
+    let measurement = comparisons::measure(comparison, options)?;
     archive.save(&measurement)?;
-    let section = measurement.to_section();
-    archive.report(
-        &section.name,
-        &format!("{}{stopwatch}", table::section(&section)),
-    )?;
-    Ok(section)
-}
-
-fn run_groups_and_sections(
-    results: &mut Results,
-    options: &Options,
-    archive: &Archive,
-) -> Result<(), Error> {
-    let groups = selected_groups(options);
-    if !groups.is_empty() {
-        let contenders = Kind::ALL.map(|kind| format!("- {kind}: {}.\n", kind.description()));
-        archive.report(
-            "legend",
-            &(include_str!("legend.txt").to_owned() + &contenders.concat()),
-        )?;
-    }
-
-    for group in groups {
-        let stopwatch = Stopwatch::start(&group.name);
-        let runs = measure_group(&mut Server::start()?, group, options)?;
-        archive.report(
-            &runs.group.name,
-            &format!("{}{stopwatch}", table::group(&runs)),
-        )?;
-        results.groups.push(runs);
-    }
-
-    for (name, measure) in sections::ALL
-        .iter()
-        .filter(|(name, _)| options.is_selected(name))
-    {
-        let stopwatch = Stopwatch::start(name);
-        let section =
-            measure(&mut Server::start()?, options).map_err(|error| format!("{name}: {error}"))?;
-        archive.report(name, &format!("{}{stopwatch}", table::section(&section)))?;
-        results.sections.push(section);
-    }
-    Ok(())
+    Ok(measurement.to_section())
 }
 
 /// Returns false, and writes nothing, unless all results of the page are saved.
@@ -215,65 +129,6 @@ fn write_page(archive: &Archive) -> Result<bool, Error> {
         return Ok(false);
     }
 
-    page::write(&measurements, &archive.manual)?;
+    page::write(&measurements, &archive.root)?;
     Ok(true)
-}
-
-/// Returns the groups with their selected contenders. A selected group always keeps its baseline.
-fn selected_groups(options: &Options) -> Vec<Group> {
-    let mut groups = groups::all(options.quick);
-    for group in &mut groups {
-        let name = group.name.clone();
-        let selected = |kind: Kind| options.is_selected(&format!("{name}/{}", kind.name()));
-        let baseline = group.baseline();
-        if group.contenders.iter().any(|kind| selected(*kind)) {
-            group
-                .contenders
-                .retain(|kind| *kind == baseline || selected(*kind));
-        } else {
-            group.contenders.clear();
-        }
-        if !cfg!(feature = "rivals") {
-            group
-                .contenders
-                .retain(|kind| !matches!(kind, Kind::Rslock | Kind::Rslock1));
-        }
-    }
-    groups.retain(|group| !group.contenders.is_empty());
-    groups
-}
-
-fn measure_group(server: &mut Server, group: Group, options: &Options) -> Result<GroupRuns, Error> {
-    let repeats = options.repeats() * group.rounds;
-    let mut outcomes: BTreeMap<Kind, Vec<Outcome>> = BTreeMap::new();
-    // The contenders alternate, and the baseline runs first and last. So each run has a run of the
-    // baseline before and after it, and a drift in the machine's speed cancels out.
-    let schedule = (0..repeats)
-        .flat_map(|_| group.contenders.clone())
-        .chain([group.baseline()]);
-    for kind in schedule {
-        let outcome = run_once(server, kind, &group.workload, options);
-        let outcome = outcome.map_err(|error| format!("{}: {error}", group.full_name(kind)))?;
-        outcomes.entry(kind).or_default().push(outcome);
-    }
-    Ok(GroupRuns { group, outcomes })
-}
-
-/// Returns one line per contender with violations: its name, the first violation, and the count.
-fn summarize_violations(runs: &GroupRuns) -> Vec<String> {
-    let mut lines = Vec::new();
-    for (kind, outcomes) in &runs.outcomes {
-        let all: Vec<&String> = outcomes
-            .iter()
-            .flat_map(|outcome| &outcome.violations)
-            .collect();
-        if let Some(first) = all.first() {
-            lines.push(format!(
-                "{}: {first} ({} in all)",
-                runs.group.full_name(*kind),
-                all.len()
-            ));
-        }
-    }
-    lines
 }

@@ -1,9 +1,7 @@
 //! Markdown tables, for both the terminal and the benchmark page.
 
-use crate::contenders::Kind;
-use crate::groups::{GroupRuns, Metric};
-use crate::stats::{Spread, percentile, spread};
-use crate::thresholds::Check;
+use crate::stats::{Spread, spread};
+use crate::targets::Check;
 
 /// Renders a table with aligned columns. The first row is the header.
 pub fn render(rows: &[Vec<String>]) -> String {
@@ -50,11 +48,6 @@ pub fn ratio(values: &[f64]) -> String {
     }
 }
 
-/// Formats the median of `values`, with a suitable number of digits.
-pub fn median(values: &[f64]) -> String {
-    spread(values).map_or("–".into(), |spread| number(spread.median))
-}
-
 /// Formats `value` with about three significant digits, and spaces between thousands.
 pub fn number(value: f64) -> String {
     match value.abs() {
@@ -85,35 +78,6 @@ pub fn time(nanoseconds: f64) -> String {
     }
 }
 
-/// Renders a group: its name and its table.
-pub fn group(runs: &GroupRuns) -> String {
-    let group = &runs.group;
-    let mut header = vec![
-        "contender".to_owned(),
-        group.metric.name().into(),
-        format!("× {}", group.baseline()),
-    ];
-    let mut columns = vec![
-        "wait p50",
-        "p99",
-        "max",
-        "client CPU s/10k",
-        "server CPU s/10k",
-        "requests/cycle",
-        "server reads/cycle",
-    ];
-    if group.workload.one_key {
-        columns.extend(["Jain", "starved"]);
-    }
-    if group.metric == Metric::Latency {
-        columns.insert(0, "p99 of it");
-    }
-    header.extend(columns.into_iter().map(str::to_owned));
-    let mut rows = vec![header];
-    rows.extend(group.contenders.iter().map(|kind| row(runs, *kind)));
-    format!("\n{}\n{}", group.name, render(&rows))
-}
-
 /// Formats a section: its name, its description and its table.
 pub fn section(section: &Section) -> String {
     format!(
@@ -124,45 +88,7 @@ pub fn section(section: &Section) -> String {
     )
 }
 
-fn row(runs: &GroupRuns, kind: Kind) -> Vec<String> {
-    let group = &runs.group;
-    let metric = group.metric;
-    let values = runs.values(kind, |outcome| metric.value(outcome));
-    let wait = |quantile: f64| {
-        spread(&runs.values(kind, |outcome| outcome.wait_percentile(quantile)))
-            .map_or("–".into(), |s| time(s.median))
-    };
-    let value = match metric {
-        Metric::Latency => spread(&values).map_or("–".into(), |spread| time(spread.median)),
-        _ => median(&values),
-    };
-    let mut row = vec![kind.name().to_owned(), value];
-    row.push(if kind == group.baseline() {
-        "1".into()
-    } else {
-        ratio(&runs.ratios(kind, group.baseline(), |outcome| metric.value(outcome)))
-    });
-    if metric == Metric::Latency {
-        row.push(time(
-            percentile(&runs.samples(kind, |outcome| &outcome.latencies), 0.99) as f64,
-        ));
-    }
-    row.extend([wait(0.5), wait(0.99), wait(1.0)]);
-    row.push(median(&runs.values(kind, |outcome| outcome.client_cpu)));
-    row.push(median(&runs.values(kind, |outcome| outcome.server_cpu)));
-    row.push(median(&runs.values(kind, |outcome| outcome.requests)));
-    row.push(median(&runs.values(kind, |outcome| outcome.reads)));
-    if group.workload.one_key {
-        row.push(median(&runs.values(kind, |outcome| outcome.jain)));
-        row.push(
-            spread(&runs.values(kind, |outcome| outcome.max_starvation as f64))
-                .map_or("–".into(), |s| time(s.median)),
-        );
-    }
-    row
-}
-
-/// The results of a section.
+/// One benchmark's part of the report.
 #[derive(Clone, Debug, Default)]
 pub struct Section {
     pub name: String,
@@ -170,7 +96,6 @@ pub struct Section {
     pub intro: String,
     pub rows: Vec<Vec<String>>,
     pub checks: Vec<Check>,
-    pub violations: Vec<String>,
 }
 
 #[cfg(test)]

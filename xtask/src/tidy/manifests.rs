@@ -34,17 +34,15 @@ const RULES: [(&str, &[&str]); 7] = [
     ),
 ];
 
-/// The libraries that the benchmarks compare, and those that run them, count and draw charts.
-const BENCH_DEPENDENCIES: [&str; 17] = [
+/// The libraries that the benchmarks compare, and those that run them and draw charts.
+const BENCH_DEPENDENCIES: [&str; 15] = [
     "leasehold",
     "leasehold-testkit",
     "clap",
-    "metrics-exporter-prometheus",
     "mysql_async",
     "plotters",
     "prost",
     "redis",
-    "rslock",
     "rustix",
     "serde",
     "serde_json",
@@ -138,7 +136,7 @@ mod tests {
 
     #[test]
     fn benchmark_may_not_depend_on_wire() {
-        let text = "[dependencies]\nleasehold = { path = \"../leasehold\" }\nleasehold-wire.workspace = true\nrslock = \"0.10\"\n";
+        let text = "[dependencies]\nleasehold = { path = \"../leasehold\" }\nleasehold-wire.workspace = true\nplotters = \"0.3\"\n";
 
         assert_eq!(
             lint("crates/leasehold-bench/Cargo.toml", text),

@@ -1,6 +1,4 @@
 //! What the comparisons measure, and the project's targets for them.
-//!
-//! The durations are chosen so that the benchmark page takes about ten minutes.
 
 use super::languages::Language;
 use super::stores::{Commits, Store};
@@ -10,8 +8,8 @@ use std::time::Duration;
 /// Long enough that round trips count more than the CPU time of 32 processes on one machine.
 const SALE_DELAY: Duration = Duration::from_millis(4);
 const SALE_HOLD: Duration = Duration::from_millis(2);
-/// The processes of each sale, and its milliseconds. A longer queue needs longer to go round.
-const SALE_SIZES: [(usize, u64); 3] = [(2, 800), (8, 1_600), (32, 3_000)];
+const SALE_PROCESSES: [usize; 3] = [2, 8, 32];
+const SALE_DURATION: Duration = Duration::from_secs(5);
 
 const SHARED_HOLD: Duration = Duration::from_millis(20);
 
@@ -180,9 +178,9 @@ pub fn others() -> Vec<Comparison> {
 }
 
 fn sale(store: Store, peers: &[Contender], max_idle: f64) -> Comparison {
-    let cases = SALE_SIZES.map(|(processes, millis)| Case {
+    let cases = SALE_PROCESSES.map(|processes| Case {
         delay: Some(SALE_DELAY),
-        duration: Duration::from_millis(millis),
+        duration: SALE_DURATION,
         target: (processes > 2).then_some(Target::IdleRoundTrips(max_idle)),
         ..Case::one_lock(processes, 1)
     });

@@ -7,7 +7,7 @@ use super::stores::Store;
 use crate::stats::median;
 use crate::system::Conditions;
 use crate::table::{self, Section};
-use crate::thresholds::Check;
+use crate::targets::Check;
 use serde::{Deserialize, Serialize};
 
 /// The indexes of Leasehold and its first peer among the contenders.
@@ -37,7 +37,15 @@ pub struct CaseRuns {
 
 impl CaseRuns {
     pub fn median(&self, contender: usize, figure: fn(&Sample) -> f64) -> f64 {
-        median(self.rounds.iter().map(|round| figure(&round[contender])))
+        median(self.values(contender, figure))
+    }
+
+    /// Returns a contender's figure for each round.
+    pub fn values(&self, contender: usize, figure: fn(&Sample) -> f64) -> Vec<f64> {
+        self.rounds
+            .iter()
+            .map(|round| figure(&round[contender]))
+            .collect()
     }
 
     /// Returns Leasehold's figure divided by that of `peer`, for each round.
@@ -134,7 +142,6 @@ impl Measurement {
                 .iter()
                 .filter_map(|runs| runs.check(&self.name))
                 .collect(),
-            violations: Vec::new(),
         }
     }
 

@@ -4,13 +4,12 @@ use super::plan::{Contender, READ_LOCK, SEMAPHORE_PREFIX};
 use crate::contenders::{Locker, USUAL_POLL_INTERVAL, bare, fifo, ours};
 #[cfg(feature = "rivals")]
 use crate::contenders::{etcd_lock::EtcdLock, sql::SqlLock};
-use crate::worker::new_runtime;
 use crate::{Error, clock};
 use leasehold::{Client, ErrorKind, Lock};
 use std::collections::HashMap;
 use std::time::Duration;
 use std::{env, io, thread};
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 
 /// The request, grant, release and token of each hold of one caller.
 type Holds = Vec<[u64; 4]>;
@@ -42,6 +41,13 @@ pub fn run() -> Result<(), Error> {
         connected.insert(key, callers);
     }
     Ok(())
+}
+
+pub fn new_runtime(threads: usize) -> io::Result<Runtime> {
+    Builder::new_multi_thread()
+        .worker_threads(threads)
+        .enable_all()
+        .build()
 }
 
 async fn connect(

@@ -1,7 +1,7 @@
 //! Checks the holds of one run, and reduces them to its figures.
 
 use super::plan::{Case, LockKind};
-use crate::record::Record;
+use crate::check::Record;
 use crate::stats::jain_index;
 use crate::{Error, check};
 use serde::{Deserialize, Serialize};

@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 /// Deletes the lock if it still has our id.
-pub const RELEASE: &str = include_str!("../lua/compare_and_delete.lua");
+const RELEASE: &str = include_str!("../lua/compare_and_delete.lua");
 
 /// The shortest interval that Tokio's timer allows.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(1);

@@ -1,32 +1,8 @@
 //! Leasehold, through its public API.
 
-use super::{Locker, TTL};
+use super::Locker;
 use crate::Error;
-use leasehold::observers::Metrics;
-use leasehold::{Client, ClientBuilder, Guard, Mutex};
-use metrics_exporter_prometheus::PrometheusBuilder;
-use std::sync::Arc;
-use std::time::Duration;
-
-/// Returns the lock `name`. With `local_queue`, tasks of one process hand it off in memory.
-pub fn mutex(client: &Client, name: &str, local_queue: bool) -> Result<Mutex, Error> {
-    Ok(client.mutex(name)?.ttl(TTL).local_queue(local_queue))
-}
-
-/// Records lock metrics as an application would: in a Prometheus recorder with periodic upkeep.
-pub fn with_metrics(builder: ClientBuilder) -> Result<ClientBuilder, Error> {
-    let recorder = PrometheusBuilder::new()
-        .set_buckets(&Metrics::BUCKETS)?
-        .build_recorder();
-    let handle = recorder.handle();
-    std::thread::spawn(move || {
-        loop {
-            std::thread::sleep(Duration::from_secs(1));
-            handle.run_upkeep();
-        }
-    });
-    Ok(builder.observer(Arc::new(Metrics::on(Arc::new(recorder)))))
-}
+use leasehold::{Guard, Mutex};
 
 pub struct Ours {
     lock: Mutex,

@@ -1,7 +1,9 @@
-//! Writes the manual's benchmark page: a template, filled with the results of the comparisons.
+//! Writes the benchmark page and the READMEs' figures: templates, filled with the results.
 
 mod chart;
+mod readme;
 
+use crate::comparisons::plan::MAX_LOCKS;
 use crate::comparisons::results::{CaseRuns, FIRST_PEER, Measurement, OURS};
 use crate::stats::{median, spread};
 use crate::{Error, table};
@@ -11,37 +13,44 @@ use std::path::Path;
 /// The index of the sale that the headline and the chart show: eight processes.
 const HEADLINE_CASE: usize = 1;
 
-/// Writes the page and its chart into the folder `manual`. `all` follows `plan::on_page`.
-pub fn write(all: &[Measurement], manual: &Path) -> Result<(), Error> {
+const TEMPLATE: &str = include_str!("benchmarks.md.in");
+
+/// Writes the page, its chart and the READMEs under `root`. `all` follows `plan::on_page`.
+pub fn write(all: &[Measurement], root: &Path) -> Result<(), Error> {
     let chart = chart::draw(&named(all, "sale/"), HEADLINE_CASE)?;
-    for (folder, file, text) in [
-        ("pictures", "hot-lock.svg", chart),
-        ("reference", "benchmarks.md", render(all)),
-    ] {
-        let folder = manual.join(folder);
-        fs::create_dir_all(&folder)?;
-        fs::write(folder.join(file), text)?;
-        println!("wrote {}", folder.join(file).display());
+    let mut files = vec![
+        ("docs/pictures/hot-lock.svg", chart),
+        ("docs/reference/benchmarks.md", render(TEMPLATE, all)),
+    ];
+    for (file, template) in readme::TEMPLATES {
+        let text = readme::replace_figures(&fs::read_to_string(file)?, &render(template, all));
+        files.push((
+            file,
+            text.ok_or(format!("{file} lacks the comments around its figures"))?,
+        ));
+    }
+
+    for (file, text) in files {
+        let path = root.join(file);
+        fs::create_dir_all(path.parent().unwrap_or(root))?;
+        fs::write(&path, text)?;
+        println!("wrote {}", path.display());
     }
     Ok(())
 }
 
-fn render(all: &[Measurement]) -> String {
+fn render(template: &str, all: &[Measurement]) -> String {
     let sales = named(all, "sale/");
     let round_trips = sales
         .iter()
         .flat_map(|sale| &sale.cases)
         .map(CaseRuns::round_trip);
-    let round_trip = millis(median(round_trips));
     let fields = [
-        ("{headline}", headline(sales[0], &round_trip)),
         ("{lowest}", lowest_ratio(all)),
-        ("{sale_round_trip}", round_trip),
+        ("{sale_round_trip}", millis(median(round_trips))),
         (
             "{sale_seconds}",
-            per_case(sales[0], |runs| {
-                runs.case.duration.as_secs_f64().to_string()
-            }),
+            sales[0].cases[0].case.duration.as_secs_f64().to_string(),
         ),
         ("{sale}", sale_table(&sales)),
         ("{shared}", shared_table(&named(all, "shared/"))),
@@ -66,8 +75,8 @@ fn render(all: &[Measurement]) -> String {
         ("{servers}", distinct(all, ", ", Measurement::server)),
     ];
 
-    let mut page = include_str!("benchmarks.md.in").to_owned();
-    for (placeholder, text) in fields {
+    let mut page = template.to_owned();
+    for (placeholder, text) in fields.into_iter().chain(headlines(all)) {
         page = page.replace(placeholder, &text);
     }
     page
@@ -90,16 +99,51 @@ fn distinct(all: &[Measurement], separator: &str, value: fn(&Measurement) -> Str
     values.join(separator)
 }
 
-fn headline(redis: &Measurement, round_trip: &str) -> String {
-    let runs = &redis.cases[HEADLINE_CASE];
-    format!(
-        "When eight processes share one Redis lock across a round trip of {round_trip}, Leasehold grants it {:.0} times \
-         per second, which is {} times the rate of a polled `SET NX` lock. The longest wait is {}, against {}.",
-        runs.median(OURS, |sample| sample.holds),
-        two_digits(hold_ratio(runs, FIRST_PEER)),
-        millis(runs.median(OURS, |sample| sample.longest_wait)),
-        millis(runs.median(FIRST_PEER, |sample| sample.longest_wait)),
-    )
+/// The single figures that the page's first paragraph and the READMEs quote.
+fn headlines(all: &[Measurement]) -> [(&'static str, String); 8] {
+    let redis = &named(all, "sale/redis")[0].cases;
+    let sale = &redis[HEADLINE_CASE];
+    let longest_wait = |contender| millis(sale.median(contender, |sample| sample.longest_wait));
+
+    let clients = || {
+        named(all, "clients/")
+            .into_iter()
+            .flat_map(|one| &one.cases)
+    };
+    let databases = ["durable/postgres", "durable/mariadb"].map(|name| named(all, name)[0]);
+    let in_databases = databases.iter().flat_map(|one| &one.cases);
+
+    [
+        ("{our_wait}", longest_wait(OURS)),
+        ("{polled_wait}", longest_wait(FIRST_PEER)),
+        (
+            "{our_rate}",
+            two_digits(sale.median(OURS, |sample| sample.holds)),
+        ),
+        ("{sale_ratio}", ratio_with_range(sale)),
+        ("{two_process_ratio}", ratio_with_range(&redis[0])),
+        (
+            "{one_caller_ratios}",
+            ratio_span(clients().filter(|runs| runs.case.callers == 1)),
+        ),
+        (
+            "{many_caller_ratios}",
+            ratio_span(clients().filter(|runs| runs.case.callers == MAX_LOCKS)),
+        ),
+        (
+            "{database_ratios}",
+            ratio_span(in_databases.filter(|runs| runs.case.one_lock)),
+        ),
+    ]
+}
+
+/// Formats the lowest and the highest ratio of these cases.
+fn ratio_span<'a>(cases: impl Iterator<Item = &'a CaseRuns>) -> String {
+    let ratios: Vec<f64> = cases.map(|runs| hold_ratio(runs, FIRST_PEER)).collect();
+    match spread(&ratios) {
+        Some(ratios) => format!("{}–{}", two_digits(ratios.min), two_digits(ratios.max)),
+        None => "–".into(),
+    }
 }
 
 fn lowest_ratio(all: &[Measurement]) -> String {
@@ -126,6 +170,7 @@ fn lowest_ratio(all: &[Measurement]) -> String {
 fn sale_table(sales: &[&Measurement]) -> String {
     let mut rows = header(&[
         "Lock",
+        "Processes",
         "Holds per second",
         "Leasehold's ratio",
         "Idle round trips",
@@ -138,18 +183,21 @@ fn sale_table(sales: &[&Measurement]) -> String {
             if index == OURS {
                 label = format!("**{label}**");
             } else {
-                ratios = per_case(sale, |runs| two_digits(hold_ratio(runs, index)));
+                ratios = per_case(sale, |runs| {
+                    with_range(&runs.ratios(index, |sample| sample.holds))
+                });
             }
 
             rows.push(vec![
                 label,
+                per_case(sale, |runs| runs.case.processes.to_string()),
                 per_case(sale, |runs| {
-                    two_digits(runs.median(index, |sample| sample.holds))
+                    with_range(&runs.values(index, |sample| sample.holds))
                 }),
                 ratios,
                 per_case(sale, |runs| two_digits(runs.idle_round_trips(index))),
                 per_case(sale, |runs| {
-                    two_digits(runs.median(index, |sample| sample.longest_wait) / 1e6)
+                    with_range(&runs.values(index, |sample| sample.longest_wait / 1e6))
                 }),
             ]);
         }
@@ -240,7 +288,7 @@ fn header(cells: &[&str]) -> Vec<Vec<String>> {
 }
 
 fn per_case(one: &Measurement, cell: impl Fn(&CaseRuns) -> String) -> String {
-    one.cases.iter().map(cell).collect::<Vec<_>>().join(" / ")
+    one.cases.iter().map(cell).collect::<Vec<_>>().join("<br>")
 }
 
 fn hold_ratio(runs: &CaseRuns, peer: usize) -> f64 {
@@ -248,10 +296,14 @@ fn hold_ratio(runs: &CaseRuns, peer: usize) -> f64 {
 }
 
 fn ratio_with_range(runs: &CaseRuns) -> String {
-    let Some(ratios) = spread(&runs.ratios(FIRST_PEER, |sample| sample.holds)) else {
+    with_range(&runs.ratios(FIRST_PEER, |sample| sample.holds))
+}
+
+fn with_range(values: &[f64]) -> String {
+    let Some(values) = spread(values) else {
         return "–".into();
     };
-    let [median, min, max] = [ratios.median, ratios.min, ratios.max].map(two_digits);
+    let [median, min, max] = [values.median, values.min, values.max].map(two_digits);
     format!("{median} ({min}–{max})")
 }
 
@@ -306,12 +358,34 @@ mod tests {
     fn every_ratio_is_paired_within_a_round() {
         let all: Vec<_> = plan::on_page().iter().map(measurement).collect();
 
-        let page = render(&all);
+        let page = render(TEMPLATE, &all);
 
-        assert!(page.contains("which is 2.0 times the rate"), "{page}");
-        assert_eq!(page.matches("2.0 / 2.0 / 2.0").count(), 7);
-        assert_eq!(page.matches("2.0 (0.50–3.0)").count(), 43);
+        assert!(page.contains("which is 2.0 (0.50–3.0) times"), "{page}");
+        assert_eq!(page.matches(&["2.0 (0.50–3.0)"; 3].join("<br>")).count(), 7);
+        assert_eq!(page.matches("2.0 (0.50–3.0)").count(), 65);
         assert!(!page.contains('{'), "{page}");
+    }
+
+    #[test]
+    fn both_readmes_get_a_case_that_is_lost() {
+        let mut all: Vec<_> = plan::on_page().iter().map(measurement).collect();
+        for round in &mut all[0].cases[0].rounds {
+            round[FIRST_PEER].holds *= 10.0;
+        }
+
+        for (file, template) in readme::TEMPLATES {
+            let old =
+                fs::read_to_string(format!("{}/../../{file}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+            let figures = render(template, &all);
+
+            let new = readme::replace_figures(&old, &figures).unwrap();
+
+            assert!(
+                new.contains("0.20 (0.050–0.30)") && !figures.contains('{'),
+                "{figures}"
+            );
+            assert_eq!(new.lines().count(), old.lines().count());
+        }
     }
 
     #[test]

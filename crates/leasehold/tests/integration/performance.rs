@@ -72,7 +72,6 @@ fn uncontended_cycle_takes_two_requests() {
 }
 
 /// The textbook lock executes the same commands, except for the `INCR` of the token.
-/// `cargo xtask bench` compares the server's time.
 #[test]
 fn uncontended_cycle_adds_one_command_to_textbook_lock() {
     const CYCLES: u64 = 500;
@@ -309,8 +308,7 @@ fn hand_off_takes_at_most_10_times_as_long_as_blpop() {
     let runtime = runtime();
 
     // The two alternate, so that both see the same load. Load can disturb a run, so one passing run
-    // is enough: a waiter that polls takes more than a hundred times as long. `cargo xtask bench`
-    // measures the ratio itself.
+    // is enough: a waiter that polls takes more than a hundred times as long.
     let passes = || {
         let mut baseline = Vec::new();
         let mut measured = Vec::new();

@@ -89,7 +89,6 @@ async fn frozen_or_killed_server_adds_no_latency() {
 
 const MAX_RUN_TIME: Duration = Duration::from_secs(4);
 
-/// `cargo xtask bench` measures the wait times.
 #[test]
 fn waiter_is_overtaken_less_than_in_textbook_redlock() {
     let clients = std::env::var("LEASEHOLD_CLIENTS")
